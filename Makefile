@@ -56,7 +56,7 @@ NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations n
 # are not listed, because they already cover both implementations. `make nightly` repeats all tests with the fallbacks.
 FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py gateway snapshots \
 	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py \
-	commands/newer/test_conversations.py::test_we_give_the_recorded_answers) \
+	commands/newer/test_conversations.py::test_replies_match_recordings_of_redis_8_and_valkey) \
 	tests/system/test_durability.py
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
@@ -243,7 +243,8 @@ test-security: clients ## Test TLS, ACL users and secrets, with stock clients an
 .PHONY: test-sanitizers
 test-sanitizers: install ## Test and briefly fuzz the compiled modules under ASan and UBSan; needs gcc
 	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not tools and not root and not nightly' \
-		-k 'not lupa and not fallback and not takes_all_memory_is_stopped' $(SANITIZED_TESTS) $(PYTEST_ARGS)
+		-k 'not ([lupa or -lupa or [fallback or -fallback or script_exceeding_memory_limit_is_stopped)' \
+		$(SANITIZED_TESTS) $(PYTEST_ARGS)
 	$(MAKE) fuzz FUZZ_SECONDS=2
 
 .PHONY: fuzz

@@ -57,12 +57,12 @@ def sources(*suffixes: str) -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.slow
-def test_python_code_calls_a_command_in_one_place() -> None:
+def test_python_code_invokes_command_handlers_only_in_machine_call() -> None:
     found = {f"{name}:{place}" for name, text in sources(".py") for place in uses(ast.parse(text))}
     assert found - WRAPPERS == {"state_machine/machine.py:Machine.call"}
 
 
-def test_compiled_code_calls_a_command_in_one_place_for_scripts_and_one_for_the_rest() -> None:
+def test_cython_code_invokes_command_handlers_in_exactly_two_places() -> None:
     use = re.compile(r"(?:spec|command)\w*(?:\[[^]]*\])?\.(?:run|start|begin)\b.*")
     found = [(name, match) for name, text in sources(".pyx", ".pxi") for match in use.findall(text)]
     assert {name for name, _match in found} == {
@@ -85,10 +85,10 @@ def test_compiled_code_calls_a_command_in_one_place_for_scripts_and_one_for_the_
         ("thread.start()", []),
     ],
 )
-def test_another_call_site_is_found(body: str, expected: list[str]) -> None:
+def test_call_site_check_detects_each_way_of_invoking_command_handler(body: str, expected: list[str]) -> None:
     assert list(uses(ast.parse(f"def f(given: CommandSpec): {body}"))) == expected
 
 
-def test_only_the_session_changes_its_pending_count() -> None:
+def test_only_session_module_changes_pending_submission_count() -> None:
     change = re.compile(r"(?:session|caller)\.pending [-+]?= |self\.pending [-+]= ")
     assert {name for name, text in sources(".py", ".pyx", ".pxi") if change.search(text)} == {"protocol/session.py"}

@@ -11,12 +11,12 @@ SOURCES = [
 ]
 
 
-def test_no_child_interpreter_imports_from_the_working_directory():
+def test_child_python_processes_do_not_import_from_working_directory():
     options = [(path, word) for path in SOURCES for word in re.findall(r"sys\.executable,\s*([^,]+)", path.read_text())]
     assert options
     assert [path for path, word in options if word != '"-P"'] == []
 
 
-def test_no_process_is_started_by_a_fork_which_would_copy_the_page_tables():
+def test_source_code_never_forks_to_start_child_process():
     forks = ("subprocess_exec(", "subprocess_shell(", "os.fork(", "preexec_fn")
     assert [path for path in SOURCES if any(map(path.read_text().__contains__, forks))] == []

@@ -33,12 +33,12 @@ def script(path: Path, text: str) -> str:
     return str(path)
 
 
-def test_every_cython_source_is_listed():
+def test_every_cython_source_is_listed_in_compiled_modules():
     sources = [path for top in ("kvservice", "replication", "persistence") for path in (ROOT / top).rglob("*.pyx")]
     assert sorted(MODULES) == sorted(".".join(path.relative_to(ROOT).with_suffix("").parts) for path in sources)
 
 
-def test_every_module_that_can_be_built_here_has_been_built():
+def test_every_cython_module_buildable_on_this_machine_is_built():
     plan = make_plan()
     if not plan.flags:
         pytest.skip(plan.obstacle)
@@ -46,7 +46,7 @@ def test_every_module_that_can_be_built_here_has_been_built():
 
 
 @pytest.mark.parametrize(("name", "value"), [("platform", "darwin"), ("byteorder", "big"), ("maxsize", 2**31 - 1)])
-def test_nothing_is_built_on_another_platform(name, value, monkeypatch):
+def test_no_cython_module_is_built_on_unsupported_platform(name, value, monkeypatch):
     with monkeypatch.context() as patched:
         patched.setattr(sys, name, value)
         plan = make_plan()
@@ -54,7 +54,7 @@ def test_nothing_is_built_on_another_platform(name, value, monkeypatch):
     assert plan.notice().startswith("this is not a 64-bit little-endian Linux, so slower Python code is used")
 
 
-def test_without_a_compiler_one_line_names_the_packages_and_a_release_build_fails(monkeypatch, tmp_path):
+def test_missing_compiler_gives_install_hint_and_fails_release_build(monkeypatch, tmp_path):
     monkeypatch.setenv("CC", str(tmp_path / "missing"))
     plan = make_plan()
     assert plan.flags == {}
@@ -65,7 +65,7 @@ def test_without_a_compiler_one_line_names_the_packages_and_a_release_build_fail
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_with_a_toolchain")
-def test_another_version_of_lua_leaves_out_only_the_lua_host(monkeypatch, tmp_path):
+def test_unsupported_lua_version_skips_only_compiled_lua_module(monkeypatch, tmp_path):
     (tmp_path / "lua.h").write_text("#define LUA_VERSION_NUM 504\n")
     (tmp_path / "lauxlib.h").write_text("void *luaL_newstate(void);\n")
     monkeypatch.setenv("CFLAGS", f"-I{tmp_path}")
@@ -76,7 +76,7 @@ def test_another_version_of_lua_leaves_out_only_the_lua_host(monkeypatch, tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_with_a_toolchain")
-def test_lua_is_found_by_pkg_config_under_the_name_of_another_distribution(monkeypatch, tmp_path):
+def test_build_finds_lua_under_alternative_pkg_config_name(monkeypatch, tmp_path):
     flags = [f"-I{tmp_path}", *make_plan().flags[LUA_HOST]]
     shared = re.sub(r"-l:lib(\S+)\.a", r"-l\1", " ".join(flags).removesuffix(STATIC_LUA_FLAGS))
     monkeypatch.setenv("PKG_CONFIG", script(tmp_path / "pkg-config", f'[ "$3" = lua-5.1 ] && echo {shared}'))

@@ -1,4 +1,4 @@
-"""The documents are true where a machine can tell: generated pages are fresh, and what they name exists."""
+"""Automatic checks of the documentation: generated pages are up to date, and everything that pages name exists."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ PYTHON_FILE = re.compile(r"[a-z_/]+\.py")
 
 
 def name_of(path: Path) -> str:
-    """Return what pytest calls a document."""
+    """Return a document's id in pytest's parameters."""
     return str(path.relative_to(ROOT))
 
 
@@ -73,16 +73,16 @@ def first_cells(table: str) -> set[str]:
     return {span for cell in specs for span in SPAN.findall(cell)}
 
 
-def test_the_command_reference_is_what_the_table_says() -> None:
+def test_generated_command_reference_is_up_to_date() -> None:
     assert PAGE.read_text(encoding="utf-8") == page(TABLE), "run: python docs/generate_commands.py"
 
 
-def test_the_reference_of_grpc_is_what_its_sources_and_errors_say() -> None:
+def test_generated_grpc_reference_is_up_to_date() -> None:
     _made_at_run_time = type("Foreign", (RequestError,), {"reason": "FOREIGN", "__module__": RequestError.__module__})
     assert generate_grpc.PAGE.read_text(encoding="utf-8") == generate_grpc.page(), "run: python docs/generate_grpc.py"
 
 
-def test_the_command_reference_follows_the_table() -> None:
+def test_command_reference_generator_renders_new_command() -> None:
     spec = CommandSpec("frob", lambda _ctx, _args: None, -3, frozenset({"write"}), group="frobs", summary="Frobs.")
     text = page(CommandTable([spec]))
     assert "## Frobs\n" in text
@@ -90,7 +90,7 @@ def test_the_command_reference_follows_the_table() -> None:
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_every_link_leads_to_a_file_and_heading_that_is_there(path: Path) -> None:
+def test_every_documentation_link_points_to_existing_file_and_heading(path: Path) -> None:
     assert list(broken_links(path)) == []
 
 
@@ -98,7 +98,7 @@ def test_no_two_headings_of_the_grpc_reference_have_the_same_anchor() -> None:
     assert len(re.findall(r"^#+ ", prose_of(generate_grpc.PAGE), re.MULTILINE)) == len(anchors_of(generate_grpc.PAGE))
 
 
-def test_a_broken_link_is_found(tmp_path: Path) -> None:
+def test_documentation_link_check_detects_broken_links(tmp_path: Path) -> None:
     document = tmp_path / "a.md"
     document.write_text("# One `two`\n[a](#one-two) [b](#three) [c](b.md) [d](a.md#one-two)\n```\n[e](e.md)\n```\n")
     assert list(broken_links(document)) == ["#three", "b.md"]
@@ -115,13 +115,13 @@ def python_files() -> list[str]:
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_python_files_that_are_named_exist(path: Path) -> None:
+def test_python_files_named_in_documentation_exist(path: Path) -> None:
     files = python_files()
     named = {span for span in SPAN.findall(prose_of(path)) if PYTHON_FILE.fullmatch(span)}
     assert {span for span in named if not any(file.endswith("/" + span) for file in files)} == set()
 
 
-def test_the_monitoring_page_has_every_metric_and_no_other() -> None:
+def test_monitoring_docs_list_exactly_the_exported_metrics() -> None:
     sources = [(ROOT / "kvservice" / name).read_text(encoding="utf-8") for name in generate_monitoring.METRICS]
     made = set(re.findall(r'"(redan_[a-z_]+)"', "\n".join(sources)))
     made |= {name.removesuffix("_total") for name, _help in metrics()}
@@ -130,22 +130,22 @@ def test_the_monitoring_page_has_every_metric_and_no_other() -> None:
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_metrics_that_documents_name_exist(path: Path) -> None:
+def test_metrics_named_in_documentation_exist(path: Path) -> None:
     table = first_cells(section_of(MONITORING, "Metrics"))
     assert set(re.findall(r"`(redan_[a-z_]+)", prose_of(path))) - PYTHON_NAMES <= table
 
 
-def test_the_tables_of_metrics_and_events_are_what_the_code_says() -> None:
+def test_generated_metric_and_event_tables_are_up_to_date() -> None:
     written = MONITORING.read_text(encoding="utf-8")
     assert generate_monitoring.filled(written) == written, "run: python docs/generate_monitoring.py"
 
 
-def test_metrics_are_read_from_the_calls_that_make_them() -> None:
+def test_docs_generator_extracts_metrics_from_constructor_calls() -> None:
     source = 'a = CounterMetricFamily("redan_a", "A.")\nyield Gauge("redan_b", "B.", 2)\nGauge("other", "C.", 3)'
     assert list(generate_monitoring.metrics_of(source)) == [("redan_a_total", "A."), ("redan_b", "B.")]
 
 
-def test_every_event_that_is_logged_has_its_level() -> None:
+def test_docs_generator_finds_log_level_of_every_event() -> None:
     levels = generate_monitoring.levels_by_event()
     assert levels[Event.DISK_FAILED] == ["error"]
     assert [event for event, found in levels.items() if found == [generate_monitoring.ANY_LEVEL]] == [
@@ -170,11 +170,11 @@ def test_the_settings_reference_is_current() -> None:
         ("fsync", ""),
     ],
 )
-def test_the_settings_reference_names_only_what_config_set_can_change(field: str, name: str) -> None:
+def test_settings_reference_shows_config_set_name_only_for_changeable_settings(field: str, name: str) -> None:
     assert generate_settings.config_set_name(SETTINGS[field]) == name
 
 
-def test_every_internal_write_is_explained() -> None:
+def test_every_internal_write_command_is_documented() -> None:
     listed = re.findall(r"`(REDAN\.[A-Z0-9.]+)(<NAME>)?", (ROOT / "docs" / "log.md").read_text(encoding="utf-8"))
     prefixes = tuple(name for name, placeholder in listed if placeholder)
     writes = {spec.name.upper() for spec in TABLE.internal_specs if spec.is_write}
@@ -182,19 +182,19 @@ def test_every_internal_write_is_explained() -> None:
     assert {name for name in writes if not name.startswith(prefixes)} <= {name for name, _ in listed}
 
 
-def test_the_index_links_every_page() -> None:
+def test_documentation_index_links_every_page() -> None:
     linked = set(LINK.findall(prose_of(ROOT / "docs" / "README.md")))
     assert {path.name for path in ROOT.glob("docs/*.md")} - linked == {"README.md"}
 
 
-def test_the_rates_in_the_readme_were_measured() -> None:
+def test_throughput_figures_in_readme_appear_in_performance_docs() -> None:
     rate = re.compile(r"\d+(?:,\d{3})+")
     shown = set(rate.findall(section_of(ROOT / "README.md", "Performance")))
     assert shown
     assert shown <= set(rate.findall((ROOT / "docs" / "performance.md").read_text(encoding="utf-8")))
 
 
-def test_settings_that_are_explained_exist() -> None:
+def test_settings_named_in_production_and_port_docs_exist() -> None:
     named = first_cells(section_of(RUN.with_name("production.md"), "Settings to review")) | first_cells(
         section_of(RUN, "Ports")
     )
@@ -203,7 +203,7 @@ def test_settings_that_are_explained_exist() -> None:
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_flags_of_serve_in_examples_exist(path: Path) -> None:
+def test_redan_serve_flags_in_documentation_examples_exist(path: Path) -> None:
     commands = re.findall(r"redan serve((?:[^\n]|(?<=\\)\n)*)", path.read_text(encoding="utf-8"))
     flags = {flag for command in commands for flag in re.findall(r"--([a-z][a-z-]+)", command)}
     settings = {name.replace("_", "-") for name in SETTINGS}

@@ -1,4 +1,4 @@
-"""Nodes that tests fork differ from each other, and end, as separately started ones do."""
+"""Nodes that the test harness forks have their own identities and exit codes, like separately started ones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.harness.process import NodeProcess
 
 
 @pytest.mark.parametrize("name", ["PYTHONPATH", "LD_PRELOAD", "TEST_FORK_NODES"])
-def test_a_variable_that_affects_the_interpreter_needs_a_new_one(name):
+def test_harness_does_not_fork_node_when_environment_affects_interpreter(name):
     assert not fork_server.can_fork({**os.environ, name: "no"})
 
 
@@ -25,7 +25,7 @@ def test_a_forked_node_can_run_without_compiled_modules(tmp_path: Path):
         assert client.info("server")["redan_hot_path"] == "python"
 
 
-def test_nodes_have_their_own_settings_ids_and_exit_codes(tmp_path: Path):
+def test_forked_test_nodes_have_their_own_settings_ids_and_exit_codes(tmp_path: Path):
     with ExitStack() as stack:
         nodes = []
         # One more than there are servers, so that two nodes come from the same one.

@@ -218,7 +218,7 @@ def named(path: Path) -> str:
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_imports_point_one_way(package: str) -> None:
+def test_top_level_packages_import_only_lower_layers(package: str) -> None:
     wrong = [
         f"{named(path)} imports {module}"
         for path in source_files(package)
@@ -228,7 +228,7 @@ def test_imports_point_one_way(package: str) -> None:
     assert wrong == []
 
 
-def test_no_package_of_kvservice_imports_one_above_it() -> None:
+def test_no_kvservice_package_imports_higher_layer() -> None:
     wrong = [
         f"{named(path)} imports {module}"
         for path in source_files("kvservice")
@@ -243,7 +243,7 @@ def test_there_is_no_import_cycle() -> None:
     assert cycles_in(product_graph()) == []
 
 
-def test_the_replica_does_not_import_the_connections() -> None:
+def test_replica_modules_do_not_import_client_connection_modules() -> None:
     graph = product_graph()
     assert reachable(graph, "kvservice.dispatch.connections") >= CONNECTIONS_SIDE - {"kvservice.dispatch.connections"}
     users = ("kvservice.dispatch.", "kvservice.cluster.", "kvservice.snapshots.")
@@ -268,7 +268,7 @@ def test_the_replica_does_not_import_the_connections() -> None:
         pytest.param({"b.py": 'compiled = load("p.c")', "c.pyx": "from p.a import x"}, id="load"),
     ],
 )
-def test_each_kind_of_cycle_is_found(tmp_path: Path, files: dict[str, str]) -> None:
+def test_import_cycle_check_detects_each_kind_of_import(tmp_path: Path, files: dict[str, str]) -> None:
     package = tmp_path / "p"
     package.mkdir()
     for name, text in {"__init__.py": "", "a.py": "", "other.py": "", **files}.items():
@@ -292,7 +292,7 @@ def test_replicated_code_imports_no_clock_randomness_or_io(folder: str) -> None:
     assert wrong == []
 
 
-def test_the_keyspace_and_the_raft_core_do_not_import_the_node() -> None:
+def test_keyspace_and_raft_core_do_not_import_node_package() -> None:
     wrong = [
         named(path)
         for path in source_files("kvservice/keyspace", "replication/core")
@@ -306,7 +306,7 @@ def test_persistence_does_not_import_asyncio() -> None:
     assert wrong == []
 
 
-def test_only_one_module_uses_the_names_that_only_linux_has_or_syncs_a_file() -> None:
+def test_only_portable_module_uses_linux_only_apis_or_fsync() -> None:
     names = {**LINUX_ONLY, "os": LINUX_ONLY["os"] + "|fsync"}
     uses = (rf"\b{module}\.({pattern})\b|^from {module} import .*\b({pattern})\b" for module, pattern in names.items())
     use = re.compile("|".join(uses), re.MULTILINE)
@@ -319,7 +319,7 @@ def files_matching(pattern: str, *folders: str) -> set[str]:
     return {named(path).removeprefix("kvservice/") for path in paths if re.search(pattern, path.read_text())}
 
 
-def test_only_commands_parse_the_numbers_and_options_among_their_arguments() -> None:
+def test_only_command_modules_parse_numeric_and_option_arguments() -> None:
     """Other code calls the command's parser, such as ``selected_database``, because a second one would disagree."""
     argument = r"(bytes\()?(args|command|select|words?|each|cursor|option|text)\b"
     number = rf"(?<![\w.])(int|float|integer)\({argument}|\.is(digit|decimal|numeric)\b"
@@ -366,7 +366,7 @@ def test_gateway_and_grpc_never_import_each_other() -> None:
     assert wrong == []
 
 
-def test_the_lock_files_pin_what_is_declared_and_name_no_registry() -> None:
+def test_lock_files_pin_every_declared_dependency_and_contain_no_url() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     declared = [*project["project"]["dependencies"], *project["dependency-groups"]["dev"]]
     names = {re.split(r"[^A-Za-z0-9_.-]", text)[0].lower().replace("_", "-") for text in declared}
@@ -383,7 +383,7 @@ def test_the_lock_files_pin_what_is_declared_and_name_no_registry() -> None:
     assert {name: version(name) for name in names} == {name: pins[name] for name in names}
 
 
-def test_imports_are_found_in_python_and_cython_source() -> None:
+def test_import_scanner_finds_imports_in_python_and_cython_source() -> None:
     text = "import time\nfrom os import path\nif TYPE_CHECKING:\n    import random\ndef later():\n    import socket.x\n"
     assert imported_modules(at_run_time(ast.parse(text))) == {"time", "os", "socket.x"}
     text = "from libc.time cimport time\ncimport cython\nimport os, a.b\ndef f():\n    from kvservice import cli\n"

@@ -1,4 +1,4 @@
-"""What the packages say of themselves on their pages: the licence in each, and links that lead somewhere."""
+"""Package metadata: each package has the licence and the right version, and its README has no broken links."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def test_each_client_package_has_the_text_of_the_licence(client: str) -> None:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_the_page_of_a_client_links_to_nothing_outside_of_its_package(client: str) -> None:
+def test_client_readme_links_only_to_files_inside_its_package(client: str) -> None:
     folder = ROOT / "clients" / client
     assert [link for link in relative_links((folder / "README.md").read_text()) if not (folder / link).exists()] == []
     assert "../" not in "".join(relative_links((folder / "README.md").read_text()))
 
 
-def test_the_page_of_the_server_has_the_text_of_the_readme_without_links_to_files(
+def test_server_package_description_is_readme_without_relative_links(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.chdir(ROOT)
@@ -48,7 +48,7 @@ def test_the_page_of_the_server_has_the_text_of_the_readme_without_links_to_file
     assert relative_links(text) == []
 
 
-def test_the_package_brings_what_the_program_reads_beside_its_code() -> None:
+def test_package_data_covers_every_non_code_file_type() -> None:
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     files = [path for path in (ROOT / "kvservice").rglob("*") if path.is_file() and "__pycache__" not in path.parts]
     read = {path.suffix for path in files} - {".h", ".py", ".pxd", ".pxi", ".pyx", ".so"}
@@ -71,6 +71,6 @@ def test_the_server_can_be_installed_on_python_3_11_and_later() -> None:
         ("SECURITY.md", r"newest release, (\S+),"),
     ],
 )
-def test_every_copy_of_the_version_is_that_of_pyproject(name, pattern):
+def test_version_in_chart_dockerfile_and_docs_matches_pyproject(name, pattern):
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert set(re.findall(pattern, (ROOT / name).read_text(), re.MULTILINE)) == {version}

@@ -1,4 +1,4 @@
-"""The protobuf sources: stale code is noticed, and messages have what clients count on."""
+"""The protobuf sources: stale generated code is detected, and messages have the fields that clients rely on."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PROTO = ROOT / "proto"
 
 
 @pytest.mark.nightly
-def test_the_check_notices_stale_missing_and_superfluous_code(tmp_path: Path) -> None:
+def test_protobuf_check_detects_stale_missing_and_extra_generated_files(tmp_path: Path) -> None:
     copy = tmp_path / "proto"
     shutil.copytree(PROTO, copy)
     environment = {**os.environ, "PYTHON": sys.executable}
@@ -39,27 +39,27 @@ def test_the_check_notices_stale_missing_and_superfluous_code(tmp_path: Path) ->
         assert f"proto/redan/kv/v1/{name} is not what" in stale.stderr
 
 
-def test_every_response_carries_a_header() -> None:
+def test_every_kv_service_response_has_header_field() -> None:
     for method in kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods:
         header = method.output_type.fields_by_name["header"]
         assert header.number == 1, method.name
         assert header.message_type is kv_pb2.ResponseHeader.DESCRIPTOR
 
 
-def test_every_write_may_carry_a_request_id() -> None:
+def test_grpc_write_requests_have_request_id_field() -> None:
     service = kv_pb2.DESCRIPTOR.services_by_name["KVService"]
     for name in ("Set", "Delete", "Expire", "Increment", "MultiSet", "Execute"):
         assert service.methods_by_name[name].input_type.fields_by_name["request_id"].number == 15, name
     assert "request_id" in kv_pb2.Command.DESCRIPTOR.fields_by_name
 
 
-def test_every_request_of_data_names_its_database() -> None:
+def test_every_grpc_data_request_has_database_field() -> None:
     for method in kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods:
         # Leases and locks belong to the cluster.
         if not method.name.startswith(("Lease", "Lock", "Unlock")):
             assert "database" in method.input_type.fields_by_name, method.name
 
 
-def test_messages_between_nodes_name_their_group_and_term() -> None:
+def test_raft_message_proto_has_group_and_term_fields() -> None:
     assert {"group", "term"} <= set(raft_pb2.Message.DESCRIPTOR.fields_by_name)
     assert set(cluster_pb2.Role.keys()) >= {"ROLE_LEADER", "ROLE_FOLLOWER", "ROLE_CANDIDATE", "ROLE_LEARNER"}

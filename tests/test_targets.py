@@ -49,7 +49,9 @@ def outcomes(folder: Path, part: str, no_skips: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("no_skips", "by_marker", "inside"), [("", "SKIPPED", "SKIPPED"), ("1", "ERROR", "FAILED")])
-def test_the_basic_part_has_the_tests_without_needs(no_skips: str, by_marker: str, inside: str, tmp_path: Path) -> None:
+def test_basic_suite_selects_tests_without_special_needs_and_can_fail_on_skips(
+    no_skips: str, by_marker: str, inside: str, tmp_path: Path
+) -> None:
     assert outcomes(tmp_path, "basic", no_skips) == {
         "plain": "PASSED",
         "main": "PASSED",
@@ -63,13 +65,15 @@ def test_the_basic_part_has_the_tests_without_needs(no_skips: str, by_marker: st
 @pytest.mark.parametrize(
     ("job", "names"), [("server", ["marked", "other"]), ("deployment", ["in_folder"]), ("clients", ["framework"])]
 )
-def test_each_other_test_runs_and_is_timed_in_one_job(job: str, names: list[str], tmp_path: Path) -> None:
+def test_each_non_basic_test_runs_and_is_timed_in_exactly_one_ci_job(
+    job: str, names: list[str], tmp_path: Path
+) -> None:
     assert outcomes(tmp_path, job, "1") == dict.fromkeys(names, "PASSED")
     durations = (tmp_path / "build" / "durations" / f"{job}.tsv").read_text()
     assert sorted(re.findall(r"^[\d.]+\t[\d.]+\t.*::test_(\w+)$", durations, re.MULTILINE)) == names
 
 
-def test_ci_runs_every_job_and_refuses_an_unknown_one() -> None:
+def test_ci_script_runs_every_job_and_rejects_unknown_job_name() -> None:
     ended = subprocess.run([ROOT / ".ci/run", "sever"], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (ended.returncode, "there is no job 'sever'" in ended.stderr) == (2, True)
     script, jobs = (ROOT / ".ci/run").read_text(), ["server", *targets.JOB_PATHS]
@@ -77,10 +81,10 @@ def test_ci_runs_every_job_and_refuses_an_unknown_one() -> None:
     assert re.findall(r" pytest-(\w+)", script) == jobs
 
 
-def test_a_nightly_test_is_in_no_other_part_whatever_it_needs(tmp_path: Path) -> None:
+def test_nightly_suite_selects_only_nightly_tests(tmp_path: Path) -> None:
     assert outcomes(tmp_path, "nightly", "1") == {"at_night": "PASSED"}
 
 
-def test_the_paths_that_the_plugin_names_exist() -> None:
+def test_paths_listed_in_test_selection_plugin_exist() -> None:
     named = [*targets.MAIN_SYSTEM_TESTS, *sum((targets.MARKED_PATHS | targets.JOB_PATHS).values(), ())]
     assert [path for path in named if not (ROOT / path).exists()] == []

@@ -58,7 +58,7 @@ def writes(source: str, fields: str = f"{LIVE}|{DETACHED}") -> list[str]:
 
 
 @pytest.mark.slow
-def test_only_the_interface_writes_to_a_database() -> None:
+def test_only_database_module_modifies_database_internals() -> None:
     sources = {
         str(path.relative_to(PACKAGE)): path.read_text(encoding="utf-8")
         for path in PACKAGE.rglob("*.p*")
@@ -97,7 +97,7 @@ def test_only_the_interface_writes_to_a_database() -> None:
         "PyDict_DelItem(<object>found.keys, key)",
     ],
 )
-def test_the_check_sees_a_write(source: str) -> None:
+def test_database_write_check_detects_each_form_of_direct_write(source: str) -> None:
     assert len(writes(source)) == 1
 
 
@@ -112,5 +112,5 @@ def test_the_check_sees_a_write(source: str) -> None:
         "node.values.append(body)",
     ],
 )
-def test_the_check_allows_reads_and_other_objects(source: str) -> None:
+def test_database_write_check_ignores_reads_and_unrelated_objects(source: str) -> None:
     assert writes(source) == []

@@ -19,7 +19,7 @@ NODE_MODULES = ROOT / "build" / "clients" / "node" / "node_modules"
 
 @contextmanager
 def losing_responses(address):
-    """Yield the address of a proxy that passes Increment on, and then fails as if the connection had broken."""
+    """Yield the address of a proxy that forwards Increment, and then fails as if the connection had broken."""
     with grpc.insecure_channel(address) as channel, ThreadPoolExecutor(1) as threads:
 
         def increment(request, context):
@@ -47,7 +47,7 @@ def run_example(folder, *command):
     return ran.stdout.split()
 
 
-def test_the_python_example_retries_safely(tmp_path):
+def test_python_grpc_example_applies_retried_write_once(tmp_path):
     (tmp_path / "example.py").write_text(BLOCKS["python"])
     assert run_example(tmp_path, sys.executable, "example.py") == ["1", "5000000", "rejected"]
     assert (tmp_path / "redan" / "kv" / "v1" / "kv_pb2_grpc.py").exists()
@@ -55,7 +55,7 @@ def test_the_python_example_retries_safely(tmp_path):
 
 @pytest.mark.skipif(not NODE_MODULES.exists(), reason="run make clients")
 @pytest.mark.parametrize(("keeps_case", "count"), [("true", "1"), ("false", "2")])
-def test_the_node_example_retries_safely_only_with_keep_case(tmp_path, keeps_case, count):
+def test_nodejs_grpc_example_applies_retried_write_once_only_with_keep_case_option(tmp_path, keeps_case, count):
     (tmp_path / "node_modules").symlink_to(NODE_MODULES)
     (tmp_path / "example.mjs").write_text(BLOCKS["js"].replace("keepCase: true", f"keepCase: {keeps_case}"))
     assert run_example(tmp_path, "node", "example.mjs") == [count, "5000000"]

@@ -1,4 +1,4 @@
-"""The packages of the clients, installed from files and from the URL of a git repository."""
+"""The client packages can be installed from local files and from the URL of a git repository."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_pip_installs_the_python_client(source: str, repository: Path, tmp_path:
     url = str(repository / "clients" / "python")
     if source == "git":
         url = f"git+file://{repository}#subdirectory=clients/python"
-    # What it needs is there already.
+    # The client's dependencies are already installed.
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps"]
     run([*command, "--no-build-isolation", "--target", tmp_path / "installed", url], tmp_path)
     program = (
@@ -65,7 +65,7 @@ def test_pip_installs_the_python_client(source: str, repository: Path, tmp_path:
 
 
 @pytest.mark.parametrize("source", ["tarball", "git"])
-def test_npm_installs_the_node_client(source: str, repository: Path, tmp_path: Path) -> None:
+def test_npm_installs_the_nodejs_client(source: str, repository: Path, tmp_path: Path) -> None:
     skip_without("node")
     client = repository / "clients" / "node"
     if not (client / "node_modules").exists():
@@ -94,7 +94,7 @@ def test_npm_installs_the_node_client(source: str, repository: Path, tmp_path: P
 
 
 @pytest.mark.parametrize("source", ["archive", "git"])
-def test_go_gets_the_go_client_with_all_that_it_imports(source: str, repository: Path, tmp_path: Path) -> None:
+def test_go_client_and_its_imports_resolve_from_archive_and_git(source: str, repository: Path, tmp_path: Path) -> None:
     skip_without("go")
     go = os.environ.get("GO") or shutil.which("go") or "/usr/local/go/bin/go"
     module = f"{GO_REPOSITORY}/clients/go"
@@ -102,7 +102,7 @@ def test_go_gets_the_go_client_with_all_that_it_imports(source: str, repository:
     program.mkdir()
     (program / "go.mod").write_text("module program\n")
     shutil.copy(repository / "clients" / "go" / "tests" / "example" / "main.go", program)
-    # The test has a cache of its own. What the client needs comes from the machine's cache where that has it.
+    # The test uses its own module cache. Dependencies come from the machine's cache if they are there.
     cache, proxies = run([go, "env", "GOMODCACHE", "GOPROXY"], tmp_path).split()
     proxies = f"{Path(cache, 'cache', 'download').as_uri()},{proxies}"
     variables = {"GOMODCACHE": str(tmp_path / "cache"), "GOFLAGS": "-mod=mod -modcacherw", "GOSUMDB": "off"}
@@ -121,13 +121,13 @@ def test_go_gets_the_go_client_with_all_that_it_imports(source: str, repository:
         expected.mkdir()
         run(["tar", "--extract", "--file", tmp_path / "client.tar"], expected)
         run([go, "mod", "edit", "-replace", f"{module}={expected}", "-require", f"{module}@v0.0.0"], program)
-    # In another cache gRPC would be compiled anew, so this only resolves packages. Other tests run the example.
+    # Building with a new cache would recompile gRPC, so this only resolves packages. Other tests run the example.
     folders = run([go, "list", "-deps", "-f", "{{.ImportPath}} {{.Dir}}", "."], program, **variables)
     assert f"\n{module} {expected}" in folders
 
 
 def test_maven_builds_a_jar_of_the_java_client_in_a_clone(repository: Path, tmp_path: Path) -> None:
-    # Maven takes no git URL as a dependency: users clone the repository, and install the jar from there.
+    # Maven does not accept a git URL as a dependency, so users clone the repository and install the jar from there.
     skip_without("java")
     run(["git", "clone", "--quiet", repository.as_uri(), "clone"], tmp_path)
     client = tmp_path / "clone" / "clients" / "java"
@@ -142,15 +142,15 @@ def test_maven_builds_a_jar_of_the_java_client_in_a_clone(repository: Path, tmp_
     assert said == "redan.kv.v1.KVService\n"
 
 
-def test_cargo_takes_the_rust_client_out_of_a_git_repository(repository: Path, tmp_path: Path) -> None:
-    # The step `example` of .ci/clients/languages/rust uses it as it is packed.
+def test_cargo_builds_rust_client_as_git_dependency(repository: Path, tmp_path: Path) -> None:
+    # The packaged crate is tested by the `example` step of .ci/clients/languages/rust.
     skip_without("rust")
     cargo = os.environ.get("CARGO") or shutil.which("cargo") or str(Path.home() / ".cargo" / "bin" / "cargo")
     (tmp_path / "src").mkdir()
     (tmp_path / "src" / "main.rs").write_text(
         'fn main() { println!("{}", redan_client::Client::connect(["nowhere:0"]).lazy().unwrap_err()) }'
     )
-    # With the features that the tests of the client need, and their versions, nothing else is built.
+    # Using the same features and versions as the client's own tests avoids rebuilding the dependencies.
     (tmp_path / "Cargo.toml").write_text(
         f"""
         [package]

@@ -1,4 +1,4 @@
-"""Each client, and each language's bare stub, works while the leader of three real nodes is killed or stands still."""
+"""Each client and each bare gRPC stub keeps working when the leader of three real nodes is killed or paused."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.links import ReachableCluster, cut_off, has_namespaces
 
 SOME: Final = 30
-"""Writes of each kind before the kill, and after it."""
+"""The number of writes of each kind before the kill, and again after it."""
 FEW: Final = 10
-"""Times that each program holds the lock before the kill, and after it."""
+"""How many times each program holds the lock before the kill, and again after it."""
 
 
 def assert_all_there(soak: Soak, client: redis.Redis) -> None:
-    """Check that a node has what a client was told: no acknowledged write missing, no increment twice."""
+    """Check that a node has every write that was acknowledged to a client, and that no increment ran twice."""
     assert soak.failures() == []
     keys = soak.keys()
     assert client.mget(keys) == [key.rpartition(":")[2].encode() for key in keys]
-    # Nobody else writes these counters: an increment that ran twice would leave a number out.
+    # Only this client writes these counters, so an increment that ran twice would leave a gap in the replies.
     for kind, counter, in_flight in (("incr", "counter", 1), ("pipe", "piped", PIPED)):
         values = soak.values(kind)
         assert values[0] == 1
@@ -38,7 +38,7 @@ def assert_all_there(soak: Soak, client: redis.Redis) -> None:
 
 @contextmanager
 def without_leader(cluster: ClusterProcesses, how: str) -> Iterator[None]:
-    """Kill the leader, or have it stand still, and have it back afterwards."""
+    """Kill or pause the leader, and restart or resume it when the block ends."""
     leader = cluster.leader()
     if how == "killed":
         leader.kill()
@@ -53,7 +53,9 @@ def without_leader(cluster: ClusterProcesses, how: str) -> Iterator[None]:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("who", "how"), [("clients", "killed"), ("clients", "paused"), ("bare stubs", "killed")])
-def test_no_acknowledged_write_is_missing_and_no_increment_runs_twice(tmp_path: Path, who: str, how: str) -> None:
+def test_clients_lose_no_acknowledged_write_and_repeat_none_when_leader_fails(
+    tmp_path: Path, who: str, how: str
+) -> None:
     skip_without(*LANGUAGES)
     with ClusterProcesses(tmp_path, 3) as cluster:
         options = ["--bare"] if who == "bare stubs" else []
@@ -72,7 +74,7 @@ def test_no_acknowledged_write_is_missing_and_no_increment_runs_twice(tmp_path: 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("how", ["killed", "paused"])
-def test_no_event_is_missing_or_twice_and_holders_of_a_lock_have_growing_tokens(tmp_path: Path, how: str) -> None:
+def test_clients_receive_each_event_once_and_lock_tokens_increase_when_leader_fails(tmp_path: Path, how: str) -> None:
     skip_without(*languages_with("coordinate"))
     with ClusterProcesses(tmp_path, 3) as cluster:
         addresses = [node.grpc_endpoint for node in cluster.nodes.values()]
@@ -92,8 +94,8 @@ def test_no_event_is_missing_or_twice_and_holders_of_a_lock_have_growing_tokens(
 @pytest.mark.root
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("step", ["soak", "coordinate"])
-def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, step: str) -> None:
-    """With -s, this prints how long after the cut each client had done three more of each of its operations."""
+def test_clients_fail_over_from_leader_partitioned_from_its_peers(tmp_path: Path, step: str) -> None:
+    """With -s, this prints how long after the partition each client needed for three more of each operation."""
     skip_without(*languages_with(step))
     if not has_namespaces():
         pytest.skip("needs root for network namespaces")
@@ -120,7 +122,7 @@ def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, s
 
 
 def assert_coordinated(running: list[Soak], tokens: list[int]) -> None:
-    """Check that tokens only grew, and that no event is missing or came twice."""
+    """Check that lock tokens only increased, and that no event is missing or duplicated."""
     assert [(one, other) for one, other in pairwise(tokens) if other <= one] == []
     for soak in running:
         assert soak.failures() == []

@@ -1,4 +1,4 @@
-"""Against three real nodes: every method of the clients, what their READMEs show, and `buf curl` by reflection."""
+"""Tests of every client method, the README examples and `buf curl` with reflection, on three real nodes."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ RUN_S: Final = 300
 pytestmark = pytest.mark.timeout(600)
 ADDRESS: Final = re.compile(r"127\.0\.0\.1:710[1-3]")
 FENCES: Final = {"node": "js"}
-"""How programs are marked in a README, where that is not the name of the language."""
+"""The tag of code blocks in a README, where it differs from the name of the language."""
 PRINTED: Final = re.compile(r"^.*(?:print|console\.log).* (?:#|//) (.+)$", re.MULTILINE | re.IGNORECASE)
-"""A line that prints, with what it prints in a comment."""
+"""Matches a print statement whose trailing comment gives the expected output."""
 RAN: Final = re.compile(r"[1-9]\d* passed|--- PASS|# pass [1-9]|Tests run: [1-9]")
 BUF: Final = shutil.which("buf", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}") or "buf"
 
@@ -45,7 +45,7 @@ def programs(language: str) -> list[str]:
 
 
 def at_cluster(program: str, cluster: ClusterProcesses) -> str:
-    """Return a program with the addresses of the nodes in the place of those that it names."""
+    """Return the program with its example addresses replaced by the addresses of the cluster's nodes."""
     endpoints = [node.grpc_endpoint for node in cluster.nodes.values()]
     assert ADDRESS.search(program)
     return ADDRESS.sub(lambda found: endpoints[int(found[0][-1]) - 1], program)
@@ -62,7 +62,9 @@ def run(command: Sequence[str], folder: Path, **variables: str) -> str:
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_the_examples_print_what_their_comments_say(language: str, tmp_path: Path, cluster: ClusterProcesses) -> None:
+def test_client_readme_examples_print_the_output_given_in_their_comments(
+    language: str, tmp_path: Path, cluster: ClusterProcesses
+) -> None:
     skip_without(language)
     cluster.leader().client().flushall()
     examples = programs(language)
@@ -73,12 +75,14 @@ def test_the_examples_print_what_their_comments_say(language: str, tmp_path: Pat
         said = iter(run([str(STEP), language, "example", str(file)], tmp_path).splitlines())
         expected = PRINTED.findall(program)
         assert expected
-        # What has no comment, as a loop over keys without order, may print anything between.
+        # Statements without a comment, such as a loop over unordered keys, may print other lines in between.
         assert [line for line in expected if line not in said] == []
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_every_method_does_what_it_says(language: str, tmp_path: Path, cluster: ClusterProcesses) -> None:
+def test_method_test_suite_of_each_client_passes_on_real_cluster(
+    language: str, tmp_path: Path, cluster: ClusterProcesses
+) -> None:
     skip_without(language)
     addresses = ",".join(node.grpc_endpoint for node in cluster.nodes.values())
     said = run([str(STEP), language, "methods"], tmp_path, REDAN_ADDRESSES=addresses)
@@ -86,7 +90,7 @@ def test_every_method_does_what_it_says(language: str, tmp_path: Path, cluster: 
     assert "skip" not in said.lower().replace("# skipped 0", "").replace("skipped: 0", "")
 
 
-def test_the_example_of_go_is_a_program_in_its_module() -> None:
+def test_go_readme_example_matches_example_program_in_module() -> None:
     source = (ROOT / "clients" / "go" / "tests" / "example" / "main.go").read_text(encoding="utf-8")
     assert source.endswith(programs("go")[0])
 
@@ -106,9 +110,9 @@ def test_buf_curl_finds_methods_and_types_by_reflection(tmp_path: Path, cluster:
         assert curl("redan.cluster.v1.ClusterService/Status", {}, node)["node"] == node
 
 
-def test_all_clients_know_which_commands_may_be_repeated() -> None:
-    # A command that a request id makes run once, or that reads; what is about a node must not be among them.
-    # What waits is remembered by none.
+def test_retryable_command_list_of_each_client_matches_server_command_table() -> None:
+    # A command is retryable if it only reads or if a request id makes it run once. Node-local commands are excluded.
+    # So are blocking commands, because no node remembers their request ids.
     specs = [spec for spec in TABLE.specs if spec.is_data and spec.blocking is None]
     data = {spec.name.upper() for spec in specs if not spec.name.upper().startswith("REDAN.")}
     for source, begin, end in (
@@ -123,7 +127,7 @@ def test_all_clients_know_which_commands_may_be_repeated() -> None:
         assert set(re.findall(r"\b[A-Z]{3,}(?:_RO)?\b", listed)) == data, source
 
 
-def test_clients_know_which_commands_change_nothing() -> None:
+def test_read_only_command_list_of_each_client_matches_server_command_table() -> None:
     for source, begin, end in (
         ("python/redan_client/requests.py", "READ_COMMANDS: Final = ", ".split()"),
         ("go/commands.go", "readCommands = wordsOf(`", "`"),
@@ -143,7 +147,7 @@ def test_clients_know_which_commands_change_nothing() -> None:
         assert listed == reads, source
 
 
-def test_all_clients_take_the_same_errors_for_the_answer_to_a_write_of_unknown_outcome() -> None:
+def test_all_clients_agree_on_which_errors_resolve_an_unknown_write_outcome() -> None:
     found = {}
     for source in (
         "python/redan_client/policy.py",

@@ -40,12 +40,12 @@ PROGRAMS: Final = {
     "ioredis": ("resp", ["env", f"NODE_PATH={NODE_MODULES}", "node", str(STOCK / "ioredis.mjs")]),
     "go-redis": ("resp", [str(BUILT / "go" / "go-redis")]),
 }
-"""The port that each program speaks to, and its command."""
+"""The port that each program connects to, and its command line."""
 TLS_HANDSHAKE: Final = b"\x16"
 
 
 class Case(NamedTuple):
-    """How a client connects, and what it says if that fails."""
+    """How a client connects, and the error that it reports if connecting fails."""
 
     node: str = "mutual"
     shows: str = "good"
@@ -55,7 +55,7 @@ class Case(NamedTuple):
     says: str = ""
 
     def variables(self, made: Certificates) -> dict[str, str]:
-        # A log line of gRPC about a handshake would count as a failed write.
+        # A gRPC log line about a handshake would be counted as a failed write.
         found = {"GRPC_VERBOSITY": "NONE", "REDAN_USER": self.user, "REDAN_PASSWORD": self.password}
         if self.trusts:
             found["REDAN_CACERT"] = str(getattr(made, self.trusts).authority)
@@ -68,7 +68,7 @@ class Case(NamedTuple):
 TURNED_AWAY: Final = "certificate|alert|reset|closed|pipe|EOF|Unwrap failed"
 """A client that is already writing may find the connection closed before it reads the node's alert."""
 NO_ALERT: Final = "" if is_built() else "|Failed to connect"
-"""Without the compiled modules, grpcio's server closes the connection with no alert. grpc-js then names no cause."""
+"""Without the compiled modules, grpcio's server closes the connection with no alert, so grpc-js reports no cause."""
 REFUSED: Final = {
     "other CA": Case(trusts="foreign", says="verif|issuer|certification path|self.signed"),
     "expired node": Case("expired", says="expired"),
@@ -91,7 +91,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory, made: Certificates) -> Itera
 
 
 def run_all_until(line: str, node: NodeProcess, folder: Path, **variables: str) -> None:
-    """Run every program against TLS ports until it prints a line. Its keys begin with the name of the folder."""
+    """Run every program against TLS ports until it prints `line`. Its keys are prefixed with the folder's name."""
     skip_without(*LANGUAGES)
     if not NODE_MODULES.exists():
         pytest.skip("make user-tools installs ioredis")
@@ -117,7 +117,7 @@ def test_every_client_writes_over_tls_as_a_named_user(
 
 
 @pytest.mark.parametrize("case", REFUSED.values(), ids=REFUSED)
-def test_every_client_is_refused_and_writes_nothing(
+def test_every_client_fails_and_writes_nothing_with_bad_certificate_or_credentials(
     tmp_path: Path, made: Certificates, nodes: dict[str, NodeProcess], case: Case
 ) -> None:
     run_all_until(f"failed .*({case.says})", nodes[case.node], tmp_path, **case.variables(made), REDAN_TIMEOUT="1")
@@ -125,17 +125,17 @@ def test_every_client_is_refused_and_writes_nothing(
 
 
 @pytest.mark.parametrize("step", ["soak", "coordinate"])
-def test_clients_with_tls_go_on_through_the_death_of_the_leader(tmp_path: Path, made: Certificates, step: str) -> None:
+def test_tls_clients_keep_working_after_leader_is_killed(tmp_path: Path, made: Certificates, step: str) -> None:
     skip_without(*LANGUAGES)
     with ClusterProcesses(tmp_path, 3, *tls_options(made.named)) as cluster:
         leader = cluster.leader()
         if step == "soak":
-            # Writers know one node, so they have to learn the TLS addresses of the others.
+            # The writers are given only one node, so they have to discover the TLS addresses of the others.
             add_user(leader)
             known = [leader]
             cluster.until(lambda: all(one.grpc_address for one in leader.status().members), "the members' addresses")
         else:
-            # The usual user of an application has no right to INFO, and so none to Status.
+            # A typical application user has no permission for INFO, and therefore none for Status.
             add_user(leader, USER, "-@dangerous")
             known = [leader, *cluster.followers()]
         cluster.until_all_applied()
@@ -155,7 +155,7 @@ def test_clients_with_tls_go_on_through_the_death_of_the_leader(tmp_path: Path, 
 
 @contextmanager
 def dead_end() -> Iterator[tuple[str, list[bytes]]]:
-    """Listen, note the first byte of each connection, and close it."""
+    """Run a server that records the first byte of each connection and then closes the connection."""
     first_bytes: list[bytes] = []
 
     class Noting(BaseRequestHandler):
@@ -171,7 +171,7 @@ def dead_end() -> Iterator[tuple[str, list[bytes]]]:
 
 
 @pytest.mark.parametrize("told", ["missing", "unusable"])
-def test_clients_stay_with_tls_and_a_follower_if_the_leaders_address_is(
+def test_clients_keep_using_follower_over_tls_when_leader_tls_address_is_unusable(
     tmp_path: Path, made: Certificates, told: str
 ) -> None:
     skip_without(*LANGUAGES)
@@ -188,7 +188,7 @@ def test_clients_stay_with_tls_and_a_follower_if_the_leaders_address_is(
     assert set(first_bytes) - {b""} == ({TLS_HANDSHAKE} if told == "unusable" else set())
 
 
-async def test_the_client_for_asyncio_follows_the_leader_over_tls_and_never_speaks_plain(
+async def test_async_client_follows_leader_over_tls_and_never_falls_back_to_plaintext(
     tmp_path: Path, made: Certificates
 ) -> None:
     tls = Tls(made.ca, cert=made.good.certificate, key=made.good.key, server_name=SERVER_NAME)

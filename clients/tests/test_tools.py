@@ -1,4 +1,4 @@
-"""Which clients are built and tested where their tools are missing, too old, or there."""
+"""Tests of which clients are built and tested when their build tools are missing, too old or installed."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ WAIT_S = 120
 
 
 def path_with(folder: Path, **versions: str) -> dict[str, str]:
-    """Return an environment in whose PATH are programs that name a version, and little else."""
+    """Return an environment whose PATH has only basic utilities and fake tools that print the given versions."""
     folder.mkdir()
     for name in TOOLS:
         (folder / name).symlink_to(shutil.which(name) or pytest.skip(f"{name} is not on this machine"))
     for name, version in versions.items():
         (folder / name).write_text(f"#!{shutil.which('bash')}\necho {version}\n")
         (folder / name).chmod(0o755)
-    # Not those outside of PATH, which this machine may have.
+    # Setting GO and CARGO hides real installations that this machine may have outside PATH.
     return {"PATH": str(folder), "GO": str(folder / "go"), "CARGO": str(folder / "cargo")}
 
 
@@ -40,7 +40,7 @@ OLD_AND_NEW: Final = {
 
 
 def step(root: Path, folder: Path, *words: str, **versions: str) -> str:
-    """Run a program of .ci/clients where the tools have these versions; return what it printed."""
+    """Run a script of .ci/clients with fake tools of the given versions, and return its output."""
     environment = path_with(folder, **versions)
     command = ["bash", str(root / ".ci" / "clients" / words[0]), *words[1:]]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=WAIT_S)
@@ -48,7 +48,7 @@ def step(root: Path, folder: Path, *words: str, **versions: str) -> str:
 
 
 @pytest.mark.parametrize("language", OLD_AND_NEW)
-def test_tools_that_are_missing_or_too_old_are_named(tmp_path: Path, language: str) -> None:
+def test_client_build_reports_missing_or_outdated_tools(tmp_path: Path, language: str) -> None:
     old, *new = OLD_AND_NEW[language]
     assert "there is no" in step(ROOT, tmp_path / "none", "step", language, "lacks")
     assert "is too old" in step(ROOT, tmp_path / "old", "step", language, "lacks", **old)
@@ -56,7 +56,7 @@ def test_tools_that_are_missing_or_too_old_are_named(tmp_path: Path, language: s
         assert step(ROOT, tmp_path / str(number), "step", language, "lacks", **versions) == ""
 
 
-def test_without_tools_nothing_is_built_and_nothing_has_failed(tmp_path: Path) -> None:
+def test_client_build_without_tools_skips_every_client_and_succeeds(tmp_path: Path) -> None:
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     for steps in (ROOT / ".ci" / "clients" / "languages").iterdir():
         (tmp_path / "clients" / steps.name).mkdir(parents=True)

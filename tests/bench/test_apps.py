@@ -1,4 +1,4 @@
-"""The loads of applications notice wrong results, and their tables compare the sides round by round."""
+"""The application benchmarks detect wrong results, and their tables compare the products round by round."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def measured(name: str, deployment: Deployment) -> list[tables.Series]:
 
 
 @pytest.mark.parametrize("name", ["lock", "sessions", "leaderboard", "sidekiq"])
-def test_a_load_gets_the_replies_and_leaves_the_data_that_it_expects(name: str, redis: Deployment) -> None:
+def test_benchmark_workload_passes_its_reply_and_data_checks_on_redis(name: str, redis: Deployment) -> None:
     [series] = measured(name, redis)
     assert len(series["rates"]) == len(series["cpu_us"]) == 2
 
 
 @pytest.mark.parametrize(("name", "complaint"), [("limiter", "error reply: -NOSCRIPT"), ("get-16", "unexpected reply")])
-def test_a_wrong_reply_ends_a_load(name: str, complaint: str, redis: Deployment) -> None:
+def test_benchmark_workload_fails_on_wrong_reply(name: str, complaint: str, redis: Deployment) -> None:
     with redis.client() as client:
         client.call(b"FLUSHALL")
         client.call(b"SCRIPT", b"FLUSH")
@@ -53,7 +53,7 @@ def test_a_wrong_reply_ends_a_load(name: str, complaint: str, redis: Deployment)
 
 
 @pytest.mark.parametrize("name", ["lock", "leaderboard"])
-def test_clients_that_share_a_connection_get_their_own_replies(name: str, redis: Deployment) -> None:
+def test_benchmark_clients_sharing_a_connection_receive_their_own_replies(name: str, redis: Deployment) -> None:
     options = parse(["--rounds", "1", "--seconds", "0.01", "--shared-connection"])
     with redis.client() as client:
         before = int(client.info(b"stats")["total_connections_received"])
@@ -63,26 +63,26 @@ def test_clients_that_share_a_connection_get_their_own_replies(name: str, redis:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("cc"), reason="cc is not installed")
-def test_three_distant_nodes_with_slow_disks_serve_a_load() -> None:
+def test_benchmark_runs_on_three_nodes_with_network_and_disk_delays() -> None:
     with deployed("redan", 3, ["--election-timeout-ms", "3000"], has_delays=True) as deployment:
         [series] = measured("lock", deployment)
     assert min(series["rates"]) > 0
 
 
-def test_wrong_data_after_a_load_is_noticed(redis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_benchmark_detects_wrong_data_after_workload(redis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("bench.apps.loads.POINTS", 8)
     with pytest.raises(RuntimeError, match="the data is wrong"):
         measured("leaderboard", redis)
 
 
-def test_only_steps_that_write_wait_for_a_replica() -> None:
+def test_benchmark_adds_waitaof_only_to_write_steps() -> None:
     def waits(name: str) -> int:
         return steps_file(LOADS[name].steps, waits_for_replica=True).count(b"WAITAOF")
 
     assert [waits(name) for name in ("lock", "sessions", "set-16", "get-16")] == [2, 1, 1, 0]
 
 
-def test_only_a_complete_run_replaces_the_result_that_documents_show() -> None:
+def test_benchmark_run_with_restricting_options_is_not_marked_complete() -> None:
     assert parse(["--rounds", "7"]).is_complete
     for arguments in (
         "--quick",
@@ -98,7 +98,7 @@ def test_only_a_complete_run_replaces_the_result_that_documents_show() -> None:
         assert not parse(arguments.split()).is_complete
 
 
-def test_ratios_are_medians_of_the_ratios_within_rounds() -> None:
+def test_benchmark_table_shows_median_of_per_round_ratios() -> None:
     rounds = {"redis": [100, 200, 400], "baseline": [45, 10, 100], "redan": [90, 20, 300]}
     common = {"load": "lock", "nodes": 3, "route": "all", "is_limited": False, "cpu_us": [7] * 3, "snapshots": 0}
     result = {"series": [common | {"product": product, "rates": rates} for product, rates in rounds.items()]}
@@ -108,7 +108,7 @@ def test_ratios_are_medians_of_the_ratios_within_rounds() -> None:
 
 
 @pytest.mark.slow
-def test_latency_is_measured_at_a_fifth_and_at_half_of_the_capacity(redis: Deployment) -> None:
+def test_benchmark_measures_latency_at_20_and_50_percent_of_capacity(redis: Deployment) -> None:
     [series] = measured("limiter", redis)
     capacity = sum(series["rates"]) / 2
     assert [each["rate"] / capacity for each in series["latency"].values()] == pytest.approx([0.2, 0.5], rel=0.01)
@@ -116,7 +116,7 @@ def test_latency_is_measured_at_a_fifth_and_at_half_of_the_capacity(redis: Deplo
 
 
 @pytest.mark.slow
-def test_jobs_that_wait_for_a_client_are_all_done_and_count_their_wait(redis: Deployment) -> None:
+def test_benchmark_latency_includes_time_that_jobs_spend_queued(redis: Deployment) -> None:
     # The only client needs at least 1 ms for each job, and about 100 are due within 1 ms.
     redis.require_ok(b"CONFIG SET hz 500")
     load = Load("Slow", (reading(("BLPOP missing 0.002", "*-1")),), clients=1)
@@ -126,7 +126,7 @@ def test_jobs_that_wait_for_a_client_are_all_done_and_count_their_wait(redis: De
     assert [place for place, ms in enumerate(latencies) if ms < place] == []
 
 
-def test_the_clients_of_a_limited_user_are_limited(redis: Deployment) -> None:
+def test_benchmark_clients_of_restricted_acl_user_receive_noperm(redis: Deployment) -> None:
     redis.require_ok(LIMITED_USER)
     with (
         driving(LOADS["set-1"], redis.ports("all"), waits_for_replica=False, is_limited=True) as driver,
@@ -135,7 +135,7 @@ def test_the_clients_of_a_limited_user_are_limited(redis: Deployment) -> None:
         driver.run(0.01)
 
 
-def test_redis_has_its_default_snapshots_and_they_are_counted(redis: Deployment) -> None:
+def test_benchmark_runs_redis_with_default_save_setting_and_counts_snapshots(redis: Deployment) -> None:
     before = redis.snapshots()
     with redis.client() as client:
         assert client.call(b"CONFIG", b"GET", b"save") == [b"save", b"3600 1 300 100 60 10000"]
@@ -145,7 +145,7 @@ def test_redis_has_its_default_snapshots_and_they_are_counted(redis: Deployment)
     assert redis.snapshots() == before + 1
 
 
-def test_a_baseline_runs_its_own_code(tmp_path: Path) -> None:
+def test_benchmark_baseline_runs_code_from_its_own_checkout(tmp_path: Path) -> None:
     (tmp_path / ".venv").symlink_to(sys.prefix)
     (tmp_path / "kvservice.py").write_text("print('baseline')")
     assert subprocess.check_output(optimised_redan(tmp_path), cwd=ROOT, timeout=30) == b"baseline\n"

@@ -1,4 +1,4 @@
-"""Every benchmark runs, small, and writes a result that the documents could be filled from. No times are asserted."""
+"""Every benchmark runs at a small size and writes a result that the docs can show. No timings are asserted."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def skip_without_bench_tools() -> None:
 
 
 @pytest.mark.parametrize("name", SUITES)
-def test_a_measurement_runs_and_can_be_shown(name: str, tmp_path: Path) -> None:
+def test_each_benchmark_script_runs_and_its_result_renders_as_table(name: str, tmp_path: Path) -> None:
     skip_without_redis()
     skip_without_bench_tools()
     if SUITES[name] is CLUSTER and not (shutil.which("etcd") and go_program()):
@@ -72,7 +72,7 @@ def numbers_of(figure: dict[str, Any]) -> list[float]:
 
 
 @pytest.mark.parametrize("section", ["commands", "connections", "million", "grpc"])
-def test_a_section_of_the_comparison_measures_both_servers_in_every_round(section: str, tmp_path: Path) -> None:
+def test_redis_comparison_benchmark_records_one_value_per_server_and_round(section: str, tmp_path: Path) -> None:
     skip_without_redis()
     command = [sys.executable, "-m", "bench", "--quick", "--rounds", "1", "--seconds", "0.05", "--only", section]
     figures = ran(command, tmp_path)["runs"][section]["figures"]
@@ -84,7 +84,7 @@ def test_a_section_of_the_comparison_measures_both_servers_in_every_round(sectio
         assert len(figure["redis"]["values"]) == (0 if only_ours else 1), figure["name"]
 
 
-def test_every_load_of_applications_runs_on_every_product_and_can_be_shown(tmp_path: Path) -> None:
+def test_every_application_benchmark_runs_on_every_product_and_renders(tmp_path: Path) -> None:
     skip_without_bench_tools()
     command = [sys.executable, "-m", "bench.apps", "--quick", "--baseline", str(ROOT), "--load", *LOADS, "first-script"]
     content = ran([*command, "--product", "redis", "valkey", "redan"], tmp_path)
@@ -98,7 +98,7 @@ def test_every_load_of_applications_runs_on_every_product_and_can_be_shown(tmp_p
         assert all("one client" in row for row in shown.splitlines() if "–" in row), "a figure is missing"
 
 
-def test_two_trees_are_compared_by_loads_in_turn(tmp_path: Path) -> None:
+def test_bench_pairs_reports_results_for_two_checkouts(tmp_path: Path) -> None:
     skip_without_redis()
     other = tmp_path / "other"
     other.symlink_to(ROOT)

@@ -1,4 +1,4 @@
-"""How figures become medians, ratios and tables, and that the documents show the results that are kept."""
+"""Tests of benchmark medians, ratios and tables, and that the docs show the stored results."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ Summary:
 """
 
 
-def test_the_output_of_redis_benchmark_is_read_with_its_far_percentile() -> None:
+def test_redis_benchmark_output_is_parsed_including_tail_percentile() -> None:
     assert read_output(OUTPUT) == (19607.84, 0.615, 1.423, 2.111, 2.303)
 
 
-def test_the_pushes_in_front_of_a_test_of_ranges_do_not_count() -> None:
+def test_redis_benchmark_parser_ignores_lpush_setup_before_lrange() -> None:
     pushes = OUTPUT.replace("SET", "LPUSH (needed to benchmark LRANGE)").replace("19607.84", "99999.99")
     assert read_output(pushes + OUTPUT).rate == 19607.84
 
 
-def test_output_that_cannot_be_read_is_shown_and_not_taken_for_zero() -> None:
+def test_unparsable_redis_benchmark_output_raises_error_with_its_message() -> None:
     with pytest.raises(RuntimeError, match="Connection refused"):
         read_output("", "Could not connect: Connection refused")
 
@@ -62,18 +62,18 @@ def one_figure(redis: list[float], redan: list[float]) -> dict[str, Any]:
     return figure
 
 
-def test_a_ratio_is_that_of_the_medians() -> None:
+def test_benchmark_ratio_is_computed_from_medians() -> None:
     figure = one_figure([100, 1, 110], [90, 88, 500])
     assert (figure["redis"]["median"], figure["redan"]["median"], figure["ratio"]) == (100, 90, 0.9)
 
 
-def test_a_figure_of_one_side_has_no_ratio() -> None:
+def test_benchmark_result_for_only_one_server_has_no_ratio() -> None:
     figure = one_figure([], [5])
     assert figure["ratio"] is None
     assert "–" in figure_table([figure])
 
 
-def test_figures_of_a_load_share_a_row() -> None:
+def test_benchmark_table_shows_throughput_and_latency_of_workload_in_one_row() -> None:
     figures = Figures()
     for load, value in (("SET", 100.0), ("GET", 200.0)):
         figures.add("redis", value, section="s", name=load, unit="requests/s")
@@ -85,13 +85,13 @@ def test_figures_of_a_load_share_a_row() -> None:
     assert lines[2:] == [["SET", "100 / 50", "0.5", "1 / 3"], ["GET", "200 / 100", "0.5", "1 / 3"]]
 
 
-def test_figures_of_loads_on_one_side_only_stand_alone() -> None:
+def test_benchmark_table_omits_comparison_when_only_redan_was_measured() -> None:
     figures = Figures()
     figures.add("redan", 5.0, section="s", name="Get", unit="operations/s")
     assert load_table(figures.as_json()).splitlines()[2].split() == ["|", "Get", "|", "5", "|"]
 
 
-def test_who_goes_first_alternates() -> None:
+def test_benchmark_alternates_which_server_runs_first() -> None:
     assert [in_turn(number)[0] for number in range(4)] == ["redis", "redan", "redis", "redan"]
 
 
@@ -107,34 +107,34 @@ def test_who_goes_first_alternates() -> None:
         (0.00012345, "0.000123"),
     ],
 )
-def test_numbers_are_spelled_with_three_digits(value: float, text: str) -> None:
+def test_benchmark_numbers_are_formatted_with_three_significant_digits(value: float, text: str) -> None:
     assert spelled(value) == text
 
 
-def test_significant_digits_and_percentiles_follow_their_definitions() -> None:
+def test_benchmark_rounding_and_percentile_helpers_return_expected_values() -> None:
     assert significant(123456, 2) == 120000
     assert [percentile(range(1, 101), percent) for percent in (0, 50, 99, 100)] == [1, 50, 99, 100]
 
 
-def test_the_largest_new_lag_is_that_of_the_highest_bucket_that_grew() -> None:
+def test_benchmark_reports_highest_grown_histogram_bucket_as_largest_lag() -> None:
     before = {0.001: 5.0, 0.01: 6.0, 1.0: 7.0, float("inf"): 7.0}
     assert largest_new_bucket(before, before) == 0
     assert largest_new_bucket(before, {0.001: 9.0, 0.01: 11.0, 1.0: 12.0, float("inf"): 12.0}) == 0.01
 
 
-def test_slots_move_no_more_keys_than_the_new_node_gets() -> None:
+def test_adding_node_moves_fewer_keys_with_slot_table_than_with_modulo_hashing() -> None:
     keys = [b"k%d" % number for number in range(2000)]
     assert moved(SCHEMES["slots and a table"], keys, 3) < 30
     assert moved(SCHEMES["hash modulo nodes"], keys, 3) > 60
 
 
-def test_options_that_make_no_sense_are_refused() -> None:
+def test_redis_comparison_benchmark_rejects_unknown_section() -> None:
     with pytest.raises(SystemExit) as refused:
         parse(["--only", "everything"])
     assert refused.value.code == 2
 
 
-def test_without_redis_the_comparison_says_what_is_missing(
+def test_redis_comparison_benchmark_reports_missing_redis_server(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent / "nowhere"))
@@ -142,7 +142,7 @@ def test_without_redis_the_comparison_says_what_is_missing(
     assert "redis-server" in capsys.readouterr().err
 
 
-def test_a_page_is_filled_between_its_marks_and_nowhere_else(tmp_path: Path) -> None:
+def test_benchmark_renderer_changes_page_only_between_figure_markers(tmp_path: Path) -> None:
     tables = [{"title": "Speeds", "head": ["who", "ns"], "rows": [["it", 12.0], ["that", None]]}]
     (tmp_path / "speed.json").write_text(json.dumps({"name": "speed", "environment": environment(), "tables": tables}))
     page = (
@@ -157,23 +157,23 @@ def test_a_page_is_filled_between_its_marks_and_nowhere_else(tmp_path: Path) -> 
     assert render.render_page(filled, tmp_path) == filled
 
 
-def test_results_by_row_become_a_table_with_a_column_for_each_figure() -> None:
+def test_benchmark_renderer_turns_nested_results_into_one_column_per_metric() -> None:
     content = {"name": "x", "environment": {}, "keys": 1000, "heap": {"new_key": {"ns": 5}}, "wheel": {"bytes": 7}}
     assert render.tables_of(content) == [
         {"title": "1,000 keys", "head": ["", "new key, ns", "bytes"], "rows": [["heap", 5, None], ["wheel", None, 7]]}
     ]
 
 
-def test_the_documents_show_the_results_that_are_kept() -> None:
+def test_docs_match_stored_benchmark_results() -> None:
     assert render.main(["--check"]) == 0, "run make bench-docs"
 
 
-def test_all_results_are_shown() -> None:
+def test_every_stored_benchmark_result_appears_in_docs() -> None:
     pages = "".join((ROOT / page).read_text() for page in render.PAGES)
     assert [path.stem for path in RESULTS.glob("*.json") if f"<!-- figures: {path.stem} " not in pages] == []
 
 
-def test_results_of_another_commit_are_named_with_it(tmp_path: Path) -> None:
+def test_benchmark_renderer_lists_results_measured_at_a_different_commit(tmp_path: Path) -> None:
     machine = environment() | {"busy_cores": 0}
     for name, commit in {"apps": "new", "backup": "old", "idle": "old"}.items():
         (tmp_path / f"{name}.json").write_text(json.dumps({"environment": machine | {"commit": commit}}))

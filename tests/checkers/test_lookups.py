@@ -26,7 +26,7 @@ def redis():
 
 
 @pytest.mark.parametrize("name", sorted(ARGUMENTS.keys() - LEFT_OUT))
-def test_a_command_that_succeeds_counts_the_same_lookups(redis, name):
+def test_successful_command_counts_same_keyspace_hits_and_misses_as_redis(redis, name):
     rng, ours = Random(name), InProcess()
     [kind] = KINDS.get(name, ("strings",))
     for _ in range(5):

@@ -1,4 +1,4 @@
-"""Each checker fails on a planted bug, and names it by the right kind of violation."""
+"""Each checker fails on an injected bug and reports the right kind of violation."""
 
 import pytest
 
@@ -14,10 +14,10 @@ LONGER_RUNS_S = (10, 30, 60)
 @pytest.fixture
 def failed_run(tmp_path):
     def make(checker, *, until_found=(), at_the_end=(), seconds=3, faults=(), **settings) -> Report:
-        """Search for a planted bug, and return the report of the first run that shows all the given kinds.
+        """Search for an injected bug, and return the report of the first run that shows all the given violations.
 
-        A run can wait for the violations in `until_found`. Those in `at_the_end` are found only when the whole history
-        is judged. A short history may happen to lack them, and then the search goes on with a longer run.
+        A run can continue until it sees the violations in `until_found`. Those in `at_the_end` are found only when the
+        whole history is checked. A short history may happen to lack them, so the search continues with a longer run.
         """
         if absent := tools.missing(tools.HISTORIES, *[tools.REDIS_SERVER] * (checker == "redis-comparison")):
             pytest.skip(absent)
@@ -38,14 +38,14 @@ def failed_run(tmp_path):
     return make
 
 
-def test_histories_find_stale_reads(failed_run):
+def test_history_checker_detects_stale_reads(failed_run):
     at_the_end = {"not linearizable", "not serializable"}
     failed_run(
         "histories", read_mode="stale", faults=("isolate-follower",), until_found={"stale read"}, at_the_end=at_the_end
     )
 
 
-def test_histories_find_lost_repeated_and_half_done_writes(failed_run):
+def test_history_checker_detects_lost_repeated_and_partial_writes(failed_run):
     at_once = {"wrong balances", "long write half done", "key expired late"}
     at_the_end = {"lost write", "write applied twice"}
     at_the_end |= {f"{name} {what} elements" for name in ("stream", "reliable queue") for what in ("loses", "repeats")}
@@ -53,31 +53,31 @@ def test_histories_find_lost_repeated_and_half_done_writes(failed_run):
     failed_run("histories", planted_bug=bug, uncompiled_nodes=3, until_found=at_once, at_the_end=at_the_end, seconds=5)
 
 
-def test_histories_find_keys_that_a_move_loses(failed_run):
+def test_history_checker_detects_keys_lost_during_slot_migration(failed_run):
     bug, kinds = "parcels_lose_the_first_string_of_a_slot", {"lost write", "wrong balances"}
     failed_run("histories", planted_bug=bug, shards=2, nodes=1, until_found=kinds, seconds=0)
 
 
-def test_a_stale_read_behind_a_late_reply_is_found(failed_run):
+def test_late_read_checker_detects_stale_read_after_delayed_reply(failed_run):
     kinds = {"stale read behind a late reply"}
     bug = "reads_join_proposed_entries"
     failed_run("late-reads", planted_bug=bug, faults=("pause-leader",), until_found=kinds)
 
 
-def test_the_comparison_with_redis_finds_an_exec_that_should_not_have_run(failed_run):
+def test_redis_comparison_checker_detects_exec_that_watch_should_have_aborted(failed_run):
     kinds = {"differs from Redis"}
     report = failed_run("redis-comparison", planted_bug="watch_sees_no_changes", until_found=kinds, seconds=0)
     assert any("instead of all replies" in text for _kind, text in report.violations)
 
 
-def test_equality_finds_what_a_snapshot_loses(failed_run):
+def test_replica_equality_checker_detects_ttls_lost_by_snapshot(failed_run):
     report = failed_run(
         "equality", planted_bug="snapshots_lose_deadlines", at_the_end={"keys differ after kill -9"}, seconds=1
     )
     assert "keys differ while running" not in report.kinds
 
 
-def test_coordination_finds_repeated_writes_old_tokens_and_lost_updates(failed_run):
+def test_coordination_checker_detects_repeated_writes_stale_tokens_and_lost_updates(failed_run):
     kinds = {"request id ran twice", "old token accepted", "lost update"}
     at_the_end = {"writes did not each count once"}
     failed_run(
@@ -85,16 +85,16 @@ def test_coordination_finds_repeated_writes_old_tokens_and_lost_updates(failed_r
     )
 
 
-def test_a_diverged_node_fails_the_run_whether_or_not_it_is_repaired(failed_run):
+def test_checker_run_fails_when_a_node_logs_divergence(failed_run):
     bug = "one_node_diverges"
     report = failed_run("coordination", planted_bug=bug, uncompiled_nodes=3, until_found={DEFECT_IN_LOG}, seconds=0)
     assert any("state_diverged" in defect for defect in report.defects)
 
 
-def test_shared_connections_find_a_reply_that_never_comes(failed_run):
+def test_shared_connection_checker_detects_missing_reply(failed_run):
     failed_run("shared-connections", planted_bug="long_replies_never_end", at_the_end={"no reply"})
 
 
-def test_shared_connections_find_lost_and_repeated_writes(failed_run):
+def test_shared_connection_checker_detects_lost_and_repeated_writes(failed_run):
     kinds = {"wrong reply", "lost write", "write applied twice"}
     failed_run("shared-connections", planted_bug="writes_go_wrong", uncompiled_nodes=3, at_the_end=kinds)

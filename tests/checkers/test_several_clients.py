@@ -45,7 +45,7 @@ def converse(node, seeds):
 
 
 @pytest.mark.parametrize("seeds", [range(24), pytest.param(range(24, 150), marks=pytest.mark.nightly)], ids=str)
-def test_clients_of_a_single_node_cannot_tell_it_from_redis(tmp_path, seeds):
+def test_random_multi_client_commands_on_single_node_behave_as_on_redis(tmp_path, seeds):
     with NodeProcess(tmp_path, *OPTIONS) as node:
         converse(node, seeds)
 
@@ -60,7 +60,7 @@ def test_clients_of_a_single_node_cannot_tell_it_from_redis(tmp_path, seeds):
         ("acl_log_never_merges", r"^ACL LOG "),
     ],
 )
-def test_a_planted_difference_is_found(tmp_path, bug, difference):
+def test_multi_client_comparison_with_redis_detects_injected_bug(tmp_path, bug, difference):
     clock = tmp_path / "clock"
     clock.write_bytes(bytes(8))
     node = NodeProcess(tmp_path, *OPTIONS)
@@ -72,6 +72,6 @@ def test_a_planted_difference_is_found(tmp_path, bug, difference):
     assert re.search(difference, str(found.value), re.MULTILINE), found.value
 
 
-def test_every_tolerated_difference_is_stated():
+def test_every_difference_from_redis_tolerated_by_checker_is_documented():
     page = " ".join((ROOT / "docs" / "differences.md").read_text().split())
     assert [words for words in STATED.values() if words not in page] == []

@@ -1,4 +1,4 @@
-"""The wrong clock of a checked node is wrong for Redan, and for nothing else."""
+"""The checkers' clock skew affects only Redan's own code, not the deadlines of gRPC."""
 
 import struct
 import subprocess
@@ -14,7 +14,7 @@ print(round((time.time() - true_time()) / 3600), round((_timeout_to_deadline(0) 
 """
 
 
-def test_a_clock_that_is_behind_does_not_put_the_deadlines_of_grpc_into_the_past(tmp_path):
+def test_injected_backward_clock_skew_does_not_expire_outgoing_grpc_deadlines(tmp_path):
     clock = tmp_path / "clock"
     clock.write_bytes(struct.pack("q", -3600 * 10**9))
     command = [sys.executable, "-c", PROGRAM, Path(__file__).with_name("start_node.py"), clock]
@@ -43,7 +43,7 @@ asyncio.run(main())
 """
 
 
-def test_a_clock_that_is_ahead_does_not_take_the_time_of_an_incoming_call(tmp_path):
+def test_injected_forward_clock_skew_does_not_shorten_incoming_grpc_deadlines(tmp_path):
     clock = tmp_path / "clock"
     clock.write_bytes(struct.pack("q", 3600 * 10**9))
     command = [sys.executable, "-c", SERVER, Path(__file__).with_name("start_node.py"), clock]

@@ -1,4 +1,4 @@
-"""Short runs of each checker. `python -m tests.checkers` makes long ones, with all faults in each."""
+"""Short runs of each checker. `python -m tests.checkers` performs long runs, each with all faults."""
 
 import pytest
 
@@ -38,11 +38,11 @@ def test_histories_are_linearizable_while_shards_are_added_and_removed_under_fau
     assert_passes(Plan("histories", 8, ("kill-leader", "isolate-leader"), seed=7, shards=2))
 
 
-def test_reads_behind_a_late_reply_are_not_stale():
+def test_reads_after_delayed_reply_are_not_stale_when_leader_pauses():
     assert_passes(Plan("late-reads", 8, ("pause-leader",), seed=6))
 
 
-def test_random_pipelines_are_answered_as_redis_answers_them():
+def test_random_pipelines_return_same_replies_as_redis_under_faults():
     faults = ("transfer", "restart-leader", "reset-links")
     assert_passes(Plan("redis-comparison", 12, faults, seed=3, uncompiled_nodes=1), tools.REDIS_SERVER)
 
@@ -51,7 +51,7 @@ def test_replicas_are_equal_after_restarts_and_a_restore():
     assert_passes(Plan("equality", 10, ("restart-follower", "kill-leader", "wipe"), seed=4, uncompiled_nodes=1))
 
 
-def test_leases_locks_request_ids_and_versions_keep_their_promises():
+def test_leases_locks_request_ids_and_versions_stay_correct_under_faults():
     assert_passes(Plan("coordination", 12, ("pause-leader", "kill-leader", "isolate-follower"), seed=5))
 
 

@@ -1,4 +1,4 @@
-"""What makes a run fail besides a violation, and what a long run covers. No node is started here."""
+"""Tests of what fails a checker run besides a violation, and of what a long run covers. No node is started."""
 
 import json
 from collections import Counter
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.checkers
         ({"reads": 50, "writes": 1}, {"wipe": 9}, {"too few faults"}),
     ],
 )
-def test_a_run_that_did_too_little_fails(tmp_path, operations, faults, kinds):
+def test_checker_run_fails_with_too_few_operations_or_faults(tmp_path, operations, faults, kinds):
     plan = Plan("histories", 10, ("wipe", "transfer"), seed=1)
     report = Report(plan, tmp_path, 10, Counter(operations), Counter(faults), digests={"n1": "a", "n2": "a"})
     report.require_effort({"reads": 5, "writes": 0})
@@ -35,18 +35,18 @@ def test_a_run_that_did_too_little_fails(tmp_path, operations, faults, kinds):
 
 
 @pytest.mark.parametrize("digests", [{}, {"n1": "a", "n2": "b"}])
-def test_a_run_without_equal_digests_fails(tmp_path, digests):
+def test_checker_run_fails_when_node_digests_are_missing_or_differ(tmp_path, digests):
     assert not Report(Plan("histories", 10, (), seed=1), tmp_path, digests=digests).passed
 
 
 @pytest.mark.parametrize("event", ["state_diverged", "serving_stopped", "repair_started", "repair_finished"])
-def test_containment_and_repair_are_defects_at_any_log_level(event):
+def test_checker_treats_divergence_and_repair_events_as_defects_at_any_log_level(event):
     assert is_defect(json.dumps({"level": "info", "event": event}))
     assert not is_defect(json.dumps({"level": "error", "event": event}), may_diverge=True)
     assert is_defect(json.dumps({"level": "error", "event": "command_defect"}), may_diverge=True)
 
 
-def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
+def test_checker_treats_logged_errors_and_crashes_as_defects_unless_caused_by_fault():
     removed = json.dumps({"level": "error", "event": "removed_from_cluster"})
     assert is_defect(json.dumps({"level": "error", "event": "command_defect"}))
     assert is_defect("Fatal Python error: Segmentation fault")
@@ -55,12 +55,12 @@ def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
     assert not is_defect(json.dumps({"level": "warning", "event": "peer_lost"}))
 
 
-def test_a_long_run_has_every_checker_in_every_setup_with_every_fault():
+def test_long_checker_run_covers_every_checker_setup_and_fault():
     assert len(set(pair_up(list(CHECKERS), list(SETUPS), 36))) == len(CHECKERS) * len(SETUPS)
     assert {*choose_faults(FAULT_S * len(FAULTS), 12, Counter(), Random(1)), "clock"} == set(FAULTS)
 
 
-def test_short_runs_share_all_faults_among_them():
+def test_short_checker_runs_together_cover_all_faults():
     so_far = Counter()
     for runs_left in (4, 3, 2, 1):
         so_far.update(choose_faults(5, runs_left, so_far, Random(runs_left)))
@@ -76,7 +76,7 @@ def test_short_runs_share_all_faults_among_them():
         ("EXECABORT Transaction discarded because of previous errors.", False),
     ],
 )
-def test_only_errors_that_a_fault_causes_excuse_a_difference_from_redis(text, is_excused):
+def test_redis_comparison_checker_tolerates_only_errors_caused_by_faults(text, is_excused):
     assert is_caused_by_a_fault(ErrorReply(text)) is is_excused
 
 
@@ -93,5 +93,5 @@ def test_only_errors_that_a_fault_causes_excuse_a_difference_from_redis(text, is
         (ErrorReply("CLUSTERDOWN"), [b"a"], ["refused write applied"]),
     ],
 )
-def test_a_write_on_a_shared_connection_must_be_stored_as_its_reply_says(reply, stored, kinds):
+def test_shared_connection_checker_reports_stored_data_that_contradicts_reply(reply, stored, kinds):
     assert [kind for kind, _text in violations_of(Caller("key", {b"a": reply}), stored)] == kinds

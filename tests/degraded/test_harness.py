@@ -27,7 +27,7 @@ def as_root(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(("answers_s", "pause_s"), [([], 10), ([5, 17], 7), ([19, 11], 8), ([11, 25], 9)])
-def test_a_pause_also_counts_at_either_end_of_the_period(answers_s: list[int], pause_s: int) -> None:
+def test_longest_write_pause_includes_gaps_at_start_and_end_of_period(answers_s: list[int], pause_s: int) -> None:
     assert longest_pause_s([Write(0, b"key", 0, answered_s) for answered_s in answers_s], 10, 20) == pause_s
 
 
@@ -35,14 +35,18 @@ def test_a_pause_also_counts_at_either_end_of_the_period(answers_s: list[int], p
     ("arguments", "error"),
     [("typo", "no such situation"), ("--skip typo", "no such situation"), ("overload --side etcd", "nothing to run")],
 )
-def test_a_wrong_selection_is_refused(arguments: str, error: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_degraded_cluster_runner_rejects_unknown_or_empty_scenario_selection(
+    arguments: str, error: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit):
         parse(arguments.split())
     assert error in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_separate_runs_fill_one_table_and_keep_their_origins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_separate_degraded_cluster_runs_merge_into_one_table_with_their_commits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     machine = report.environment()
     monkeypatch.setattr(report, "RESULTS", tmp_path)
     monkeypatch.setattr(report, "environment", machine.copy)
@@ -57,7 +61,7 @@ def test_separate_runs_fill_one_table_and_keep_their_origins(tmp_path: Path, mon
 @pytest.mark.nightly
 @pytest.mark.usefixtures("as_root")
 @pytest.mark.parametrize("call", ["fsync(1)", "fdatasync(1)", "pwritev(1, [b'x'], 0, os.RWF_DSYNC)"])
-def test_a_hung_disk_holds_each_kind_of_sync_until_the_fault_ends(call: str, tmp_path: Path) -> None:
+def test_injected_disk_hang_blocks_each_kind_of_sync_until_fault_ends(call: str, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "control")
     with (tmp_path / "file").open("wb") as file, disk.slow(TIMEOUT_S):
         program = subprocess.Popen([*disk.wrapper, sys.executable, "-c", f"import os; os.{call}"], stdout=file)
@@ -69,7 +73,7 @@ def test_a_hung_disk_holds_each_kind_of_sync_until_the_fault_ends(call: str, tmp
 
 @pytest.mark.nightly
 @pytest.mark.usefixtures("as_root")
-def test_a_slow_disk_that_has_delayed_nothing_is_an_error(tmp_path: Path) -> None:
+def test_slow_disk_fault_raises_error_if_it_delayed_no_sync(tmp_path: Path) -> None:
     disk = Disk(tmp_path / "control")
     with pytest.raises(NoEffectError), disk.slow(1):
         subprocess.run([*disk.wrapper, "true"], check=True)
@@ -78,7 +82,7 @@ def test_a_slow_disk_that_has_delayed_nothing_is_an_error(tmp_path: Path) -> Non
 @pytest.mark.nightly
 @pytest.mark.usefixtures("as_root")
 @pytest.mark.parametrize("side", ["redan", "etcd"])
-def test_a_lost_write_an_exit_and_an_election_are_reported(side: str) -> None:
+def test_degraded_cluster_trial_reports_lost_write_node_exit_and_election(side: str) -> None:
     def go_wrong(trial: Trial) -> None:
         trial.cluster.delete(trial.leader, trial.writes[0].key)
         trial.cluster.kill(trial.leader)

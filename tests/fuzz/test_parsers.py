@@ -70,7 +70,7 @@ def fuzz(name: str, inputs: Sequence[bytes], is_accepted: Callable[[bytes], obje
 
 
 @needs_compiled
-def test_resp_is_answered_by_the_compiled_front_as_by_python():
+def test_fuzzed_resp_input_gets_same_replies_from_compiled_and_python_servers():
     names = {"s": "s", "l": "l", "z": "z", "h": "h", "n": 7}
     lines = [line.format(**names).encode().split() for line in (*test_front_twin.WRITES, *test_front_twin.READS)]
     inputs = [encode_commands(lines[at : at + count]) for at in range(len(lines)) for count in (1, 3)]
@@ -101,7 +101,7 @@ def test_resp_is_answered_by_the_compiled_front_as_by_python():
         nodes[0].close()
 
 
-def test_dump_payloads():
+def test_fuzzed_dump_payloads_are_restored_or_rejected_cleanly():
     keys = InProcess()
 
     def is_restored(body: bytes) -> bool:
@@ -114,7 +114,7 @@ def test_dump_payloads():
     fuzz("DUMP", bodies, is_restored)
 
 
-def test_rdb_files():
+def test_fuzzed_rdb_files_are_imported_or_rejected_cleanly():
     keys, spec = InProcess(), TABLE.find_any(importing.KEYS)
     # A checksum of zero is not checked.
     inputs = [path.read_bytes()[:-8] + bytes(8) for path in sorted(FILES.glob("*.rdb"))]
@@ -139,7 +139,7 @@ def test_rdb_files():
     fuzz("RDB", [content for content in inputs if len(content) < INPUT_BYTES_MAX], is_imported)
 
 
-def test_protobuf_between_nodes():
+def test_fuzzed_peer_messages_decode_the_same_as_with_protobuf_library():
     rng = Random(0)
     inputs = [wire.encode_request([test_wire_compiled.message(rng) for _ in range(2)]) for _ in range(100)]
 
@@ -154,7 +154,7 @@ def test_protobuf_between_nodes():
     fuzz("protobuf of peers", inputs, is_decoded)
 
 
-def test_protobuf_of_get_and_set():
+def test_fuzzed_grpc_get_and_set_requests_cause_no_internal_error():
     node = SteppedNode(has_front=False, grpc_addr=HostPort("127.0.0.1", 0), maxmemory=1 << 26)
     requests = [request for _method, request in test_fast_path.REQUESTS.values()]
     inputs = [request if isinstance(request, bytes) else request.SerializeToString() for request in requests]
@@ -172,7 +172,7 @@ def test_protobuf_of_get_and_set():
         fuzz("protobuf of Get and Set", inputs, is_answered)
 
 
-def test_log_frames():
+def test_fuzzed_wal_segment_recovers_a_prefix_or_raises_storage_error():
     records = [entry(index, 30 * index) for index in range(1, 9)]
     disk = log_of(*records)
     [path] = segment_paths(disk)
@@ -216,7 +216,7 @@ return pcall(string.find, text, pattern)
 
 
 @needs_compiled
-def test_lua_codecs():
+def test_fuzzed_input_does_not_crash_lua_cjson_cmsgpack_or_struct():
     engine = engine_with("compiled")
     inputs = [evaluate(engine, f"return {encode}({DOCUMENT})") for encode in ("cjson.encode", "cmsgpack.pack")] * 3
     inputs += [b'["\\ud83d\\ude00\\u00e9", 1e308, -0.1E-5, null]', b">I2i8bsc0!4dxf"]
@@ -224,7 +224,7 @@ def test_lua_codecs():
 
 
 @needs_compiled
-def test_lua_patterns():
+def test_fuzzed_patterns_do_not_crash_lua_string_matching():
     engine, rng = engine_with("compiled"), Random(0)
     inputs = ["".join(rng.choices(PATTERN_PARTS, k=4)).encode("latin-1") for _ in range(500)]
     fuzz("Lua's patterns", inputs, lambda data: evaluate(engine, PATTERNS, data))

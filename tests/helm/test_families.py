@@ -9,7 +9,7 @@ from tests.helm.charts import one
 
 
 @pytest.mark.parametrize("plane", PLANES)
-def test_chart_and_image_listen_on_both_families(plane: str) -> None:
+def test_helm_chart_and_docker_image_listen_on_ipv4_and_ipv6(plane: str) -> None:
     name = f"REDAN_{plane.upper()}_ADDR"
     (container,) = one("StatefulSet")["spec"]["template"]["spec"]["containers"]
     (address,) = [variable["value"] for variable in container["env"] if variable["name"] == name]

@@ -1,4 +1,4 @@
-"""What the chart makes of the objects that it finds in the cluster. Here a file stands in for Helm's `lookup`."""
+"""Tests of how the chart handles objects that already exist in the cluster. A file replaces Helm's `lookup`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OLD_SETTINGS = {"data": {"redan.toml": 'maxmemory = "1gb"\n', "start.py": "pass\
 
 
 def upgrade(folder: Path, installed: dict[str, Manifest], values: str) -> tuple[int, str]:
-    """Render the chart in a cluster that has these objects, by their kinds."""
+    """Render the chart as if the cluster had the `installed` objects, which are keyed by kind."""
     chart = shutil.copytree(CHART, folder / "redan")
     (chart / "installed.yaml").write_text(yaml.safe_dump(installed))
     template = chart / "templates" / "_installed.tpl"
@@ -37,7 +37,7 @@ def upgrade(folder: Path, installed: dict[str, Manifest], values: str) -> tuple[
         ("persistence.enabled=false", "persistence.enabled"),
     ],
 )
-def test_other_volumes_are_refused_before_any_hook_runs(values: str, words: str, tmp_path: Path) -> None:
+def test_helm_upgrade_rejects_changed_volume_settings(values: str, words: str, tmp_path: Path) -> None:
     code, text = upgrade(tmp_path, {"StatefulSet": one("StatefulSet")}, values)
     assert (bool(code), words in text) == (bool(words), True), text
 
@@ -46,7 +46,7 @@ def test_other_volumes_are_refused_before_any_hook_runs(values: str, words: str,
     ("annotation", "update", "is_kept"),
     [("checksum/settings", "a", True), ("redan/settings", "b", True), ("redan/settings", "a", False)],
 )
-def test_the_settings_of_an_earlier_chart_stay_as_long_as_its_pods(
+def test_helm_upgrade_keeps_old_settings_configmap_while_old_pods_exist(
     annotation: str, update: str, is_kept: bool, tmp_path: Path
 ) -> None:
     stateful_set = one("StatefulSet") | {"status": {"currentRevision": "a", "updateRevision": update}}
@@ -58,6 +58,6 @@ def test_the_settings_of_an_earlier_chart_stay_as_long_as_its_pods(
 
 
 @pytest.mark.parametrize("phase", ["Pending", "Bound"])
-def test_a_first_backup_runs_only_until_the_claim_is_bound(phase: str, tmp_path: Path) -> None:
+def test_helm_chart_renders_first_backup_job_only_until_volume_claim_is_bound(phase: str, tmp_path: Path) -> None:
     code, text = upgrade(tmp_path, {"PersistentVolumeClaim": {"status": {"phase": phase}}}, "backup.enabled=true")
     assert (code, "first-backup" in text) == (0, phase == "Pending")

@@ -1,4 +1,4 @@
-"""What the chart asks of Kubernetes, each a rule that others have paid for."""
+"""Tests of the Kubernetes objects that the Helm chart renders. Each rule avoids a mistake known from other charts."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def node(*options: str) -> dict[str, Any]:
     return container
 
 
-def test_scaling_replaces_no_pod() -> None:
+def test_helm_replica_count_change_leaves_pod_template_unchanged() -> None:
     three, five = (one("StatefulSet", "--set", f"replicaCount={count}") for count in (3, 5))
     assert (three["spec"]["replicas"], five["spec"]["replicas"]) == (3, 5)
     assert three["spec"]["template"] == five["spec"]["template"]
@@ -40,7 +40,7 @@ def test_scaling_replaces_no_pod() -> None:
     assert one("ConfigMap", "--set", "replicaCount=5", ends="-replicas")["data"] == {"replicas": "5"}
 
 
-def test_other_settings_do_replace_the_pods() -> None:
+def test_helm_settings_change_alters_pod_annotations_so_pods_are_replaced() -> None:
     annotations = [
         one("StatefulSet", "--set", f"settings.maxmemory={size}")["spec"]["template"]["metadata"]["annotations"]
         for size in ("1gb", "2gb")
@@ -49,7 +49,7 @@ def test_other_settings_do_replace_the_pods() -> None:
 
 
 @pytest.mark.parametrize(("replicas", "away"), [(3, 1), (5, 2), (7, 3)])
-def test_evictions_leave_a_majority(replicas: int, away: int) -> None:
+def test_helm_pod_disruption_budget_keeps_a_majority_available(replicas: int, away: int) -> None:
     budget = one("PodDisruptionBudget", "--set", f"replicaCount={replicas}")
     # Kubernetes rounds up, and takes the number of pods from the StatefulSet.
     assert replicas - math.ceil(replicas * int(budget["spec"]["minAvailable"].removesuffix("%")) / 100) == away
@@ -58,11 +58,11 @@ def test_evictions_leave_a_majority(replicas: int, away: int) -> None:
     assert budget["spec"]["selector"]["matchLabels"].items() <= labels.items()
 
 
-def test_a_single_node_may_be_evicted() -> None:
+def test_helm_chart_renders_no_disruption_budget_for_single_node() -> None:
     assert [found["kind"] for found in manifests("--set", "replicaCount=1") if "Budget" in found["kind"]] == []
 
 
-def test_pods_start_together_and_are_found_before_they_are_ready() -> None:
+def test_helm_pods_start_in_parallel_and_peer_service_publishes_unready_pods() -> None:
     spec = one("StatefulSet")["spec"]
     assert spec["podManagementPolicy"] == "Parallel"
     assert spec["minReadySeconds"] == 10
@@ -81,7 +81,7 @@ POD_NAME = "statefulset.kubernetes.io/pod-name"
     ("value", "count"),
     [("replicaCount=1", 7), ("replicaCount=7", 7), ("podServices=null", 7), ("podServices.enabled=false", 0)],
 )
-def test_each_possible_node_has_an_alias_whose_address_never_changes(value: str, count: int) -> None:
+def test_helm_chart_gives_each_possible_pod_a_service_with_stable_address(value: str, count: int) -> None:
     services = [found for found in manifests("--set", value) if found["kind"] == "Service"]
     of_pods = {found["metadata"]["name"]: found["spec"] for found in services if POD_NAME in found["spec"]["selector"]}
     assert sorted(of_pods) == [f"keys-redan-{ordinal}" for ordinal in range(count)]
@@ -94,7 +94,7 @@ def test_each_possible_node_has_an_alias_whose_address_never_changes(value: str,
     assert domains == ([f"{DOMAIN.partition('.')[2]}."] if count else [])
 
 
-def test_services_lead_to_the_nodes_and_to_nobody_else() -> None:
+def test_helm_services_select_only_node_pods() -> None:
     for name in CI_FILES:
         objects = manifests(*ci_options(name))
         pods = [
@@ -113,7 +113,7 @@ def test_services_lead_to_the_nodes_and_to_nobody_else() -> None:
                     assert not manifest["spec"]["selector"].items() <= theirs.items()
 
 
-def test_ports_have_names_that_say_their_protocol() -> None:
+def test_helm_port_names_identify_their_protocol() -> None:
     ports = {port["name"]: port["containerPort"] for port in node()["ports"]}
     assert ports == {"resp": 6379, "grpc-client": 7400, "grpc-peer": 7401, "http-admin": 7402}
     clients = {port["name"]: port for port in one("Service", ends="keys-redan")["spec"]["ports"]}
@@ -121,17 +121,17 @@ def test_ports_have_names_that_say_their_protocol() -> None:
     assert clients["grpc-client"]["appProtocol"] == "kubernetes.io/h2c"
 
 
-def test_nodes_are_known_by_names_and_not_by_addresses() -> None:
+def test_helm_nodes_advertise_dns_names_instead_of_ip_addresses() -> None:
     environment = {variable["name"]: variable for variable in node()["env"]}
     assert environment["REDAN_NAME"]["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name"
     for plane, port in (("RESP", 6379), ("GRPC", 7400), ("PEER", 7401)):
         assert environment[f"REDAN_ADVERTISE_{plane}_ADDR"]["value"] == f"$(REDAN_NAME).{DOMAIN}:{port}"
-    # $(REDAN_NAME) is filled in only from variables that stand before.
+    # Kubernetes expands $(REDAN_NAME) only if that variable is defined earlier in the list.
     names = [variable["name"] for variable in node()["env"]]
     assert names.index("REDAN_NAME") == 0
 
 
-def test_probes_ask_the_admin_port_what_they_mean() -> None:
+def test_helm_probes_use_matching_health_endpoints_on_admin_port() -> None:
     container = node()
     probes = {name: container[f"{name}Probe"] for name in ("startup", "liveness", "readiness")}
     paths = {name: (probe["httpGet"]["path"], probe["httpGet"]["port"]) for name, probe in probes.items()}
@@ -143,7 +143,7 @@ def test_probes_ask_the_admin_port_what_they_mean() -> None:
     assert probes["startup"]["periodSeconds"] * probes["startup"]["failureThreshold"] >= 3600
 
 
-def test_the_grace_period_is_the_sum_of_what_a_stop_may_take() -> None:
+def test_helm_termination_grace_period_is_sum_of_shutdown_phases() -> None:
     options = ("--set", "shutdown.waitSeconds=7,shutdown.drainSeconds=20,shutdown.snapshotSeconds=100")
     spec = one("StatefulSet", *options)["spec"]["template"]["spec"]
     assert spec["terminationGracePeriodSeconds"] == 127
@@ -152,7 +152,7 @@ def test_the_grace_period_is_the_sum_of_what_a_stop_may_take() -> None:
     assert {"name": "REDAN_SHUTDOWN_TIMEOUT_SECONDS", "value": "20"} in container["env"]
 
 
-def test_every_pod_is_restricted() -> None:
+def test_every_helm_pod_has_restricted_security_context() -> None:
     seen = set()
     for manifest in all_ci_manifests():
         if (spec := pod_spec_of(manifest)) is None:
@@ -174,12 +174,12 @@ def test_every_pod_is_restricted() -> None:
     assert seen == {"Pod", "Job", "CronJob", "StatefulSet"}
 
 
-def test_nothing_but_data_and_tmp_can_be_written() -> None:
+def test_helm_node_container_mounts_only_data_and_tmp_as_writable() -> None:
     writable = {mount["mountPath"] for mount in node()["volumeMounts"] if not mount.get("readOnly")}
     assert writable == {"/data", "/tmp"}
 
 
-def test_volumes_outlive_the_release_and_the_scaling() -> None:
+def test_helm_volume_claims_are_retained_after_uninstall_and_scale_down() -> None:
     spec = one("StatefulSet")["spec"]
     assert spec["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Retain", "whenScaled": "Retain"}
     assert spec["volumeClaimTemplates"][0]["metadata"]["name"] == "data"
@@ -191,7 +191,7 @@ def test_volumes_outlive_the_release_and_the_scaling() -> None:
 @pytest.mark.parametrize(
     ("how", "wanted"), [("soft", ["ScheduleAnyway"] * 2), ("hard", ["DoNotSchedule"] * 2), ("none", [])]
 )
-def test_nodes_are_spread_over_machines_and_zones(how: str, wanted: list[str]) -> None:
+def test_helm_chart_spreads_nodes_over_machines_and_zones_as_configured(how: str, wanted: list[str]) -> None:
     spec = one("StatefulSet", "--set", f"spread.machines={how},spread.zones={how}")["spec"]["template"]["spec"]
     spread = spec.get("topologySpreadConstraints", [])
     assert [constraint["whenUnsatisfiable"] for constraint in spread] == wanted
@@ -199,7 +199,7 @@ def test_nodes_are_spread_over_machines_and_zones(how: str, wanted: list[str]) -
     assert {constraint["topologyKey"] for constraint in spread} == keys
 
 
-def test_only_nodes_of_the_release_reach_the_port_between_nodes() -> None:
+def test_helm_network_policy_opens_peer_port_only_to_nodes_and_check_hook() -> None:
     policy = one("NetworkPolicy")["spec"]
     labels = one("StatefulSet")["spec"]["template"]["metadata"]["labels"]
     assert policy["podSelector"]["matchLabels"].items() <= labels.items()
@@ -209,12 +209,12 @@ def test_only_nodes_of_the_release_reach_the_port_between_nodes() -> None:
     selected = check["podSelector"]["matchLabels"].items()
     assert selected <= one("Pod", ends="-check")["metadata"]["labels"].items()
     assert not selected <= one("Job", ends="-secrets")["spec"]["template"]["metadata"]["labels"].items()
-    # They ask each other for the members before they start, whoever else may be a client.
+    # Nodes ask each other for the member list before they start, regardless of which other clients are allowed.
     assert {"port": "grpc-client"} in rules[0]["ports"]
     assert all(rule["ports"] for rule in policy["ingress"]), "a rule without ports would open all of them"
 
 
-def test_clients_and_scrapers_can_be_named() -> None:
+def test_helm_network_policy_allows_configured_client_and_monitoring_namespaces() -> None:
     policy = one("NetworkPolicy", *ci_options("five-nodes-over-zones-values.yaml"))["spec"]
     by_port = {rule["ports"][0]["port"]: rule["from"] for rule in policy["ingress"]}
     assert by_port["resp"][1:] == [{"namespaceSelector": {"matchLabels": {"team": "web"}}}]
@@ -222,7 +222,7 @@ def test_clients_and_scrapers_can_be_named() -> None:
     assert by_port["http-admin"] == [{"namespaceSelector": {"matchLabels": monitoring}}]
 
 
-def test_a_secret_of_the_operator_is_used_and_none_is_made() -> None:
+def test_helm_chart_uses_existing_secrets_and_creates_none() -> None:
     options = ci_options("five-nodes-over-zones-values.yaml")
     kinds = {manifest["kind"] for manifest in manifests(*options)}
     assert not kinds & {"Job", "Role", "RoleBinding", "Secret"}
@@ -234,20 +234,20 @@ def test_a_secret_of_the_operator_is_used_and_none_is_made() -> None:
     assert volumes["peer-tls"]["secret"]["secretName"] == "redan-peers"
 
 
-def test_no_render_holds_a_secret_or_any_chance() -> None:
+def test_helm_render_contains_no_secrets_and_no_random_values() -> None:
     for name in CI_FILES:
         assert "Secret" not in {manifest["kind"] for manifest in manifests(*ci_options(name))}
     templates = "".join(path.read_text() for path in (CHART / "templates").rglob("*") if path.is_file())
     for function in ("rand", "genPrivateKey", "genSelfSignedCert", "uuidv4", "now", "IsInstall", "IsUpgrade"):
         assert f"{function} " not in templates.replace(f"is {function} ", ""), function
     assert "Release.Revision" not in templates
-    # `helm template` sees no cluster, so only these, which no pod depends on, may be read from it.
+    # `helm template` cannot see the cluster, so the chart may look up only these objects, which no pod depends on.
     assert templates.count("lookup ") == 1
     read = set(re.findall(r'"redan.installedObject" \(list \S+ "\S+" "(\w+)"', templates))
     assert read == {"StatefulSet", "ConfigMap", "PersistentVolumeClaim"}
 
 
-def test_the_job_that_makes_the_secrets_may_create_secrets_and_nothing_else() -> None:
+def test_helm_secret_job_has_permission_only_to_create_secrets() -> None:
     role = one("Role")
     assert role["rules"] == [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["create"]}]
     weights = {
@@ -258,7 +258,7 @@ def test_the_job_that_makes_the_secrets_may_create_secrets_and_nothing_else() ->
     assert weights["Role"] < weights["RoleBinding"]
 
 
-def test_the_number_of_nodes_changes_no_object_but_those_that_count() -> None:
+def test_helm_replica_count_changes_only_objects_that_depend_on_it() -> None:
     def by_name(count: int) -> dict[str, Manifest]:
         options = (*ci_options("monitoring-values.yaml"), "--set", f"replicaCount={count}")
         return {f"{found['kind']}/{found['metadata']['name']}": found for found in manifests(*options)}
@@ -273,7 +273,7 @@ def test_the_number_of_nodes_changes_no_object_but_those_that_count() -> None:
     }
 
 
-def test_names_in_lists_that_helm_4_merges_are_unique() -> None:
+def test_helm_pods_have_no_duplicate_env_vars_ports_mounts_or_volumes() -> None:
     for manifest in all_ci_manifests():
         if (spec := pod_spec_of(manifest)) is None:
             continue
@@ -287,7 +287,7 @@ def test_names_in_lists_that_helm_4_merges_are_unique() -> None:
         assert len(names) == len(set(names))
 
 
-def test_long_names_leave_room_for_what_is_hung_on_them() -> None:
+def test_helm_chart_truncates_long_names_to_fit_kubernetes_limits() -> None:
     options = ("--set", f"fullnameOverride={'n' * 60}", *ci_options("monitoring-values.yaml"))
     options += ("--set", "backup.enabled=true,peerTls.issuedBy=certManager,clientTls.issuedBy=certManager")
     text = rendered("helm4", *options)
@@ -297,7 +297,7 @@ def test_long_names_leave_room_for_what_is_hung_on_them() -> None:
         assert len(manifest["metadata"]["name"]) <= bound, manifest["metadata"]["name"]
 
 
-def test_the_dashboard_and_the_rules_are_as_they_stand_in_the_folder() -> None:
+def test_helm_chart_renders_dashboard_unchanged_and_alerts_with_runbook_urls() -> None:
     options = ci_options("monitoring-values.yaml")
     dashboard = json.loads(one("ConfigMap", *options, ends="-dashboard")["data"]["redan.json"])
     assert dashboard == json.loads((CHART / "files" / "dashboard.json").read_text(encoding="utf-8"))
@@ -309,7 +309,7 @@ def test_the_dashboard_and_the_rules_are_as_they_stand_in_the_folder() -> None:
         assert rule["annotations"]["runbook_url"].startswith("https://docs.example.com/redan/trouble#")
 
 
-def test_every_alert_leads_to_a_chapter_that_is_there() -> None:
+def test_every_prometheus_alert_links_to_an_existing_runbook_section() -> None:
     trouble = (CHART.parents[1] / "docs" / "trouble.md").read_text(encoding="utf-8")
     headings = re.findall(r"^##+ (.+)$", trouble, re.MULTILINE)
     anchors = {"#" + re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
@@ -317,7 +317,7 @@ def test_every_alert_leads_to_a_chapter_that_is_there() -> None:
     assert {rule["annotations"]["runbook"] for rule in group["rules"]} <= anchors
 
 
-def test_whoever_wants_no_password_is_not_in_protected_mode() -> None:
+def test_helm_chart_disables_protected_mode_when_auth_is_disabled() -> None:
     def variables(*options: str) -> dict[str, Any]:
         (container,) = one("StatefulSet", *options)["spec"]["template"]["spec"]["containers"]
         return {variable["name"]: variable.get("value") for variable in container["env"]}
@@ -327,7 +327,7 @@ def test_whoever_wants_no_password_is_not_in_protected_mode() -> None:
     assert "REDAN_REQUIREPASS_FILE" in variables()
 
 
-def test_nodes_have_what_they_prove_to_each_other_and_nobody_else_has() -> None:
+def test_helm_cluster_secret_is_mounted_only_in_nodes_and_credential_check() -> None:
     spec = one("StatefulSet")["spec"]["template"]["spec"]
     (container,) = spec["containers"]
     variables = {variable["name"]: variable.get("value") for variable in container["env"]}
@@ -341,13 +341,13 @@ def test_nodes_have_what_they_prove_to_each_other_and_nobody_else_has() -> None:
         manifest for manifest in manifests("--set", "snapshots.enabled=true") if manifest["kind"] in ("Pod", "CronJob")
     ]
     assert len(others) == 4
-    # One container of the check has it, to try it on the nodes.
+    # One container of the check hook has the secret, so that it can test it against the nodes.
     check = one("Pod", ends="-check")
     others.remove(check)
     assert "redan-cluster" not in json.dumps([others, check["spec"]["containers"]])
 
 
-def test_certificates_of_nodes_are_files_of_the_secret_that_is_named() -> None:
+def test_helm_chart_mounts_peer_tls_certificate_files_in_node_pods() -> None:
     options = ci_options("five-nodes-over-zones-values.yaml")
     (container,) = one("StatefulSet", *options)["spec"]["template"]["spec"]["containers"]
     files = {variable["value"] for variable in container["env"] if "PEER_TLS" in variable["name"]}
@@ -355,7 +355,7 @@ def test_certificates_of_nodes_are_files_of_the_secret_that_is_named() -> None:
     assert "/run/secrets/redan-peer-tls" in {mount["mountPath"] for mount in container["volumeMounts"]}
 
 
-def test_a_certificate_for_clients_opens_ports_for_tls() -> None:
+def test_helm_client_tls_secret_enables_tls_ports() -> None:
     options = ("--set", "clientTls.existingSecret=mine,clientTls.authClients=optional,service.respTlsPort=7000")
     (container,) = one("StatefulSet", *options)["spec"]["template"]["spec"]["containers"]
     variables = {variable["name"]: variable.get("value") for variable in container["env"]}
@@ -372,7 +372,7 @@ def test_a_certificate_for_clients_opens_ports_for_tls() -> None:
     assert "ca.crt" not in asked_for_none
 
 
-def test_who_wants_no_secret_between_nodes_gets_none() -> None:
+def test_helm_chart_creates_no_cluster_secret_when_it_is_disabled() -> None:
     options = ci_options("one-node-values.yaml")
     assert "cluster-secret" not in json.dumps(manifests(*options))
     assert "Job" not in {manifest["kind"] for manifest in manifests(*options)}

@@ -1,4 +1,4 @@
-"""The values for pods reach every pod, hook and job."""
+"""The chart's pod-level values apply to every pod, hook and job."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def own_containers(pod: Manifest) -> list[Manifest]:
 
 
 @pytest.mark.parametrize("more", ["replicaCount=3", "replicaCount=1,restore.existingClaim=old"])
-def test_every_pod_gets_every_value(more: str) -> None:
+def test_helm_pod_level_values_apply_to_every_pod(more: str) -> None:
     for name, pod in pods(*CUSTOM, "--set", more).items():
         spec = pod["spec"]
         assert VALUES["podLabels"].items() <= pod["metadata"]["labels"].items(), name
@@ -46,13 +46,13 @@ def test_every_pod_gets_every_value(more: str) -> None:
             assert VALUES["containerSecurityContext"].items() <= container["securityContext"].items(), name
 
 
-def test_only_nodes_keep_away_from_nodes() -> None:
+def test_helm_pod_anti_affinity_applies_only_to_node_pods() -> None:
     assert [name for name, pod in pods(*CUSTOM).items() if "podAntiAffinity" in pod["spec"]["affinity"]] == [
         "keys-redan"
     ]
 
 
-def test_jobs_can_have_other_values_than_nodes() -> None:
+def test_helm_job_values_override_pod_values_only_for_jobs() -> None:
     for name, pod in pods(*CUSTOM, "--set-json", 'jobs={"sidecars":[],"nodeSelector":{"pool":"jobs"}}').items():
         is_node = name == "keys-redan"
         assert ('"proxy"' in json.dumps(pod)) == is_node
@@ -60,7 +60,7 @@ def test_jobs_can_have_other_values_than_nodes() -> None:
         assert pod["spec"]["tolerations"] == VALUES["tolerations"]
 
 
-def test_user_ids_can_be_changed_or_left_to_the_platform() -> None:
+def test_helm_pod_user_ids_can_be_overridden_or_omitted() -> None:
     for pod in pods(
         *CUSTOM, "--set", "omitUserIds=true,containerSecurityContext.readOnlyRootFilesystem=false"
     ).values():
@@ -73,13 +73,13 @@ def test_user_ids_can_be_changed_or_left_to_the_platform() -> None:
 
 
 @pytest.mark.parametrize("helm", HELMS)
-def test_what_the_chart_sets_cannot_be_set_again(helm: str) -> None:
+def test_helm_chart_rejects_duplicate_env_vars_and_mounts_and_invalid_tolerations(helm: str) -> None:
     assert "REDAN_NAME twice" in refusal(helm, "--set", "extraEnv[0].name=REDAN_NAME")
     assert "data twice" in refusal(helm, "--set", "extraVolumeMounts[0].name=x,extraVolumeMounts[0].mountPath=/data")
     assert "tolerations" in refusal(helm, "--set", "jobs.tolerations=none")
 
 
-def test_the_first_backup_is_a_backup_like_the_others_and_uses_the_new_claim() -> None:
+def test_helm_first_backup_job_matches_scheduled_backup_and_runs_only_for_new_claim() -> None:
     found = pods(*CUSTOM)
     (first,) = [name for name in found if "-first-backup-" in name]
     assert found[first] == found["keys-redan-backup"]
@@ -88,6 +88,6 @@ def test_the_first_backup_is_a_backup_like_the_others_and_uses_the_new_claim() -
         assert "first-backup" not in json.dumps(manifests(*CUSTOM, "--set", elsewhere))
 
 
-def test_no_template_writes_a_container_without_the_shared_one() -> None:
+def test_helm_image_is_referenced_only_by_shared_pod_template() -> None:
     texts = {path.name: path.read_text() for path in (CHART / "templates").rglob("*.*")}
     assert [name for name, text in texts.items() if 'include "redan.image"' in text] == ["_pods.tpl"]

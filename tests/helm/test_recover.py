@@ -1,4 +1,4 @@
-"""`recover.from`: what each pod decides, and real pods that recover from a lost majority."""
+"""Tests of `recover.from`: the decision of each pod, and real pods that recover from a lost majority."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ def status(cluster, leader="", last_index=7):
         ("r-0", NEW, [], []),
     ],
 )
-def test_a_volume_is_touched_only_while_the_recovery_point_is_current(name, own, answers, steps, tmp_path, monkeypatch):
+def test_helm_pod_recovery_changes_volume_only_while_recovery_point_is_current(
+    name, own, answers, steps, tmp_path, monkeypatch
+):
     done, slept, left, file = [], [], list(answers), tmp_path / "recover"
     file.write_text(POINT)
 
@@ -58,7 +60,7 @@ def test_a_volume_is_touched_only_while_the_recovery_point_is_current(name, own,
     assert (done, left) == (steps, [])
 
 
-def test_moving_aside_again_overwrites_nothing(tmp_path):
+def test_helm_pod_recovery_keeps_earlier_copy_when_moving_data_aside_twice(tmp_path):
     (tmp_path / "lost+found").mkdir()
     for text in ("first", "second"):
         (tmp_path / "wal").mkdir()
@@ -84,7 +86,7 @@ def restart_all(pods):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_pods_recover_from_the_survivor_with_the_most_data_and_only_once(tmp_path):
+def test_helm_pods_recover_once_from_survivor_with_most_data(tmp_path):
     with PodSet(tmp_path) as pods:
         pods.scale(3)
         pods.wait_until_ready()
@@ -92,7 +94,7 @@ def test_pods_recover_from_the_survivor_with_the_most_data_and_only_once(tmp_pat
         behind.kill()
         pods.wait_until_writable(ahead)
         assert ahead.client().set("kept", "yes")
-        # The survivors could still elect a leader, so the one that is behind also loses its vote, by a damaged log.
+        # The two survivors could still elect a leader, so the lagging one also loses its log and with it its vote.
         lost.kill()
         lost.lose_volume()
         for segment in (behind.volume / "wal").iterdir():

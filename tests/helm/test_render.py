@@ -1,4 +1,4 @@
-"""Every file of ci/ renders with both Helms, to what Kubernetes, its Prometheus operator, checkov and promtool take."""
+"""Every values file in ci/ renders with Helm 3 and 4, and passes the schemas, checkov and promtool."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ BASELINE = Path(__file__).parent / "checkov_baseline.json"
 
 
 @pytest.mark.parametrize("helm", HELMS)
-def test_lint_has_nothing_to_say_of_any_ci_file(helm: str) -> None:
+def test_helm_lint_reports_no_warnings_for_any_ci_values_file(helm: str) -> None:
     for name in CI_FILES:
         code, text = ran(tool(helm), "lint", "--strict", str(CHART), *ci_options(name))
         assert code == 0, text
@@ -43,18 +43,18 @@ def test_lint_has_nothing_to_say_of_any_ci_file(helm: str) -> None:
 
 @pytest.mark.parametrize("name", CI_FILES)
 @pytest.mark.parametrize("helm", HELMS)
-def test_a_second_render_is_the_same(helm: str, name: str) -> None:
+def test_helm_chart_renders_identically_twice(helm: str, name: str) -> None:
     again = ran(tool(helm), "template", RELEASE, str(CHART), "--namespace", NAMESPACE, *ci_options(name))
     assert again == (0, rendered(helm, *ci_options(name)))
 
 
 @pytest.mark.parametrize("name", CI_FILES)
-def test_both_helms_render_the_same(name: str) -> None:
+def test_helm_3_and_helm_4_render_identical_manifests(name: str) -> None:
     assert manifests(*ci_options(name), helm="helm3") == manifests(*ci_options(name), helm="helm4")
 
 
 @pytest.mark.timeout(300)
-def test_every_object_fits_the_strict_schemas_of_kubernetes() -> None:
+def test_helm_manifests_pass_strict_kubernetes_schema_validation() -> None:
     native = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] not in CUSTOM_APIS]
     script = str(ROOT / ".ci" / "locks" / "chart-tools" / "validate_manifests.py")
     code, text = ran(tool("venv/bin/python"), script, *KUBERNETES, given=json.dumps(native))
@@ -63,7 +63,7 @@ def test_every_object_fits_the_strict_schemas_of_kubernetes() -> None:
 
 
 @pytest.mark.nightly
-def test_the_schemas_of_kubernetes_find_a_misspelt_field() -> None:
+def test_kubernetes_schema_validation_detects_misspelled_field() -> None:
     script = str(ROOT / ".ci" / "locks" / "chart-tools" / "validate_manifests.py")
     wrong = [
         {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "x"}, "spec": {"publishNotReadyAdresses": True}}
@@ -73,7 +73,7 @@ def test_the_schemas_of_kubernetes_find_a_misspelt_field() -> None:
     assert "publishNotReadyAdresses" in text
 
 
-def test_monitors_and_certificates_fit_the_schemas_of_their_operators() -> None:
+def test_helm_monitors_and_certificates_pass_custom_resource_schema_validation() -> None:
     tool("node_modules")
     watched = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] in CUSTOM_APIS]
     assert {manifest["kind"] for manifest in watched} == {
@@ -87,7 +87,7 @@ def test_monitors_and_certificates_fit_the_schemas_of_their_operators() -> None:
 
 
 @pytest.mark.nightly
-def test_the_schemas_of_the_operator_find_a_wrong_type() -> None:
+def test_prometheus_operator_schema_validation_detects_wrong_type() -> None:
     tool("node_modules")
     wrong = [{"apiVersion": OPERATOR_API, "kind": "PodMonitor", "metadata": {"name": "x"}, "spec": {"selector": 1}}]
     code, text = ran(program("node"), tool("validate_objects.js"), given=json.dumps(wrong))
@@ -95,7 +95,7 @@ def test_the_schemas_of_the_operator_find_a_wrong_type() -> None:
     assert "selector must be object" in text
 
 
-def test_prometheus_accepts_the_rules(tmp_path: Path) -> None:
+def test_promtool_accepts_alert_rules_of_helm_chart(tmp_path: Path) -> None:
     promtool = program("promtool")
     for manifest in all_ci_manifests():
         if manifest["kind"] == "PrometheusRule":
@@ -106,7 +106,7 @@ def test_prometheus_accepts_the_rules(tmp_path: Path) -> None:
     assert f"{alerts} rules found" in text
 
 
-def test_alerts_fire_when_they_should_and_only_then(tmp_path: Path) -> None:
+def test_prometheus_alerts_fire_only_in_expected_scenarios(tmp_path: Path) -> None:
     promtool = program("promtool")
     (tmp_path / "rules.yaml").write_text((CHART / "files" / "alerts.yaml").read_text(encoding="utf-8"))
     stories = (Path(__file__).parent / "alerts.yaml").read_text(encoding="utf-8")
@@ -122,12 +122,12 @@ def test_alerts_fire_when_they_should_and_only_then(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_checkov_finds_nothing_but_what_was_decided(tmp_path: Path) -> None:
+def test_checkov_findings_for_helm_chart_match_accepted_baseline(tmp_path: Path) -> None:
     checkov = tool("venv/bin/checkov")
     for name in CI_FILES:
         (tmp_path / name).write_text(rendered("helm4", *ci_options(name)))
     options = ("--framework", "kubernetes", "--skip-download", "--compact", "--quiet", "--output", "json")
-    # Started by its interpreter: the script's first line names the place where it was installed.
+    # Run it through its interpreter, because the script's shebang has the path at which it was first installed.
     code, text = ran(tool("venv/bin/python"), checkov, "--directory", str(tmp_path), *options, "--soft-fail")
     assert code == 0, text
     report = json.loads(text[text.index("{") :])
@@ -141,9 +141,9 @@ def test_checkov_finds_nothing_but_what_was_decided(tmp_path: Path) -> None:
 
 
 def every_switch(schema: dict[str, Any], path: str = "") -> Iterator[str]:
-    """Yield an option for each word of an enum and both ways of a switch."""
+    """Yield a --set option for each value of every enum and boolean in the schema."""
     for name, inner in schema.get("properties", {}).items():
-        if name == "settings":  # what a node takes is its own matter; see test_values.py
+        if name == "settings":  # The node validates its own settings; see test_values.py.
             continue
         if inner.get("type") == "boolean":
             yield from (f"{path}{name}={way}" for way in ("true", "false"))
@@ -153,7 +153,7 @@ def every_switch(schema: dict[str, Any], path: str = "") -> Iterator[str]:
 
 
 @pytest.mark.timeout(300)
-def test_every_switch_alone_renders_to_what_kubernetes_takes() -> None:
+def test_every_helm_boolean_and_enum_value_renders_valid_manifests() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
     switches = list(every_switch(schema))
     assert len(switches) > 30

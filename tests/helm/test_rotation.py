@@ -1,4 +1,4 @@
-"""The hook lets each step of a rotation pass, and refuses an upgrade that skips one."""
+"""The check hook allows each step of a credential rotation, and rejects an upgrade that skips one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NEW_CA = "peerTls.existingSecret=tls2"
 
 @pytest.fixture(scope="module")
 def secrets():
-    """The files of each Secret; `provide` adds those that the job would."""
+    """The files of each Secret. `provide` adds the ones that the chart's job would create."""
     return {}
 
 
@@ -32,7 +32,7 @@ def provide(secrets, values):
 
 
 def mounted(spec, container, secrets, folder):
-    """Write the Secrets of a container into a folder, and return its variables that name credentials."""
+    """Write the Secrets of a container into a folder, and return its environment variables for credentials."""
     volumes = {volume["name"]: volume.get("secret") for volume in spec["volumes"]}
     for mount in container["volumeMounts"]:
         if (secret := volumes.get(mount["name"])) and (secret["secretName"] in secrets or not secret.get("optional")):
@@ -55,7 +55,7 @@ STEPS = {
         "clusterSecret.enabled=false": "new values of clusterSecret",
         "clusterSecret.optional=true": "",
         TLS: "new values of peerTls",
-        # The check runs in this process, and refuses what a node with the same modules could not start with.
+        # The check runs in this process, and rejects settings with which a node of the same build could not start.
         f"{TLS},peerTls.optional=true": "" if is_built() else "without the compiled modules",
         "peerTls.issuedBy=certManager,fullnameOverride=unissued,auth.existingSecret=keys-redan-auth": "has not issued",
     },
@@ -73,7 +73,7 @@ STEPS = {
 
 
 @pytest.mark.parametrize("running", STEPS, ids=["one of each", "alternates", "optional"])
-def test_only_a_skipped_step_is_refused(running, secrets, tmp_path, monkeypatch):
+def test_helm_hook_rejects_credential_rotation_only_when_a_step_is_skipped(running, secrets, tmp_path, monkeypatch):
     provide(secrets, running)
     spec = pod_spec_of(one("StatefulSet", "--set", running))
     cluster = ClusterProcesses(tmp_path, 1)
@@ -103,7 +103,7 @@ def test_only_a_skipped_step_is_refused(running, secrets, tmp_path, monkeypatch)
                 hidden = [content.decode() for files in secrets.values() for content in files.values()]
                 assert not any(text in written.read_text() for text in hidden)
                 written.rename(folder / "kept")
-                # The only node of a release has nobody to be shut out by.
+                # A release with one node has no peers that could reject its new credentials.
                 sys.argv.append("--replicas=1")
                 check_credentials.main()
                 assert not written.exists()
@@ -114,7 +114,7 @@ def test_only_a_skipped_step_is_refused(running, secrets, tmp_path, monkeypatch)
                     prepare.main()
 
 
-def test_both_containers_of_the_check_share_the_file_of_the_refusal():
+def test_helm_check_hook_containers_share_volume_for_rejection_message():
     spec = one("Pod", "--set", "auth.enabled=false,clusterSecret.enabled=false", ends="-check")["spec"]
     (volume,) = [volume for volume in spec["volumes"] if "emptyDir" in volume]
     assert check_credentials.REFUSAL == prepare.REFUSAL
@@ -122,7 +122,7 @@ def test_both_containers_of_the_check_share_the_file_of_the_refusal():
         assert {"name": volume["name"], "mountPath": str(prepare.REFUSAL.parent)} in container["volumeMounts"]
 
 
-def test_the_job_makes_alternate_secrets_but_none_that_the_operator_names_as_existing():
+def test_helm_secret_job_creates_alternate_secrets_but_not_existing_ones():
     named = [
         f"{key}.existingSecret=mine,{key}.alternateSecret={key.lower()}" for key in ("auth", "clusterSecret", "peerTls")
     ]
@@ -135,7 +135,7 @@ def test_the_job_makes_alternate_secrets_but_none_that_the_operator_names_as_exi
     }
 
 
-def test_the_check_is_skipped_in_the_image_of_a_release():
+def test_helm_credential_check_is_skipped_with_older_image():
     old = released_program("b11048f")
     (container,) = one("Pod", ends="-check")["spec"]["initContainers"]
     command = [sys.executable, *container["command"][1:], *container["args"]]

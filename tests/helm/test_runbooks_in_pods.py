@@ -28,7 +28,7 @@ def execute(pod, heading, folder):
     return [shell(line, folder) for line in lines][-1]
 
 
-def test_a_pod_holds_its_level_resets_a_password_and_undoes_a_flushall(tmp_path):
+def test_helm_runbooks_for_held_upgrade_password_reset_and_flushall_undo_work(tmp_path):
     hold, finish = (line.split()[-2:] for line in commands(README, "Hold an upgrade"))
     with PodSet(tmp_path, *hold) as pods:
         pods.scale(1)
@@ -51,7 +51,7 @@ def test_a_pod_holds_its_level_resets_a_password_and_undoes_a_flushall(tmp_path)
         assert keys_of(node) == set(KEYS)
 
 
-def test_pods_recover_from_a_survivor_that_has_moved_its_data_aside(tmp_path):
+def test_helm_pods_recover_from_quarantined_survivor_with_damaged_log(tmp_path):
     with PodSet(tmp_path) as pods:
         pods.scale(3)
         pods.wait_until_ready()

@@ -1,4 +1,4 @@
-"""A release with several shards: its objects, what its hooks refuse, and a way from one shard to two and back."""
+"""Tests of a release with several shards: its objects, what its hooks reject, and scaling to two shards and back."""
 
 from __future__ import annotations
 
@@ -34,20 +34,20 @@ def selected_by(selector):
     ]
 
 
-def test_more_shards_change_nothing_in_shard_0():
+def test_adding_helm_shards_leaves_manifests_of_shard_0_unchanged():
     assert of_kind("StatefulSet", *THREE)["keys-redan"] == one("StatefulSet")
     assert of_kind("PodDisruptionBudget", *THREE)["keys-redan"] == one("PodDisruptionBudget")
 
 
 @pytest.mark.parametrize("kind", ["StatefulSet", "PodDisruptionBudget"])
-def test_each_shard_selects_only_its_own_pods(kind):
+def test_helm_selectors_of_each_shard_match_only_its_own_pods(kind):
     selected = {
         name: selected_by(each["spec"]["selector"]["matchLabels"]) for name, each in of_kind(kind, *THREE).items()
     }
     assert selected == {name: [name] for name in SETS}
 
 
-def test_the_services_and_the_network_policy_select_the_nodes_of_all_shards_and_no_job():
+def test_helm_services_and_network_policy_select_nodes_of_all_shards_but_no_jobs():
     services = of_kind("Service", *THREE)
     for name in ("keys-redan", "keys-redan-peers", "keys-redan-admin"):
         assert selected_by(services[name]["spec"]["selector"]) == SETS
@@ -56,13 +56,13 @@ def test_the_services_and_the_network_policy_select_the_nodes_of_all_shards_and_
     assert selected_by(policy["ingress"][0]["from"][0]["podSelector"]["matchLabels"]) == SETS
 
 
-def test_one_shard_selects_the_pods_of_an_earlier_chart_too():
+def test_helm_single_shard_services_also_select_pods_of_older_chart():
     assert all("redan/role" not in each["spec"]["selector"] for each in of_kind("Service").values())
 
 
-def test_the_longest_names_fit_kubernetes():
+def test_helm_shard_names_fit_kubernetes_length_limit():
     names = of_kind("StatefulSet", "--set", f"shards=32,fullnameOverride={'n' * 60}")
-    # A label has the name, a dash and a hash of ten characters.
+    # A pod label consists of the name, a dash and a hash of ten characters.
     assert (len(names), max(map(len, names)) + 11 <= 63) == (32, True)
 
 
@@ -75,12 +75,12 @@ def test_the_longest_names_fit_kubernetes():
         ("shards=2,replicaCount=1,restore.existingClaim=old", "needs restore.toTime"),
     ],
 )
-def test_wrong_values_are_refused(values, words):
+def test_helm_chart_rejects_invalid_shard_values(values, words):
     code, text = ran(tool("helm4"), "template", RELEASE, str(CHART), "--set", values)
     assert (code, words in text) == (1, True), text
 
 
-def test_one_shard_has_no_trace_of_shards_but_a_label_and_the_rule_for_the_closed_cluster_port():
+def test_helm_single_shard_manifests_mention_only_role_label_and_cluster_port():
     def texts(value):
         """Yield all keys and values, but not the scripts."""
         if isinstance(value, dict | list):
@@ -94,7 +94,7 @@ def test_one_shard_has_no_trace_of_shards_but_a_label_and_the_rule_for_the_close
     assert found == {("StatefulSet", "redan/role"), ("NetworkPolicy", "6390")}
 
 
-def test_the_second_shard_is_refused_while_a_pod_has_no_cluster_port(monkeypatch):
+def test_helm_hook_rejects_second_shard_while_a_pod_has_no_cluster_port(monkeypatch):
     def connect(address, _timeout):
         if address == ("keys-redan-1.peers", 6390):
             raise ConnectionRefusedError
@@ -106,7 +106,7 @@ def test_the_second_shard_is_refused_while_a_pod_has_no_cluster_port(monkeypatch
     assert second_shard_refusal(home, 1, 6390) == ""
 
 
-def test_the_dashboard_selects_a_shard_adds_up_their_keys_and_shows_a_cluster_without_shards(tmp_path):
+def test_grafana_dashboard_filters_by_shard_and_sums_keys_with_or_without_shards(tmp_path):
     dashboard = json.loads((CHART / "files" / "dashboard.json").read_text())
     targets = {panel["title"]: panel.get("targets", ()) for panel in dashboard["panels"]}
     assert all(it["expr"].count("{") == it["expr"].count('shard=~"$shard"') for each in targets.values() for it in each)
@@ -147,12 +147,12 @@ def test_the_dashboard_selects_a_shard_adds_up_their_keys_and_shows_a_cluster_wi
         ("active active", 3, 2, [], ""),  # the third has never registered
     ],
 )
-def test_the_number_of_shards_changes_only_when_it_is_safe_and_meant(states, before, after, confirmed, words):
+def test_helm_hook_allows_shard_count_change_only_when_safe_and_confirmed(states, before, after, confirmed, words):
     said = shards_refusal(None if states is None else dict(enumerate(states.split())), before, after, confirmed)
     assert (bool(said), words in said) == (bool(words), True), said
 
 
-def test_the_hook_adds_what_is_not_active_and_removes_nothing():
+def test_helm_hook_adds_inactive_shards_and_never_removes_one():
     listed = {
         "shards": [
             {"number": 0, "state": "active"},
@@ -165,12 +165,12 @@ def test_the_hook_adds_what_is_not_active_and_removes_nothing():
         add_shards.to_add(listed, 2)
 
 
-def test_a_pod_finds_shard_0_also_if_the_release_is_named_like_a_shard():
+def test_helm_pod_finds_shard_0_when_release_name_looks_like_a_shard_name():
     assert start.shard_flags("a-s1-s1-2", 1, 1, "peers") == ["--shard", "1", "--home", "a-s1-0.peers:7401"]
 
 
 @pytest.mark.timeout(300)
-def test_a_release_goes_to_two_shards_and_back_with_its_hooks(tmp_path):
+def test_helm_hooks_scale_release_to_two_shards_and_back_without_losing_keys(tmp_path):
     keys = [f"key{number}" for number in range(200)]
     password_option = f"--password-file={tmp_path}/secrets/password"
 
@@ -228,7 +228,8 @@ def test_a_release_goes_to_two_shards_and_back_with_its_hooks(tmp_path):
         assert listed() == ["active", "retired"]
         assert values_through(first) == keys
 
-        # Without --wait, the hook can be ahead of the pod. The plan must not go to the shard whose volume is gone.
+        # Without --wait, the hook may run before the pod starts. It must not assign slots to the shard that lost its
+        # volume.
         second.lose_volume()
         with subprocess.Popen(
             [*with_names(tmp_path), *hook_command("post-upgrade", "replicaCount=1,shards=2"), password_option],

@@ -1,4 +1,4 @@
-"""What the chart runs beside nodes, against what it talks to: the job for the secrets, `helm test`, Prometheus."""
+"""Tests of the chart's secret job, `helm test` and Prometheus queries, against the servers that they use."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SETTLED_SECONDS_MAX = 60.0
 
 
 class FakeApi(HTTPServer):
-    """As much of the Kubernetes API as creating a secret needs; every answer is its own."""
+    """A mock of the part of the Kubernetes API that is needed to create a secret."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Requests)
@@ -58,7 +58,7 @@ class _Requests(BaseHTTPRequestHandler):
     do_POST = _create  # noqa: N815 - the name under which http.server looks for it
 
     def log_message(self, *_: object) -> None:
-        """Say nothing."""
+        """Suppress the request log."""
 
 
 @pytest.fixture
@@ -81,7 +81,9 @@ def created(api: FakeApi) -> int:
         connection.close()
 
 
-def test_a_password_is_made_once_and_never_changed(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_helm_secret_job_creates_password_once_and_never_overwrites_it(
+    api: FakeApi, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert created(api) == make_secret.CREATED
     first = api.secrets["keys-redan-auth"]
     assert created(api) == make_secret.CONFLICT
@@ -92,18 +94,18 @@ def test_a_password_is_made_once_and_never_changed(api: FakeApi, capsys: pytest.
     assert password not in "".join(capsys.readouterr())
 
 
-def test_two_passwords_are_never_the_same() -> None:
+def test_helm_secret_job_generates_distinct_passwords() -> None:
     made = {make_secret.password() for _ in range(100)}
     assert len(made) == 100
 
 
-def test_a_refusal_of_the_api_is_told(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_helm_secret_job_reports_kubernetes_api_error(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     api.refuses = True
     assert created(api) == 403
     assert "the API answers 403: secrets is forbidden" in capsys.readouterr().err
 
 
-def test_the_job_runs_the_file_of_the_folder_with_what_it_asks_for() -> None:
+def test_helm_secret_job_runs_make_secret_script_with_valid_arguments() -> None:
     (container,) = one("Job")["spec"]["template"]["spec"]["containers"]
     assert container["command"] == ["python", "-c", (CHART / "files" / "make_secret.py").read_text(encoding="utf-8")]
     code, text = ran(sys.executable, *container["command"][1:], *container["args"], "--help")
@@ -117,7 +119,7 @@ def test_the_job_runs_the_file_of_the_folder_with_what_it_asks_for() -> None:
 
 
 def metrics_of(expressions: str) -> set[str]:
-    """Return the names of metrics that stand in expressions."""
+    """Return the names of the metrics that the expressions use."""
     return set(re.findall(r"\b(?:redan|process)_[a-z0-9_]+\b", expressions))
 
 
@@ -144,13 +146,13 @@ def scraped(cluster: ClusterProcesses) -> set[str]:
 
 
 @pytest.mark.timeout(240)
-def test_helm_test_and_what_is_watched_fit_a_cluster_that_runs(tmp_path: Path) -> None:
+def test_helm_test_passes_and_all_monitored_metrics_exist_on_running_cluster(tmp_path: Path) -> None:
     (tmp_path / "password").write_text(PASSWORD + "\n")
     with ClusterProcesses(tmp_path, 3, "--requirepass", PASSWORD) as cluster:
         (container,) = one("Pod", ends="-test")["spec"]["containers"]
         assert container["command"][2] == (CHART / "files" / "round_trip.py").read_text(encoding="utf-8")
         planes = {plane: "{}:{}".format(*cluster["n1"].addresses[plane]) for plane in ("resp", "grpc")}
-        # With the program of the manifest, and its arguments, which lead to a service there.
+        # Run the manifest's program with the same options. In Kubernetes their values point to a service.
         assert [argument.partition("=")[0] for argument in container["args"]] == ["--resp", "--grpc", "--password-file"]
         places = {"--resp": planes["resp"], "--grpc": planes["grpc"], "--password-file": str(tmp_path / "password")}
         program = (sys.executable, *container["command"][1:])
@@ -163,7 +165,7 @@ def test_helm_test_and_what_is_watched_fit_a_cluster_that_runs(tmp_path: Path) -
         assert code == 1
         assert "WRONGPASS" in text
 
-        with pytest.raises(redis.AuthenticationError):  # so that error replies were counted
+        with pytest.raises(redis.AuthenticationError):  # This makes the counter of error replies appear.
             cluster["n2"].client().get("x")
         missing = metrics_named()
         assert "redan_raft_peer_lag_entries" in missing

@@ -1,4 +1,4 @@
-"""The objects of a release with TLS fit each other, wherever its certificates come from."""
+"""The objects of a release with TLS are consistent with each other, wherever its certificates come from."""
 
 import json
 
@@ -17,7 +17,7 @@ def secrets_of(*options: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", CI_FILES)
-def test_services_policies_and_monitors_name_only_ports_that_pods_open(name: str) -> None:
+def test_helm_services_policies_and_monitors_refer_only_to_ports_that_pods_open(name: str) -> None:
     options = ci_options(name)
     nodes = next(found for found in manifests(*options) if found["kind"] == "StatefulSet")
     opened = {port["name"] for port in pod_spec_of(nodes)["containers"][0]["ports"]}
@@ -31,7 +31,7 @@ def test_services_policies_and_monitors_name_only_ports_that_pods_open(name: str
             assert {port["port"] for rule in spec["ingress"] for port in rule["ports"]} == opened | cluster_ports
 
 
-def test_every_mounted_certificate_is_issued_and_no_client_passes_for_a_node() -> None:
+def test_helm_chart_issues_all_mounted_certificates_with_separate_client_and_peer_cas() -> None:
     options = ("--set", f"{ONLY},clientTls.issuedBy=certManager,peerTls.issuedBy=certManager")
     objects = manifests(*options)
     issued = {found["spec"]["secretName"]: found["spec"] for found in objects if found["kind"] == "Certificate"}
@@ -47,13 +47,13 @@ def test_every_mounted_certificate_is_issued_and_no_client_passes_for_a_node() -
     assert {scraped["tlsConfig"]["serverName"], "keys-redan", *peer["dnsNames"]} <= set(server["dnsNames"])
 
 
-def test_jobs_show_the_named_certificate_or_else_that_of_the_nodes() -> None:
+def test_helm_jobs_use_configured_client_certificate_or_default_to_node_certificate() -> None:
     existing = f"{ONLY},clientTls.existingSecret=mine"
     assert secrets_of("--set", existing)["caller"] == "mine"
     assert secrets_of("--set", f"{existing},clientTls.clientSecret=jobs")["caller"] == "jobs"
 
 
-def test_a_certificate_of_a_public_authority_needs_no_ca_file() -> None:
+def test_helm_chart_needs_no_ca_file_for_certificate_from_public_authority() -> None:
     public = "clientTls.existingSecret=mine,clientTls.authClients=no,clientTls.publicAuthority=true"
     objects = [found for found in manifests("--set", ONLY, "--set", public) if found["kind"] != "Job"]
     assert "ca.crt" not in json.dumps(objects)

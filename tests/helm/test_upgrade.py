@@ -1,4 +1,4 @@
-"""An upgrade or a rollback makes the pods the members and keeps a majority, or does not begin."""
+"""An upgrade or rollback updates the Raft members to match the pods and keeps a majority, or it does not begin."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.released.releases import RELEASES, label
 
 
 def nodes(states: str) -> list[prepare.Node]:
-    """Return what is known of the nodes n-0, n-1 and so on."""
+    """Return the status of the nodes n-0, n-1 and so on, with one node for each word of `states`."""
     known = {
         "up": {"voter": True, "answers": True, "not_ready": [], "quarantined": False},
         "loading": {"voter": True, "answers": True, "not_ready": ["loading"], "quarantined": False},
@@ -41,17 +41,19 @@ def release(replicas: int) -> Release:
         ("up down up", 3, "n-1"),
         ("loading up up", 3, "n-0"),
         ("moved up up", 3, ""),
-        ("up up down", 3, ""),  # the first to be replaced: this upgrade is the repair
+        ("up up down", 3, ""),  # The failed pod is replaced first, so this upgrade repairs it.
         ("up up loading", 3, ""),
         ("up down down", 3, ""),  # there is no majority to lose
         ("down up up up up", 5, ""),
         ("down up up up down", 5, ""),
         ("up up up down down", 5, ""),
         ("up down down up up", 5, "n-1, n-2"),
-        ("down up up up up", 3, "n-0"),  # five could spare it, but three are replaced
+        ("down up up up up", 3, "n-0"),  # Five members could do without n-0, but the rollout runs with only three.
     ],
 )
-def test_a_rollout_that_would_lose_the_majority_is_refused_by_name(states: str, replicas: int, named: str) -> None:
+def test_helm_hook_rejects_rollout_that_would_lose_majority_and_names_down_nodes(
+    states: str, replicas: int, named: str
+) -> None:
     assert rollout_refusal(release(replicas), nodes(states)).partition(" of ")[0] == named
 
 
@@ -66,15 +68,19 @@ def test_a_rollout_that_would_lose_the_majority_is_refused_by_name(states: str, 
         ("up up down up up", 3, False),
         ("up down down up up", 3, True),
         ("up learner learner up up", 3, True),
-        ("up down down learner learner", 3, False),  # no voter goes
+        ("up down down learner learner", 3, False),  # No voter is removed.
     ],
 )
-def test_voters_go_only_if_a_majority_of_the_others_is_ready(states: str, replicas: int, is_refused: bool) -> None:
+def test_helm_hook_removes_voters_only_if_majority_of_remaining_nodes_is_ready(
+    states: str, replicas: int, is_refused: bool
+) -> None:
     assert bool(shrink_refusal(release(replicas), nodes(states))) == is_refused
 
 
 @pytest.mark.parametrize(("pods", "named"), [(0, ""), (3, ""), (5, "n-3, n-4")])
-def test_without_a_leader_no_pod_that_exists_may_go(monkeypatch: pytest.MonkeyPatch, pods: int, named: str) -> None:
+def test_helm_hook_rejects_scale_down_of_existing_pods_without_leader(
+    monkeypatch: pytest.MonkeyPatch, pods: int, named: str
+) -> None:
     hosts = [f"n-{ordinal}.peers" for ordinal in range(pods)]
     monkeypatch.setattr(prepare, "addresses_of", lambda host: ["127.0.0.1"] * (host in hosts))
     said = prepare.leaderless_refusal(release(3), 0)
@@ -82,7 +88,7 @@ def test_without_a_leader_no_pod_that_exists_may_go(monkeypatch: pytest.MonkeyPa
     assert "n-3, n-4, n-5, n-6," in prepare.leaderless_refusal(release(3), 7), "a pending pod has no address"
 
 
-def test_the_members_are_those_of_the_leader_whichever_node_was_asked() -> None:
+def test_helm_hook_uses_leaders_view_of_membership() -> None:
     seen = [
         {"name": "leads", "answers": True, "role": "leader", "voter": False},
         {"name": "removed", "answers": True, "role": "follower", "voter": True},
@@ -115,14 +121,16 @@ class RecordedCluster:
         ("up up up learner", "n-0", 5, "add n-4"),
     ],
 )
-def test_the_steps_lead_from_the_members_to_the_pods(states: str, leader: str, replicas: int, steps: str) -> None:
+def test_helm_hook_adds_and_removes_members_to_match_replica_count(
+    states: str, leader: str, replicas: int, steps: str
+) -> None:
     cluster = RecordedCluster(leader, [*nodes(states), {**nodes("up")[0], "name": "elsewhere-6"}][::-1])
     prepare.change_members(release(replicas), cluster)
     assert ", ".join(cluster.steps) == steps
 
 
 def hook_command(event: str, values: str) -> list[str]:
-    """Return the command of the pod that Helm runs at this event on its way to a revision."""
+    """Return the command of the hook pod that Helm runs for this event when it moves to a revision."""
     (hook,) = [
         manifest
         for manifest in manifests("--set", values)
@@ -142,13 +150,13 @@ def members(pods: PodSet) -> list[str]:
 
 
 @pytest.mark.timeout(300)
-def test_the_hook_removes_nodes_before_their_pods_go_and_adds_them_if_they_stay(tmp_path: Path) -> None:
+def test_helm_hook_removes_members_before_scale_down_and_re_adds_them_if_pods_remain(tmp_path: Path) -> None:
     with PodSet(tmp_path) as pods:
         pods.scale(3)
         pods.wait_until_ready()
         assert pods.pods[0].client().set("kept", "yes")
 
-        # An upgrade that forgets the values forgets the name of the secret too.
+        # An upgrade that omits the values also loses the name of the secret.
         (tmp_path / "another").write_text("another password")
         code, text = run_hook(pods, "pre-upgrade", "replicaCount=1", f"--password-file={tmp_path / 'another'}")
         assert (code, "no leader can be asked" in text) == (1, True), text
@@ -171,7 +179,7 @@ def test_the_hook_removes_nodes_before_their_pods_go_and_adds_them_if_they_stay(
         assert members(pods) == ["0"]
         assert pods.pods[0].client().set("alone", "yes")
 
-        # That rollback has failed, so one pod still runs and the other restarts on its volume.
+        # Assume that the rollback has failed, so one pod still runs and the other restarts with its volume.
         pods.pods[1].start()
         assert run_hook(pods, "pre-upgrade", "replicaCount=3") == (0, "")
         pods.wait_until_ready()
@@ -181,7 +189,7 @@ def test_the_hook_removes_nodes_before_their_pods_go_and_adds_them_if_they_stay(
             assert pod.client().mget("kept", "alone") == [b"yes", b"yes"]
 
 
-def test_the_hook_of_an_install_tries_the_settings_and_the_variables() -> None:
+def test_helm_install_hook_validates_settings_and_environment_variables() -> None:
     def tried(values: str, *variables: str) -> tuple[int, str]:
         return ran("env", f"PATH={program_path()}", *variables, *hook_command("pre-install", values))
 
@@ -190,7 +198,7 @@ def test_the_hook_of_an_install_tries_the_settings_and_the_variables() -> None:
     assert (code, "less than twice heartbeat_interval_ms" in text) == (1, True), text
 
 
-def test_hooks_need_nothing_that_the_first_install_creates_after_them() -> None:
+def test_helm_hooks_do_not_depend_on_objects_created_later_in_first_install() -> None:
     """Argo CD runs the hooks of an upgrade at the first sync too."""
     values = "clientTls.issuedBy=certManager,clientTls.only=true,clientTls.authClients=yes,peerTls.issuedBy=certManager"
     for name in ("-check", "-install"):
@@ -201,13 +209,13 @@ def test_hooks_need_nothing_that_the_first_install_creates_after_them() -> None:
         assert needed <= {"password", "cluster-secret"}
 
 
-def test_the_hook_knows_how_many_pods_a_release_can_have() -> None:
+def test_helm_hook_pod_limit_matches_maximum_replica_count_in_schema() -> None:
     schema = yaml.safe_load((CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert max(schema["properties"]["replicaCount"]["enum"]) == prepare.PODS_MAX
 
 
-def test_a_pod_brings_its_settings_and_its_entry_point_with_it() -> None:
-    """Whatever an upgrade changes outside the pod template, a pod of the old revision reads when it restarts."""
+def test_helm_settings_and_entry_point_are_stored_only_in_pod_template() -> None:
+    """A restarting pod of the old revision would see anything that an upgrade changes outside the pod template."""
 
     def outside(size: str) -> list[dict[str, object]]:
         found = manifests("--set", f"settings.maxmemory={size}")
@@ -219,7 +227,9 @@ def test_a_pod_brings_its_settings_and_its_entry_point_with_it() -> None:
 
 @pytest.mark.parametrize("helm", HELMS)
 @pytest.mark.parametrize("release", RELEASES, ids=label)
-def test_the_defaults_of_a_release_delete_no_volume(helm: str, release: Path, tmp_path: Path) -> None:
+def test_helm_upgrade_with_default_values_of_older_release_retains_volumes(
+    helm: str, release: Path, tmp_path: Path
+) -> None:
     def when_scaled(chart: Path, *options: str) -> str:
         code, text = ran(tool(helm), "template", RELEASE, str(chart), "-s", "templates/statefulset.yaml", *options)
         assert code == 0, text

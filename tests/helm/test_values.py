@@ -1,4 +1,4 @@
-"""What the chart says to values: it refuses what cannot be, by name, and its documents are those of its values."""
+"""The chart rejects invalid values by name, and its generated documentation and schema match its values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BOUNDS = ("script_memory_max", "query_buffer_bytes_max", "output_buffer_bytes_ma
 
 
 def refusal(helm: str, *options: str) -> str:
-    """Return what Helm complains about; fails if it renders."""
+    """Return Helm's error message. Fail if the chart renders."""
     code, text = ran(tool(helm), "template", RELEASE, str(CHART), "--namespace", NAMESPACE, *options)
     assert code != 0, f"{options} are taken"
     return text
@@ -61,27 +61,29 @@ def refusal(helm: str, *options: str) -> str:
         ("service.type=ExternalName", ("type", "ClusterIP")),
     ],
 )
-def test_a_value_that_cannot_be_is_refused_by_its_name(helm: str, option: str, words: tuple[str, ...]) -> None:
+def test_helm_chart_rejects_invalid_value_and_names_it(helm: str, option: str, words: tuple[str, ...]) -> None:
     text = refusal(helm, "--set", option)
     assert all(word in text for word in words), text
 
 
 @pytest.mark.parametrize("helm", HELMS)
-def test_a_kubernetes_that_is_too_old_is_refused(helm: str) -> None:
+def test_helm_chart_rejects_kubernetes_older_than_1_29(helm: str) -> None:
     assert "1.29" in refusal(helm, "--kube-version", "1.28.15")
     where = ("--namespace", NAMESPACE, "--kube-version", "1.29.0-eks-1")
     assert ran(tool(helm), "template", RELEASE, str(CHART), *where)[0] == 0
 
 
 @pytest.mark.parametrize("helm", HELMS)
-def test_two_ways_to_scrape_are_one_too_many(helm: str) -> None:
+def test_helm_chart_rejects_enabling_both_service_monitor_and_pod_monitor(helm: str) -> None:
     switches = "monitoring.serviceMonitor.enabled=true,monitoring.podMonitor.enabled=true"
     assert "would count every node twice" in refusal(helm, "--set", switches)
 
 
 @pytest.mark.parametrize("helm", HELMS)
 @pytest.mark.parametrize("release", RELEASES, ids=label)
-def test_the_values_of_a_release_are_enough_as_with_reuse_values(helm: str, release: Path, tmp_path: Path) -> None:
+def test_helm_chart_renders_identically_with_reused_values_of_older_release(
+    helm: str, release: Path, tmp_path: Path
+) -> None:
     chart = shutil.copytree(CHART, tmp_path / "redan")
     shutil.copyfile(release / "chart-values.yaml", chart / "values.yaml")
     for options in ((), ci_options("tls-only-values.yaml")):
@@ -89,20 +91,20 @@ def test_the_values_of_a_release_are_enough_as_with_reuse_values(helm: str, rele
         assert again == (0, rendered(helm, *options))
 
 
-def test_the_table_and_the_schema_of_settings_are_as_generated() -> None:
+def test_generated_helm_values_table_and_schema_are_up_to_date() -> None:
     assert {
         path.name for path, text in generate.generated().items() if path.read_text(encoding="utf-8") != text
     } == set()
 
 
-def test_a_value_without_a_comment_is_found() -> None:
+def test_helm_docs_generator_rejects_value_without_comment() -> None:
     with pytest.raises(ValueError, match="silent"):
         list(generate.rows_of("# -- said\nspoken: 1\nsilent: 2\n"))
     rows = list(generate.rows_of("# -- one\na:\n  b: 1\nc:\n  # -- two\n  d: [3]\n"))
     assert rows == [("a", "one"), ("c.d", "two")]
 
 
-def test_every_part_of_the_schema_is_closed_where_the_names_are_the_chart_s() -> None:
+def test_helm_values_schema_forbids_unknown_keys_in_chart_defined_objects() -> None:
     open_by_nature = {"global", "affinity", "podSecurityContext", "containerSecurityContext"}
 
     def open_parts(schema: dict[str, Any], path: str) -> list[str]:
@@ -120,7 +122,7 @@ def test_every_part_of_the_schema_is_closed_where_the_names_are_the_chart_s() ->
 
 
 @pytest.mark.parametrize("name", CI_FILES)
-def test_a_node_takes_the_settings_file_that_the_chart_writes(name: str, tmp_path: Path) -> None:
+def test_node_accepts_settings_file_rendered_by_helm_chart(name: str, tmp_path: Path) -> None:
     settings = node_files(*ci_options(name))["redan.toml"]
     (tmp_path / "redan.toml").write_text(settings)
     loaded = load_config({}, {"REDAN_CONFIG": str(tmp_path / "redan.toml")})
@@ -143,7 +145,7 @@ def test_a_node_takes_the_settings_file_that_the_chart_writes(name: str, tmp_pat
         ({"settings": {"value_bytes_max": 50 * 2**20}}, "64mb 100mb 100mb"),
     ],
 )
-def test_the_memory_of_scripts_and_clients_follows_the_limit_of_the_container(
+def test_helm_chart_derives_script_and_buffer_limits_from_container_memory_limit(
     values: dict[str, object], expected: str, tmp_path: Path
 ) -> None:
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
@@ -154,17 +156,17 @@ def test_the_memory_of_scripts_and_clients_follows_the_limit_of_the_container(
     load_config({}, {"REDAN_CONFIG": str(tmp_path / "redan.toml")})
 
 
-def test_whole_numbers_reach_the_settings_file_as_they_are(tmp_path: Path) -> None:
-    # From a file: there every number is a float to Helm, and those of --set are not.
+def test_helm_chart_writes_large_integers_to_settings_file_unchanged(tmp_path: Path) -> None:
+    # The values come from a file, because Helm reads every number in a file as a float, unlike those of --set.
     values = {"maxclients": 1_000_000, "maxmemory": 4_294_967_296, "grpc_reflection": False}
     (tmp_path / "values.yaml").write_text(yaml.safe_dump({"settings": values}))
     lines = node_files("--values", str(tmp_path / "values.yaml"))["redan.toml"].splitlines()
     assert {"maxclients = 1000000", "maxmemory = 4294967296", "grpc_reflection = false"} <= set(lines)
 
 
-def test_the_notes_say_how_to_reach_it() -> None:
+def test_helm_install_notes_explain_how_to_connect_and_warn_of_unsafe_values() -> None:
     def notes(*options: str) -> str:
-        where = ("--namespace", NAMESPACE, "--dry-run=client")  # Helm 3 wants a cluster also for that
+        where = ("--namespace", NAMESPACE, "--dry-run=client")  # Helm 3 needs a cluster even for a dry run.
         code, text = ran(tool("helm4"), "install", RELEASE, str(CHART), *where, *options)
         assert code == 0, text
         return text.partition("NOTES:\n")[2]

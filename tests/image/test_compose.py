@@ -1,4 +1,4 @@
-"""compose.yaml is a file that Docker Compose takes, and its three nodes and its Prometheus work."""
+"""Docker Compose accepts compose.yaml, and its three nodes and its Prometheus work."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.image.composed import FILES, PASSWORD, ComposedNode, composed, nodes,
 from tests.image.containers import WAIT_SECONDS_MAX, Container, built_image, redis_cli, wait_until
 from tests.image.sources import ROOT
 
-# Starts of containers on a machine that does much else.
+# Containers can start slowly on a busy machine.
 pytestmark = pytest.mark.timeout(600)
 SCRAPES: Final = ROOT / "compose" / "prometheus.yml"
 OVERLAYS: Final = ("compose/tls.yaml", "compose/users.yaml")
@@ -48,7 +48,7 @@ def write_hosts(folder: Path, links: NamespaceLinks) -> Path:
 
 
 def mounted_in_prometheus(folder: Path, *overlays: str) -> Path:
-    """Put what Prometheus finds in its container into one folder, and return its settings there."""
+    """Copy the files mounted in the Prometheus container into one folder, and return the path of its configuration."""
     for volume in composed(*overlays)["services"]["prometheus"]["volumes"]:
         target = Path(volume["target"])
         if volume["type"] == "bind":
@@ -66,7 +66,7 @@ def test_docker_compose_refuses_to_start_without_its_secrets(variable: str) -> N
     assert f"required variable {variable} is missing a value: name a file" in text
 
 
-def test_the_nodes_differ_only_in_name_ports_and_volume() -> None:
+def test_compose_nodes_differ_only_in_name_ports_and_volume() -> None:
     assert len(nodes()) == 3
     volumes, ports, rest = set(), [], set()
     for name, service in nodes().items():
@@ -84,7 +84,7 @@ def test_the_nodes_differ_only_in_name_ports_and_volume() -> None:
     assert {port["target"] for port in ports} == {6379, 7400, ADMIN_PORT}
 
 
-def test_the_settings_of_the_nodes_are_lawful_and_name_each_other() -> None:
+def test_compose_node_settings_are_valid_and_list_all_members() -> None:
     for service in nodes().values():
         told = {
             name.removeprefix("REDAN_").lower(): value
@@ -94,14 +94,14 @@ def test_the_settings_of_the_nodes_are_lawful_and_name_each_other() -> None:
         assert [member.name for member in Config.model_validate(told).initial_cluster] == list(nodes())
 
 
-def test_every_service_has_no_more_rights_than_it_needs() -> None:
+def test_compose_services_run_read_only_without_capabilities() -> None:
     for service in composed()["services"].values():
         assert service["read_only"] is True
         assert service["cap_drop"] == ["ALL"]
         assert service["security_opt"] == ["no-new-privileges:true"]
 
 
-def test_a_stop_has_more_time_than_the_nodes_may_take() -> None:
+def test_compose_stop_grace_period_exceeds_node_shutdown_timeout() -> None:
     for service in nodes().values():
         grace = service["stop_grace_period"]
         told = service["environment"].get("REDAN_SHUTDOWN_TIMEOUT_SECONDS", Config().shutdown_timeout_seconds)
@@ -109,7 +109,7 @@ def test_a_stop_has_more_time_than_the_nodes_may_take() -> None:
         assert 60 * int(grace.removesuffix("m0s")) >= 45 + int(told)
 
 
-def test_prometheus_scrapes_every_node_and_finds_its_alerts(tmp_path: Path) -> None:
+def test_compose_prometheus_config_lists_every_node_and_loads_alert_rules(tmp_path: Path) -> None:
     settings = mounted_in_prometheus(tmp_path)
     ended = subprocess.run(
         [program("promtool"), "check", "config", settings], capture_output=True, text=True, timeout=60, check=False
@@ -120,7 +120,7 @@ def test_prometheus_scrapes_every_node_and_finds_its_alerts(tmp_path: Path) -> N
     assert job["static_configs"][0]["targets"] == [f"{name}:{ADMIN_PORT}" for name in nodes()]
 
 
-def test_every_label_that_alerts_name_is_there() -> None:
+def test_compose_prometheus_provides_every_label_used_by_alerts() -> None:
     (job,) = yaml.safe_load(SCRAPES.read_text())["scrape_configs"]
     named = set(re.findall(r"\$labels\.(\w+)", (ROOT / "helm" / "redan" / "files" / "alerts.yaml").read_text()))
     given = {"job", "peer", *job["static_configs"][0]["labels"]}
@@ -128,7 +128,7 @@ def test_every_label_that_alerts_name_is_there() -> None:
 
 
 def fetched(namespace: str, host: str, port: int, path: str) -> str:
-    """Return what is answered over HTTP in a network namespace, nothing while nobody answers."""
+    """Return the body of an HTTP response in a network namespace, or "" if the server is not reachable."""
     with inside(namespace):
         connection = http.client.HTTPConnection(host, port, timeout=10)
         try:
@@ -141,7 +141,7 @@ def fetched(namespace: str, host: str, port: int, path: str) -> str:
 
 
 def asked(namespace: str, path: str) -> Any:
-    """Return what Prometheus answers in a network namespace, None while it does not."""
+    """Return the data from the Prometheus API in a network namespace, or None if it does not respond yet."""
     try:
         return json.loads(fetched(namespace, "127.0.0.1", 9090, path))["data"]
     except ValueError:
@@ -152,10 +152,10 @@ def leads(namespace: str, address: str) -> bool:
     return "\nredan_raft_is_leader 1.0\n" in fetched(namespace, address, ADMIN_PORT, "/metrics")
 
 
-def test_three_composed_nodes_are_a_cluster_that_outlives_its_leader(tmp_path: Path, links: NamespaceLinks) -> None:
+def test_compose_cluster_keeps_serving_after_leader_stops(tmp_path: Path, links: NamespaceLinks) -> None:
     write_hosts(tmp_path, links)
-    # Patient, so that no election on a slow machine comes between finding the leader and stopping it. Behind a proxy
-    # that does not answer, which Docker tells its containers of.
+    # The long election timeout prevents an election on a slow machine between finding the leader and stopping it.
+    # The proxy variable, which Docker passes to its containers, points to a proxy that does not respond.
     told = {"REDAN_ELECTION_TIMEOUT_MS": "5000", "http_proxy": "http://127.0.0.1:9"}
     found = {name: ComposedNode(tmp_path, name, links, **told) for name in nodes()}
     client = links.namespace("client")
@@ -208,7 +208,7 @@ def assert_tls_and_users_hold(folder: Path, client: str, node: ComposedNode, con
 
 
 @pytest.mark.parametrize(("overlays", "port"), [((), ADMIN_PORT), (OVERLAYS, 7444)], ids=["plain", "tls and users"])
-def test_prometheus_sees_the_composed_nodes(
+def test_compose_prometheus_scrapes_all_running_nodes(
     tmp_path: Path, links: NamespaceLinks, overlays: tuple[str, ...], port: int
 ) -> None:
     hosts = write_hosts(tmp_path, links)

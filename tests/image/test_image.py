@@ -1,4 +1,4 @@
-"""The image holds what runs and no more, and runs as Docker and the chart start it."""
+"""The image contains only what is needed at run time, and works when Docker or the Helm chart starts it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.image.pods import PASSWORD, Pod
 from tests.image.sources import ROOT
 from tests.security.recipes import docker_runs
 
-# Starts of containers on a machine that does much else.
+# Containers can start slowly on a busy machine.
 pytestmark = pytest.mark.timeout(600)
 USER: Final = 10001
 PACKAGES: Final = ("kvservice", "persistence", "replication")
@@ -29,7 +29,7 @@ TOOLS_OF_BUILDS: Final = ("cc", "gcc", "g++", "c++", "clang", "make", "ld", "as"
 SECRET: Final = "correct-horse-battery-staple"
 DOCKER_STOP_SECONDS: Final = 60.0
 BEHIND_A_PROXY: Final = {"http_proxy": "http://127.0.0.1:9", "https_proxy": "http://127.0.0.1:9"}
-"""What Docker gives to containers on a machine behind a proxy. Nobody listens there."""
+"""The variables that Docker sets in containers on a machine behind a proxy. Nothing listens at this address."""
 
 
 @pytest.fixture
@@ -41,10 +41,10 @@ def links() -> Iterator[NamespaceLinks]:
 
 
 def of_docker(folder: Path, links: NamespaceLinks, host: str = POD, /, **settings: str) -> Container:
-    """Return what `docker run --read-only --cap-drop ALL -e … -v …:/data` starts."""
+    """Return the container that `docker run --read-only --cap-drop ALL -e … -v …:/data` would start."""
     volume = folder / "volume"
     if not volume.exists():
-        # A new volume is like the directory of the image that it covers.
+        # A new volume gets the owner and mode of the image directory that it is mounted over.
         volume.mkdir(parents=True)
         like = (built_image().rootfs / "data").stat()
         os.chown(volume, like.st_uid, like.st_gid)
@@ -73,7 +73,7 @@ def is_healthy(container: Container) -> bool:
     return container.execute(*command).returncode == 0
 
 
-def test_the_image_says_how_it_runs() -> None:
+def test_docker_image_declares_user_entrypoint_stop_signal_volume_and_ports() -> None:
     config = built_image().config
     assert config["User"] == f"{USER}:{USER}"
     assert (config["Entrypoint"], config["Cmd"]) == (["env", "--block-signal=TERM", "redan"], ["serve"])
@@ -82,7 +82,7 @@ def test_the_image_says_how_it_runs() -> None:
     assert set(config["ExposedPorts"]) == {f"{port}/tcp" for port in (6379, 7400, 7401, 7402, 6380, 7443, 7444)}
 
 
-def test_the_labels_of_the_image_are_true() -> None:
+def test_docker_image_labels_match_project_metadata_and_base_image() -> None:
     labels = built_image().config["Labels"]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert labels["org.opencontainers.image.version"] == version_of_the_project()
@@ -93,7 +93,7 @@ def test_the_labels_of_the_image_are_true() -> None:
     assert {line.split()[1] for line in lines if line.startswith("FROM ")} == {base}
 
 
-def test_the_image_has_no_tools_of_builds_and_nothing_of_this_machine() -> None:
+def test_docker_image_contains_no_build_tools_or_build_leftovers() -> None:
     rootfs = built_image().rootfs
     folders = [rootfs / part.lstrip("/") for part in built_image().environment["PATH"].split(":")]
     assert [name for name in TOOLS_OF_BUILDS if any(os.path.lexists(folder / name) for folder in folders)] == []
@@ -104,14 +104,14 @@ def test_the_image_has_no_tools_of_builds_and_nothing_of_this_machine() -> None:
     assert [name for name in left if (rootfs / name).exists()] == []
 
 
-def test_the_image_has_every_compiled_module() -> None:
+def test_docker_image_contains_every_compiled_module() -> None:
     modules = [path.with_suffix("") for folder in PACKAGES for path in (ROOT / folder).rglob("*.pyx")]
     installed = next((built_image().rootfs / "opt" / "redan" / "lib").glob("python3*")) / "site-packages"
     assert modules != []
     assert [module for module in modules if not [*installed.glob(f"{module.relative_to(ROOT)}.*.so")]] == []
 
 
-def test_the_node_can_write_to_nothing_of_the_image_but_its_volume() -> None:
+def test_docker_image_user_can_write_only_to_data_volume() -> None:
     rootfs = built_image().rootfs
     writable = []
     for folder, names, files in os.walk(rootfs):
@@ -120,11 +120,11 @@ def test_the_node_can_write_to_nothing_of_the_image_but_its_volume() -> None:
             is_open = bool(status.st_mode & stat.S_IWOTH) and not stat.S_ISLNK(status.st_mode)
             if status.st_uid == USER or status.st_gid == USER or is_open:
                 writable.append(str(path.relative_to(rootfs)))
-    # Directories for everybody's temporary files are part of every Debian.
+    # Every Debian system has these world-writable directories for temporary files.
     assert sorted(set(writable) - {"tmp", "var/tmp", "run/lock", "var/lock"}) == ["data"]
 
 
-def test_docker_without_a_password_serves_nobody_from_outside(tmp_path: Path, links: NamespaceLinks) -> None:
+def test_docker_container_without_password_denies_external_clients(tmp_path: Path, links: NamespaceLinks) -> None:
     with of_docker(tmp_path, links, **BEHIND_A_PROXY) as container:
         wait_until(container, lambda: is_healthy(container))
         answer = redis_cli(links.namespace("client"), links.address(POD), "PING")
@@ -132,7 +132,9 @@ def test_docker_without_a_password_serves_nobody_from_outside(tmp_path: Path, li
 
 
 @pytest.mark.parametrize("recipe", docker_runs())
-def test_a_neighbour_cannot_join_a_documented_container(tmp_path: Path, links: NamespaceLinks, recipe: str) -> None:
+def test_node_without_cluster_secret_cannot_join_documented_docker_container(
+    tmp_path: Path, links: NamespaceLinks, recipe: str
+) -> None:
     settings = {f"REDAN_{name.upper()}": value for name, value in docker_runs()[recipe].items()}
     settings |= {name: "/data/secret" for name in settings if name.endswith("_FILE")}
     settings |= {name: SECRET for name, value in settings.items() if value == "…"}
@@ -147,9 +149,7 @@ def test_a_neighbour_cannot_join_a_documented_container(tmp_path: Path, links: N
             assert "it has no cluster secret, and this node has one" in neighbour.log()
 
 
-def test_docker_stops_and_starts_and_the_volume_keeps_what_was_acknowledged(
-    tmp_path: Path, links: NamespaceLinks
-) -> None:
+def test_docker_container_restart_keeps_acknowledged_writes(tmp_path: Path, links: NamespaceLinks) -> None:
     def ask(*words: str) -> str:
         return redis_cli(links.namespace("client"), links.address(POD), *words, password=PASSWORD)
 
@@ -175,22 +175,22 @@ def test_docker_stops_and_starts_and_the_volume_keeps_what_was_acknowledged(
         assert stopped == ["drain_started", "log_sealed", "node_stopped"]
     with of_docker(tmp_path, links, REDAN_REQUIREPASS=PASSWORD) as container:
         wait_until(container, lambda: ask("PING") == "PONG")
-        # The last one may have been carried out without an answer that arrived.
+        # The last INCR may have been applied although its reply never arrived.
         assert int(ask("GET", "count")) in (acknowledged, acknowledged + 1)
         assert container.stop("TERM", DOCKER_STOP_SECONDS) == 0
 
 
-def test_a_setting_that_is_refused_ends_the_container_with_code_2(tmp_path: Path, links: NamespaceLinks) -> None:
+def test_docker_container_exits_with_code_2_on_invalid_setting(tmp_path: Path, links: NamespaceLinks) -> None:
     with of_docker(tmp_path, links, REDAN_MAXCLIENTS="many") as container:
         assert container.wait() == 2
         assert "maxclients" in container.log()
 
 
-def test_the_pod_of_the_chart_runs_under_its_security_context(tmp_path: Path, links: NamespaceLinks) -> None:
+def test_helm_pod_runs_image_under_its_restricted_security_context(tmp_path: Path, links: NamespaceLinks) -> None:
     hosts = tmp_path / "hosts"
     domain = f"{RELEASE}-redan-peers.{NAMESPACE}.svc.cluster.local"
     options = ("--set", "replicaCount=1")
-    # The service of the chart leads to the only pod that there is.
+    # The name of the chart's service resolves to the only pod.
     hosts.write_text(f"127.0.0.1 localhost\n{links.address(POD)} {POD}.{domain} {POD} {RELEASE}-redan\n")
     pod = Pod("StatefulSet", tmp_path / "pod", POD, links.namespace(POD), hosts, *options)
     client, address = links.namespace("client"), links.address(POD)

@@ -12,7 +12,9 @@ from tests.kubernetes.drill import summary
 from tests.kubernetes.namespace import wait_until
 
 
-def test_a_kubeconfig_in_the_environment_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubernetes_drill_ignores_kubeconfig_environment_variable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "config").touch()
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
     assert parse_arguments([]).kubeconfig is None
@@ -29,7 +31,7 @@ def test_a_kubeconfig_in_the_environment_is_not_used(tmp_path: Path, monkeypatch
         ("gorw", "no such step: gorw"),
     ],
 )
-def test_incomplete_arguments_are_refused_before_any_cluster_is_contacted(
+def test_kubernetes_drill_rejects_incomplete_arguments(
     words: str, complaint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "config").touch()
@@ -47,12 +49,14 @@ def test_incomplete_arguments_are_refused_before_any_cluster_is_contacted(
         ([1], [], "nobody served for 4.00 s (LONG for a planned step), one client for 5.00 s"),
     ],
 )
-def test_a_pause_counts_also_at_the_beginning_and_the_end(a: list[float], b: list[float], expected: str) -> None:
+def test_kubernetes_drill_counts_outage_at_start_and_end_of_run(a: list[float], b: list[float], expected: str) -> None:
     acknowledged = {"a": [(at, "key") for at in a], "b": [(at, "key") for at in b]}
     assert summary({"seconds": 5, "acknowledged": acknowledged, "errors": []}, True) == [f"took 5 s; {expected}"]
 
 
-def test_the_clients_notice_a_lost_and_a_changed_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubernetes_drill_clients_detect_lost_and_changed_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with NodeProcess(tmp_path) as node, node.client() as client:
         host, port = node.addresses["resp"]
         client.config_set("requirepass", "password")

@@ -1,4 +1,4 @@
-"""Pods of the chart that meet what is wrong: a full volume, and strangers on the port between nodes."""
+"""Pods of the Helm chart with a full volume, with peer TLS, and with a wrong cluster secret."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def wait_for(pod: Pod, condition: Callable[[str], bool], what: str) -> None:
 
 @needs_mount
 @pytest.mark.timeout(600)
-def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tmp_path: Path) -> None:
+def test_helm_pod_with_full_volume_becomes_unready_and_recovers_when_space_is_freed(tmp_path: Path) -> None:
     with (
         PodSet(tmp_path, *SMALL) as pods,
         small_disk(tmp_path / "keys-redan-1", 16 * 1024 * 1024) as volume,
@@ -47,7 +47,7 @@ def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tm
         write(pods.pods, "before", b"")
         filler = fill(volume)
         wait_for(full, lambda text: "disk_full" in text, "its disk is not full")
-        # If that pod leads, writes are refused until it has handed over.
+        # If that pod is the leader, writes are rejected until it has transferred leadership.
         until(lambda: "leader" in {pod.client().info("all")["raft_role"] for pod in pods.pods[::2]}, "a hand-over")
         until(lambda: not refusal(pods.pods[0].client()), "writes to be accepted")
         write(pods.pods[:1], "large", os.urandom(100_000))
@@ -65,8 +65,8 @@ def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tm
 
 
 @pytest.mark.timeout(600)
-def test_pods_talk_tls_with_certificates_of_the_secret_that_is_named(tmp_path: Path) -> None:
-    options = ("--set", "peerTls.existingSecret=redan-peers,shutdown.waitSeconds=1")  # and the secret, as by default
+def test_helm_pods_form_cluster_with_peer_tls_from_existing_secret(tmp_path: Path) -> None:
+    options = ("--set", "peerTls.existingSecret=redan-peers,shutdown.waitSeconds=1")  # The cluster secret stays on.
     with PodSet(tmp_path, *options) as pods:
         made = certificate(tmp_path / "made", "pods", authority(tmp_path / "made", "ours"), host=f"DNS:*.{pods.domain}")
         for source, name in ((made.certificate, "tls.crt"), (made.key, "tls.key"), (made.authority, "ca.crt")):
@@ -78,7 +78,7 @@ def test_pods_talk_tls_with_certificates_of_the_secret_that_is_named(tmp_path: P
 
 
 @pytest.mark.timeout(600)
-def test_a_pod_with_another_cluster_secret_is_refused_by_name_and_comes_back_with_the_right_one(tmp_path: Path) -> None:
+def test_helm_pod_with_wrong_cluster_secret_is_rejected_and_rejoins_with_correct_one(tmp_path: Path) -> None:
     with PodSet(tmp_path, "--set", "shutdown.waitSeconds=1") as pods:
         pods.scale(3)
         pods.wait_until_ready()

@@ -19,7 +19,7 @@ def options_for(part: str, endpoint: str) -> tuple[str, str]:
 
 @pytest.mark.skipif(not S3_PYTHON.exists(), reason="needs .ci/install/s3_tools")
 @pytest.mark.timeout(600)
-def test_a_pod_begins_from_what_the_job_put_into_a_bucket(tmp_path: Path) -> None:
+def test_helm_pod_restores_from_s3_backup_made_by_backup_job(tmp_path: Path) -> None:
     namespace = Namespace(tmp_path)
     namespace.secrets["s3"] = {"AWS_ACCESS_KEY_ID": b"tester", "AWS_SECRET_ACCESS_KEY": b"secret-word"}
     with PodSet(tmp_path) as pods, s3_server(tmp_path / "s3.log") as endpoint:

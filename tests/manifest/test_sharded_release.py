@@ -1,4 +1,4 @@
-"""A release with two shards and only TLS, as real processes: install, jobs, restore, and another replicaCount."""
+"""A Helm release with two shards and TLS only, run as real processes: install, jobs, restore and scaling."""
 
 from __future__ import annotations
 
@@ -90,14 +90,14 @@ def fill(pods):
 
 
 def check_upgrade(pods, namespace, *options):
-    """Run both containers of the hook before an upgrade."""
+    """Run both containers of the pre-upgrade hook."""
     hook = one("Pod", *OPTIONS, *options, ends="-check")
     assert namespace.run(pods, hook, "initContainers").stderr == ""
     namespace.run(pods, hook, "containers", f"--replicas-file={pods.folder}/etc/replicas", "--linger=0")
 
 
 @pytest.mark.timeout(900)
-def test_a_new_release_has_two_shards_and_another_begins_from_its_backup(tmp_path, namespace):
+def test_two_shard_helm_release_installs_and_its_backup_restores_into_new_release(tmp_path, namespace):
     with installed(tmp_path / "new", namespace) as pods:
         fill(pods)
         assert_every_pod_serves_every_key(pods)
@@ -117,7 +117,7 @@ def test_a_new_release_has_two_shards_and_another_begins_from_its_backup(tmp_pat
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
-def test_shards_grow_shrink_go_come_back_and_find_each_other_by_aliases(tmp_path, namespace):
+def test_sharded_helm_release_survives_scaling_shard_removal_and_stale_dns(tmp_path, namespace):
     with installed(tmp_path / "new", namespace) as pods:
         fill(pods)
         for replicas in (3, 1):
@@ -131,7 +131,7 @@ def test_shards_grow_shrink_go_come_back_and_find_each_other_by_aliases(tmp_path
             assert_every_pod_serves_every_key(pods)
         assert "read over RESP" in namespace.run(pods, one("Pod", *OPTIONS, ends="-test")).stdout
 
-        # Shard 1 goes, and comes back on the volume that it has left.
+        # Remove shard 1, then add it again on its old volume.
         for shards, values in ((1, "shards=1,removeShards={1}"), (2, "shards=2")):
             check_upgrade(pods, namespace, "--set", values)
             pods.scale_shards(shards)
@@ -140,7 +140,7 @@ def test_shards_grow_shrink_go_come_back_and_find_each_other_by_aliases(tmp_path
         namespace.run(pods, one("Pod", *OPTIONS, ends="-rebalance"))
         assert_cluster_clients_are_sent_to_the_tls_port(pods)
 
-        # As if DNS caches had the addresses of earlier pods.
+        # Simulate DNS caches that still hold the addresses of earlier pods.
         hosts = pods.folder / "hosts"
         hosts.write_text(re.sub(rf"\.\d+( \S+\.{pods.domain})$", r".99\1", hosts.read_text(), flags=re.MULTILINE))
         pods.pods[1].kill()

@@ -1,6 +1,6 @@
-"""ci/tls-only-values.yaml as real processes: self-signed TLS alone, users from a secret, jobs, backup and restore.
+"""Runs ci/tls-only-values.yaml as real processes: self-signed TLS, users from a secret, jobs, backup and restore.
 
-It is one test, because its steps share three nodes.
+This is a single test because its steps share three nodes.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def ctl_in(pods: PodSet, pod: Pod, *arguments: str) -> str:
 def assert_hooks_and_jobs_work(pods: PodSet, namespace: Namespace) -> None:
     nodes = json.loads(ctl_in(pods, pods.pods[0], "status", "--output=json"))["nodes"]
     assert [node["answers"] for node in nodes] == [True] * 3, json.dumps(nodes)
-    # The check succeeds also where it reaches nobody, but then it says so.
+    # The check also succeeds if it reaches no node, but then it prints a message to stderr.
     assert namespace.run(pods, one("Pod", *OPTIONS, ends="-check")).stderr == ""
     assert "read over RESP" in namespace.run(pods, one("Pod", *OPTIONS, ends="-test")).stdout
     namespace.run(pods, one("CronJob", *OPTIONS, ends="-snap"))
@@ -140,7 +140,7 @@ def assert_a_new_release_restores_and_grows(folder: Path, namespace: Namespace) 
 
 
 @pytest.mark.timeout(900)
-def test_a_release_serves_by_tls_alone_and_a_new_one_begins_from_its_backup(tmp_path: Path) -> None:
+def test_tls_only_helm_release_serves_and_its_backup_restores_into_new_release(tmp_path: Path) -> None:
     program("openssl")
     namespace = Namespace(tmp_path)
     namespace.secrets |= {"redan-users": {"users.acl": USERS}, "keys-redan-auth": {"password": b"operator-password"}}

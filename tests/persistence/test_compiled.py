@@ -14,12 +14,12 @@ def _nothing_loaded(monkeypatch):
     monkeypatch.setattr(compiled, "_missing", {})
 
 
-def test_modules_that_were_not_built_are_reported_in_a_few_words():
+def test_unbuilt_compiled_modules_are_reported_as_not_built():
     assert [compiled.load("persistence.first"), compiled.load("persistence.second")] == [None, None]
     assert (compiled.implementation(), compiled.missing_modules()) == ("python", "all: not built")
 
 
-def test_a_module_that_cannot_be_loaded_is_reported_with_the_cause(tmp_path, monkeypatch):
+def test_compiled_module_that_fails_to_import_is_reported_with_cause(tmp_path, monkeypatch):
     (tmp_path / "needs_a_library.py").write_text("raise ImportError('liblua5.1.so.0: cannot open')")
     monkeypatch.syspath_prepend(tmp_path)
     assert compiled.load("persistence.compiled") is compiled
@@ -29,7 +29,7 @@ def test_a_module_that_cannot_be_loaded_is_reported_with_the_cause(tmp_path, mon
     assert compiled.missing_modules() == "needs_a_library: liblua5.1.so.0: cannot open"
 
 
-def test_nothing_is_loaded_or_reported_if_compiled_modules_are_switched_off(monkeypatch):
+def test_disabled_compiled_modules_are_neither_loaded_nor_reported_missing(monkeypatch):
     monkeypatch.setattr(compiled, "IS_WANTED", False)
     assert compiled.load("persistence.compiled") is None
     assert (compiled.implementation(), compiled.missing_modules()) == ("python", "")

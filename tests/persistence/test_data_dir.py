@@ -1,4 +1,4 @@
-"""The data directory: one holder, one identity, one format, and nothing half made."""
+"""The data directory: exclusive locking, a stable identity, format checks, and crash-safe creation."""
 
 import json
 import os
@@ -28,7 +28,7 @@ def open_real(path: Path) -> DataDir:
     return DataDir.open(path, RealDisk(), identity=b"n1", make_salt=lambda: SALT)
 
 
-def test_a_new_directory_keeps_the_identity_and_salt_it_was_created_with() -> None:
+def test_data_dir_keeps_its_original_identity_and_salt_after_power_loss() -> None:
     disk = FaultyDisk()
     open_dir(disk, b"first").close()
     again = open_dir(disk.after_power_cut(), b"second", b"otherone")
@@ -36,7 +36,7 @@ def test_a_new_directory_keeps_the_identity_and_salt_it_was_created_with() -> No
     assert (again.wal, again.snapshots) == (PATH / "wal", PATH / "snapshots")
 
 
-def test_that_the_log_exists_is_remembered_durably() -> None:
+def test_data_dir_log_created_flag_survives_power_loss() -> None:
     disk = FaultyDisk()
     data_dir = open_dir(disk)
     data_dir.mark_log_created()
@@ -46,7 +46,7 @@ def test_that_the_log_exists_is_remembered_durably() -> None:
     assert open_dir(disk.after_power_cut()).log_created
 
 
-def test_the_charter_is_durable_and_whether_the_log_exists_is_said_with_it() -> None:
+def test_data_dir_cluster_metadata_is_durable_and_written_with_log_created_flag() -> None:
     disk = FaultyDisk()
     data_dir = open_dir(disk)
     assert data_dir.cluster_meta == b""
@@ -58,7 +58,7 @@ def test_the_charter_is_durable_and_whether_the_log_exists_is_said_with_it() -> 
     assert (again.cluster_meta, again.log_created) == (b"second", False)
 
 
-def test_a_directory_of_the_first_format_is_read_and_keeps_what_it_has() -> None:
+def test_data_dir_in_format_1_is_read_with_its_identity_and_salt() -> None:
     disk = FaultyDisk()
     open_dir(disk)
     fields = json.loads(disk.content(PATH / "META"))
@@ -69,7 +69,7 @@ def test_a_directory_of_the_first_format_is_read_and_keeps_what_it_has() -> None
     assert data_dir.meta == Meta(b"n1", SALT, False, b"")
 
 
-def test_what_is_set_aside_is_kept_and_the_directories_are_there_anew(tmp_path: Path) -> None:
+def test_data_dir_moves_damaged_wal_directory_aside_and_recreates_it(tmp_path: Path) -> None:
     with open_real(tmp_path / "data") as data_dir:
         (data_dir.wal / "x.wal").write_bytes(b"content")
         (moved,) = data_dir.set_aside(["wal", "absent"], "7")
@@ -78,7 +78,7 @@ def test_what_is_set_aside_is_kept_and_the_directories_are_there_anew(tmp_path: 
         assert list(data_dir.wal.iterdir()) == []
 
 
-def test_one_file_of_a_directory_can_be_set_aside(tmp_path: Path) -> None:
+def test_data_dir_can_move_single_damaged_file_aside(tmp_path: Path) -> None:
     with open_real(tmp_path / "data") as data_dir:
         for name in ("a.snap", "b.snap"):
             (data_dir.snapshots / name).write_bytes(name.encode())
@@ -88,14 +88,14 @@ def test_one_file_of_a_directory_can_be_set_aside(tmp_path: Path) -> None:
         assert [path.name for path in data_dir.snapshots.iterdir()] == ["a.snap"]
 
 
-def test_every_start_has_a_greater_number_also_when_the_clock_was_set_back() -> None:
+def test_data_dir_start_number_increases_even_if_clock_goes_back() -> None:
     disk = FaultyDisk()
     numbers = [open_dir(disk).count_start(least) for least in (1000, 2000, 500)]
     numbers.append(open_dir(disk.after_power_cut()).count_start(0))
     assert numbers == [1000, 2000, 2001, 2002]
 
 
-def test_a_second_holder_is_refused_by_name_until_the_first_lets_go(tmp_path: Path) -> None:
+def test_locked_data_dir_rejects_second_open_and_names_holder_pid(tmp_path: Path) -> None:
     with open_real(tmp_path / "data"):
         with pytest.raises(DataDirInUse, match=f"in use by process {os.getpid()}") as caught:
             open_real(tmp_path / "data")
@@ -103,7 +103,7 @@ def test_a_second_holder_is_refused_by_name_until_the_first_lets_go(tmp_path: Pa
     open_real(tmp_path / "data").close()
 
 
-def test_the_lock_ends_with_the_process_that_holds_it(tmp_path: Path) -> None:
+def test_data_dir_lock_is_released_when_holder_process_dies(tmp_path: Path) -> None:
     program = (
         "import sys; from pathlib import Path; from persistence.data_dir import DataDir;"
         "from persistence.disk import RealDisk;"
@@ -123,7 +123,7 @@ def test_the_lock_ends_with_the_process_that_holds_it(tmp_path: Path) -> None:
     open_real(tmp_path).close()
 
 
-def test_a_refused_directory_is_not_left_locked(tmp_path: Path) -> None:
+def test_rejected_data_dir_is_not_left_locked(tmp_path: Path) -> None:
     open_real(tmp_path).close()
     (tmp_path / "META").write_bytes(b"{}")
     for _ in range(2):
@@ -131,7 +131,7 @@ def test_a_refused_directory_is_not_left_locked(tmp_path: Path) -> None:
             open_real(tmp_path)
 
 
-def test_the_parent_has_to_be_searchable_and_not_readable(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_dir_opens_when_parent_is_searchable_but_not_readable(monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[str] = []
     monkeypatch.setattr(os, "sync", lambda: synced.append("all"))
     user = os.geteuid()
@@ -153,7 +153,7 @@ def test_the_parent_has_to_be_searchable_and_not_readable(monkeypatch: pytest.Mo
     assert synced == ["all"], "the name of the directory is durable all the same"
 
 
-def test_foreign_files_are_left_alone(tmp_path: Path) -> None:
+def test_opening_data_dir_leaves_unrelated_files_untouched(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "notes").write_text("mine")
     open_real(tmp_path).close()
@@ -163,7 +163,7 @@ def test_foreign_files_are_left_alone(tmp_path: Path) -> None:
     assert (tmp_path / "notes").read_text() == "mine"
 
 
-def test_a_flipped_bit_anywhere_in_meta_is_damage_or_changes_nothing() -> None:
+def test_any_bit_flip_in_meta_file_is_detected_or_harmless() -> None:
     disk = FaultyDisk()
     open_dir(disk)
     content = disk.content(PATH / "META")
@@ -195,7 +195,7 @@ NO_META = "it is not a JSON object with format and crc32c"
         (b"[" * 60_000, "Stack overflow" if sys.version_info >= (3, 14) else "maximum recursion depth exceeded"),
     ],
 )
-def test_a_meta_that_is_none_is_damage_and_one_line_says_why(content: bytes, reason: str) -> None:
+def test_malformed_meta_file_is_reported_as_corrupt_in_one_line(content: bytes, reason: str) -> None:
     disk = FaultyDisk({PATH / "META": content})
     with pytest.raises(Damaged) as damaged:
         open_dir(disk)
@@ -204,12 +204,12 @@ def test_a_meta_that_is_none_is_damage_and_one_line_says_why(content: bytes, rea
     assert "\n" not in str(damaged.value)
 
 
-def test_a_meta_of_impossible_size_is_damage() -> None:
+def test_oversized_meta_file_is_reported_as_corrupt() -> None:
     with pytest.raises(Damaged, match="at most"):
         open_dir(FaultyDisk({PATH / "META": b" " * 100_000}))
 
 
-def test_an_unknown_format_version_is_refused_and_nothing_is_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_dir_with_unknown_format_version_is_rejected_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("persistence.data_dir.FORMAT_VERSION", 3)
     disk = FaultyDisk()
     open_dir(disk)
@@ -221,13 +221,13 @@ def test_an_unknown_format_version_is_refused_and_nothing_is_changed(monkeypatch
     assert disk.files() == before
 
 
-def test_a_log_without_meta_is_damage_and_not_a_new_directory() -> None:
+def test_data_dir_with_wal_but_no_meta_file_is_reported_as_corrupt() -> None:
     disk = FaultyDisk({PATH / "wal" / "0000000000000001-0000000000000001.wal": b"something"})
     with pytest.raises(Damaged, match="it is missing, but there is a log"):
         open_dir(disk)
 
 
-def test_a_power_cut_at_every_call_of_creation_leaves_a_directory_that_opens() -> None:
+def test_data_dir_opens_after_power_loss_at_any_point_of_its_creation() -> None:
     probe = FaultyDisk()
     open_dir(probe).mark_log_created()
     for nth in range(1, len(probe.calls) + 1):
@@ -241,7 +241,7 @@ def test_a_power_cut_at_every_call_of_creation_leaves_a_directory_that_opens() -
                 assert (again.identity, again.salt) in ((b"n1", SALT), (b"again", b"87654321"))
 
 
-def test_every_failing_call_of_creation_is_reported() -> None:
+def test_every_io_error_during_data_dir_creation_is_reported() -> None:
     probe = FaultyDisk()
     open_dir(probe)
     kinds = [call for call, _ in probe.calls]
@@ -252,7 +252,7 @@ def test_every_failing_call_of_creation_is_reported() -> None:
             open_dir(disk)
 
 
-def test_a_directory_that_cannot_be_made_or_locked_is_a_disk_failure(tmp_path: Path) -> None:
+def test_failure_to_create_or_lock_data_dir_is_reported_as_disk_failure(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(DiskFailed, match="mkdir failed"):
         open_real(tmp_path / "file" / "data")
@@ -261,13 +261,13 @@ def test_a_directory_that_cannot_be_made_or_locked_is_a_disk_failure(tmp_path: P
         open_real(tmp_path / "data")
 
 
-def test_a_salt_of_another_length_is_refused() -> None:
+def test_data_dir_rejects_salt_that_is_not_8_bytes() -> None:
     with pytest.raises(ValueError, match="8 bytes"):
         open_dir(FaultyDisk(), salt=b"short")
 
 
-def test_the_names_of_the_directories_are_durable_before_meta_says_that_they_exist() -> None:
-    """The faulty disk keeps directories at once, so the order of the calls is what shows it."""
+def test_data_dir_directories_are_fsynced_before_meta_file_is_written() -> None:
+    """The fake disk makes directories durable immediately, so only the order of the calls can show this."""
     disk = FaultyDisk()
     open_dir(disk)
     begun = disk.calls.index(("create", str(PATH / "META.tmp")))

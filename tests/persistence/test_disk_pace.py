@@ -1,4 +1,4 @@
-"""Who writes the log: the loop while the disk is quick, a thread when it is slow, the loop when it is quick again."""
+"""The event loop writes the WAL while the disk is fast, and a writer thread takes over while it is slow."""
 
 import threading
 from collections.abc import Callable, Sequence
@@ -28,11 +28,11 @@ def writes_until(pace: DiskPace, *, is_quick: bool, seconds: float) -> int:
     raise AssertionError("the writes change nothing")
 
 
-def test_a_disk_has_to_show_that_it_is_quick() -> None:
+def test_disk_counts_as_fast_only_after_several_fast_writes() -> None:
     assert writes_until(DiskPace(), is_quick=True, seconds=QUICK) > 1
 
 
-def test_a_disk_is_slow_at_once_when_it_stalls_and_quick_again_after_the_more_writes_the_longer_it_stalled() -> None:
+def test_stall_marks_disk_slow_at_once_and_longer_stall_takes_longer_to_clear() -> None:
     pace = DiskPace()
     needed = []
     for stall_seconds in (SLOW_SECONDS_MAX, 10 * SLOW_SECONDS_MAX, SLOW_SECONDS_KEPT, 1000 * SLOW_SECONDS_KEPT):
@@ -43,13 +43,13 @@ def test_a_disk_is_slow_at_once_when_it_stalls_and_quick_again_after_the_more_wr
     assert needed[3] == needed[2], "no stall is held against a disk for ever"
 
 
-def test_a_disk_whose_writes_are_all_a_little_slow_is_slow() -> None:
+def test_consistently_slightly_slow_writes_mark_disk_as_slow() -> None:
     pace = DiskPace()
     writes_until(pace, is_quick=True, seconds=QUICK)
     assert writes_until(pace, is_quick=False, seconds=QUICK_SECONDS) > 1
 
 
-def test_a_slow_write_among_quick_ones_makes_no_slow_disk() -> None:
+def test_occasional_slow_write_does_not_mark_disk_as_slow() -> None:
     pace = DiskPace()
     for _ in range(TURNS_MAX):
         pace.note(QUICK)
@@ -102,7 +102,7 @@ def writes_until_by(write: Callable[[], str], writer: str) -> int:
     return next(number for number in range(TURNS_MAX) if write() == writer)
 
 
-def test_the_loop_writes_while_the_disk_is_quick_and_a_stall_holds_it_up_once(
+def test_wal_is_written_on_event_loop_while_disk_is_fast_and_by_thread_after_stall(
     timed: TimedDisk, reports: Reports
 ) -> None:
     wal, write = start(timed, reports, may_wait=True)
@@ -117,15 +117,13 @@ def test_the_loop_writes_while_the_disk_is_quick_and_a_stall_holds_it_up_once(
     assert read_back(timed) == [entry(index) for index in reports.tokens]
 
 
-def test_the_loop_never_writes_where_others_wait_for_it(timed: TimedDisk, reports: Reports) -> None:
+def test_wal_is_always_written_by_thread_if_event_loop_must_not_block(timed: TimedDisk, reports: Reports) -> None:
     wal, write = start(timed, reports, may_wait=False)
     assert {write() for _ in range(100)} == {THREAD}
     reports.close(wal)
 
 
-def test_a_write_that_fails_on_the_loop_stops_the_log_and_is_not_reported_durable(
-    timed: TimedDisk, reports: Reports
-) -> None:
+def test_failed_wal_write_on_event_loop_is_reported_and_not_acknowledged(timed: TimedDisk, reports: Reports) -> None:
     wal, write = start(timed, reports, may_wait=True)
     writes_until_by(write, LOOP)
     reported = len(reports.tokens)

@@ -1,4 +1,4 @@
-"""Which calls make a frame durable: one where the flag is known to be honoured and is taken, else two."""
+"""A WAL frame is synced by one RWF_DSYNC write where that flag is known to work, and otherwise by fdatasync."""
 
 import os
 from collections.abc import Sequence
@@ -40,7 +40,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 @needs_the_flag
 @pytest.mark.parametrize("magic", HONOURED_BY)
-def test_a_file_system_that_honours_the_flag_is_tried(
+def test_rwf_dsync_is_probed_on_file_systems_known_to_honor_it(
     magic: int, tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: magic)
@@ -50,7 +50,7 @@ def test_a_file_system_that_honours_the_flag_is_tried(
 
 
 @pytest.mark.parametrize("magic", [FUSE, V9FS, OVERLAY, 0])
-def test_a_file_system_that_may_ignore_the_flag_is_not_even_tried(
+def test_rwf_dsync_is_not_probed_on_file_systems_that_may_ignore_it(
     magic: int, tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: magic)
@@ -59,7 +59,7 @@ def test_a_file_system_that_may_ignore_the_flag_is_not_even_tried(
 
 
 @pytest.mark.parametrize("errno", [EOPNOTSUPP, EINVAL, ENOSYS, ENOSPC])
-def test_a_system_that_refuses_the_flag_gets_two_calls(
+def test_wal_falls_back_to_fdatasync_if_kernel_rejects_rwf_dsync(
     errno: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pwritev = os.pwritev
@@ -80,7 +80,7 @@ def test_a_system_that_refuses_the_flag_gets_two_calls(
     assert [path.suffix for path in (tmp_path / "wal").iterdir()] == [".wal"]
 
 
-def test_a_python_without_the_flag_gets_two_calls(
+def test_wal_falls_back_to_fdatasync_if_python_lacks_rwf_dsync(
     tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: EXT4)
@@ -89,12 +89,14 @@ def test_a_python_without_the_flag_gets_two_calls(
     assert calls == []
 
 
-def test_a_directory_that_cannot_be_written_is_left_to_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rwf_dsync_probe_returns_false_for_unwritable_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: EXT4)
     assert not honours_dsync(tmp_path / "none")
 
 
-def test_the_kind_of_a_file_system_is_read_and_zero_where_there_is_none(tmp_path: Path) -> None:
+def test_file_system_type_is_detected_and_zero_for_missing_path(tmp_path: Path) -> None:
     assert dsync.magic_of(Path("/proc")) == 0x9FA0
     assert dsync.magic_of(tmp_path / "none") == 0
 
@@ -102,7 +104,7 @@ def test_the_kind_of_a_file_system_is_read_and_zero_where_there_is_none(tmp_path
 @pytest.mark.parametrize(
     ("has_dsync", "expected"), [pytest.param(True, ["dsync"], marks=needs_the_flag), (False, ["write", "fdatasync"])]
 )
-def test_a_durable_write_syncs_by_one_call_or_by_two(
+def test_durable_write_uses_rwf_dsync_or_write_plus_fdatasync(
     has_dsync: bool, expected: list[str], tmp_path: Path, calls: list[str]
 ) -> None:
     disk = RealDisk()
@@ -115,7 +117,7 @@ def test_a_durable_write_syncs_by_one_call_or_by_two(
 
 @pytest.mark.usefixtures("twin")
 @pytest.mark.parametrize("magic", [EXT4, FUSE])
-def test_a_started_log_writes_either_way(
+def test_wal_persists_entries_with_and_without_rwf_dsync(
     magic: int, tmp_path: Path, reports: Reports, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: magic)

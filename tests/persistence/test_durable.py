@@ -27,7 +27,7 @@ def lock_is_kept() -> Iterator[None]:
 
 @pytest.mark.usefixtures("lock_is_kept")
 @pytest.mark.parametrize("has_dsync", [True, False])
-def test_a_write_is_done_while_another_thread_keeps_the_interpreter_lock(has_dsync: bool, tmp_path: Path) -> None:
+def test_compiled_wal_write_completes_while_another_thread_holds_the_gil(has_dsync: bool, tmp_path: Path) -> None:
     durable = compiled.load("persistence.durable")
     if durable is None:
         pytest.skip("persistence.durable is not built, or REDAN_COMPILED says no")

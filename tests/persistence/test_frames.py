@@ -31,14 +31,14 @@ def encode(payload: bytes, offset: int, previous_crc: int = 7, synced: int = 0, 
 
 
 @given(RECORDS)
-def test_records_come_back_from_a_padded_payload(records: list[WalRecord]) -> None:
+def test_wal_records_round_trip_through_padded_payload(records: list[WalRecord]) -> None:
     payload = padded(encode_records(records))
     assert len(payload) % FRAME_ALIGNMENT == 0
     assert decode_records(payload) == records
 
 
 @given(RECORDS, st.integers(0, 2**32 - 1), st.integers(0, 2**40))
-def test_a_frame_comes_back_from_the_place_it_was_written_for(
+def test_wal_frame_decodes_at_the_offset_it_was_written_for(
     records: list[WalRecord], previous_crc: int, offset: int
 ) -> None:
     payload = padded(encode_records(records))
@@ -48,7 +48,7 @@ def test_a_frame_comes_back_from_the_place_it_was_written_for(
     assert frame == Frame(offset, offset + len(content), previous_crc, frame.crc, offset, payload)
 
 
-def test_a_frame_is_none_in_another_place_another_segment_or_another_log() -> None:
+def test_wal_frame_is_rejected_at_other_offset_segment_or_log() -> None:
     content = encode(padded(b"x" * 100), 64)
     assert frame_at(KEY, content, 0, 64) is not None
     assert frame_at(KEY, content, 0, 72) is None
@@ -57,7 +57,7 @@ def test_a_frame_is_none_in_another_place_another_segment_or_another_log() -> No
         assert frame_at(FrameKey(KEY.marker, other.seed), content, 0, 64) is None
 
 
-def test_a_frame_with_any_bit_flipped_or_any_byte_missing_is_none() -> None:
+def test_wal_frame_with_any_bit_flipped_or_truncated_is_rejected() -> None:
     content = encode(padded(encode_records([WalRecord(1, 2, b"value"), WalRecord(2, 2, b"")])), 64)
     for offset in range(len(content)):
         for bit in range(8):
@@ -68,12 +68,12 @@ def test_a_frame_with_any_bit_flipped_or_any_byte_missing_is_none() -> None:
 
 
 @given(st.binary(max_size=300), st.integers(0, 300))
-def test_foreign_bytes_are_no_frame_and_raise_nothing(content: bytes, position: int) -> None:
+def test_random_bytes_are_not_decoded_as_wal_frame(content: bytes, position: int) -> None:
     assert frame_at(KEY, content, position, 64) is None
 
 
 @given(st.binary(max_size=100))
-def test_foreign_bytes_are_records_that_encode_to_them_or_a_value_error(payload: bytes) -> None:
+def test_wal_record_decoder_round_trips_or_rejects_random_bytes(payload: bytes) -> None:
     try:
         records = decode_records(payload)
     except ValueError:
@@ -82,16 +82,16 @@ def test_foreign_bytes_are_records_that_encode_to_them_or_a_value_error(payload:
     assert payload == encoded.ljust(len(payload), b"\0")
 
 
-def test_a_payload_that_is_cut_inside_a_record_is_refused_at_every_byte() -> None:
+def test_wal_payload_truncated_inside_record_is_rejected() -> None:
     payload = encode_records([WalRecord(1, 1, b"body")])
     for size in range(1, len(payload)):
         with pytest.raises(ValueError, match=r"longer than its frame|follow the last record"):
             decode_records(payload[:size])
 
 
-def test_a_control_frame_has_the_size_that_room_is_kept_for() -> None:
+def test_wal_control_frame_size_matches_reserved_space() -> None:
     assert len(encode(encode_control(KIND_SEAL, 2**64 - 1), 64)) == CONTROL_FRAME_BYTES
 
 
-def test_the_marker_is_never_what_fresh_space_holds() -> None:
+def test_wal_frame_marker_is_never_zero() -> None:
     assert all(frame_key(b"saltsalt", sequence).marker for sequence in range(1000))

@@ -21,7 +21,7 @@ def record(random):
     return WalRecord(kind, number(random, 64), random.randbytes(random.choice((0, random.randrange(300)))))
 
 
-def test_random_batches_give_the_same_frames_and_are_read_back():
+def test_compiled_wal_framing_matches_python_fallback_and_round_trips():
     random = Random(1)
     for _ in range(3000):
         batch = [([record(random) for _ in range(random.randrange(4))], token) for token in range(random.randrange(5))]
@@ -40,6 +40,6 @@ def test_random_batches_give_the_same_frames_and_are_read_back():
 
 
 @pytest.mark.parametrize(("kind", "index"), [(-1, 1), (256, 1), (1, -1), (1, 2**64)])
-def test_a_number_that_does_not_fit_its_field_is_not_cut(kind, index):
+def test_compiled_wal_framing_raises_overflow_for_out_of_range_kind_or_index(kind, index):
     with pytest.raises(OverflowError):
         compiled.gather([([WalRecord(kind, index, b"")], 1)], 0, 0, 1)

@@ -32,7 +32,7 @@ def states(disk: FaultyDisk) -> list[str]:
     return list(found)
 
 
-def test_every_record_is_read_with_its_segment_and_the_offset_of_its_frame() -> None:
+def test_offline_wal_reader_yields_every_record_with_segment_and_offset() -> None:
     records = [entry(index, 900) for index in range(1, 150)]
     disk = log_of(*records)
     found = list(read_log(DIRECTORY, disk))
@@ -41,7 +41,7 @@ def test_every_record_is_read_with_its_segment_and_the_offset_of_its_frame() -> 
     assert {(path, offset) for path, offset, _ in found} <= set(places)
 
 
-def test_records_of_the_log_itself_are_not_shown() -> None:
+def test_offline_wal_reader_hides_control_records() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, entry(1))
@@ -50,7 +50,7 @@ def test_records_of_the_log_itself_are_not_shown() -> None:
     assert [record for _, _, record in read_log(DIRECTORY, disk)] == [entry(1)]
 
 
-def test_reading_ends_at_a_torn_tail_and_cuts_nothing() -> None:
+def test_offline_wal_reader_stops_at_torn_tail_without_truncating() -> None:
     disk = log_of(entry(1), entry(2), entry(3))
     [path] = segment_paths(disk)
     disk.flip(path, frames_of(disk, path)[2].end - 9)
@@ -58,7 +58,7 @@ def test_reading_ends_at_a_torn_tail_and_cuts_nothing() -> None:
     assert states(disk) == ["torn"]
 
 
-def test_reading_raises_at_damage_after_what_stands_before_it() -> None:
+def test_offline_wal_reader_yields_intact_records_then_raises_at_corruption() -> None:
     disk = log_of(entry(1), entry(2), entry(3))
     [path] = segment_paths(disk)
     disk.flip(path, frames_of(disk, path)[1].end - 9)
@@ -68,7 +68,7 @@ def test_reading_raises_at_damage_after_what_stands_before_it() -> None:
         next(reading)
 
 
-def test_a_log_in_use_is_read_up_to_what_was_written(tmp_path: Path) -> None:
+def test_offline_wal_reader_reads_all_written_records_of_open_log(tmp_path: Path) -> None:
     wal, _ = Wal.open(tmp_path, RealDisk(), SMALL, salt=SALT)
     reading = None
     for index in range(1, 200):
@@ -81,7 +81,7 @@ def test_a_log_in_use_is_read_up_to_what_was_written(tmp_path: Path) -> None:
     wal.close()
 
 
-def test_a_frame_that_was_finished_while_the_tail_was_read_is_no_damage() -> None:
+def test_offline_wal_reader_does_not_report_concurrently_written_frame_as_corrupt() -> None:
     """A reader of a live log may see half of a frame, and then the next one whole."""
     disk = log_of(entry(1), entry(2), entry(3))
     [path] = segment_paths(disk)
@@ -106,7 +106,7 @@ def test_a_frame_that_was_finished_while_the_tail_was_read_is_no_damage() -> Non
     assert [record.index for _, _, record in read_log(DIRECTORY, racing)] == [1, 2, 3]
 
 
-def test_an_empty_directory_and_one_that_never_got_its_first_header_have_no_records() -> None:
+def test_offline_wal_reader_finds_no_records_in_empty_directory_or_empty_segment() -> None:
     disk = FaultyDisk()
     disk.make_dirs(DIRECTORY)
     assert list(read_log(DIRECTORY, disk)) == []
@@ -118,7 +118,7 @@ def test_an_empty_directory_and_one_that_never_got_its_first_header_have_no_reco
     assert states(disk) == ["torn"]
 
 
-def test_a_sound_log_is_reported_segment_by_segment() -> None:
+def test_wal_verify_reports_state_of_each_intact_segment() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, hard_state(1))
@@ -134,7 +134,7 @@ def test_a_sound_log_is_reported_segment_by_segment() -> None:
     assert all(finding.damage is None for finding in findings)
 
 
-def test_verify_goes_on_after_damage_and_says_what_is_wrong_in_each_segment() -> None:
+def test_wal_verify_continues_after_corruption_and_reports_each_bad_segment() -> None:
     disk = log_of(*[entry(index, 900) for index in range(1, 300)])
     paths = segment_paths(disk)
     assert len(paths) == 5
@@ -148,7 +148,7 @@ def test_verify_goes_on_after_damage_and_says_what_is_wrong_in_each_segment() ->
     assert "does not follow" in str(findings[3].damage)
 
 
-def test_verify_sees_a_flipped_bit_in_every_byte_of_a_closed_segment() -> None:
+def test_wal_verify_detects_bit_flips_throughout_closed_segment() -> None:
     disk = log_of(*[entry(index, 4000) for index in range(1, 20)])
     first = segment_paths(disk)[0]
     for offset in range(0, 64 * 1024, 97):
@@ -157,7 +157,7 @@ def test_verify_sees_a_flipped_bit_in_every_byte_of_a_closed_segment() -> None:
         assert verify_log(DIRECTORY, flipped)[0].state == "damaged"
 
 
-def test_a_switch_that_a_crash_interrupted_is_read_and_verified_with_the_prepared_segment() -> None:
+def test_offline_wal_reader_and_verify_handle_crash_during_segment_switch() -> None:
     disk = switch_cut_at("rename")
     assert [record.kind for _, _, record in read_log(DIRECTORY, disk)] == [2, 1]
     assert states(disk) == ["continued", "open"]

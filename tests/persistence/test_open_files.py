@@ -54,7 +54,7 @@ asyncio.run(run())
 """
 
 
-def test_a_log_without_a_free_descriptor_switches_and_purges_its_segments(twin: str, tmp_path: Path) -> None:
+def test_wal_switches_and_purges_segments_when_file_descriptors_are_exhausted(twin: str, tmp_path: Path) -> None:
     environment = {**os.environ, "REDAN_COMPILED": "yes" if twin == "compiled" else "no"}
     script = f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))\n{WRITER}"
     command = [sys.executable, "-c", script, str(tmp_path / "wal")]
@@ -83,18 +83,18 @@ def prepared_after(failures: int) -> FaultyDisk:
     return disk
 
 
-def test_a_segment_waits_for_a_descriptor_that_others_have_taken() -> None:
+def test_wal_segment_creation_retries_after_emfile() -> None:
     disk = prepared_after(3)
     assert [call for call, _ in disk.calls].count("create") == 4
 
 
-def test_a_descriptor_that_never_comes_is_an_error_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wal_segment_creation_fails_if_emfile_persists(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segment_preparer, "FREE_DESCRIPTOR_SECONDS_MAX", 0.0)
     with pytest.raises(DiskFailed, match="Too many open files"):
         prepared_after(1000)
 
 
-def test_a_directory_that_was_replaced_is_synced_under_its_name(tmp_path: Path) -> None:
+def test_fsync_dir_reopens_directory_that_was_replaced(tmp_path: Path) -> None:
     disk = RealDisk()
     (tmp_path / "one").mkdir()
     disk.fsync_dir(tmp_path / "one")
@@ -127,7 +127,7 @@ for number in range(30):
 """
 
 
-def test_files_are_written_and_read_when_connections_have_taken_every_descriptor(tmp_path: Path) -> None:
+def test_reserved_descriptors_allow_file_io_when_all_others_are_in_use(tmp_path: Path) -> None:
     script = f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))\n{OTHERS}"
     command = [sys.executable, "-c", script, str(tmp_path)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)

@@ -32,7 +32,7 @@ def fail_full_sync(monkeypatch, errno):
     monkeypatch.setattr(fcntl, "fcntl", fail)
 
 
-def test_every_sync_of_the_disk_flushes_the_cache_of_the_drive(syncs, tmp_path):
+def test_every_sync_uses_f_fullfsync_on_macos(syncs, tmp_path):
     disk = RealDisk()
     handle = disk.open(tmp_path / "file", "create")
     disk.pwritev_durable(handle, (b"abc",), 0)
@@ -43,20 +43,20 @@ def test_every_sync_of_the_disk_flushes_the_cache_of_the_drive(syncs, tmp_path):
     assert syncs == [F_FULLFSYNC] * 4
 
 
-def test_a_file_system_without_the_full_sync_gets_fsync(syncs, monkeypatch):
+def test_sync_falls_back_to_fsync_if_f_fullfsync_is_unsupported(syncs, monkeypatch):
     fail_full_sync(monkeypatch, ENOTSUP)
     portable.sync_data(0)
     assert syncs == ["fsync"]
 
 
-def test_a_failed_full_sync_is_reported_and_not_repeated(syncs, monkeypatch):
+def test_failed_f_fullfsync_is_reported_and_not_retried(syncs, monkeypatch):
     fail_full_sync(monkeypatch, EIO)
     with pytest.raises(DiskFailed):
         RealDisk().fdatasync(0)
     assert syncs == []
 
 
-def test_the_limit_of_open_files_is_raised_where_it_cannot_be_unlimited(monkeypatch):
+def test_open_files_limit_is_raised_to_fallback_value_if_unlimited_is_rejected(monkeypatch):
     limits = [(256, resource.RLIM_INFINITY)]
 
     def set_limit(_kind, wanted):

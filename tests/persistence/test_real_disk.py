@@ -15,7 +15,7 @@ from persistence.disk import RealDisk, read_file, write_file_atomically, write_z
 from persistence.errors import Damaged, DataDirIncompatible, DataDirInUse, DiskFailed, StorageError
 
 
-def test_what_is_written_is_read(tmp_path: Path) -> None:
+def test_real_disk_reads_back_writes_and_supports_directory_operations(tmp_path: Path) -> None:
     disk = RealDisk()
     handle = disk.open(tmp_path / "file", "create")
     disk.pwritev(handle, (b"abc", b"", b"def"), 10)
@@ -47,7 +47,7 @@ def resident_pages(handle: int, size: int) -> int:
     return sum([byte & 1 for byte in found])
 
 
-def test_what_is_dropped_from_memory_is_read_from_the_disk_again(tmp_path: Path) -> None:
+def test_drop_cached_evicts_file_from_page_cache_and_keeps_its_content(tmp_path: Path) -> None:
     if subprocess.check_output(["stat", "-f", "-c", "%T", tmp_path], text=True).strip() == "tmpfs":
         pytest.skip("a file system in memory has no other place for it")
     disk = RealDisk()
@@ -62,7 +62,7 @@ def test_what_is_dropped_from_memory_is_read_from_the_disk_again(tmp_path: Path)
     disk.drop_cached(handle)
 
 
-def test_a_write_that_the_system_cuts_short_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_real_disk_continues_after_short_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     disk = RealDisk()
     handle = disk.open(tmp_path / "file", "create")
     real = os.pwrite
@@ -78,7 +78,7 @@ def test_a_write_that_the_system_cuts_short_is_continued(tmp_path: Path, monkeyp
     disk.close(handle)
 
 
-def test_a_read_that_the_system_cuts_short_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_real_disk_continues_after_short_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     disk = RealDisk()
     (tmp_path / "file").write_bytes(b"0123456789")
     handle = disk.open(tmp_path / "file", "read")
@@ -89,7 +89,7 @@ def test_a_read_that_the_system_cuts_short_is_continued(tmp_path: Path, monkeypa
     disk.close(handle)
 
 
-def test_a_full_disk_is_named(tmp_path: Path) -> None:
+def test_write_to_full_disk_reports_enospc_and_file_name(tmp_path: Path) -> None:
     disk = RealDisk()
     handle = disk.open(Path("/dev/full"), "write")
     with pytest.raises(DiskFailed, match=r"pwrite failed on /dev/full: No space left on device \(errno 28\)") as caught:
@@ -123,13 +123,15 @@ UNOPENED = 1_000_000
         (lambda disk: disk.close(UNOPENED), EBADF, "?"),
     ],
 )
-def test_every_failing_call_names_its_file_and_errno(call: Callable[[RealDisk], object], errno: int, file: str) -> None:
+def test_every_failing_disk_call_reports_file_and_errno(
+    call: Callable[[RealDisk], object], errno: int, file: str
+) -> None:
     with pytest.raises(DiskFailed) as caught:
         call(RealDisk())
     assert (caught.value.errno, caught.value.file) == (errno, file)
 
 
-def test_an_error_after_a_rename_names_the_file_as_it_is_called_now(tmp_path: Path) -> None:
+def test_disk_error_after_rename_reports_new_file_name(tmp_path: Path) -> None:
     disk = RealDisk()
     handle = disk.open(tmp_path / "old", "create")
     disk.rename(tmp_path / "old", tmp_path / "new")
@@ -138,7 +140,7 @@ def test_an_error_after_a_rename_names_the_file_as_it_is_called_now(tmp_path: Pa
         disk.fsync(handle)
 
 
-def test_zeros_fill_exactly_the_range(tmp_path: Path) -> None:
+def test_write_zeros_fills_exactly_the_given_range(tmp_path: Path) -> None:
     disk = RealDisk()
     handle = disk.open(tmp_path / "file", "create")
     disk.pwritev(handle, (b"x" * 1_500_000,), 0)
@@ -148,7 +150,7 @@ def test_zeros_fill_exactly_the_range(tmp_path: Path) -> None:
     disk.close(handle)
 
 
-def test_a_small_file_is_replaced_and_read_with_a_bound(tmp_path: Path) -> None:
+def test_atomic_write_replaces_file_and_read_file_enforces_size_limit(tmp_path: Path) -> None:
     disk = RealDisk()
     write_file_atomically(disk, tmp_path / "file", b"one")
     write_file_atomically(disk, tmp_path / "file", b"two")
@@ -167,7 +169,7 @@ def test_a_small_file_is_replaced_and_read_with_a_bound(tmp_path: Path) -> None:
         DataDirIncompatible("/data/META", 2, 1),
     ],
 )
-def test_storage_errors_say_the_file_and_survive_the_way_between_processes(error: StorageError) -> None:
+def test_storage_errors_name_the_file_and_survive_pickling(error: StorageError) -> None:
     again = pickle.loads(pickle.dumps(error))
     assert type(again) is type(error)
     assert str(again) == str(error)

@@ -10,7 +10,7 @@ from persistence.disk import RealDisk
 
 
 @pytest.mark.parametrize(("sync_seconds", "syncs"), [(0.001, 8), (0.012, 4), (2, 2)])
-def test_slower_syncs_cover_more_zeros(tmp_path, monkeypatch, sync_seconds, syncs):
+def test_wal_segment_preallocation_uses_fewer_syncs_on_slower_disk(tmp_path, monkeypatch, sync_seconds, syncs):
     monkeypatch.setattr(segment_preparer, "monotonic", count(step=sync_seconds).__next__)
     disk = Mock(wraps=RealDisk())
     prepared = segment_preparer.prepare_segment(tmp_path, disk, 1, 4 << 20)

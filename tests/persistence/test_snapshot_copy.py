@@ -17,7 +17,7 @@ def snapshot_with(members: bytes, folder: Path) -> bytes:
     return writer.path.read_bytes()
 
 
-def test_the_copy_is_the_snapshot_that_the_new_members_would_have_written(tmp_path: Path) -> None:
+def test_snapshot_copied_with_new_members_equals_one_written_with_them(tmp_path: Path) -> None:
     old, new = snapshot_with(b"three members", tmp_path), snapshot_with(b"one", tmp_path)
     for length in range(1, len(old) + 1):
         copy = SnapshotCopy(b"one")
@@ -25,7 +25,7 @@ def test_the_copy_is_the_snapshot_that_the_new_members_would_have_written(tmp_pa
         assert copy.parser.is_finished
 
 
-def test_a_changed_missing_or_added_byte_never_gives_a_finished_copy(tmp_path: Path) -> None:
+def test_copy_of_corrupt_truncated_or_extended_snapshot_never_completes(tmp_path: Path) -> None:
     old = snapshot_with(b"three members", tmp_path)
     for place, byte in enumerate(old):
         for damaged in (old[:place], old[:place] + bytes([byte ^ 1]) + old[place + 1 :], old + b"\0"):

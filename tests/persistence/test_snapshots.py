@@ -1,4 +1,4 @@
-"""Snapshots: what was put comes back; a crash leaves the old or the new; every flipped byte is found."""
+"""Snapshot files: data round-trips, a crash leaves the old or the new snapshot, and any corrupt byte is detected."""
 
 import threading
 from errno import EIO, ENOSPC
@@ -67,7 +67,7 @@ def saved(chunks: list[bytes] = CHUNKS) -> tuple[FaultyDisk, Path]:
 
 @settings(max_examples=50)
 @given(st.lists(st.binary(max_size=5000)), st.binary(max_size=100), st.binary(max_size=40))
-def test_any_chunks_come_back_with_what_was_said_about_them(
+def test_snapshot_file_round_trips_chunks_metadata_and_footer(
     chunks: list[bytes], configuration: bytes, digest: bytes
 ) -> None:
     disk = FaultyDisk()
@@ -82,7 +82,7 @@ def test_any_chunks_come_back_with_what_was_said_about_them(
     assert writer.stats.raw_bytes == sum(map(len, chunks))
 
 
-def test_a_thread_writes_while_the_caller_goes_on(tmp_path: Path) -> None:
+def test_snapshot_file_is_written_by_background_thread(tmp_path: Path) -> None:
     done = threading.Event()
     outcome = Outcome()
 
@@ -102,7 +102,7 @@ def test_a_thread_writes_while_the_caller_goes_on(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [outcome.finished[0].name]
 
 
-def test_what_waits_is_bounded_and_a_chunk_larger_than_the_bound_goes_when_nothing_waits(
+def test_snapshot_write_queue_is_bounded_but_accepts_oversized_chunk_when_empty(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(snapshot, "QUEUE_BYTES_MAX", 1000)
@@ -118,7 +118,7 @@ def test_what_waits_is_bounded_and_a_chunk_larger_than_the_bound_goes_when_nothi
     assert writer.room == 0
 
 
-def test_an_aborted_snapshot_leaves_nothing_and_reports_nothing() -> None:
+def test_aborted_snapshot_leaves_no_file_and_calls_no_callback() -> None:
     disk = FaultyDisk()
     writer, outcome = begin(disk)
     writer.put(b"half")
@@ -128,7 +128,7 @@ def test_an_aborted_snapshot_leaves_nothing_and_reports_nothing() -> None:
     assert (outcome.finished, outcome.failures) == ([], [])
 
 
-def test_a_power_cut_at_every_call_leaves_the_old_snapshot_and_the_new_one_whole_or_not_at_all() -> None:
+def test_power_loss_during_snapshot_write_leaves_complete_old_or_new_snapshot() -> None:
     older = META._replace(last_index=50)
     probe = FaultyDisk()
     save(probe)
@@ -154,7 +154,7 @@ def test_a_power_cut_at_every_call_leaves_the_old_snapshot_and_the_new_one_whole
 
 
 @pytest.mark.parametrize("errno", [EIO, ENOSPC])
-def test_every_failing_call_is_reported_and_no_snapshot_is(errno: int) -> None:
+def test_every_io_error_during_snapshot_write_is_reported_as_failure(errno: int) -> None:
     probe = FaultyDisk()
     save(probe)
     kinds = [call for call, _ in probe.calls]
@@ -169,7 +169,7 @@ def test_every_failing_call_is_reported_and_no_snapshot_is(errno: int) -> None:
         assert choice.newest is None or kind == "fsync_dir"
 
 
-def test_a_writer_that_failed_takes_no_more_chunks() -> None:
+def test_failed_snapshot_writer_accepts_no_more_chunks() -> None:
     disk = FaultyDisk()
     writer, outcome = begin(disk)
     disk.fail("pwrite", 1, ENOSPC)
@@ -179,13 +179,13 @@ def test_a_writer_that_failed_takes_no_more_chunks() -> None:
     assert not writer.put(b"y")
 
 
-def test_a_bug_in_the_thread_is_reported_as_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_in_snapshot_writer_is_reported_as_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "encode_header", lambda _meta: 1 / 0)
     outcome = save(FaultyDisk())
     assert "unexpected ZeroDivisionError" in str(outcome.failures[0])
 
 
-def test_every_flipped_byte_is_damage_whether_chunks_are_unpacked_or_only_checked() -> None:
+def test_bit_flip_in_any_snapshot_byte_is_detected_by_load_and_verify() -> None:
     disk, path = saved()
     content = disk.content(path)
     for offset in range(len(content)):
@@ -197,7 +197,7 @@ def test_every_flipped_byte_is_damage_whether_chunks_are_unpacked_or_only_checke
             reader.verify()
 
 
-def test_a_snapshot_cut_at_every_byte_or_with_bytes_behind_it_is_damage() -> None:
+def test_truncated_or_extended_snapshot_is_reported_as_corrupt() -> None:
     disk, path = saved()
     content = disk.content(path)
     for size in range(len(content)):
@@ -207,7 +207,7 @@ def test_a_snapshot_cut_at_every_byte_or_with_bytes_behind_it_is_damage() -> Non
         load(FaultyDisk({path: content + b"\0"}), path)
 
 
-def test_chunks_that_are_swapped_dropped_or_of_another_snapshot_are_damage() -> None:
+def test_swapped_missing_or_foreign_snapshot_chunks_are_reported_as_corrupt() -> None:
     chunks = [b"a" * 10, b"b" * 10, b"c" * 10]
     disk, path = saved(chunks)
     content = disk.content(path)
@@ -224,7 +224,7 @@ def test_chunks_that_are_swapped_dropped_or_of_another_snapshot_are_damage() -> 
             load(FaultyDisk({path: harmed}), path)
 
 
-def test_chunks_before_the_damage_are_given_out_and_the_damaged_one_is_not() -> None:
+def test_snapshot_reader_yields_intact_chunks_then_raises_at_corrupt_one() -> None:
     disk, path = saved([b"a" * 10, b"b" * 10])
     disk.flip(path, disk.content(path).index(b"b" * 10))
     with SnapshotReader.open(path, disk) as reader:
@@ -236,7 +236,7 @@ def test_chunks_before_the_damage_are_given_out_and_the_damaged_one_is_not() -> 
     assert reader.footer is None
 
 
-def test_a_snapshot_under_a_wrong_name_or_of_another_version_is_refused() -> None:
+def test_snapshot_with_wrong_file_name_or_unknown_version_is_rejected() -> None:
     disk, path = saved()
     renamed = snapshot_path(DIRECTORY, 101, 3)
     with pytest.raises(Damaged, match="the name does not"):
@@ -256,7 +256,7 @@ def three_snapshots() -> FaultyDisk:
     return disk
 
 
-def test_the_newest_two_are_kept_and_foreign_files_are_left_alone() -> None:
+def test_snapshot_purge_keeps_newest_two_and_unrelated_files() -> None:
     disk = three_snapshots()
     assert purge_snapshots(DIRECTORY, disk, applied_index=30, log_base_index=10) == 21
     assert [file.last_index for file in list_snapshots(DIRECTORY, disk.after_power_cut())] == [30, 20]
@@ -272,7 +272,7 @@ def test_the_newest_two_are_kept_and_foreign_files_are_left_alone() -> None:
         pytest.param(10, 0, 2, [30, 20, 10], 0, id="the whole log stands in for the first"),
     ],
 )
-def test_only_superseded_snapshots_are_removed(
+def test_snapshot_purge_removes_only_superseded_snapshots(
     applied_index: int, log_base_index: int, keep: int, left: list[int], before_index: int
 ) -> None:
     disk = three_snapshots()
@@ -285,7 +285,7 @@ def harm(disk: FaultyDisk, last_index: int) -> None:
     disk.flip(path, len(disk.content(path)) // 2)
 
 
-def test_the_newest_whole_snapshot_is_chosen_and_damaged_ones_are_named() -> None:
+def test_newest_intact_snapshot_is_chosen_and_corrupt_ones_are_reported() -> None:
     disk = three_snapshots()
     choice = newest_valid(DIRECTORY, disk, log_first_index=21)
     assert (choice.newest and choice.newest.last_index, choice.damaged) == (30, [])
@@ -296,7 +296,7 @@ def test_the_newest_whole_snapshot_is_chosen_and_damaged_ones_are_named() -> Non
     assert [error.file for error in choice.damaged] == [str(snapshot_path(DIRECTORY, 30, 3))]
 
 
-def test_an_older_snapshot_is_not_chosen_when_the_log_does_not_reach_back_to_it() -> None:
+def test_older_snapshot_is_not_chosen_if_log_does_not_reach_back_to_it() -> None:
     disk = three_snapshots()
     harm(disk, 30)
     with pytest.raises(Damaged) as caught:
@@ -304,7 +304,7 @@ def test_an_older_snapshot_is_not_chosen_when_the_log_does_not_reach_back_to_it(
     assert caught.value.file == str(snapshot_path(DIRECTORY, 30, 3))
 
 
-def test_a_log_that_begins_after_every_snapshot_is_damage_and_a_whole_log_needs_none() -> None:
+def test_recovery_needs_a_snapshot_only_if_log_does_not_start_at_index_1() -> None:
     disk = FaultyDisk()
     disk.make_dirs(DIRECTORY)
     assert newest_valid(DIRECTORY, disk, log_first_index=1).newest is None

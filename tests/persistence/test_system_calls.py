@@ -1,6 +1,6 @@
-"""A log whose calls of the system are cut short, interrupted or fail: a library in front of libc sees to that.
+"""The WAL under short, interrupted and failing system calls, which an LD_PRELOAD library injects.
 
-So the compiled writes meet what a disk in memory does to those in Python.
+This exposes the compiled writer to the faults that the in-memory disk injects into the Python writer.
 """
 
 import os
@@ -135,7 +135,7 @@ def entries_in(directory: Path) -> int:
 @pytest.mark.slow
 @pytest.mark.parametrize("sync", ["one call", "two calls"])
 @pytest.mark.parametrize("plan", ["short", "interrupted"])
-def test_a_call_that_was_cut_short_or_interrupted_goes_on(
+def test_wal_continues_after_short_or_interrupted_system_calls(
     plan: str, sync: str, twin: str, library: Path, tmp_path: Path
 ) -> None:
     assert write_log(tmp_path / "wal", library, plan, sync, twin) == ["0"]
@@ -152,7 +152,7 @@ def test_a_call_that_was_cut_short_or_interrupted_goes_on(
         (f"sync {EIO}", "two calls"),
     ],
 )
-def test_an_error_is_reported_once_and_nothing_after_it(
+def test_wal_reports_system_call_error_once_and_acknowledges_nothing_afterwards(
     plan: str, sync: str, twin: str, library: Path, tmp_path: Path
 ) -> None:
     failure, is_same, reports_left = write_log(tmp_path / "wal", library, plan, sync, twin)

@@ -1,4 +1,4 @@
-"""Every call that changes the disk fails, or the power is cut before and after it: while writing and in recovery."""
+"""An I/O error or a power loss is injected at every call that changes the disk, while writing and during recovery."""
 
 from collections.abc import Callable, Iterator
 from errno import EIO, ENOSPC, EROFS
@@ -17,7 +17,7 @@ INTERVAL = SMALL._replace(fsync="interval")
 
 
 class Life:
-    """A log that lives through all that happens to one, and what it promised: the entries and term acknowledged."""
+    """Runs a WAL through every kind of operation, and records the entries and the term that it acknowledged."""
 
     def __init__(self, options: WalOptions = SMALL) -> None:
         self.disk = FaultyDisk()
@@ -90,7 +90,7 @@ def survivors(disk: FaultyDisk, seed: int) -> Iterator[FaultyDisk]:
 @pytest.mark.slow
 @pytest.mark.parametrize("after", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("options", [SMALL, INTERVAL], ids=lambda options: options.fsync)
-def test_a_power_cut_at_every_call_loses_nothing_that_was_acknowledged(options: WalOptions, after: bool) -> None:
+def test_power_loss_at_any_wal_disk_call_loses_no_acknowledged_entry(options: WalOptions, after: bool) -> None:
     count = changing_calls(options)
     assert count > 50
     for nth in range(1, count + 1):
@@ -104,7 +104,7 @@ def test_a_power_cut_at_every_call_loses_nothing_that_was_acknowledged(options: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("errno", [EIO, ENOSPC, EROFS])
-def test_every_call_that_fails_stops_the_log_and_what_was_acknowledged_is_there_later(errno: int) -> None:
+def test_error_at_any_wal_disk_call_stops_wal_and_loses_no_acknowledged_entry(errno: int) -> None:
     life = Life()
     life.run()
     kinds = [call for call, _ in life.disk.calls]
@@ -120,7 +120,7 @@ def test_every_call_that_fails_stops_the_log_and_what_was_acknowledged_is_there_
             life.check(survivor)
 
 
-def test_a_log_that_failed_takes_nothing_more() -> None:
+def test_wal_rejects_appends_after_disk_failure() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     disk.fail("fdatasync", 1, EIO)
@@ -171,7 +171,7 @@ def cut_off() -> FaultyDisk:
 
 
 @pytest.mark.parametrize("make", [torn, in_the_switch, cut_off])
-def test_a_power_cut_at_every_call_of_recovery_changes_nothing_of_what_is_recovered(
+def test_power_loss_during_wal_recovery_does_not_change_recovered_records(
     make: Callable[[], FaultyDisk],
 ) -> None:
     start = make()
@@ -190,7 +190,7 @@ def test_a_power_cut_at_every_call_of_recovery_changes_nothing_of_what_is_recove
 
 
 @pytest.mark.parametrize("make", [torn, in_the_switch, cut_off])
-def test_every_failing_call_of_recovery_is_reported_and_changes_nothing_of_what_is_recovered(
+def test_io_error_during_wal_recovery_is_reported_and_loses_no_records(
     make: Callable[[], FaultyDisk],
 ) -> None:
     start = make()

@@ -1,4 +1,4 @@
-"""The log cut at every byte, flipped at every byte, torn at every subset of sectors."""
+"""WAL recovery after truncation at every byte, a bit flip in every byte, and a torn write of any subset of sectors."""
 
 from itertools import chain, combinations
 from pathlib import Path
@@ -39,7 +39,7 @@ def full_log(records: list[WalRecord]) -> tuple[FaultyDisk, Path, bytes]:
 
 
 @pytest.mark.slow
-def test_cut_at_every_byte_the_tail_is_never_damage_and_ends_with_the_last_whole_frame() -> None:
+def test_wal_truncated_at_any_byte_ends_at_last_complete_frame() -> None:
     disk, path, content = full_log(FEW)
     ends = [frame.end for frame in frames_of(disk, path)]
     whole = 0
@@ -55,7 +55,7 @@ def test_cut_at_every_byte_the_tail_is_never_damage_and_ends_with_the_last_whole
 
 
 @pytest.mark.slow
-def test_cut_around_every_frame_and_in_all_of_the_last_two_the_log_opens_and_keeps_all_whole_batches() -> None:
+def test_wal_truncated_near_frame_boundaries_opens_with_all_complete_batches() -> None:
     disk, path, content = full_log(FULL)
     frames = frames_of(disk, path)
     sizes = set(range(frames[-2].offset, len(content)))
@@ -67,7 +67,7 @@ def test_cut_around_every_frame_and_in_all_of_the_last_two_the_log_opens_and_kee
         assert len(cut.content(path)) == len(content), "the file is filled up again"
 
 
-def test_a_cut_log_goes_on_where_it_ends() -> None:
+def test_truncated_wal_accepts_new_entries_after_last_complete_frame() -> None:
     disk, path, content = full_log(FULL)
     third = frames_of(disk, path)[2]
     cut = FaultyDisk({path: content[: third.offset + 1000]})
@@ -80,7 +80,7 @@ def test_a_cut_log_goes_on_where_it_ends() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bit", range(8))
-def test_a_bit_flipped_in_any_byte_of_a_small_log_is_damage_or_a_tear_of_the_last_frame(bit: int) -> None:
+def test_wal_bit_flip_is_reported_as_corruption_except_in_last_frame(bit: int) -> None:
     records = [entry(1), entry(2, 37), entry(3, 100)]
     disk = log_of(*records)
     [path] = segment_paths(disk)
@@ -97,7 +97,7 @@ def test_a_bit_flipped_in_any_byte_of_a_small_log_is_damage_or_a_tear_of_the_las
 
 
 @pytest.mark.parametrize("end", ["mark", "seal"])
-def test_a_bit_flipped_in_any_byte_of_a_covered_log_is_damage(end: str) -> None:
+def test_bit_flip_in_any_record_of_sealed_or_idle_marked_wal_is_detected(end: str) -> None:
     records = [entry(1), entry(2, 37), entry(3, 100)]
     disk = FaultyDisk()
     wal, _ = open_log(disk)
@@ -117,7 +117,7 @@ def test_a_bit_flipped_in_any_byte_of_a_covered_log_is_damage(end: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_bit_flipped_in_any_of_several_segments_never_drops_a_record_in_silence() -> None:
+def test_bit_flip_in_multi_segment_wal_is_detected_or_loses_only_last_frame() -> None:
     records = [entry(index, 700) for index in range(1, 250)]
     disk = log_of(*records)
     paths = segment_paths(disk)
@@ -141,8 +141,8 @@ def test_a_bit_flipped_in_any_of_several_segments_never_drops_a_record_in_silenc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 700, 2300])
-def test_of_the_last_batch_any_subset_of_sectors_may_reach_the_disk(size: int) -> None:
-    """The power fails while a batch is written: it is there whole or not at all, and what was acknowledged is there."""
+def test_torn_wal_batch_is_recovered_completely_or_not_at_all(size: int) -> None:
+    """The power fails while a batch is written. It survives whole or not at all, and acknowledged entries survive."""
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, FULL[:3])
@@ -162,7 +162,7 @@ def test_of_the_last_batch_any_subset_of_sectors_may_reach_the_disk(size: int) -
     assert outcomes == {3, 5}
 
 
-def test_with_fsync_interval_any_subset_of_unsynced_sectors_leaves_a_prefix_with_all_that_was_synced() -> None:
+def test_power_loss_with_fsync_interval_leaves_wal_prefix_with_all_synced_entries() -> None:
     options = SMALL._replace(fsync="interval")
     records = [entry(index, 600) for index in range(1, 9)]
     disk = FaultyDisk()
@@ -182,7 +182,7 @@ def test_with_fsync_interval_any_subset_of_unsynced_sectors_leaves_a_prefix_with
     assert max(outcomes) == 8
 
 
-def test_writing_goes_on_after_a_tear_as_if_it_had_not_been() -> None:
+def test_wal_accepts_new_entries_after_recovering_from_torn_write() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, FULL[:3])

@@ -1,4 +1,4 @@
-"""A process that writes the log is killed at any moment: what it was told is durable is there, and nothing half."""
+"""A process that writes the WAL is killed at random moments. Every acknowledged batch survives, and none is partial."""
 
 import os
 import signal
@@ -47,7 +47,9 @@ asyncio.run(run())
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fsync", ["always", "interval", "os"])
-def test_a_killed_writer_leaves_every_reported_batch_and_no_half_one(fsync: str, twin: str, tmp_path: Path) -> None:
+def test_sigkill_of_wal_writer_keeps_acknowledged_batches_and_no_partial_one(
+    fsync: str, twin: str, tmp_path: Path
+) -> None:
     root = Path(__file__).resolve().parents[2]
     random = Random(fsync)
     last = 0

@@ -1,4 +1,4 @@
-"""Started logs as a process has them: two of them, after a fork, with a loop that ends before they do."""
+"""The life cycle of a started WAL: two in one process, a fork, and an event loop that ends before the WAL is closed."""
 
 import gc
 import os
@@ -29,7 +29,7 @@ def indexes_in(directory: Path) -> list[int]:
     return [record.index for record in records]
 
 
-def test_two_logs_in_one_process_do_not_mix(tmp_path: Path, reports: Reports) -> None:
+def test_two_wals_in_one_process_keep_their_entries_separate(tmp_path: Path, reports: Reports) -> None:
     others = Reports()
     one, other = started(tmp_path / "one", reports), started(tmp_path / "other", others)
     for index in range(1, 301):
@@ -44,7 +44,7 @@ def test_two_logs_in_one_process_do_not_mix(tmp_path: Path, reports: Reports) ->
     assert indexes_in(tmp_path / "other") == list(range(1001, 1301))
 
 
-def test_a_fork_that_ends_takes_nothing_from_the_log(tmp_path: Path, reports: Reports) -> None:
+def test_wal_keeps_working_after_forked_child_exits(tmp_path: Path, reports: Reports) -> None:
     wal = started(tmp_path / "wal", reports)
     reports.append(wal, [entry(1, 300)], 1)
     reports.wait_for_token(1)
@@ -64,7 +64,7 @@ def test_a_fork_that_ends_takes_nothing_from_the_log(tmp_path: Path, reports: Re
     assert indexes_in(tmp_path / "wal") == list(range(1, 101))
 
 
-def test_a_log_whose_loop_has_ended_is_closed_with_all_that_was_queued(tmp_path: Path, reports: Reports) -> None:
+def test_closing_wal_after_its_event_loop_stopped_writes_all_queued_entries(tmp_path: Path, reports: Reports) -> None:
     wal = started(tmp_path / "wal", reports)
     reports.call(lambda: [wal.append([entry(index, 300)], index) for index in range(1, 51)])
     reports.stop()
@@ -72,7 +72,7 @@ def test_a_log_whose_loop_has_ended_is_closed_with_all_that_was_queued(tmp_path:
     assert indexes_in(tmp_path / "wal") == list(range(1, 51))
 
 
-def test_a_log_can_be_closed_on_its_loop(tmp_path: Path, reports: Reports) -> None:
+def test_wal_can_be_closed_from_its_own_event_loop(tmp_path: Path, reports: Reports) -> None:
     wal = started(tmp_path / "wal", reports)
 
     def append_and_close() -> None:
@@ -87,7 +87,7 @@ def test_a_log_can_be_closed_on_its_loop(tmp_path: Path, reports: Reports) -> No
     assert indexes_in(tmp_path / "wal") == [1]
 
 
-def test_frames_of_every_size_keep_their_order(tmp_path: Path, reports: Reports) -> None:
+def test_small_and_large_wal_frames_are_written_in_order(tmp_path: Path, reports: Reports) -> None:
     """Small ones are made on the loop, large ones and switches of segments are left to the thread."""
     wal = started(tmp_path / "wal", reports)
     sizes = [300, 1_500_000, 10, 60_000, 5_000_000, 300, 70_000] * 3

@@ -1,4 +1,4 @@
-"""The decision table of `persistence.recovery`, case by case, by its letters."""
+"""Each case in the decision table of `persistence.recovery`. The letters in the test names refer to that table."""
 
 from collections.abc import Callable
 
@@ -37,7 +37,7 @@ def three_segments() -> FaultyDisk:
 
 
 def refuse(disk: FaultyDisk, match: str) -> Damaged:
-    """The log must be refused when it is opened or read, and nothing on the disk may change."""
+    """Assert that opening or reading the WAL fails as corrupt, and that no existing file changes."""
     before = disk.files()
     with pytest.raises(Damaged, match=match) as caught:
         read_back(disk)
@@ -47,7 +47,7 @@ def refuse(disk: FaultyDisk, match: str) -> Damaged:
     return caught.value
 
 
-def test_case_a_a_seal_and_zeros_are_a_clean_end() -> None:
+def test_wal_recovery_case_a_sealed_log_is_a_clean_shutdown() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, THREE)
@@ -59,13 +59,13 @@ def test_case_a_a_seal_and_zeros_are_a_clean_end() -> None:
     assert read_back(disk) == [*THREE, entry(4)]
 
 
-def test_case_b_zeros_without_a_seal_are_an_end_that_nothing_was_torn_from() -> None:
+def test_wal_recovery_case_b_unsealed_log_ending_in_zeros_keeps_all_entries() -> None:
     disk = log_of(*THREE)
     assert open_log(disk)[1].case == "B"
     assert read_back(disk) == THREE
 
 
-def test_case_c_a_torn_last_frame_is_cut_durably_and_reported() -> None:
+def test_wal_recovery_case_c_torn_last_frame_is_durably_truncated_and_reported() -> None:
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     last = frames_of(disk, path)[-1]
@@ -81,7 +81,7 @@ def test_case_c_a_torn_last_frame_is_cut_durably_and_reported() -> None:
     assert list(wal.records()) == [*THREE[:2], WalRecord(1, 3, b"again")]
 
 
-def test_case_c_frames_that_no_sync_covered_may_be_lost_in_any_order() -> None:
+def test_wal_recovery_case_c_drops_unsynced_frames_after_a_lost_sector() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk, INTERVAL)
     write_each(wal, [entry(index, 2000) for index in range(1, 6)])
@@ -92,7 +92,7 @@ def test_case_c_frames_that_no_sync_covered_may_be_lost_in_any_order() -> None:
     assert read_back(after, INTERVAL) == [entry(1, 2000)]
 
 
-def test_case_d_a_frame_that_was_known_durable_and_does_not_check_is_damage() -> None:
+def test_wal_recovery_case_d_rejects_corrupt_frame_known_to_be_durable() -> None:
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     second, third = frames_of(disk, path)[1:]
@@ -101,7 +101,7 @@ def test_case_d_a_frame_that_was_known_durable_and_does_not_check_is_damage() ->
     assert (error.file, error.offset) == (str(path), second.offset)
 
 
-def test_case_d_the_mark_of_an_idle_log_covers_its_last_frame() -> None:
+def test_wal_recovery_case_d_rejects_corrupt_last_frame_before_idle_mark() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, THREE)
@@ -115,7 +115,7 @@ def test_case_d_the_mark_of_an_idle_log_covers_its_last_frame() -> None:
     refuse(disk, "was durable")
 
 
-def test_case_d_a_seal_covers_the_last_frame() -> None:
+def test_wal_recovery_case_d_rejects_corrupt_last_frame_of_sealed_log() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, THREE)
@@ -125,7 +125,7 @@ def test_case_d_a_seal_covers_the_last_frame() -> None:
     refuse(disk, "was durable")
 
 
-def test_case_d_with_fsync_interval_a_sync_covers_what_was_written_before_it() -> None:
+def test_wal_recovery_case_d_rejects_corrupt_synced_frame_with_fsync_interval() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk, INTERVAL)
     write_each(wal, THREE)
@@ -137,7 +137,7 @@ def test_case_d_with_fsync_interval_a_sync_covers_what_was_written_before_it() -
     refuse(disk, "was durable")
 
 
-def test_case_e_a_whole_frame_that_continues_another_one_is_damage() -> None:
+def test_wal_recovery_case_e_rejects_valid_frame_that_breaks_checksum_chain() -> None:
     disk, other = log_of(*THREE), log_of(entry(1), entry(2, 2001), entry(3))
     path = segment_paths(disk)[0]
     last = frames_of(disk, path)[-1]
@@ -148,7 +148,7 @@ def test_case_e_a_whole_frame_that_continues_another_one_is_damage() -> None:
 
 
 def switch_cut_at(step: str) -> FaultyDisk:
-    """Cut the power during a switch of segments: before the call that is named."""
+    """Cut the power during a segment switch, just before the first disk call named ``step``."""
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, hard_state(3), entry(1, 60_000))
@@ -165,7 +165,7 @@ def switch_cut_at(step: str) -> FaultyDisk:
     return disk.after_power_cut()
 
 
-def test_case_f_a_crash_in_the_switch_is_finished_with_the_prepared_segment() -> None:
+def test_wal_recovery_case_f_completes_interrupted_segment_switch() -> None:
     disk = switch_cut_at("rename")
     assert prepared_path(DIRECTORY, 2) in disk.files()
     wal, report = open_log(disk)
@@ -176,21 +176,21 @@ def test_case_f_a_crash_in_the_switch_is_finished_with_the_prepared_segment() ->
     assert read_back(disk.after_power_cut()) == [hard_state(3), entry(1, 60_000), entry(2)]
 
 
-def test_case_f_a_prepared_segment_that_does_not_continue_the_log_is_damage() -> None:
+def test_wal_recovery_case_f_rejects_prepared_segment_that_does_not_continue_log() -> None:
     disk = switch_cut_at("rename")
     header = encode_header(SALT, 2, 2, 64 * 1024, 0xBAD, [])
     disk.put(prepared_path(DIRECTORY, 2), header.ljust(64 * 1024, b"\0"))
     refuse(disk, "outdated or was replaced")
 
 
-def test_case_g_a_last_segment_that_someone_removed_is_damage() -> None:
+def test_wal_recovery_case_g_rejects_log_with_missing_last_segment() -> None:
     disk = three_segments()
     disk.remove(segment_paths(disk)[-1])
     refuse(disk, "segment 0000000000000003, which follows this one, is missing")
 
 
 @pytest.mark.parametrize("size", [0, 1, 63])
-def test_case_h_the_first_segment_ever_that_ends_in_its_header_is_begun_again(size: int) -> None:
+def test_wal_recovery_case_h_recreates_first_segment_with_truncated_header(size: int) -> None:
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     disk.put(path, disk.content(path)[:size])
@@ -200,7 +200,7 @@ def test_case_h_the_first_segment_ever_that_ends_in_its_header_is_begun_again(si
     assert read_back(disk.after_power_cut()) == [entry(1)]
 
 
-def test_case_i_every_flipped_bit_of_a_header_is_damage() -> None:
+def test_wal_recovery_case_i_rejects_bit_flip_in_any_segment_header_byte() -> None:
     disk = three_segments()
     for path in segment_paths(disk):
         for offset in range(64):
@@ -209,7 +209,7 @@ def test_case_i_every_flipped_bit_of_a_header_is_damage() -> None:
             refuse(flipped, "magic number|checksum|ends inside")
 
 
-def test_case_i_a_flipped_bit_in_a_carried_vote_is_damage() -> None:
+def test_wal_recovery_case_i_rejects_bit_flip_in_vote_stored_in_segment_header() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, hard_state(9))
@@ -221,19 +221,19 @@ def test_case_i_a_flipped_bit_in_a_carried_vote_is_damage() -> None:
 
 
 @pytest.mark.parametrize("position", [1, 2])
-def test_case_i_a_later_segment_that_ends_in_its_header_is_damage(position: int) -> None:
+def test_wal_recovery_case_i_rejects_later_segment_with_truncated_header(position: int) -> None:
     disk = three_segments()
     path = segment_paths(disk)[position]
     disk.put(path, disk.content(path)[:40])
     refuse(disk, "ends inside the segment header")
 
 
-def test_case_i_a_segment_of_another_log_is_damage() -> None:
+def test_wal_recovery_case_i_rejects_segment_of_another_log() -> None:
     with pytest.raises(Damaged, match="another log"):
         Wal.open(DIRECTORY, log_of(*THREE), SMALL, salt=b"anothers")
 
 
-def test_case_i_a_segment_under_a_wrong_name_is_damage() -> None:
+def test_wal_recovery_case_i_rejects_segment_with_wrong_file_name() -> None:
     disk = log_of(*THREE)
     [path] = segment_paths(disk)
     disk.put(DIRECTORY / "0000000000000001-0000000000000002.wal", disk.content(path))
@@ -241,7 +241,7 @@ def test_case_i_a_segment_under_a_wrong_name_is_damage() -> None:
     refuse(disk, "the name does not")
 
 
-def test_an_unknown_format_version_with_a_good_checksum_is_another_programs_file(
+def test_wal_with_unknown_format_version_is_reported_as_incompatible(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("persistence.segment.FORMAT_VERSION", 2)
@@ -267,7 +267,7 @@ def swap(disk: FaultyDisk) -> None:
 
 
 def stale(disk: FaultyDisk) -> None:
-    """The middle segment is that of an older backup of the log that went on differently."""
+    """Replace the middle segment by the one from an older backup of the log, which continued differently."""
     older = log_of(*[entry(index, 1000) for index in range(1, 100)], *[entry(index, 999) for index in range(100, 150)])
     disk.put(segment_paths(disk)[1], older.content(segment_paths(older)[1]))
 
@@ -278,7 +278,7 @@ def shorten(disk: FaultyDisk) -> None:
 
 
 def unseal(disk: FaultyDisk) -> None:
-    """The first segment loses its last frame, the one that says that another segment follows."""
+    """Remove the first segment's last frame, which records that another segment follows."""
     path = segment_paths(disk)[0]
     last = frames_of(disk, path)[-1]
     disk.put(path, disk.content(path)[: last.offset].ljust(64 * 1024, b"\0"))
@@ -294,7 +294,7 @@ def unseal(disk: FaultyDisk) -> None:
         ("L", stale, "outdated or was replaced"),
     ],
 )
-def test_cases_j_to_l_segments_that_do_not_form_one_log_are_damage(
+def test_wal_recovery_cases_i_to_l_reject_missing_duplicate_swapped_or_stale_segments(
     case: str, harm: Callable[[FaultyDisk], None], match: str
 ) -> None:
     disk = three_segments()
@@ -302,20 +302,20 @@ def test_cases_j_to_l_segments_that_do_not_form_one_log_are_damage(
     refuse(disk, match)
 
 
-def test_case_k_an_earlier_segment_that_lost_its_end_is_damage() -> None:
+def test_wal_recovery_case_k_rejects_truncated_earlier_segment() -> None:
     disk = three_segments()
     path = segment_paths(disk)[0]
     disk.put(path, disk.content(path)[: frames_of(disk, path)[-1].end - 1])
     refuse(disk, "a later segment exists")
 
 
-def test_a_segment_that_lost_only_zeros_lost_nothing() -> None:
+def test_wal_segment_missing_only_trailing_zeros_loses_no_entries() -> None:
     disk = three_segments()
     shorten(disk)
     assert len(read_back(disk)) == 149
 
 
-def test_case_m_a_log_that_vanished_is_damage_and_case_n_a_new_one_is_none() -> None:
+def test_wal_recovery_cases_m_and_n_reject_missing_log_only_if_it_must_exist() -> None:
     disk = FaultyDisk()
     assert open_log(disk)[1].case == "N"
     for path in segment_paths(disk):
@@ -325,7 +325,7 @@ def test_case_m_a_log_that_vanished_is_damage_and_case_n_a_new_one_is_none() -> 
     assert open_log(disk)[1].case == "N"
 
 
-def test_leftovers_of_a_prepared_segment_are_removed_and_foreign_files_stay() -> None:
+def test_wal_recovery_removes_leftover_prepared_segment_and_keeps_unrelated_files() -> None:
     disk = log_of(*THREE)
     foreign = DIRECTORY / "notes.txt"
     disk.put(foreign, b"mine")
@@ -335,8 +335,8 @@ def test_leftovers_of_a_prepared_segment_are_removed_and_foreign_files_stay() ->
     assert disk.content(foreign) == b"mine"
 
 
-def test_a_copy_of_a_frame_in_a_clients_value_is_not_a_frame() -> None:
-    """A torn value that holds whole frames of this very log must be cut like any other, not taken for damage."""
+def test_wal_recovery_does_not_mistake_frame_copy_inside_value_for_a_frame() -> None:
+    """A torn value that contains whole frames of this same log is truncated as usual, not reported as corruption."""
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     frames = disk.content(path)[: frames_of(disk, path)[-1].end]
@@ -349,8 +349,8 @@ def test_a_copy_of_a_frame_in_a_clients_value_is_not_a_frame() -> None:
     assert kept_prefix(disk, read_back(FaultyDisk(disk.files()))) == 10
 
 
-def test_after_a_failed_sync_what_reads_back_is_made_durable_before_it_counts() -> None:
-    """The page cache says that the frame is there, the disk does not have it: a new start must write it again."""
+def test_wal_recovery_rewrites_frame_whose_sync_failed_before_trusting_it() -> None:
+    """The frame is in the page cache but not on the disk, so recovery must write it again."""
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, entry(1))
@@ -364,8 +364,8 @@ def test_after_a_failed_sync_what_reads_back_is_made_durable_before_it_counts() 
     assert read_back(restarted.after_power_cut()) == [entry(1), entry(2)]
 
 
-def test_a_torn_value_full_of_frame_headers_does_not_slow_the_scan_down() -> None:
-    """The scan looks for 4 bytes that a client cannot know: headers of another log, or guessed ones, cost nothing."""
+def test_wal_recovery_stays_fast_when_torn_value_contains_fake_frame_headers() -> None:
+    """The scan looks for a 4-byte marker that clients cannot know, so foreign or guessed headers cost nothing."""
     options = WalOptions(segment_bytes=8 * 1024 * 1024)
     disk = FaultyDisk()
     wal, _ = open_log(disk, options)
@@ -381,7 +381,7 @@ def test_a_torn_value_full_of_frame_headers_does_not_slow_the_scan_down() -> Non
 
 
 @pytest.mark.parametrize("payload", [RECORD_HEADER.pack(1, 1, 100) + bytes(3), b"\0\0\0\0\0\0\0x"])
-def test_a_whole_frame_whose_records_do_not_fill_it_is_damage(payload: bytes) -> None:
+def test_wal_recovery_rejects_frame_with_valid_checksum_but_malformed_records(payload: bytes) -> None:
     disk = log_of(entry(1))
     [path] = segment_paths(disk)
     content = disk.content(path)

@@ -33,14 +33,14 @@ RECORDS = st.builds(
 )
 
 
-def test_a_new_log_is_empty_and_says_that_it_is_new() -> None:
+def test_new_wal_is_empty_and_reported_as_created() -> None:
     wal, report = open_log(FaultyDisk())
     assert report.created
     assert (report.first_index, report.last_index, report.segments) == (1, 0, 1)
     assert list(wal.records()) == []
 
 
-def test_records_come_back_after_a_clean_stop() -> None:
+def test_wal_records_survive_clean_shutdown() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, hard_state(1), entry(1), entry(2))
@@ -50,7 +50,7 @@ def test_records_come_back_after_a_clean_stop() -> None:
     assert (report.case, report.last_index) == ("A", 2)
 
 
-def test_appends_that_were_queued_together_are_one_frame() -> None:
+def test_wal_appends_queued_together_are_written_as_one_frame() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     for index in range(1, 6):
@@ -61,7 +61,7 @@ def test_appends_that_were_queued_together_are_one_frame() -> None:
     assert [record.index for record in wal.records()] == [1, 2, 3, 4, 5]
 
 
-def test_an_append_without_records_writes_nothing_and_reports_its_token() -> None:
+def test_empty_wal_append_writes_nothing_but_is_acknowledged() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     calls = len(disk.calls)
@@ -73,7 +73,7 @@ def test_an_append_without_records_writes_nothing_and_reports_its_token() -> Non
 @pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(st.lists(st.lists(RECORDS, max_size=4), min_size=1, max_size=4), max_size=12), st.data())
-def test_any_records_come_back_in_order_over_any_restarts(
+def test_random_wal_records_survive_restarts_kills_and_power_loss_in_order(
     batches: list[list[list[WalRecord]]], data: st.DataObject
 ) -> None:
     disk = FaultyDisk()
@@ -94,14 +94,14 @@ def test_any_records_come_back_in_order_over_any_restarts(
     assert list(wal.records()) == written
 
 
-def test_the_log_continues_over_many_segments() -> None:
+def test_wal_records_are_read_back_across_many_segments() -> None:
     records = [entry(index, 500) for index in range(1, 600)]
     disk = log_of(*records)
     assert len(segment_paths(disk)) > 4
     assert read_back(disk) == records
 
 
-def test_segments_double_from_1_mib_up_to_the_size_that_was_asked_for() -> None:
+def test_wal_segment_size_doubles_from_1_mib_up_to_configured_size() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk, WalOptions(segment_bytes=4 * 1024 * 1024))
     write_each(wal, (entry(index, 100_000) for index in range(1, 130)))
@@ -111,13 +111,13 @@ def test_segments_double_from_1_mib_up_to_the_size_that_was_asked_for() -> None:
 
 
 @pytest.mark.parametrize("size", [65_000, 65_536, 70_000, 1_000_000])
-def test_a_record_larger_than_a_segment_gets_a_segment_of_its_size(size: int) -> None:
+def test_wal_stores_record_larger_than_segment_size(size: int) -> None:
     records = [entry(1), entry(2, size), entry(3), entry(4, size)]
     disk = log_of(*records)
     assert read_back(disk) == records
 
 
-def test_every_frame_size_around_the_end_of_a_segment_fits() -> None:
+def test_wal_stores_frames_of_sizes_close_to_segment_capacity() -> None:
     for size in range(64_000, 65_500, 7):
         records = [entry(1, size), entry(2), entry(3)]
         disk = FaultyDisk()
@@ -132,7 +132,7 @@ def test_every_frame_size_around_the_end_of_a_segment_fits() -> None:
 
 
 @pytest.mark.slow
-def test_a_large_batch_is_split_between_appends_and_not_inside_one() -> None:
+def test_large_wal_batch_is_split_into_frames_only_between_appends() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk, WalOptions())
     size = FRAME_SPLIT_BYTES // 2
@@ -143,14 +143,14 @@ def test_a_large_batch_is_split_between_appends_and_not_inside_one() -> None:
     assert read_back(disk, WalOptions()) == [entry(index, size) for index in range(1, 11)]
 
 
-def test_replaced_entries_are_left_to_the_reader_in_the_order_written() -> None:
+def test_wal_returns_overwritten_entries_and_replacements_in_write_order() -> None:
     records = [entry(1), entry(2), entry(3), WalRecord(KIND_ENTRY, 2, b"other"), entry(3)]
     disk = log_of(*records)
     assert read_back(disk) == records
     assert open_log(disk)[1].last_index == 3
 
 
-def test_reading_from_an_index_skips_whole_segments_only() -> None:
+def test_wal_read_from_index_skips_only_whole_segments() -> None:
     disk = log_of(*[entry(index, 500) for index in range(1, 600)])
     wal, _ = open_log(disk)
     for from_index in (1, 2, 128, 129, 300, 599, 600, 1000):
@@ -159,7 +159,7 @@ def test_reading_from_an_index_skips_whole_segments_only() -> None:
         assert indexes[0] <= from_index < indexes[0] + 256 or from_index > 599
 
 
-def test_purge_removes_segments_before_the_index_and_never_the_active_one() -> None:
+def test_wal_purge_removes_segments_before_index_but_never_the_active_one() -> None:
     disk = log_of(*[entry(index, 500) for index in range(1, 600)])
     wal, report = open_log(disk)
     wal.purge(1)
@@ -177,7 +177,7 @@ def test_purge_removes_segments_before_the_index_and_never_the_active_one() -> N
     assert read_back(disk)[-1] == entry(600)
 
 
-def test_an_entry_that_replaced_others_survives_the_purge_of_what_it_replaced() -> None:
+def test_wal_purge_keeps_entries_that_overwrote_older_ones() -> None:
     records = [entry(index, 500) for index in range(1, 300)]
     records += [WalRecord(KIND_ENTRY, index, b"new" * 200) for index in range(100, 400)]
     disk = log_of(*records)
@@ -189,7 +189,7 @@ def test_an_entry_that_replaced_others_survives_the_purge_of_what_it_replaced() 
         assert all(live[index] == expected[index] for index in range(before_index, 400))
 
 
-def test_the_newest_record_of_each_other_kind_outlives_every_purge() -> None:
+def test_wal_purge_keeps_newest_hard_state_and_other_non_entry_records() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, hard_state(1), WalRecord(7, 0, b"seven"))
@@ -201,7 +201,7 @@ def test_the_newest_record_of_each_other_kind_outlives_every_purge() -> None:
     assert found == [hard_state(2), WalRecord(7, 0, b"seven")]
 
 
-def test_a_record_carried_over_is_not_one_that_a_crash_may_still_take() -> None:
+def test_new_wal_segment_header_carries_only_hard_state_that_is_already_durable() -> None:
     """The batch that makes the log switch holds a vote; the power fails after the switch, before the batch."""
     disk = FaultyDisk()
     wal, _ = open_log(disk)
@@ -215,7 +215,7 @@ def test_a_record_carried_over_is_not_one_that_a_crash_may_still_take() -> None:
     assert read_back(disk.after_power_cut()) == [hard_state(1), entry(1, 60_000)]
 
 
-def test_records_can_be_read_while_the_log_is_written() -> None:
+def test_wal_can_be_read_while_it_is_appended_to() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, (entry(index, 500) for index in range(1, 200)))
@@ -225,19 +225,19 @@ def test_records_can_be_read_while_the_log_is_written() -> None:
     assert [record.index for record in [*first, *reading]] == list(range(1, 200))
 
 
-def test_a_log_that_must_exist_and_does_not_is_damage() -> None:
+def test_missing_wal_is_reported_as_corrupt_if_it_must_exist() -> None:
     with pytest.raises(Damaged, match="the log is missing"):
         open_log(FaultyDisk(), must_exist=True)
 
 
-def test_options_out_of_range_are_refused() -> None:
+def test_wal_rejects_too_small_segment_size_and_wrong_salt_length() -> None:
     with pytest.raises(ValueError, match="segment_bytes must be at least 65536"):
         open_log(FaultyDisk(), WalOptions(segment_bytes=65_535))
     with pytest.raises(ValueError, match="the salt must have 8 bytes"):
         Wal.open(DIRECTORY, FaultyDisk(), SMALL, salt=b"short")
 
 
-def test_a_closed_log_takes_no_appends_and_closes_again_in_peace() -> None:
+def test_closed_wal_rejects_appends_and_can_be_closed_again() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     wal.append([entry(1)], 1)
@@ -248,7 +248,7 @@ def test_a_closed_log_takes_no_appends_and_closes_again_in_peace() -> None:
     assert read_back(disk) == [entry(1)]
 
 
-def test_the_same_log_is_read_by_the_real_disk(tmp_path: Path) -> None:
+def test_wal_round_trips_on_real_disk_after_purge(tmp_path: Path) -> None:
     records = [entry(index, 900) for index in range(1, 300)]
     wal, _ = Wal.open(tmp_path / "wal", RealDisk(), SMALL, salt=SALT)
     write_each(wal, records)

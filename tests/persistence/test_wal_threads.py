@@ -67,7 +67,7 @@ def kinds_on(disk: FaultyDisk, path: Path) -> list[int]:
 @pytest.mark.usefixtures("twin")
 @pytest.mark.parametrize("may_wait", [False, True])
 @pytest.mark.parametrize("fsync", ["always", "interval", "os"])
-def test_every_append_is_reported_in_order_and_comes_back(
+def test_wal_acknowledges_appends_in_order_and_reads_them_back_in_every_fsync_mode(
     fsync: FsyncMode, may_wait: bool, tmp_path: Path, reports: Reports
 ) -> None:
     options = SMALL._replace(fsync=fsync)
@@ -88,7 +88,7 @@ def test_every_append_is_reported_in_order_and_comes_back(
 
 
 @pytest.mark.usefixtures("twin")
-def test_what_is_queued_while_the_disk_works_shares_one_sync(tmp_path: Path, reports: Reports) -> None:
+def test_wal_appends_queued_during_a_write_share_one_fsync(tmp_path: Path, reports: Reports) -> None:
     wal, _ = Wal.open(tmp_path / "wal", RealDisk(), WalOptions(), salt=SALT)
     reports.start(wal)
     for index in range(1, 2001):
@@ -100,7 +100,7 @@ def test_what_is_queued_while_the_disk_works_shares_one_sync(tmp_path: Path, rep
     reports.close(wal)
 
 
-def test_with_fsync_always_what_is_reported_survives_a_power_cut(
+def test_acknowledged_wal_entries_survive_power_loss_with_fsync_always(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     disk, wal = started()
@@ -114,7 +114,7 @@ def test_with_fsync_always_what_is_reported_survives_a_power_cut(
     assert len(records) >= reported
 
 
-def test_with_fsync_interval_a_sync_follows_within_the_interval(
+def test_wal_entry_becomes_durable_after_timer_with_fsync_interval(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     options = SMALL._replace(fsync="interval", fsync_interval_ms=10)
@@ -124,7 +124,7 @@ def test_with_fsync_interval_a_sync_follows_within_the_interval(
     until(lambda: read_back(disk.after_power_cut(), options) == [entry(1)])
 
 
-def test_with_fsync_interval_a_busy_log_is_synced_as_well(
+def test_continuously_written_wal_is_still_synced_with_fsync_interval(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     _, wal = started(SMALL._replace(fsync="interval", fsync_interval_ms=5))
@@ -137,7 +137,7 @@ def test_with_fsync_interval_a_busy_log_is_synced_as_well(
         reports.wait_for_token(index)
 
 
-def test_with_fsync_os_nothing_is_synced_until_the_log_closes(
+def test_wal_with_fsync_os_is_synced_only_on_close(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     options = SMALL._replace(fsync="os", idle_mark_ms=1, fsync_interval_ms=1)
@@ -150,7 +150,7 @@ def test_with_fsync_os_nothing_is_synced_until_the_log_closes(
     assert read_back(disk.after_power_cut(), options) == [hard_state(1), entry(1)]
 
 
-def test_an_idle_log_covers_its_last_frame_once(
+def test_idle_wal_writes_one_marker_frame_after_last_append(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     disk, wal = started(SMALL._replace(idle_mark_ms=1))
@@ -165,7 +165,7 @@ def test_an_idle_log_covers_its_last_frame_once(
 
 
 @pytest.mark.parametrize(("call", "errno"), [("pwrite", ENOSPC), ("pwrite", EIO), ("fdatasync", EIO)])
-def test_a_failed_call_is_reported_once_and_nothing_is_reported_durable_ever_after(
+def test_wal_disk_error_is_reported_once_and_nothing_is_acknowledged_afterwards(
     call: str, errno: int, started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     disk, wal = started(SMALL._replace(idle_mark_ms=60_000))
@@ -182,7 +182,7 @@ def test_a_failed_call_is_reported_once_and_nothing_is_reported_durable_ever_aft
     assert str(errno) in wal.stats.last_error
 
 
-def test_a_sync_of_the_next_segment_that_finds_the_disk_full_stops_the_log(
+def test_enospc_on_fsync_of_next_wal_segment_stops_wal(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     disk, wal = started(SMALL._replace(idle_mark_ms=60_000))
@@ -194,7 +194,7 @@ def test_a_sync_of_the_next_segment_that_finds_the_disk_full_stops_the_log(
     assert reports.tokens in ([1], [])
 
 
-def test_a_writer_that_meets_a_bug_is_reported_and_does_not_die_unheard(
+def test_exception_in_wal_writer_is_reported_as_failure(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     _, wal = started()
@@ -204,7 +204,7 @@ def test_a_writer_that_meets_a_bug_is_reported_and_does_not_die_unheard(
     assert reports.tokens == []
 
 
-def test_the_next_segment_is_prepared_before_it_is_needed(
+def test_next_wal_segment_is_preallocated_and_removed_on_close_if_unused(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     disk, wal = started()
@@ -215,7 +215,7 @@ def test_the_next_segment_is_prepared_before_it_is_needed(
     assert [path.suffix for path in disk.files()] == [".wal"], "what nobody took is removed"
 
 
-def test_a_full_segment_is_dropped_from_memory_before_zeros_for_the_next_but_one_are_written(reports: Reports) -> None:
+def test_full_wal_segment_leaves_page_cache_before_next_preallocation(reports: Reports) -> None:
     happened: list[tuple[str, str]] = []
 
     class Noting(FaultyDisk):
@@ -242,7 +242,7 @@ def test_a_full_segment_is_dropped_from_memory_before_zeros_for_the_next_but_one
     assert len(read_back(disk)) == 6
 
 
-def test_a_start_drops_what_it_has_read_and_nothing_twice(reports: Reports) -> None:
+def test_wal_segments_read_at_startup_are_dropped_from_page_cache_once(reports: Reports) -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, [entry(index, 25_000) for index in range(1, 6)])
@@ -259,7 +259,7 @@ def test_a_start_drops_what_it_has_read_and_nothing_twice(reports: Reports) -> N
     assert dropped == ["0000000000000001", "0000000000000002", "0000000000000003"]
 
 
-def test_a_full_segment_that_cannot_be_opened_to_be_dropped_stops_nothing(reports: Reports) -> None:
+def test_failure_to_drop_wal_segment_from_page_cache_does_not_stop_wal(reports: Reports) -> None:
     refused: list[str] = []
 
     class Refusing(FaultyDisk):
@@ -275,7 +275,9 @@ def test_a_full_segment_that_cannot_be_opened_to_be_dropped_stops_nothing(report
     assert not reports.failures
 
 
-def test_purge_runs_beside_the_writer(started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports) -> None:
+def test_wal_purge_runs_concurrently_with_appends(
+    started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
+) -> None:
     disk, wal = started()
     for index in range(1, 400):
         reports.append(wal, [entry(index, 700)], index)
@@ -291,7 +293,7 @@ def test_purge_runs_beside_the_writer(started: Callable[..., tuple[FaultyDisk, W
 
 
 @pytest.mark.usefixtures("twin")
-def test_a_log_closed_twice_or_never_started_leaves_no_thread(tmp_path: Path, reports: Reports) -> None:
+def test_closing_wal_twice_writes_queued_entries_and_leaves_no_threads(tmp_path: Path, reports: Reports) -> None:
     wal, _ = Wal.open(tmp_path / "wal", RealDisk(), SMALL, salt=SALT)
     reports.start(wal)
     names = {thread.name for thread in threading.enumerate()}
@@ -304,11 +306,11 @@ def test_a_log_closed_twice_or_never_started_leaves_no_thread(tmp_path: Path, re
     assert [segment.sequence for segment in list_segments(tmp_path / "wal", RealDisk())[0]] == [1]
 
 
-def test_the_directory_is_named_by_the_log() -> None:
+def test_wal_exposes_its_directory() -> None:
     assert open_log(FaultyDisk())[0].directory == DIRECTORY
 
 
-def test_a_segment_that_cannot_be_removed_stops_the_log(
+def test_failure_to_delete_purged_segment_stops_wal(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     disk, wal = started(SMALL._replace(idle_mark_ms=60_000))
@@ -323,7 +325,7 @@ def test_a_segment_that_cannot_be_removed_stops_the_log(
         reports.append(wal, [entry(4)], 4)
 
 
-def test_a_segment_requested_after_the_background_thread_failed_is_an_error_and_not_a_wait_for_ever() -> None:
+def test_wal_segment_request_after_preallocation_thread_failed_raises_instead_of_hanging() -> None:
     failures: list[DiskFailed] = []
     disk = FaultyDisk()
     disk.make_dirs(DIRECTORY)
@@ -337,7 +339,7 @@ def test_a_segment_requested_after_the_background_thread_failed_is_an_error_and_
     preparer.stop()
 
 
-def test_what_becomes_durable_after_the_failure_was_reported_is_not_reported(reports: Reports) -> None:
+def test_wal_write_finishing_after_reported_failure_is_not_acknowledged(reports: Reports) -> None:
     """The background thread fails while the writer is in a call that will succeed."""
     reached, released = threading.Event(), threading.Event()
 
@@ -385,7 +387,7 @@ def log_on_a_full_disk(reports: Reports) -> Wal:
     return wal
 
 
-def test_a_log_on_a_full_disk_waits_and_goes_on_after_a_purge(reports: Reports) -> None:
+def test_wal_on_full_disk_waits_and_resumes_after_purge(reports: Reports) -> None:
     wal = log_on_a_full_disk(reports)
     reports.append(wal, [entry(4, 50_000)], 4)
     until(lambda: wal.stats.is_waiting_for_space)
@@ -397,7 +399,7 @@ def test_a_log_on_a_full_disk_waits_and_goes_on_after_a_purge(reports: Reports) 
     assert (reports.failures, wal.stats.is_waiting_for_space) == ([], False)
 
 
-def test_a_log_closes_cleanly_while_it_waits_for_a_segment_that_it_does_not_need_yet(reports: Reports) -> None:
+def test_wal_closes_cleanly_while_preallocation_waits_for_disk_space(reports: Reports) -> None:
     wal = log_on_a_full_disk(reports)
     reports.append(wal, [entry(4)], 4)
     until(lambda: wal.stats.is_waiting_for_space)

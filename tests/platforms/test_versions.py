@@ -1,4 +1,4 @@
-"""A node runs at both ends of the supported versions: on the newest Python, and with the lowest dependencies."""
+"""A node runs on the newest supported Python, and with the lowest allowed versions of its dependencies."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ def check_node(copy: Copy, hot_path: str) -> None:
     assert copy.start("venv/bin/redan", "verify", "data").wait() == 0, copy.log.read_text()
 
 
-def test_the_newest_python_is_the_last_one_that_the_package_names():
+def test_newest_tested_python_matches_last_package_classifier():
     assert [name for name in PROJECT["classifiers"] if ":: Python :: 3." in name][-1].endswith(NEWEST_PYTHON)
 
 
-def test_all_modules_are_built_and_serve_on_the_newest_python(tmp_path):
+def test_compiled_modules_build_and_node_serves_on_newest_python(tmp_path):
     compiler = quick_compiler(tmp_path)
     copy_generated_c(tmp_path / "sources")
     copy = installed(tmp_path, NEWEST_PYTHON, ["--constraint", str(ROOT / "requirements.lock")], CC=str(compiler))
@@ -55,7 +55,7 @@ def test_all_modules_are_built_and_serve_on_the_newest_python(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_node_serves_with_the_lowest_allowed_dependencies(tmp_path):
+def test_node_serves_with_lowest_allowed_dependency_versions(tmp_path):
     lowest = [requirement.replace(">=", "==") for requirement in PROJECT["dependencies"]]
     assert all("==" in requirement for requirement in lowest)
     # The Python fallbacks use more of the dependencies than the compiled modules do.

@@ -1,4 +1,4 @@
-"""A backup of a cluster that still has members of a release puts nothing into the log that they cannot read."""
+"""Backing up a cluster with members on an older release writes no log entry that those members cannot read."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.released.releases import LEVELS, level_of
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
-def test_beside_a_release_without_backups_only_a_stale_backup_is_taken(tmp_path: Path) -> None:
+def test_only_stale_backup_works_while_a_member_runs_release_without_backup_support(tmp_path: Path) -> None:
     cluster, target = ClusterProcesses(tmp_path, 2), tmp_path / "target"
     released_program("7aa5e95").is_run_by(cluster["n1"])
     with cluster:
@@ -26,7 +26,7 @@ def test_beside_a_release_without_backups_only_a_stale_backup_is_taken(tmp_path:
         assert node.client().get("city") == b"Riga"
 
 
-def test_beside_a_release_with_backups_the_old_and_the_new_member_are_backed_up(tmp_path: Path) -> None:
+def test_backups_from_old_and_new_member_of_mixed_version_cluster_restore(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 2)
     released_program("b11048f").is_run_by(cluster["n1"])
     with cluster:

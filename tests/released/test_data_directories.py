@@ -1,4 +1,4 @@
-"""Data of every release is opened by the program of today, which finds all of it and goes on writing."""
+"""The current version opens the data directories of every release, finds all their data, and can keep writing."""
 
 from __future__ import annotations
 
@@ -58,13 +58,13 @@ def write_more(node: NodeProcess, held: Contents) -> Contents:
 
 
 def check_keys(node: NodeProcess, archive: Path, held: Contents) -> None:
-    """Compare the keys of a node. A release that asks questions lists only a few of its strings."""
+    """Compare a node's keys with ``held``. An archive with recorded queries lists only a few of its strings."""
     with node.client() as client:
         check_contents(client, held, held.keys() | expected_contents(archive).keys() if questions(archive) else None)
 
 
 def unpacked_cluster(archive: Path, compiled: str, folder: Path) -> ClusterProcesses:
-    """Return three nodes on the data of an archive, not started. With stale reads each answers from its own copy."""
+    """Return three unstarted nodes on the data of an archive. Stale reads make each answer from its own copy."""
     cluster = ClusterProcesses(folder, len(PEER_PORTS), "--read-mode", "stale", ports=PEER_PORTS)
     (folder / "unpacked").mkdir()
     unpack(archive, folder / "unpacked")
@@ -75,7 +75,7 @@ def unpacked_cluster(archive: Path, compiled: str, folder: Path) -> ClusterProce
 
 
 def check_answers_before_and_after_a_restart(node: NodeProcess, archive: Path) -> None:
-    """The first start reads what the release wrote, the second a snapshot of today."""
+    """The first start reads the files of the release, and the second a snapshot written by the current version."""
     with node:
         assert level_of(node) == NEWEST_LEVEL
         check_answers(node, archive, consume=False)
@@ -85,13 +85,13 @@ def check_answers_before_and_after_a_restart(node: NodeProcess, archive: Path) -
 
 
 @each_archive_of_one
-def test_verify_calls_the_data_of_a_node_sound(archive: Path, tmp_path: Path) -> None:
+def test_redan_verify_accepts_single_node_data_of_every_release(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     assert run_command(["verify", str(tmp_path / "data")]) == EXIT_CLEAN
 
 
 @each_archive_of_three
-def test_verify_calls_the_data_of_each_member_sound(archive: Path, tmp_path: Path) -> None:
+def test_redan_verify_accepts_cluster_member_data_of_every_release(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     members = sorted(tmp_path.iterdir())
     assert [run_command(["verify", str(member)]) for member in members] == [EXIT_CLEAN] * len(PEER_PORTS)
@@ -99,7 +99,7 @@ def test_verify_calls_the_data_of_each_member_sound(archive: Path, tmp_path: Pat
 
 @with_and_without_compiled_modules
 @each_archive_of_one
-def test_a_node_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
+def test_node_opens_data_of_older_release_and_keeps_it_with_new_writes(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
     unpack(archive, tmp_path)
@@ -107,7 +107,7 @@ def test_a_node_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
     node = NodeProcess(tmp_path)
     node.environment["REDAN_COMPILED"] = compiled
     with node, node.client() as client:
-        # Transactions came later, and work from the first command on.
+        # Transactions were added after the first releases, but must work from the first command on.
         assert client.pipeline(transaction=True).dbsize().ping().execute() == [client.dbsize(), True]
         check_keys(node, archive, held)
         held = write_more(node, held)
@@ -119,7 +119,7 @@ def test_a_node_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
 @with_and_without_compiled_modules
 @each_archive_of_three
 @pytest.mark.usefixtures("_own_ports")
-def test_each_member_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
+def test_cluster_opens_data_of_older_release_and_keeps_it_with_new_writes(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
     cluster = unpacked_cluster(archive, compiled, tmp_path)
@@ -141,7 +141,9 @@ def test_each_member_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
 
 @with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", [archive for archive in archives(1) if questions(archive)], ids=label)
-def test_a_node_answers_as_the_release_did(archive: Path, compiled: str, tmp_path: Path) -> None:
+def test_node_on_data_of_older_release_returns_the_recorded_replies(
+    archive: Path, compiled: str, tmp_path: Path
+) -> None:
     unpack(archive, tmp_path)
     node = NodeProcess(tmp_path)
     node.environment["REDAN_COMPILED"] = compiled
@@ -151,7 +153,9 @@ def test_a_node_answers_as_the_release_did(archive: Path, compiled: str, tmp_pat
 @with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", [archive for archive in archives(3) if questions(archive)], ids=label)
 @pytest.mark.usefixtures("_own_ports")
-def test_each_member_answers_as_the_release_did(archive: Path, compiled: str, tmp_path: Path) -> None:
+def test_every_member_on_data_of_older_release_returns_the_recorded_replies(
+    archive: Path, compiled: str, tmp_path: Path
+) -> None:
     with unpacked_cluster(archive, compiled, tmp_path) as cluster:
         cluster.until_all_applied()
         for node in cluster.running():
@@ -161,7 +165,7 @@ def test_each_member_answers_as_the_release_did(archive: Path, compiled: str, tm
 
 @with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", having("backup.tgz"), ids=label)
-def test_a_backup_of_a_release_is_sound_and_restores_what_it_held(archive: Path, compiled: str, tmp_path: Path) -> None:
+def test_backup_made_by_older_release_verifies_and_restores(archive: Path, compiled: str, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     redan("backups", "verify", tmp_path / "backup")
     node = restored(tmp_path / "backup", tmp_path / "restored")
@@ -170,9 +174,7 @@ def test_a_backup_of_a_release_is_sound_and_restores_what_it_held(archive: Path,
 
 
 @pytest.mark.parametrize("archive", having("backup.tgz"), ids=label)
-def test_the_log_in_a_backup_of_a_release_leads_from_its_first_snapshot_to_what_it_held(
-    archive: Path, tmp_path: Path
-) -> None:
+def test_backup_of_older_release_restores_from_first_snapshot_plus_log(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     _first, *later = sorted((tmp_path / "backup" / "snapshots").iterdir())
     for snapshot in later:

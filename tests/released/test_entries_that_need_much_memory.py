@@ -1,4 +1,4 @@
-"""A node of b11048f could write an entry that it had no memory to apply, at any start. Today's program opens it."""
+"""Release b11048f could log an entry that ran out of memory at every start. The current version must apply it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ READS = [("SET", "a", 1), *[("GETRANGE", "big", 1, -1)] * 2000]
 
 
 class LimitedNode:
-    """A node that may have one GiB."""
+    """A node whose memory is limited to 1 GiB."""
 
     def __init__(self, node):
         self.node = node
@@ -47,7 +47,7 @@ def send(client, commands, *, is_transaction):
 
 @pytest.fixture
 def upgraded(tmp_path):
-    """Return what ends a released node by a transaction, and starts today's program on its directory."""
+    """Return a function that crashes an old release with a transaction, then starts the current version on its data."""
     node = released_node("b11048f", tmp_path, "--maxmemory", "64mb")
     limited = LimitedNode(node)
 
@@ -65,12 +65,12 @@ def upgraded(tmp_path):
     node.kill()
 
 
-def test_an_entry_with_gigabytes_of_reads_opens(upgraded):
+def test_node_replays_old_log_entry_whose_reads_return_gigabytes(upgraded):
     _limited, client = upgraded(READS)
     assert (client.get("a"), client.strlen("big")) == (b"1", 10 * MB)
 
 
-def test_an_entry_that_makes_gigabytes_of_padding_opens_with_all_its_writes(upgraded):
+def test_node_replays_old_log_entry_whose_setbits_add_gigabytes_of_padding(upgraded):
     limited, client = upgraded(DAYS)
     assert client.dbsize() == 101
     with pytest.raises(redis.OutOfMemoryError):
@@ -83,7 +83,7 @@ def test_an_entry_that_makes_gigabytes_of_padding_opens_with_all_its_writes(upgr
     assert client.set("more", 1)
 
 
-def test_today_these_commands_are_refused_and_the_node_lives(tmp_path):
+def test_transactions_needing_gigabytes_of_memory_return_errors_and_node_survives(tmp_path):
     node = NodeProcess(tmp_path, "--maxmemory", "64mb")
     try:
         client = LimitedNode(node).start()
@@ -94,7 +94,7 @@ def test_today_these_commands_are_refused_and_the_node_lives(tmp_path):
         assert replies[:4] == [0] * 4
         assert {type(reply) for reply in replies[4:]} == {redis.OutOfMemoryError}
         client.delete("day:0", "day:1")
-        # A connection that cannot keep up with the replies that are left may be closed as well.
+        # The node may also close a connection that does not read the remaining replies fast enough.
         with suppress(redis.ConnectionError):
             assert "output_buffer_bytes_max" in str(send(client, READS, is_transaction=True)[-1])
         node.kill()

@@ -1,4 +1,4 @@
-"""With ``feature_level_max``, nodes of the latest release are upgraded, go back, and finish when the operator says."""
+"""``feature_level_max`` holds an upgrade from the latest release: it can be rolled back until the operator ends it."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def use_features_of_the_newest_level(node: NodeProcess) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_a_single_node_and_its_backups_go_back_while_held_and_by_a_restore_afterwards(tmp_path):
+def test_node_downgrades_while_feature_level_is_capped_and_later_only_by_restore(tmp_path):
     old, target = released_program(LATEST), tmp_path / "backups"
     with released_node(LATEST, tmp_path) as node:
         restart(node, TODAY, is_held=True)
@@ -71,13 +71,13 @@ def test_a_single_node_and_its_backups_go_back_while_held_and_by_a_restore_after
 
 
 @pytest.mark.slow
-def test_one_member_holds_a_new_cluster_whoever_leads_but_lowers_no_level(tmp_path):
+def test_feature_level_max_on_one_member_caps_cluster_but_never_lowers_its_level(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     holder, leader = cluster["n3"], cluster["n1"]
     holder.environment["REDAN_FEATURE_LEVEL_MAX"] = str(LEVEL)
     with cluster:
         cluster.ctl("transfer", "n1")
-        # This greeting makes the leader check the level.
+        # When the restarted member greets the leader, the leader checks the feature level again.
         restart(holder, TODAY, is_held=True)
         leader.client().set("key", "value")
         assert level_of(leader) == LEVEL
@@ -89,7 +89,7 @@ def test_one_member_holds_a_new_cluster_whoever_leads_but_lowers_no_level(tmp_pa
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_a_held_cluster_goes_back_and_is_then_finished_under_writes(tmp_path):
+def test_capped_cluster_upgrade_can_be_rolled_back_and_then_finished_under_writes(tmp_path):
     old = released_program(LATEST)
     with ShardProcesses(tmp_path, 1, 3, program=old) as shards, Writer(cluster := shards[0], pause_s=0.02) as writer:
         for program, is_held in ((TODAY, True), (old, False), (TODAY, True), (TODAY, False)):
@@ -106,7 +106,7 @@ def test_a_held_cluster_goes_back_and_is_then_finished_under_writes(tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_held_shards_move_slots_and_go_back(tmp_path):
+def test_shards_with_capped_feature_level_can_move_slots_and_be_downgraded(tmp_path):
     old, keys = released_program(LATEST), [f"key:{number}" for number in range(50)]
     with ShardProcesses(tmp_path, 2, program=old) as cluster:
         home = cluster.nodes()[0]

@@ -1,4 +1,4 @@
-"""An import into a cluster that still has an older member stores what it can, and an older import works too."""
+"""An import into a cluster with an older member stores what it can, and an older release's importer works too."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.released.programs import TODAY, released_program
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
-def test_what_needs_level_3_is_listed_whichever_version_leads(tmp_path: Path) -> None:
+def test_import_into_mixed_version_cluster_lists_keys_that_need_feature_level_3(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 2, "--enable-debug-command", "yes", "--election-timeout-ms", "2000")
     released_program("b11048f").is_run_by(cluster["n1"])
     commands = """MSETEX 2 a 1 b 2 NX PXAT 4000000000000; HSETEX h KEEPTTL FIELDS 1 f 1.5;
@@ -44,7 +44,7 @@ def test_what_needs_level_3_is_listed_whichever_version_leads(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("released", ["leader", "import"])
-def test_a_server_is_followed_with_a_leader_or_an_import_of_0_2_0(tmp_path: Path, released: str) -> None:
+def test_live_import_works_when_leader_or_importer_runs_release_0_2_0(tmp_path: Path, released: str) -> None:
     program = released_program("9c89d4b")
     cluster = ClusterProcesses(tmp_path, 2, "--election-timeout-ms", "2000", "--cluster-enabled", "never")
     if released == "leader":

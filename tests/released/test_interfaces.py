@@ -1,4 +1,4 @@
-"""What users of a release name in their scripts, settings and dashboards still exists; a test says what is missing."""
+"""Every name that users of a release may have in their scripts, settings and dashboards still exists."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from tests.harness.waiting import until
 from tests.released.releases import RELEASES, having, label
 
 CHART = ROOT / "helm" / "redan"
-# `#name = value` and `#REDAN_NAME=value`: the examples show each default behind such a mark. A remark may follow.
+# The example files show each default commented out, as `#name = value` or `#REDAN_NAME=value`. A remark may follow.
 SHOWN_DEFAULT = re.compile(r"^#([A-Za-z_]+)( = |=)(.*?)(?:  # .*)?$", re.MULTILINE)
 PROSE = {"description", "summary", "title", "example", "examples", "tags"}
 
 each_release = pytest.mark.parametrize("release", RELEASES, ids=label)
-# A secret is given as it is or in a file, and never both ways at once.
+# A secret is given either directly or in a file, never both ways at once.
 secrets_each_way = pytest.mark.parametrize("secrets_in", ["settings", "files"])
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """Return a node of today that has served a write and a read."""
+    """Return a node of the current version that has served a write and a read."""
     with NodeProcess(tmp_path_factory.mktemp("node")) as node:
         with node.client() as client:
             client.set("key", "value")
@@ -54,7 +54,7 @@ def gone(offered: Iterable[str], today: Iterable[str]) -> list[str]:
 
 
 def settings_shown(example: Path, secrets_in: str, folder: Path) -> list[str]:
-    """Return the settings that an example shows, each with the default of its release."""
+    """Return the settings that an example file lists, each with the default of its release."""
     shown = {name: (between, value) for name, between, value in SHOWN_DEFAULT.findall(example.read_text())}
     for name in [name for name in shown if name.lower().endswith("_file")]:
         if secrets_in == "settings":
@@ -76,7 +76,7 @@ def help_of(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:
 
 
 @each_release
-def test_every_command_of_a_release_is_known(release: Path, node: NodeProcess) -> None:
+def test_every_command_of_earlier_release_still_exists(release: Path, node: NodeProcess) -> None:
     names = lines(release, "commands.txt")
     with node.client() as client:
         answers = client.execute_command("COMMAND INFO", *names)
@@ -84,35 +84,35 @@ def test_every_command_of_a_release_is_known(release: Path, node: NodeProcess) -
 
 
 @each_release
-def test_every_field_of_info_is_there(release: Path, node: NodeProcess) -> None:
+def test_every_info_field_of_earlier_release_still_exists(release: Path, node: NodeProcess) -> None:
     with node.client() as client:
         assert gone(lines(release, "info-fields.txt"), client.info("everything")) == []
 
 
 @each_release
-def test_every_metric_is_there_with_its_type(release: Path, node: NodeProcess) -> None:
+def test_every_metric_of_earlier_release_still_exists_with_same_type(release: Path, node: NodeProcess) -> None:
     def lacking() -> list[str]:
         today = re.findall(r"^# TYPE (.+)$", fetched(node, "/metrics"), re.MULTILINE)
         return gone(lines(release, "metrics.txt"), today)
 
-    # Those of the disk are there once the node has looked at it.
+    # The disk metrics appear only after the node has first checked its disk.
     until(lambda: not lacking(), lambda: f"missing: {lacking()}")
 
 
 @pytest.mark.parametrize("names", having("config-names.txt"), ids=label)
-def test_config_get_knows_every_name(names: Path, node: NodeProcess) -> None:
+def test_config_get_returns_every_setting_of_earlier_release(names: Path, node: NodeProcess) -> None:
     with node.client() as client:
         assert gone(names.read_text().splitlines(), client.config_get("*")) == []
 
 
 @pytest.mark.parametrize("document", having("openapi.json"), ids=label)
-def test_the_http_api_has_every_route_parameter_and_field_and_requires_no_more(
+def test_http_api_is_backward_compatible_with_openapi_document_of_earlier_release(
     document: Path, node: NodeProcess
 ) -> None:
     assert breaks(json.loads(document.read_text()), json.loads(fetched(node, "/openapi.json"))) == []
 
 
-def test_a_break_of_the_http_api_is_found() -> None:
+def test_openapi_compatibility_check_detects_breaking_changes() -> None:
     text = having("openapi.json")[0].read_text()
     for before, after in (
         ('"/v1/keys"', '"/v2/keys"'),
@@ -126,11 +126,11 @@ def test_a_break_of_the_http_api_is_found() -> None:
 
 
 def breaks(offered: dict[str, Any], today: dict[str, Any]) -> list[str]:
-    """Return what an OpenAPI document no longer says, and what it newly requires of a request."""
+    """Return the statements that an OpenAPI document has lost, and its new requirements for requests."""
     old, new = set(facts(offered)), set(facts(today))
     requests = {fact for fact in new - old if "/requestBody/" in fact or "/parameters/" in fact}
     required = {fact for fact in requests if re.search(r"/required(/=.*|=True)$", fact)}
-    # What a new route or a new optional object requires breaks nobody.
+    # A required field of a new route or of a new optional object breaks no existing client.
     known = {fact.rpartition("/")[0] for fact in old}
     return gone(old, new) + sorted(
         fact for fact in required if (fact.rpartition("/parameters/")[0] or fact.rpartition("/required")[0]) in known
@@ -159,12 +159,14 @@ def facts(document: dict[str, Any]) -> Iterator[str]:
 
 @each_release
 @pytest.mark.parametrize("command", [("serve",), ("config", "print")], ids=" ".join)
-def test_every_setting_is_a_flag(release: Path, command: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+def test_serve_and_config_print_keep_every_flag_of_earlier_release(
+    release: Path, command: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
     assert gone(lines(release, "serve-flags.txt"), help_of(capsys, *command)) == []
 
 
 @each_release
-def test_every_flag_of_the_other_commands_is_there(release: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_subcommands_keep_every_flag_of_earlier_release(release: Path, capsys: pytest.CaptureFixture[str]) -> None:
     offered = [line.split() for line in lines(release, "cli-flags.txt")]
     commands = {tuple(words[1:-1]) for words in offered}
     today = {" ".join(("redan", *command, flag)) for command in commands for flag in help_of(capsys, *command)}
@@ -173,7 +175,7 @@ def test_every_flag_of_the_other_commands_is_there(release: Path, capsys: pytest
 
 @each_release
 @secrets_each_way
-def test_a_node_accepts_every_setting_of_the_toml_file(release: Path, secrets_in: str, tmp_path: Path) -> None:
+def test_node_accepts_every_toml_setting_of_earlier_release(release: Path, secrets_in: str, tmp_path: Path) -> None:
     file = tmp_path / "redan.toml"
     file.write_text("\n".join(settings_shown(release / "redan.toml", secrets_in, tmp_path)))
     with NodeProcess(tmp_path, "--config", str(file)) as node:
@@ -182,7 +184,9 @@ def test_a_node_accepts_every_setting_of_the_toml_file(release: Path, secrets_in
 
 @each_release
 @secrets_each_way
-def test_a_node_accepts_every_variable_of_the_environment_file(release: Path, secrets_in: str, tmp_path: Path) -> None:
+def test_node_accepts_every_environment_variable_of_earlier_release(
+    release: Path, secrets_in: str, tmp_path: Path
+) -> None:
     node = NodeProcess(tmp_path)
     shown = settings_shown(release / "env.example", secrets_in, tmp_path)
     node.environment = dict(line.split("=", 1) for line in shown)
@@ -191,14 +195,14 @@ def test_a_node_accepts_every_variable_of_the_environment_file(release: Path, se
 
 
 @each_release
-def test_every_value_of_the_chart_is_there_with_its_kind(release: Path) -> None:
+def test_helm_chart_keeps_every_value_of_earlier_release_with_same_type(release: Path) -> None:
     offered = yaml.safe_load((release / "chart-values.yaml").read_text())
     today = yaml.safe_load((CHART / "values.yaml").read_text())
     assert gone(paths(offered), paths(today)) == []
 
 
 def paths(values: Mapping[str, Any], before: str = "") -> Iterator[str]:
-    """Yield each value as `resources.limits: dict`, those that hold others included."""
+    """Yield each value as `resources.limits: dict`, including the values that contain others."""
     for name, value in values.items():
         yield f"{before}{name}: {type(value).__name__}"
         if isinstance(value, Mapping):

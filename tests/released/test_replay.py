@@ -1,4 +1,4 @@
-"""Entries from before a feature level do today what they did in the release, so mixed clusters stay equal."""
+"""Entries of an older feature level have the same effect as in its release, so mixed clusters do not diverge."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.released.releases import LATEST, LEVELS
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
 CALLS = 300
-"""Of each command with new options."""
+"""The number of calls of each command that has new options."""
 IMPORTS = "from kvservice.state_machine.machine import Machine; from kvservice.node.commands.registry import TABLE"
 OLDER_IMPORTS = {
     "b11048f": "from kvservice.keyspace.machine import Machine; from kvservice.node_commands.registry import TABLE",
@@ -61,8 +61,8 @@ for table in TABLE_FORMATS.values():
 """
 
 
-def test_only_released_commands_and_tables_have_a_released_feature_level():
-    """A new one with such a level would enter the log while members of the release, which cannot read it, still run."""
+def test_new_commands_and_tables_do_not_use_already_released_feature_level():
+    """A new one with an old level would enter the log while nodes of the release, which cannot read it, still run."""
     levels = {spec.name: spec.level for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs)}
     levels |= {f"table {table.code}": table.level for table in TABLE_FORMATS.values()}
     claimed = {f"{name} {level}" for name, level in levels.items() if level <= LEVELS[LATEST]}
@@ -73,7 +73,7 @@ def test_only_released_commands_and_tables_have_a_released_feature_level():
 
 @pytest.mark.parametrize(("commit", "level"), [*LEVELS.items()][1:])
 @pytest.mark.slow
-def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit, level):
+def test_random_log_produces_same_digests_as_earlier_release_after_every_entry(commit, level):
     machine = Machine(TABLE, 16, Random)
     entries, log, digests = (EntriesOfLevel4 if level >= LEVEL_4 else Entries)(machine, level), [], []
     commands = [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
@@ -90,7 +90,7 @@ def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit,
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("commit", "level"), [("b11048f", 2)])
-def test_the_new_options_of_older_commands_give_the_replies_and_digests_of_the_release(commit, level):
+def test_new_options_at_old_feature_level_give_same_replies_and_digests_as_old_release(commit, level):
     """A node of the release logs any option, and the reply to a call with a request id is part of the state."""
     rng, log = Random(level), [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for name in NEWER:
@@ -116,7 +116,7 @@ def is_whole(call):
 
 
 def is_known_at(level, command):
-    """Tell whether a level has the command, and those that it wraps. Newer options stay."""
+    """Return whether a level has the command and the commands that it wraps. Newer options are not filtered out."""
     specs = [TABLE.spec_for(command), *filter(None, map(TABLE.find, command))]
     return all(spec.level <= level for spec in specs) and not command[0].startswith(b"REDAN.NEEDS.NEWER")
 

@@ -38,7 +38,7 @@ def run_scripts(node, user, call, key):
     return positions
 
 
-def test_scripts_of_many_clients_run_once_under_an_old_and_a_new_leader(tmp_path):
+def test_scripts_run_exactly_once_in_mixed_version_cluster_under_old_and_new_leader(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     released_program(LATEST).is_run_by(cluster["n1"])
     with cluster, cluster["n3"].client() as client:

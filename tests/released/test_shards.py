@@ -1,4 +1,4 @@
-"""The shards of a release, and its backup of them, open whole; and its shards are upgraded node by node."""
+"""A release's shard data and backups open without loss, and its shards can be upgraded node by node."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ def check_keys(node: NodeProcess) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("compiled", ["yes", pytest.param("no", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("archive", having("two-shards-killed.tgz"), ids=label)
-def test_shards_that_were_killed_in_a_move_finish_it(archive: Path, compiled: str, tmp_path: Path) -> None:
+def test_slot_move_interrupted_by_kill_in_earlier_release_finishes_after_upgrade(
+    archive: Path, compiled: str, tmp_path: Path
+) -> None:
     unpack(archive, tmp_path)
     nodes = []
     for number, port in enumerate(PEER_PORTS):
@@ -59,7 +61,7 @@ def test_shards_that_were_killed_in_a_move_finish_it(archive: Path, compiled: st
 
 @pytest.mark.slow
 @pytest.mark.parametrize("archive", having("backup-of-shards.tgz"), ids=label)
-def test_a_backup_of_shards_restores_each_key_once(archive: Path, tmp_path: Path) -> None:
+def test_sharded_backup_of_earlier_release_restores_each_key_once(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     redan("backups", "verify", tmp_path / "backup")
     with restored_cluster(tmp_path / "backup", tmp_path / "restored") as nodes:
@@ -71,7 +73,7 @@ def test_a_backup_of_shards_restores_each_key_once(archive: Path, tmp_path: Path
 
 @upgraded_from(level_min=3)
 @pytest.mark.timeout(600)  # Twelve starts, half of them without compiled modules.
-def test_two_shards_are_upgraded_node_by_node_under_writes_and_a_slot_move(commit: str, tmp_path: Path) -> None:
+def test_rolling_upgrade_of_two_shards_loses_no_write_during_slot_moves(commit: str, tmp_path: Path) -> None:
     with ShardProcesses(tmp_path, 2, 3, program=released_program(commit)) as cluster:
         with Writer(cluster[0]) as writer:
             for number, shard in cluster.shards.items():

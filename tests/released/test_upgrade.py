@@ -1,4 +1,4 @@
-"""A cluster of a release becomes one of today, node by node and under writes, and loses nothing."""
+"""A cluster of a release is upgraded to the current version, node by node and under writes, without data loss."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WRITES = 100
 
 @pytest.mark.timeout(300)  # Ten starts, under writes.
 @upgraded_from()
-def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(commit: str, tmp_path: Path) -> None:
+def test_rolling_upgrade_loses_no_acknowledged_write(commit: str, tmp_path: Path) -> None:
     old = released_program(commit)
     cluster = ClusterProcesses(tmp_path, 3)
     for node in cluster.nodes.values():
@@ -32,13 +32,13 @@ def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(commit: 
                 with pytest.raises(redis.ResponseError, match="needs every member of the cluster to run a newer"):
                     cluster["n1"].client().pipeline(transaction=True).incr("renewed").execute()
             writer.wait_for(WRITES)
-            # Until the last one is renewed, a node may go back.
+            # A node can be downgraded until the last node has been upgraded.
             for program in (TODAY, old, TODAY) if name == "n1" else (TODAY,):
                 node.stop()
                 program.is_run_by(node)
                 node.start()
                 cluster.until_all_applied()
-            # A new leader of old followers, too.
+            # This also covers an upgraded leader with old followers.
             cluster.ctl("transfer", name, at=node)
             writer.wait_for(WRITES)
         cluster.until(lambda: {level_of(node) for node in cluster.running()} == {NEWEST_LEVEL}, "the newest level")
@@ -55,7 +55,7 @@ def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(commit: 
 
 
 def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level: int) -> None:
-    """Go back to the old program on one node: neither its data nor the other members let it take part."""
+    """Downgrade one node and check that it cannot start on its data, nor rejoin with an empty disk."""
     node = cluster["n3"]
     node.stop()
     old.is_run_by(node)
@@ -71,7 +71,7 @@ def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL])
-def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path):
+def test_old_version_refuses_to_replay_log_of_newer_feature_level(commit, tmp_path):
     node = NodeProcess(tmp_path).start()
     node.kill()
     released_program(commit).is_run_by(node)
@@ -83,7 +83,7 @@ def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path)
 
 
 @pytest.mark.nightly
-def test_new_rules_options_and_commands_wait_until_every_node_can_read_them(tmp_path):
+def test_new_acl_rules_options_and_commands_are_rejected_until_all_nodes_are_upgraded(tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("user app on >secret ~* +get +sentinel\n")
     cluster = ClusterProcesses(tmp_path, 3)

@@ -1,6 +1,6 @@
 """A cluster of a release is upgraded node by node under a job queue and transactions, and its replicas stay equal.
 
-No node goes back to the release here: b11048f diverges when it starts from a snapshot in which clients wait or watch.
+No node is downgraded here, because b11048f diverges when it starts from a snapshot with blocked or watching clients.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.harness.resp2 import encode_command
 from tests.released.programs import TODAY, released_program, upgraded_from
 from tests.released.releases import LEVELS, level_of
 
-# So many more jobs are taken, and transactions committed, between two steps of the upgrade.
+# The number of jobs to take, and of transactions to commit, between two steps of the upgrade.
 PROGRESS = 30
 
 
@@ -124,7 +124,7 @@ def clients_that_wait_and_watch(cluster: ClusterProcesses, node: ClusterNode) ->
 
 
 def check_digests(cluster: ClusterProcesses) -> None:
-    """Assert that the leader finds each follower equal, at an entry later than all that there are now."""
+    """Assert that the leader finds each follower's digest equal to its own, at an index after the current last one."""
     leader = cluster.leader()
     last_index = leader.status().last_index
 
@@ -147,7 +147,7 @@ def check_log(node: ClusterNode) -> None:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", ["followers", "leader"])
 @upgraded_from(level_min=2)
-def test_no_job_or_transaction_is_lost_or_repeated_and_digests_stay_equal(
+def test_rolling_upgrade_loses_or_repeats_no_job_or_transaction_and_keeps_replicas_equal(
     commit: str, first: str, tmp_path: Path
 ) -> None:
     cluster = ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes")
@@ -167,7 +167,7 @@ def test_no_job_or_transaction_is_lost_or_repeated_and_digests_stay_equal(
                     TODAY.is_run_by(node)
                     node.start()
                     if first == "leader":
-                        # So that a new leader has old followers, too.
+                        # This also covers an upgraded leader with old followers.
                         cluster.until_all_applied()
                         cluster.ctl("transfer", node.name, at=node)
                     cluster.until_all_applied()

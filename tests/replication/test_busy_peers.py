@@ -1,4 +1,4 @@
-"""Only a busy peer passes for busy; tests/system/test_busy_nodes has those that are."""
+"""A paused or dead peer is not reported as busy. tests/system/test_busy_nodes covers peers that really are busy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.harness.peer_nodes import WAIT_SECONDS
 from tests.harness.process import NodeProcess
 
 
-async def test_a_stopped_peer_and_a_dead_one_are_not_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_paused_or_killed_peer_is_not_reported_as_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(busy_peers, "PROBE_SECONDS", 0.5)
     probes: list[Coroutine[None, None, None]] = []
     busy: list[str] = []

@@ -1,4 +1,4 @@
-"""Nodes together: what a cluster promises, each in a few lines."""
+"""The basic guarantees of a cluster, each in a short test."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from replication.node import OUTCOME_TIMEOUT_MS, TICK_MS
 from tests.harness.cluster import Cluster, led
 
 
-def test_a_write_is_answered_and_applied_by_all() -> None:
+def test_write_is_acknowledged_and_applied_on_all_nodes() -> None:
     cluster = led()
     write = cluster.write("a=1")
     cluster.tick(2)
@@ -36,7 +36,7 @@ def test_a_write_is_answered_while_the_leaders_own_disk_is_slow() -> None:
     assert write.outcome == "done"
 
 
-def test_the_slowest_of_three_holds_up_nobody_and_catches_up() -> None:
+def test_stalled_follower_does_not_block_writes_and_catches_up_later() -> None:
     cluster = led()
     cluster["n3"].is_disk_stalled = True
     writes = [cluster.write(f"a={number}") for number in range(50)]
@@ -47,7 +47,7 @@ def test_the_slowest_of_three_holds_up_nobody_and_catches_up() -> None:
     assert cluster.values("a") == ["49", "49", "49"]
 
 
-def test_a_killed_leader_is_replaced_at_once_and_nothing_acknowledged_is_lost() -> None:
+def test_killed_leader_is_replaced_before_election_timeout_without_losing_writes() -> None:
     cluster = led()
     cluster.write("a=1")
     cluster.settle()
@@ -67,7 +67,7 @@ def test_a_silent_leader_is_replaced_within_the_longest_election_timeout_and_a_r
     assert cluster.now_ms - before_ms <= 800
 
 
-def test_a_killed_leader_comes_back_as_a_follower_with_everything() -> None:
+def test_killed_leader_rejoins_as_follower_with_all_writes() -> None:
     cluster = led()
     cluster.write("a=1")
     cluster.settle()
@@ -81,7 +81,7 @@ def test_a_killed_leader_comes_back_as_a_follower_with_everything() -> None:
     cluster.check()
 
 
-def test_a_cluster_that_was_switched_off_comes_back_with_everything() -> None:
+def test_cluster_keeps_writes_after_power_loss_on_all_nodes() -> None:
     cluster = led()
     for number in range(20):
         cluster.write(f"k{number}={number}")
@@ -96,7 +96,7 @@ def test_a_cluster_that_was_switched_off_comes_back_with_everything() -> None:
     cluster.check()
 
 
-def test_a_restarted_member_applies_what_it_knows_to_be_committed_without_a_leader() -> None:
+def test_restarted_node_applies_known_committed_entries_without_leader() -> None:
     cluster = led()
     cluster.write("a=1")
     cluster.tick(2)
@@ -110,7 +110,7 @@ def test_a_restarted_member_applies_what_it_knows_to_be_committed_without_a_lead
     assert member.node.is_replayed
 
 
-def test_what_was_stored_and_not_known_to_be_committed_waits_for_a_leader() -> None:
+def test_restarted_node_applies_entries_of_unknown_commit_status_only_after_election() -> None:
     cluster = led()
     write = cluster.write("a=1")
     cluster.settle()
@@ -127,7 +127,7 @@ def test_what_was_stored_and_not_known_to_be_committed_waits_for_a_leader() -> N
 # -- proposals whose leader is gone ------------------------------------------------------------------------------------
 
 
-def test_a_write_that_only_the_old_leader_had_is_certainly_not_applied() -> None:
+def test_write_stored_only_on_deposed_leader_fails_as_not_applied() -> None:
     cluster = led()
     cluster.isolate("n1")
     write = cluster.write("a=lost", at=cluster["n1"])
@@ -139,7 +139,7 @@ def test_a_write_that_only_the_old_leader_had_is_certainly_not_applied() -> None
     assert cluster["n1"].node.bytes_pending == 0
 
 
-def test_a_write_that_the_next_leader_has_is_answered_by_the_one_that_proposed_it() -> None:
+def test_deposed_leader_acknowledges_write_that_new_leader_commits() -> None:
     cluster = led()
     cluster["n1"].is_disk_stalled = True
     write = cluster.write("a=kept")
@@ -155,7 +155,7 @@ def test_a_write_that_the_next_leader_has_is_answered_by_the_one_that_proposed_i
     assert cluster.values("a") == ["kept"] * 3
 
 
-def test_a_write_whose_fate_nobody_tells_is_unknown_after_a_while() -> None:
+def test_write_on_isolated_leader_fails_as_outcome_unknown_after_timeout() -> None:
     cluster = led()
     cluster.isolate("n1")
     write = cluster.write("a=?", at=cluster["n1"])
@@ -169,7 +169,7 @@ def test_a_write_whose_fate_nobody_tells_is_unknown_after_a_while() -> None:
     cluster.check()
 
 
-def test_a_write_that_a_snapshot_goes_over_is_unknown() -> None:
+def test_pending_write_fails_as_outcome_unknown_when_snapshot_covers_its_index() -> None:
     cluster = led()
     cluster.isolate("n1")
     write = cluster.write("a=?", at=cluster["n1"])
@@ -185,7 +185,7 @@ def test_a_write_that_a_snapshot_goes_over_is_unknown() -> None:
     cluster.check()
 
 
-def test_nobody_but_the_leader_takes_a_write_or_a_read() -> None:
+def test_raft_follower_rejects_writes_and_reads_with_not_leading() -> None:
     cluster = led()
     with pytest.raises(NotLeading) as refused:
         cluster.write("a=1", at=cluster["n2"])
@@ -210,7 +210,7 @@ def test_a_read_sees_every_write_that_was_answered_before_it() -> None:
         assert read.value == str(number)
 
 
-def test_a_read_waits_for_a_majority_that_still_follows() -> None:
+def test_read_on_isolated_leader_waits_then_fails_with_not_leading() -> None:
     cluster = led()
     cluster.isolate("n1")
     read = cluster.read("a", at=cluster["n1"])
@@ -220,7 +220,7 @@ def test_a_read_waits_for_a_majority_that_still_follows() -> None:
     assert read.outcome == "NotLeading"
 
 
-def test_a_leader_that_was_replaced_in_silence_answers_no_read_from_its_old_state() -> None:
+def test_deposed_isolated_leader_serves_no_stale_read() -> None:
     cluster = led()
     cluster.write("a=old")
     cluster.settle()
@@ -239,7 +239,7 @@ def test_a_leader_that_was_replaced_in_silence_answers_no_read_from_its_old_stat
     assert fresh.value == "new"
 
 
-def test_a_new_leader_answers_reads_only_after_an_entry_of_its_term() -> None:
+def test_read_on_new_leader_sees_write_acknowledged_by_previous_leader() -> None:
     cluster = led()
     write = cluster.write("a=1")
     cluster.settle()
@@ -262,7 +262,7 @@ def test_reads_are_answered_in_the_order_they_came() -> None:
     assert values == sorted(values, key=lambda value: value is not None)
 
 
-def test_only_a_voter_without_others_may_read_at_once() -> None:
+def test_only_sole_voter_serves_reads_without_heartbeat_round() -> None:
     cluster = led()
     assert not cluster.leader.node.reads_at_once
     alone = Cluster(1)
@@ -272,7 +272,7 @@ def test_only_a_voter_without_others_may_read_at_once() -> None:
     assert read.outcome == "done"
 
 
-def test_messages_of_an_earlier_life_are_dropped() -> None:
+def test_cluster_has_leader_after_peer_restart_and_batch_from_its_earlier_process() -> None:
     cluster = led()
     cluster["n2"].node.receive("n1", 7, [])
     term = cluster["n2"].node.term
@@ -285,7 +285,7 @@ def test_messages_of_an_earlier_life_are_dropped() -> None:
     assert cluster["n2"].node.leader_id is not None
 
 
-def test_any_order_of_crashes_keeps_what_was_acknowledged() -> None:
+def test_acknowledged_writes_survive_random_node_crashes() -> None:
     for seed in range(12):
         cluster = Cluster(seed=seed)
         acknowledged: dict[str, str] = {}

@@ -1,4 +1,4 @@
-"""Followers that are behind: the log from memory, from disk, or a snapshot, whichever it takes."""
+"""A lagging follower catches up from the log in memory, the log on disk, or a snapshot, as needed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from replication.core.raft import Settings
 from tests.harness.cluster import Cluster, Member, led
 
 
-def test_a_follower_behind_the_log_gets_a_snapshot_and_then_the_rest() -> None:
+def test_follower_behind_compacted_log_receives_snapshot_then_later_entries() -> None:
     cluster = led()
     cluster.kill("n3")
     for number in range(100):
@@ -25,7 +25,7 @@ def test_a_follower_behind_the_log_gets_a_snapshot_and_then_the_rest() -> None:
     cluster.check()
 
 
-def test_a_follower_a_little_behind_gets_the_log_that_was_kept_for_it() -> None:
+def test_slightly_lagging_follower_catches_up_from_retained_log_without_snapshot() -> None:
     cluster = Cluster(kept_bytes=1 << 20)
     cluster.elect("n1")
     cluster["n3"].is_disk_stalled = True
@@ -39,7 +39,7 @@ def test_a_follower_a_little_behind_gets_the_log_that_was_kept_for_it() -> None:
     assert cluster["n3"].machine.values == cluster["n1"].machine.values
 
 
-def test_entries_that_left_the_memory_are_read_from_the_disk_for_a_follower() -> None:
+def test_leader_sends_entries_from_disk_to_follower_once_evicted_from_memory() -> None:
     cluster = Cluster(settings=Settings(memory_bytes_max=1000))
     cluster.elect("n1")
     cluster.kill("n3")
@@ -53,7 +53,7 @@ def test_entries_that_left_the_memory_are_read_from_the_disk_for_a_follower() ->
     assert cluster["n3"].machine.values == cluster["n1"].machine.values
 
 
-def test_damage_in_old_entries_of_the_leader_turns_into_a_snapshot_for_the_follower() -> None:
+def test_leader_sends_snapshot_to_follower_when_old_log_entries_are_corrupt() -> None:
     cluster = Cluster(settings=Settings(memory_bytes_max=1000))
     leader = cluster.elect("n1")
     cluster.kill("n3")
@@ -94,7 +94,7 @@ def test_a_follower_that_loads_a_snapshot_applies_nothing_meanwhile() -> None:
     assert member.machine.values == cluster["n1"].machine.values
 
 
-def test_a_node_that_loads_a_snapshot_may_come_to_lead_and_applies_nothing_meanwhile_either() -> None:
+def test_node_loading_snapshot_can_become_leader_but_applies_nothing_until_loaded() -> None:
     cluster, member = with_a_loading_follower()
     cluster["n1"].node.transfer("n3")
     cluster.until(lambda: member.node.is_leader)

@@ -1,4 +1,4 @@
-"""Members that come, vote, lead and go."""
+"""Adding, promoting and removing members, and transferring leadership."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_a_node_joins_as_a_learner_and_is_promoted() -> None:
     assert all(member.node.configuration.voters == ("n1", "n2", "n3", "n4") for member in cluster.members.values())
 
 
-def test_a_change_of_several_voters_is_done_when_it_is_joint_no_more() -> None:
+def test_multi_voter_change_completes_after_leaving_joint_configuration() -> None:
     cluster = led()
     cluster.add("n4")
     cluster.change(Change(ADD_LEARNER, "n4", "host:1"))
@@ -34,7 +34,7 @@ def test_a_change_of_several_voters_is_done_when_it_is_joint_no_more() -> None:
     assert not cluster.leader.node.configuration.is_joint
 
 
-def test_a_change_that_the_members_do_not_admit_is_refused() -> None:
+def test_membership_change_fails_if_invalid_or_sent_to_follower_or_stopped_node() -> None:
     cluster = led()
     [error] = cluster.change(Change(PROMOTE, "n9"))
     assert isinstance(error, ValueError)
@@ -46,7 +46,7 @@ def test_a_change_that_the_members_do_not_admit_is_refused() -> None:
     assert isinstance(outcome[1], Stopped)
 
 
-def test_a_change_that_is_lost_with_its_leader_says_so() -> None:
+def test_membership_change_on_deposed_leader_fails_as_not_applied() -> None:
     cluster = led()
     cluster.isolate("n1")
     outcome = cluster.change(Change(REMOVE, "n3"))
@@ -57,7 +57,7 @@ def test_a_change_that_is_lost_with_its_leader_says_so() -> None:
     assert cluster.leader.node.configuration.voters == ("n1", "n2", "n3")
 
 
-def test_one_node_becomes_three_and_one_again() -> None:
+def test_cluster_grows_from_one_node_to_three_and_shrinks_back() -> None:
     cluster = Cluster(1)
     cluster.settle()
     at_once = [cluster.leader.node.reads_at_once]
@@ -81,7 +81,7 @@ def test_one_node_becomes_three_and_one_again() -> None:
     assert cluster["n1"].machine.values["a"] == "2"
 
 
-def test_a_node_that_a_removal_left_alone_starts_again_alone() -> None:
+def test_last_node_after_member_removal_restarts_and_accepts_writes_alone() -> None:
     cluster = Cluster(2)
     cluster.elect("n1")
     outcome = cluster.change(Change(REMOVE, "n2"))
@@ -96,7 +96,7 @@ def test_a_node_that_a_removal_left_alone_starts_again_alone() -> None:
     assert write.outcome == "done"
 
 
-def test_a_leader_hands_over_without_an_election_timeout() -> None:
+def test_leadership_transfer_completes_without_election_timeout() -> None:
     cluster = led()
     cluster.write("a=1")
     cluster.settle()

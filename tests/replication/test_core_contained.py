@@ -1,4 +1,4 @@
-"""A node whose state machine has diverged leaves leading to others, and goes on voting and storing the log."""
+"""A node whose state machine has diverged avoids becoming leader, but still votes and stores the log."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def contained(**settings):
     return raft
 
 
-def test_it_votes_and_acknowledges():
+def test_diverged_node_still_votes_and_acknowledges_appends():
     raft = contained()
     raft.step("n2", RequestVote(1, 0, 0, False, False))
     assert turn(raft) == [("n2", VoteReply(1, True, False))]
@@ -30,7 +30,7 @@ def test_it_votes_and_acknowledges():
     assert turn(raft) == [("n2", AppendReply(1, True, 1, 0, 0, 0))]
 
 
-def test_it_does_not_campaign_when_the_leader_asks_or_is_lost():
+def test_diverged_node_does_not_campaign_on_timeout_now_or_lost_leader():
     raft = contained(term=1)
     for _ in range(2 * LAST_RESORT_TIMEOUTS):
         raft.step("n2", Heartbeat(1, 0, 0))
@@ -41,13 +41,13 @@ def test_it_does_not_campaign_when_the_leader_asks_or_is_lost():
         assert (raft.role, raft.term) == (Role.FOLLOWER, 1)
 
 
-def test_it_campaigns_when_nobody_was_elected_for_long_since_it_may_have_the_only_complete_log():
+def test_diverged_node_campaigns_only_after_long_time_without_leader():
     raft = contained(terms=[1])
     for _ in range(2):
         assert ticks_until_term_grows(raft) >= LAST_RESORT_TIMEOUTS * PLAIN.election_ticks_min
 
 
-def test_as_a_leader_it_sends_no_snapshot():
+def test_diverged_leader_sends_no_snapshot():
     for is_contained in (False, True):
         raft = established(node(terms=[1, 1, 1]))
         raft.is_contained = is_contained

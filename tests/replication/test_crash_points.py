@@ -1,4 +1,4 @@
-"""Killed anywhere, a node loses nothing that was acknowledged, and comes back to what the others have."""
+"""A node that is killed at any crash point loses no acknowledged write, and catches up with the others."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def written(cluster: Cluster, count: int) -> list[tuple[str, Waiter]]:
 
 
 def assert_nothing_is_lost(cluster: Cluster, writes: list[tuple[str, Waiter]]) -> None:
-    """Start whoever is down, and look for every write that was acknowledged, on every member."""
+    """Restart the members that are down, and check that every member has every acknowledged write."""
     cluster.tick(3)
     for name, member in cluster.members.items():
         if not member.is_up:
@@ -42,7 +42,7 @@ def assert_nothing_is_lost(cluster: Cluster, writes: list[tuple[str, Waiter]]) -
 
 @pytest.mark.parametrize("nth", [1, 4])
 @pytest.mark.parametrize("point", OF_EVERY_WRITE)
-def test_a_leader_killed_at_any_point_of_a_write(point: str, nth: int) -> None:
+def test_leader_crash_at_any_point_of_write_loses_no_acknowledged_write(point: str, nth: int) -> None:
     cluster = Cluster()
     cluster.elect("n1")
     cluster["n1"].kill_at(point, nth)
@@ -53,7 +53,7 @@ def test_a_leader_killed_at_any_point_of_a_write(point: str, nth: int) -> None:
 
 @pytest.mark.parametrize("nth", [1, 4])
 @pytest.mark.parametrize("point", ["proposed", "persisting", "durable", "applying", "applied"])
-def test_a_node_alone_killed_at_any_point_of_a_write(point: str, nth: int) -> None:
+def test_single_node_crash_at_any_point_of_write_loses_no_acknowledged_write(point: str, nth: int) -> None:
     cluster = Cluster(1)
     cluster.settle()
     cluster["n1"].kill_at(point, nth)
@@ -64,7 +64,7 @@ def test_a_node_alone_killed_at_any_point_of_a_write(point: str, nth: int) -> No
 
 @pytest.mark.parametrize("nth", [1, 4])
 @pytest.mark.parametrize("point", OF_A_FOLLOWER)
-def test_a_follower_killed_at_any_point_of_a_write(point: str, nth: int) -> None:
+def test_follower_crash_at_any_point_of_write_loses_no_acknowledged_write(point: str, nth: int) -> None:
     cluster = Cluster()
     cluster.elect("n1")
     cluster["n2"].kill_at(point, nth)
@@ -76,7 +76,7 @@ def test_a_follower_killed_at_any_point_of_a_write(point: str, nth: int) -> None
 
 @pytest.mark.parametrize("point", OF_AN_ELECTION)
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_a_voter_killed_at_any_point_of_an_election_votes_for_nobody_else_in_its_term(name: str, point: str) -> None:
+def test_voter_crash_at_any_point_of_election_leaves_at_most_one_leader_per_term(name: str, point: str) -> None:
     cluster = Cluster()
     cluster[name].kill_at(point)
     cluster["n1"].node.raft.campaign()
@@ -93,7 +93,7 @@ def test_a_voter_killed_at_any_point_of_an_election_votes_for_nobody_else_in_its
 
 @pytest.mark.parametrize("point", OF_A_SNAPSHOT)
 @pytest.mark.parametrize("nth", [1, 2])
-def test_a_follower_killed_while_it_takes_a_snapshot(point: str, nth: int) -> None:
+def test_follower_catches_up_after_crash_during_snapshot_install(point: str, nth: int) -> None:
     cluster = Cluster(kept_bytes=0)
     cluster.elect("n1")
     cluster.kill("n3")
@@ -109,5 +109,5 @@ def test_a_follower_killed_while_it_takes_a_snapshot(point: str, nth: int) -> No
     assert_nothing_is_lost(cluster, [])
 
 
-def test_every_named_point_is_killed_at_here() -> None:
+def test_crash_tests_cover_every_declared_crash_point() -> None:
     assert {*OF_EVERY_WRITE, *OF_A_FOLLOWER, *OF_AN_ELECTION, *OF_A_SNAPSHOT} == CRASH_POINTS.keys()

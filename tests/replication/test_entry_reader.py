@@ -1,4 +1,4 @@
-"""Old entries for a peer that is behind: in parts, in order, and damage only where nothing sound comes before it."""
+"""Reading old entries for a lagging peer: in batches, in order, and with intact entries before a corruption error."""
 
 from __future__ import annotations
 
@@ -43,33 +43,33 @@ def indexes(found: list[Entry] | StorageError) -> list[int]:
     return [entry.index for entry in found]
 
 
-def test_a_part_ends_where_its_bytes_are_enough() -> None:
+def test_log_read_stops_at_byte_limit_or_last_requested_index() -> None:
     assert indexes(read_entries(TenEntries(), 3, 9, 250)) == [3, 4, 5]
     assert indexes(read_entries(TenEntries(), 3, 4, 250)) == [3, 4]
 
 
-def test_one_entry_comes_however_small_the_part_may_be() -> None:
+def test_log_read_returns_one_entry_even_if_it_exceeds_byte_limit() -> None:
     assert indexes(read_entries(TenEntries(), 3, 9, 1)) == [3]
 
 
-def test_what_is_before_the_damage_comes_first_and_then_the_damage() -> None:
+def test_log_read_returns_intact_entries_before_reporting_corruption() -> None:
     log = TenEntries(damaged_from=5)
     assert indexes(read_entries(log, 3, 9, 10_000)) == [3, 4]
     assert isinstance(read_entries(log, 5, 9, 10_000), Damaged)
 
 
-def test_a_long_read_pauses_every_few_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_log_read_pauses_every_few_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replication.entry_reader.PAUSE_ENTRIES", 3)
     pauses: list[int] = []
     assert len(indexes(read_entries(TenEntries(), 1, 10, 10_000, lambda: pauses.append(1)))) == 10
     assert len(pauses) == 3
 
 
-def test_nothing_is_an_error() -> None:
+def test_log_read_that_finds_no_entries_reports_corruption() -> None:
     assert isinstance(read_entries(TenEntries(), 11, 12, 100), Damaged)
 
 
-def test_parts_come_in_the_order_of_the_calls_and_through_the_given_door() -> None:
+def test_threaded_log_reader_delivers_results_in_request_order() -> None:
     door: SimpleQueue[Callable[[], None]] = SimpleQueue()
     reader = ThreadedReader(TenEntries(), door.put)
     got: list[list[int]] = []
@@ -81,7 +81,7 @@ def test_parts_come_in_the_order_of_the_calls_and_through_the_given_door() -> No
     assert got == [[start, start + 1, start + 2] for start in range(1, 9)]
 
 
-def test_the_thread_pauses_in_a_long_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threaded_log_reader_sleeps_during_long_read(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
     monkeypatch.setattr("replication.entry_reader.PAUSE_ENTRIES", 4)
     monkeypatch.setattr("replication.threaded_reader.sleep", pauses.append)
@@ -93,7 +93,7 @@ def test_the_thread_pauses_in_a_long_read(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(pauses) == 2
 
 
-def test_a_reader_without_a_thread_answers_within_the_call() -> None:
+def test_inline_log_reader_delivers_result_synchronously() -> None:
     got: list[list[int]] = []
     InlineReader(TenEntries()).read(2, 4, 1000, lambda found: got.append(indexes(found)))
     assert got == [[2, 3, 4]]

@@ -1,4 +1,4 @@
-"""Every story of tests/scripts/raft, played on the shipped core: what happens must be what the script says.
+"""Runs every scenario script of tests/scripts/raft on the Raft core; the output must match the script.
 
 With ``REDAN_REWRITE=1`` in the environment the scripts are written anew with what happens; then read every line.
 """
@@ -17,7 +17,7 @@ STORIES_MIN = 24
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_the_members_say_and_do_what_the_story_tells(path: Path) -> None:
+def test_raft_scenario_script_produces_its_recorded_output(path: Path) -> None:
     told = path.read_text(encoding="utf-8")
     happened = rewritten(told)
     if os.environ.get("REDAN_REWRITE") == "1":
@@ -26,15 +26,15 @@ def test_the_members_say_and_do_what_the_story_tells(path: Path) -> None:
         assert happened.split("\n") == told.split("\n")
 
 
-def test_no_story_is_missing() -> None:
+def test_number_of_raft_scenario_scripts_is_at_least_expected_minimum() -> None:
     assert len(SCRIPTS) >= STORIES_MIN
 
 
-def test_every_story_says_in_its_first_lines_what_it_is_about() -> None:
+def test_every_raft_scenario_script_starts_with_comment() -> None:
     assert [path.name for path in SCRIPTS if not path.read_text(encoding="utf-8").startswith("# ")] == []
 
 
-def test_every_command_of_the_language_is_used_by_some_story() -> None:
+def test_every_scenario_command_is_used_by_some_raft_script() -> None:
     used = {
         cut(line[2:].removeprefix("quietly ")).name
         for path in SCRIPTS
@@ -44,7 +44,7 @@ def test_every_command_of_the_language_is_used_by_some_story() -> None:
     assert set(Story().commands) == used
 
 
-def test_a_line_that_tells_something_else_fails_the_story() -> None:
+def test_raft_scenario_script_with_wrong_expected_output_is_detected() -> None:
     script = "# Two.\n> add-nodes 1\n\n> campaign n1\n> stabilize\nn1 leads term 2\n"
     assert rewritten(script) != script
     assert rewritten(rewritten(script)) == rewritten(script)

@@ -1,4 +1,4 @@
-"""Reads on the leader's clock: as long as nobody else can lead, and not a moment longer."""
+"""Lease reads: the leader serves reads by its own clock only as long as no other node can become leader."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.harness.cluster import Cluster
 
 LEASED = Settings(read_lease=True)
 LEASE_MS = 341
-"""7/8 of 39 ticks: the first of the 40 after which a follower votes may come at once."""
+"""7/8 of 39 ticks. A follower votes after 40 ticks, but the first of them may come immediately."""
 
 
 def led() -> Cluster:
@@ -34,7 +34,7 @@ def test_a_leader_has_no_lease_before_a_majority_has_answered_a_round() -> None:
     assert [has_lease(cluster, name) for name in ("n2", "n3")] == [False, False]
 
 
-def test_the_lease_goes_on_while_a_majority_answers() -> None:
+def test_leader_keeps_lease_while_majority_replies() -> None:
     cluster = led()
     cluster.isolate("n3")
     for _ in range(300):
@@ -42,7 +42,7 @@ def test_the_lease_goes_on_while_a_majority_answers() -> None:
         assert has_lease(cluster)
 
 
-def test_the_lease_is_over_before_anybody_else_can_lead() -> None:
+def test_leader_lease_expires_before_another_node_can_be_elected() -> None:
     for seed in range(20):
         cluster = Cluster(seed=seed, settings=Settings(read_lease=True))
         old = cluster.await_leader().name
@@ -61,7 +61,7 @@ def test_the_lease_is_over_before_anybody_else_can_lead() -> None:
 
 
 @pytest.mark.parametrize("timeout_ms", [50, 80, 400])
-def test_a_lease_lasts_seven_eighths_of_the_least_time_before_a_vote_at_every_election_timeout(timeout_ms: int) -> None:
+def test_leader_lease_lasts_seven_eighths_of_election_timeout_minus_one_tick(timeout_ms: int) -> None:
     ticks = timeout_ms // 10
     settings = Settings(heartbeat_ticks=2, election_ticks_min=ticks, election_ticks_max=2 * ticks, read_lease=True)
     cluster = Cluster(settings=settings)
@@ -77,13 +77,13 @@ def test_a_lease_lasts_seven_eighths_of_the_least_time_before_a_vote_at_every_el
     assert longest_ms == (timeout_ms - 10) * 7 // 8
 
 
-def test_a_process_that_was_paused_has_no_lease_when_it_goes_on() -> None:
+def test_leader_has_no_lease_after_pause_as_long_as_lease() -> None:
     cluster = led()
     cluster.now_ms += LEASE_MS
     assert not has_lease(cluster)
 
 
-def test_a_cut_connection_deposes_no_leader_that_others_hear() -> None:
+def test_followers_losing_connection_do_not_depose_live_leader_in_lease_mode() -> None:
     cluster = led()
     for name in ("n2", "n3"):
         cluster[name].node.peer_lost("n1")
@@ -92,7 +92,7 @@ def test_a_cut_connection_deposes_no_leader_that_others_hear() -> None:
     assert has_lease(cluster)
 
 
-def test_there_is_no_lease_in_a_term_in_which_leadership_was_offered() -> None:
+def test_leader_has_no_lease_after_failed_leadership_transfer_in_same_term() -> None:
     cluster = led()
     cluster["n2"].is_disk_stalled = True
     cluster.write("a=1")
@@ -104,20 +104,20 @@ def test_there_is_no_lease_in_a_term_in_which_leadership_was_offered() -> None:
     assert not has_lease(cluster)
 
 
-def test_a_new_leader_gets_a_lease_of_its_own() -> None:
+def test_only_new_leader_has_lease_after_leadership_transfer() -> None:
     cluster = led()
     cluster["n1"].node.transfer("n2")
     cluster.tick(30)
     assert [has_lease(cluster, name) for name in ("n1", "n2", "n3")] == [False, True, False]
 
 
-def test_a_stopped_node_has_no_lease() -> None:
+def test_stopped_leader_has_no_lease() -> None:
     cluster = led()
     cluster["n1"].node.stop()
     assert not has_lease(cluster)
 
 
-def test_a_node_that_has_just_started_elects_nobody_while_a_lease_may_be_left() -> None:
+def test_restarted_node_does_not_vote_while_leader_lease_may_be_valid() -> None:
     cluster = led()
     cluster.kill("n2")
     cluster.restart("n2")
@@ -134,7 +134,7 @@ def test_a_node_that_has_just_started_elects_nobody_while_a_lease_may_be_left() 
     cluster.until(lambda: cluster.leader.name == "n3" or cluster.leader.name == "n2")
 
 
-def test_there_is_no_lease_before_every_voter_has_promised_to_honour_it() -> None:
+def test_leader_has_no_lease_until_every_voter_confirms_lease_support() -> None:
     cluster = Cluster(settings=Settings(read_lease=True))
     cluster.isolate("n3")
     cluster.elect("n1")
@@ -154,7 +154,9 @@ def test_there_is_no_lease_before_every_voter_has_promised_to_honour_it() -> Non
     ],
     ids=["the same", "no leases", "shorter", "longer"],
 )
-def test_a_lease_goes_on_if_a_voter_comes_back_that_honours_it(settings: Settings, is_honoured: bool) -> None:
+def test_leader_keeps_lease_only_if_restarted_voter_has_compatible_settings(
+    settings: Settings, is_honoured: bool
+) -> None:
     cluster = led()
     cluster.kill("n3")
     cluster.tick(100)
@@ -174,7 +176,7 @@ def test_a_lease_goes_on_if_a_voter_comes_back_that_honours_it(settings: Setting
     assert has_lease(cluster)
 
 
-def test_a_voter_without_leases_may_elect_another_at_once_so_there_is_no_lease_beside_it() -> None:
+def test_leader_has_no_lease_when_voters_run_without_lease_mode() -> None:
     for seed in range(20):
         cluster = Cluster(seed=seed, settings=LEASED)
         for name in ("n2", "n3"):
@@ -194,7 +196,7 @@ def test_a_voter_without_leases_may_elect_another_at_once_so_there_is_no_lease_b
         assert led_by, "within what would be the lease"
 
 
-def test_what_is_not_honoured_is_news_once() -> None:
+def test_change_in_lease_support_of_voter_is_reported_once() -> None:
     node = led()["n1"].node
     assert isinstance(node, LeasedNode)
     promises_ms = (0, 0, 390, 390, 400, 500, 0)
@@ -204,7 +206,7 @@ def test_what_is_not_honoured_is_news_once() -> None:
     assert not node.reads_at_once
 
 
-def test_who_has_no_vote_needs_to_promise_nothing() -> None:
+def test_leader_keeps_lease_when_non_voter_lacks_lease_support() -> None:
     cluster = led()
     node = cluster["n1"].node
     assert isinstance(node, LeasedNode)
@@ -213,21 +215,21 @@ def test_who_has_no_vote_needs_to_promise_nothing() -> None:
     assert has_lease(cluster)
 
 
-def test_a_single_voter_needs_none() -> None:
+def test_single_voter_serves_reads_without_renewing_lease() -> None:
     cluster = Cluster(1, settings=Settings(read_lease=True))
     cluster.settle()
     cluster.now_ms += 100_000
     assert has_lease(cluster)
 
 
-def test_the_lease_of_a_virtual_machine_that_was_paused_ends_when_its_wall_clock_is_set_right() -> None:
+def test_leader_lease_ends_when_wall_clock_jumps_forward_after_vm_pause() -> None:
     cluster = led()
     cluster["n1"].clock_error_ms = LEASE_MS
     assert has_lease(cluster) is False
     cluster.until(lambda: has_lease(cluster))
 
 
-def test_a_wall_clock_that_is_set_back_makes_no_lease_longer() -> None:
+def test_setting_wall_clock_back_does_not_extend_leader_lease() -> None:
     cluster = led()
     cluster["n1"].clock_error_ms = -3_600_000
     cluster.isolate("n1")

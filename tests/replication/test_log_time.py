@@ -1,4 +1,4 @@
-"""The log's time: it follows the wall clock, never steps back, and never stands still."""
+"""Log timestamps follow the wall clock, never decrease, and never stop advancing."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Clocks:
         return self.time.last_ms
 
 
-def test_the_time_is_that_of_the_wall_clock() -> None:
+def test_log_time_follows_wall_clock() -> None:
     clocks = Clocks()
     assert clocks.stamp() == clocks.right_ms
     assert clocks.write_for(5_000) == clocks.right_ms
@@ -52,7 +52,7 @@ def test_the_time_is_that_of_the_wall_clock() -> None:
     assert clocks.stamp() == clocks.right_ms + AHEAD_MS, "a small step is taken at once"
 
 
-def test_a_clock_that_is_ahead_for_a_moment_moves_nothing() -> None:
+def test_log_time_ignores_brief_forward_jump_of_wall_clock() -> None:
     clocks = Clocks()
     clocks.write_for(1_000)
     clocks.error_ms = HOUR_MS
@@ -61,7 +61,7 @@ def test_a_clock_that_is_ahead_for_a_moment_moves_nothing() -> None:
     assert clocks.write_for(2_000) == clocks.right_ms
 
 
-def test_a_clock_that_stays_ahead_is_believed() -> None:
+def test_log_time_accepts_lasting_forward_jump_of_wall_clock() -> None:
     clocks = Clocks()
     clocks.write_for(1_000)
     clocks.error_ms = HOUR_MS
@@ -69,7 +69,7 @@ def test_a_clock_that_stays_ahead_is_believed() -> None:
 
 
 @pytest.mark.parametrize("every_ms", [1, 7, 1_000])
-def test_behind_the_log_time_goes_on_and_comes_back(every_ms: int) -> None:
+def test_log_time_ahead_of_wall_clock_runs_slower_until_they_match(every_ms: int) -> None:
     clocks = Clocks(last_ms=START_MS + 5_000 + 60_000)
     first_ms = clocks.stamp()
     assert clocks.write_for(2_100, every_ms) - first_ms == pytest.approx(0.99 * (clocks.steady_ms - 5_000), abs=2)
@@ -79,7 +79,7 @@ def test_behind_the_log_time_goes_on_and_comes_back(every_ms: int) -> None:
     assert clocks.steady_ms > 95 * 60_000
 
 
-def test_a_step_back_goes_on_from_the_last_stamp_also_after_a_restart() -> None:
+def test_log_time_keeps_advancing_after_clock_is_set_back_and_after_restart() -> None:
     clocks = Clocks()
     last_ms = clocks.write_for(1_000)
     clocks.error_ms = -HOUR_MS
@@ -89,8 +89,8 @@ def test_a_step_back_goes_on_from_the_last_stamp_also_after_a_restart() -> None:
     assert clocks.write_for(10_000) - last_ms == pytest.approx(9_900, abs=2)
 
 
-def test_asking_for_the_time_is_no_stamp() -> None:
-    """A node that follows asks at each message; what its clock says then is nobody's time."""
+def test_reading_log_time_while_clock_is_wrong_does_not_affect_later_timestamps() -> None:
+    """A follower reads the time for each message, and its own clock must not move the log time."""
     clocks = Clocks()
     clocks.write_for(1_000)
     clocks.error_ms = HOUR_MS
@@ -103,7 +103,7 @@ def test_asking_for_the_time_is_no_stamp() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_stamps_never_decrease_and_never_stand_still_whatever_the_clock_does(seed: int) -> None:
+def test_log_timestamps_keep_advancing_under_random_clock_jumps(seed: int) -> None:
     rng = random.Random(seed)
     clocks = Clocks()
     last_ms = clocks.stamp()
@@ -127,7 +127,7 @@ def stamps(cluster: Cluster, leader: Member, ticks: int) -> list[int]:
     return written
 
 
-def test_one_bad_clock_that_leads_hands_over_a_time_that_goes_on() -> None:
+def test_log_time_keeps_advancing_after_transfer_from_leader_with_fast_clock() -> None:
     cluster = Cluster()
     bad = cluster["n1"]
     bad.clock_error_ms = HOUR_MS

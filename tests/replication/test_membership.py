@@ -1,4 +1,4 @@
-"""Membership: single steps and joint changes agree, every refusal has its name, bytes come back whole."""
+"""Membership: single steps and joint changes agree, each rejection has a reason, and encoding round-trips."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def random_changes(rng: random.Random, configuration: Configuration) -> list[Cha
     return changes
 
 
-def test_single_steps_and_a_joint_change_end_in_the_same_configuration() -> None:
+def test_single_step_and_joint_membership_changes_give_same_configuration() -> None:
     rng = random.Random(4)
     for _ in range(1_000):
         voters = tuple(f"n{number}" for number in range(1, rng.randint(1, 5) + 1))
@@ -67,7 +67,7 @@ def test_single_steps_and_a_joint_change_end_in_the_same_configuration() -> None
         assert set(stepwise.members) | set(start.voters) == set(joint.members)
 
 
-def test_a_list_that_one_path_refuses_is_refused_by_the_other_for_the_same_reason() -> None:
+def test_single_step_and_joint_membership_changes_are_rejected_for_same_reason() -> None:
     rng = random.Random(5)
     refusals = set()
     for _ in range(3_000):
@@ -95,7 +95,7 @@ def test_a_list_that_one_path_refuses_is_refused_by_the_other_for_the_same_reaso
     }
 
 
-def test_majorities_before_and_after_a_single_step_share_a_voter() -> None:
+def test_majorities_before_and_after_single_membership_change_overlap() -> None:
     rng = random.Random(6)
     for _ in range(1_000):
         voters = tuple(f"n{number}" for number in range(1, rng.randint(1, 6) + 1))
@@ -115,7 +115,7 @@ def test_a_new_member_begins_as_a_learner() -> None:
     assert after.members == ("n1", "n2", "n3", "n4")
 
 
-def test_one_list_may_add_and_promote_a_member() -> None:
+def test_one_membership_change_can_add_and_promote_member() -> None:
     after = simple(THREE, [Change(ADD_LEARNER, "n4", "h4:1"), Change(PROMOTE, "n4")])
     assert after.voters == ("n1", "n2", "n3", "n4")
     assert after.learners == ()
@@ -130,7 +130,7 @@ def test_a_voter_that_is_demoted_votes_until_the_joint_configuration_is_left() -
     assert (after.voters, after.outgoing, after.learners, after.learners_next) == (("n2", "n3", "n4"), (), ("n1",), ())
 
 
-def test_a_removed_voter_is_still_reached_until_the_joint_configuration_is_left() -> None:
+def test_removed_voter_keeps_its_address_until_joint_configuration_ends() -> None:
     joint = enter_joint(THREE, [Change(REMOVE, "n1")], auto_leave=False)
     assert not joint.auto_leave
     assert joint.members == ("n1", "n2", "n3")
@@ -140,21 +140,21 @@ def test_a_removed_voter_is_still_reached_until_the_joint_configuration_is_left(
     assert "n1" not in after.addresses
 
 
-def test_the_only_voter_can_be_replaced() -> None:
+def test_sole_voter_can_be_replaced_through_joint_configuration() -> None:
     changes = [Change(ADD_LEARNER, "n2", "h2:1"), Change(PROMOTE, "n2"), Change(REMOVE, "n1")]
     joint = enter_joint(Configuration(("n1",)), changes)
     assert (joint.voters, joint.outgoing) == (("n2",), ("n1",))
     assert leave_joint(joint) == Configuration(("n2",), addresses={"n2": "h2:1"})
 
 
-def test_a_member_comes_back_under_its_name_with_another_address() -> None:
+def test_member_can_be_removed_and_added_again_with_new_address() -> None:
     changes = [Change(REMOVE, "n3"), Change(ADD_LEARNER, "n3", "new:1"), Change(PROMOTE, "n3")]
     after = leave_joint(enter_joint(THREE, changes))
     assert after.voters == THREE.voters
     assert after.addresses == {**THREE.addresses, "n3": "new:1"}
 
 
-def test_a_change_goes_through_a_joint_configuration_only_where_it_must() -> None:
+def test_membership_change_uses_joint_configuration_only_when_necessary() -> None:
     assert not changed(WITH_LEARNER, [Change(PROMOTE, "n4")]).is_joint
     assert not changed(THREE, [Change(ADD_LEARNER, "n4"), Change(ADD_LEARNER, "n5")]).is_joint
     assert changed(WITH_LEARNER, [Change(PROMOTE, "n4"), Change(DEMOTE, "n1")]) == JOINT
@@ -192,13 +192,15 @@ EXPECTED_REFUSALS: list[tuple[Refusal, Callable[[], object]]] = [
 ]
 
 
-def test_a_change_of_address_changes_nothing_else() -> None:
+def test_member_address_change_leaves_rest_of_configuration_unchanged() -> None:
     moved = simple(WITH_LEARNER, [Change(CHANGE_ADDRESS, "n2", "new:1"), Change(CHANGE_ADDRESS, "n4", "new:2")])
     assert moved == WITH_LEARNER._replace(addresses={**WITH_LEARNER.addresses, "n2": "new:1", "n4": "new:2"})
 
 
 @pytest.mark.parametrize(("reason", "change"), EXPECTED_REFUSALS)
-def test_a_change_that_cannot_be_made_is_refused_by_name(reason: Refusal, change: Callable[[], object]) -> None:
+def test_invalid_membership_change_is_rejected_with_specific_reason(
+    reason: Refusal, change: Callable[[], object]
+) -> None:
     with pytest.raises(ChangeRefused) as refused:
         change()
     assert refused.value.reason is reason
@@ -206,27 +208,27 @@ def test_a_change_that_cannot_be_made_is_refused_by_name(reason: Refusal, change
     assert str(refused.value).startswith(refused.value.name)
 
 
-def test_every_refusal_has_an_example() -> None:
+def test_every_membership_rejection_reason_has_test_case() -> None:
     core_only = {Refusal.CHANGE_UNDER_WAY}  # the core knows what is applied, this module does not
     assert {reason for reason, _ in EXPECTED_REFUSALS} == set(Refusal) - core_only
 
 
-def test_as_many_members_as_allowed_are_let_in() -> None:
+def test_configuration_accepts_maximum_number_of_members() -> None:
     after = simple(THREE, [Change(ADD_LEARNER, f"l{number}") for number in range(MEMBERS_MAX - 3)])
     assert len(after.members) == MEMBERS_MAX
 
 
 @pytest.mark.parametrize("configuration", [Configuration(()), THREE, WITH_LEARNER, JOINT, leave_joint(JOINT)])
-def test_a_configuration_comes_back_whole_from_its_bytes(configuration: Configuration) -> None:
+def test_raft_configuration_round_trips_through_encoding(configuration: Configuration) -> None:
     assert decode(encode(configuration)) == configuration
 
 
-def test_the_same_members_have_the_same_bytes_whatever_the_order_of_the_steps() -> None:
+def test_raft_configuration_encoding_is_independent_of_order_of_changes() -> None:
     steps = [Change(ADD_LEARNER, "n9", "h9:1"), Change(ADD_LEARNER, "n5", "h5:1")]
     assert encode(simple(THREE, steps)) == encode(simple(THREE, steps[::-1]))
 
 
-def test_bytes_that_are_cut_or_changed_give_a_valid_configuration_or_a_value_error() -> None:
+def test_corrupt_raft_configuration_decodes_validly_or_raises_value_error() -> None:
     payload = encode(JOINT)
     damaged = [payload[:end] for end in range(len(payload))]
     damaged += [
@@ -257,6 +259,6 @@ def test_bytes_that_are_cut_or_changed_give_a_valid_configuration_or_a_value_err
         ("text", "not a configuration"),
     ],
 )
-def test_a_configuration_that_breaks_a_promise_is_not_read(fields: object, reason: str) -> None:
+def test_decoding_invalid_raft_configuration_raises_value_error(fields: object, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         decode(msgspec.msgpack.encode(fields))

@@ -1,4 +1,4 @@
-"""The driver: persist, commit, apply, answer, in that order and no other."""
+"""The Raft driver persists, commits, applies and replies, in that order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from replication.node import no_crash
 from tests.replication.node_bench import Bench
 
 
-def test_the_order_is_persist_durable_apply_answer() -> None:
+def test_proposal_is_persisted_then_applied_then_answered() -> None:
     bench = Bench()
     bench.elect()
     bench.propose(b"hello")
@@ -21,7 +21,7 @@ def test_the_order_is_persist_durable_apply_answer() -> None:
     assert bench.told[3:] == ["durable", "applying", "apply 2", "answer hello", "applied"]
 
 
-def test_nothing_is_applied_before_it_is_durable() -> None:
+def test_entries_are_not_applied_before_they_are_durable() -> None:
     bench = Bench()
     bench.elect()
     for number in range(5):
@@ -55,7 +55,7 @@ def test_term_and_vote_are_durable_before_the_node_leads() -> None:
     assert [(entry.kind, entry.term, entry.index) for entry in entries] == [(EntryKind.NOOP, 4, 1)]
 
 
-def test_one_report_stands_for_all_earlier_ones() -> None:
+def test_disk_completion_covers_all_earlier_log_writes() -> None:
     bench = Bench()
     bench.elect()
     for number in range(4):
@@ -71,14 +71,14 @@ def test_one_report_stands_for_all_earlier_ones() -> None:
     assert bench.applied_indexes == [2, 3, 4, 5]
 
 
-def test_a_report_of_nothing_changes_nothing() -> None:
+def test_disk_completion_for_no_pending_write_applies_nothing() -> None:
     bench = Bench()
     bench.elect()
     bench.node.durable(0)
     assert bench.machine.applied == []
 
 
-def test_each_entry_is_applied_once_and_in_order_however_reports_come() -> None:
+def test_entries_are_applied_once_in_order_despite_late_or_repeated_disk_completions() -> None:
     for seed in range(200):
         rng = random.Random(seed)
         bench = Bench()
@@ -103,7 +103,7 @@ def test_each_entry_is_applied_once_and_in_order_however_reports_come() -> None:
         assert [(entry.index, batch) for entry, batch in bench.machine.applied] == expected, seed
 
 
-def test_stamps_never_decrease_when_the_clock_steps_back() -> None:
+def test_entry_timestamps_never_decrease_when_clock_is_set_back() -> None:
     bench = Bench()
     bench.elect()
     stamps = []
@@ -115,7 +115,7 @@ def test_stamps_never_decrease_when_the_clock_steps_back() -> None:
 
 
 @pytest.mark.parametrize(("machine_stamp_ms", "last_stamp_ms"), [(7_000, 0), (0, 7_000), (7_000, 6_000)])
-def test_no_stamp_is_before_those_of_earlier_runs(machine_stamp_ms: int, last_stamp_ms: int) -> None:
+def test_entry_timestamps_never_decrease_across_restart(machine_stamp_ms: int, last_stamp_ms: int) -> None:
     bench = Bench(machine_stamp_ms=machine_stamp_ms, last_stamp_ms=last_stamp_ms)
     bench.node.start()
     bench.node.durable(bench.log.appended.pop()[2])
@@ -126,7 +126,7 @@ def test_no_stamp_is_before_those_of_earlier_runs(machine_stamp_ms: int, last_st
     assert bench.log.appended[-1][1][0].stamp_ms == 7_000
 
 
-def test_entries_of_earlier_runs_are_applied_from_the_log_before_new_ones() -> None:
+def test_entries_from_before_restart_are_replayed_before_new_ones() -> None:
     bench = Bench(stored=5, applied=2, term=1)
     assert (bench.node.applied_index, bench.node.replay_remaining, bench.node.is_replayed) == (2, 3, False)
     bench.node.start()
@@ -143,7 +143,7 @@ def test_entries_of_earlier_runs_are_applied_from_the_log_before_new_ones() -> N
     assert bench.node.applied_index == 7
 
 
-def test_asking_for_the_replay_again_starts_no_second_election() -> None:
+def test_repeated_log_replay_calls_start_no_second_election() -> None:
     bench = Bench(stored=5, term=1)
     bench.node.start()
     for _ in range(10):
@@ -154,7 +154,7 @@ def test_asking_for_the_replay_again_starts_no_second_election() -> None:
     assert bench.applied_indexes == [1, 2, 3, 4, 5, 6]
 
 
-def test_replay_goes_on_where_its_deadline_stopped_it() -> None:
+def test_log_replay_resumes_where_its_deadline_interrupted_it() -> None:
     bench = Bench(stored=5, term=1)
     bench.node.start()
     bench.report_all()
@@ -166,14 +166,14 @@ def test_replay_goes_on_where_its_deadline_stopped_it() -> None:
     assert bench.log.reads == 1, "the log is read once, whatever the number of slices"
 
 
-def test_nothing_is_replayed_before_the_election_has_committed_it() -> None:
+def test_stored_entries_are_not_replayed_until_election_commits_them() -> None:
     bench = Bench(stored=3, term=1)
     bench.node.start()
     bench.node.replay_some(lambda: False)
     assert bench.machine.applied == []
 
 
-def test_a_log_without_anything_to_replay_is_not_read() -> None:
+def test_log_is_not_read_at_startup_when_all_entries_are_applied() -> None:
     bench = Bench(stored=3, applied=3, term=1)
     bench.node.replay_some(lambda: False)
     bench.node.start()
@@ -183,7 +183,7 @@ def test_a_log_without_anything_to_replay_is_not_read() -> None:
     assert bench.applied_indexes == [4]
 
 
-def test_a_stopped_node_takes_and_answers_nothing() -> None:
+def test_stopped_node_rejects_proposals_and_applies_nothing() -> None:
     bench = Bench()
     bench.elect()
     bench.propose()
@@ -195,7 +195,7 @@ def test_a_stopped_node_takes_and_answers_nothing() -> None:
     assert bench.node.last_index == 2
 
 
-def test_a_log_that_refuses_stops_the_node_without_an_answer() -> None:
+def test_failed_log_write_stops_node_without_applying_entry() -> None:
     bench = Bench()
     bench.elect()
     bench.log.has_failed = True
@@ -206,7 +206,7 @@ def test_a_log_that_refuses_stops_the_node_without_an_answer() -> None:
     assert bench.machine.applied == []
 
 
-def test_a_failure_of_the_disk_in_the_election_stops_the_node() -> None:
+def test_disk_failure_during_election_stops_node() -> None:
     bench = Bench()
     bench.log.has_failed = True
     bench.node.start()
@@ -214,7 +214,7 @@ def test_a_failure_of_the_disk_in_the_election_stops_the_node() -> None:
     assert not bench.node.is_leader
 
 
-def test_bytes_that_wait_are_those_proposed_and_not_applied() -> None:
+def test_pending_bytes_count_proposed_entries_until_applied() -> None:
     bench = Bench()
     bench.elect()
     bench.propose(b"12345")
@@ -226,5 +226,5 @@ def test_bytes_that_wait_are_those_proposed_and_not_applied() -> None:
     assert bench.node.bytes_pending == 0
 
 
-def test_the_crash_point_of_production_does_nothing() -> None:
+def test_default_crash_point_hook_does_not_raise() -> None:
     no_crash("applied")

@@ -1,4 +1,4 @@
-"""What the driver does for a follower that serves its own clients: read indexes and announced commits."""
+"""The Raft driver's support for a follower that serves its own clients: read indexes and announced commits."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from replication.core.messages import AppendReply, EntryKind, Heartbeat
 from tests.replication.node_bench import append, entry, follower, leader
 
 
-def test_an_announced_commit_is_applied_at_once() -> None:
+def test_follower_applies_entry_immediately_on_commit_notice() -> None:
     bench = follower()
     bench.hear(append(entry(1), entry(2)))
     bench.node.leader_committed(1, 1)
     assert bench.applied_indexes == [1]
 
 
-def test_a_commit_that_overtakes_its_entry_is_applied_when_the_entry_arrives() -> None:
+def test_commit_notice_received_before_its_entry_takes_effect_when_entry_arrives() -> None:
     bench = follower()
     bench.node.leader_committed(1, 2)
     bench.node.read_at(2, "reads")
@@ -28,7 +28,7 @@ def test_a_commit_that_overtakes_its_entry_is_applied_when_the_entry_arrives() -
     ]
 
 
-def test_an_announcement_commits_no_entry_of_another_term() -> None:
+def test_commit_notice_does_not_commit_entry_of_another_term() -> None:
     bench = follower()
     bench.hear(append(entry(1), entry(2)))
     bench.hear(Heartbeat(2, 0, 0), sender="n3")
@@ -37,14 +37,14 @@ def test_an_announcement_commits_no_entry_of_another_term() -> None:
     assert bench.applied_indexes == []
 
 
-def test_a_leader_and_one_voter_of_three_need_no_round() -> None:
+def test_follower_read_needs_no_heartbeat_round_with_three_voters() -> None:
     node = leader().node
     assert node.confirms_reads_of("n2")
     assert not node.confirms_reads_of("stranger")
     assert not follower().node.confirms_reads_of("n2")
 
 
-def test_a_round_is_needed_unless_the_two_are_a_majority_of_every_set_of_voters() -> None:
+def test_follower_read_needs_heartbeat_round_unless_leader_and_follower_are_majority() -> None:
     three, five = ("n1", "n2", "n3"), ("n1", "n2", "n3", "n4", "n5")
     for configuration in (
         Configuration(five),
@@ -56,7 +56,7 @@ def test_a_round_is_needed_unless_the_two_are_a_majority_of_every_set_of_voters(
         assert not node.confirms_reads_of("n2")
 
 
-def test_a_round_is_needed_for_a_peer_that_has_lost_data_and_before_the_first_commit() -> None:
+def test_follower_read_needs_heartbeat_round_after_data_loss_or_before_first_commit() -> None:
     bench = leader()
     bench.hear(AppendReply(1, False, 0, 0, 0, 0, lost=True))
     assert (bench.node.confirms_reads_of("n2"), bench.node.confirms_reads_of("n3")) == (False, True)
@@ -64,7 +64,7 @@ def test_a_round_is_needed_for_a_peer_that_has_lost_data_and_before_the_first_co
     assert not bench.node.confirms_reads_of("n3")
 
 
-def test_a_peer_that_awaits_commits_learns_of_each_at_once_and_the_other_does_not() -> None:
+def test_leader_sends_commit_immediately_only_to_peer_that_waits_for_it() -> None:
     bench = leader()
     bench.node.raft.awaits_commits = lambda peer: peer == "n3"
     bench.hear(AppendReply(1, True, 1, 0, 0, 0), sender="n3")
@@ -76,7 +76,7 @@ def test_a_peer_that_awaits_commits_learns_of_each_at_once_and_the_other_does_no
     assert [(peer, type(sent), sent.commit_index) for peer, sent in bench.wire.sent] == [("n3", Heartbeat, index)]
 
 
-def test_an_entry_that_waits_shares_the_write_of_the_next_or_goes_alone_when_flushed() -> None:
+def test_deferred_proposal_is_written_with_next_proposal_or_on_flush() -> None:
     bench = leader()
     bench.log.appended.clear()
     bench.node.propose(EntryKind.COMMANDS, b"first", None, waits=True)

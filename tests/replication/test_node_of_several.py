@@ -1,4 +1,4 @@
-"""The driver with peers: what is sent before the disk has reported, what after it, and what waits for whom."""
+"""The Raft driver with peers: which messages are sent before the disk write completes, and which only after it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.replication.node_bench import THREE, Bench, append, entry, follower, 
 # -- the order ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_leader_sends_its_entries_beside_its_own_disk() -> None:
+def test_leader_sends_entries_in_parallel_with_its_own_disk_write() -> None:
     bench = leader()
     bench.propose()
     assert bench.told == [
@@ -37,7 +37,7 @@ def test_a_leader_sends_its_entries_beside_its_own_disk() -> None:
     assert bench.applied_indexes == [2]
 
 
-def test_a_follower_acknowledges_after_its_disk_has_reported() -> None:
+def test_follower_acknowledges_entries_only_after_disk_write_completes() -> None:
     bench = follower()
     bench.hear(append(entry(1), entry(2)))
     assert bench.told == ["persisting", "append 2"]
@@ -46,7 +46,7 @@ def test_a_follower_acknowledges_after_its_disk_has_reported() -> None:
     assert bench.wire.sent[-1] == ("n2", AppendReply(1, True, 2, 0, 0, 0))
 
 
-def test_a_vote_is_told_after_it_is_durable() -> None:
+def test_vote_reply_is_sent_only_after_vote_is_durable() -> None:
     bench = Bench(voters=3)
     bench.node.start()
     bench.hear(RequestVote(1, 0, 0, False, False))
@@ -57,7 +57,7 @@ def test_a_vote_is_told_after_it_is_durable() -> None:
     assert bench.wire.sent == [("n2", VoteReply(1, True, False))]
 
 
-def test_a_promise_that_rests_on_nothing_new_waits_for_what_is_on_its_way() -> None:
+def test_duplicate_append_is_acknowledged_only_after_pending_disk_write() -> None:
     bench = follower()
     bench.hear(append(entry(1)))
     bench.hear(append(entry(1)))
@@ -69,7 +69,7 @@ def test_a_promise_that_rests_on_nothing_new_waits_for_what_is_on_its_way() -> N
     assert bench.told == ["promising", "send n2 AppendReply", "promised"]
 
 
-def test_a_promise_of_an_earlier_term_is_not_sent() -> None:
+def test_pending_append_acknowledgement_is_not_sent_after_term_change() -> None:
     bench = follower()
     bench.hear(append(entry(1)))
     bench.hear(Heartbeat(2, 0, 0), sender="n3")
@@ -77,7 +77,7 @@ def test_a_promise_of_an_earlier_term_is_not_sent() -> None:
     assert [peer for peer, message in bench.wire.sent if isinstance(message, AppendReply)] == []
 
 
-def test_the_commit_index_goes_to_the_disk_with_entries_where_there_are_other_voters() -> None:
+def test_commit_index_is_persisted_with_entries_unless_node_is_sole_voter() -> None:
     bench = follower()
     bench.hear(append(entry(1)))
     bench.report_all()
@@ -91,14 +91,14 @@ def test_the_commit_index_goes_to_the_disk_with_entries_where_there_are_other_vo
     assert set(alone.log.marks) == {0}
 
 
-def test_a_follower_that_comes_to_lead_stamps_nothing_before_what_it_holds() -> None:
+def test_follower_log_time_is_not_earlier_than_its_received_entries() -> None:
     bench = follower()
     bench.now_ms = 100
     bench.hear(append(entry(1)))
     assert bench.node.log_time.now_ms() == 2_001
 
 
-def test_who_leads_is_told_when_it_changes_and_only_then() -> None:
+def test_leader_change_is_reported_once_per_change() -> None:
     bench = Bench(voters=3)
     bench.node.start()
     for _ in range(3):
@@ -108,7 +108,7 @@ def test_who_leads_is_told_when_it_changes_and_only_then() -> None:
     assert [line for line in bench.told if "leads" in line] == ["n2 leads 1", "None leads 1", "n3 leads 2"]
 
 
-def test_a_disk_that_refuses_stops_the_node_before_it_sends() -> None:
+def test_failed_log_write_stops_leader_before_it_sends_entry() -> None:
     bench = leader()
     bench.log.has_failed = True
     bench.propose()
@@ -116,7 +116,7 @@ def test_a_disk_that_refuses_stops_the_node_before_it_sends() -> None:
     assert bench.wire.sent == []
 
 
-def test_a_disk_that_refuses_to_remember_a_change_of_members_stops_the_node() -> None:
+def test_disk_failure_while_recording_membership_change_stops_node() -> None:
     bench = Bench()
     bench.elect()
     outcome: list[Exception | None] = []
@@ -131,7 +131,7 @@ def test_a_disk_that_refuses_to_remember_a_change_of_members_stops_the_node() ->
 # -- what a node refuses -----------------------------------------------------------------------------------------------
 
 
-def test_a_stopped_node_is_deaf() -> None:
+def test_stopped_node_ignores_messages_ticks_and_snapshots() -> None:
     bench = follower()
     bench.hear(append(entry(1)))
     bench.node.stop()
@@ -148,13 +148,13 @@ def test_a_stopped_node_is_deaf() -> None:
     assert bench.told == []
 
 
-def test_a_snapshot_that_comes_as_a_message_is_not_believed() -> None:
+def test_install_snapshot_sent_as_plain_raft_message_is_ignored() -> None:
     bench = follower()
     bench.hear(InstallSnapshot(1, 9, 1, THREE))
     assert bench.told == []
 
 
-def test_a_follower_takes_no_more_entries_while_too_many_wait_to_be_applied() -> None:
+def test_follower_accepts_no_entries_while_apply_backlog_is_over_limit() -> None:
     bench = follower()
     bench.node.raft.settings = bench.node.raft.settings._replace(uncommitted_bytes_max=10)
     assert bench.node.hold()
@@ -200,7 +200,7 @@ def test_a_follower_acknowledges_before_it_applies_large_entries() -> None:
     assert bench.applied_indexes == [1, 2], "nothing is on its way to the disk"
 
 
-def test_a_follower_whose_disk_is_slow_applies_large_entries_nevertheless() -> None:
+def test_follower_applies_large_entries_after_two_ticks_despite_slow_disk() -> None:
     bench = follower_of_large_entries()
     bench.hear(append(entry(2, payload=LARGE), commit_index=1))
     bench.node.tick()
@@ -212,7 +212,7 @@ def test_a_follower_whose_disk_is_slow_applies_large_entries_nevertheless() -> N
     assert bench.applied_indexes == [1]
 
 
-def test_small_entries_are_applied_as_they_are_committed() -> None:
+def test_follower_applies_small_entries_as_soon_as_committed() -> None:
     bench = follower()
     bench.hear(append(entry(1)))
     bench.hear(append(entry(2), commit_index=1))
@@ -228,7 +228,7 @@ def test_a_leader_applies_large_entries_as_they_are_committed() -> None:
     assert bench.applied_indexes == [2]
 
 
-def test_a_node_that_stops_applies_nothing_late() -> None:
+def test_stopped_node_does_not_apply_deferred_large_entries() -> None:
     bench = follower_of_large_entries()
     bench.hear(append(entry(2, payload=LARGE), commit_index=1))
     bench.report_all()
@@ -237,7 +237,7 @@ def test_a_node_that_stops_applies_nothing_late() -> None:
     assert bench.applied_indexes == []
 
 
-def test_a_received_snapshot_restarts_the_log_and_then_the_machine() -> None:
+def test_received_snapshot_resets_log_and_then_restores_state_machine() -> None:
     bench = follower()
     bench.node.snapshot_received("n2", received(50))
     assert bench.told == [
@@ -270,7 +270,7 @@ def test_a_newer_snapshot_is_restored_after_the_one_that_is_being_loaded() -> No
     assert bench.told.count("members n1 n2 n3") == 1
 
 
-def test_a_machine_that_is_ready_after_the_stop_changes_nothing() -> None:
+def test_snapshot_restore_finishing_after_node_stop_has_no_effect() -> None:
     bench = follower()
     bench.node.snapshot_received("n2", received(50))
     bench.node.stop()
@@ -279,7 +279,7 @@ def test_a_machine_that_is_ready_after_the_stop_changes_nothing() -> None:
     assert bench.told == []
 
 
-def test_a_snapshot_ends_the_replay() -> None:
+def test_received_snapshot_cancels_pending_log_replay() -> None:
     bench = Bench(voters=3, stored=5, term=1, committed=2)
     bench.node.start()
     bench.hear(Heartbeat(1, 2, 0))

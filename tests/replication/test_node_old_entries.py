@@ -1,4 +1,4 @@
-"""Entries that the log holds from before: replayed at the start, read for peers, kept for them and purged."""
+"""Old log entries: replayed at startup, read from disk for peers, retained for lagging peers, and purged."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROOM_BYTES = 1 << 30
 # -- entries of earlier runs -------------------------------------------------------------------------------------------
 
 
-def test_what_was_known_to_be_committed_is_replayed_without_a_leader() -> None:
+def test_known_committed_entries_are_replayed_at_startup_without_leader() -> None:
     bench = Bench(voters=3, stored=5, term=1, committed=3)
     bench.node.start()
     assert (bench.node.is_replayed, bench.node.replay_remaining) == (False, 3)
@@ -31,7 +31,7 @@ def test_what_was_known_to_be_committed_is_replayed_without_a_leader() -> None:
     assert (bench.node.is_replayed, bench.node.replay_remaining) == (True, 0)
 
 
-def test_what_the_leader_commits_of_the_rest_is_read_from_the_log() -> None:
+def test_entries_from_before_restart_are_read_from_disk_when_leader_commits_them() -> None:
     bench = Bench(voters=3, stored=5, term=1, committed=3)
     bench.node.start()
     bench.node.replay_some(lambda: False)
@@ -44,7 +44,7 @@ def test_what_the_leader_commits_of_the_rest_is_read_from_the_log() -> None:
     assert bench.log.reads == 3
 
 
-def test_nothing_is_read_beside_while_the_first_part_is_replayed_in_slices() -> None:
+def test_newly_committed_entries_wait_until_startup_replay_finishes() -> None:
     bench = Bench(voters=3, stored=5, term=1, committed=3)
     bench.node.start()
     bench.node.replay_some(lambda: True)
@@ -55,7 +55,7 @@ def test_nothing_is_read_beside_while_the_first_part_is_replayed_in_slices() -> 
     assert bench.applied_indexes == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_change_of_members_of_an_earlier_run_takes_effect_in_its_place() -> None:
+def test_replayed_membership_change_takes_effect_at_its_log_index() -> None:
     bench = Bench(voters=3, stored=3, term=1, committed=3)
     two = Configuration(("n1", "n2"))
     bench.log.stored[1] = entry(2, kind=EntryKind.CONFIGURATION, payload=encode(two))
@@ -71,7 +71,7 @@ def test_a_change_of_members_of_an_earlier_run_takes_effect_in_its_place() -> No
     assert bench.node.configuration == two
 
 
-def test_a_change_of_members_of_an_earlier_run_is_known_to_be_committed_after_the_next_start() -> None:
+def test_commit_index_is_persisted_when_membership_change_from_before_restart_commits() -> None:
     bench = Bench(voters=3, stored=5, term=1, committed=3)
     bench.log.stored[3] = entry(4, kind=EntryKind.CONFIGURATION, payload=encode(Configuration(("n1",))))
     bench.node.start()
@@ -82,7 +82,7 @@ def test_a_change_of_members_of_an_earlier_run_is_known_to_be_committed_after_th
     assert bench.log.marks == [4], "nobody else could tell this node: it is the only member left"
 
 
-def test_a_node_that_is_found_to_be_the_only_voter_campaigns_after_its_replay() -> None:
+def test_node_campaigns_when_log_replay_makes_it_sole_voter() -> None:
     bench = Bench(voters=2, stored=3, term=1, committed=2)
     bench.log.stored[1] = entry(2, kind=EntryKind.CONFIGURATION, payload=encode(Configuration(("n1",))))
     bench.node.start()
@@ -97,7 +97,7 @@ def test_a_node_that_is_found_to_be_the_only_voter_campaigns_after_its_replay() 
     assert bench.applied_indexes == [1, 2, 3, 4]
 
 
-def test_damage_in_what_is_to_be_replayed_stops_the_node() -> None:
+def test_corrupt_entry_during_startup_replay_stops_node() -> None:
     bench = Bench(voters=3, stored=3, term=1, committed=3)
     bench.log.is_unreadable = True
     bench.node.start()
@@ -106,7 +106,7 @@ def test_damage_in_what_is_to_be_replayed_stops_the_node() -> None:
     assert bench.node.is_stopped
 
 
-def test_damage_in_what_the_leader_has_committed_stops_the_node_and_says_so() -> None:
+def test_corrupt_entry_committed_after_restart_stops_node_and_reports_error() -> None:
     bench = Bench(voters=3, stored=3, term=1, committed=1)
     bench.node.start()
     bench.node.replay_some(lambda: False)
@@ -127,7 +127,7 @@ def reading_the_rest() -> tuple[Bench, HeldReader]:
     return bench, reader
 
 
-def test_the_rest_is_asked_for_once_however_often_the_leader_speaks() -> None:
+def test_committed_entries_are_read_from_disk_once_despite_further_appends() -> None:
     bench, reader = reading_the_rest()
     bench.hear(AppendEntries(1, 4, 1, 4, [], 0))
     [(from_index, to_index, done)] = reader.asked
@@ -136,7 +136,7 @@ def test_the_rest_is_asked_for_once_however_often_the_leader_speaks() -> None:
     assert bench.applied_indexes == [1, 2, 3, 4]
 
 
-def test_what_was_read_for_a_stopped_node_or_behind_a_snapshot_is_dropped() -> None:
+def test_log_read_result_is_dropped_after_node_stop_or_snapshot_install() -> None:
     bench, reader = reading_the_rest()
     bench.node.stop()
     reader.asked[0][2](Damaged("wal", 0, "flipped"))
@@ -170,14 +170,14 @@ def leader_with_old_entries() -> Bench:
     return bench
 
 
-def test_entries_that_are_on_disk_only_are_read_for_a_peer() -> None:
+def test_leader_reads_old_entries_from_disk_for_lagging_peer() -> None:
     bench = leader_with_old_entries()
     bench.hear(AppendReply(2, False, 5, 0, 0, 0))
     sent = [message for peer, message in bench.wire.sent if isinstance(message, AppendEntries)]
     assert [[found.index for found in message.entries] for message in sent] == [[1, 2, 3, 4, 5]]
 
 
-def test_entries_that_cannot_be_read_turn_into_a_snapshot_and_are_reported() -> None:
+def test_leader_reports_unreadable_entries_and_sends_snapshot_instead() -> None:
     bench = leader_with_old_entries()
     bench.log.is_unreadable = True
     bench.hear(AppendReply(2, False, 5, 0, 0, 0))
@@ -185,7 +185,7 @@ def test_entries_that_cannot_be_read_turn_into_a_snapshot_and_are_reported() -> 
     assert len(bench.damage) == 1
 
 
-def test_entries_that_were_purged_meanwhile_are_no_damage() -> None:
+def test_failed_read_of_purged_entries_is_not_reported_as_corruption() -> None:
     bench = leader_with_old_entries()
     bench.node.purge(5, 0)
     bench.log.is_unreadable = True
@@ -193,7 +193,7 @@ def test_entries_that_were_purged_meanwhile_are_no_damage() -> None:
     assert bench.damage == []
 
 
-def test_entries_that_were_read_for_an_earlier_leadership_are_dropped() -> None:
+def test_log_read_started_in_earlier_term_is_dropped() -> None:
     bench = leader_with_old_entries()
     forget(bench)
     bench.node._fetched(1, Fetch("n2", 1, 5), Damaged("wal", 0, "flipped"))
@@ -204,7 +204,7 @@ def test_entries_that_were_read_for_an_earlier_leadership_are_dropped() -> None:
 # -- purging -----------------------------------------------------------------------------------------------------------
 
 
-def test_the_log_is_kept_for_a_peer_that_is_a_little_behind() -> None:
+def test_log_purge_keeps_entries_for_slightly_lagging_peer() -> None:
     bench = leader_with_old_entries()
     bench.hear(AppendReply(2, True, 6, 0, 0, 0))
     bench.hear(AppendReply(2, True, 2, 0, 0, 0), sender="n3")
@@ -214,7 +214,7 @@ def test_the_log_is_kept_for_a_peer_that_is_a_little_behind() -> None:
     assert bench.told.count("purge before 3") == 1, "what is gone is not purged again"
 
 
-def test_the_log_is_not_kept_for_a_peer_that_is_down_and_far_behind() -> None:
+def test_log_purge_keeps_no_entries_for_peer_that_is_down_and_far_behind() -> None:
     bench = leader_with_old_entries()
     bench.node._retention.kept_bytes = 2
     bench.node.purge(6, ROOM_BYTES)
@@ -236,13 +236,13 @@ def base_after_purge(bench: Bench, before_index: int = 6, room_bytes: int = ROOM
     return bench.node.base_index
 
 
-def test_the_log_is_kept_for_a_peer_that_responds_as_far_as_the_disk_has_room() -> None:
+def test_log_purge_keeps_entries_for_responsive_peer_while_disk_has_room() -> None:
     bench = leader_with_a_peer_at(2)
     assert base_after_purge(bench, room_bytes=bench.log.bytes_from(3)) == 2
     assert base_after_purge(bench, room_bytes=bench.log.bytes_from(3) - 1) == 5
 
 
-def test_the_log_is_kept_for_a_peer_until_it_stops_making_progress() -> None:
+def test_log_purge_keeps_entries_for_peer_until_it_stops_making_progress() -> None:
     bench = leader_with_a_peer_at(2)
     assert base_after_purge(bench) == 2
     bench.node._ticks += STUCK_TICKS
@@ -252,7 +252,7 @@ def test_the_log_is_kept_for_a_peer_until_it_stops_making_progress() -> None:
     assert base_after_purge(bench) == 5
 
 
-def test_the_log_is_kept_during_a_transfer_of_any_length_but_not_for_one_that_failed() -> None:
+def test_log_purge_keeps_entries_during_snapshot_transfer_unless_it_failed() -> None:
     bench = leader_with_a_peer_at(1)
     progress = bench.node.raft.progress["n3"]
     progress.become_snapshot(1)

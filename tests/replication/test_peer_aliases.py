@@ -80,7 +80,9 @@ async def calls_of_every_kind_arrive(n1: PeerNode, n2: PeerNode) -> None:
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("cached", ["no address", "a closed port", "lost packets", "another cluster"])
-async def test_a_peer_is_reached_whatever_is_cached_for_its_name(tmp_path: Path, names: Names, cached: str) -> None:
+async def test_peer_is_reached_through_dns_alias_when_its_own_name_is_stale(
+    tmp_path: Path, names: Names, cached: str
+) -> None:
     names.update({ALIAS: HERE} | ({} if cached == "no address" else {NAME: WRONG}))
     async with (
         with_aliases(PeerNode("n1", tmp_path / "1", secret=SECRET)) as n1,
@@ -98,7 +100,9 @@ async def test_a_peer_is_reached_whatever_is_cached_for_its_name(tmp_path: Path,
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("alias_has", ["no address", "a closed port", "lost packets"])
-async def test_a_peer_is_reached_by_its_name_if_its_alias_fails(tmp_path: Path, names: Names, alias_has: str) -> None:
+async def test_peer_is_reached_by_its_own_name_when_dns_alias_fails(
+    tmp_path: Path, names: Names, alias_has: str
+) -> None:
     names.update({NAME: HERE} | ({} if alias_has == "no address" else {ALIAS: WRONG}))
     async with (
         with_aliases(PeerNode("n1", tmp_path / "1")) as n1,
@@ -109,7 +113,7 @@ async def test_a_peer_is_reached_by_its_name_if_its_alias_fails(tmp_path: Path, 
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_a_stream_to_an_address_that_is_gone_ends_when_the_peer_returns(tmp_path: Path, names: Names) -> None:
+async def test_stream_to_old_address_ends_when_peer_restarts_at_new_address(tmp_path: Path, names: Names) -> None:
     # No ping times out during the test.
     options = QUICK._replace(keepalive_seconds=10 * WAIT_SECONDS)
     async with (
@@ -133,7 +137,7 @@ async def test_a_stream_to_an_address_that_is_gone_ends_when_the_peer_returns(tm
         assert (PeerEvent.LOST, "n2", "it has started again") in n1.listener.events
 
 
-async def test_an_attempt_whose_packets_are_lost_does_not_hold_up_the_new_address(names: Names) -> None:
+async def test_hanging_connect_attempt_does_not_delay_connecting_to_new_peer_address(names: Names) -> None:
     names.update({NAME: WRONG, ALIAS: WRONG})
     with socket.create_server((HERE, 0)) as listener, dropping_packets(WRONG, port := listener.getsockname()[1]):
         with pytest.raises(TimeoutError, match=f"failed to connect to {NAME}:{port} or its alias: no answer"):
@@ -145,7 +149,7 @@ async def test_an_attempt_whose_packets_are_lost_does_not_hold_up_the_new_addres
         await until(lambda: asyncio.all_tasks() == {asyncio.current_task()}, "the other attempts end")
 
 
-async def test_a_peer_that_is_down_is_reported_with_the_error_of_its_own_name(names: Names) -> None:
+async def test_connect_failure_reports_error_for_peer_name_instead_of_its_dns_alias(names: Names) -> None:
     names[NAME] = HERE
     with socket.socket() as closed:
         closed.bind((HERE, 0))
@@ -154,14 +158,16 @@ async def test_a_peer_that_is_down_is_reported_with_the_error_of_its_own_name(na
 
 
 @pytest.mark.parametrize("host", ["n2.old.test", "n2.old.pods.test", "pods.test", "n2", "127.0.0.1", "[::1]"])
-async def test_an_address_outside_the_own_domain_has_no_alias(names: Names, host: str) -> None:
+async def test_peer_address_outside_configured_domain_gets_no_dns_alias(names: Names, host: str) -> None:
     assert (await ALIASES.find(f"{host}:7401", WAIT_SECONDS), names.asked) == ("", [])
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("valid_for", [f"DNS:{NAME}", "DNS:*.pods.test", f"DNS:{ALIAS},IP:{HERE},DNS:n3.pods.test"])
-async def test_the_certificate_is_verified_for_the_peers_own_name(tmp_path: Path, names: Names, valid_for: str) -> None:
+async def test_peer_certificate_is_verified_against_its_own_name_not_its_dns_alias(
+    tmp_path: Path, names: Names, valid_for: str
+) -> None:
     names[ALIAS] = HERE
     tls = certificate(tmp_path, "node", authority(tmp_path, "ours"), host=valid_for)
     async with (

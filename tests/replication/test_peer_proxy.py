@@ -1,4 +1,4 @@
-"""The proxy that the tests of the peer plane put between two nodes."""
+"""The TCP proxy that the peer networking tests put between two nodes."""
 
 import asyncio
 import socket
@@ -10,7 +10,7 @@ from tests.harness.peer_nodes import WAIT_SECONDS, Proxy
 
 
 @pytest.mark.parametrize("turns", range(10))
-async def test_a_connection_that_arrives_while_the_proxy_stops_is_closed(turns):
+async def test_harness_proxy_closes_connection_that_arrives_during_shutdown(turns):
     """A node dials again as soon as it is cut off. A socket left open fails whichever later test collects it."""
     with socket.create_server(("127.0.0.1", 0)) as target, socket.socket() as caller:
         async with Proxy(f"127.0.0.1:{target.getsockname()[1]}") as proxy:

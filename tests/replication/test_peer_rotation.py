@@ -31,7 +31,7 @@ def secret_of(letters):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
-async def test_nodes_work_together_only_if_they_share_a_secret_or_one_needs_none_and_the_other_has_none(tmp_path):
+async def test_peers_connect_only_with_shared_secret_or_if_missing_secret_is_optional(tmp_path):
     for own, theirs in product(("-", "a", "b", "ab", "ba", "bc", "a-", "c-"), repeat=2):
         shared = set(own) & set(theirs)
         expected = bool(shared - {"-"} or (shared and "-" in (own, theirs)))
@@ -51,7 +51,7 @@ def pems(tmp_path_factory):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
-async def test_each_step_to_a_new_authority_works_with_the_next_and_with_no_later_one(tmp_path, pems):
+async def test_peers_connect_only_if_at_most_one_step_apart_in_ca_rotation(tmp_path, pems):
     old, new = pems
     steps = [old, old._replace(alternate_authority=new.authority), new._replace(alternate_authority=old.authority), new]
     for own, theirs in product(range(4), repeat=2):
@@ -65,7 +65,7 @@ async def test_each_step_to_a_new_authority_works_with_the_next_and_with_no_late
 @NEEDS_COMPILED
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("has_tls", [False, True])
-async def test_a_node_with_optional_tls_works_with_nodes_that_have_none_or_require_it(tmp_path, pems, has_tls):
+async def test_node_with_optional_peer_tls_works_with_plaintext_and_tls_peers(tmp_path, pems, has_tls):
     async with (
         PeerNode("n1", tmp_path / "1", tls=pems[0]._replace(is_optional=True), is_compiled=True) as n1,
         PeerNode("n2", tmp_path / "2", tls=pems[0] if has_tls else None) as n2,
@@ -75,7 +75,7 @@ async def test_a_node_with_optional_tls_works_with_nodes_that_have_none_or_requi
 
 
 @NEEDS_COMPILED
-async def test_a_node_with_optional_tls_says_why_tls_failed_if_plain_text_fails_too(tmp_path, pems):
+async def test_optional_peer_tls_reports_tls_error_when_plaintext_also_fails(tmp_path, pems):
     async with (
         PeerNode("n1", tmp_path / "1", tls=pems[0]._replace(is_optional=True), is_compiled=True) as n1,
         PeerNode("n2", tmp_path / "2", tls=pems[1]) as n2,
@@ -86,7 +86,7 @@ async def test_a_node_with_optional_tls_says_why_tls_failed_if_plain_text_fails_
 
 
 @NEEDS_COMPILED
-async def test_a_caller_that_sends_nothing_to_a_port_with_optional_tls_is_dropped(tmp_path, pems):
+async def test_peer_port_with_optional_tls_closes_silent_connection(tmp_path, pems):
     tls, options = pems[0]._replace(is_optional=True), QUICK._replace(keepalive_seconds=0.05)
     async with PeerNode("n1", tmp_path, tls=tls, options=options, is_compiled=True) as n1:
         reader, writer = await asyncio.open_connection(*n1.address.split(":"))
@@ -94,7 +94,7 @@ async def test_a_caller_that_sends_nothing_to_a_port_with_optional_tls_is_droppe
         writer.close()
 
 
-def test_settings_of_a_rotation_that_cannot_work_are_refused(tmp_path, pems, capsys, monkeypatch):
+def test_invalid_secret_or_tls_rotation_settings_are_rejected_at_startup(tmp_path, pems, capsys, monkeypatch):
     monkeypatch.setattr("kvservice.security.certificates.load", lambda _name: None)
     tls = f"--peer-tls-cert {pems[0].certificate} --peer-tls-key {pems[0].key} --peer-tls-ca {pems[0].authority}"
     for options, told in (

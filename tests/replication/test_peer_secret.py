@@ -1,4 +1,4 @@
-"""The cluster secret: nodes that share it talk on every plane, and who does not know it is refused on each, by name."""
+"""Nodes that share the cluster secret can use every peer RPC. Other callers are rejected, and named in the error."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ METHODS = (EXCHANGE, TRANSFER_SNAPSHOT, FORWARD, INTRODUCE, JOIN)
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_nodes_with_the_same_secret_talk_on_every_plane(tmp_path: Path) -> None:
+async def test_every_peer_rpc_works_between_nodes_with_same_cluster_secret(tmp_path: Path) -> None:
     async with (
         PeerNode("n1", tmp_path / "1", secret=SECRET) as n1,
         PeerNode("n2", tmp_path / "2", secret=SECRET) as n2,
@@ -81,7 +81,7 @@ async def test_nodes_with_the_same_secret_talk_on_every_plane(tmp_path: Path) ->
     ids=["another", "none here", "none there"],
 )
 @pytest.mark.usefixtures("each_transport")
-async def test_a_node_with_another_secret_is_refused_by_name_on_every_plane_and_on_both_sides(
+async def test_cluster_secret_mismatch_rejects_peer_rpcs_and_is_reported_on_both_nodes(
     tmp_path: Path, own: str, theirs: str, text: str
 ) -> None:
     async with PeerNode("n1", tmp_path / "1", secret=own) as n1, PeerNode("n2", tmp_path / "2", secret=theirs) as n2:
@@ -113,7 +113,7 @@ async def test_a_node_with_another_secret_is_refused_by_name_on_every_plane_and_
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_a_caller_that_is_slow_to_greet_still_learns_why_it_is_refused(tmp_path, monkeypatch):
+async def test_peer_with_wrong_secret_receives_rejection_reason_despite_slow_handshake(tmp_path, monkeypatch):
     async def write_late(call, request, proof):
         await asyncio.sleep(0.2)
         return await first_response(call, request, proof)
@@ -126,7 +126,7 @@ async def test_a_caller_that_is_slow_to_greet_still_learns_why_it_is_refused(tmp
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_a_node_that_does_not_prove_itself_is_not_talked_to(
+async def test_node_rejects_server_that_cannot_prove_cluster_secret(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with (
@@ -148,7 +148,7 @@ async def test_a_node_that_does_not_prove_itself_is_not_talked_to(
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_peers_find_each_other_once_the_secret_is_right(tmp_path: Path) -> None:
+async def test_peers_connect_after_restart_with_correct_cluster_secret(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2", secret=SECRET) as n2:
         async with PeerNode("n1", tmp_path / "1", secret=OTHER) as n1:
             n1.knows(n2)
@@ -163,7 +163,7 @@ async def test_peers_find_each_other_once_the_secret_is_right(tmp_path: Path) ->
 
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.usefixtures("each_transport")
-async def test_no_call_is_answered_without_a_proof_or_with_one_that_was_used(tmp_path: Path, method: str) -> None:
+async def test_peer_rpc_is_rejected_with_missing_or_replayed_secret_proof(tmp_path: Path, method: str) -> None:
     async with PeerNode("n1", tmp_path / "1", secret=SECRET) as n1, grpc.aio.insecure_channel(n1.address) as channel:
 
         async def refusal(metadata: tuple[tuple[str, str | bytes], ...]) -> str:
@@ -194,7 +194,7 @@ def answered(secret: ClusterSecret, name: str = "n2") -> tuple[tuple[str, str | 
     return ((NONCE_KEY, theirs), (PROOF_KEY, secret._proofs(peer_secret.DIALS, name, mine, theirs)[0]))
 
 
-def test_a_number_counts_once() -> None:
+def test_cluster_secret_nonce_is_accepted_only_once() -> None:
     secret = ClusterSecret(SECRET)
     metadata = answered(secret)
     assert len(secret.accept(metadata)) == NONCE_BYTES
@@ -202,7 +202,7 @@ def test_a_number_counts_once() -> None:
         secret.accept(metadata)
 
 
-def test_a_number_counts_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_secret_nonce_expires_after_one_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 1000.0
     monkeypatch.setattr(peer_secret, "monotonic", lambda: now_s)
     secret = ClusterSecret(SECRET)
@@ -214,7 +214,7 @@ def test_a_number_counts_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
         secret.accept(late)
 
 
-def test_numbers_that_wait_are_bounded_and_the_oldest_goes() -> None:
+def test_oldest_pending_cluster_secret_nonce_is_evicted_at_limit() -> None:
     secret = ClusterSecret(SECRET)
     first = answered(secret)
     others = [answered(secret) for _ in range(peer_secret.ISSUED_MAX)]
@@ -224,7 +224,7 @@ def test_numbers_that_wait_are_bounded_and_the_oldest_goes() -> None:
     secret.accept(others[0])
 
 
-def test_what_one_side_says_is_no_proof_of_the_other() -> None:
+def test_cluster_secret_proof_of_server_is_not_accepted_as_client_proof() -> None:
     secret = ClusterSecret(SECRET)
     mine = b"m" * NONCE_BYTES
     theirs = secret.challenge("n2", mine)
@@ -234,13 +234,13 @@ def test_what_one_side_says_is_no_proof_of_the_other() -> None:
 
 
 @pytest.mark.parametrize("nonce", [b"", b"0" * (NONCE_BYTES - 1), b"0" * (NONCE_BYTES + 1)])
-def test_a_number_of_the_wrong_length_is_refused(nonce: bytes) -> None:
+def test_cluster_secret_challenge_rejects_nonce_of_wrong_length(nonce: bytes) -> None:
     with pytest.raises(Unproven, match=f"has {len(nonce)} bytes, and 32 are required"):
         ClusterSecret(SECRET).challenge("n2", nonce)
 
 
 @pytest.mark.parametrize("name", ["", "a b", "n2\n", "x" * 64, "x" * 1_000_000])
-def test_a_name_that_no_node_can_have_is_refused_and_not_kept(name: str) -> None:
+def test_cluster_secret_challenge_rejects_invalid_node_name_and_stores_nothing(name: str) -> None:
     secret = ClusterSecret(SECRET)
     with pytest.raises(Unproven, match="sent an invalid node name"):
         secret.challenge(name, b"m" * NONCE_BYTES)
@@ -257,7 +257,7 @@ def test_a_name_that_no_node_can_have_is_refused_and_not_kept(name: str) -> None
     ids=["garbage", "nothing", "too long"],
 )
 @pytest.mark.usefixtures("each_transport")
-async def test_who_answers_with_no_number_knows_no_secret(tmp_path: Path, answer: bytes, text: str) -> None:
+async def test_malformed_challenge_response_fails_peer_authentication(tmp_path: Path, answer: bytes, text: str) -> None:
     async def challenge(_raw: bytes, _context: object) -> bytes:
         return answer
 
@@ -278,19 +278,19 @@ async def test_who_answers_with_no_number_knows_no_secret(tmp_path: Path, answer
         await server.stop(None)
 
 
-def test_no_text_of_a_secret_has_it() -> None:
+def test_repr_and_str_do_not_reveal_cluster_secret() -> None:
     secret = ClusterSecret(SECRET)
     assert SECRET not in repr(secret) + str(secret) + str(vars(type(secret)))
 
 
 @pytest.mark.parametrize(("given", "shown"), [("n2", "n2"), ("", UNNAMED), ("a b", UNNAMED), ("x" * 64, UNNAMED)])
-def test_a_name_that_no_node_can_have_is_not_repeated(given: str, shown: str) -> None:
+def test_invalid_caller_name_is_replaced_by_placeholder_in_peer_errors(given: str, shown: str) -> None:
     assert named_by(((NAME_KEY, given),)) == shown
     assert named_by(()) == UNNAMED
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_bytes_that_are_no_question_are_refused(tmp_path: Path) -> None:
+async def test_malformed_challenge_request_is_rejected(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1", secret=SECRET) as n1, grpc.aio.insecure_channel(n1.address) as channel:
         ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(CHALLENGE)
         with pytest.raises(grpc.aio.AioRpcError, match=r"not a redan\.raft\.v1\.ChallengeRequest"):

@@ -1,4 +1,4 @@
-"""RaftService from outside: who may speak, what is no message, and the calls beside the exchange."""
+"""RaftService as its callers see it: who is admitted, malformed messages, and the RPCs other than Exchange."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HEARTBEAT = Heartbeat(3, 100, 7)
 # -- greetings ---------------------------------------------------------------------------------------------------------
 
 
-async def test_a_node_of_another_cluster_is_refused_by_name(tmp_path: Path) -> None:
+async def test_peer_of_another_cluster_is_rejected_with_both_cluster_ids(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2", cluster_id="c2") as n2:
         n1.knows(n2)
         await until(lambda: n1.peers.links["n2"].problem)
@@ -36,14 +36,14 @@ async def test_a_node_of_another_cluster_is_refused_by_name(tmp_path: Path) -> N
         assert n2.listener.lost == []
 
 
-async def test_an_address_that_belongs_to_another_node_is_refused_by_name(tmp_path: Path) -> None:
+async def test_peer_handshake_fails_when_address_belongs_to_another_node(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n3", tmp_path / "3") as n3:
         n1.peers.peers_changed(Configuration(("n1", "n2"), addresses={"n2": n3.address}))
         await until(lambda: n1.peers.links["n2"].problem)
         assert n1.peers.links["n2"].problem == "FAILED_PRECONDITION: n1 looks for a node named n2, this is n3"
 
 
-async def test_a_node_that_is_in_no_cluster_yet_is_unavailable_and_reached_later(tmp_path: Path) -> None:
+async def test_peer_is_unavailable_until_it_has_joined_cluster(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2", attached=False) as n2:
         n1.knows(n2)
         await until(lambda: n1.peers.links["n2"].problem)
@@ -52,7 +52,7 @@ async def test_a_node_that_is_in_no_cluster_yet_is_unavailable_and_reached_later
         await n1.has_opened(n2)
 
 
-async def test_a_later_start_is_refused_while_the_first_answers_and_an_earlier_one_afterwards(tmp_path: Path) -> None:
+async def test_peer_rejects_second_process_of_running_node_and_outdated_process(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, PeerNode("n1", tmp_path / "b", incarnation=6) as new:
         async with PeerNode("n1", tmp_path / "a", incarnation=5) as old:
             old.knows(n2)
@@ -75,7 +75,9 @@ async def test_a_later_start_is_refused_while_the_first_answers_and_an_earlier_o
 
 
 @pytest.mark.parametrize("claims_the_address", [False, True])
-async def test_a_copy_that_greets_first_does_not_lock_the_member_out(tmp_path: Path, claims_the_address: bool) -> None:
+async def test_clone_of_member_that_connects_first_does_not_lock_out_real_member(
+    tmp_path: Path, claims_the_address: bool
+) -> None:
     async with (
         PeerNode("n2", tmp_path / "2") as n2,
         PeerNode("n1", tmp_path / "a", incarnation=5) as member,
@@ -91,7 +93,7 @@ async def test_a_copy_that_greets_first_does_not_lock_the_member_out(tmp_path: P
         await member.has_opened(n2)
 
 
-async def test_a_stream_that_was_left_open_keeps_out_all_but_the_start_that_answers_in_its_place(
+async def test_stale_peer_stream_is_replaced_only_by_restart_at_same_address(
     tmp_path: Path,
 ) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, PeerNode("n1", tmp_path / "a", incarnation=5) as old:
@@ -114,7 +116,7 @@ async def test_a_stream_that_was_left_open_keeps_out_all_but_the_start_that_answ
             assert n2.listener.received == [("n1", 6, HEARTBEAT)]
 
 
-async def test_a_second_stream_of_the_same_start_takes_the_place_of_the_first_without_a_loss(tmp_path: Path) -> None:
+async def test_second_stream_of_same_process_replaces_first_without_reporting_peer_lost(tmp_path: Path) -> None:
     async with (
         PeerNode("n2", tmp_path / "2") as n2,
         PeerNode("n1", tmp_path / "a", incarnation=5) as first,
@@ -130,7 +132,7 @@ async def test_a_second_stream_of_the_same_start_takes_the_place_of_the_first_wi
         await first.peers.stop()
 
 
-async def test_who_greets_and_is_unknown_is_dialed_as_long_as_it_is_heard(tmp_path: Path) -> None:
+async def test_node_dials_back_unknown_peer_only_while_that_peer_is_connected(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2") as joining:
         async with PeerNode("n1", tmp_path / "1") as leader:
             leader.knows(joining)
@@ -141,7 +143,7 @@ async def test_who_greets_and_is_unknown_is_dialed_as_long_as_it_is_heard(tmp_pa
         await until(lambda: "n1" not in joining.peers.links)
 
 
-async def test_nodes_that_know_each_other_only_by_greeting_do_not_keep_each_other(tmp_path: Path) -> None:
+async def test_dial_back_links_do_not_keep_each_other_open_after_peer_removal(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n2.has_opened(n1)
@@ -151,7 +153,7 @@ async def test_nodes_that_know_each_other_only_by_greeting_do_not_keep_each_othe
         await until(lambda: not n1.servicer.has_stream_from("n2") and not n2.servicer.has_stream_from("n1"))
 
 
-async def test_a_removed_peer_gets_what_is_sent_in_that_turn_and_then_nothing(tmp_path: Path) -> None:
+async def test_removed_peer_receives_messages_only_until_end_of_event_loop_iteration(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -198,7 +200,7 @@ async def spoken_to(node: PeerNode, *requests: bytes) -> tuple[grpc.StatusCode, 
         ([hello(), b"\x22\xff\xff\xff\xff\x7fabc"], grpc.StatusCode.INVALID_ARGUMENT, "after the end of the request"),
     ],
 )
-async def test_bytes_that_are_no_message_end_their_stream_with_a_reason_and_reach_nobody(
+async def test_malformed_raft_message_ends_its_stream_with_error_and_is_not_delivered(
     tmp_path: Path, requests: list[bytes], code: grpc.StatusCode, says: str
 ) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, PeerNode("n1", tmp_path / "1") as n1:
@@ -211,7 +213,7 @@ async def test_bytes_that_are_no_message_end_their_stream_with_a_reason_and_reac
         assert [sender for sender, _, _ in n2.listener.received] == ["n1"]
 
 
-async def test_what_the_node_should_not_have_raised_is_reported(tmp_path: Path) -> None:
+async def test_exception_while_handling_peer_message_is_reported_as_defect(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -224,7 +226,7 @@ async def test_what_the_node_should_not_have_raised_is_reported(tmp_path: Path) 
 # -- calls -------------------------------------------------------------------------------------------------------------
 
 
-async def test_a_node_introduces_itself_also_before_it_is_in_a_cluster(tmp_path: Path) -> None:
+async def test_introduce_rpc_works_before_node_has_joined_cluster(tmp_path: Path) -> None:
     async with (
         PeerNode("n1", tmp_path / "1") as n1,
         PeerNode("n2", tmp_path / "2", cluster_id="", attached=False) as n2,
@@ -233,7 +235,7 @@ async def test_a_node_introduces_itself_also_before_it_is_in_a_cluster(tmp_path:
         assert (response.name, response.cluster_id, response.leader) == ("n2", "", "n1")
 
 
-async def test_a_join_is_answered_or_refused_with_its_reason(tmp_path: Path) -> None:
+async def test_join_rpc_is_accepted_with_node_name_and_rejected_without(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         response = await n1.peers.join(n2.address, raft_pb2.JoinRequest(name="n1"), 5)
         assert (response.accepted, response.leader) == (True, "n2")
@@ -243,7 +245,7 @@ async def test_a_join_is_answered_or_refused_with_its_reason(tmp_path: Path) -> 
         assert caught.value.details() == "who joins has a name"
 
 
-async def test_forwarded_calls_are_answered_on_their_stream(tmp_path: Path) -> None:
+async def test_forwarded_commands_are_answered_in_order_on_forward_stream(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         async with await n1.forwarding("n2") as stream:
@@ -254,7 +256,7 @@ async def test_forwarded_calls_are_answered_on_their_stream(tmp_path: Path) -> N
         assert [response.replies[0].replies for response in responses if response] == [b"0", b"1", b"2"]
 
 
-async def test_the_end_of_a_forward_stream_is_known_at_once_on_both_sides(tmp_path: Path) -> None:
+async def test_broken_forward_stream_ends_on_both_sides(tmp_path: Path) -> None:
     ended: list[str] = []
 
     async def serve(stream: ForwardStream) -> None:
@@ -279,7 +281,7 @@ async def test_the_end_of_a_forward_stream_is_known_at_once_on_both_sides(tmp_pa
             assert await stream.read() is None
 
 
-async def test_a_forward_stream_that_its_follower_closes_ends_for_the_leader(tmp_path: Path) -> None:
+async def test_forward_stream_ends_on_leader_when_follower_closes_it(tmp_path: Path) -> None:
     ended: list[str] = []
 
     async def serve(stream: ForwardStream) -> None:
@@ -295,7 +297,7 @@ async def test_a_forward_stream_that_its_follower_closes_ends_for_the_leader(tmp
         await until(lambda: ended == ["n1"])
 
 
-async def test_a_forward_stream_to_a_node_that_is_not_there_says_so(tmp_path: Path) -> None:
+async def test_opening_forward_stream_to_unknown_or_unreachable_peer_fails_with_reason(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         with pytest.raises(LinkBroken, match="the address of n2 is unknown"):
             await n1.peers.open_forward("n2")
@@ -304,7 +306,7 @@ async def test_a_forward_stream_to_a_node_that_is_not_there_says_so(tmp_path: Pa
             await n1.peers.open_forward("n2")
 
 
-async def test_a_peer_that_accepts_and_says_nothing_is_given_up(tmp_path: Path) -> None:
+async def test_peer_handshake_times_out_when_server_accepts_but_stays_silent(tmp_path: Path) -> None:
     options = QUICK._replace(greeting_seconds=0.1)
     async with (
         PeerNode("n1", tmp_path / "1", options=options) as n1,
@@ -326,7 +328,9 @@ async def test_a_peer_that_accepts_and_says_nothing_is_given_up(tmp_path: Path) 
         await n1.has_opened(n2)
 
 
-async def test_a_caller_that_greets_late_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_peer_stream_without_handshake_ends_with_deadline_exceeded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(peer_servicer, "GREETING_SECONDS", 0.05)
     async with PeerNode("n2", tmp_path / "2") as n2, grpc.aio.insecure_channel(n2.address) as channel:
         call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(EXCHANGE)()
@@ -334,7 +338,7 @@ async def test_a_caller_that_greets_late_is_not_waited_for(tmp_path: Path, monke
 
 
 @pytest.mark.parametrize("method", ["Introduce", "Join"])
-async def test_a_question_that_is_no_message_is_refused(tmp_path: Path, method: str) -> None:
+async def test_malformed_introduce_or_join_request_is_rejected(tmp_path: Path, method: str) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, grpc.aio.insecure_channel(n2.address) as channel:
         path = f"/redan.raft.v1.RaftService/{method}"
         ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(path)
@@ -343,7 +347,7 @@ async def test_a_question_that_is_no_message_is_refused(tmp_path: Path, method: 
         assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_forwarded_request_that_is_no_message_ends_its_stream(tmp_path: Path) -> None:
+async def test_malformed_forwarded_request_ends_its_stream(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, grpc.aio.insecure_channel(n2.address) as channel:
         call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(FORWARD)()
         greeting = raft_pb2.Greeting(cluster_id="c1", sender="n9", receiver="n2", incarnation=1)
@@ -353,7 +357,7 @@ async def test_a_forwarded_request_that_is_no_message_ends_its_stream(tmp_path: 
         assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_only_so_many_senders_are_remembered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_peer_server_remembers_limited_number_of_senders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_servicer, "SENDERS_MAX", 3)
     async with PeerNode("n2", tmp_path / "2") as n2:
         for number in range(6):
@@ -362,13 +366,13 @@ async def test_only_so_many_senders_are_remembered(tmp_path: Path, monkeypatch: 
         assert list(n2.servicer._incarnations) == ["m3", "m4", "m5"]
 
 
-async def test_an_address_that_is_taken_is_refused(tmp_path: Path) -> None:
+async def test_peer_server_fails_to_start_on_address_in_use(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         with pytest.raises(OSError, match="cannot listen on"):
             await PeerServer(n1.address, n2.servicer, n2.options).start()
 
 
-async def test_connections_to_the_port_for_nodes_are_bounded(tmp_path: Path) -> None:
+async def test_peer_port_enforces_connection_limit(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         server = PeerServer("127.0.0.1:0", n1.servicer, n1.options._replace(connections_max=2))
         await server.start()

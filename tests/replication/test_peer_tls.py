@@ -1,4 +1,4 @@
-"""Mutual TLS between nodes: who shows no certificate of the nodes' authority is not heard, and files can be replaced.
+"""Mutual TLS between nodes: a caller needs a certificate from the nodes' CA, and the files can be replaced.
 
 Certificates are made when the tests run.
 """
@@ -37,7 +37,7 @@ def pems(tmp_path_factory: pytest.TempPathFactory) -> dict[str, PeerTls]:
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_nodes_with_certificates_of_one_authority_talk(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
+async def test_peers_with_certificates_from_same_ca_exchange_messages(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
     async with (
         PeerNode("n1", tmp_path / "1", tls=pems["n1"]) as n1,
         PeerNode("n2", tmp_path / "2", tls=pems["n2"]) as n2,
@@ -50,7 +50,7 @@ async def test_nodes_with_certificates_of_one_authority_talk(tmp_path: Path, pem
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_certificates_that_windows_has_saved_serve_as_well(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
+async def test_peer_tls_accepts_pem_files_with_bom_and_crlf(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
     saved = PeerTls(tmp_path / "certificate", tmp_path / "key", tmp_path / "authority")
     for source, target in zip(pems["n1"][:3], saved[:3], strict=True):
         target.write_bytes(b"\xef\xbb\xbf" + source.read_bytes().replace(b"\n", b"\r\n"))
@@ -61,7 +61,9 @@ async def test_certificates_that_windows_has_saved_serve_as_well(tmp_path: Path,
 
 @pytest.mark.parametrize("who", ["without TLS", "stranger", "expired", "forged", "without a certificate"])
 @pytest.mark.usefixtures("each_transport")
-async def test_nobody_else_is_answered(tmp_path: Path, pems: dict[str, PeerTls], who: str) -> None:
+async def test_peer_tls_rejects_caller_without_valid_certificate(
+    tmp_path: Path, pems: dict[str, PeerTls], who: str
+) -> None:
     async with PeerNode("n1", tmp_path / "1", tls=pems["n1"]) as n1:
         trusted = pems["n1"].authority.read_bytes()
         if who == "without TLS":
@@ -81,7 +83,9 @@ async def test_nobody_else_is_answered(tmp_path: Path, pems: dict[str, PeerTls],
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_a_node_does_not_talk_to_a_server_of_another_authority(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
+async def test_node_rejects_peer_server_with_certificate_from_another_ca(
+    tmp_path: Path, pems: dict[str, PeerTls]
+) -> None:
     async with (
         PeerNode("n1", tmp_path / "1", tls=pems["n1"]) as n1,
         PeerNode("n2", tmp_path / "2", tls=pems["stranger"]) as n2,
@@ -92,7 +96,7 @@ async def test_a_node_does_not_talk_to_a_server_of_another_authority(tmp_path: P
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_certificates_are_replaced_by_replacing_their_files(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
+async def test_peer_certificates_are_reloaded_when_their_files_change(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
     directory = tmp_path / "pems"
     directory.mkdir()
 
@@ -121,7 +125,7 @@ async def test_certificates_are_replaced_by_replacing_their_files(tmp_path: Path
         assert response.name == "n1"
 
 
-def test_grpc_is_given_certificates_only_when_they_have_changed(
+def test_peer_server_passes_certificates_to_grpc_again_only_after_they_change(
     tmp_path: Path, pems: dict[str, PeerTls], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each time it gets some, gRPC frees what a handshake in another thread may be using."""
@@ -139,7 +143,7 @@ def test_grpc_is_given_certificates_only_when_they_have_changed(
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_a_server_listens_on_several_addresses(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
+async def test_peer_server_starts_with_several_listen_addresses(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         server = PeerServer("127.0.0.1:0", n1.servicer, n1.options, pems["n1"])
         await server.start(["127.0.0.2:0", "127.0.0.1:0"])
@@ -151,7 +155,9 @@ async def test_a_server_listens_on_several_addresses(tmp_path: Path, pems: dict[
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_a_server_with_unreadable_certificates_does_not_start(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
+async def test_peer_server_fails_to_start_with_unreadable_certificates(
+    tmp_path: Path, pems: dict[str, PeerTls]
+) -> None:
     garbage = tmp_path / "garbage.pem"
     garbage.write_text("no certificate")
     async with PeerNode("n1", tmp_path / "1") as n1:
@@ -165,7 +171,7 @@ async def test_a_server_with_unreadable_certificates_does_not_start(tmp_path: Pa
 
 @pytest.mark.parametrize("which", ["certificate", "key", "authority"])
 @pytest.mark.parametrize("content", [None, "no certificate"])
-def test_a_file_that_cannot_be_used_is_named(tmp_path: Path, which: str, content: str | None) -> None:
+def test_peer_tls_error_names_missing_or_invalid_pem_file(tmp_path: Path, which: str, content: str | None) -> None:
     tls = certificate(tmp_path, "node", authority(tmp_path, "ours"))
     file: Path = getattr(tls, which)
     file.unlink() if content is None else file.write_text(content)

@@ -79,7 +79,9 @@ def append(payload: bytes, index: int = 100) -> AppendEntries:
 @pytest.mark.slow
 @PAIRS
 @pytest.mark.parametrize("secret", ["", SECRET], ids=["no secret", "secret"])
-async def test_every_call_works(tmp_path: Path, client: bool, server: bool, tls: PeerTls | None, secret: str) -> None:
+async def test_every_peer_rpc_works_between_compiled_and_grpc_aio_transports(
+    tmp_path: Path, client: bool, server: bool, tls: PeerTls | None, secret: str
+) -> None:
     async with linked(tmp_path, client, server, tls=tls, secret=secret) as (n1, n2):
         n1.peers.send("n2", [HEARTBEAT])
         await until(lambda: n2.listener.received)
@@ -99,7 +101,7 @@ async def test_every_call_works(tmp_path: Path, client: bool, server: bool, tls:
 
 
 @PAIRS
-async def test_a_refusal_arrives_with_its_text(tmp_path: Path, client: bool, server: bool) -> None:
+async def test_peer_rejection_text_arrives_intact_on_each_transport(tmp_path: Path, client: bool, server: bool) -> None:
     async with (
         PeerNode("n1", tmp_path / "1", is_compiled=client) as n1,
         PeerNode("n2", tmp_path / "2", is_compiled=server, cluster_id="größer %41") as n2,
@@ -111,7 +113,7 @@ async def test_a_refusal_arrives_with_its_text(tmp_path: Path, client: bool, ser
 
 @pytest.mark.slow
 @PAIRS
-async def test_messages_of_any_size_pass_a_small_window_both_ways(
+async def test_peer_messages_of_any_size_pass_small_flow_control_window_both_ways(
     tmp_path: Path, client: bool, server: bool, tls: PeerTls | None
 ) -> None:
     source = random.Random(1)
@@ -132,7 +134,7 @@ async def test_messages_of_any_size_pass_a_small_window_both_ways(
 
 @pytest.mark.slow
 @PAIRS
-async def test_an_entry_of_several_windows_arrives_and_a_heartbeat_overtakes_it(
+async def test_heartbeat_overtakes_large_entry_and_both_reach_peer(
     tmp_path: Path, client: bool, server: bool, tls: PeerTls | None
 ) -> None:
     sent = [append(random.Random(1).randbytes(MEBIBYTE + 1) * 40), HEARTBEAT]
@@ -144,7 +146,7 @@ async def test_an_entry_of_several_windows_arrives_and_a_heartbeat_overtakes_it(
 
 
 @PAIRS
-async def test_a_message_above_the_limit_ends_its_stream(tmp_path: Path, client: bool, server: bool) -> None:
+async def test_peer_message_above_size_limit_ends_its_stream(tmp_path: Path, client: bool, server: bool) -> None:
     async with (
         PeerNode("n1", tmp_path / "1", is_compiled=client) as n1,
         PeerNode("n2", tmp_path / "2", is_compiled=server, options=QUICK._replace(message_bytes_max=1000)) as n2,
@@ -157,7 +159,9 @@ async def test_a_message_above_the_limit_ends_its_stream(tmp_path: Path, client:
 
 
 @PAIRS
-async def test_a_leader_that_does_not_read_is_sent_one_window(tmp_path: Path, client: bool, server: bool) -> None:
+async def test_flow_control_pauses_forwarding_while_leader_does_not_read(
+    tmp_path: Path, client: bool, server: bool
+) -> None:
     may_read, received, sent = asyncio.Event(), list[raft_pb2.ForwardRequest](), 0
 
     async def serve(stream: ForwardStream) -> None:
@@ -185,7 +189,7 @@ async def test_a_leader_that_does_not_read_is_sent_one_window(tmp_path: Path, cl
 
 
 @PAIRS
-async def test_pings_keep_an_idle_link_and_end_a_stalled_one_on_both_sides(
+async def test_keepalive_pings_keep_idle_peer_link_and_close_stalled_one(
     tmp_path: Path, client: bool, server: bool
 ) -> None:
     options = QUICK._replace(keepalive_seconds=0.3)
@@ -223,7 +227,7 @@ def node_in_a_thread(node: Callable[[], PeerNode]) -> Iterator[tuple[PeerNode, a
 
 
 @pytest.mark.parametrize("client", [True, False], ids=["compiled client", "grpc.aio client"])
-async def test_a_blocked_node_passes_for_busy_and_loses_no_message(
+async def test_peer_with_blocked_event_loop_is_reported_busy_and_loses_no_message(
     tmp_path: Path, client: bool, tls: PeerTls | None
 ) -> None:
     probes: list[asyncio.Future[None]] = []
@@ -250,7 +254,9 @@ async def test_a_blocked_node_passes_for_busy_and_loses_no_message(
             assert n1.peers.links["n2"].counts.losses == 0
 
 
-async def test_a_link_outlasts_its_keepalive_while_the_interpreter_is_held(tmp_path: Path, tls: PeerTls | None) -> None:
+async def test_compiled_peer_link_survives_gil_being_held_longer_than_keepalive(
+    tmp_path: Path, tls: PeerTls | None
+) -> None:
     async with linked(tmp_path, True, True, tls=tls, options=QUICK._replace(keepalive_seconds=0.2)) as (n1, n2):
         # A call through PyDLL keeps the GIL.
         ctypes.PyDLL(None).usleep(700_000)
@@ -292,7 +298,7 @@ async def is_reached(folder: Path, own: PeerTls, other: PeerTls, host: str, *, c
     ],
 )
 @pytest.mark.parametrize("client", [True, False], ids=["compiled", "grpc.aio"])
-async def test_the_certificate_must_name_the_host_that_is_dialed(
+async def test_peer_certificate_must_match_dialed_host(
     tmp_path: Path, pems: PeerTls, common_name: str, names: str, host: str, is_accepted: bool, client: bool
 ) -> None:
     other = certificate(tmp_path, common_name, pems.authority, host=names)
@@ -310,7 +316,7 @@ async def test_the_certificate_must_name_the_host_that_is_dialed(
         ("n*.redan.test", "n2.redan.test", False),
     ],
 )
-async def test_a_wildcard_stands_for_one_label(
+async def test_wildcard_in_peer_certificate_matches_exactly_one_dns_label(
     tmp_path: Path, pems: PeerTls, monkeypatch: pytest.MonkeyPatch, name: str, host: str, is_accepted: bool
 ) -> None:
     resolve = socket.getaddrinfo
@@ -320,7 +326,9 @@ async def test_a_wildcard_stands_for_one_label(
 
 
 @pytest.mark.parametrize("trusted", ["root", "intermediate", "itself"])
-async def test_any_certificate_of_the_chain_can_be_the_authority(tmp_path: Path, signer: Path, trusted: str) -> None:
+async def test_peer_tls_accepts_root_intermediate_or_leaf_certificate_as_ca(
+    tmp_path: Path, signer: Path, trusted: str
+) -> None:
     middle = authority(tmp_path, "middle", signer=signer)
     leaf = certificate(tmp_path, "node", middle)
     chain = tmp_path / "chain.pem"
@@ -342,7 +350,7 @@ async def test_any_certificate_of_the_chain_can_be_the_authority(tmp_path: Path,
     ],
     ids=["short key", "not marked as a CA", "only for servers"],
 )
-async def test_an_unusual_authority_that_grpc_trusts_is_trusted(
+async def test_both_peer_transports_trust_ca_with_short_key_or_unusual_extensions(
     tmp_path: Path, key_bits: int, extension: x509.ExtensionType
 ) -> None:
     root = authority(tmp_path, "root", key=rsa.generate_private_key(65537, key_bits), extension=extension)
@@ -352,7 +360,7 @@ async def test_an_unusual_authority_that_grpc_trusts_is_trusted(
 
 
 @pytest.mark.parametrize("is_compiled", [True, False], ids=["compiled", "grpc.aio"])
-async def test_a_certificate_that_a_node_has_signed_is_refused(
+async def test_peer_certificate_signed_by_another_node_certificate_is_rejected(
     tmp_path: Path, pems: PeerTls, is_compiled: bool
 ) -> None:
     signed = certificate(tmp_path, "other", pems.certificate)
@@ -365,7 +373,7 @@ async def test_a_certificate_that_a_node_has_signed_is_refused(
 # -- connecting --------------------------------------------------------------------------------------------------------
 
 
-async def test_a_lookup_that_hangs_delays_no_other_and_is_not_repeated(
+async def test_hanging_dns_lookup_is_not_repeated_and_delays_no_other_lookup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     release, asked, resolve = threading.Event(), [], socket.getaddrinfo
@@ -394,7 +402,7 @@ async def test_a_lookup_that_hangs_delays_no_other_and_is_not_repeated(
             await n1.peers.introduce("silent.test:1", request, 30)
 
 
-def test_connecting_does_not_use_the_resolver_of_the_event_loop() -> None:
+def test_peer_connect_does_not_use_dns_resolver_of_event_loop() -> None:
     """A request in libuv's thread pool cannot be cancelled, and raises if it ends after the loop was closed."""
 
     class Loop(uvloop.Loop):
@@ -408,7 +416,7 @@ def test_connecting_does_not_use_the_resolver_of_the_event_loop() -> None:
             runner.run(connecting.connect("127.0.0.1", closed_port()))
 
 
-def test_a_lookup_may_end_after_its_event_loop(
+def test_dns_lookup_finishing_after_event_loop_closes_logs_no_error(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     release = threading.Event()
@@ -429,7 +437,9 @@ def test_a_lookup_may_end_after_its_event_loop(
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\nHost: node\r\n\r\n"], ids=["nothing", "HTTP/1.1"])
-async def test_a_caller_that_speaks_no_http2_is_dropped(tmp_path: Path, tls: PeerTls | None, sent: bytes) -> None:
+async def test_peer_port_closes_connection_that_does_not_speak_http2(
+    tmp_path: Path, tls: PeerTls | None, sent: bytes
+) -> None:
     async with PeerNode("n1", tmp_path / "1", tls=tls, options=QUICK._replace(keepalive_seconds=0.1)) as n1:
         with socket.create_connection(connecting.host_and_port(n1.address), WAIT_SECONDS) as caller:
             caller.sendall(sent)
@@ -439,7 +449,7 @@ async def test_a_caller_that_speaks_no_http2_is_dropped(tmp_path: Path, tls: Pee
                     pass
 
 
-async def test_running_calls_are_bounded(tmp_path: Path) -> None:
+async def test_peer_rpc_beyond_concurrency_limit_fails_with_resource_exhausted(tmp_path: Path) -> None:
     async with (
         PeerNode("n1", tmp_path / "1", options=QUICK._replace(rpcs_max=2)) as n1,
         grpc.aio.insecure_channel(n1.address) as channel,

@@ -1,4 +1,4 @@
-"""Links between real servers over loopback: what arrives, what is refused, what a broken peer costs."""
+"""Peer links between real servers over loopback: message delivery, and the effects of slow or broken peers."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def append(size: int, index: int = 100) -> AppendEntries:
     return AppendEntries(3, index - 1, 3, 98, [Entry(3, index, EntryKind.COMMANDS, 1000, b"x" * size)], 7)
 
 
-async def test_messages_arrive_whole_and_in_order_with_the_start_of_their_sender(tmp_path: Path) -> None:
+async def test_peer_messages_arrive_intact_in_order_with_sender_incarnation(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1", incarnation=7) as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -43,7 +43,7 @@ async def test_messages_arrive_whole_and_in_order_with_the_start_of_their_sender
         assert n2.peers.introductions["n1"].incarnation == 7
 
 
-async def test_messages_leave_at_once_if_compiled_and_else_together_in_the_next_turn(tmp_path: Path) -> None:
+async def test_compiled_peer_transport_sends_immediately_and_python_fallback_batches(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -54,7 +54,7 @@ async def test_messages_leave_at_once_if_compiled_and_else_together_in_the_next_
         assert n2.listener.batches == ([2] * 20 if n1.is_compiled else [40])
 
 
-async def test_messages_stay_counted_when_the_link_that_took_them_is_gone(tmp_path: Path) -> None:
+async def test_sent_message_counter_survives_removal_of_peer_link(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -68,7 +68,7 @@ async def test_messages_stay_counted_when_the_link_that_took_them_is_gone(tmp_pa
         assert n1.peers.messages_sent == 3
 
 
-async def test_what_is_sent_during_the_connect_is_not_lost(tmp_path: Path) -> None:
+async def test_message_sent_while_peer_link_connects_is_delivered(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         vote = RequestVote(4, 10, 3, True, False)
@@ -77,7 +77,7 @@ async def test_what_is_sent_during_the_connect_is_not_lost(tmp_path: Path) -> No
         assert n2.listener.received == [("n1", 1, vote)]
 
 
-async def test_for_a_peer_that_cannot_be_reached_only_the_newest_messages_are_kept(tmp_path: Path) -> None:
+async def test_only_newest_messages_are_queued_for_unreachable_peer(tmp_path: Path) -> None:
     port = closed_port()
     async with PeerNode("n1", tmp_path / "1") as n1:
         n1.peers.peers_changed(Configuration(("n1", "n2"), addresses={"n2": f"127.0.0.1:{port}"}))
@@ -92,7 +92,7 @@ async def test_for_a_peer_that_cannot_be_reached_only_the_newest_messages_are_ke
             assert [message for _, _, message in n2.listener.received] == sent[-HELD_MESSAGES_MAX:]
 
 
-async def test_a_digest_of_the_state_travels_beside_the_messages(tmp_path: Path) -> None:
+async def test_peer_receives_only_latest_queued_state_digest(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         # While the link connects, the later digest replaces the earlier one.
@@ -103,7 +103,7 @@ async def test_a_digest_of_the_state_travels_beside_the_messages(tmp_path: Path)
         assert n2.listener.received == []
 
 
-async def test_a_large_queue_goes_out_in_requests_of_bounded_size(tmp_path: Path) -> None:
+async def test_large_peer_send_queue_is_split_into_requests_of_limited_size(tmp_path: Path) -> None:
     options = QUICK._replace(request_bytes_max=256 * 1024)
     async with PeerNode("n1", tmp_path / "1", options=options) as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
@@ -113,7 +113,7 @@ async def test_a_large_queue_goes_out_in_requests_of_bounded_size(tmp_path: Path
         assert n2.listener.batches == [2] * 10 + [1]
 
 
-async def test_an_entry_far_above_grpcs_own_limit_arrives(tmp_path: Path) -> None:
+async def test_entry_far_above_default_grpc_size_limit_reaches_peer(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -126,7 +126,7 @@ async def test_an_entry_far_above_grpcs_own_limit_arrives(tmp_path: Path) -> Non
 # -- broken and slow peers ---------------------------------------------------------------------------------------------
 
 
-async def test_a_stalled_peer_costs_the_others_nothing_and_no_more_than_its_bound(tmp_path: Path) -> None:
+async def test_stalled_peer_has_bounded_queue_and_does_not_affect_other_peers(tmp_path: Path) -> None:
     options = QUICK._replace(queue_bytes_max=4 * 1024 * 1024, keepalive_seconds=60.0)
     async with (
         PeerNode("n1", tmp_path / "1", options=options) as n1,
@@ -153,7 +153,7 @@ async def test_a_stalled_peer_costs_the_others_nothing_and_no_more_than_its_boun
         await until(lambda: ("n1", 1, HEARTBEAT) in n2.listener.received)
 
 
-async def test_a_connection_that_answers_no_ping_is_given_up_and_dialed_again(tmp_path: Path) -> None:
+async def test_peer_connection_is_redialed_after_ping_timeout(tmp_path: Path) -> None:
     options = QUICK._replace(keepalive_seconds=0.4)
     async with (
         PeerNode("n1", tmp_path / "1", options=options) as n1,
@@ -170,7 +170,7 @@ async def test_a_connection_that_answers_no_ping_is_given_up_and_dialed_again(tm
         assert proxy.connections >= 2
 
 
-async def test_a_reset_connection_is_a_loss_at_once_on_both_sides_and_opened_again(tmp_path: Path) -> None:
+async def test_reset_peer_connection_is_reported_promptly_on_both_sides_and_reopened(tmp_path: Path) -> None:
     async with (
         PeerNode("n1", tmp_path / "1") as n1,
         PeerNode("n2", tmp_path / "2") as n2,
@@ -192,7 +192,7 @@ async def test_a_reset_connection_is_a_loss_at_once_on_both_sides_and_opened_aga
         await until(lambda: n2.listener.received)
 
 
-async def test_a_peer_that_refuses_is_lost_again_with_every_dial(tmp_path: Path) -> None:
+async def test_each_refused_dial_reports_peer_lost_but_is_logged_once(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         n1.peers.peers_changed(Configuration(("n1", "n2"), addresses={"n2": f"127.0.0.1:{closed_port()}"}))
         await until(lambda: len(n1.listener.lost) >= 4)
@@ -202,7 +202,7 @@ async def test_a_peer_that_refuses_is_lost_again_with_every_dial(tmp_path: Path)
         assert "UNAVAILABLE" in n1.peers.links["n2"].problem
 
 
-async def test_a_refused_dial_is_no_loss_while_the_peer_is_heard(tmp_path: Path) -> None:
+async def test_refused_dial_does_not_report_peer_lost_while_its_inbound_stream_is_open(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n2.knows(n1)
         await n2.has_opened(n1)
@@ -232,7 +232,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.slow
-async def test_the_loss_of_a_killed_process_is_known_from_its_connection_and_waits_for_no_ping(tmp_path: Path) -> None:
+async def test_killed_peer_process_is_detected_without_waiting_for_ping_timeout(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": f"{ROOT}:{ROOT / 'proto'}"}
     # A ping would tell later than the test waits.
     options = QUICK._replace(keepalive_seconds=10 * WAIT_SECONDS)
@@ -254,7 +254,7 @@ async def test_the_loss_of_a_killed_process_is_known_from_its_connection_and_wai
         await child.wait()
 
 
-async def test_a_peer_that_has_moved_is_reached_where_it_says_and_later_where_the_configuration_has_it(
+async def test_moved_peer_is_reached_at_advertised_address_until_configuration_is_updated(
     tmp_path: Path,
 ) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
@@ -271,7 +271,7 @@ async def test_a_peer_that_has_moved_is_reached_where_it_says_and_later_where_th
         assert len([event for event in n1.listener.events if event[0] is PeerEvent.UNREACHABLE]) <= 2
 
 
-async def test_a_peer_that_names_a_wrong_address_is_reached_where_the_configuration_has_it(tmp_path: Path) -> None:
+async def test_peer_advertising_wrong_address_is_reached_at_configured_address(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n2.identity.peer_address = f"127.0.0.1:{closed_port()}"
         async with Proxy(n2.address) as proxy:
@@ -284,7 +284,7 @@ async def test_a_peer_that_names_a_wrong_address_is_reached_where_the_configurat
             assert n1.peers.address_of("n2") == proxy.address
 
 
-async def test_a_refusal_that_cut_a_write_short_is_told_in_words() -> None:
+async def test_grpc_error_for_interrupted_write_is_translated_to_readable_reason() -> None:
     class Refused:
         async def code(self) -> grpc.StatusCode:
             return grpc.StatusCode.INTERNAL
@@ -324,9 +324,7 @@ class NameServer(asyncio.DatagramProtocol):
         self._transport.sendto(packet[:2] + b"\x81\x80" + counts + asked + answers, peer)
 
 
-async def test_the_name_of_a_peer_is_resolved_again_for_every_dial(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_peer_hostname_is_resolved_again_for_every_dial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     loop = asyncio.get_running_loop()
     transport, names = await loop.create_datagram_endpoint(NameServer, local_addr=("127.0.0.1", 0))
     server_port = transport.get_extra_info("sockname")[1]

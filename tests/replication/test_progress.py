@@ -1,4 +1,4 @@
-"""The leader's view of one peer: when it may send, what an answer changes, and what an old answer must not change."""
+"""The leader's replication progress for one peer: when it may send, and the effect of current and stale replies."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_new_peer_is_probed_with_one_append_at_a_time() -> None:
     assert may_send(progress)
 
 
-def test_an_acknowledged_probe_moves_match_and_next() -> None:
+def test_acknowledged_probe_advances_match_and_next_index() -> None:
     progress = Progress(6, 3, 1000)
     progress.sent(8, BYTES)
     assert progress.acknowledged(8)
@@ -39,14 +39,14 @@ def test_an_acknowledged_probe_moves_match_and_next() -> None:
     assert (progress.match, progress.next, progress.is_paused) == (8, 9, False)
 
 
-def test_streaming_runs_ahead_of_the_acknowledgements() -> None:
+def test_leader_pipelines_appends_without_waiting_for_acknowledgements() -> None:
     progress = streaming()
     progress.sent(7, BYTES)
     progress.sent(9, BYTES)
     assert (progress.match, progress.next, progress.inflight_messages) == (5, 10, 2)
 
 
-def test_the_window_pauses_by_messages() -> None:
+def test_replication_pauses_at_inflight_message_limit() -> None:
     progress = streaming(messages_max=3)
     for index in (6, 7, 8):
         assert may_send(progress)
@@ -58,7 +58,7 @@ def test_the_window_pauses_by_messages() -> None:
     assert progress.inflight_messages == 1
 
 
-def test_the_window_pauses_by_bytes_and_lets_one_append_over_the_edge() -> None:
+def test_replication_pauses_once_append_reaches_or_exceeds_inflight_byte_limit() -> None:
     progress = streaming(messages_max=100, bytes_max=25)
     progress.sent(6, 20)
     assert may_send(progress)
@@ -70,7 +70,7 @@ def test_the_window_pauses_by_bytes_and_lets_one_append_over_the_edge() -> None:
     assert not may_send(progress)
 
 
-def test_an_acknowledgement_that_frees_too_little_leaves_the_peer_paused() -> None:
+def test_replication_stays_paused_if_acknowledgement_frees_too_few_inflight_bytes() -> None:
     progress = streaming(messages_max=100, bytes_max=25)
     progress.sent(6, 20)
     progress.sent(7, 40)
@@ -80,7 +80,7 @@ def test_an_acknowledgement_that_frees_too_little_leaves_the_peer_paused() -> No
     assert may_send(progress)
 
 
-def test_a_full_window_lets_one_empty_append_through_after_each_answered_heartbeat() -> None:
+def test_full_inflight_window_allows_one_empty_append_per_heartbeat_reply() -> None:
     progress = streaming(messages_max=1)
     progress.sent(6, BYTES)
     progress.resume()
@@ -91,13 +91,13 @@ def test_a_full_window_lets_one_empty_append_through_after_each_answered_heartbe
     assert progress.inflight_messages == 1
 
 
-def test_an_empty_append_fills_no_window_and_does_not_pause_an_open_one() -> None:
+def test_empty_append_does_not_count_towards_inflight_window() -> None:
     progress = streaming()
     progress.sent(5, 0)
     assert (progress.next, progress.inflight_messages, progress.is_paused) == (6, 0, False)
 
 
-def test_an_acknowledgement_that_says_nothing_new_changes_nothing() -> None:
+def test_stale_append_acknowledgement_does_not_change_peer_progress() -> None:
     progress = streaming(match=5, messages_max=1)
     progress.sent(6, BYTES)
     assert not progress.acknowledged(5)
@@ -105,7 +105,7 @@ def test_an_acknowledgement_that_says_nothing_new_changes_nothing() -> None:
     assert (progress.match, progress.next, progress.inflight_messages, progress.is_paused) == (5, 7, 1, True)
 
 
-def test_a_refusal_while_streaming_falls_back_to_what_is_known() -> None:
+def test_rejected_pipelined_append_resets_next_index_to_after_match_index() -> None:
     progress = streaming(match=5)
     progress.sent(7, BYTES)
     progress.sent(9, BYTES)
@@ -114,14 +114,14 @@ def test_a_refusal_while_streaming_falls_back_to_what_is_known() -> None:
     assert (progress.state, progress.next, progress.inflight_messages) == (PROBE, 6, 0)
 
 
-def test_an_old_refusal_while_streaming_is_ignored() -> None:
+def test_stale_rejection_of_pipelined_append_is_ignored() -> None:
     progress = streaming(match=5)
     progress.sent(7, BYTES)
     assert not progress.refused(5, 2)
     assert (progress.next, progress.inflight_messages) == (8, 1)
 
 
-def test_a_refused_probe_steps_back_to_the_hint_but_never_behind_match() -> None:
+def test_rejected_probe_lowers_next_index_to_hint_but_not_below_match_index() -> None:
     progress = Progress(10, 3, 1000)
     progress.sent(9, 0)
     assert progress.refused(9, 4)
@@ -131,21 +131,21 @@ def test_a_refused_probe_steps_back_to_the_hint_but_never_behind_match() -> None
     assert progress.next == 3
 
 
-def test_a_refused_probe_steps_back_at_least_one_entry() -> None:
+def test_rejected_probe_lowers_next_index_by_at_least_one() -> None:
     progress = Progress(10, 3, 1000)
     progress.sent(9, 0)
     assert progress.refused(9, 20)
     assert progress.next == 9
 
 
-def test_an_old_refusal_of_a_probe_is_ignored() -> None:
+def test_stale_rejection_of_probe_append_is_ignored() -> None:
     progress = Progress(10, 3, 1000)
     progress.sent(9, 0)
     assert not progress.refused(7, 3)
     assert (progress.next, progress.is_paused) == (10, True)
 
 
-def test_nothing_is_sent_while_a_snapshot_is_on_its_way() -> None:
+def test_appends_to_peer_pause_during_snapshot_transfer() -> None:
     progress = streaming(match=5)
     progress.sent(7, BYTES)
     progress.become_snapshot(20)
@@ -156,21 +156,21 @@ def test_nothing_is_sent_while_a_snapshot_is_on_its_way() -> None:
     assert (progress.state, progress.pending_snapshot, progress.next) == (SNAPSHOT, 20, 21)
 
 
-def test_a_snapshot_that_arrived_is_probed_behind() -> None:
+def test_peer_is_probed_after_snapshot_index_when_transfer_succeeds() -> None:
     progress = streaming(match=5)
     progress.become_snapshot(20)
     progress.become_probe()
     assert (progress.state, progress.match, progress.next, progress.pending_snapshot) == (PROBE, 5, 21, 0)
 
 
-def test_a_snapshot_that_failed_is_probed_from_match() -> None:
+def test_peer_is_probed_after_match_index_when_snapshot_transfer_fails() -> None:
     progress = streaming(match=5)
     progress.become_snapshot(20)
     progress.snapshot_failed()
     assert (progress.state, progress.next, progress.pending_snapshot, progress.is_paused) == (PROBE, 6, 0, False)
 
 
-def test_a_peer_that_lost_its_disk_counts_from_nothing() -> None:
+def test_match_index_resets_to_zero_when_peer_loses_its_disk() -> None:
     progress = streaming(match=500)
     progress.sent(502, BYTES)
     progress.lost(0)
@@ -178,7 +178,7 @@ def test_a_peer_that_lost_its_disk_counts_from_nothing() -> None:
     assert (progress.inflight_messages, progress.is_paused) == (0, False)
 
 
-def test_the_view_of_a_peer_is_shown_in_words() -> None:
+def test_repr_of_peer_progress_shows_state_indexes_and_flags() -> None:
     progress = Progress(6, 1, 100, is_learner=True)
     progress.lost_seen = True
     assert repr(progress) == "probe match=0 next=6 inactive learner lost-seen"
@@ -190,7 +190,7 @@ def test_the_view_of_a_peer_is_shown_in_words() -> None:
     assert repr(progress) == "snapshot match=0 next=10 pending-snapshot=9 paused learner lost-seen"
 
 
-def test_match_stays_below_next_and_never_falls_whatever_comes_in_whatever_order() -> None:
+def test_match_index_never_decreases_and_stays_below_next_index_under_random_events() -> None:
     rng = random.Random(3)
     for _ in range(300):
         progress = Progress(rng.randint(1, 20), rng.randint(1, 4), rng.randint(1, 60))

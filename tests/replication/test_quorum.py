@@ -1,4 +1,4 @@
-"""Majorities, against a second definition that counts thresholds, and one that tries every possible subset."""
+"""Quorum calculations are compared with two reference definitions: counting, and trying every subset."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def majorities(voters: list[str]) -> list[set[str]]:
     return [set(some) for count in range(len(voters) // 2 + 1, len(voters) + 1) for some in combinations(voters, count)]
 
 
-def test_the_committed_index_is_the_one_found_by_counting_from_the_top() -> None:
+def test_quorum_commit_index_matches_reference_that_counts_replicas() -> None:
     for voters, outgoing, match in every_group([1, 2, 3]):
         expected = counted_committed_index(voters, match)
         if outgoing:
@@ -73,7 +73,7 @@ def test_the_committed_index_is_the_one_found_by_counting_from_the_top() -> None
         assert committed_index(voters, match, outgoing) == expected, (voters, outgoing, match)
 
 
-def test_an_election_is_judged_as_its_best_and_worst_end_say() -> None:
+def test_election_result_matches_reference_that_compares_best_and_worst_case() -> None:
     seen = set()
     for voters, outgoing, votes in every_group([True, False]):
         results = {counted_result(voters, votes)} | ({counted_result(outgoing, votes)} if outgoing else set())
@@ -85,7 +85,7 @@ def test_an_election_is_judged_as_its_best_and_worst_end_say() -> None:
     assert seen == set(VoteResult)
 
 
-def test_the_committed_index_is_what_some_majority_holds_whole() -> None:
+def test_quorum_commit_index_is_highest_index_stored_by_some_majority() -> None:
     rng = random.Random(9)
     for _ in range(SUBSET_ROUNDS):
         voters = chosen(rng, 1)
@@ -101,7 +101,7 @@ def test_an_election_is_won_when_some_majority_granted_it() -> None:
         assert is_granted(voters, granted) is any(some <= granted for some in majorities(voters)), (voters, granted)
 
 
-def test_two_joint_decisions_always_share_a_voter_of_both_sets() -> None:
+def test_two_joint_quorums_overlap_in_both_old_and_new_voters() -> None:
     rng = random.Random(11)
     for _ in range(SUBSET_ROUNDS):
         voters, outgoing = chosen(rng, 1), chosen(rng, 1)
@@ -112,7 +112,7 @@ def test_two_joint_decisions_always_share_a_voter_of_both_sets() -> None:
 
 
 @pytest.mark.parametrize(("count", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)])
-def test_a_majority_is_more_than_half(count: int, needed: int) -> None:
+def test_quorum_requires_more_than_half_of_voters(count: int, needed: int) -> None:
     voters = list(NAMES[:count])
     assert not is_granted(voters, set(voters[: needed - 1]))
     assert is_granted(voters, set(voters[:needed]))
@@ -120,7 +120,7 @@ def test_a_majority_is_more_than_half(count: int, needed: int) -> None:
     assert committed_index(voters, dict.fromkeys(voters[:needed], 9)) == 9
 
 
-def test_no_voters_decide_nothing() -> None:
+def test_empty_voter_set_commits_nothing_and_wins_no_election() -> None:
     assert committed_index((), {"a": 9}) == 0
     assert not is_granted((), {"a"})
     assert vote_result((), {"a": True}) is not VoteResult.WON

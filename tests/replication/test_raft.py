@@ -53,7 +53,7 @@ def test_a_candidate_votes_for_itself_in_the_next_term() -> None:
     assert ready.entries == []
 
 
-def test_the_own_vote_counts_only_when_it_is_durable() -> None:
+def test_candidate_counts_its_own_vote_only_when_durable() -> None:
     """Thesis, section 3.8: the vote is persistent state, updated on stable storage before it is answered."""
     raft = new_raft()
     raft.campaign()
@@ -66,7 +66,7 @@ def test_the_own_vote_counts_only_when_it_is_durable() -> None:
     assert raft.leader == "n1"
 
 
-def test_one_vote_of_three_elects_nobody() -> None:
+def test_own_vote_alone_does_not_elect_candidate_among_three_voters() -> None:
     raft = new_raft()
     raft.use_configuration(Configuration(("n1", "n2", "n3")))
     raft.campaign()
@@ -74,7 +74,7 @@ def test_one_vote_of_three_elects_nobody() -> None:
     assert raft.role is Role.CANDIDATE
 
 
-def test_a_durable_report_of_an_earlier_term_counts_for_nothing() -> None:
+def test_disk_completion_from_earlier_term_does_not_elect_candidate() -> None:
     raft = new_raft(term=3)
     raft.campaign()
     raft.ready()
@@ -93,7 +93,7 @@ def test_a_candidate_that_campaigns_again_needs_a_vote_of_the_new_term() -> None
     assert raft.role is Role.LEADER
 
 
-def test_a_follower_learns_nothing_from_a_durable_report() -> None:
+def test_disk_completion_does_not_change_role_or_commit_index_of_follower() -> None:
     raft = new_raft(last_index=5, term=2)
     raft.persisted(2, 5, STAMP_MS)
     assert (raft.role, raft.log.committed) == (Role.FOLLOWER, 5)
@@ -112,7 +112,7 @@ def test_a_new_leader_appends_a_no_op_of_its_term_first() -> None:
 
 
 @pytest.mark.parametrize("applied", [0, 4, 9])
-def test_entries_of_earlier_terms_are_committed_with_the_first_of_the_own_term(applied: int) -> None:
+def test_entries_of_earlier_terms_commit_only_with_first_entry_of_current_term(applied: int) -> None:
     """Thesis, section 3.6.2: only entries of the leader's current term are committed by counting replicas."""
     raft = new_raft(last_index=9, term=4, applied=applied)
     raft.campaign()
@@ -126,7 +126,7 @@ def test_entries_of_earlier_terms_are_committed_with_the_first_of_the_own_term(a
     assert raft.log.committed == 10
 
 
-def test_nothing_can_be_proposed_before_the_election_is_won() -> None:
+def test_proposal_is_rejected_before_election_is_won() -> None:
     raft = new_raft()
     with pytest.raises(NotLeading, match="leader: unknown"):
         raft.propose(EntryKind.COMMANDS, STAMP_MS, b"x")
@@ -136,7 +136,7 @@ def test_nothing_can_be_proposed_before_the_election_is_won() -> None:
     assert raft.log.last_index == 0
 
 
-def test_a_refusal_names_the_leader_when_it_is_known() -> None:
+def test_not_leading_error_names_known_leader() -> None:
     assert "leader: n2" in str(NotLeading("n2"))
 
 
@@ -152,7 +152,7 @@ def test_a_proposal_is_committed_only_when_it_is_durable() -> None:
     assert raft.take_committed() == []
 
 
-def test_a_partial_report_commits_a_prefix() -> None:
+def test_partial_disk_completion_commits_only_durable_entries() -> None:
     raft = new_leader()
     entries = [raft.propose(EntryKind.COMMANDS, STAMP_MS, b"%d" % number) for number in range(5)]
     raft.ready()
@@ -162,7 +162,7 @@ def test_a_partial_report_commits_a_prefix() -> None:
     assert raft.take_committed() == entries[3:]
 
 
-def test_a_late_report_takes_nothing_back() -> None:
+def test_late_disk_completion_does_not_lower_commit_index() -> None:
     raft = new_leader()
     for number in range(3):
         raft.propose(EntryKind.COMMANDS, STAMP_MS, b"%d" % number)
@@ -175,7 +175,7 @@ def test_a_late_report_takes_nothing_back() -> None:
     assert (raft.log.committed, raft.log.applied) == (4, 4)
 
 
-def test_each_entry_is_handed_to_the_disk_once() -> None:
+def test_raft_core_submits_each_entry_for_persistence_once() -> None:
     raft = new_leader()
     handed_out: list[Entry] = []
     for number in range(4):
@@ -188,7 +188,7 @@ def test_each_entry_is_handed_to_the_disk_once() -> None:
     assert raft.ready() is None
 
 
-def test_a_change_of_the_vote_alone_goes_to_the_disk() -> None:
+def test_vote_change_without_term_change_is_persisted() -> None:
     raft = new_raft(term=2)
     raft.vote = "n1"
     ready = raft.ready()
@@ -202,7 +202,7 @@ def test_a_leader_does_not_campaign() -> None:
     assert (raft.role, raft.term) == (Role.LEADER, 1)
 
 
-def test_the_log_takes_only_the_next_entry_of_a_term_that_does_not_go_back() -> None:
+def test_raft_log_append_asserts_on_wrong_index_or_lower_term() -> None:
     log = RaftLog(5, 3, 5)
     for wrong in (Entry(3, 5, 0, 0, b""), Entry(3, 7, 0, 0, b""), Entry(2, 6, 0, 0, b"")):
         with pytest.raises(AssertionError):
@@ -211,12 +211,12 @@ def test_the_log_takes_only_the_next_entry_of_a_term_that_does_not_go_back() -> 
     assert (log.last_index, log.last_term) == (6, 3)
 
 
-def test_a_log_cannot_be_applied_beyond_its_end() -> None:
+def test_raft_log_asserts_on_applied_index_beyond_last_index() -> None:
     with pytest.raises(AssertionError):
         RaftLog(5, 3, 6)
 
 
-def test_committed_entries_are_not_given_out_while_older_ones_are_not_applied() -> None:
+def test_new_committed_entries_are_withheld_until_older_ones_are_replayed() -> None:
     log = RaftLog(5, 3, 2)
     log.append(Entry(3, 6, 0, 0, b"x"))
     log.commit(6)

@@ -1,4 +1,4 @@
-"""The core under random schedules: safety while anything may fail, agreement once nothing fails any more."""
+"""The Raft core under random schedules: it is safe during any faults, and the nodes agree once the faults end."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from tests.harness.raft_schedule import SETTINGS, Schedule
 
 STEPS = 1500
 SEEDS = range(10)
-"""Some seconds in all; the simulator has the hours."""
+"""These seeds take a few seconds in total. The long runs are left to the simulator."""
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_three_voters_agree_whatever_is_lost_and_whoever_crashes(seed: int) -> None:
+def test_three_raft_voters_agree_despite_random_message_loss_and_crashes(seed: int) -> None:
     schedule = Schedule(seed, 3)
     schedule.run(STEPS)
     schedule.heal()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_five_voters_agree_whatever_is_lost_and_whoever_crashes(seed: int) -> None:
+def test_five_raft_voters_agree_despite_random_message_loss_and_crashes(seed: int) -> None:
     schedule = Schedule(seed, 5)
     schedule.run(STEPS)
     schedule.heal()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_members_that_come_and_go_change_nothing_that_is_committed(seed: int) -> None:
+def test_random_membership_changes_preserve_committed_entries(seed: int) -> None:
     schedule = Schedule(seed, 3, changes=True)
     schedule.run(STEPS)
     schedule.heal()
@@ -34,21 +34,21 @@ def test_members_that_come_and_go_change_nothing_that_is_committed(seed: int) ->
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("voters", [3, 5])
-def test_a_lost_disk_loses_nothing_that_is_committed(seed: int, voters: int) -> None:
+def test_random_disk_loss_preserves_committed_entries(seed: int, voters: int) -> None:
     schedule = Schedule(seed, voters, losses=True)
     schedule.run(STEPS)
     schedule.heal()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_safety_rests_on_neither_pre_vote_nor_check_quorum(seed: int) -> None:
+def test_raft_is_safe_without_pre_vote_and_check_quorum(seed: int) -> None:
     schedule = Schedule(seed, 3, settings=SETTINGS._replace(pre_vote=False, check_quorum=False))
     schedule.run(STEPS)
     schedule.heal()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_single_voter_grows_into_a_group(seed: int) -> None:
+def test_raft_is_safe_under_random_membership_changes_starting_from_one_voter(seed: int) -> None:
     schedule = Schedule(seed, 1, changes=True)
     schedule.run(STEPS)
     schedule.heal()

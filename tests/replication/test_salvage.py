@@ -1,4 +1,4 @@
-"""What is learnt of a damaged log: never more than it said, and all that is whole."""
+"""Salvaging a damaged log recovers everything that is intact, and nothing that was not written."""
 
 from __future__ import annotations
 
@@ -43,18 +43,18 @@ def is_damaged(disk: FaultyDisk) -> bool:
     return False
 
 
-def test_a_whole_log_tells_everything() -> None:
+def test_salvage_of_intact_wal_returns_last_entry_vote_and_commit_index() -> None:
     assert salvage(DIRECTORY, log_of_three_terms()) == Salvaged(30, 3, HardState(3, "n3"), 25)
 
 
-def test_a_log_without_a_file_tells_nothing() -> None:
+def test_salvage_of_empty_wal_directory_returns_empty_state() -> None:
     disk = FaultyDisk()
     disk.make_dirs(DIRECTORY)
     assert salvage(DIRECTORY, disk) == Salvaged(0, 0, HardState(0, ""), 0)
 
 
 @pytest.mark.parametrize("place", ["header", "body"])
-def test_one_flipped_bit_in_any_segment_costs_at_most_its_frame(place: str) -> None:
+def test_wal_salvage_loses_at_most_one_frame_to_flipped_bit(place: str) -> None:
     count = len(segment_paths(log_of_three_terms()))
     for number in range(count):
         disk = log_of_three_terms()
@@ -68,7 +68,7 @@ def test_one_flipped_bit_in_any_segment_costs_at_most_its_frame(place: str) -> N
         assert found.hard_state.vote in (("n3",) if place == "header" else ("n3", ""))
 
 
-def test_a_lost_hard_state_is_never_below_the_entries() -> None:
+def test_salvaged_term_matches_last_entry_when_later_wal_segments_are_lost() -> None:
     disk = log_of_three_terms()
     for path in segment_paths(disk)[1:]:
         disk.remove(path)
@@ -78,7 +78,7 @@ def test_a_lost_hard_state_is_never_below_the_entries() -> None:
     assert 0 < found.last_index < 30
 
 
-def test_of_one_term_the_later_hard_state_stands() -> None:
+def test_wal_salvage_uses_latest_hard_state_within_one_term() -> None:
     disk = FaultyDisk()
     wal, _ = Wal.open(DIRECTORY, disk, SMALL, salt=SALT)
     storage = Storage(wal)
@@ -90,7 +90,7 @@ def test_of_one_term_the_later_hard_state_stands() -> None:
     assert salvage(DIRECTORY, disk) == Salvaged(41, 9, HardState(9, "", True), 40)
 
 
-def test_records_of_another_program_and_older_hard_states_are_passed_over() -> None:
+def test_wal_salvage_skips_unknown_records_and_hard_states_of_older_terms() -> None:
     disk = FaultyDisk()
     wal, _ = Wal.open(DIRECTORY, disk, SMALL, salt=SALT)
     wal.append([encode_hard_state(HardState(5, "n1"), 0), encode_hard_state(HardState(4, "n2"), 0)], 0)
@@ -100,7 +100,7 @@ def test_records_of_another_program_and_older_hard_states_are_passed_over() -> N
     assert Storage(wal).recover(0, 0).last_index == 0
 
 
-def test_a_file_that_cannot_be_read_leaves_the_others() -> None:
+def test_wal_salvage_continues_past_unreadable_segment() -> None:
     disk = log_of_three_terms()
     disk.fail("open", 2, 5)
     assert salvage(DIRECTORY, disk).last_index == 30

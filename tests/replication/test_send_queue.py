@@ -28,7 +28,7 @@ def drain(queue, reader):
 
 
 @pytest.mark.slow
-def test_heartbeats_and_digests_wait_for_only_one_piece_of_a_64_mib_entry():
+def test_heartbeats_and_digests_wait_for_only_one_chunk_of_64_mib_entry():
     queue, reader = connected(PeerOptions())
     large = append(Random(1).randbytes(1 << 20) * 64)
     queue.add([large])
@@ -41,7 +41,7 @@ def test_heartbeats_and_digests_wait_for_only_one_piece_of_a_64_mib_entry():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_message_arrives_once_and_in_order_among_its_kind(seed):
+def test_send_queue_delivers_appends_and_heartbeats_once_and_each_in_order(seed):
     random = Random(seed)
     queue, reader = connected(SMALL)
     sent, received = [], []
@@ -59,7 +59,7 @@ def test_every_message_arrives_once_and_in_order_among_its_kind(seed):
     assert (queue.size_bytes, queue.dropped, queue.messages_sent) == (0, 0, 300)
 
 
-def test_a_deposed_leader_stops_sending_its_entries():
+def test_send_queue_drops_entries_of_deposed_leader():
     queue, reader = connected(SMALL)
     queue.add([append(bytes(9000)), append(bytes(9000))])
     reader.read(queue.next_request())
@@ -68,7 +68,7 @@ def test_a_deposed_leader_stops_sending_its_entries():
     assert drain(queue, reader) == [vote, AppendPiece(2), later]
 
 
-def test_a_peer_of_an_earlier_version_gets_whole_requests():
+def test_send_queue_does_not_split_requests_for_peer_of_older_version():
     queue = SendQueue(SMALL)
     queue.add([large := append(bytes(9000))])
     assert decode_request(queue.next_request()).messages == [large]
@@ -82,7 +82,7 @@ def test_a_peer_of_an_earlier_version_gets_whole_requests():
         (Piece(1, 5, bytes(6), False), "exceed"),
     ],
 )
-def test_an_invalid_piece_is_refused(piece, text):
+def test_chunk_of_peer_request_with_invalid_offset_or_size_is_rejected(piece, text):
     reader = RequestReader(float, bytes_max=10)
     reader.read(encode_piece(Piece(1, 0, bytes(5), False)))
     with pytest.raises(WireError, match=text):

@@ -1,4 +1,4 @@
-"""A peer that needs longer for a greeting than is usually allowed is reached all the same, and the log says so."""
+"""A peer whose handshake exceeds the usual timeout is still reached, and the delay is logged."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
 
 
 @pytest.mark.parametrize("secret", SECRETS, ids=["no secret", "secret"])
-async def test_commands_reach_a_slow_leader_and_the_wait_is_reported_once(
+async def test_forward_stream_to_slow_leader_opens_on_retry_and_timeout_is_reported_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, secret: str
 ) -> None:
     slow_down(monkeypatch, "_forward")
@@ -56,7 +56,7 @@ async def test_commands_reach_a_slow_leader_and_the_wait_is_reported_once(
 
 
 @pytest.mark.parametrize(("secret", "step"), list(zip(SECRETS, ["_exchange", "_challenge"], strict=True)))
-async def test_a_link_opens_to_a_slow_peer(
+async def test_peer_link_opens_despite_handshake_slower_than_initial_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, secret: str, step: str
 ) -> None:
     slow_down(monkeypatch, step)

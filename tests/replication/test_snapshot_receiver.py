@@ -1,4 +1,4 @@
-"""The receiver of snapshots alone: what a sender could say, streams that follow each other, failing disks."""
+"""The snapshot receiver without a network: invalid requests, resumed transfers and failing disks."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ class Received:
         ),
     ],
 )
-async def test_a_chunk_that_cannot_be_is_refused_and_leaves_no_file(
+async def test_invalid_snapshot_chunk_is_rejected_and_leaves_no_file(
     request_of: Callable[[bytes], bytes], says: str
 ) -> None:
     content = source()
@@ -108,7 +108,7 @@ async def test_a_chunk_that_cannot_be_is_refused_and_leaves_no_file(
 
 @pytest.mark.parametrize("field", ["term", "last_index", "last_term", "size_bytes"])
 @pytest.mark.parametrize("number", [0, 2**63])
-async def test_a_header_with_an_impossible_number_is_refused(field: str, number: int) -> None:
+async def test_snapshot_header_with_out_of_range_number_is_rejected(field: str, number: int) -> None:
     node = Received(FaultyDisk())
     first = header(source())
     setattr(first, field, number)
@@ -117,7 +117,7 @@ async def test_a_header_with_an_impossible_number_is_refused(field: str, number:
     await node.receiver.stop()
 
 
-async def test_a_configuration_that_cannot_be_read_keeps_the_snapshot_out() -> None:
+async def test_received_snapshot_with_unreadable_membership_is_rejected() -> None:
     disk = FaultyDisk()
     content = disk.content(write_snapshot(DIRECTORY, disk, configuration=b"none"))
     node = Received(FaultyDisk())
@@ -129,7 +129,7 @@ async def test_a_configuration_that_cannot_be_read_keeps_the_snapshot_out() -> N
     assert node.disk.files() == {}
 
 
-async def test_an_older_leader_does_not_take_the_place_of_a_newer_one() -> None:
+async def test_snapshot_transfer_from_older_term_does_not_replace_one_from_newer_term() -> None:
     content = source()
     node = Received(FaultyDisk())
     newer = Conversation(node.receiver, header(content, term=5))
@@ -142,12 +142,12 @@ async def test_an_older_leader_does_not_take_the_place_of_a_newer_one() -> None:
     await node.receiver.stop()
 
 
-async def test_another_transfer_begins_at_zero_and_the_same_one_where_the_file_ends() -> None:
+async def test_same_snapshot_transfer_resumes_at_file_end_and_new_one_starts_at_zero() -> None:
     content = source()
     node = Received(FaultyDisk())
     first = Conversation(node.receiver, header(content))
     await first.say(chunk(content, 0), chunk(content, 1000))
-    # Taken from the stream is not on its way to the disk: what ends the stream in between loses the chunk.
+    # Wait for the disk, because a chunk that was read but not yet written is lost when its stream ends.
     await until(lambda: [len(content) for content in node.disk.files().values()] == [2000])
     second = Conversation(node.receiver, header(content))
     assert await second.offset() == 2000
@@ -169,7 +169,7 @@ async def test_another_transfer_begins_at_zero_and_the_same_one_where_the_file_e
     await node.receiver.stop()
 
 
-async def test_a_transfer_that_nobody_goes_on_with_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_abandoned_snapshot_transfer_is_deleted_after_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_receiver, "ABANDONED_SECONDS", 0.02)
     content = source()
     node = Received(FaultyDisk())
@@ -189,7 +189,7 @@ async def receive_whole(node: Received, content: bytes) -> None:
     await conversation.task
 
 
-async def test_every_failing_call_of_the_disk_fails_the_transfer_and_leaves_no_snapshot_behind() -> None:
+async def test_any_disk_error_fails_snapshot_transfer_and_retry_succeeds() -> None:
     content = source()
     calls = Received(FaultyDisk())
     await receive_whole(calls, content)
@@ -209,7 +209,7 @@ async def test_every_failing_call_of_the_disk_fails_the_transfer_and_leaves_no_s
             await node.receiver.stop()
 
 
-async def test_what_the_node_was_told_of_survives_a_power_cut() -> None:
+async def test_received_snapshot_survives_power_loss_once_reported() -> None:
     content = source()
     node = Received(FaultyDisk())
     await receive_whole(node, content)
@@ -220,7 +220,7 @@ async def test_what_the_node_was_told_of_survives_a_power_cut() -> None:
         assert left.content(snapshot_path(DIRECTORY, 100, 3)) == content
 
 
-async def test_what_earlier_runs_left_behind_is_removed() -> None:
+async def test_partial_snapshots_from_earlier_runs_are_removed() -> None:
     disk = FaultyDisk()
     disk.put(DIRECTORY / INCOMING / "0000000000000064-0000000000000003.snap", b"half")
     path = write_snapshot(DIRECTORY, disk)

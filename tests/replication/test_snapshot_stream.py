@@ -1,4 +1,4 @@
-"""Snapshots between real servers: whole or not at all, on from where it broke, at a rate, and past a purge."""
+"""Snapshot transfers between real servers are atomic, resumable and rate-limited, and they survive a purge."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def received(node: PeerNode, index: int = 100, term: int = 3) -> bytes:
     return path.read_bytes()
 
 
-async def test_a_snapshot_arrives_whole_and_the_node_is_told_behind_the_disk(tmp_path: Path) -> None:
+async def test_snapshot_is_transferred_intact_and_reported_to_receiving_node(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         sent = write_snapshot(n1.directory, n1.disk).read_bytes()
         n1.knows(n2)
@@ -55,7 +55,7 @@ async def test_a_snapshot_arrives_whole_and_the_node_is_told_behind_the_disk(tmp
         assert list((n2.directory / INCOMING).iterdir()) == []
 
 
-async def test_the_configuration_of_the_message_stands_in_for_one_that_the_file_has_not(tmp_path: Path) -> None:
+async def test_snapshot_without_membership_uses_membership_from_install_snapshot_message(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         write_snapshot(n1.directory, n1.disk, configuration=b"")
         n1.knows(n2)
@@ -64,7 +64,7 @@ async def test_the_configuration_of_the_message_stands_in_for_one_that_the_file_
         assert n2.listener.snapshots[0][1].configuration == MEMBERS
 
 
-async def test_without_a_snapshot_that_is_new_enough_nothing_is_sent(tmp_path: Path) -> None:
+async def test_snapshot_transfer_fails_when_no_snapshot_is_recent_enough(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         write_snapshot(n1.directory, n1.disk, index=50)
         n1.knows(n2)
@@ -76,7 +76,7 @@ async def test_without_a_snapshot_that_is_new_enough_nothing_is_sent(tmp_path: P
         assert n1.listener.sent == [("n2", False)]
 
 
-async def test_a_broken_stream_goes_on_where_the_file_ends(tmp_path: Path) -> None:
+async def test_interrupted_snapshot_transfer_resumes_where_received_file_ends(tmp_path: Path) -> None:
     size = 25 * CHUNK_BYTES
     async with (
         PeerNode("n1", tmp_path / "1") as n1,
@@ -92,7 +92,7 @@ async def test_a_broken_stream_goes_on_where_the_file_ends(tmp_path: Path) -> No
         assert len(sent) <= n2.receiver.bytes_received < len(sent) + 2 * CHUNK_BYTES, "the transfer began again"
 
 
-async def test_a_purge_in_the_middle_takes_the_name_and_not_the_bytes(tmp_path: Path) -> None:
+async def test_snapshot_transfer_completes_although_source_file_is_purged_midway(tmp_path: Path) -> None:
     async with (
         PeerNode("n1", tmp_path / "1") as n1,
         PeerNode("n2", tmp_path / "2") as n2,
@@ -112,7 +112,7 @@ async def test_a_purge_in_the_middle_takes_the_name_and_not_the_bytes(tmp_path: 
         assert received(n2) == sent
 
 
-async def test_transfers_together_keep_to_the_rate(tmp_path: Path) -> None:
+async def test_concurrent_snapshot_transfers_share_one_rate_limit(tmp_path: Path) -> None:
     rate, size = 8 * 1024 * 1024, 2 * 1024 * 1024
     options = QUICK._replace(snapshot_bytes_per_second=rate)
     async with (
@@ -129,12 +129,12 @@ async def test_transfers_together_keep_to_the_rate(tmp_path: Path) -> None:
         assert received(n2) == received(n3)
 
 
-def test_a_rate_of_zero_waits_for_nothing() -> None:
-    with pytest.raises(StopIteration):  # it comes to its end without giving way once
+def test_snapshot_rate_limit_of_zero_never_waits() -> None:
+    with pytest.raises(StopIteration):  # the coroutine finishes without yielding
         RateLimit(0).take(10**12).send(None)
 
 
-async def test_a_second_request_for_the_same_peer_takes_the_place_of_the_first(tmp_path: Path) -> None:
+async def test_second_snapshot_transfer_to_same_peer_replaces_first(tmp_path: Path) -> None:
     options = QUICK._replace(snapshot_bytes_per_second=1024 * 1024)
     async with PeerNode("n1", tmp_path / "1", options=options) as n1, PeerNode("n2", tmp_path / "2") as n2:
         write_snapshot(n1.directory, n1.disk, size=SIZE)
@@ -148,7 +148,7 @@ async def test_a_second_request_for_the_same_peer_takes_the_place_of_the_first(t
         assert [snapshot.term for _, snapshot in n2.listener.snapshots] == [5]
 
 
-async def test_a_transfer_to_a_peer_that_is_not_there_ends_after_some_attempts(tmp_path: Path) -> None:
+async def test_snapshot_transfer_to_unreachable_peer_fails_as_unavailable(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         write_snapshot(n1.directory, n1.disk, size=1000)
         async with PeerNode("n2", tmp_path / "2") as n2:
@@ -157,7 +157,7 @@ async def test_a_transfer_to_a_peer_that_is_not_there_ends_after_some_attempts(t
             await n1.sender.send("n2", address, wanted())
 
 
-async def test_a_transfer_to_a_peer_that_is_removed_ends_in_silence(tmp_path: Path) -> None:
+async def test_snapshot_transfer_to_removed_peer_is_cancelled_without_result(tmp_path: Path) -> None:
     options = QUICK._replace(snapshot_bytes_per_second=1024 * 1024)
     async with PeerNode("n1", tmp_path / "1", options=options) as n1, PeerNode("n2", tmp_path / "2") as n2:
         write_snapshot(n1.directory, n1.disk)
@@ -171,7 +171,7 @@ async def test_a_transfer_to_a_peer_that_is_removed_ends_in_silence(tmp_path: Pa
         assert n2.listener.snapshots == []
 
 
-async def test_a_transfer_that_is_cancelled_at_any_time_leaves_no_file_open(tmp_path: Path) -> None:
+async def test_cancelled_snapshot_transfer_leaves_no_file_open(tmp_path: Path) -> None:
     class Counting(RealDisk):
         opened = 0
 
@@ -196,7 +196,7 @@ async def test_a_transfer_that_is_cancelled_at_any_time_leaves_no_file_open(tmp_
             await until(lambda: disk.opened == 0)
 
 
-async def test_a_node_of_another_cluster_takes_no_snapshot(tmp_path: Path) -> None:
+async def test_node_of_another_cluster_rejects_snapshot(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2", cluster_id="c2") as n2:
         write_snapshot(n1.directory, n1.disk, size=1000)
         with pytest.raises(TransferFailed, match="n1 belongs to cluster c1, and n2 to c2"):
@@ -206,7 +206,7 @@ async def test_a_node_of_another_cluster_takes_no_snapshot(tmp_path: Path) -> No
 # -- damage and failing disks ------------------------------------------------------------------------------------------
 
 
-async def test_a_snapshot_that_is_damaged_at_its_source_gets_no_name_and_is_not_sent_again(tmp_path: Path) -> None:
+async def test_snapshot_corrupt_at_sender_is_not_installed_and_is_reported_unusable(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         path = write_snapshot(n1.directory, n1.disk)
         content = bytearray(path.read_bytes())
@@ -223,7 +223,7 @@ async def test_a_snapshot_that_is_damaged_at_its_source_gets_no_name_and_is_not_
         assert n2.listener.snapshots == []
 
 
-async def test_a_snapshot_whose_header_is_damaged_is_named_before_anything_is_sent(tmp_path: Path) -> None:
+async def test_snapshot_with_corrupt_header_fails_transfer_and_is_reported_unusable(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         path = write_snapshot(n1.directory, n1.disk, size=1000)
         path.write_bytes(b"\0" + path.read_bytes()[1:])
@@ -232,7 +232,7 @@ async def test_a_snapshot_whose_header_is_damaged_is_named_before_anything_is_se
         assert [useless for useless, _ in n1.useless] == [path]
 
 
-async def test_a_snapshot_that_spoils_on_its_way_is_not_held_against_its_source(tmp_path: Path) -> None:
+async def test_snapshot_corrupted_at_receiver_is_not_reported_unusable_at_sender(tmp_path: Path) -> None:
     class Spoiling(RealDisk):
         def pwritev(self, handle: int, buffers: object, offset: int) -> None:
             assert isinstance(buffers, tuple)
@@ -254,7 +254,7 @@ class BadSector(RealDisk):
         return super().pread(handle, count, offset)
 
 
-async def test_a_snapshot_that_cannot_be_read_at_its_source_is_useless(tmp_path: Path) -> None:
+async def test_snapshot_with_read_error_at_sender_is_reported_unusable(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1", disk=BadSector()) as n1, PeerNode("n2", tmp_path / "2") as n2:
         path = write_snapshot(n1.directory, n1.disk)
         with pytest.raises(TransferFailed, match="pread failed"):
@@ -263,7 +263,7 @@ async def test_a_snapshot_that_cannot_be_read_at_its_source_is_useless(tmp_path:
 
 
 class FullDisk(RealDisk):
-    """The real disk with room for so many bytes."""
+    """The real disk with room for only a given number of bytes."""
 
     def __init__(self, room: int) -> None:
         super().__init__()
@@ -277,7 +277,7 @@ class FullDisk(RealDisk):
         super().pwritev(handle, buffers, offset)
 
 
-async def test_a_full_disk_fails_the_transfer_gives_back_the_room_and_lets_the_next_one_in(tmp_path: Path) -> None:
+async def test_full_disk_fails_snapshot_transfer_frees_space_and_allows_retry(tmp_path: Path) -> None:
     full = FullDisk(2 * CHUNK_BYTES)
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2", disk=full) as n2:
         sent = write_snapshot(n1.directory, n1.disk).read_bytes()
@@ -289,7 +289,7 @@ async def test_a_full_disk_fails_the_transfer_gives_back_the_room_and_lets_the_n
         assert received(n2) == sent
 
 
-def test_a_snapshot_that_vanishes_between_listing_and_opening_is_passed_over() -> None:
+def test_snapshot_deleted_between_listing_and_opening_is_skipped() -> None:
     class Vanishing(FaultyDisk):
         def listdir(self, directory: Path) -> list[str]:
             names = super().listdir(directory)
@@ -305,7 +305,7 @@ def test_a_snapshot_that_vanishes_between_listing_and_opening_is_passed_over() -
     disk.close(opened.handle)
 
 
-async def test_garbage_on_the_stream_is_refused_with_a_status(tmp_path: Path) -> None:
+async def test_malformed_snapshot_stream_is_rejected_with_failed_precondition(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2:
         chunk = raft_pb2.TransferSnapshotRequest(chunk=raft_pb2.SnapshotChunk(content=b"abc")).SerializeToString()
         for first in (b"\xff\xff", b"", chunk):

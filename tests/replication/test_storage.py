@@ -1,4 +1,4 @@
-"""The log as records on disk: what comes back after a restart, and what is refused."""
+"""The Raft log as WAL records: what is recovered after a restart, and what is reported as damage."""
 
 from __future__ import annotations
 
@@ -60,18 +60,20 @@ def records(*groups: list[WalRecord]) -> FaultyDisk:
 
 
 @given(term=NUMBERS, index=NUMBERS, kind=st.integers(0, 255), stamp_ms=NUMBERS, payload=st.binary(max_size=100))
-def test_an_entry_comes_back_as_it_was(term: int, index: int, kind: int, stamp_ms: int, payload: bytes) -> None:
+def test_log_entry_round_trips_through_wal_record(
+    term: int, index: int, kind: int, stamp_ms: int, payload: bytes
+) -> None:
     before = Entry(term, index, kind, stamp_ms, payload)
     assert decode_entry(encode_entry(before)) == before
 
 
 @given(term=st.integers(0, 2**63 - 1), vote=texts(20), quarantined=st.booleans(), index=NUMBERS)
-def test_a_hard_state_comes_back_as_it_was(term: int, vote: str, quarantined: bool, index: int) -> None:
+def test_hard_state_round_trips_through_wal_record(term: int, vote: str, quarantined: bool, index: int) -> None:
     before = HardState(term, vote, quarantined)
     assert decode_hard_state(encode_hard_state(before, index)) == before
 
 
-def test_every_record_can_be_shown_to_people() -> None:
+def test_every_wal_record_kind_decodes_to_readable_form() -> None:
     assert decode_record(encode_entry(Entry(2, 5, 0, 9, b""))) == LogEntry("noop", 5, 2, 9, b"")
     assert decode_record(encode_entry(Entry(2, 5, 1, 9, b"x"))) == LogEntry("commands", 5, 2, 9, b"x")
     assert decode_record(encode_entry(Entry(2, 5, 77, 9, b"x"))).kind == "kind-77"
@@ -82,11 +84,11 @@ def test_every_record_can_be_shown_to_people() -> None:
     assert decode_record(WalRecord(9, 5, b"?")) == LogEntry("record-9", 5, 0, 0, b"?")
 
 
-def test_an_empty_log_ends_where_its_snapshot_does() -> None:
+def test_recovery_of_empty_wal_returns_index_and_term_zero() -> None:
     assert opened(FaultyDisk()).recover(0, 0) == LogEnd(0, 0, HardState(0, ""), term_runs=((0, 0),))
 
 
-def test_a_restart_finds_the_end_the_last_hard_state_and_the_latest_stamp() -> None:
+def test_wal_recovery_returns_last_index_hard_state_and_latest_timestamp() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(HardState(1, "n1"), [entry(1)], 0, 1)
@@ -98,7 +100,7 @@ def test_a_restart_finds_the_end_the_last_hard_state_and_the_latest_stamp() -> N
     assert [found.index for found in again.entries(1, 3)] == [1, 2, 3]
 
 
-def test_a_hard_state_without_entries_is_durable_by_itself() -> None:
+def test_hard_state_written_without_entries_survives_power_loss() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(HardState(7, "n1"), [], 0, 1)
@@ -106,12 +108,12 @@ def test_a_hard_state_without_entries_is_durable_by_itself() -> None:
     assert opened(disk.after_power_cut()).recover(0, 0).hard_state == HardState(7, "n1")
 
 
-def test_the_term_is_never_below_that_of_the_last_entry() -> None:
+def test_recovered_term_is_never_below_term_of_last_entry() -> None:
     storage = opened(written([entry(1, term=6)]))
     assert storage.recover(0, 0).hard_state == HardState(6, "")
 
 
-def test_a_snapshot_stands_in_for_what_is_before_it() -> None:
+def test_wal_recovery_ends_at_later_of_snapshot_and_last_entry() -> None:
     storage = opened(written([entry(index) for index in range(1, 6)]))
     assert storage.recover(3, 1)[:2] == (5, 1)
     assert opened(written([entry(1)])).recover(9, 4) == LogEnd(
@@ -119,19 +121,19 @@ def test_a_snapshot_stands_in_for_what_is_before_it() -> None:
     )
 
 
-def test_a_gap_between_snapshot_and_log_is_damage() -> None:
+def test_wal_recovery_reports_gap_in_log_indexes_as_corruption() -> None:
     storage = opened(gap_after_2())
     with pytest.raises(Damaged, match="continues at index 5, but snapshot and log end at 2"):
         storage.recover(0, 0)
 
 
-def test_a_snapshot_over_the_gap_closes_it() -> None:
+def test_wal_recovery_accepts_gap_covered_by_snapshot() -> None:
     storage = opened(gap_after_2())
     assert storage.recover(4, 1)[:2] == (6, 1)
     assert [found.index for found in storage.entries(5, 6)] == [5, 6]
 
 
-def test_a_purged_log_without_its_snapshot_is_damage_and_not_an_empty_node() -> None:
+def test_wal_recovery_reports_purged_log_without_snapshot_as_corruption() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     for index in range(1, 100):
@@ -145,7 +147,7 @@ def test_a_purged_log_without_its_snapshot_is_damage_and_not_an_empty_node() -> 
     assert again.recover(90, 1).last_index == 99
 
 
-def test_replaced_entries_do_not_come_back() -> None:
+def test_overwritten_log_entries_do_not_reappear_after_restart() -> None:
     old = [entry(index, term=1) for index in range(1, 8)]
     new = [entry(index, term=2) for index in range(4, 7)]
     storage = opened(written(old, new))
@@ -154,7 +156,7 @@ def test_replaced_entries_do_not_come_back() -> None:
     assert list(storage.entries(5, 5)) == [new[1]]
 
 
-def test_entries_replaced_in_this_run_do_not_come_back_either() -> None:
+def test_overwritten_log_entries_are_not_returned_before_restart() -> None:
     old = [entry(index, term=1) for index in range(1, 6)]
     new = [entry(2, term=3)]
     storage = opened(written(old))
@@ -166,7 +168,7 @@ def test_entries_replaced_in_this_run_do_not_come_back_either() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 12), st.integers(1, 5)), min_size=1, max_size=12))
-def test_the_log_reads_back_as_the_list_that_replacing_makes(steps: list[tuple[int, int]]) -> None:
+def test_recovered_log_matches_list_model_after_random_overwrites(steps: list[tuple[int, int]]) -> None:
     model: list[Entry] = []
     groups: list[list[Entry]] = []
     for term, (start, count) in enumerate(steps, 1):
@@ -196,7 +198,7 @@ def restart(index: int, term: int) -> WalRecord:
     return record
 
 
-def test_an_entry_that_was_replaced_and_put_back_comes_once() -> None:
+def test_log_entry_overwritten_and_restored_is_read_once() -> None:
     first = [entry(index, term=1) for index in range(1, 6)]
     storage = opened(written(first, [entry(2, term=2)], first[1:4], [entry(5, term=4)]))
     end = storage.recover(0, 0)
@@ -204,7 +206,7 @@ def test_an_entry_that_was_replaced_and_put_back_comes_once() -> None:
     assert list(storage.entries(1, 5)) == [*first[:4], entry(5, term=4)]
 
 
-def test_an_entry_that_is_gone_is_damage_and_not_skipped() -> None:
+def test_reading_missing_log_entry_reports_corruption() -> None:
     disk = gap_after_2()
     storage = opened(disk)
     storage.recover(4, 1)
@@ -212,7 +214,7 @@ def test_an_entry_that_is_gone_is_damage_and_not_skipped() -> None:
         list(storage.entries(2, 6))
 
 
-def test_entries_that_the_disk_has_not_got_yet_are_left_out() -> None:
+def test_log_read_omits_entries_not_yet_written_to_disk() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(None, [entry(1), entry(2)], 0, 1)
@@ -221,7 +223,7 @@ def test_entries_that_the_disk_has_not_got_yet_are_left_out() -> None:
     assert [found.index for found in storage.entries(1, 3)] == [1, 2]
 
 
-def test_what_was_known_to_be_committed_is_known_after_a_restart() -> None:
+def test_commit_index_is_recovered_from_wal_after_restart() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(None, [entry(1), entry(2), entry(3)], 0, 1)
@@ -234,7 +236,7 @@ def test_what_was_known_to_be_committed_is_known_after_a_restart() -> None:
     assert marks == [3], "a mark that says nothing new is not written"
 
 
-def test_a_commit_mark_outlives_the_segment_that_it_was_written_in() -> None:
+def test_commit_record_survives_purge_of_its_wal_segment() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     for index in range(1, 100):
@@ -245,13 +247,13 @@ def test_a_commit_mark_outlives_the_segment_that_it_was_written_in() -> None:
     assert any(record.kind == COMMIT_RECORD for record in storage.wal.records(0))
 
 
-def test_a_log_that_ends_before_what_was_committed_is_damage() -> None:
+def test_wal_recovery_reports_log_ending_before_commit_index_as_corruption() -> None:
     storage = opened(records([encode_entry(entry(1)), WalRecord(COMMIT_RECORD, 3, b"")]))
     with pytest.raises(Damaged, match="up to 3 were committed, but the log ends at 1"):
         storage.recover(0, 0)
 
 
-def test_the_log_goes_on_behind_a_received_snapshot() -> None:
+def test_wal_continues_after_received_snapshot_and_recovery_requires_that_snapshot() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(None, [entry(index) for index in range(1, 51)], 0, 1)
@@ -269,7 +271,7 @@ def test_the_log_goes_on_behind_a_received_snapshot() -> None:
 RUNS_BEHIND_80 = ((80, 3), (82, 4))
 
 
-def test_entries_of_before_a_received_snapshot_are_void_though_their_index_is_behind_it() -> None:
+def test_received_snapshot_discards_existing_entries_even_with_higher_index() -> None:
     storage = opened(written([entry(index, term=3) for index in range(1, 101)]))
     storage.recover(0, 0)
     storage.restart(80, 2)
@@ -283,13 +285,13 @@ def test_entries_of_before_a_received_snapshot_are_void_though_their_index_is_be
 
 
 @pytest.mark.parametrize(("snapshot_term", "kept"), [(3, 100), (2, 80), (4, 80)])
-def test_a_crash_before_the_restart_was_written_voids_a_log_of_another_term(snapshot_term: int, kept: int) -> None:
+def test_wal_recovery_discards_entries_that_conflict_with_snapshot_term(snapshot_term: int, kept: int) -> None:
     storage = opened(written([entry(index, term=3) for index in range(1, 101)]))
     assert storage.recover(80, snapshot_term).last_index == kept
     assert storage.recover(80, snapshot_term).last_term == snapshot_term
 
 
-def test_the_terms_of_entries_before_the_snapshot_are_told_while_the_log_has_them() -> None:
+def test_wal_recovery_returns_terms_of_retained_entries_before_snapshot() -> None:
     log = [entry(index, term=index // 10) for index in range(10, 100)]
     disk = records([encode_entry(found) for found in log])
     assert opened(disk).recover(40, 4).term_runs == tuple((index, index // 10) for index in range(10, 100, 10))
@@ -298,7 +300,7 @@ def test_the_terms_of_entries_before_the_snapshot_are_told_while_the_log_has_the
     assert opened(disk).recover(9, 2) == LogEnd(9, 2, HardState(2, ""), 1099, 9, ((9, 2),))
 
 
-def test_a_restart_outlives_the_segment_that_it_was_written_in() -> None:
+def test_log_started_from_received_snapshot_recovers_after_its_first_segment_is_purged() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.restart(10, 1)
@@ -311,13 +313,13 @@ def test_a_restart_outlives_the_segment_that_it_was_written_in() -> None:
     assert [found.index for found in again.entries(91, 99)] == list(range(91, 100))
 
 
-def test_a_replaced_tail_is_void_though_a_snapshot_stands_over_the_place() -> None:
+def test_overwritten_log_tail_stays_discarded_when_snapshot_covers_overwrite() -> None:
     old = [entry(index, term=1) for index in range(1, 121)]
     new = [entry(index, term=2) for index in range(90, 111)]
     assert opened(written(old, new)).recover(110, 2)[:2] == (110, 2)
 
 
-def test_changes_of_members_behind_the_snapshot_are_reported() -> None:
+def test_wal_recovery_returns_membership_changes_after_snapshot() -> None:
     changes = [entry(index)._replace(kind=EntryKind.CONFIGURATION) for index in (2, 4, 6)]
     log = [entry(1), changes[0], entry(3), changes[1], entry(5), changes[2]]
     assert opened(written(log)).recover(2, 1).configurations == (changes[1], changes[2])
@@ -325,7 +327,7 @@ def test_changes_of_members_behind_the_snapshot_are_reported() -> None:
     assert opened(written(log)).recover(4, 7).configurations == ()
 
 
-def test_bytes_from_an_index_on_shrink_as_it_grows() -> None:
+def test_log_size_from_given_index_shrinks_as_index_grows() -> None:
     storage = opened(FaultyDisk())
     for index in range(1, 100):
         storage.append(None, [entry(index, size=8000)], 0, 0)
@@ -335,6 +337,6 @@ def test_bytes_from_an_index_on_shrink_as_it_grows() -> None:
     assert sizes[0] > 99 * 8000 > sizes[1] > sizes[2] > 8000
 
 
-def test_records_are_entries_of_the_write_ahead_log() -> None:
+def test_log_entries_are_stored_as_wal_entry_records() -> None:
     storage = opened(written([entry(1), entry(2)]))
     assert [record.kind for record in storage.wal.records(0)] == [ENTRY_RECORD, ENTRY_RECORD]

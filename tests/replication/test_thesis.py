@@ -1,6 +1,6 @@
 """The claims of section 5 of the Raft paper ("In Search of an Understandable Consensus Algorithm"), one test each.
 
-The shipped core is asked without pre-vote and CheckQuorum, which the paper's section 5 does not have.
+The production core runs here without pre-vote and CheckQuorum, which the paper's section 5 does not have.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ ROUNDS = 300
 # -- section 5.1: terms ------------------------------------------------------------------------------------------------
 
 
-def test_a_follower_takes_over_a_later_term() -> None:
+def test_follower_adopts_higher_term() -> None:
     """Section 5.1: a server whose current term is smaller than another's updates it to the larger value."""
     raft = node(term=1)
     raft.step("n2", AppendEntries(2, 0, 0, 0, [], 0))
@@ -86,7 +86,7 @@ def test_a_message_of_an_earlier_term_is_rejected() -> None:
 # -- section 5.2: leader election --------------------------------------------------------------------------------------
 
 
-def test_a_server_starts_as_a_follower() -> None:
+def test_raft_node_starts_as_follower_with_stored_term_and_vote() -> None:
     """Section 5.2: when servers start up, they begin as followers, in the term that they have stored."""
     raft = node(term=4, vote="n2")
     assert (raft.role, raft.term, raft.vote, raft.leader) == (Role.FOLLOWER, 4, "n2", None)
@@ -103,9 +103,9 @@ def test_a_leader_sends_heartbeats_to_all_followers() -> None:
     assert turn(raft) == [("n2", Heartbeat(1, 1, 0, 1)), ("n3", Heartbeat(1, 1, 0, 1))]
 
 
-def test_a_follower_that_hears_nothing_begins_an_election() -> None:
-    """Section 5.2: over an election timeout without communication a follower counts up its term, becomes a candidate,
-    votes for itself, and asks all others for their vote in parallel."""
+def test_follower_starts_election_after_election_timeout() -> None:
+    """Section 5.2: after an election timeout without messages, a follower increments its term, becomes a candidate,
+    votes for itself, and requests votes from all others in parallel."""
     raft = node(term=1)
     raft.step("n2", Heartbeat(1, 0, 0))
     turn(raft)
@@ -116,7 +116,7 @@ def test_a_follower_that_hears_nothing_begins_an_election() -> None:
 
 
 def test_a_candidate_that_is_not_elected_begins_another_election() -> None:
-    """Section 5.2: a candidate that obtains no majority times out, counts up its term and asks again."""
+    """Section 5.2: a candidate that obtains no majority times out, increments its term and requests votes again."""
     raft = candidate(node())
     ticks_until_term_grows(raft)
     assert (raft.role, raft.term, raft.vote) == (Role.CANDIDATE, 2, "n1")
@@ -143,7 +143,7 @@ def test_a_candidate_that_is_not_elected_begins_another_election() -> None:
     ],
 )
 def test_a_majority_of_votes_wins_an_election(size: int, votes: dict[str, bool], role: Role) -> None:
-    """Section 5.2: a candidate wins with the votes of a majority in its term; it loses, or nobody is elected yet."""
+    """Section 5.2: a candidate wins with a majority of votes in its term. Otherwise it loses or keeps waiting."""
     raft = candidate(node(size=size))
     for peer, granted in votes.items():
         raft.step(peer, VoteReply(1, granted, False))
@@ -178,7 +178,7 @@ def test_a_candidate_follows_the_leader_of_its_term_or_a_later_one(term: int) ->
 
 
 def test_followers_draw_their_election_timeouts_at_random() -> None:
-    """Section 5.2: election timeouts are chosen randomly from a fixed interval, each value of it sooner or later."""
+    """Section 5.2: election timeouts are chosen randomly from a fixed interval, and every value in it occurs."""
     rng = random.Random(5).randrange
     drawn = set()
     for _ in range(ROUNDS * 2):
@@ -243,7 +243,7 @@ def test_a_leader_appends_a_command_and_sends_it_to_all_others() -> None:
     assert ready.messages == [("n2", sent), ("n3", sent)]
 
 
-def test_a_leader_applies_what_is_safely_replicated_and_tells_the_others() -> None:
+def test_leader_applies_replicated_entry_and_sends_commit_index_to_followers() -> None:
     """Section 5.3: the leader applies a safely replicated entry, and includes the highest index that it knows to be
     committed in later messages, so that the others find out."""
     raft = established(node())
@@ -303,11 +303,11 @@ def test_committing_an_entry_commits_all_before_it(terms: list[int]) -> None:
         ([1, 1, 1], 1, [1], 3, [1, 1]),
     ],
 )
-def test_a_follower_applies_what_it_learns_to_be_committed(
+def test_follower_applies_entries_up_to_commit_index_of_leader(
     own: list[int], previous: int, sent: list[int], commit_index: int, applied: list[int]
 ) -> None:
-    """Section 5.3: a follower that learns that an entry is committed applies it, in log order; never more than what it
-    is known to have in common with the leader (figure 2: the smaller of the leader's commit index and the last new
+    """Section 5.3: a follower that learns that an entry is committed applies it, in log order. It applies only entries
+    that are known to match the leader's (figure 2: the smaller of the leader's commit index and the last new
     entry)."""
     raft = node(terms=own, term=2)
     raft.step("n2", AppendEntries(2, previous, int(previous > 0), commit_index, entries(sent, previous + 1), 0))
@@ -319,10 +319,10 @@ def test_a_follower_applies_what_it_learns_to_be_committed(
     ("previous_index", "previous_term", "hint"),
     [(0, 0, None), (1, 1, None), (2, 2, None), (2, 1, (1, 1)), (3, 3, (2, 2)), (3, 1, (1, 1))],
 )
-def test_a_follower_refuses_entries_that_do_not_follow_its_own(
+def test_follower_rejects_append_when_previous_index_and_term_do_not_match(
     previous_index: int, previous_term: int, hint: tuple[int, int] | None
 ) -> None:
-    """Section 5.3: without an entry of the same index and term as the one that precedes, new entries are refused."""
+    """Section 5.3: a follower rejects new entries unless its log has the index and term of the preceding entry."""
     raft = node(terms=[1, 2], term=2, committed=1)
     raft.step("n2", AppendEntries(2, previous_index, previous_term, 0, [], 0))
     (answer,) = turn(raft)
@@ -343,11 +343,11 @@ def test_a_follower_refuses_entries_that_do_not_follow_its_own(
         ((0, 0), [1, 2, 2], [1, 2, 2], [2]),
     ],
 )
-def test_a_follower_replaces_what_conflicts_and_appends_what_is_new(
+def test_follower_overwrites_conflicting_entries_and_appends_new_ones(
     previous: tuple[int, int], sent: list[int], kept: list[int], stored: list[int]
 ) -> None:
-    """Section 5.3: a follower deletes a conflicting entry and all that follow it, appends what is not in its log, and
-    stores it; what follows without a conflict stays."""
+    """Section 5.3: a follower deletes a conflicting entry and all that follow it, then appends and stores the entries
+    that it lacks. If there is no conflict, its later entries stay."""
     raft = node(terms=[1, 2], term=4)
     raft.step("n2", AppendEntries(4, *previous, 0, entries(sent, first=previous[0] + 1), 0))
     assert [entry.term for entry in log_of(raft)] == kept
@@ -367,7 +367,7 @@ FIGURE_7 = {
 
 
 @pytest.mark.parametrize("case", FIGURE_7)
-def test_a_leader_brings_the_logs_of_its_followers_in_line_with_its_own(case: str) -> None:
+def test_leader_repairs_diverging_follower_log_to_match_its_own(case: str) -> None:
     """Section 5.3, figure 7: the leader finds the latest position where the logs agree and sends all that follows."""
     ahead = node("n1", terms=[1, 1, 1, 4, 4, 5, 5, 6, 6, 6], term=7)
     behind = node("n2", terms=FIGURE_7[case], term=7)
@@ -392,7 +392,7 @@ def test_a_leader_brings_the_logs_of_its_followers_in_line_with_its_own(case: st
 
 
 @pytest.mark.parametrize(("terms", "term"), [([1], 2), ([1, 2], 3)])
-def test_a_vote_request_tells_about_the_log_of_the_candidate(terms: list[int], term: int) -> None:
+def test_vote_request_carries_last_index_and_term_of_candidate(terms: list[int], term: int) -> None:
     """Section 5.4.1: the RequestVote RPC includes the index and term of the candidate's last entry."""
     raft = node()
     raft.step("n2", AppendEntries(term - 1, 0, 0, 0, entries(terms), 0))
@@ -416,7 +416,7 @@ def test_a_vote_request_tells_about_the_log_of_the_candidate(terms: list[int], t
         ([1, 2], 1, 1, False),
     ],
 )
-def test_a_voter_denies_its_vote_to_a_log_that_is_less_complete(
+def test_voter_rejects_candidate_whose_log_is_less_up_to_date(
     terms: list[int], last_index: int, last_term: int, granted: bool
 ) -> None:
     """Section 5.4.1: the later last term is more up to date; with the same last term, the longer log is."""
@@ -426,7 +426,7 @@ def test_a_voter_denies_its_vote_to_a_log_that_is_less_complete(
 
 
 @pytest.mark.parametrize(("index", "committed"), [(1, 0), (2, 0), (3, 3)])
-def test_only_entries_of_the_leaders_term_are_committed_by_counting(index: int, committed: int) -> None:
+def test_only_entries_of_current_term_are_committed_by_counting_replicas(index: int, committed: int) -> None:
     """Section 5.4.2, figure 8: an entry of an earlier term is not committed by counting replicas, however many."""
     raft = leader(node(terms=[1, 2], term=2))
     assert raft.term == 3

@@ -1,4 +1,4 @@
-"""What the peer port holds for a caller without the cluster secret, for every method of the service."""
+"""The resources that a caller without the cluster secret can occupy on the peer port, for every RPC."""
 
 import asyncio
 from contextlib import AsyncExitStack, closing
@@ -26,7 +26,7 @@ Code = grpc.StatusCode
 
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.usefixtures("each_transport")
-async def test_a_large_request_is_not_received(tmp_path, monkeypatch, method):
+async def test_peer_port_rejects_large_unauthenticated_request_without_reading_it_all(tmp_path, monkeypatch, method):
     monkeypatch.setattr(peer_servicer, "REFUSAL_SECONDS", 0.02)
     options = QUICK._replace(read_ahead_bytes=256 << 10)
     async with (
@@ -44,7 +44,7 @@ async def test_a_large_request_is_not_received(tmp_path, monkeypatch, method):
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_an_unfinished_call_is_ended(tmp_path, monkeypatch):
+async def test_peer_port_ends_unauthenticated_call_that_sends_no_request(tmp_path, monkeypatch):
     monkeypatch.setattr(peer_servicer, "GREETING_SECONDS", 0.05)
     async with PeerNode("n1", tmp_path, secret=SECRET) as node, grpc.aio.insecure_channel(node.address) as channel:
         calls = [channel.stream_stream(method)() for method in METHODS]
@@ -53,7 +53,7 @@ async def test_an_unfinished_call_is_ended(tmp_path, monkeypatch):
 
 
 @pytest.mark.usefixtures("each_transport")
-async def test_unfinished_calls_give_way_to_a_peer(tmp_path, monkeypatch):
+async def test_pending_unauthenticated_calls_do_not_block_authenticated_peer(tmp_path, monkeypatch):
     monkeypatch.setattr(peer_servicer, "UNAUTHENTICATED_MAX", 2)
     monkeypatch.setattr(peer_servicer, "GREETING_SECONDS", 10 * WAIT_SECONDS)
     monkeypatch.setattr(peer_servicer, "REFUSAL_SECONDS", 10 * WAIT_SECONDS)
@@ -67,7 +67,7 @@ async def test_unfinished_calls_give_way_to_a_peer(tmp_path, monkeypatch):
 
 
 @NEEDS_COMPILED
-async def test_idle_connections_give_way_to_a_peer_and_displace_none(tmp_path):
+async def test_idle_unauthenticated_connections_neither_block_nor_evict_peers(tmp_path):
     async with (
         PeerNode("n1", tmp_path / "1", secret=SECRET) as n1,
         PeerNode("n2", tmp_path / "2", secret=SECRET, options=QUICK._replace(connections_max=3)) as n2,
@@ -85,7 +85,7 @@ async def test_idle_connections_give_way_to_a_peer_and_displace_none(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
-async def test_a_connection_that_only_answers_pings_is_closed_and_a_link_is_not(tmp_path):
+async def test_peer_port_closes_idle_unauthenticated_connection_but_keeps_peer_link(tmp_path):
     async with (
         PeerNode("n1", tmp_path / "1", secret=SECRET) as n1,
         PeerNode("n2", tmp_path / "2", secret=SECRET, options=QUICK._replace(greeting_seconds_max=1)) as n2,
@@ -98,7 +98,7 @@ async def test_a_connection_that_only_answers_pings_is_closed_and_a_link_is_not(
         assert n1.peers.links["n2"].counts.losses == 0
 
 
-def test_the_challenges_of_one_host_do_not_displace_that_of_another(monkeypatch):
+def test_challenge_flood_from_one_host_does_not_evict_nonce_of_another(monkeypatch):
     monkeypatch.setattr(peer_secret, "ISSUED_MAX", 4)
     secret = ClusterSecret(SECRET)
     nonce = secret.challenge("n2", bytes(NONCE_BYTES), "peer")
@@ -108,7 +108,7 @@ def test_the_challenges_of_one_host_do_not_displace_that_of_another(monkeypatch)
         secret.accept(((NONCE_KEY, nonce), (PROOF_KEY, b"")))
 
 
-def test_the_oldest_of_the_busiest_host_is_closed():
+def test_unauthenticated_connection_limit_closes_oldest_of_host_with_most():
     closed = []
     held = Unauthenticated(closed.append)
     for name in ("a1", "b1", "b2", "b3", "c1"):

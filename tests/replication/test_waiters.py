@@ -1,4 +1,4 @@
-"""What becomes of proposals whose leader is gone: certain where it can be, and told once."""
+"""Proposals of a deposed leader get a definite outcome where possible, and each outcome is reported once."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def entry(index: int, term: int) -> Entry:
 
 
 def displaced(*proposals: tuple[int, int]) -> Proposals:
-    """Return displaced proposals (index, term), each with its place as the batch."""
+    """Return the proposals of a deposed leader. Each is given as (index, term), which also serves as its batch."""
     waiting = Proposals()
     for term in sorted({term for _, term in proposals}):
         waiting.current.extend((index, term, 1, (index, term)) for index, of_term in proposals if of_term == term)
@@ -25,7 +25,7 @@ def fates(refused: list[Refusal]) -> list[tuple[object, str]]:
     return [(refusal.batch, type(refusal.error).__name__) for refusal in refused]
 
 
-def test_the_own_entry_is_given_back() -> None:
+def test_proposal_of_deposed_leader_is_resolved_when_its_entry_is_applied() -> None:
     waiting = displaced((5, 2), (6, 2))
     own, refused = waiting.settle(entry(5, 2))
     assert own is not None
@@ -34,14 +34,14 @@ def test_the_own_entry_is_given_back() -> None:
     assert len(waiting) == 1
 
 
-def test_an_entry_before_them_of_the_same_leadership_says_nothing() -> None:
+def test_earlier_entry_of_same_or_older_term_leaves_proposals_pending() -> None:
     waiting = displaced((5, 2), (6, 2))
     assert waiting.settle(entry(4, 2)) == (None, [])
     assert waiting.settle(entry(4, 1)) == (None, [])
     assert len(waiting) == 2
 
 
-def test_another_entry_in_the_place_disproves_it_and_all_after_it_of_that_leadership() -> None:
+def test_conflicting_entry_fails_proposal_and_later_ones_of_its_term_as_not_applied() -> None:
     waiting = displaced((5, 2), (6, 2), (7, 2))
     own, refused = waiting.settle(entry(5, 3))
     assert own is None
@@ -49,7 +49,7 @@ def test_another_entry_in_the_place_disproves_it_and_all_after_it_of_that_leader
     assert not waiting.are_displaced
 
 
-def test_an_entry_of_a_later_term_before_them_disproves_them() -> None:
+def test_earlier_entry_of_higher_term_fails_pending_proposals_as_not_applied() -> None:
     waiting = displaced((5, 2), (6, 2), (4, 4))
     assert fates(waiting.settle(entry(3, 3))[1]) == [((5, 2), "NotApplied"), ((6, 2), "NotApplied")]
     own, refused = waiting.settle(entry(4, 4))
@@ -57,7 +57,7 @@ def test_an_entry_of_a_later_term_before_them_disproves_them() -> None:
     assert refused == []
 
 
-def test_an_older_entry_in_the_place_disproves_only_that_leadership() -> None:
+def test_applied_entry_of_older_term_fails_only_newer_proposal_at_same_index() -> None:
     waiting = displaced((5, 2), (5, 4))
     own, refused = waiting.settle(entry(5, 2))
     assert own is not None
@@ -65,13 +65,13 @@ def test_an_older_entry_in_the_place_disproves_only_that_leadership() -> None:
     assert fates(refused) == [((5, 4), "NotApplied")]
 
 
-def test_a_snapshot_leaves_the_outcome_open_up_to_its_index() -> None:
+def test_snapshot_makes_outcome_of_proposals_up_to_its_index_unknown() -> None:
     waiting = displaced((5, 2), (8, 2), (9, 3))
     assert fates(waiting.passed_by_snapshot(7, 3)) == [((5, 2), "OutcomeUnknown"), ((8, 2), "NotApplied")]
     assert len(waiting) == 1
 
 
-def test_time_leaves_the_outcome_open() -> None:
+def test_proposal_of_deposed_leader_times_out_as_outcome_unknown() -> None:
     waiting = displaced((5, 2))
     waiting.current.append((9, 4, 1, "later"))
     waiting.displace(200)
@@ -80,7 +80,7 @@ def test_time_leaves_the_outcome_open() -> None:
     assert fates(waiting.expired(200)) == [("later", "OutcomeUnknown")]
 
 
-def test_whatever_log_is_applied_each_proposal_gets_the_fate_that_it_shows() -> None:
+def test_outcomes_of_pending_proposals_match_randomly_generated_applied_log() -> None:
     for seed in range(300):
         rng = random.Random(seed)
         log: list[Entry] = []
@@ -112,7 +112,7 @@ def test_whatever_log_is_applied_each_proposal_gets_the_fate_that_it_shows() -> 
                 assert fate in ("open", "NotApplied"), (seed, place)
 
 
-def test_reads_come_in_order_each_when_its_index_is_applied() -> None:
+def test_confirmed_reads_are_released_in_order_once_their_index_is_applied() -> None:
     reads = Reads()
     numbers = [reads.add(name) for name in "abcd"]
     assert reads.take(100) == []

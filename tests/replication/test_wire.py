@@ -1,4 +1,4 @@
-"""Messages as bytes: what goes in comes out, and what was never put in is refused by name."""
+"""The wire format of Raft messages: valid requests round-trip, and invalid ones are rejected with a reason."""
 
 from __future__ import annotations
 
@@ -75,33 +75,37 @@ def append(*payloads: bytes, previous: int = 9) -> AppendEntries:
 
 
 @given(st.lists(MESSAGES, max_size=6), DIGESTS)
-def test_a_request_gives_back_the_messages_it_was_made_of(messages: list[Message], digest: StateDigest | None) -> None:
+def test_raft_messages_round_trip_through_wire_encoding(messages: list[Message], digest: StateDigest | None) -> None:
     decoded = decode_request(encode_request(messages, digest))
     assert decoded == Batch(messages, digest)
     assert [type(message) for message in decoded.messages] == [type(message) for message in messages]
 
 
 @given(st.lists(MESSAGES, min_size=1, max_size=6))
-def test_a_request_is_never_longer_than_its_messages_were_counted(messages: list[Message]) -> None:
+def test_encoded_peer_request_never_exceeds_its_size_estimate(messages: list[Message]) -> None:
     # The tag and length of the payloads come once a request; a message's reserve covers them.
     assert len(encode_request(messages)) <= sum(map(size_bytes, messages)) + ENTRY_BYTES
 
 
 @given(st.lists(MESSAGES, max_size=6), DIGESTS)
-def test_payloads_are_read_wherever_protobuf_puts_them(messages: list[Message], digest: StateDigest | None) -> None:
+def test_peer_request_decodes_after_protobuf_reorders_its_fields(
+    messages: list[Message], digest: StateDigest | None
+) -> None:
     raw = encode_request(messages, digest)
     anywhere = raft_pb2.ExchangeRequest.FromString(raw).SerializeToString()
     assert decode_request(anywhere) == Batch(messages, digest)
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_are_a_request_or_refused(content: bytes) -> None:
+def test_decoding_random_bytes_as_peer_request_raises_only_wire_error(content: bytes) -> None:
     with suppress(WireError):
         decode_request(content)
 
 
 @given(st.lists(MESSAGES, min_size=1, max_size=3), st.data())
-def test_a_request_with_changed_bytes_is_a_request_or_refused(messages: list[Message], choice: st.DataObject) -> None:
+def test_corrupted_peer_request_decodes_to_valid_messages_or_is_rejected(
+    messages: list[Message], choice: st.DataObject
+) -> None:
     raw = bytearray(encode_request(messages, StateDigest(7, 8)))
     for _ in range(choice.draw(st.integers(1, 4))):
         raw[choice.draw(st.integers(0, len(raw) - 1))] = choice.draw(st.integers(0, 255))
@@ -118,7 +122,7 @@ def test_a_request_with_changed_bytes_is_a_request_or_refused(messages: list[Mes
             assert {item.kind for item in message.entries} <= set(range(KIND_COUNT))
 
 
-def test_a_request_cut_at_any_byte_is_refused_or_says_less() -> None:
+def test_truncated_peer_request_is_rejected_or_has_fewer_messages() -> None:
     messages: list[Message] = [append(b"first", b"second"), Heartbeat(3, 9, 5)]
     raw = encode_request(messages)
     for cut in range(len(raw)):
@@ -163,36 +167,36 @@ def changed(raw: bytes, change: str) -> bytes:
         ("m.request_vote.last_index = 2**63; r.payloads = b''", "the index"),
     ],
 )
-def test_an_unlawful_request_is_refused_by_what_is_wrong(change: str, says: str) -> None:
+def test_peer_request_with_invalid_field_is_rejected_with_specific_error(change: str, says: str) -> None:
     raw = changed(encode_request([append(b"first", b"second")]), change)
     with pytest.raises(WireError, match=says):
         decode_request(raw)
 
 
-def test_a_heartbeat_of_a_version_that_does_not_tell_the_leaders_commit_index_is_understood() -> None:
+def test_heartbeat_of_older_version_without_leader_commit_field_is_decoded() -> None:
     raw = changed(encode_request([Heartbeat(3, 9, 5, 11)]), "m.heartbeat.ClearField('leader_commit')")
     assert decode_request(raw).messages == [Heartbeat(3, 9, 5)]
 
 
-def test_payloads_that_lie_about_their_length_are_refused_before_anything_is_copied() -> None:
+def test_peer_request_with_wrong_payload_length_is_rejected() -> None:
     for raw in (b"\x22", b"\x22\xff", b"\x22" + b"\xff" * 12, b"\x22\xff\xff\xff\xff\x7f" + b"x" * 8, b"\x22\x05abcd"):
         with pytest.raises(WireError):
             decode_request(raw)
 
 
-def test_payloads_in_two_places_are_refused() -> None:
+def test_peer_request_with_two_payload_fields_is_rejected() -> None:
     raw = encode_request([append(b"first", b"second")])
     twice = raw + raft_pb2.ExchangeRequest(payloads=b"third").SerializeToString()
     with pytest.raises(WireError, match="two payload fields"):
         decode_request(twice)
 
 
-def test_a_snapshot_does_not_travel_as_a_message() -> None:
+def test_install_snapshot_cannot_be_encoded_as_plain_raft_message() -> None:
     with pytest.raises(TypeError, match="InstallSnapshot"):
         encode_request([InstallSnapshot(1, 2, 1, Configuration(("n1",)))])
 
 
-def test_an_entry_is_copied_once_out_of_the_request_and_shares_nothing_with_it() -> None:
+def test_large_entry_payload_appears_once_at_start_of_peer_request() -> None:
     payload = bytes(range(256)) * 4096
     raw = encode_request([append(payload)])
     assert raw.count(payload) == 1

@@ -1,4 +1,4 @@
-"""The compiled wire format gives the bytes and the messages that protobuf gives, or leaves a request to it."""
+"""The compiled wire codec gives the same bytes and messages as protobuf, or falls back to protobuf."""
 
 from random import Random
 
@@ -46,7 +46,7 @@ def message(random):
     return kind(*[random.random() < 0.5 if field in flags else number(random) for field in kind._fields])
 
 
-def test_random_messages_give_the_same_bytes_and_come_back():
+def test_compiled_raft_codec_matches_protobuf_and_round_trips_random_messages():
     random = Random(1)
     for _ in range(3000):
         messages = [message(random) for _ in range(random.randint(1, 4))]
@@ -56,7 +56,7 @@ def test_random_messages_give_the_same_bytes_and_come_back():
         assert repr(compiled.decode(raw)) == repr(messages)
 
 
-def test_a_long_append_with_the_largest_numbers_gives_the_same_bytes():
+def test_compiled_raft_codec_matches_protobuf_for_long_append_with_maximum_numbers():
     most = NUMBER_MAX
     entries = [Entry(most, most - left, EntryKind.COMMANDS, most, b"x" * 200) for left in range(999, -1, -1)]
     messages = [AppendEntries(most, most - len(entries), most, most, entries, most, True)]
@@ -66,7 +66,7 @@ def test_a_long_append_with_the_largest_numbers_gives_the_same_bytes():
 
 
 @pytest.mark.slow
-def test_damaged_bytes_are_accepted_only_if_protobuf_reads_the_same_messages_from_them():
+def test_compiled_raft_codec_accepts_corrupted_bytes_only_if_protobuf_agrees():
     random = Random(2)
     accepted = 0
     for _ in range(3000):
@@ -84,7 +84,7 @@ def test_damaged_bytes_are_accepted_only_if_protobuf_reads_the_same_messages_fro
     assert accepted > 1000
 
 
-def test_other_messages_and_digests_are_left_to_protobuf():
+def test_compiled_raft_codec_leaves_timeout_now_and_digests_to_protobuf():
     heartbeat = Heartbeat(1, 2, 3)
     assert compiled.encode([heartbeat, TimeoutNow(1)]) is None
     assert compiled.decode(_encode_with_protobuf([heartbeat, TimeoutNow(1)], None)) is None

@@ -113,7 +113,7 @@ def closed_count(sockets):
     return len(poll.poll(0))
 
 
-def test_the_node_listens_on_no_other_port(node):
+def test_node_listens_only_on_configured_ports(node):
     own = {os.path.realpath(path).rpartition("/")[2] for path in Path(f"/proc/{node.pid}/fd").iterdir()}
     tables = Path(f"/proc/{node.pid}/net").glob("tcp*")
     rows = [line.split() for table in tables for line in table.read_text().splitlines()[1:]]
@@ -121,13 +121,13 @@ def test_the_node_listens_on_no_other_port(node):
     assert ports == {node.addresses[plane][1] for plane in PLANES}
 
 
-def test_the_security_policy_names_every_port_and_every_open_route():
+def test_security_md_lists_every_port_and_unauthenticated_route():
     text = (ROOT / "SECURITY.md").read_text()
     assert [name for name in (*(f"{plane}_addr" for plane in PLANES), *OPEN_PATHS) if f"`{name}`" not in text] == []
 
 
 @pytest.mark.parametrize("plane", [pytest.param(one, marks=[NEEDS_COMPILED] * (one == "peer")) for one in PLANES])
-def test_unfinished_requests_displace_no_client_and_keep_none_out(node, files, plane):
+def test_flood_of_unfinished_requests_neither_evicts_nor_blocks_clients(node, files, plane):
     with ExitStack() as stack:
         is_served = client_of(node, files, plane, stack)
         assert is_served()
@@ -141,7 +141,7 @@ def test_unfinished_requests_displace_no_client_and_keep_none_out(node, files, p
 
 
 @pytest.mark.parametrize("plane", PLANES)
-def test_a_request_without_an_end_is_not_kept(node, files, plane):
+def test_endless_unauthenticated_request_is_not_buffered_in_memory(node, files, plane):
     before = node.resident_bytes
     with connect(node, files, plane) as caller:
         with suppress(OSError):
@@ -163,7 +163,7 @@ def test_https_connections_that_do_not_finish_closing_are_bounded(node, files):
 
 
 @pytest.mark.parametrize(("method", "path"), REQUESTS)
-def test_a_route_is_open_or_refused_without_waiting_for_a_large_body(node, method, path):
+def test_http_route_answers_unauthenticated_request_without_waiting_for_body(node, method, path):
     for length, if_open in ((0, {200}), (20 << 20, {200, 413})):
         with closing(HTTPConnection(*node.addresses["admin"], timeout=TIMEOUT_S)) as http:
             http.request(method, path, headers={"content-type": "application/json", "content-length": str(length)})
@@ -171,18 +171,18 @@ def test_a_route_is_open_or_refused_without_waiting_for_a_large_body(node, metho
                 assert response.status in (if_open if path in OPEN_PATHS else {401})
 
 
-def test_pipelined_http_requests_do_not_pile_up(node):
+def test_flood_of_pipelined_http_requests_closes_connection(node):
     with node.connect("admin") as caller, pytest.raises(ConnectionError):
         caller.sendall(b"GET /v1/members HTTP/1.1\r\nHost: localhost\r\n\r\n" * 1_000_000)
 
 
-def test_too_many_http_headers_are_refused(node):
+def test_request_with_too_many_http_headers_is_rejected_with_431(node):
     with node.connect("admin") as caller:
         caller.sendall(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n" + b"a:\r\n" * 1000 + b"\r\n")
         assert status_of(caller) == 431
 
 
-def test_few_redis_connections_may_send_much_before_they_authenticate(node):
+def test_number_of_unauthenticated_redis_connections_with_large_requests_is_limited(node):
     with ExitStack() as stack:
         callers = [stack.enter_context(node.connect()) for _ in range(LARGE_MAX + 5)]
         for caller in callers:
@@ -191,7 +191,7 @@ def test_few_redis_connections_may_send_much_before_they_authenticate(node):
         assert closed_count(callers) == 5
 
 
-def test_a_pipeline_behind_a_wrong_password_is_answered(node):
+def test_commands_pipelined_after_wrong_password_all_receive_replies(node):
     with node.connect() as caller, caller.makefile("rb") as replies:
         caller.sendall(b"AUTH wrong\r\n" * 5 + b"PING\r\n" * 6000 + LOGIN + b"PING\r\n")
         words = [replies.readline().split()[0] for _ in range(6007)]

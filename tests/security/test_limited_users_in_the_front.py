@@ -1,4 +1,4 @@
-"""The compiled front serves limited users by prefixes of keys. It lets nothing pass that their rules forbid."""
+"""The compiled RESP server checks restricted users by key prefix, and allows nothing that their ACL rules forbid."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def logged_in(node: LocalServer, rules: str):
 
 
 def some_command(rng: random.Random, specs) -> list[bytes]:
-    """Return a command that the front knows. Every argument looks like a key, and mostly like one that is allowed."""
+    """Return a command that the compiled server knows. Every argument looks like a key, usually an allowed one."""
     spec = rng.choice(specs[:4] if rng.random() < 0.4 else specs)
     count = min(spec.arity_max, spec.arity_min + rng.choice([0, 0, 1, 2, 4]))
     return [spec.name.encode(), *[rng.choice(KEYS[:2] if rng.random() < 0.7 else KEYS) for _ in range(count - 1)]]
@@ -60,7 +60,7 @@ def some_command(rng: random.Random, specs) -> list[bytes]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rules", RULES)
-async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
+async def test_command_fails_with_noperm_exactly_when_acl_rules_deny_it(node: LocalServer, rules: str) -> None:
     rng = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     reader, writer = await logged_in(node, rules)
@@ -76,7 +76,7 @@ async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalSer
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rules", RULES)
-async def test_a_command_of_a_script_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
+async def test_command_in_script_is_rejected_exactly_when_acl_rules_deny_it(node: LocalServer, rules: str) -> None:
     rng = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     reader, writer = await logged_in(node, f"{rules.partition(' (')[0]} +eval {''.join(rules.partition('(')[1:])}")
@@ -92,7 +92,7 @@ async def test_a_command_of_a_script_is_refused_exactly_when_the_rules_say_so(no
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rules", [*RULES, "~* +@all -multi", "~* +@all -exec"])
-async def test_a_transaction_runs_only_if_the_rules_allow_all_of_it(node: LocalServer, rules: str) -> None:
+async def test_transaction_runs_only_if_acl_rules_allow_all_its_commands(node: LocalServer, rules: str) -> None:
     rng = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     specs = [spec for spec in TABLE.specs if spec.name in ("get", "set", "mget", "mset", "hset", "del")]
@@ -107,7 +107,7 @@ async def test_a_transaction_runs_only_if_the_rules_allow_all_of_it(node: LocalS
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
-async def test_what_is_allowed_by_a_prefix_is_not_looked_at_in_python(node: LocalServer, monkeypatch) -> None:
+async def test_commands_allowed_by_key_prefix_skip_python_acl_check(node: LocalServer, monkeypatch) -> None:
     reader, writer = await logged_in(node, RULES[0])
     looked_at = []
     monkeypatch.setattr("kvservice.node.acl.users.denial", lambda *asked: looked_at.append(asked[3]) or denial(*asked))

@@ -1,4 +1,4 @@
-"""Every call that can stay open ends when its user loses access, also on another node or shard than the change's."""
+"""Every long-lived call ends when its user loses access, even if the change was made on another node or shard."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def waiting_request(name, stub):
 
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("number", [0, 1], ids=["compiled", "grpc.aio"])
-def test_open_grpc_calls_end_when_their_user_is(cluster, number, change):
+def test_open_grpc_calls_end_when_their_user_loses_access(cluster, number, change):
     node, other = cluster.running()[number], cluster.running()[1 - number]
     add_eve(other)
     with channel_of(node) as channel, ExitStack() as stack:
@@ -141,7 +141,7 @@ def test_open_grpc_calls_end_when_their_user_is(cluster, number, change):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_open_http_requests_end_when_their_user_is(cluster, change):
+def test_open_http_requests_fail_when_their_user_loses_access(cluster, change):
     node, other = cluster.running()
     add_eve(other)
     with http_of(node) as http, ThreadPoolExecutor() as threads, ExitStack() as stack:
@@ -166,12 +166,12 @@ def test_open_http_requests_end_when_their_user_is(cluster, change):
         assert served == (["/v1/whoami"] if change == "restricted" else [])
 
 
-def test_the_list_of_blocking_commands_is_complete():
+def test_acl_revocation_tests_cover_every_blocking_command():
     assert {line.split()[0].lower() for line in BLOCKING} == {spec.name for spec in TABLE.specs if spec.blocking}
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_waits_and_feeds_of_redis_clients_end_when_their_user_is(cluster, change):
+def test_blocked_and_subscribed_redis_clients_end_when_their_user_loses_access(cluster, change):
     node, other = cluster.running()
     add_eve(other)
     with ExitStack() as stack:
@@ -205,11 +205,11 @@ def assert_removed_passwords_fail_at_once(changing, node):
             assert observer.send([[b"ACL", b"LIST"]]) == [stored]
 
 
-def test_a_follower_has_removed_a_password_when_the_change_is_acknowledged(cluster):
+def test_password_change_is_visible_on_follower_once_acknowledged(cluster):
     assert_removed_passwords_fail_at_once(cluster.leader(), cluster.followers()[0])
 
 
-def test_changes_of_users_reach_the_waits_and_followers_of_other_shards(tmp_path):
+def test_acl_changes_apply_to_blocked_calls_and_followers_of_other_shards(tmp_path):
     with ShardProcesses(tmp_path, shards=2, nodes=2, options=("--election-timeout-ms", "1500")) as shards:
         home, node, key = shards[0].leader(), shards[1].followers()[0], shards.key_on(0)
         with channel_of(node) as channel:

@@ -22,13 +22,13 @@ def is_open(settings):
     )
 
 
-def test_every_recipe_closes_or_secures_the_peer_port():
+def test_every_documented_deployment_secures_peer_port_or_binds_it_to_loopback():
     found = dict(recipes())
     assert {"docker run in Dockerfile 1", "redan serve in docs/cluster.md 1", "redan-1 in compose.yaml"} <= found.keys()
     assert [name for name, settings in found.items() if is_open(settings)] == []
 
 
-def test_the_chart_has_a_secret_and_no_documented_install_turns_it_off():
+def test_helm_chart_enables_cluster_secret_and_no_documented_install_disables_it():
     values = yaml.safe_load((ROOT / "helm/redan/values.yaml").read_text())["clusterSecret"]
     assert (values["enabled"], values["optional"]) == (True, False)
     installs = [line for _, line in found_in_documents(r"helm (?:install|upgrade --install) [^`\n]+")]
@@ -41,7 +41,7 @@ def test_the_chart_has_a_secret_and_no_documented_install_turns_it_off():
 @pytest.mark.root
 @pytest.mark.skipif(not has_namespaces(), reason="an open port needs a network namespace, and root")
 @pytest.mark.parametrize("secret", ["", "a-secret-of-the-cluster"])
-def test_an_open_port_is_reported_in_the_log_the_console_and_the_status(tmp_path, secret):
+def test_unprotected_peer_port_is_reported_in_log_console_and_ctl_status(tmp_path, secret):
     with (
         NamespaceLinks(["server"]) as links,
         inside(links.namespace("server")),

@@ -1,4 +1,4 @@
-"""Users are stored as text. Rules whose text would mean something else are refused, and old ones do no harm."""
+"""ACL users are stored as text. Rules that would be misread from it are rejected, and stored ones do no harm."""
 
 import random
 
@@ -29,7 +29,7 @@ HEAD = b"on nopass sanitize-payload "
         [b"%R~*", b"%W~*", b"~a"],
     ],
 )
-def test_a_rule_that_would_not_be_read_back_is_refused_and_nothing_is_stored(rules):
+def test_acl_setuser_rejects_rule_that_would_not_round_trip_through_stored_text(rules):
     caller = Caller()
     reply = caller.answer([b"ACL", b"SETUSER", b"v", *rules])
     assert reply.text.startswith(b"ERR Error in ACL SETUSER")
@@ -42,7 +42,7 @@ def state_of(user):
 
 
 @pytest.mark.slow
-def test_every_user_that_is_taken_is_read_back_the_same_from_the_log_and_from_a_file(tmp_path):
+def test_every_accepted_acl_user_round_trips_through_log_and_aclfile(tmp_path):
     parts = [b"(", b")", b"~", b"%R~", b"%W~", b"&", b"*", b"a", b" ", b"\n", b"+get", b"-get", b"+select|", b"+@all"]
     rng, taken = random.Random(1), {}
     for number in range(6000):
@@ -71,7 +71,7 @@ def test_every_user_that_is_taken_is_read_back_the_same_from_the_log_and_from_a_
         (b"~* ~a resetchannels -@all +get", b"~* resetchannels -@all +get"),
     ],
 )
-def test_of_damaged_rules_only_what_is_certain_is_kept(stored, kept):
+def test_damaged_stored_acl_rules_keep_only_unambiguous_permissions(stored, kept):
     user = User.read_stored(TABLE, HEAD + stored)
     assert (user.text(), user.is_damaged) == (HEAD + kept, True)
 
@@ -87,7 +87,7 @@ def test_of_damaged_rules_only_what_is_certain_is_kept(stored, kept):
         (HEAD + b"resetchannels -@all +select|0 x >password", False),
     ],
 )
-def test_only_a_start_takes_damaged_rules_from_a_file_and_it_takes_no_typing_error(tmp_path, rules, starts):
+def test_damaged_aclfile_rules_are_accepted_only_at_startup_and_typos_never(tmp_path, rules, starts):
     path = tmp_path / "users.acl"
     path.write_bytes(b"user v %b\n" % rules)
     with pytest.raises(BadUserFile):
@@ -100,7 +100,7 @@ def test_only_a_start_takes_damaged_rules_from_a_file_and_it_takes_no_typing_err
 
 
 @pytest.mark.slow
-def test_a_node_of_the_last_release_with_damaged_rules_starts_and_can_be_repaired(tmp_path):
+def test_damaged_acl_rules_from_old_release_allow_startup_and_can_be_repaired(tmp_path):
     path = tmp_path / "users.acl"
     path.write_text("")
     with released_node("b11048f", tmp_path, "--aclfile", str(path)) as node, node.client() as client:

@@ -1,4 +1,4 @@
-"""What a real node writes about its callers: no secrets, and nothing that acts on a terminal."""
+"""A real node's output about its clients contains no secrets and no terminal control sequences."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def log_in_by_grpc_and_http(node, name, password):
     return httpx.get(url, headers={"authorization": header}, timeout=TIMEOUT_S, trust_env=False)
 
 
-def test_no_password_and_no_digest_of_one_is_shown_anywhere(tmp_path):
+def test_passwords_and_their_hashes_never_appear_in_logs_or_diagnostics(tmp_path):
     (tmp_path / "users.acl").write_text("user filed on >hush-file ~* &* +@all")
     options = ["--requirepass", "hush-default", "--cluster-secret", "hush-between-the-nodes", "--log-level", "debug"]
     options += ["--aclfile", str(tmp_path / "users.acl"), "--slowlog-log-slower-than", "0"]
@@ -65,7 +65,7 @@ def test_no_password_and_no_digest_of_one_is_shown_anywhere(tmp_path):
 
 
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_text_of_callers_does_not_act_on_a_terminal_or_break_a_format(tmp_path, form):
+def test_control_characters_from_clients_are_escaped_in_logs_metrics_and_cli(tmp_path, form):
     nasty = NASTY.encode()
     with NodeProcess(tmp_path) as node:
         ports = [

@@ -1,4 +1,4 @@
-"""What a node shows of commands and errors in MONITOR, the slow log, its log, /metrics and gRPC statuses."""
+"""How commands and errors appear in MONITOR, the slow log, the node's log, /metrics and gRPC statuses."""
 
 import re
 from contextlib import contextmanager
@@ -26,7 +26,7 @@ WITH_PASSWORDS = {
     "migrate": ["MIGRATE 127.0.0.1 0 k 0 1 AUTH hush", "MIGRATE 127.0.0.1 0 k 0 1 AUTH2 ann hush"],
     "acl|setuser": ["ACL SETUSER ann >hush", "ACL SETUSER ann <hush-other"],
     "sentinel|set": ["SENTINEL SET redan auth-pass hush"],
-    # The unknown name keeps the password of the node as it is.
+    # The unknown setting makes CONFIG SET fail, so the node's password does not change.
     "config|set": [f"CONFIG SET {name} hush unknown 1" for name in SECRET_SETTINGS],
 }
 
@@ -61,14 +61,14 @@ def observed(node):
 
 
 @pytest.mark.parametrize("line", ["SET k v", "DEL k", "BLPOP list 0.001", "EVAL return 0"])
-def test_a_command_with_a_request_id_is_shown_as_it_was_sent(node, stub, line):
+def test_command_with_request_id_appears_unchanged_in_monitor_and_slowlog(node, stub, line):
     with observed(node) as (monitored, logged):
         stub.Execute(kv_pb2.ExecuteRequest(args=line.encode().split(), request_id=line), TIMEOUT_S)
     assert (monitored, logged) == ([line], [line])
 
 
 @pytest.mark.parametrize("request_id", ["", "id"])
-def test_typed_calls_are_shown(node, stub, request_id):
+def test_grpc_txn_and_delete_range_appear_in_monitor_and_slowlog(node, stub, request_id):
     commands = [kv_pb2.Command(args=[b"SET", b"k", b"v"])]
     with observed(node) as (monitored, logged):
         stub.Txn(kv_pb2.TxnRequest(success=commands, request_id=request_id), TIMEOUT_S)
@@ -78,13 +78,13 @@ def test_typed_calls_are_shown(node, stub, request_id):
     assert logged[-1].startswith("REDAN.DELETERANGE a b")
 
 
-def test_every_command_that_declares_a_password_has_examples():
+def test_redaction_tests_cover_every_command_with_password_argument():
     declared = {spec.name for spec in TABLE.with_subcommands() if "password" in repr(spec.arguments)}
     assert {"auth"} < declared <= set(WITH_PASSWORDS)
 
 
 @pytest.mark.parametrize("name", WITH_PASSWORDS)
-def test_no_secret_is_shown_however_its_command_is_sent(node, stub, name):
+def test_password_arguments_are_hidden_in_monitor_slowlog_log_and_replies(node, stub, name):
     replies = []
     with observed(node) as (monitored, logged), node.connect() as peer:
         client = Connection(peer)
@@ -106,7 +106,7 @@ def test_no_secret_is_shown_however_its_command_is_sent(node, stub, name):
     [b"chosen text", b"chosen", b"chosen  ", b"", b"chosen\xff text", b"chosen" * 5000, (b"\xff" * 9000 + b" ") * 2],
     ids=["usual", "one word", "blank text", "empty", "binary", "long", "long and binary"],
 )
-def test_any_error_of_a_script_reaches_the_client_and_not_the_metrics(node, stub, line, write):
+def test_script_error_text_reaches_grpc_client_but_not_metric_labels(node, stub, line, write):
     args = [b"EVAL", write + b" return {err = ARGV[1]}", b"0", line]
     with pytest.raises(grpc.RpcError) as failure:
         stub.Execute(kv_pb2.ExecuteRequest(args=args), TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""TLS on the three ports for clients of a real node: who is let in, and files that are replaced."""
+"""TLS on the three client ports of a real node: which clients are accepted, and replacing certificate files."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def secure(node, plane, context, **options):
 
 
 @pytest.mark.parametrize("auth", SERVED)
-def test_every_port_serves_callers_by_the_certificates_that_they_show(tmp_path, files, auth):
+def test_every_tls_port_checks_client_certificates_according_to_tls_auth_clients(tmp_path, files, auth):
     with NodeProcess(tmp_path, *tls_options(files.node, auth)) as node:
         is_aio = any(event.get("server") == "grpc.aio" for event in node.events())
         for port, tls_port in zip(PORTS, TLS_PORTS, strict=True):
@@ -71,7 +71,7 @@ def test_every_port_serves_callers_by_the_certificates_that_they_show(tmp_path, 
 
 
 @pytest.mark.parametrize("name", ["wrong", "expired", "stranger", "elsewhere"])
-def test_callers_of_every_port_refuse_a_node_with_a_bad_certificate(tmp_path, files, name):
+def test_clients_of_every_tls_port_reject_invalid_server_certificate(tmp_path, files, name):
     with NodeProcess(tmp_path, *tls_options(vars(files)[name], "no")) as node:
         assert [port for port in TLS_PORTS if is_served(node, port, files.ours)] == []
 
@@ -87,7 +87,7 @@ def test_grpc_listens_with_tls_on_several_addresses(tmp_path, files, front):
                 context.wrap_socket(plain, server_hostname="127.0.0.1").close()
 
 
-def test_probes_need_no_certificate_and_all_else_does(node, files):
+def test_admin_tls_port_requires_client_certificate_except_for_health_probes(node, files):
     address = node.addresses["admin_tls"]
     assert {fetch(address, path, files.ours)[0] for path in ("/livez", "/readyz", "/startupz")} == {200}
     for path in ("/", "/metrics", "/v1/cluster"):
@@ -97,7 +97,7 @@ def test_probes_need_no_certificate_and_all_else_does(node, files):
 
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion")
 @pytest.mark.parametrize("port", TLS_PORTS)
-def test_versions_1_2_and_1_3_are_spoken_and_no_older_one(node, files, port):
+def test_tls_ports_accept_versions_1_2_and_1_3_and_reject_1_1(node, files, port):
     def spoken(version):
         context = context_of(files.ours, files.right)
         context.set_ciphers("DEFAULT:@SECLEVEL=0")
@@ -111,7 +111,7 @@ def test_versions_1_2_and_1_3_are_spoken_and_no_older_one(node, files, port):
         spoken(ssl.TLSVersion.TLSv1_1)
 
 
-def test_values_of_every_size_come_back_whole_to_a_caller_that_reads_late(node, files):
+def test_pipelined_values_of_any_size_round_trip_over_tls(node, files):
     sizes = [0, 1, *range(16_340, 16_390), 32_768, 300_000, 8_000_000, 3]
     values = {b"size:%d" % size: random.Random(size).randbytes(size) for size in sizes}
     with redis_client(node.addresses["resp_tls"], files.ours, files.right) as client:
@@ -130,7 +130,7 @@ def test_values_of_every_size_come_back_whole_to_a_caller_that_reads_late(node, 
         assert [call.result().value[::-1] for call in calls] == [*values.values()]
 
 
-def test_a_protocol_error_reaches_the_caller_before_an_orderly_end(node, files):
+def test_protocol_error_is_sent_before_clean_tls_shutdown(node, files):
     with secure(node, "resp_tls", context_of(files.ours, files.right), suppress_ragged_eofs=False) as peer:
         peer.sendall(b"*1\r\n$x\r\n")
         assert peer.recv(100) == b"-ERR Protocol error: invalid bulk length\r\n"
@@ -138,7 +138,7 @@ def test_a_protocol_error_reaches_the_caller_before_an_orderly_end(node, files):
 
 
 @pytest.mark.parametrize("port", ["resp_tls", "admin_tls"])
-def test_silent_callers_give_way_to_one_that_speaks(node, files, port):
+def test_idle_connections_to_tls_port_are_evicted_for_new_client(node, files, port):
     with ExitStack() as stack:
         silent = [stack.enter_context(node.connect(port)) for _ in range(CONNECTIONS_MAX + 10)]
         assert is_served(node, port, files.ours, files.right)
@@ -146,7 +146,7 @@ def test_silent_callers_give_way_to_one_that_speaks(node, files, port):
         assert silent[0].recv(1) == b""
 
 
-def test_certificates_are_replaced_under_load_and_no_command_fails(tmp_path, files):
+def test_tls_certificates_are_reloaded_under_load_without_failed_commands(tmp_path, files):
     done = threading.Event()
 
     def connect_anew(port):
@@ -173,7 +173,7 @@ def test_certificates_are_replaced_under_load_and_no_command_fails(tmp_path, fil
     with NodeProcess(tmp_path, *tls_options(pems, "yes")) as node, ThreadPoolExecutor(4) as pool:
         loads = [pool.submit(count), *(pool.submit(connect_anew, port) for port in TLS_PORTS)]
         try:
-            # For a while the certificate does not fit the key. Both are saved as on Windows.
+            # Between the two writes, the certificate does not match the key. Both are saved with a BOM and CRLF.
             for part, event in (("certificate", "certificate_refused"), ("key", "certificate_taken")):
                 assert {name_shown(port) for port in TLS_PORTS} == {"node"}
                 text = getattr(files.right, part).read_bytes()
@@ -185,7 +185,7 @@ def test_certificates_are_replaced_under_load_and_no_command_fails(tmp_path, fil
         assert [load.result() for load in loads] == [{True}] * 4
 
 
-def test_a_running_cluster_moves_to_tls_node_by_node_and_loses_no_write(tmp_path, files):
+def test_rolling_restart_enables_client_tls_without_losing_writes(tmp_path, files):
     options = tls_options(files.node, "yes")
     variables = {
         f"REDAN_{flag[2:].upper().replace('-', '_')}": value
@@ -203,7 +203,7 @@ def test_a_running_cluster_moves_to_tls_node_by_node_and_loses_no_write(tmp_path
                 assert client.exists(*written) == len(written)
 
 
-def test_an_authority_that_is_taken_out_lets_nobody_in_not_even_by_an_old_session(tmp_path, files):
+def test_clients_of_removed_ca_are_rejected_even_with_resumed_tls_session(tmp_path, files):
     pems, context = copied(files.node, tmp_path), context_of(files.ours, files.right)
 
     def ping(session=None):
@@ -221,7 +221,7 @@ def test_an_authority_that_is_taken_out_lets_nobody_in_not_even_by_an_old_sessio
 
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
-def test_redis_cli_talks_by_tls(node, files):
+def test_redis_cli_works_over_tls(node, files):
     pems = ["--cert", str(files.right.certificate), "--key", str(files.right.key), "--cacert", str(files.ours)]
     command = ["redis-cli", "-p", str(node.addresses["resp_tls"][1]), "--tls", *pems, "set", "k", "v"]
     assert subprocess.run(command, capture_output=True, timeout=60, check=True).stdout == b"OK\n"

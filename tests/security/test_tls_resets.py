@@ -53,7 +53,7 @@ def node(tmp_path_factory, files):
 @pytest.mark.parametrize(
     ("port", "moment"), [("resp", "reply"), *((port, moment) for port in PORTS for moment in ("handshake", "idle"))]
 )
-def test_a_client_gets_a_long_reply_after_another_has_reset_its_connection(node, files, port, moment):
+def test_tls_client_receives_large_reply_after_another_client_resets_connection(node, files, port, moment):
     def connect(name):
         return context_of(files.ours).wrap_socket(node.connect(f"{name}_tls"), server_hostname="127.0.0.1")
 
@@ -69,7 +69,7 @@ def test_a_client_gets_a_long_reply_after_another_has_reset_its_connection(node,
             leaving.sendall({"handshake": b"\x16\x03", "idle": b"", "reply": b"GET k\r\n"}[moment])
             let_the_node_run()
         let_the_node_run()
-        # The reply must fill the socket, because only a write that has to wait looks at the queue.
+        # The reply must fill the socket buffer, because only a blocked write checks OpenSSL's error queue.
         hits = plain.info("stats")["keyspace_hits"]
         healthy.sendall(b"GET k\r\n")
         until(lambda: plain.info("stats")["keyspace_hits"] > hits)

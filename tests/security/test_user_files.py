@@ -43,7 +43,7 @@ def aclfile(tmp_path):
     "text",
     ["\ufeff" + USERS.replace("\n", "\r\n"), USERS.strip(), "\n# staff\n  " + USERS.replace(" ", " \t") + "\n\n"],
 )
-def test_a_file_means_the_same_however_it_was_saved(aclfile, text):
+def test_aclfile_parsing_ignores_bom_line_endings_comments_and_whitespace(aclfile, text):
     clean = read_users(TABLE, aclfile)
     aclfile.write_bytes(text.encode())
     assert read_users(TABLE, aclfile) == clean
@@ -63,14 +63,14 @@ def test_a_file_means_the_same_however_it_was_saved(aclfile, text):
         ("user a >hunter2".encode("utf-16"), "UTF-16"),
     ],
 )
-def test_a_mistake_is_told_with_its_line_and_without_the_password(aclfile, content, said):
+def test_aclfile_error_reports_line_number_without_password(aclfile, content, said):
     aclfile.write_bytes(content)
     with pytest.raises(BadUserFile, match=said) as refused:
         read_users(TABLE, aclfile)
     assert "hunter2" not in str(refused.value)
 
 
-def test_a_node_does_not_start_without_its_file(tmp_path):
+def test_node_fails_to_start_when_aclfile_is_missing(tmp_path):
     node = NodeProcess(tmp_path, "--aclfile", str(tmp_path / "missing.acl"))
     node.launch()
     assert node.wait() == 2
@@ -78,7 +78,7 @@ def test_a_node_does_not_start_without_its_file(tmp_path):
     assert "listening" not in node.log_path.read_text()
 
 
-def test_only_a_changed_file_or_acl_load_replaces_the_users_of_a_cluster(tmp_path, aclfile):
+def test_cluster_users_are_replaced_by_aclfile_change_or_acl_load_but_not_by_restart(tmp_path, aclfile):
     with ClusterProcesses(tmp_path, 3, "--aclfile", str(aclfile)) as cluster:
         nodes = cluster.running()
 
@@ -102,7 +102,7 @@ def test_only_a_changed_file_or_acl_load_replaces_the_users_of_a_cluster(tmp_pat
         all_have("other")
 
 
-def test_a_file_that_is_emptied_or_broken_changes_nothing(tmp_path, aclfile):
+def test_emptied_or_invalid_aclfile_leaves_users_unchanged(tmp_path, aclfile):
     with NodeProcess(tmp_path, "--aclfile", str(aclfile)) as node, admin(node) as client:
         for count, text in enumerate(["", "user admin off\nuser b +nothing"], start=1):
             aclfile.write_text(text)
@@ -113,7 +113,7 @@ def test_a_file_that_is_emptied_or_broken_changes_nothing(tmp_path, aclfile):
 
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
-def test_redis_server_and_a_node_read_what_the_other_has_saved(tmp_path, aclfile):
+def test_aclfile_saved_by_redan_loads_in_redis_and_vice_versa(tmp_path, aclfile):
     aclfile.write_text(USERS.replace("user default off\n", ""))
     theirs = tmp_path / "theirs.acl"
     with NodeProcess(tmp_path, "--aclfile", str(aclfile)) as node, admin(node) as client:
@@ -133,11 +133,11 @@ def listening(node):
     until(lambda: node.read_addresses() or "resp" in node.addresses)
 
 
-def test_a_node_that_has_not_read_its_log_asks_for_the_passwords_that_it_knew(tmp_path):
+def test_node_requires_cached_passwords_before_it_has_loaded_its_log(tmp_path):
     with NodeProcess(tmp_path) as node:
         assert first_words(node, "ACL SETUSER default >word") == [b"+OK"]
         until((node.data_dir / "USERS").exists)
-    # This one never gets a log: nobody is at the address that it joins.
+    # This node never receives a log, because nothing listens at the address that it joins.
     (tmp_path / "waiting/data").mkdir(parents=True)
     waiting = NodeProcess(tmp_path / "waiting", "--join", f"127.0.0.1:{free_ports(1)[0]}")
     shutil.copy(node.data_dir / "USERS", waiting.data_dir)
@@ -149,7 +149,7 @@ def test_a_node_that_has_not_read_its_log_asks_for_the_passwords_that_it_knew(tm
         waiting.kill()
 
 
-def test_a_caller_that_came_before_a_new_node_knew_of_the_password_does_not_stay(tmp_path):
+def test_joining_node_closes_unauthenticated_client_when_it_learns_of_password(tmp_path):
     with ClusterProcesses(tmp_path, 1) as cluster:
         [first] = cluster.running()
         assert first_words(first, "ACL SETUSER default >word") == [b"+OK"]

@@ -1,4 +1,4 @@
-"""Users with rights at a real node: the same decisions as redis-server, and no way around them."""
+"""ACL permissions on a real node: the decisions match those of redis-server, and cannot be bypassed."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def ours(node: NodeProcess) -> Iterator[Connection]:
 
 
 def decision(reply: bytes) -> str:
-    """Return whether a command is allowed, or what is not; texts differ between versions of Redis."""
+    """Return "yes" if a command is allowed, or else what was denied. The exact texts differ between Redis versions."""
     if reply == b"+OK\r\n" or not reply.startswith((b"$", b"-")):
         return "yes"
     for word in (b"' command", b" key", b" channel"):
@@ -58,7 +58,7 @@ def decision(reply: bytes) -> str:
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 @pytest.mark.parametrize("seed", range(6))
-def test_rules_mean_what_they_mean_to_redis(ours: Connection, seed: int) -> None:
+def test_random_acl_rules_give_same_decisions_as_redis(ours: Connection, seed: int) -> None:
     rng = random.Random(seed)
     with Oracle() as redis:
         for round_number in range(15):
@@ -81,7 +81,9 @@ def example_of(name: str, arity: int) -> list[bytes]:
     return [*words, *[b"1"] * (abs(arity) - len(words))]
 
 
-def test_no_command_runs_for_a_user_without_the_right_to_it(ours: Connection, node: NodeProcess) -> None:
+def test_every_command_is_denied_without_permission_directly_in_multi_and_in_scripts(
+    ours: Connection, node: NodeProcess
+) -> None:
     specs = [spec for spec in TABLE.with_subcommands() if not spec.subcommands and "no_auth" not in spec.flags]
     ours.send([[b"ACL", b"SETUSER", b"nobody", b"on", b"nopass", b"~*", b"&*", b"+multi", b"+exec", b"+eval"]])
     free = {"multi", "exec", "eval"}
@@ -103,7 +105,7 @@ def test_no_command_runs_for_a_user_without_the_right_to_it(ours: Connection, no
                 assert called.startswith(b"-ERR ACL failure in script: User nobody has no"), (spec.name, called)
 
 
-def test_changed_rules_hold_at_once_and_a_removed_user_is_gone(ours: Connection, node: NodeProcess) -> None:
+def test_acl_changes_apply_immediately_and_deleted_user_is_disconnected(ours: Connection, node: NodeProcess) -> None:
     ours.send([[b"ACL", b"SETUSER", b"ann", b"on", b">pw", b"~a*", b"+get", b"+set", b"+subscribe", b"&a"]])
     with node.connect() as peer:
         ann = Connection(peer)
@@ -120,7 +122,7 @@ def test_changed_rules_hold_at_once_and_a_removed_user_is_gone(ours: Connection,
             ann.send([[b"PING"]])
 
 
-def test_users_are_there_again_after_a_restart_and_no_file_has_a_password(tmp_path: Path) -> None:
+def test_acl_users_survive_restart_and_no_file_contains_plaintext_password(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         with node.connect() as peer:
             ours = Connection(peer)
@@ -135,7 +137,7 @@ def test_users_are_there_again_after_a_restart_and_no_file_has_a_password(tmp_pa
             assert again.send([[b"AUTH", b"bob", b"a-very-secret-word"]]) == [b"+OK\r\n"]
 
 
-def test_a_sort_looks_only_at_keys_that_its_user_may_read(ours: Connection, node: NodeProcess) -> None:
+def test_sort_by_pattern_is_denied_for_user_with_restricted_keys(ours: Connection, node: NodeProcess) -> None:
     ours.send([[b"ACL", b"SETUSER", b"sorter", b"on", b"nopass", b"~l*", b"+@all"]])
     with node.connect() as peer:
         theirs = Connection(peer)
@@ -145,7 +147,9 @@ def test_a_sort_looks_only_at_keys_that_its_user_may_read(ours: Connection, node
 
 
 @pytest.mark.parametrize("command", [b"GET k", b"SET k v", b"MGET k", b"HGET h f", b"LPUSH l v"])
-def test_a_right_that_is_taken_away_ends_the_fast_path_too(ours: Connection, node: NodeProcess, command: bytes) -> None:
+def test_revoked_permission_also_applies_to_fast_path_commands(
+    ours: Connection, node: NodeProcess, command: bytes
+) -> None:
     ours.send([b"ACL SETUSER fast on nopass ~* &* +@all".split()])
     with node.connect() as peer:
         theirs = Connection(peer)
@@ -156,7 +160,7 @@ def test_a_right_that_is_taken_away_ends_the_fast_path_too(ours: Connection, nod
 
 
 @pytest.mark.slow
-def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Connection, node: NodeProcess) -> None:
+def test_every_command_is_denied_over_grpc_and_http_without_permission(ours: Connection, node: NodeProcess) -> None:
     ours.send([b"ACL SETUSER nothing on >word ~* &*".split()])
     headers = {"authorization": "Basic " + b64encode(b"nothing:word").decode()}
     url = "http://{}:{}/v1/command".format(*node.addresses["admin"])
@@ -174,7 +178,7 @@ def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Conn
             by_http = web.post(url, json={"command": [word.decode() for word in command]}, timeout=60)
             if "NOPERM" not in by_grpc or (by_http.status_code, by_http.json()["error"]["code"]) != (403, "NOPERM"):
                 others[spec.name] = by_grpc, by_http.text
-    # SUBSCRIBE, SELECT and their like are refused to every user here.
+    # Commands that need a connection, such as SUBSCRIBE and SELECT, are rejected for every user on these APIs.
     assert {name: texts for name, texts in others.items() if not all(" connection" in text for text in texts)} == {}
     assert not any(TABLE.named(name.encode()).is_write for name in others)
 
@@ -182,13 +186,13 @@ def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Conn
 @pytest.mark.slow
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 @pytest.mark.parametrize("patterns", [b"%R~*", b"%W~*", b"~a %R~b", b"~b %W~a"])
-def test_every_command_needs_the_access_to_its_keys_that_it_needs_in_redis(ours: Connection, patterns: bytes) -> None:
+def test_every_command_requires_same_key_permissions_as_in_redis(ours: Connection, patterns: bytes) -> None:
     rule = b"ACL SETUSER some reset on nopass &* +@all " + patterns
     calls = [list(call) for name in ARGUMENTS for call in pool_of(name)[:40]]
     # Redis does not match the empty key with *, and 7.0 forgets the key of a PFMERGE without sources.
     calls = [call for call in calls if b"" not in call and (call[0].upper(), len(call)) != (b"PFMERGE", 2)]
     with Oracle() as redis:
-        # Where the keys of a malformed command are is anybody's guess.
+        # Malformed commands are left out, because the positions of their keys are undefined.
         calls = [
             call
             for call in calls
@@ -203,7 +207,7 @@ def test_every_command_needs_the_access_to_its_keys_that_it_needs_in_redis(ours:
     assert {each[1] for each in answers} == {"yes", "key"}
 
 
-def test_a_user_and_a_dry_run_are_answered_in_the_bytes_of_redis_7_2(ours: Connection) -> None:
+def test_acl_getuser_and_dryrun_replies_match_redis_7_2(ours: Connection) -> None:
     _, user, unknown = ours.send(
         [line.split() for line in (b"ACL SETUSER shown on nopass", b"ACL GETUSER shown", b"ACL DRYRUN shown config no")]
     )
@@ -211,6 +215,6 @@ def test_a_user_and_a_dry_run_are_answered_in_the_bytes_of_redis_7_2(ours: Conne
     assert unknown == b"-ERR Command 'config' not found\r\n"
 
 
-def test_the_log_of_refusals_names_the_command_that_had_a_wrong_password(ours: Connection) -> None:
+def test_acl_log_names_hello_as_command_that_failed_authentication(ours: Connection) -> None:
     _, _, newest = ours.send([line.split() for line in (b"ACL LOG RESET", b"HELLO 2 AUTH nobody? x", b"ACL LOG 1")])
     assert b"$6\r\nobject\r\n$5\r\nHELLO\r\n" in newest

@@ -1,4 +1,4 @@
-"""Users that Redis 8.8 and Valkey 9.1 have saved are read, and may do no more here than there."""
+"""ACL users saved by Redis 8.8 and Valkey 9.1 can be loaded, and get no more permissions than they had there."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ def rules(text: str) -> bytes:
     return users_of(TABLE, [f"user a {text}"], "file")[b"a"]
 
 
-def test_rules_about_what_redan_lacks_change_nothing() -> None:
+def test_acl_rules_for_features_that_redan_lacks_are_ignored() -> None:
     saved = "on ~* db=1 alldbs +@all -@array -@JSON -FT.DROPINDEX -client|capa (alldbs +get +json.get +@search)"
     assert rules(saved) == rules("on ~* +@all (+get)")
 
 
 @pytest.mark.parametrize("rule", ["-flushal", "-@dangerus", "-config|sett", "-redan.nothing", "db=0", "resetdbs"])
-def test_a_rule_that_may_have_been_meant_to_deny_something_is_refused(rule: str) -> None:
+def test_aclfile_rejects_misspelled_deny_rules_and_database_restrictions(rule: str) -> None:
     with pytest.raises(BadUserFile, match="file:1: "):
         rules(f"on ~* +@all {rule}")
 
@@ -45,7 +45,7 @@ def test_setuser_accepts_alldbs_and_explains_that_it_cannot_limit_databases():
 
 @pytest.mark.tools
 @pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
-def test_saved_users_get_no_command_that_the_server_denies_them(server: Server, tmp_path: Path) -> None:
+def test_users_saved_by_newer_redis_or_valkey_gain_no_extra_commands(server: Server, tmp_path: Path) -> None:
     path, rng = tmp_path / "users.acl", random.Random(1)
     path.touch()
     with Oracle("--aclfile", str(path), server=server) as oracle:

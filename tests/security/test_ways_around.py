@@ -1,4 +1,4 @@
-"""A user with a few keys reaches no others, whatever a command is wrapped in, on a leader and on a follower."""
+"""A user limited to some keys can reach no others, however a command is wrapped, on a leader or on a follower."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def stub(node, admin):
 @pytest.mark.parametrize(
     "command", [f"EVAL {READ} 0", f"EVAL_RO {READ} 1 own:1", "FCALL read 0", "SORT own:list GET other:*"]
 )
-def test_no_script_or_transaction_reads_the_keys_of_others(admin, ann, around, command):
+def test_scripts_sort_and_transactions_cannot_bypass_acl_key_patterns(admin, ann, around, command):
     assert b"hidden" in say(admin, around.format(command))[-1]
     replies = b"".join(say(ann, around.format(command)))
     assert b"hidden" not in replies
@@ -79,21 +79,21 @@ def test_no_script_or_transaction_reads_the_keys_of_others(admin, ann, around, c
 
 
 @pytest.mark.parametrize("command", [f"EVAL {READ} 0", "SORT own:list GET other:*"])
-def test_no_request_id_reads_the_keys_of_others(stub, node, command):
+def test_command_with_request_id_cannot_bypass_acl_key_patterns(stub, node, command):
     request = kv_pb2.ExecuteRequest(args=map(str.encode, shlex.split(command)), request_id=node.name + command[:4])
     with pytest.raises(grpc.RpcError, match="ACL"):
         stub.Execute(request, TIMEOUT_S, AS_ANN)
 
 
 @pytest.mark.parametrize("command", ["GET own:1", "CLIENT ID"])
-def test_a_right_that_is_lost_between_multi_and_exec_is_missed(admin, ann, command):
+def test_exec_reports_noperm_when_permission_is_revoked_after_queueing(admin, ann, command):
     assert say(ann, f"MULTI;{command}")[-1] == b"+QUEUED\r\n"
     say(admin, "ACL SETUSER ann -get -client")
     assert b"NOPERM" in say(ann, "EXEC")[0]
 
 
 @pytest.mark.parametrize(("change", "told"), [("SETUSER ann resetkeys", b"-NOPERM"), ("DELUSER ann", b"")])
-def test_a_client_that_waits_takes_nothing_once_it_has_lost_the_right(admin, ann, ann_socket, change, told):
+def test_blocked_client_pops_nothing_after_losing_permission(admin, ann, ann_socket, change, told):
     ann_socket.sendall(b"BLPOP own:queue 0\r\n")
     until(lambda: b"blocked_clients:1" in say(admin, "INFO clients")[0])
     say(admin, f"ACL {change}")
@@ -102,7 +102,7 @@ def test_a_client_that_waits_takes_nothing_once_it_has_lost_the_right(admin, ann
     assert say(admin, "RPUSH own:queue job;BLPOP own:queue 20")[-1].endswith(b"job\r\n")
 
 
-def test_a_lease_gives_no_way_to_the_keys_of_others(stub):
+def test_lease_rpcs_are_denied_when_lease_has_keys_that_user_may_not_access(stub):
     def calls_about(key):
         lease = stub.LeaseGrant(kv_pb2.LeaseGrantRequest(ttl={"seconds": 600}), TIMEOUT_S).lease_id
         stub.Set(kv_pb2.SetRequest(key=key, value=b"v", lease_id=lease), TIMEOUT_S)
@@ -117,7 +117,7 @@ def test_a_lease_gives_no_way_to_the_keys_of_others(stub):
 
 
 @pytest.mark.slow
-def test_a_database_other_than_0_needs_select_on_every_port(admin, node, stub):
+def test_grpc_and_http_require_select_permission_for_databases_other_than_0(admin, node, stub):
     def first(stream):
         try:
             return next(stream)

@@ -15,14 +15,14 @@ CACHING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first_level", [None, 2])
-def test_no_cache_stays_stale(first_level):
+def test_client_side_cache_of_script_reads_is_invalidated_under_faults(first_level):
     world = World(1, CACHING._replace(first_level=first_level))
     world.run(20.0)
     assert sum(client.invalidations for client in world.clients if isinstance(client, Cacher)) > 20
 
 
 @pytest.mark.nightly
-def test_a_follower_that_ignores_what_scripts_have_read_is_found(monkeypatch):
+def test_simulator_detects_follower_that_does_not_track_script_reads(monkeypatch):
     monkeypatch.setattr(ForwardedReads, "received", lambda _self, _report: None)
     failure = simulate(1, 15.0, CACHING).failure
     assert failure is not None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvservice.simulation.clock import VirtualClock
 
 
-def test_what_is_due_happens_in_order_of_time_and_then_of_asking() -> None:
+def test_virtual_clock_runs_callbacks_by_due_time_then_scheduling_order() -> None:
     clock = VirtualClock()
     seen: list[tuple[int, str]] = []
     for delay_us, name in ((30, "c"), (10, "a"), (30, "d"), (20, "b")):
@@ -17,7 +17,7 @@ def test_what_is_due_happens_in_order_of_time_and_then_of_asking() -> None:
     assert clock.now_us == 100
 
 
-def test_what_is_asked_for_meanwhile_happens_too() -> None:
+def test_virtual_clock_runs_callbacks_scheduled_by_other_callbacks() -> None:
     clock = VirtualClock()
     seen: list[int] = []
 

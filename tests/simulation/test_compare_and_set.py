@@ -15,7 +15,7 @@ SWAPPING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000,
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first_level", [None, 2])
-def test_the_lock_has_one_holder_at_a_time(first_level: int | None) -> None:
+def test_compare_and_set_lock_has_one_holder_at_a_time_under_faults(first_level: int | None) -> None:
     world = World(1, SWAPPING._replace(first_level=first_level, fault_seconds=30))
     world.run(1.0)
     if first_level is not None:
@@ -28,7 +28,9 @@ def test_the_lock_has_one_holder_at_a_time(first_level: int | None) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("module", [strings, conditions], ids=["SET", "DELEX"])
-def test_a_comparison_that_always_holds_is_found(module: object, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_ifeq_comparison_that_always_succeeds(
+    module: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "holds", lambda _comparison, _operand, value: value is not None)
     failure = simulate(1, 15.0, SWAPPING).failure
     assert failure is not None

@@ -1,4 +1,4 @@
-"""The simulated disk, and the shipped log on it."""
+"""The simulated disk, and the production WAL running on it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def disk_with_a_file(content: bytes) -> tuple[SimulatedDisk, int]:
     return disk, handle
 
 
-def test_a_power_cut_takes_what_was_not_synced() -> None:
+def test_simulated_power_cut_loses_unsynced_writes() -> None:
     disk, handle = disk_with_a_file(b"a" * 1024)
     disk.pwritev(handle, [b"b" * 1024], 512)
     assert disk.content(FILE) == b"a" * 512 + b"b" * 1024
@@ -33,7 +33,7 @@ def test_a_power_cut_takes_what_was_not_synced() -> None:
     assert disk.content(FILE) == b"a" * 1024
 
 
-def test_a_power_cut_keeps_each_unsynced_sector_or_not() -> None:
+def test_simulated_power_cut_keeps_or_loses_each_unsynced_sector_independently() -> None:
     left = set()
     for mask in range(8):
         disk, handle = disk_with_a_file(b"a" * 1024)
@@ -45,7 +45,7 @@ def test_a_power_cut_keeps_each_unsynced_sector_or_not() -> None:
     assert left == {a + a, a + b, a + a + b, a + b + b}
 
 
-def test_a_sector_that_survives_behind_one_that_does_not_leaves_zeros_between() -> None:
+def test_simulated_power_cut_leaves_zeros_in_lost_sector_before_surviving_one() -> None:
     disk, handle = disk_with_a_file(b"a" * SECTOR_BYTES)
     disk.pwritev(handle, [b"b" * 2 * SECTOR_BYTES], SECTOR_BYTES)
     choices = iter([False, True])
@@ -54,7 +54,7 @@ def test_a_sector_that_survives_behind_one_that_does_not_leaves_zeros_between() 
 
 
 @pytest.mark.parametrize("sync", ["fsync", "fdatasync"])
-def test_what_was_synced_survives(sync: str) -> None:
+def test_synced_writes_survive_simulated_power_cut(sync: str) -> None:
     disk, handle = disk_with_a_file(b"a" * 10)
     disk.pwritev(handle, [b"b" * 2000], 5)
     getattr(disk, sync)(handle)
@@ -62,7 +62,7 @@ def test_what_was_synced_survives(sync: str) -> None:
     assert disk.content(FILE) == b"a" * 5 + b"b" * 2000
 
 
-def test_a_durable_write_makes_only_its_own_sectors_durable() -> None:
+def test_durable_write_to_simulated_disk_syncs_only_its_own_sectors() -> None:
     disk, handle = disk_with_a_file(b"a" * 2048)
     disk.pwritev(handle, [b"b" * 512], 0)
     disk.pwritev_durable(handle, [b"c" * 512], 1024)
@@ -70,7 +70,7 @@ def test_a_durable_write_makes_only_its_own_sectors_durable() -> None:
     assert disk.content(FILE) == b"a" * 1024 + b"c" * 512 + b"a" * 512
 
 
-def test_the_end_of_a_process_loses_nothing_and_closes_its_files() -> None:
+def test_simulated_process_exit_keeps_unsynced_writes_and_closes_files() -> None:
     disk, handle = disk_with_a_file(b"a")
     disk.pwritev(handle, [b"b"], 0)
     disk.close_all()
@@ -79,7 +79,7 @@ def test_the_end_of_a_process_loses_nothing_and_closes_its_files() -> None:
         disk.pread(handle, 1, 0)
 
 
-def test_a_name_survives_from_the_sync_of_its_directory_on() -> None:
+def test_rename_survives_simulated_power_cut_only_after_directory_sync() -> None:
     disk, _ = disk_with_a_file(b"a")
     other = FOLDER / "g"
     disk.rename(FILE, other)
@@ -96,7 +96,7 @@ def test_a_name_survives_from_the_sync_of_its_directory_on() -> None:
     assert disk.paths() == []
 
 
-def test_a_failed_sync_is_not_made_good_by_a_later_one() -> None:
+def test_simulated_disk_loses_data_of_failed_sync_despite_later_sync() -> None:
     disk, handle = disk_with_a_file(b"a" * 512)
     disk.pwritev(handle, [b"b" * 512], 0)
     disk.fail("sync", 1, EIO)
@@ -108,7 +108,7 @@ def test_a_failed_sync_is_not_made_good_by_a_later_one() -> None:
     assert disk.content(FILE) == b"a" * 512
 
 
-def test_a_full_disk_takes_what_makes_no_file_longer() -> None:
+def test_full_simulated_disk_allows_overwrites_but_rejects_appends() -> None:
     disk, handle = disk_with_a_file(b"a" * 512)
     disk.is_full = True
     disk.pwritev_durable(handle, [b"b" * 512], 0)
@@ -119,7 +119,7 @@ def test_a_full_disk_takes_what_makes_no_file_longer() -> None:
     disk.pwritev(handle, [b"c"], 512)
 
 
-def test_after_the_power_is_cut_every_call_says_so() -> None:
+def test_simulated_disk_calls_fail_while_power_is_cut() -> None:
     disk, handle = disk_with_a_file(b"a" * 512)
     disk.cut_power_at(1, after=False)
     with pytest.raises(PowerCut):
@@ -130,19 +130,19 @@ def test_after_the_power_is_cut_every_call_says_so() -> None:
     assert disk.content(FILE) == b"a" * 512
 
 
-def test_a_wiped_disk_is_empty() -> None:
+def test_wiped_simulated_disk_has_no_files() -> None:
     disk, _ = disk_with_a_file(b"a")
     disk.wipe()
     assert disk.paths() == []
 
 
-def test_rot_changes_bytes_where_they_are() -> None:
+def test_simulated_bit_rot_overwrites_bytes_in_place() -> None:
     disk, handle = disk_with_a_file(b"aaaa")
     disk.rot(FILE, 1, b"zz")
     assert disk.pread(handle, 4, 0) == b"azza"
 
 
-def test_the_log_keeps_what_it_reported_through_power_cuts_at_random_calls() -> None:
+def test_wal_keeps_records_reported_durable_across_random_power_cuts() -> None:
     random = Random(3)
     torn = 0
     for _ in range(300):
@@ -169,7 +169,7 @@ def test_the_log_keeps_what_it_reported_through_power_cuts_at_random_calls() -> 
     assert torn > 10
 
 
-def test_a_directory_is_renamed_with_its_files_and_stays_so_after_a_power_cut() -> None:
+def test_directory_rename_keeps_files_and_survives_simulated_power_cut() -> None:
     disk, _handle = disk_with_a_file(b"kept")
     disk.rename(FOLDER, Path("/aside"))
     disk.power_returns(lambda: False)
@@ -180,7 +180,7 @@ def test_a_directory_is_renamed_with_its_files_and_stays_so_after_a_power_cut() 
     assert disk.paths() == []
 
 
-def test_a_handle_from_before_a_wipe_closes_no_later_file() -> None:
+def test_closing_handle_from_before_simulated_disk_wipe_affects_no_new_file() -> None:
     disk, old = disk_with_a_file(b"a")
     disk.wipe()
     disk.make_dirs(FOLDER)

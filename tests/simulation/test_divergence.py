@@ -38,13 +38,13 @@ def run(seed):
 
 
 @pytest.mark.slow
-def test_a_diverged_node_of_three_is_repaired():
+def test_diverged_node_is_repaired_in_simulated_cluster_of_three():
     assert any(run(seed)["repairs finished"] for seed in range(0, 40, 4))
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(1200)
-def test_nodes_that_diverge_are_contained_and_repaired_and_no_answer_is_wrong():
+def test_diverged_nodes_are_taken_out_of_service_and_repaired_without_wrong_replies():
     counts = sum(map(run, range(SEEDS)), Counter())
     print(dict(counts))
     for what in ("automatic repairs", "ordered repairs", "repairs finished", "killed at a crash point"):
@@ -86,8 +86,8 @@ def skips_the_entries_behind_the_snapshot():
         (skips_the_entries_behind_the_snapshot, "."),
     ],
 )
-def test_a_planted_bug_is_found(bug, words):
-    # A repair has few entries behind its snapshot, so fewer than one seed in a hundred shows that they were skipped.
+def test_simulator_detects_planted_bug_in_divergence_handling(bug, words):
+    # A repair has few entries after its snapshot, so fewer than one seed in a hundred shows that they were skipped.
     seeds = range(132, 632) if bug is skips_the_entries_behind_the_snapshot else range(100)
     with bug(), pytest.raises(RuleBroken, match=words):
         list(map(run, seeds))

@@ -1,4 +1,4 @@
-"""Hash fields that expire, in simulated clusters; and the model that they are checked by."""
+"""Hash field expiry in simulated clusters, and the model that checks it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RUNS = {
 
 @pytest.mark.parametrize("name", RUNS)
 @pytest.mark.slow
-def test_a_field_expires_at_one_place_of_the_log_and_never_returns(name, monkeypatch):
+def test_hash_field_expiry_is_linearizable_under_simulated_faults(name, monkeypatch):
     monkeypatch.setattr(pausing, "PIECE", 1)
     world = World(2, RUNS[name]._replace(fault_seconds=15))
     world.run(15.0)
@@ -39,7 +39,7 @@ def test_a_field_expires_at_one_place_of_the_log_and_never_returns(name, monkeyp
     assert hashes.undecided == 0
 
 
-def test_a_run_ends_well_in_a_cluster_that_never_gets_hashes():
+def test_field_expiry_simulation_passes_when_feature_level_never_allows_hashes():
     world = World(2, FIELDS._replace(faults=("transfer",), pause_us=2_000_000, first_level=1))
     world.run(15.0)
     assert {host.cluster_level for host in world.hosts.values()} == {1}
@@ -47,12 +47,12 @@ def test_a_run_ends_well_in_a_cluster_that_never_gets_hashes():
 
 
 @pytest.mark.tools
-def test_the_model_answers_what_redis_answers():
+def test_field_expiry_model_returns_same_replies_as_redis():
     random, numbers, state, asked = Random(1), count(), None, set()
     with Oracle(server=REDIS_8_8) as oracle:
         start_ms = int(told(oracle.send([[b"TIME"]])[0])[0]) * 1000
         for _ in range(4000):
-            # Deadlines have passed, or are later than the end of the test.
+            # Each deadline has either passed already or is later than the end of the test.
             ttl_ms = random.choice((0, *range(3_600_000, 7_200_000, 600_123)))
             now_ms = start_ms - 5000
             command = field_command(random, b"k", ttl_ms, now_ms, lambda: b"%d" % next(numbers))
@@ -68,7 +68,7 @@ def test_the_model_answers_what_redis_answers():
 
 
 def is_linearizable(*lines):
-    """Check operations in turn: (timestamp, whether the entry names the key), or (command, result, earliest time)."""
+    """Check a sequence of (timestamp, whether the entry names the key) and (command, result, earliest time) items."""
     operations = []
     for at, (first, second, *earliest) in enumerate(lines):
         if isinstance(first, int):
@@ -85,18 +85,18 @@ def is_linearizable(*lines):
 SET = (100, True), ("HSETEX k PX 10 FIELDS 1 f v", 1)
 
 
-def test_a_field_is_there_until_the_log_reaches_its_deadline_and_no_longer():
+def test_expiry_model_keeps_hash_field_until_log_time_reaches_its_deadline():
     assert is_linearizable(*SET, (109, False), ("HGET k f", b"v"), (110, False), ("HGET k f", None))
     assert not is_linearizable(*SET, (109, False), ("HGET k f", None))
     assert not is_linearizable(*SET, (110, False), ("HGET k f", b"v"))
 
 
-def test_a_read_after_the_deadline_has_to_advance_the_log():
+def test_expiry_model_rejects_read_after_deadline_if_log_time_did_not_advance():
     assert not is_linearizable(*SET, ("HGET k f", b"v", 110))
     assert not is_linearizable(*SET, ("HGET k f", None, 110))
 
 
-def test_a_write_of_unknown_outcome_has_the_time_of_an_entry_that_names_its_key():
+def test_expiry_model_dates_write_of_unknown_outcome_by_entries_that_name_its_key():
     lost = ("HSETEX k PX 10 FIELDS 1 f v", ...), (100, True), (101, False), (102, True), (103, False)
     possible = [ms for ms in range(105, 120) if is_linearizable(*lost, ("HPEXPIRETIME k FIELDS 1 f", (ms,)))]
     assert possible == [110, 112]

@@ -1,4 +1,4 @@
-"""Faults that take bytes which were durable: they happen, are found, and nothing is lost by them. Partitions end."""
+"""Simulated faults that destroy durable data occur, are detected and lose no write. Simulated partitions end."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SPOILING = ("rot", "lost write", "misdirected write", "wipe")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", SPOILING)
-def test_what_a_disk_has_lost_is_found_and_comes_back_from_the_others(kind: str) -> None:
+def test_simulated_disk_data_loss_is_detected_and_restored_from_replicas(kind: str) -> None:
     happened = quarantines = 0
     for seed in range(10):
         world = World(seed, Conditions(3, (kind,), 1_000_000, 500_000))
@@ -29,7 +29,7 @@ def test_what_a_disk_has_lost_is_found_and_comes_back_from_the_others(kind: str)
     assert quarantines > 10
 
 
-def test_the_end_of_a_partition_opens_no_link_that_was_cut_since() -> None:
+def test_end_of_already_healed_simulated_partition_does_not_reopen_links_cut_later() -> None:
     world = World(1, Conditions(3))
     names = sorted(world.hosts)
     links = [world.network.connection(one, other) for one, other in permutations(names, 2)]

@@ -17,7 +17,7 @@ IMPORTING = Conditions(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_fronts", [False, True])
-def test_import_survives_faults_and_ends(has_fronts: bool) -> None:
+def test_import_completes_under_simulated_faults(has_fronts: bool) -> None:
     world = World(1 + has_fronts, IMPORTING._replace(fronts=has_fronts))
     world.run(1.0)
     assert world.importer is not None
@@ -25,7 +25,7 @@ def test_import_survives_faults_and_ends(has_fronts: bool) -> None:
 
 
 @pytest.mark.slow
-def test_key_that_expires_during_an_import_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_key_that_expires_during_import(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Clock, "is_due", lambda clock, expiry_ms: expiry_ms <= clock.now_ms)
     with pytest.raises(RuleBroken, match=f"^{RULE}:"):
         World(1, IMPORTING).run(1.0)

@@ -28,14 +28,14 @@ def check_progress(seed, *faults, **options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", NODE_FAULTS)
-def test_a_cluster_with_slow_disks_and_links_handles_a_lasting_fault(fault):
+def test_cluster_with_slow_disks_and_links_makes_progress_under_lasting_node_fault(fault):
     check_progress(NODE_FAULTS.index(fault), *SHARED_FAULTS, fault)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("fault", NODE_FAULTS)
 @pytest.mark.parametrize("shared", SHARED_FAULTS)
-def test_five_nodes_with_leases_handle_each_pair_of_lasting_faults(shared, fault):
+def test_five_nodes_in_lease_mode_make_progress_under_each_pair_of_lasting_faults(shared, fault):
     check_progress(10 + NODE_FAULTS.index(fault), shared, fault, nodes=5, lease=True)
 
 
@@ -62,13 +62,13 @@ BUGS = {
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", BUGS)
-def test_the_rules_find_a_planted_bug(name):
+def test_simulator_detects_planted_bug_under_lasting_faults(name):
     plant, faults, violation = BUGS[name]
     with plant():
         failures = (run(seed, *faults).failure for seed in range(6))
         assert any(failure is not None and violation in failure.reason for failure in failures)
 
 
-def test_ordinary_seeds_draw_every_lasting_fault():
+def test_simulator_seeds_cover_every_lasting_fault():
     drawn = {fault for seed in range(200) for fault in conditions_of(seed).lasting_faults}
     assert drawn == {*SHARED_FAULTS, *NODE_FAULTS}

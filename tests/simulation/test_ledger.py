@@ -1,4 +1,4 @@
-"""The ledger asks, takes note and judges."""
+"""The simulator's ledger generates operations, records their outcomes and checks them for linearizability."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def settle(ledger: Ledger, memory: Memory) -> None:
 
 
 @TYPES
-def test_what_was_done_as_asked_is_judged_right(workloads: tuple[Workload, ...]) -> None:
+def test_simulator_history_check_accepts_correct_store(workloads: tuple[Workload, ...]) -> None:
     random = Random(1)
     ledger, memory = Ledger(random, workloads), Memory()
     acknowledged = 0
@@ -71,12 +71,12 @@ def finds_a_write_that_vanished(after: int, workloads: tuple[Workload, ...]) -> 
 
 
 @TYPES
-def test_a_write_that_vanished_is_found_unless_nobody_could_know(workloads: tuple[Workload, ...]) -> None:
+def test_simulator_history_check_detects_lost_writes_that_are_observable(workloads: tuple[Workload, ...]) -> None:
     # About half of all writes are overwritten before anybody reads them.
     assert sum(finds_a_write_that_vanished(after, workloads) for after in range(100, 160)) > 20
 
 
-def test_a_last_read_that_failed_is_asked_again() -> None:
+def test_simulator_retries_failed_final_read_of_history_check() -> None:
     ledger, memory = Ledger(Random(1)), Memory()
     asked = ledger.next("c")
     ledger.answered(asked, memory.do(asked))
@@ -91,7 +91,7 @@ def test_a_last_read_that_failed_is_asked_again() -> None:
     assert ledger.is_settled
 
 
-def test_a_cell_waits_for_its_operations_before_its_last_read() -> None:
+def test_simulator_issues_final_read_only_after_pending_operations_complete() -> None:
     ledger, memory = Ledger(Random(1)), Memory()
     asked = ledger.next("c")
     ledger.close_all()
@@ -100,7 +100,7 @@ def test_a_cell_waits_for_its_operations_before_its_last_read() -> None:
     assert ledger.last_read("r") is not None
 
 
-def test_who_only_reads_is_given_reads_of_whole_cells() -> None:
+def test_simulated_read_only_client_reads_all_keys_of_key_group() -> None:
     ledger = Ledger(Random(2))
     for _ in range(200):
         asked = ledger.next("c", only_reads=True)
@@ -109,7 +109,7 @@ def test_who_only_reads_is_given_reads_of_whole_cells() -> None:
         ledger.answered(asked, [None] * len(asked.commands))
 
 
-def test_who_only_reads_lists_reads_the_keys_of_a_cell_in_turn() -> None:
+def test_simulated_read_only_list_client_reads_each_key_of_key_group() -> None:
     ledger = Ledger(Random(2), [WORKLOADS["list"]])
     read = {ledger.next("c", only_reads=True).args[1] for _ in range(200)}
     assert any(key.endswith(b"a") for key in read)

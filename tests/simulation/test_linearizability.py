@@ -1,4 +1,4 @@
-"""The checker against histories known good and known bad, and against a naive second checker."""
+"""The linearizability checker is tested on known good and bad histories, and against a brute-force checker."""
 
 from __future__ import annotations
 
@@ -189,24 +189,24 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_a_history_that_has_an_order_is_accepted(name: str) -> None:
+def test_checker_accepts_linearizable_history(name: str) -> None:
     verdict = check(history(GOOD[name]))
     assert verdict.violations == ()
     assert verdict.undecided == ()
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_history_without_an_order_is_refused(name: str) -> None:
+def test_checker_rejects_non_linearizable_history(name: str) -> None:
     verdict = check(history(BAD[name]))
     assert len(verdict.violations) == 1
     assert verdict.undecided == ()
 
 
-def test_enough_histories_are_known_good_and_known_bad() -> None:
+def test_linearizability_checker_has_at_least_50_example_histories() -> None:
     assert len(GOOD) + len(BAD) >= 50
 
 
-def test_a_violation_names_the_operation_that_fits_nowhere() -> None:
+def test_linearizability_violation_names_offending_operation() -> None:
     (violation,) = check(history(BAD["a stale read"])).violations
     assert violation.operation.client == "b"
     assert violation.possible == ((b"2",),)
@@ -256,7 +256,7 @@ def random_operation(random: Random, number: int, moment: int) -> Operation:
     return Operation(f"c{number}", moment, moment + random.randrange(1, 6), tuple(commands), tuple(answers))
 
 
-def test_it_agrees_with_trying_every_order() -> None:
+def test_linearizability_checker_agrees_with_brute_force_search() -> None:
     random = Random(7)
     found = {True: 0, False: 0}
     for _ in range(3000):
@@ -271,7 +271,7 @@ def test_it_agrees_with_trying_every_order() -> None:
     assert min(found.values()) > 100, found
 
 
-def test_it_gives_up_instead_of_answering_wrongly() -> None:
+def test_linearizability_checker_reports_undecided_at_search_limit() -> None:
     operations = [Operation(f"c{n}", 1, None, ((b"APPEND", b"k", b"%d" % n),), None) for n in range(9)]
     operations.append(Operation("r", 2, 3, ((b"GET", b"k"),), (b"no such value",)))
     verdict = check(operations, configurations_max=1000)
@@ -279,14 +279,14 @@ def test_it_gives_up_instead_of_answering_wrongly() -> None:
     assert verdict.violations == ()
 
 
-def test_many_unknown_increments_cost_little() -> None:
+def test_linearizability_checker_decides_many_unknown_increments_within_search_limit() -> None:
     operations = [Operation(f"c{n}", n, None, ((b"INCR", b"k"),), None) for n in range(1, 200)]
     operations.append(Operation("r", 300, 301, ((b"GET", b"k"),), (b"150",)))
     assert check(operations, configurations_max=1000).undecided == ()
     assert not check(operations).violations
 
 
-def test_a_history_keeps_what_is_unknown_and_drops_what_was_not_applied() -> None:
+def test_recorded_history_keeps_unknown_operations_and_drops_not_applied_ones() -> None:
     record = History()
     first = record.called("a", [(b"SET", b"k", b"1")], 1)
     second = record.called("b", [(b"SET", b"k", b"2")], 2)
@@ -301,7 +301,7 @@ def test_a_history_keeps_what_is_unknown_and_drops_what_was_not_applied() -> Non
     assert not check(operations).violations
 
 
-def test_operations_survive_being_written_as_lines() -> None:
+def test_history_operations_round_trip_through_text_lines() -> None:
     operations = [
         Operation("a", 1, None, ((b"SET", b"k\xff", b"\x00"),), None),
         Operation("b", 2, 3, ((b"GET", b"k\xff"), (b"INCR", b"n"), (b"GET", b"m")), (b"\x00", 1, None)),

@@ -1,4 +1,4 @@
-"""Clients that mix all ways of running a command: that they get to do it, and that nothing goes wrong."""
+"""Simulated clients that mix all ways of running a command really use each of them, and break no rule."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvservice.simulation.world import World
 from tests.simulation.planted_bugs import EVICTING, JOBS
 
 
-def test_mixed_pipelines_reach_every_check_and_every_way_of_sending(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulated_mixed_pipelines_exercise_every_check_and_sending_mode(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: Counter[str] = Counter()
     read_from, send, evicted, take = Process.read_from, Client._send, MemoryLimit.evicted, Mixer._take
 
@@ -63,14 +63,14 @@ def test_mixed_pipelines_reach_every_check_and_every_way_of_sending(monkeypatch:
     assert world.ledger.undecided == 0
 
 
-def test_no_job_is_lost_where_nodes_come_back_by_a_snapshot() -> None:
+def test_no_queued_job_is_lost_when_simulated_nodes_catch_up_by_snapshot() -> None:
     world = World(0, JOBS)
     world.run(15.0)
     assert world.counts["snapshots received"] > 0
     assert next(len(client.queue.taken) for client in world.clients if isinstance(client, Worker)) > 50
 
 
-def test_scripts_and_evictions_follow_from_the_seed() -> None:
+def test_simulation_with_scripts_and_evictions_is_deterministic() -> None:
     def log_of_run():
         world = World(2, EVICTING._replace(pause_us=500_000))
         world.run(15.0)

@@ -1,4 +1,4 @@
-"""What the judge takes for right is what a real redis-server answers, and what simulated clients ask has an answer."""
+"""The simulator's command models reply as a real redis-server does, and its clients send valid commands."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def told(raw: bytes) -> object:
 
 
 @pytest.mark.parametrize("type_name", WORKLOADS)
-def test_models_answer_what_redis_answers(type_name: str, oracle: Oracle) -> None:
+def test_simulator_command_models_return_same_replies_as_redis(type_name: str, oracle: Oracle) -> None:
     random, numbers, workload, store = Random(type_name), count(), WORKLOADS[type_name], ModelledStore()
     commands = []
     for _ in range(3000):
@@ -54,14 +54,14 @@ def test_models_answer_what_redis_answers(type_name: str, oracle: Oracle) -> Non
     assert asked - READS
 
 
-def test_every_model_is_asked_for() -> None:
+def test_simulator_workloads_use_every_command_model_except_listed_ones() -> None:
     random, asked = Random(1), set()
     for workload in WORKLOADS.values():
         asked |= {workload.choose(random, KEYS[0], KEYS, lambda: b"1")[0] for _ in range(1000)}
     assert set(STEPS) - asked == {b"EXISTS", b"STRLEN", b"GETDEL", b"INCRBY"}
 
 
-def test_chores_on_collections_are_commands_of_redis(oracle: Oracle) -> None:
+def test_simulator_background_collection_commands_are_valid_in_redis(oracle: Oracle) -> None:
     random = Random(1)
     refusals = {
         str(reply)
@@ -75,11 +75,11 @@ def test_chores_on_collections_are_commands_of_redis(oracle: Oracle) -> None:
     }
 
 
-def test_some_seeds_have_keys_of_every_type() -> None:
+def test_some_simulator_seeds_use_every_data_type() -> None:
     assert {conditions_of(seed).types for seed in range(30)} > {("string",), tuple(WORKLOADS)}
 
 
-def test_an_answer_reads_the_same_in_whatever_form_it_comes() -> None:
+def test_simulator_normalizes_equivalent_reply_forms_to_same_value() -> None:
     as_map, flat = {b"g": b"1", b"f": b"2"}, [b"g", b"1", b"f", b"2"]
     assert answer_of([b"HGETALL", b"k"], as_map) == answer_of([b"HGETALL", b"k"], flat) == (b"f", b"2", b"g", b"1")
     assert answer_of([b"SMEMBERS", b"k"], [b"b", b"a"]) == (b"a", b"b")

@@ -44,13 +44,13 @@ def numbers(process: Process) -> list[int]:
     return [message for _, _, message in process.arrived]
 
 
-def test_messages_arrive_once_and_in_order() -> None:
+def test_simulated_network_delivers_messages_once_and_in_order() -> None:
     clock, network, _, other = two()
     send_many(clock, network)
     assert numbers(other) == list(range(200))
 
 
-def test_bad_weather_loses_repeats_and_reorders() -> None:
+def test_unreliable_simulated_network_loses_duplicates_and_reorders_messages() -> None:
     clock, network, _, other = two(Weather(loss=0.2, repeat=0.2, reorder=0.3))
     send_many(clock, network)
     arrived = numbers(other)
@@ -59,7 +59,7 @@ def test_bad_weather_loses_repeats_and_reorders() -> None:
     assert arrived != sorted(arrived)
 
 
-def test_a_cut_is_for_one_direction() -> None:
+def test_simulated_network_cut_blocks_only_one_direction() -> None:
     clock, network, one, other = two()
     network.cut("a", "b")
     network.send("a", "b", 1, ["x"])
@@ -73,7 +73,7 @@ def test_a_cut_is_for_one_direction() -> None:
     assert other.arrived == [("a", 1, "z")]
 
 
-def test_what_is_under_way_when_a_connection_breaks_is_lost_and_both_ends_learn_of_it() -> None:
+def test_broken_simulated_connection_loses_inflight_messages_and_notifies_both_ends() -> None:
     clock, network, one, other = two()
     network.send("a", "b", 1, ["x"])
     network.break_connection("a", "b")
@@ -85,7 +85,7 @@ def test_what_is_under_way_when_a_connection_breaks_is_lost_and_both_ends_learn_
     assert other.arrived == [("a", 1, "y")]
 
 
-def test_a_killed_process_resets_its_connections_and_a_dead_machine_does_not() -> None:
+def test_simulated_kill_resets_connections_but_machine_failure_does_not() -> None:
     for resets in (True, False):
         clock, network, one, _ = two()
         network.detach("b", resets=resets)
@@ -93,7 +93,7 @@ def test_a_killed_process_resets_its_connections_and_a_dead_machine_does_not() -
         assert one.lost == (["b"] if resets else [])
 
 
-def test_nothing_reaches_a_later_incarnation() -> None:
+def test_simulated_message_in_flight_does_not_reach_restarted_process() -> None:
     clock, network, _, _ = two()
     network.send("a", "b", 1, ["x"])
     network.detach("b", resets=True)
@@ -106,7 +106,7 @@ def test_nothing_reaches_a_later_incarnation() -> None:
     assert later.arrived == [("a", 1, "y")]
 
 
-def test_a_slow_link_takes_longer() -> None:
+def test_slow_simulated_link_delays_messages() -> None:
     clock, network, _, other = two()
     network.slow("a", "b", 100)
     network.send("a", "b", 1, ["x"])
@@ -116,7 +116,7 @@ def test_a_slow_link_takes_longer() -> None:
     assert other.arrived == [("a", 1, "x")]
 
 
-def test_a_transfer_takes_as_long_as_its_bytes_do_or_fails() -> None:
+def test_simulated_transfer_time_grows_with_size_and_transfer_fails_on_cut_link() -> None:
     _, network, _, _ = two()
     short, long = network.transfer_us("a", "b", 1000), network.transfer_us("a", "b", 10_000_000)
     assert short is not None

@@ -1,4 +1,4 @@
-"""What ordinary seeds draw, and the checks that every run has."""
+"""The conditions that ordinary simulator seeds choose, and the checks that apply to every run."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kvservice.simulation.thresholds import SMALL_VALUES, replaced
 from kvservice.state_machine.machine import Machine
 
 
-def test_ordinary_seeds_draw_every_condition_and_threshold():
+def test_simulator_seeds_vary_every_condition_and_threshold():
     drawn = [conditions_of(seed) for seed in range(200)]
     unused = {name for name, usual in ANY._asdict().items() if all(getattr(each, name) == usual for each in drawn)}
     drawn_by_the_world = {"nodes", "fault_mean_us", "fault_seconds", "pause_us", "first_level"}
@@ -31,7 +31,7 @@ def test_ordinary_seeds_draw_every_condition_and_threshold():
     assert {name for each in drawn for name, _ in each.thresholds} == SMALL_VALUES.keys()
 
 
-def test_thresholds_change_in_importing_modules_and_are_restored():
+def test_simulator_threshold_overrides_reach_importing_modules_and_are_restored():
     usual = sliced_reads.LONG_FROM
     with replaced((name, 7) for name in SMALL_VALUES):
         assert sliced_reads.LONG_FROM == positions.LONG_FROM == 7
@@ -39,7 +39,7 @@ def test_thresholds_change_in_importing_modules_and_are_restored():
 
 
 @pytest.mark.parametrize("event", [Event.COMMAND_DEFECT, Event.DEFECT_FOUND, Event.REPLY_FAILED])
-def test_a_logged_defect_fails_the_run_even_where_exceptions_are_caught(event, monkeypatch):
+def test_logged_defect_fails_simulation_even_if_exceptions_are_caught(event, monkeypatch):
     def log_defect(_state):
         with suppress(Exception):
             Log("server").error(event, error="planted")
@@ -49,7 +49,7 @@ def test_a_logged_defect_fails_the_run_even_where_exceptions_are_caught(event, m
 
 
 @pytest.mark.parametrize("owner", [Connections, Gate] if is_built() else [Connections])
-def test_a_broken_invariant_fails_the_run(owner, monkeypatch):
+def test_broken_invariant_fails_simulation(owner, monkeypatch):
     is_broken = []
 
     def check(_self):
@@ -61,7 +61,7 @@ def test_a_broken_invariant_fails_the_run(owner, monkeypatch):
 
 
 @pytest.mark.parametrize(("unknown", "is_lost"), [(b"last", False), (b"earlier", True), (b"other", True)])
-def test_a_missing_element_is_excused_only_by_the_last_pop_that_took_it(unknown, is_lost):
+def test_simulator_excuses_missing_queue_element_only_if_its_last_pop_is_unknown(unknown, is_lost):
     queue = Queue(b"queue")
     queue.pushed.add(b"1")
     queue.pops[b"1"] = [(5, b"earlier"), (9, b"last")]

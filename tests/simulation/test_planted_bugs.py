@@ -49,12 +49,12 @@ def test_the_simulator_finds_a_planted_bug(name: str) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("seed", "conditions"), RUNS, ids=RUNS.values())
-def test_the_same_run_passes_without_the_bug(seed: int, conditions: Conditions) -> None:
+def test_simulation_that_detects_planted_bug_passes_without_it(seed: int, conditions: Conditions) -> None:
     check_run_without_a_bug(seed, conditions)
 
 
 @pytest.mark.nightly
-def test_a_planted_bug_with_a_wrong_signature_does_not_count_as_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_that_only_raises_type_error_does_not_count_as_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     name = "acknowledges before durable"
     monkeypatch.setitem(PLANTED_BUGS, name, lambda: patch.object(follower, "send_acknowledgement", lambda: None))
     with pytest.raises(AssertionError, match=r"NOT FOUND in 60 runs; instead TypeError: .* takes 0 positional"):
@@ -64,7 +64,7 @@ def test_a_planted_bug_with_a_wrong_signature_does_not_count_as_found(monkeypatc
 
 
 @pytest.mark.nightly
-def test_the_search_counts_a_failure_only_if_the_seed_passes_without_the_bug() -> None:
+def test_planted_bug_search_counts_failure_only_if_seed_passes_without_bug() -> None:
     plant = PLANTED_BUGS["acknowledges alone"]
     progress, unplanted = search({"bug": Bug(plant, "quorum")}, range(3), 300, 1)
     assert progress["bug"].found
@@ -75,7 +75,7 @@ def test_the_search_counts_a_failure_only_if_the_seed_passes_without_the_bug() -
     assert unplanted
 
 
-def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
+def test_every_planted_bug_applies_to_current_code_and_stale_patch_fails() -> None:
     for plant in (*PLANTED_BUGS.values(), *(mistake.plant for mistake in MISTAKES.values())):
         with plant():
             pass

@@ -63,6 +63,6 @@ class GrowingWorld(World):
 
 
 @pytest.mark.nightly
-def test_learners_become_voters_under_faults_and_one_voter_never_becomes_two():
+def test_auto_promotion_succeeds_under_faults_and_never_goes_from_one_voter_to_two():
     counts = sum((GrowingWorld(seed).grow() for seed in range(SEEDS)), Counter())
     assert counts["joint configurations"]

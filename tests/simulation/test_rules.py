@@ -1,4 +1,4 @@
-"""The rules see each way of breaking them, and nothing else."""
+"""Each safety rule of the simulator detects its violations, and accepts correct behaviour."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def three() -> Rules:
     return rules
 
 
-def test_a_term_has_one_leader() -> None:
+def test_simulator_detects_two_leaders_in_one_term() -> None:
     rules = three()
     for voter, candidate, term in (("b", "a", 1), ("c", "a", 1), ("a", "b", 2), ("b", "a", 3)):
         rules.votes(voter, candidate, term)
@@ -38,7 +38,7 @@ def test_a_term_has_one_leader() -> None:
         rules.leads("b", 1, THREE)
 
 
-def test_a_leader_has_the_votes_of_a_majority_of_each_set() -> None:
+def test_simulator_detects_leader_elected_without_majority_of_each_voter_set() -> None:
     rules = three()
     with pytest.raises(RuleBroken, match="elected"):
         rules.leads("a", 1, THREE)
@@ -48,7 +48,7 @@ def test_a_leader_has_the_votes_of_a_majority_of_each_set() -> None:
     rules.leads("a", 2, Configuration(("a", "b", "c"), ("a", "b")))
 
 
-def test_a_vote_is_on_disk_and_stays_there() -> None:
+def test_simulator_detects_vote_that_is_not_durable() -> None:
     rules = three()
     rules.disks["a"].hard_state = HardState(2, "a")
     rules.votes("a", "a", 2)
@@ -63,7 +63,7 @@ def test_a_vote_is_on_disk_and_stays_there() -> None:
         rules.found("b", HardState(2, ""))
 
 
-def test_what_a_leader_counts_of_a_peer_is_on_its_disk() -> None:
+def test_simulator_detects_match_index_not_backed_by_disk_of_peer() -> None:
     rules = three()
     for voter in "bc":
         rules.votes(voter, "a", 2)
@@ -79,7 +79,7 @@ def test_what_a_leader_counts_of_a_peer_is_on_its_disk() -> None:
     rules.matches("a", 2, "b", 3, 2)
 
 
-def test_a_leader_commits_by_counting_in_its_term_only() -> None:
+def test_simulator_detects_commit_of_earlier_term_by_counting_replicas() -> None:
     rules = three()
     rules.counts("a", committed=5, committed_at_election=5, term_start_index=8)
     rules.counts("a", committed=8, committed_at_election=5, term_start_index=8)
@@ -87,7 +87,7 @@ def test_a_leader_commits_by_counting_in_its_term_only() -> None:
         rules.counts("a", committed=7, committed_at_election=5, term_start_index=8)
 
 
-def test_a_voter_has_one_vote_a_term() -> None:
+def test_simulator_detects_two_votes_by_one_node_in_one_term() -> None:
     rules = three()
     rules.votes("a", "b", 1)
     rules.votes("a", "b", 1)
@@ -96,7 +96,7 @@ def test_a_voter_has_one_vote_a_term() -> None:
         rules.votes("a", "c", 1)
 
 
-def test_a_voter_whose_disk_is_lost_cannot_know_its_votes() -> None:
+def test_simulator_allows_second_vote_in_term_after_voter_loses_its_disk() -> None:
     rules = three()
     rules.votes("a", "b", 1)
     rules.loses_disk("c")
@@ -106,7 +106,7 @@ def test_a_voter_whose_disk_is_lost_cannot_know_its_votes() -> None:
     rules.votes("a", "c", 1)
 
 
-def test_every_node_applies_the_same_in_order() -> None:
+def test_simulator_detects_entries_applied_differently_or_out_of_order() -> None:
     rules = three()
     rules.applies("a", entry(1))
     rules.applies("b", entry(1))
@@ -119,13 +119,13 @@ def test_every_node_applies_the_same_in_order() -> None:
         rules.applies("b", entry(2))
 
 
-def test_a_node_that_restored_a_snapshot_goes_on_behind_it() -> None:
+def test_simulator_allows_applying_to_resume_after_snapshot_index() -> None:
     rules = three()
     rules.started("a", 10)
     rules.applies("a", entry(11))
 
 
-def test_nobody_acknowledges_more_than_is_on_its_disk() -> None:
+def test_simulator_detects_acknowledgement_of_entry_not_on_disk() -> None:
     rules = three()
     rules.disks["a"].append([entry(1), entry(2)])
     rules.acknowledges("a", 2)
@@ -133,7 +133,7 @@ def test_nobody_acknowledges_more_than_is_on_its_disk() -> None:
         rules.acknowledges("a", 3)
 
 
-def test_a_leader_applies_what_a_quorum_of_each_set_has() -> None:
+def test_simulator_detects_commit_without_quorum_of_each_voter_set() -> None:
     rules = three()
     rules.disks["a"].append([entry(1)])
     with pytest.raises(RuleBroken, match="quorum"):
@@ -146,7 +146,7 @@ def test_a_leader_applies_what_a_quorum_of_each_set_has() -> None:
         rules.commits("a", entry(1), [Configuration(("a", "b"), outgoing=("b", "c", "d"))])
 
 
-def test_a_durable_log_forgets_what_was_replaced() -> None:
+def test_simulator_model_of_durable_log_drops_overwritten_entries() -> None:
     disk = DurableLog()
     disk.append([entry(1), entry(2), entry(3)])
     disk.append([entry(2, term=2)])
@@ -173,7 +173,7 @@ def machine_after(*commands: bytes) -> Machine:
     return machine
 
 
-def test_states_that_differ_have_other_digests() -> None:
+def test_simulator_state_digest_differs_for_different_keys_values_and_ttls() -> None:
     machines = [
         machine_after(*commands)
         for commands in (
@@ -190,18 +190,18 @@ def test_states_that_differ_have_other_digests() -> None:
     assert len(set(digests)) == len(digests)
 
 
-def test_the_order_of_keys_in_a_slot_is_not_in_the_digest() -> None:
+def test_simulator_state_digest_ignores_key_order_within_slot() -> None:
     one, other = machine_after(b"SET {k}a 1", b"SET {k}b 1"), machine_after(b"SET {k}b 1", b"SET {k}a 1")
     assert digest_of(one.databases, 1000) == digest_of(other.databases, 1000)
 
 
-def test_a_key_that_is_expired_is_not_in_the_digest() -> None:
+def test_simulator_state_digest_ignores_expired_keys() -> None:
     kept, gone = machine_after(b"SET k 1 PX 5000"), machine_after()
     assert digest_of(kept.databases, 5999) != digest_of(gone.databases, 5999)
     assert digest_of(kept.databases, 6000) == digest_of(gone.databases, 6000)
 
 
-def test_states_at_one_index_are_compared() -> None:
+def test_simulator_detects_different_state_digests_at_same_index() -> None:
     rules = three()
     rules.state("a", 64, 5)
     rules.state("b", 64, 5)

@@ -1,4 +1,4 @@
-"""Whole clusters under faults of every kind: ordinary seeds, fixed conditions, and what a seed determines."""
+"""Simulated clusters under every kind of fault: ordinary seeds, fixed conditions, and reproducibility from a seed."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def marks_of(seed: int) -> list[pytest.MarkDecorator]:
         *(pytest.param(seed, 120.0, marks=pytest.mark.nightly) for seed in SEEDS),
     ],
 )
-def test_an_ordinary_seed_passes(seed: int, seconds: float) -> None:
+def test_simulation_with_default_conditions_finds_no_violation(seed: int, seconds: float) -> None:
     report = simulate(seed, seconds)
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
     assert report.undecided == 0
@@ -64,7 +64,7 @@ def test_an_ordinary_seed_passes(seed: int, seconds: float) -> None:
     "faults", [("members", "transfer", "partition"), ("snapshot", "kill", "pause"), ("wipe", "transfer", "power cut")]
 )
 @pytest.mark.slow
-def test_transactions_are_whole_and_rest_on_what_was_read_whatever_fails(faults: tuple[str, ...]) -> None:
+def test_transactions_stay_atomic_and_isolated_under_simulated_faults(faults: tuple[str, ...]) -> None:
     report = simulate(1, 15.0, TRANSACTIONS._replace(faults=faults, fault_seconds=15))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
 
@@ -76,7 +76,7 @@ def test_transactions_are_whole_and_rest_on_what_was_read_whatever_fails(faults:
     ids=["transactions", "leased", "events", "ranges"],
 )
 @pytest.mark.slow
-def test_nothing_goes_wrong_where_entries_pause(
+def test_simulation_finds_no_violation_when_entries_pause_during_apply(
     conditions: Conditions, faults: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses = []
@@ -91,7 +91,7 @@ def test_nothing_goes_wrong_where_entries_pause(
 
 
 @pytest.mark.slow
-def test_scripts_are_judged_right_where_numbers_are_too_large_for_lua() -> None:
+def test_simulator_accepts_script_results_with_numbers_too_large_for_lua() -> None:
     world = World(1, SCRIPTS)
     world.ledger._values = 1 << 53
     world.run(15.0)
@@ -100,7 +100,7 @@ def test_scripts_are_judged_right_where_numbers_are_too_large_for_lua() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("faults", [("transfer", "partition"), ("kill", "snapshot", "pause", "reset")])
-def test_subscribers_of_all_nodes_hear_the_same_messages_in_one_order(faults: tuple[str, ...]) -> None:
+def test_subscribers_on_all_simulated_nodes_receive_messages_in_same_order(faults: tuple[str, ...]) -> None:
     world = World(7, MESSAGES._replace(faults=faults))
     world.run(15.0)
     assert messages_received(world.clients) > 100
@@ -108,7 +108,7 @@ def test_subscribers_of_all_nodes_hear_the_same_messages_in_one_order(faults: tu
 
 @pytest.mark.slow
 @pytest.mark.parametrize("faults", [("transfer", "partition"), ("kill", "snapshot", "pause")])
-def test_who_watches_keys_finds_the_same_changes_at_every_node(faults: tuple[str, ...]) -> None:
+def test_key_watchers_see_same_changes_on_every_simulated_node(faults: tuple[str, ...]) -> None:
     world = World(7, EVENTS._replace(faults=faults))
     world.run(15.0)
     assert sum(client.seen for client in world.clients if isinstance(client, KeyWatcher)) > 100
@@ -116,7 +116,7 @@ def test_who_watches_keys_finds_the_same_changes_at_every_node(faults: tuple[str
 
 @pytest.mark.parametrize("faults", [("transfer", "partition", "clock step"), ("kill", "snapshot", "pause")])
 @pytest.mark.slow
-def test_only_the_holder_of_a_lock_writes_by_its_token(faults: tuple[str, ...]) -> None:
+def test_fencing_token_lets_only_lock_holder_write_under_simulated_faults(faults: tuple[str, ...]) -> None:
     world = World(7, LOCKS._replace(faults=faults))
     world.run(60.0)
     register = register_of(world.clients)
@@ -127,7 +127,7 @@ def test_only_the_holder_of_a_lock_writes_by_its_token(faults: tuple[str, ...]) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keys_at_once", [0, 5_000])
-def test_ranges_are_read_and_removed_as_a_whole_by_nodes_with_and_without_an_order(
+def test_key_range_reads_and_deletes_are_atomic_with_and_without_sorted_key_index(
     keys_at_once: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_ranges, "AT_ONCE_KEYS", keys_at_once)
@@ -138,7 +138,7 @@ def test_ranges_are_read_and_removed_as_a_whole_by_nodes_with_and_without_an_ord
 
 
 @pytest.mark.parametrize("faults", [("transfer",), ("transfer", "kill"), ("transfer", "wipe", "lost write")])
-def test_what_clients_wait_for_is_taken_once_and_not_lost(faults: tuple[str, ...]) -> None:
+def test_blocking_pops_lose_or_duplicate_no_element_under_simulated_faults(faults: tuple[str, ...]) -> None:
     report = simulate(1, 1.0, QUEUES._replace(faults=faults))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
 
@@ -150,7 +150,7 @@ def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, i
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
-def test_the_compiled_front_runs_batches_on_leaders_and_followers_and_the_run_repeats() -> None:
+def test_simulation_with_compiled_resp_server_runs_batches_and_is_deterministic() -> None:
     conditions = SHARED._replace(fault_mean_us=500_000, pause_us=200_000, fault_seconds=5)
     with closing(World(2, conditions)) as world:
         world.run(1)
@@ -159,29 +159,29 @@ def test_the_compiled_front_runs_batches_on_leaders_and_followers_and_the_run_re
     assert trace_of(2, conditions) == (world.events(), world.network.sent, world.ledger.acknowledged)
 
 
-def test_a_seed_says_all_that_happens() -> None:
+def test_same_seed_gives_identical_simulation() -> None:
     assert trace_of(3) == trace_of(3) != trace_of(9)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("conditions", "seeds"), [(CROWD, (0, 1, 2)), (LEASED, (1, 2))], ids=["crowd", "leased"])
-def test_ticks_that_are_slept_through_change_nothing(
+def test_skipping_idle_ticks_does_not_change_simulation(
     conditions: Conditions, seeds: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not for seeds where a message and a tick fall into one microsecond: who was asked for first comes first then."""
+    """Seeds with a message and a tick in the same microsecond are left out, since scheduling order decides there."""
     slept = [trace_of(seed, conditions) for seed in seeds]
     monkeypatch.setattr(Node, "ticks_until_due", lambda _node: 1)
     monkeypatch.setattr(Node, "pass_ticks", lambda node, count: [node.tick() for _ in range(count)])
     assert [trace_of(seed, conditions) for seed in seeds] == slept
 
 
-def test_followers_acknowledge_before_they_apply_in_some_runs_and_never_in_others() -> None:
+def test_simulator_seeds_vary_threshold_for_acknowledging_before_applying() -> None:
     assert min(World(seed).large_bytes for seed in SEEDS) == 0
     assert max(World(seed).large_bytes for seed in SEEDS) == replication.node.LARGE_BYTES
 
 
 @pytest.mark.parametrize(("nodes", "disk_us", "waits"), [(1, 100, True), (1, 2000, False), (3, 100, False)])
-def test_only_a_node_alone_waits_for_its_disk_and_only_for_a_quick_one(
+def test_event_loop_waits_for_disk_only_on_single_node_with_fast_disk(
     nodes: int, disk_us: int, waits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Process, "_disk_us", lambda _process: disk_us)
@@ -192,7 +192,7 @@ def test_only_a_node_alone_waits_for_its_disk_and_only_for_a_quick_one(
 
 
 @pytest.mark.slow
-def test_reads_rest_on_leases_in_some_runs_and_on_rounds_in_the_others() -> None:
+def test_simulator_seeds_cover_both_lease_reads_and_read_index() -> None:
     assert {World(seed).settings.read_lease for seed in range(60)} == {True, False}
     world = World(1, LEASED._replace(fault_seconds=3))
     world.run(1)
@@ -202,7 +202,7 @@ def test_reads_rest_on_leases_in_some_runs_and_on_rounds_in_the_others() -> None
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_relative_times_to_live_pass_in_their_own_time_whatever_clocks_were_set_to(seed: int) -> None:
+def test_relative_ttls_keep_their_duration_despite_simulated_clock_jumps(seed: int) -> None:
     world = World(seed, Conditions(3, ("clock step", "transfer", "kill"), 700_000, 1_000_000))
     world.run(60)
     assert world.counts["clock step"] > 10
@@ -216,13 +216,13 @@ def levels_of(world: World) -> set[int]:
     return {host.process.state.machine.level for host in world.hosts.values() if host.process is not None}
 
 
-def test_some_runs_begin_at_each_earlier_level() -> None:
+def test_simulator_seeds_start_at_every_feature_level() -> None:
     assert {World(seed).first_level for seed in SEEDS} == set(range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
-def test_members_that_are_renewed_one_after_the_other_reach_the_newest_level_when_the_last_one_is(level: int) -> None:
+def test_simulated_rolling_upgrade_reaches_newest_feature_level(level: int) -> None:
     world = World(6, RENEWED._replace(first_level=level))
     assert {host.feature_level for host in world.hosts.values()} == {level}
     assert levels_of(world) == {OLDEST_LEVEL}
@@ -233,7 +233,7 @@ def test_members_that_are_renewed_one_after_the_other_reach_the_newest_level_whe
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
-def test_a_level_that_is_raised_too_early_is_noticed(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_feature_level_raised_too_early(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
     look = Levels.check
 
     def believe_all(levels: Levels, node: Node) -> None:
@@ -241,7 +241,7 @@ def test_a_level_that_is_raised_too_early_is_noticed(level: int, monkeypatch: py
         look(levels, node)
 
     monkeypatch.setattr(Levels, "check", believe_all)
-    # It takes a renewed leader beside a member that is not renewed yet.
+    # The bug shows only with an upgraded leader and a member that is not upgraded yet.
     conditions = RENEWED._replace(faults=("kill", "transfer", "transfer"), first_level=level)
     failures = (simulate(seed, 20, conditions).failure for seed in range(20))
     assert next(filter(None, failures)).reason.startswith("nobody gets what it cannot read")

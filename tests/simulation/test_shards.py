@@ -1,4 +1,4 @@
-"""Several shards under faults, while slots move; and the mistakes that these runs must find."""
+"""Several simulated shards under faults while slots move, and the planted bugs that these runs must detect."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 from tests.simulation.planted_in_shards import MISTAKES, MOVING, differently_encoded
 
 SEEDS_MAX = 10
-"""Nearly every seed shows each mistake. The others are a margin for changes of the product's timing."""
+"""Nearly every seed detects each planted bug. The other seeds are a margin for changes in the product's timing."""
 THREE = Conditions(3, (), 1_000_000, 200_000, shards=3)
 RUNS = {
     "faults between shards": THREE._replace(faults=tuple(SHARD_FAULTS), types=("string", "list", "hash", "zset")),
@@ -31,7 +31,7 @@ RUNS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
-def test_nothing_is_lost_or_repeated_while_slots_move(name):
+def test_no_write_is_lost_or_repeated_during_simulated_slot_moves(name):
     world = ShardedWorld(2, RUNS[name]._replace(fault_seconds=24))
     with differently_encoded():
         while world.shard_rules.moves <= 5 and world.counts["convergences"] < 30:
@@ -43,7 +43,7 @@ def test_nothing_is_lost_or_repeated_while_slots_move(name):
 
 
 def run_with(**changes) -> dict:
-    """Return the clients by name, after as many cycles as it takes to move some parcels."""
+    """Return the clients by name, after running the simulation until several batches of slots have moved."""
     world = ShardedWorld(2, THREE._replace(fault_mean_us=2_000_000, **changes))
     while world.shard_rules.moves < 6:
         assert world.counts["convergences"] < 30
@@ -56,7 +56,7 @@ FAILING = ("kill", "partition", "snapshot", "cut between shards", "kill in a mov
 
 
 @pytest.mark.slow
-def test_a_queue_loses_and_repeats_nothing_and_tokens_rise_while_slots_move():
+def test_queues_stay_exact_and_fencing_tokens_increase_during_slot_moves():
     clients = run_with(faults=TAKER_FAULTS, takers=3, lockers=3)
     assert len(clients["w0"].queue.taken) > 10
     assert len(register_of(clients.values()).holders) > 1
@@ -69,28 +69,28 @@ def test_no_element_is_lost_when_blocked_clients_leave_while_slots_move():
 
 
 @pytest.mark.slow
-def test_jobs_and_deadlines_survive_moves():
+def test_queued_jobs_and_hash_field_expiry_survive_slot_moves():
     clients = run_with(faults=FAILING, workers=2, field_clients=3)
     assert len(clients["b0"].queue.taken) > 10
     assert hashes_of(clients.values()).checked > 10
 
 
 @pytest.mark.slow
-def test_a_consumer_group_survives_moves_and_no_message_arrives_twice():
+def test_consumer_group_survives_slot_moves_and_no_message_arrives_twice():
     clients = run_with(faults=FAILING, consumers=3, publishers=2)
     assert len(clients["g0"].shared.confirmed) > 10
     assert sum(len(audience) > 3 for audience in clients["l0"].audience.values()) > 10
 
 
 @pytest.mark.slow
-def test_idempotent_jobs_and_compare_and_set_survive_moves():
+def test_idempotent_stream_jobs_and_compare_and_set_survive_slot_moves():
     clients = run_with(faults=FAILING, stream_workers=3, swappers=3)
     assert len(clients["xw0"].jobs.finished) > 3
     assert clients["cas0"].known.handovers > 3
 
 
 @pytest.mark.slow
-def test_scripts_functions_and_listings_survive_moves_an_upgrade_and_an_adoption():
+def test_scripts_and_key_listings_survive_slot_moves_upgrade_and_shard_replacement():
     changes = {"keyless_clients": 1, "first_level": LEVEL_3, "adopts": True, "evicts": True, "fronts": True}
     world = ShardedWorld(2, THREE._replace(faults=FAILING, fault_mean_us=2_000_000, **changes))
     [client] = [client for client in world.clients if isinstance(client, KeylessClient)]
@@ -104,13 +104,13 @@ def test_scripts_functions_and_listings_survive_moves_an_upgrade_and_an_adoption
 @pytest.mark.nightly
 @pytest.mark.timeout(900)  # A seed with many bursts needs over two minutes of a processor.
 @pytest.mark.parametrize("seed", range(40))
-def test_nothing_goes_wrong_with_shards_whatever_fails(seed):
+def test_sharded_simulation_finds_no_violation_under_random_faults(seed):
     report = simulate(seed, 120.0, Conditions(shards=3))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
 
 
 @pytest.mark.slow
-def test_a_seed_says_all_that_happens_with_shards():
+def test_same_seed_gives_identical_sharded_simulation():
     def trace():
         world = ShardedWorld(1, MOVING._replace(pause_us=500_000, fault_mean_us=2_000_000))
         world.run(1.0)
@@ -121,7 +121,7 @@ def test_a_seed_says_all_that_happens_with_shards():
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", MISTAKES)
-def test_the_simulator_finds_a_mistake_of_shards(name):
+def test_simulator_detects_planted_sharding_bug(name):
     mistake = MISTAKES[name]
     with mistake.plant():
         failures = (simulate(seed, 1.0, mistake.conditions).failure for seed in range(SEEDS_MAX))
@@ -132,7 +132,7 @@ def test_the_simulator_finds_a_mistake_of_shards(name):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("conditions", dict.fromkeys(mistake.conditions for mistake in MISTAKES.values()))
-def test_the_same_runs_pass_without_the_mistakes(conditions):
+def test_sharded_simulations_pass_without_planted_bugs(conditions):
     with differently_encoded():
         failure = simulate(0, 1.0, conditions).failure
     assert failure is None, f"{failure.reason}\n{failure.detail}"

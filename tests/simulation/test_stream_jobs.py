@@ -15,7 +15,7 @@ JOBS = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100
 
 
 @pytest.mark.parametrize("first_level", [None, 2])
-def test_each_job_has_one_entry_and_is_finished_once(first_level: int | None) -> None:
+def test_stream_job_is_added_once_and_finished_once_under_simulated_faults(first_level: int | None) -> None:
     world = World(2, JOBS._replace(first_level=first_level))
     world.run(30.0)
     jobs = next(client.jobs for client in world.clients if isinstance(client, Worker))
@@ -32,7 +32,9 @@ def test_each_job_has_one_entry_and_is_finished_once(first_level: int | None) ->
     ],
     ids=["ids are ignored", "a snapshot loses the ids", "ACKED trims pending entries"],
 )
-def test_a_planted_bug_is_found(owner: object, name: str, planted: object, rule: str, monkeypatch) -> None:
+def test_simulator_detects_planted_bug_in_stream_job_queue(
+    owner: object, name: str, planted: object, rule: str, monkeypatch
+) -> None:
     monkeypatch.setattr(owner, name, planted)
     failures = (simulate(seed, 15.0, JOBS).failure for seed in range(1, 20))
     assert next(filter(None, failures)).reason.startswith(rule)

@@ -1,4 +1,4 @@
-"""A node that follows serves as the leader does: whatever clients of both protocols do, on connections to it."""
+"""A follower serves Redis and gRPC clients just as the leader does."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PIPELINE = 10_000
 CONNECTIONS = 1_000
 OK = b"+OK\r\n"
 NO_ELECTIONS = ("--election-timeout-ms", "2000")
-"""On a machine that is busy with other tests, a write would be UNKNOWN for no fault of forwarding."""
+"""On a busy machine, a shorter timeout would cause elections, and writes would fail as UNKNOWN."""
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +43,7 @@ async def grpc_client(follower: ClusterNode) -> AsyncIterator[Client]:
 
 
 def everything(peer: socket.socket) -> bytes:
-    """Return what comes until the other side closes."""
+    """Return all bytes received until the other side closes."""
     received = bytearray()
     while chunk := peer.recv(1 << 16):
         received += chunk
@@ -51,7 +51,7 @@ def everything(peer: socket.socket) -> bytes:
 
 
 def exactly(peer: socket.socket, expected: bytes) -> None:
-    """Check what comes next."""
+    """Assert that the next bytes received are the expected ones."""
     received = bytearray()
     while len(received) < len(expected):
         chunk = peer.recv(1 << 16)
@@ -63,7 +63,7 @@ def exactly(peer: socket.socket, expected: bytes) -> None:
 # -- RESP --------------------------------------------------------------------------------------------------------------
 
 
-def test_ten_thousand_commands_of_one_pipeline_are_answered_in_their_order(follower: ClusterNode) -> None:
+def test_follower_answers_pipeline_of_ten_thousand_commands_in_order(follower: ClusterNode) -> None:
     commands, replies = [], []
     for number in range(1, PIPELINE // 4 + 1):
         commands += [[b"INCR", b"n"], [b"GET", b"n"], [b"PING"], [b"NOSUCH"]]
@@ -74,7 +74,7 @@ def test_ten_thousand_commands_of_one_pipeline_are_answered_in_their_order(follo
 
 
 @pytest.mark.slow
-def test_a_thousand_connections_are_served_each_in_its_order(follower: ClusterNode, cluster: ClusterProcesses) -> None:
+def test_follower_serves_thousand_connections_each_in_order(follower: ClusterNode, cluster: ClusterProcesses) -> None:
     peers = [follower.connect() for _ in range(CONNECTIONS)]
     try:
         for turn in range(3):
@@ -89,7 +89,9 @@ def test_a_thousand_connections_are_served_each_in_its_order(follower: ClusterNo
     assert cluster.leader().client().dbsize() == CONNECTIONS
 
 
-def test_a_follower_runs_the_commands_of_its_clients_itself(follower: ClusterNode, cluster: ClusterProcesses) -> None:
+def test_follower_executes_client_commands_locally_instead_of_on_leader(
+    follower: ClusterNode, cluster: ClusterProcesses
+) -> None:
     leader: Any = cluster.leader().client()
     assert leader.execute_command("ACL", "SETUSER", "app", "on", ">secret", "~k*", "+@all")
     cluster.until_all_applied()
@@ -108,7 +110,7 @@ def test_a_follower_runs_the_commands_of_its_clients_itself(follower: ClusterNod
     leader.execute_command("ACL", "DELUSER", "app")
 
 
-def test_values_of_megabytes_go_and_come_as_they_are(follower: ClusterNode, cluster: ClusterProcesses) -> None:
+def test_multi_megabyte_values_round_trip_through_follower(follower: ClusterNode, cluster: ClusterProcesses) -> None:
     long = bytes(range(256)) * 4096 * 15
     client, other = follower.client(), cluster.leader().client()
     assert client.set("long", long)
@@ -117,7 +119,7 @@ def test_values_of_megabytes_go_and_come_as_they_are(follower: ClusterNode, clus
     assert client.mget([f"part{number}" for number in range(6)]) == [long[:2_000_000]] * 6
 
 
-def test_replies_that_are_not_wanted_are_not_sent(follower: ClusterNode) -> None:
+def test_follower_honours_client_reply_off_and_skip(follower: ClusterNode) -> None:
     words = ["CLIENT REPLY OFF", "SET k 1", "INCR k", "GET k", "NOSUCH", "CLIENT REPLY ON", "GET k"]
     words += ["CLIENT REPLY SKIP", "INCR k", "GET k"]
     with follower.connect() as peer:
@@ -125,13 +127,13 @@ def test_replies_that_are_not_wanted_are_not_sent(follower: ClusterNode) -> None
         exactly(peer, OK + b"$1\r\n2\r\n" + b"$1\r\n3\r\n")
 
 
-def test_inline_commands_are_answered(follower: ClusterNode) -> None:
+def test_follower_answers_inline_commands(follower: ClusterNode) -> None:
     with follower.connect() as peer:
         peer.sendall(b'SET k "a b"\r\nGET k\r\nPING\r\nGET\r\n')
         exactly(peer, OK + b"$3\r\na b\r\n+PONG\r\n-ERR wrong number of arguments for 'get' command\r\n")
 
 
-def test_the_types_of_resp3_survive_the_way(follower: ClusterNode) -> None:
+def test_follower_returns_resp3_reply_types(follower: ClusterNode) -> None:
     client: Any = follower.client()
     with follower.connect() as peer:
         peer.sendall(encode_command([b"HELLO", b"3"]))
@@ -151,14 +153,14 @@ def test_the_types_of_resp3_survive_the_way(follower: ClusterNode) -> None:
     assert client.get("a") == b"ohmytext"
 
 
-def test_who_closes_its_half_of_the_connection_still_gets_every_reply(follower: ClusterNode) -> None:
+def test_follower_sends_all_replies_to_half_closed_connection(follower: ClusterNode) -> None:
     with follower.connect() as peer:
         peer.sendall(encode_command([b"INCR", b"n"]) * 500 + encode_command([b"GET", b"n"]))
         peer.shutdown(socket.SHUT_WR)
         assert everything(peer) == b"".join(b":%d\r\n" % (number + 1) for number in range(500)) + b"$3\r\n500\r\n"
 
 
-def test_who_leaves_without_waiting_is_forgotten_and_what_it_asked_is_done(
+def test_follower_runs_commands_of_disconnected_client_and_drops_it_from_client_list(
     follower: ClusterNode, cluster: ClusterProcesses
 ) -> None:
     peer = follower.connect()
@@ -173,7 +175,7 @@ def test_who_leaves_without_waiting_is_forgotten_and_what_it_asked_is_done(
     )
 
 
-def test_each_connection_has_its_own_database(follower: ClusterNode, cluster: ClusterProcesses) -> None:
+def test_follower_keeps_selected_database_per_connection(follower: ClusterNode, cluster: ClusterProcesses) -> None:
     with follower.connect() as first, follower.connect() as second:
         one, two = Connection(first), Connection(second)
         assert one.send([[b"SELECT", b"3"], [b"SET", b"k", b"3"]]) == [OK, OK]
@@ -192,7 +194,7 @@ def test_each_connection_has_its_own_database(follower: ClusterNode, cluster: Cl
 # -- gRPC --------------------------------------------------------------------------------------------------------------
 
 
-async def test_every_call_of_grpc_is_served(grpc_client: Client) -> None:
+async def test_follower_serves_key_value_grpc_calls(grpc_client: Client) -> None:
     kv = grpc_client.kv
     assert (await kv.Set(kv_pb2.SetRequest(key=b"k", value=b"1", request_id="s"))).applied
     assert (await kv.Get(kv_pb2.GetRequest(key=b"k"))).value == b"1"
@@ -227,7 +229,7 @@ async def test_every_call_of_grpc_is_served(grpc_client: Client) -> None:
     assert streamed == {entry.key: entry.value for entry in entries}
 
 
-async def test_a_stream_of_pipelines_is_answered_in_its_order(grpc_client: Client) -> None:
+async def test_follower_answers_grpc_pipeline_stream_in_order(grpc_client: Client) -> None:
     requests = [
         kv_pb2.PipelineRequest(
             batch_id=number, commands=[kv_pb2.Command(args=[b"INCR", b"n"]), kv_pb2.Command(args=[b"GET", b"n"])] * 50
@@ -244,7 +246,7 @@ async def test_a_stream_of_pipelines_is_answered_in_its_order(grpc_client: Clien
     assert count == 5000
 
 
-async def test_errors_of_commands_keep_their_class_on_the_way(grpc_client: Client) -> None:
+async def test_command_error_keeps_its_grpc_status_code_through_follower(grpc_client: Client) -> None:
     await grpc_client.execute(b"SET", b"k", b"text")
     failure = await failure_of(grpc_client.kv.Increment(kv_pb2.IncrementRequest(key=b"k")))
     assert (failure.code, failure.outcome) == (grpc.StatusCode.INVALID_ARGUMENT, "rejected")

@@ -1,4 +1,4 @@
-"""Backups of real nodes: under writes, through a failover, after kill -9, and what is restored from them."""
+"""Backups of real nodes under writes, through a failover and after kill -9, and restores from them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Step(NamedTuple):
 
 
 class Model:
-    """Writes one command after the other, and keeps the state behind each. Every command changes the state."""
+    """Writes commands one at a time, and records the expected state after each. Every command changes the state."""
 
     def __init__(self) -> None:
         self.steps: list[Step] = []
@@ -100,7 +100,7 @@ def known_backups(node: NodeProcess) -> Any:
         return json.load(response)["backups"]
 
 
-def test_20_random_moments_of_backups_under_writes_and_through_a_failover_are_as_the_model(tmp_path: Path) -> None:
+def test_point_in_time_restore_matches_model_for_backup_taken_across_failover(tmp_path: Path) -> None:
     model, target, output = Model(), tmp_path / "target", tmp_path / "follow.log"
     with ClusterProcesses(tmp_path, 3, *CALM) as cluster:
         leader = cluster.leader()
@@ -140,7 +140,7 @@ def test_20_random_moments_of_backups_under_writes_and_through_a_failover_are_as
         assert known_backups(node) == []
 
 
-def test_a_restored_cluster_has_a_new_identity_and_nodes_with_the_old_names_join_it(tmp_path: Path) -> None:
+def test_restored_cluster_has_new_id_and_accepts_nodes_with_old_names(tmp_path: Path) -> None:
     target = tmp_path / "target"
     with ClusterProcesses(tmp_path / "old", 3, *CALM) as old:
         survivor = old.leader()
@@ -172,7 +172,7 @@ def test_a_restored_cluster_has_a_new_identity_and_nodes_with_the_old_names_join
 
 @contextmanager
 def stalling(node: NodeProcess, bytes_max: int) -> Iterator[str]:
-    """Yield an endpoint of a node whose connections pass on only so many bytes."""
+    """Yield the endpoint of a proxy to a node. Each connection stalls after ``bytes_max`` bytes."""
 
     def relay(client: socket.socket) -> None:
         left = bytes_max
@@ -195,7 +195,7 @@ def stalling(node: NodeProcess, bytes_max: int) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("front", ["yes", "no"])
-def test_a_backup_that_was_killed_is_resumed_behind_its_last_part(tmp_path: Path, front: str) -> None:
+def test_killed_backup_resumes_after_its_last_complete_part(tmp_path: Path, front: str) -> None:
     target, late = tmp_path / "target", tmp_path / "late"
     values = {f"key{number}": os.urandom(1 << 20) for number in range(14)}
     with NodeProcess(tmp_path, "--grpc-front", front, "--grpc-max-message-bytes", "64kb") as node:
@@ -226,7 +226,7 @@ def test_a_backup_that_was_killed_is_resumed_behind_its_last_part(tmp_path: Path
         assert node.client().mget(values) == list(values.values())
 
 
-def test_log_that_the_node_has_dropped_is_told_as_a_gap(tmp_path: Path) -> None:
+def test_backup_reports_purged_log_entries_as_gap(tmp_path: Path) -> None:
     target = tmp_path / "target"
     with NodeProcess(tmp_path, "--wal-segment-bytes", "64kb") as node:
         client = node.client()
@@ -247,7 +247,7 @@ def test_log_that_the_node_has_dropped_is_told_as_a_gap(tmp_path: Path) -> None:
     assert (len(found["snapshots"]), len(found["restorable"]), found["gaps"]) == (2, 1, [])
 
 
-def test_a_run_that_follows_takes_snapshots_and_waits_out_a_target_that_fails(tmp_path: Path) -> None:
+def test_continuous_backup_takes_snapshots_and_retries_while_target_is_unavailable(tmp_path: Path) -> None:
     target, output = tmp_path / "target", tmp_path / "follow.log"
     (tmp_path / "volume").mkdir()
     target.symlink_to("volume")
@@ -274,7 +274,7 @@ def test_a_run_that_follows_takes_snapshots_and_waits_out_a_target_that_fails(tm
         assert node.client().get("meanwhile") == b"written"
 
 
-def test_a_run_that_follows_begins_anew_in_a_target_that_was_taken_away(tmp_path: Path) -> None:
+def test_continuous_backup_starts_over_when_target_directory_is_removed(tmp_path: Path) -> None:
     target, output = tmp_path / "target", tmp_path / "follow.log"
     with (
         NodeProcess(tmp_path) as node,
@@ -289,7 +289,7 @@ def test_a_run_that_follows_begins_anew_in_a_target_that_was_taken_away(tmp_path
     redan("backups", "verify", target)
 
 
-def test_the_walk_through_of_the_manual_brings_back_what_was_deleted(tmp_path: Path) -> None:
+def test_backup_walkthrough_in_manual_produces_documented_output(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "backup.md").read_text().split("\n## ")[1]
     steps = re.findall(r"^\$ (.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
     assert len(steps) >= 8
@@ -313,7 +313,7 @@ def test_the_walk_through_of_the_manual_brings_back_what_was_deleted(tmp_path: P
             assert general(said) == general(shown), command
 
 
-def test_a_node_that_was_set_back_by_a_copy_of_its_disk_is_refused(tmp_path: Path) -> None:
+def test_backup_rejects_node_rolled_back_to_older_copy_of_its_disk(tmp_path: Path) -> None:
     target, node = tmp_path / "target", NodeProcess(tmp_path)
     node.start().stop()
     shutil.copytree(node.data_dir, tmp_path / "copy" / "data")
@@ -326,7 +326,7 @@ def test_a_node_that_was_set_back_by_a_copy_of_its_disk_is_refused(tmp_path: Pat
         assert "log differs" in back_up(target, other, code=2)
 
 
-def test_only_a_user_with_all_rights_backs_up_and_users_are_restored_but_waiting_clients_are_not(
+def test_backup_requires_full_permissions_and_restores_users_but_not_blocked_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target, signer = tmp_path / "target", authority(tmp_path, "ca")

@@ -37,7 +37,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 
 @pytest.mark.parametrize(("line", "reply"), [("SORT_RO list", [b"1", b"2"]), ("SORT list STORE sorted", 2)])
-def test_a_long_command_deposes_no_leader(cluster: ClusterProcesses, line: str, reply: object) -> None:
+def test_command_that_blocks_event_loop_causes_no_leader_change(
+    cluster: ClusterProcesses, line: str, reply: object
+) -> None:
     leader = cluster.leader()
     term = leader.status().term
     leader.client().slowlog_reset()

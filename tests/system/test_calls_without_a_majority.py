@@ -1,4 +1,4 @@
-"""gRPC calls at a node that has lost its majority: what ends before it is back leaves nothing behind."""
+"""A gRPC call that ends while its node has no majority is not applied when the majority returns."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.kvservice.grpc.local_node import Client, failure_of
 
 PATIENCE = ("--leader-wait-ms", "60000")
-"""Without it, nodes themselves would end what waits for a leader."""
+"""Without this, the nodes themselves would fail the calls that wait for a leader."""
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-async def test_calls_that_ended_without_a_majority_are_not_found_when_it_is_back(
+async def test_grpc_writes_expired_or_cancelled_without_quorum_are_not_applied_later(
     cluster: ClusterProcesses, is_leader: bool
 ) -> None:
     leader = cluster.leader()
@@ -53,7 +53,7 @@ def _has_no_leader(node: ClusterNode) -> bool:
 
 
 async def _try_in_vain(client: Client) -> None:
-    """Call with a deadline, cancel a call and a stream, and read what is there."""
+    """Let writes exceed their deadline, cancel a call and a stream, and make a stale read."""
     cancelled = client.kv.Set(kv_pb2.SetRequest(key=b"cancelled"))
     stream = client.kv.Pipeline()
     await stream.write(kv_pb2.PipelineRequest(commands=[kv_pb2.Command(args=[b"SET", b"streamed", b"1"])]))

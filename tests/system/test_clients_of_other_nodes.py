@@ -36,7 +36,7 @@ class Connection:
         return self.raw.read_response()
 
     def answer(self, *args):
-        """Ask again while a node of a busy machine does not answer in time."""
+        """Send a command, and retry while a node on a busy machine does not answer in time."""
         found = []
 
         def is_answered() -> bool:
@@ -63,7 +63,7 @@ class Connection:
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Three nodes. The commands of n1 and n2 cover the cluster, and n3 has the default."""
+    """Three nodes. On n1 and n2, CLIENT commands cover the whole cluster, and n3 has the default scope."""
     cluster = ClusterProcesses(tmp_path_factory.mktemp("clients"), 3, *CALM)
     for name in ("n1", "n2"):
         cluster[name].environment["REDAN_CLIENT_SCOPE"] = "cluster"
@@ -73,7 +73,7 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses
         yield cluster
 
 
-def test_every_subcommand_of_client_and_pubsub_is_classified():
+def test_cross_node_tests_account_for_every_client_and_pubsub_subcommand():
     tested = {"list", "kill", "unblock", "pause", "unpause", "tracking"}
     assert {name.lower().decode() for name in TABLE.by_name[b"CLIENT"].subcommands} == {
         *OWN_CONNECTION.split(),
@@ -84,13 +84,13 @@ def test_every_subcommand_of_client_and_pubsub_is_classified():
     }  # fmt: skip
 
 
-def test_ids_differ_between_nodes_and_fit_a_double(whole):
+def test_client_ids_are_unique_across_nodes_and_fit_in_double(whole):
     ids = [Connection(node).id for node in whole.running() for _ in range(20)]
     assert len(set(ids)) == len(ids)
     assert max(ids) < 2**53
 
 
-def test_id_reaches_its_owner_with_the_default_scope(whole):
+def test_client_list_unblock_and_kill_by_id_reach_other_nodes_by_default(whole):
     caller, first, second = (Connection(whole[name]) for name in ("n3", "n1", "n2"))
     ids = [second.id, caller.id, 7, first.id]
     expected = [b"id=%d" % each for each in ids if each != 7]
@@ -109,12 +109,12 @@ def test_id_reaches_its_owner_with_the_default_scope(whole):
     assert caller.answer("CLIENT", "KILL", "ID", second.id) == 0
 
 
-def test_redirect_to_a_client_of_another_node_is_rejected(whole):
+def test_client_tracking_redirect_to_client_of_another_node_is_rejected(whole):
     with pytest.raises(redis.ResponseError, match="does not exist on node n1; connect both clients to one node"):
         Connection(whole["n1"]).ask("CLIENT", "TRACKING", "ON", "REDIRECT", Connection(whole["n2"]).id)
 
 
-def test_cluster_scope_lists_and_kills_by_filter_on_all_nodes(whole):
+def test_client_list_and_kill_filters_cover_all_nodes_with_cluster_scope(whole):
     caller, subscriber, other = (Connection(node) for node in whole.running())
     subscriber.ask("SUBSCRIBE", "listed")
     until(lambda: all(map(caller.lists, (caller, subscriber, other))), "all to be listed")
@@ -134,7 +134,7 @@ def test_cluster_scope_lists_and_kills_by_filter_on_all_nodes(whole):
     until(is_killed_by_address, "the connection to be closed")
 
 
-def test_cluster_scope_pauses_all_nodes_until_any_unpauses(whole):
+def test_client_pause_and_unpause_affect_all_nodes_with_cluster_scope(whole):
     first, second, writer = (Connection(node) for node in whole.running())
     first.answer("CLIENT", "PAUSE", 600_000, "WRITE")
     writer.raw.send_command("SET", "paused", 1)
@@ -176,7 +176,7 @@ def test_subscribers_of_all_nodes_are_counted_and_monitor_stays_per_node(whole):
         assert b"elsewhere" not in line
 
 
-def test_info_role_and_wait_agree_on_every_node(whole):
+def test_info_role_and_wait_report_two_replicas_on_every_node(whole):
     for node in whole.running():
         client = node.client()
         client.set("copied", 1)
@@ -184,7 +184,7 @@ def test_info_role_and_wait_agree_on_every_node(whole):
         until(lambda: client.info("replication")["connected_slaves"] == len(client.role()[2]) == 2, "two replicas")  # noqa: B023
 
 
-def test_silent_node_delays_a_command_only_briefly_and_closes_its_uncounted_subscribers(tmp_path):
+def test_client_list_skips_paused_node_which_closes_its_subscribers_on_resume(tmp_path):
     options = ("--cut-off-after-ms", "2000", "--fsync", "os", *OF_THE_CLUSTER)
     with ClusterProcesses(tmp_path, 3, *options) as cluster:
         silent, other = cluster.followers()
@@ -205,7 +205,7 @@ def test_silent_node_delays_a_command_only_briefly_and_closes_its_uncounted_subs
         assert Connection(silent).id not in range(subscriber.id - 10**6, subscriber.id + 10**6)
 
 
-def test_clients_of_other_shards_are_reached(tmp_path):
+def test_client_list_and_kill_reach_clients_of_other_shards(tmp_path):
     with ShardProcesses(tmp_path, 2, 1, OF_THE_CLUSTER) as shards:
         caller, other = map(Connection, shards.nodes())
         until(lambda: caller.lists(other) and other.lists(caller), "both to be listed")
@@ -213,7 +213,7 @@ def test_clients_of_other_shards_are_reached(tmp_path):
         assert other.is_closed()
 
 
-def test_clients_of_an_earlier_release_are_left_alone(tmp_path):
+def test_client_list_and_kill_skip_nodes_of_earlier_release(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3, *CALM)
     released_program("9c89d4b").is_run_by(cluster["n3"])
     cluster["n1"].environment["REDAN_CLIENT_SCOPE"] = "cluster"

@@ -15,10 +15,10 @@ from persistence.disk import RealDisk
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, free_ports, missing
 
 LARGE_BYTES = 8 << 20
-"""Nine of them are more log than is kept for a node that is down."""
+"""Nine such values exceed the amount of log that is kept for a node that is down."""
 
 
-def test_three_nodes_form_a_cluster_and_each_serves(tmp_path: Path) -> None:
+def test_three_nodes_form_cluster_and_each_serves_reads_and_writes(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         for number, node in enumerate(cluster.nodes.values()):
             assert node.client().set(f"k{number}", node.name)
@@ -32,7 +32,7 @@ def test_three_nodes_form_a_cluster_and_each_serves(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_that_was_stopped_as_a_whole_comes_back_with_everything(tmp_path: Path) -> None:
+def test_cluster_keeps_data_after_all_nodes_are_killed_and_restarted(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster["n1"].client().set("kept", "yes")
         cluster.kill_all()
@@ -42,7 +42,7 @@ def test_a_cluster_that_was_stopped_as_a_whole_comes_back_with_everything(tmp_pa
         assert cluster["n3"].client().get("kept") == b"yes"
 
 
-def test_a_killed_leader_costs_no_acknowledged_write(tmp_path: Path) -> None:
+def test_killing_leader_loses_no_acknowledged_write(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         for _ in range(3):
             writer.wait_for(50)
@@ -70,7 +70,7 @@ def test_a_paused_leader_is_replaced_and_comes_back_as_a_follower(tmp_path: Path
         assert leader.client().get("while") == b"paused"
 
 
-def test_a_leader_that_stops_in_order_hands_over_first(tmp_path: Path) -> None:
+def test_leader_transfers_leadership_before_graceful_shutdown(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader = cluster.leader()
         other = cluster.followers()[0]
@@ -84,7 +84,7 @@ def test_a_leader_that_stops_in_order_hands_over_first(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_whose_disk_is_gone_comes_back_quarantined_and_catches_up(tmp_path: Path) -> None:
+def test_node_with_lost_disk_rejoins_in_quarantine_and_catches_up(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         writer.wait_for(100)
         for node in (cluster.followers()[0], cluster.leader()):
@@ -96,13 +96,13 @@ def test_a_node_whose_disk_is_gone_comes_back_quarantined_and_catches_up(tmp_pat
             cluster.until(lambda node=node: node.has_said("quarantine_ended"), "its end")  # type: ignore[misc]
         keys = writer.stop()
         cluster.until_all_applied()
-        # Each of them alone with the node that was never touched has to be enough for a majority.
+        # Each repaired node must have every key, because it forms a majority together with the untouched node.
         for node in cluster.nodes.values():
             assert missing(node, keys) == []
 
 
 @pytest.mark.slow
-def test_a_node_joins_gets_a_vote_and_another_is_removed(tmp_path: Path) -> None:
+def test_cluster_keeps_serving_after_adding_voter_and_removing_leader(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster["n1"].client().set("before", 1)
         joined = cluster.joining("n4")
@@ -124,7 +124,7 @@ def test_a_node_joins_gets_a_vote_and_another_is_removed(tmp_path: Path) -> None
         assert cluster.leader().client().get("after") == b"1"
 
 
-def test_a_change_that_would_lose_the_majority_is_refused(tmp_path: Path) -> None:
+def test_member_removal_that_would_lose_quorum_is_rejected(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         down, up = cluster.followers()
         down.kill()
@@ -139,7 +139,7 @@ def _peer(cluster: ClusterProcesses, name: str) -> Any:
 
 
 @pytest.mark.slow
-def test_a_damaged_log_is_moved_aside_and_repaired_from_the_others(tmp_path: Path) -> None:
+def test_follower_with_corrupt_wal_moves_it_aside_and_recovers_from_peers(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         writer.wait_for(200)
         node = cluster.followers()[0]
@@ -155,7 +155,7 @@ def test_a_damaged_log_is_moved_aside_and_repaired_from_the_others(tmp_path: Pat
 
 
 def _flip(node: ClusterNode) -> None:
-    """Flip a bit in the middle of what the log of a stopped node holds."""
+    """Flip a bit in the middle of a stopped node's log."""
     (segment,) = sorted((node.data_dir / "wal").glob("*.wal"))
     content = bytearray(segment.read_bytes())
     end = len(content.rstrip(b"\0"))
@@ -164,7 +164,7 @@ def _flip(node: ClusterNode) -> None:
 
 
 @pytest.mark.slow
-def test_a_follower_far_behind_gets_a_snapshot_and_goes_on(tmp_path: Path) -> None:
+def test_follower_far_behind_catches_up_by_snapshot(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, behind = cluster.leader(), cluster.followers()[0]
         behind.kill()
@@ -174,7 +174,7 @@ def test_a_follower_far_behind_gets_a_snapshot_and_goes_on(tmp_path: Path) -> No
         for _ in range(2):
             client.incr("count")
             cluster.until_all_applied()
-            # On both, because on a busy machine the other one may have become the leader.
+            # Both nodes take a snapshot, because on a busy machine the other one may have become the leader.
             for node in cluster.running():
                 cluster.ctl("snapshot", at=node)
         behind.start()
@@ -184,7 +184,7 @@ def test_a_follower_far_behind_gets_a_snapshot_and_goes_on(tmp_path: Path) -> No
         assert not behind.has_said("quarantine_begun")
 
 
-def test_one_node_grows_to_three(tmp_path: Path) -> None:
+def test_single_node_cluster_grows_to_three_and_survives_loss_of_first_node(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         cluster["n1"].client().set("early", 1)
         for name in ("n2", "n3"):
@@ -196,7 +196,7 @@ def test_one_node_grows_to_three(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_survivor_of_a_lost_majority_becomes_a_cluster_of_one(tmp_path: Path) -> None:
+def test_redan_recover_turns_last_surviving_node_into_working_cluster(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         writer.wait_for(100)
         keys = list(writer.stop())
@@ -220,7 +220,7 @@ def test_the_survivor_of_a_lost_majority_becomes_a_cluster_of_one(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_node_that_was_not_heard_of_is_refused_and_says_what_to_do(tmp_path: Path) -> None:
+def test_node_with_unknown_name_or_foreign_data_directory_exits_with_explanation(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         members = ",".join(f"{node.name}={node.peer_address}" for node in cluster.nodes.values())
         port = free_ports(1)[0]
@@ -236,7 +236,7 @@ def test_a_node_that_was_not_heard_of_is_refused_and_says_what_to_do(tmp_path: P
         assert f"belongs to the node {renamed.name}" in other.log_path.read_text()
 
 
-def test_a_peer_address_that_is_taken_ends_the_node_with_1(tmp_path: Path) -> None:
+def test_node_exits_with_code_1_when_peer_address_is_in_use(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         port = int(cluster["n1"].peer_address.rpartition(":")[2])
         second = ClusterNode("n1", tmp_path / "second", port)
@@ -245,11 +245,11 @@ def test_a_peer_address_that_is_taken_ends_the_node_with_1(tmp_path: Path) -> No
         assert second.has_said("listen_failed")
 
 
-def test_a_founder_that_starts_late_begins_like_the_others(tmp_path: Path) -> None:
+def test_initial_member_that_crashed_during_bootstrap_starts_without_quarantine(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         late = cluster.followers()[0]
         late.kill()
-        # What a crash leaves that comes before the charter is written, but after the others have seen the directory.
+        # Simulate a crash after the others have seen this data directory, but before the cluster metadata is written.
         with DataDir.open(late.data_dir, RealDisk(), identity=b"", make_salt=bytes) as directory:
             directory.write_cluster_meta(b"", log_created=False)
             shutil.rmtree(directory.wal)
@@ -265,7 +265,7 @@ def test_a_founder_that_starts_late_begins_like_the_others(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_a_node_that_has_lost_its_disk_comes_back_with_a_clock_behind_its_last_start(tmp_path: Path) -> None:
+def test_node_with_lost_disk_rejoins_although_clock_is_behind_its_previous_start(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         node = cluster.followers()[0]
         node.kill()

@@ -1,4 +1,4 @@
-"""What clients conclude about a cluster of real processes: cluster clients, waiting for copies, writes sent again."""
+"""A cluster of real processes as its clients see it: cluster-mode clients, WAIT, and writes that are retried."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
 
 @pytest.fixture(scope="module")
 def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """A cluster that many tests leave as whole as they found it."""
+    """A cluster shared by many tests, each of which leaves all nodes running."""
     with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3) as running:
         yield running
 
@@ -39,7 +39,7 @@ def raft_of(node: ClusterNode) -> dict[str, str]:
 
 
 def increment(node: ClusterNode, key: bytes, request_id: str) -> int:
-    """Add one through gRPC, once for the id."""
+    """Increment a key through gRPC. The request id makes a repeated call take effect only once."""
     with grpc.insecure_channel(node.grpc_endpoint) as channel:
         call: Any = channel.unary_unary(
             "/redan.kv.v1.KVService/Increment",
@@ -64,7 +64,7 @@ def test_a_cluster_client_finds_the_leader_and_follows_it_after_a_failover(clust
     assert [node.port for node in client.get_primaries()] != [leader.addresses["resp"][1]]
 
 
-def test_redis_cli_in_cluster_mode_writes_and_checks_anywhere(lasting: ClusterProcesses) -> None:
+def test_redis_cli_cluster_mode_writes_through_any_node_and_cluster_check_passes(lasting: ClusterProcesses) -> None:
     for node in lasting.nodes.values():
         host, port = node.addresses["resp"]
         said = subprocess.run(
@@ -80,7 +80,7 @@ def test_redis_cli_in_cluster_mode_writes_and_checks_anywhere(lasting: ClusterPr
     assert "2 additional replica(s)" in check.stdout
 
 
-def test_every_node_says_master_and_waits_for_copies(lasting: ClusterProcesses) -> None:
+def test_every_node_reports_role_master_and_serves_wait_and_waitaof(lasting: ClusterProcesses) -> None:
     for node in lasting.nodes.values():
         client: Any = node.client()
         store(client, "k", node.name)
@@ -91,7 +91,7 @@ def test_every_node_says_master_and_waits_for_copies(lasting: ClusterProcesses) 
         assert len(role[2]) == 2
 
 
-def test_waiting_ends_with_the_time_or_with_the_member_that_comes_back(lasting: ClusterProcesses) -> None:
+def test_wait_returns_on_timeout_or_when_paused_replica_resumes(lasting: ClusterProcesses) -> None:
     stopped, other = lasting.followers()
     stopped.pause()
     try:
@@ -111,7 +111,7 @@ def test_waiting_ends_with_the_time_or_with_the_member_that_comes_back(lasting: 
     assert answers == [2]
 
 
-def test_waiting_goes_on_where_leadership_has_moved_to(lasting: ClusterProcesses) -> None:
+def test_wait_command_completes_across_leader_change(lasting: ClusterProcesses) -> None:
     follower, other = lasting.followers()
     leader = lasting.leader()
     follower.client().set("k", "v")
@@ -127,7 +127,7 @@ def test_waiting_goes_on_where_leadership_has_moved_to(lasting: ClusterProcesses
     assert answers == [2]
 
 
-def test_a_write_with_a_request_id_runs_once_on_whatever_node_it_comes_again(cluster: ClusterProcesses) -> None:
+def test_write_with_request_id_runs_once_despite_retries_on_other_nodes_and_restarts(cluster: ClusterProcesses) -> None:
     for node in cluster.nodes.values():
         assert increment(node, b"n", "first") == 1
     leader = cluster.leader()
@@ -149,10 +149,10 @@ def has_on_disk(node: ClusterNode, text: str) -> bool:
     return any(text.encode() in segment.read_bytes() for segment in (node.data_dir / "wal").glob("*.wal"))
 
 
-def test_a_write_whose_answer_died_with_the_leader_is_counted_once(tmp_path: Path) -> None:
+def test_retried_write_with_request_id_runs_once_when_leader_died_before_replying(tmp_path: Path) -> None:
     """Two of four nodes have the write, so it is not answered. The next leader needs the vote of one that has it."""
     request_id = "the only increment"
-    # The leader must not give up for want of a majority before the write has reached it.
+    # The long timeout keeps the leader from stepping down without a majority before the write has reached it.
     with ClusterProcesses(tmp_path, 4, "--election-timeout-ms", "5000") as cluster:
         store(cluster.leader().client(), "n", "0")
         cluster.until_all_applied()
@@ -178,7 +178,7 @@ def test_a_write_whose_answer_died_with_the_leader_is_counted_once(tmp_path: Pat
         assert leader.client().get("n") == b"1"
 
 
-async def test_a_stream_through_a_follower_outlives_the_leader_and_nothing_is_counted_twice(
+async def test_grpc_pipeline_through_follower_survives_failover_without_duplicate_writes(
     cluster: ClusterProcesses,
 ) -> None:
     leader, node = cluster.leader(), cluster.followers()[0]
@@ -217,7 +217,7 @@ async def write_all(stream: Any, batches: list[list[str]]) -> None:
         await stream.write(kv_pb2.PipelineRequest(batch_id=number, commands=commands))
 
 
-def test_answers_are_remembered_in_snapshots(cluster: ClusterProcesses) -> None:
+def test_replies_for_request_ids_survive_restart_from_snapshot(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     assert increment(leader, b"n", "first") == 1
     for node in cluster.nodes.values():
@@ -231,7 +231,7 @@ def test_answers_are_remembered_in_snapshots(cluster: ClusterProcesses) -> None:
         assert increment(node, b"n", "first") == 1
 
 
-def test_the_states_of_all_members_are_compared(lasting: ClusterProcesses) -> None:
+def test_all_nodes_report_equal_state_digests(lasting: ClusterProcesses) -> None:
     client = lasting["n1"].client()
 
     def all_agree() -> bool:

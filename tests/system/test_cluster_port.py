@@ -1,4 +1,4 @@
-"""The cluster port of real shards: redirections on every path, with TLS, with and without the compiled front."""
+"""The cluster port of real shards: redirections on every path, with TLS, with and without the compiled server."""
 
 import socket
 import subprocess
@@ -50,7 +50,7 @@ def moved(cluster, number, key, plane="cluster"):
 
 
 @pytest.mark.parametrize(("here", "there"), [(0, 1), (1, 0)])
-def test_a_key_of_another_shard_is_redirected(cluster, here, there):
+def test_cluster_port_returns_moved_for_key_of_another_shard(cluster, here, there):
     own, foreign = cluster.key_on(here), cluster.key_on(there)
     redirected = moved(cluster, there, foreign)
     with connect(cluster, here) as client:
@@ -73,7 +73,7 @@ def test_a_key_of_another_shard_is_redirected(cluster, here, there):
         assert client.say(f"SSUBSCRIBE {own} {foreign}")[0].startswith("-CROSSSLOT")
 
 
-def test_a_client_with_tls_is_redirected_to_a_port_with_tls(cluster, certificates):
+def test_moved_reply_to_tls_client_names_tls_port(cluster, certificates):
     context = context_of(certificates.good.authority)
     key = cluster.key_on(1)
     connected = socket.create_connection(cluster[0]["n1"].addresses["cluster_tls"])
@@ -81,7 +81,7 @@ def test_a_client_with_tls_is_redirected_to_a_port_with_tls(cluster, certificate
         assert client.say(f"GET {key}") == [moved(cluster, 1, key, "cluster_tls")]
 
 
-def test_keys_of_a_slot_are_counted_by_its_owner_unless_one_shard_is_asked(cluster):
+def test_countkeysinslot_is_local_on_cluster_port_and_relayed_on_regular_port(cluster):
     key = cluster.key_on(1, "counted")
     count = f"CLUSTER COUNTKEYSINSLOT {slot_of(key.encode())}"
     with connect(cluster, 1) as owner, connect(cluster, 0) as other, connect(cluster, 0, "resp") as plain:
@@ -89,14 +89,14 @@ def test_keys_of_a_slot_are_counted_by_its_owner_unless_one_shard_is_asked(clust
         assert [client.say(count) for client in (owner, other, plain)] == [[":1"], [":0"], [":1"]]
 
 
-def test_the_plain_port_says_where_to_subscribe_to_a_shard_channel(cluster):
+def test_ssubscribe_for_another_shard_on_regular_port_fails_with_address_of_owner(cluster):
     with connect(cluster, 0, "resp") as client:
         [error] = client.say(f"SSUBSCRIBE {cluster.key_on(1)}")
     assert "SSUBSCRIBE is not relayed" in error
     assert "send it to {}:{},".format(*cluster[1]["n1"].addresses["cluster"]) in error
 
 
-def test_a_move_redirects_a_blocked_client_and_unsubscribes_a_shard_channel(cluster):
+def test_slot_move_redirects_blocked_client_and_unsubscribes_shard_channel(cluster):
     key = cluster.key_on(0, "moving")
     with connect(cluster, 0) as blocked, connect(cluster, 0) as subscriber, connect(cluster, 0) as other:
         assert "ssubscribe" in subscriber.say(f"SSUBSCRIBE {key}")[0]
@@ -108,7 +108,7 @@ def test_a_move_redirects_a_blocked_client_and_unsubscribes_a_shard_channel(clus
     cluster.until_maps_agree()
 
 
-def test_redis_cli_finds_the_cluster_in_order(cluster):
+def test_redis_cli_cluster_check_passes_with_two_shards(cluster):
     address = "{}:{}".format(*cluster[1]["n1"].addresses["resp"])
     command = ["redis-cli", "--cluster", "check", address]
     checked = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -117,7 +117,7 @@ def test_redis_cli_finds_the_cluster_in_order(cluster):
     assert "All 16384 slots covered" in checked.stdout
 
 
-def test_redirections_follow_a_new_leader_of_the_owner(tmp_path):
+def test_moved_reply_names_new_leader_of_owning_shard(tmp_path):
     with ShardProcesses(tmp_path, shards=2, nodes=2, options=("--election-timeout-ms", "2000")) as cluster:
         key, owner = cluster.key_on(1), cluster[1]
         [successor] = owner.followers()
@@ -131,7 +131,7 @@ def test_redirections_follow_a_new_leader_of_the_owner(tmp_path):
 
 
 @pytest.mark.parametrize("compiled", ["yes", "no"])
-def test_the_port_opens_when_the_cluster_is_prepared_and_again_after_a_restart(tmp_path, compiled):
+def test_cluster_port_opens_after_shard_prepare_and_again_after_restart(tmp_path, compiled):
     [port] = free_ports(1)
     node = NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}")
     node.environment = {} if compiled == "yes" else {"REDAN_COMPILED": "no"}
@@ -145,7 +145,7 @@ def test_the_port_opens_when_the_cluster_is_prepared_and_again_after_a_restart(t
         assert cluster_port_client(node).get("key") == b"value"
 
 
-def test_a_port_that_was_taken_meanwhile_does_not_stop_the_node(tmp_path):
+def test_node_keeps_serving_when_cluster_port_is_already_in_use(tmp_path):
     [port] = free_ports(1)
     with (
         NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}") as node,

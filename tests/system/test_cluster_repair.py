@@ -1,4 +1,4 @@
-"""Real nodes that are damaged, were removed or have moved: what they say, and how they come back."""
+"""Real nodes that are damaged, removed or moved: what they report, and how they rejoin."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.harness.process import PLANES, NodeProcess, readyz
 
 
 def flip(path: Path) -> None:
-    """Flip a bit in the middle of what a file holds."""
+    """Flip a bit in the middle of a file's content."""
     content = bytearray(path.read_bytes())
     content[len(content.rstrip(b"\0")) // 2] ^= 1
     path.write_bytes(content)
@@ -25,12 +25,12 @@ def snapshots_of(node: NodeProcess) -> list[SnapshotFile]:
 
 
 def set_aside(node: NodeProcess) -> list[str]:
-    """Return what the node has moved away, without the number that each name begins with."""
+    """Return the names of the files that the node has moved aside, without their numeric prefixes."""
     return sorted(path.name.partition("-")[2] for path in (node.data_dir / "damaged").iterdir())
 
 
 def has_bound(node: NodeProcess) -> bool:
-    """Tell whether a node that was launched listens on all planes."""
+    """Return whether a launched node listens on all its ports."""
     node.read_addresses()
     return set(PLANES) <= node.addresses.keys()
 
@@ -38,7 +38,7 @@ def has_bound(node: NodeProcess) -> bool:
 # -- damage ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_damaged_log_of_a_node_that_knows_no_other_ends_it_with_file_and_offset(tmp_path: Path) -> None:
+def test_single_node_with_corrupt_wal_exits_and_reports_file_and_offset(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         for number in range(100):
             node.client().set(f"k{number}", number)
@@ -53,7 +53,7 @@ def test_a_damaged_log_of_a_node_that_knows_no_other_ends_it_with_file_and_offse
         assert not (node.data_dir / "damaged").exists()
 
 
-def test_a_damaged_snapshot_is_moved_aside_where_an_older_one_and_the_log_stand_in(tmp_path: Path) -> None:
+def test_corrupt_snapshot_is_moved_aside_and_node_recovers_from_older_one_and_log(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         for number in range(2):
             node.client().set(f"k{number}", number)
@@ -66,7 +66,7 @@ def test_a_damaged_snapshot_is_moved_aside_where_an_older_one_and_the_log_stand_
         assert node.client().mget("k0", "k1") == [b"0", b"1"]
 
 
-def test_a_node_that_joins_gets_a_new_snapshot_where_the_leaders_is_damaged(tmp_path: Path) -> None:
+def test_joining_node_receives_new_snapshot_when_existing_one_on_leader_is_corrupt(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1, "--wal-segment-bytes", "64kb") as cluster:
         leader = cluster["n1"]
         for number in range(60):
@@ -85,7 +85,7 @@ def test_a_node_that_joins_gets_a_new_snapshot_where_the_leaders_is_damaged(tmp_
 # -- membership --------------------------------------------------------------------------------------------------------
 
 
-def test_a_removed_node_says_so_refuses_and_is_no_member_after_a_restart_either(tmp_path: Path) -> None:
+def test_removed_node_reports_removal_and_rejects_commands_even_after_restart(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster["n1"].client().set("k", "v")
         removed, stays = cluster.followers()
@@ -107,7 +107,7 @@ def test_a_removed_node_says_so_refuses_and_is_no_member_after_a_restart_either(
         cluster.until(lambda: removed.client().get("k") == b"v", "the node to be a member again")
 
 
-def test_a_node_that_comes_back_at_another_address_is_found(tmp_path: Path) -> None:
+def test_membership_is_updated_when_node_restarts_at_new_address(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         joined = cluster.joining("n2").start()
         cluster.ctl("promote", "n2")
@@ -122,7 +122,7 @@ def test_a_node_that_comes_back_at_another_address_is_found(tmp_path: Path) -> N
         assert cluster["n1"].client().set("k", "v")
 
 
-def test_a_founder_that_moves_says_the_address_that_its_flags_have(tmp_path: Path) -> None:
+def test_initial_member_advertises_new_address_from_its_initial_cluster_flag(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         before, *others = cluster.followers()
         before.stop()

@@ -1,4 +1,4 @@
-"""Real nodes that share a secret: who does not know it stays out, both sides say so by name, and nothing is lost."""
+"""Real nodes with a cluster secret: a node without it is rejected, both sides log that, and no data is lost."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def assert_secrets_are_in_no_log(folder: Path) -> None:
     assert OTHER not in texts
 
 
-def test_a_member_with_another_secret_is_refused_by_name_and_comes_back_with_the_right_one(tmp_path: Path) -> None:
+def test_member_with_wrong_cluster_secret_is_rejected_and_rejoins_with_correct_one(tmp_path: Path) -> None:
     with sharing(tmp_path, 3) as cluster:
         leader = cluster.leader()
         strayed, other = cluster.followers()
@@ -61,13 +61,13 @@ def test_a_member_with_another_secret_is_refused_by_name_and_comes_back_with_the
             assert (line["peer"], line["text"]) == (strayed.name, "cluster secret does not match")
             assert str(line["address"]).startswith("127.0.0.1:")
 
-        # The others go on without it, and it serves nobody with what it has.
+        # The others continue without it, and it does not serve its stale data.
         written |= {f"meanwhile-{number}": b"2" for number in range(50)}
         for number in range(50):
             store(leader.client(), f"meanwhile-{number}", "2")
         strayed.read_addresses()
         with strayed.client() as client:
-            assert client.config_set("maxclients", 1000)  # it lives
+            assert client.config_set("maxclients", 1000)  # the process is alive
             with pytest.raises(redis.RedisError, match=r"CLUSTERDOWN|no leader"):
                 client.get("before-0")
         assert not strayed.has_said("node_ready")
@@ -82,7 +82,7 @@ def test_a_member_with_another_secret_is_refused_by_name_and_comes_back_with_the
     assert_secrets_are_in_no_log(tmp_path)
 
 
-def test_a_node_that_joins_with_another_secret_or_none_ends_with_2_and_says_why(tmp_path: Path) -> None:
+def test_joining_node_with_wrong_or_no_cluster_secret_exits_with_code_2_and_reason(tmp_path: Path) -> None:
     with sharing(tmp_path, 1) as cluster:
         store(cluster["n1"].client(), "k", "v")
         for name, secret, text in (
@@ -103,7 +103,7 @@ def test_a_node_that_joins_with_another_secret_or_none_ends_with_2_and_says_why(
     assert_secrets_are_in_no_log(tmp_path)
 
 
-def test_nodes_that_found_a_cluster_wait_for_one_with_another_secret_and_name_it(tmp_path: Path) -> None:
+def test_bootstrap_waits_for_member_with_wrong_cluster_secret_and_logs_its_name(tmp_path: Path) -> None:
     cluster = sharing(tmp_path, 2)
     strayed = cluster["n2"]
     keep(strayed, tmp_path, OTHER)
@@ -112,7 +112,7 @@ def test_nodes_that_found_a_cluster_wait_for_one_with_another_secret_and_name_it
             node.launch()
         for node, other in ((cluster["n1"], "n2"), (strayed, "n1")):
             text = f"{other} (UNAUTHENTICATED: {other} refuses {node.name}: cluster secret"
-            # At first the other may not be there yet.
+            # At first the other node may not be listening yet.
             cluster.until(lambda node=node, text=text: awaits(node, text), f"{node.name}: {text}")  # type: ignore[misc]
         assert strayed.stop() == 0
         keep(strayed, tmp_path, SECRET)

@@ -1,4 +1,4 @@
-"""Real nodes that speak mutual TLS with each other: who has no certificate of theirs does not come in, and is told."""
+"""Real nodes with mutual TLS: a node without a certificate from the cluster's CA cannot join, and logs that."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def options(tls: PeerTls) -> tuple[str, ...]:
     )
 
 
-def test_only_nodes_with_a_certificate_of_the_clusters_authority_come_in(tmp_path: Path) -> None:
+def test_only_nodes_with_certificate_from_cluster_ca_can_join(tmp_path: Path) -> None:
     ours = authority(tmp_path, "ours")
     theirs = authority(tmp_path, "theirs")
     with ClusterProcesses(tmp_path, 2, *options(certificate(tmp_path, "node", ours))) as cluster:
         assert cluster["n1"].client().set("k", "v")
         assert cluster["n2"].client().get("k") == b"v"
         stranger = certificate(tmp_path, "stranger", theirs)
-        # One of another authority, one that trusts the right one and shows a wrong certificate, and one without TLS.
+        # One node uses another CA, one trusts the right CA but presents a wrong certificate, and one has no TLS.
         outsiders = [options(stranger), options(stranger._replace(authority=ours)), ()]
         joining = [
             ClusterNode(
@@ -44,7 +44,7 @@ def test_only_nodes_with_a_certificate_of_the_clusters_authority_come_in(tmp_pat
         finally:
             for node in joining:
                 node.kill()
-        # gRPC's core would write of every handshake that fails, in a form of its own.
+        # By default, gRPC's core would log every failed handshake in its own format instead of JSON.
         for node in (*cluster.nodes.values(), *joining):
             assert all(line.startswith("{") for line in node.log_path.read_text().splitlines()), node.name
         assert [row["name"] for row in cluster.ctl("members")] == ["n1", "n2"]
@@ -52,7 +52,7 @@ def test_only_nodes_with_a_certificate_of_the_clusters_authority_come_in(tmp_pat
         assert joined.client().get("k") == b"v"
 
 
-def test_a_certificate_that_cannot_be_used_is_refused_as_a_setting(
+def test_unusable_peer_tls_file_is_rejected_as_invalid_setting(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tls = certificate(tmp_path, "node", authority(tmp_path, "ours"))

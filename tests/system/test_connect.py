@@ -33,9 +33,9 @@ SOURCES: Final = Path(__file__).parent / "connect"
 PACKAGES: Final = ROOT / "build" / "user-tools"
 JAVA: Final = PACKAGES / "clients" / "java"
 WRITES: Final = 5
-"""So many increments in a row must succeed before the leader dies, and again afterwards."""
+"""The number of increments in a row that must succeed before the leader dies, and again afterwards."""
 PAUSE_S: Final = 0.2
-"""Between attempts while a client does not succeed."""
+"""The pause between the attempts of a client that does not succeed."""
 GLIDE_REFRESH_S: Final = 30
 """The cluster client of valkey-glide keeps a topology for up to this long, the first one too."""
 
@@ -69,7 +69,7 @@ def _installed() -> None:
 
 
 class Row(NamedTuple):
-    """What the page's table says of a library."""
+    """A library's row in the table of docs/connect.md."""
 
     version: str
     repeats: bool
@@ -229,14 +229,14 @@ def fail_over(cluster: ProxiedCluster, clients: Sequence[Client], *, silently: b
     return repeating
 
 
-def test_the_snippets_of_the_page_are_those_of_the_programs() -> None:
+def test_snippets_in_connect_docs_match_tested_client_programs() -> None:
     shown = re.findall(r"^```(?!haproxy)\w+\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     sources = "".join(path.read_text() for path in SOURCES.glob("?lients.*"))
     run = re.findall(r"begin snippet\n(.*?)^\s*(?:#|//) end snippet", sources, re.MULTILINE | re.DOTALL)
     assert sorted(shown) == sorted(map(dedent, run))
 
 
-def test_the_page_names_the_versions_that_are_tested() -> None:
+def test_connect_docs_list_tested_client_library_versions() -> None:
     locks = ROOT / ".ci" / "locks" / "user-tools"
     files = ("requirements.lock", "package.json", "clients/go.mod", "clients/pom.xml")
     pins = "".join((locks / name).read_text() for name in files).lower()
@@ -251,7 +251,7 @@ def test_the_page_names_the_versions_that_are_tested() -> None:
 
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
-def test_with_the_settings_of_the_page_no_client_loses_or_repeats_a_write_when_the_leader_is_killed(
+def test_client_libraries_with_documented_settings_lose_or_repeat_no_write_on_failover(
     tmp_path: Path,
 ) -> None:
     rows = table()
@@ -266,7 +266,7 @@ def test_with_the_settings_of_the_page_no_client_loses_or_repeats_a_write_when_t
 @pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
-def test_with_the_settings_of_the_page_clients_leave_a_leader_whose_machine_is_gone(tmp_path: Path) -> None:
+def test_client_libraries_with_documented_settings_fail_over_when_leader_host_vanishes(tmp_path: Path) -> None:
     names = [*table(), *SENTINEL_CLIENTS]
     with ProxiedCluster(tmp_path, "--cluster-enabled", "never") as cluster, started(cluster, names) as clients:
         assert fail_over(cluster, clients, silently=True) == set()
@@ -277,7 +277,9 @@ def test_with_the_settings_of_the_page_clients_leave_a_leader_whose_machine_is_g
 @pytest.mark.root
 @pytest.mark.usefixtures("_installed")
 @pytest.mark.parametrize("cluster_enabled", ["never", "no"])
-def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, cluster_enabled: str) -> None:
+def test_client_libraries_fail_over_when_leader_is_partitioned_from_its_peers(
+    tmp_path: Path, cluster_enabled: str
+) -> None:
     """With -s, this prints each client's time without service."""
     if not (which("haproxy") and has_namespaces()):
         pytest.skip("needs HAProxy, and root for network namespaces")
@@ -308,7 +310,7 @@ def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, c
 @pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
-def test_cluster_clients_find_the_next_leader(tmp_path: Path) -> None:
+def test_cluster_mode_client_libraries_find_new_leader_after_failover(tmp_path: Path) -> None:
     with ProxiedCluster(tmp_path) as cluster, started(cluster, CLUSTER_CLIENTS) as clients:
         assert fail_over(cluster, clients) <= {"Lettuce-6/cluster"}  # The page warns that 6.6 repeats writes.
 

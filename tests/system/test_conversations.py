@@ -1,4 +1,4 @@
-"""Real processes are talked to over TCP and answer as a real redis-server does: a node alone, and one that follows."""
+"""A single node and a follower, as real processes over TCP, reply exactly as a real redis-server does."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CONVERSATIONS = 100
 CALLS = 60
 SCRIPTS_EACH = 30
 CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A machine that is busy with other tests brings about no election, which would make a write UNKNOWN."""
+"""A long election timeout, because an election on a busy machine would make a write UNKNOWN."""
 
 
 @pytest.fixture(scope="module", params=["alone", "follower"])
@@ -39,15 +39,15 @@ def connection(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
 @pytest.mark.parametrize(
     "path", sorted((*SCRIPTS.rglob("*.txt"), *SESSIONS.rglob("*.txt"))), ids=lambda path: path.stem
 )
-def test_a_node_follows_the_script(connection: Connection, path: Path) -> None:
-    # WAIT and WAITAOF count replicas, which the server that answered the script did not have.
+def test_node_replies_match_recorded_redis_transcript(connection: Connection, path: Path) -> None:
+    # WAIT and WAITAOF count replicas, and the server that the transcript was recorded from had none.
     steps = [step for step in steps_of(path.read_text()) if b"call('WAIT" not in b"".join(step.command)]
     steps = possible(steps, TABLE)
     for step, reply in zip(steps, replies_to(steps, connection), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
 
-def test_a_node_answers_pipelines_as_redis_does(connection: Connection) -> None:
+def test_node_replies_to_random_pipelines_match_redis(connection: Connection) -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
     rng = Random(1)
@@ -60,7 +60,7 @@ def test_a_node_answers_pipelines_as_redis_does(connection: Connection) -> None:
             comparison.check(conversation)
 
 
-def test_a_node_answers_generated_scripts_as_redis_does(connection: Connection) -> None:
+def test_node_replies_to_generated_lua_scripts_match_redis(connection: Connection) -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
     rng = Random(1)

@@ -60,7 +60,7 @@ def addresses_of(cluster: ClusterProcesses) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("release", [None, pytest.param(RELEASE, marks=pytest.mark.nightly)], ids=["today", RELEASE])
-def test_copies_of_a_running_cluster_say_what_to_do_and_the_original_loses_nothing(
+def test_nodes_cloned_from_running_cluster_refuse_to_start_and_original_loses_nothing(
     tmp_path: Path, staging: ClusterProcesses, release: str | None
 ) -> None:
     cluster = ClusterProcesses(tmp_path, 3)
@@ -86,7 +86,7 @@ def test_copies_of_a_running_cluster_say_what_to_do_and_the_original_loses_nothi
             assert missing(node, writer.acknowledged) == []
 
 
-def test_a_copy_becomes_a_separate_cluster_by_the_advice_that_it_gives(
+def test_redan_recover_turns_copied_data_directory_into_separate_cluster(
     tmp_path: Path, staging: ClusterProcesses
 ) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
@@ -102,7 +102,7 @@ def test_a_copy_becomes_a_separate_cluster_by_the_advice_that_it_gives(
         assert addresses_in_the_log(cluster) == addresses_of(cluster)
 
 
-def test_a_copy_does_not_take_the_place_of_an_original_that_is_down_or_paused(
+def test_cloned_node_cannot_replace_original_that_is_stopped_or_paused(
     tmp_path: Path, staging: ClusterProcesses
 ) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
@@ -129,7 +129,7 @@ def test_a_copy_does_not_take_the_place_of_an_original_that_is_down_or_paused(
 
 
 @pytest.mark.nightly
-def test_members_refuse_a_copy_that_runs_a_release_and_asks_nobody(tmp_path: Path, staging: ClusterProcesses) -> None:
+def test_members_reject_cloned_node_that_runs_old_release(tmp_path: Path, staging: ClusterProcesses) -> None:
     cluster = ClusterProcesses(tmp_path, 3)
     # While one member runs the release, the cluster stays at a feature level that the copy can read.
     released_program(RELEASE).is_run_by(cluster["n3"])
@@ -148,7 +148,7 @@ def test_members_refuse_a_copy_that_runs_a_release_and_asks_nobody(tmp_path: Pat
         assert addresses_in_the_log(cluster) == addresses_of(cluster)
 
 
-def test_a_cluster_that_has_moved_as_a_whole_forms_and_leaves_the_old_addresses_alone(
+def test_cluster_moved_to_new_addresses_forms_without_dialing_old_ones(
     tmp_path: Path, staging: ClusterProcesses
 ) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
@@ -166,7 +166,9 @@ def test_a_cluster_that_has_moved_as_a_whole_forms_and_leaves_the_old_addresses_
         assert not [address for address in addresses_of(cluster).values() if address in said]
 
 
-def test_nodes_move_one_by_one_with_the_final_list_in_their_flags(tmp_path: Path, staging: ClusterProcesses) -> None:
+def test_nodes_move_to_new_addresses_one_by_one_with_final_initial_cluster_flag(
+    tmp_path: Path, staging: ClusterProcesses
+) -> None:
     def announces_the_first_move() -> bool:
         with suppress(RuntimeError):
             return bool(cluster.ctl("add", "n1", staging["n1"].peer_address))

@@ -1,4 +1,4 @@
-"""kill -9 at random moments under load: every acknowledged write is there, none is half there."""
+"""After kill -9 at random moments under load, every acknowledged write is present, and no write is partial."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from tests.harness.process import NodeProcess
 
-# Most of the time goes into starts of the node. The nightly run kills it 200 times.
+# Starting the node takes most of the time. The nightly run kills it 200 times.
 KILLS = int(os.environ.get("TEST_KILLS", "10"))
 WRITERS = 4
 BATCH = 8
@@ -21,10 +21,10 @@ PLACES = 100
 
 
 class Writer(threading.Thread):
-    """Writes numbered values over one connection until it breaks; knows what was acknowledged.
+    """Writes numbered values over one connection until it breaks, and records which were acknowledged.
 
-    Each MSET writes a number under two keys, so that half a write would show; the number chooses the keys' place. A
-    pipeline of BATCH commands is in flight. A second writer goes on where the one before the crash has ended.
+    Each MSET writes a number under two keys, so that a partial write would be visible. The number selects the pair of
+    keys. A pipeline of BATCH commands is in flight. After a crash, a new writer continues where the previous one ended.
     """
 
     def __init__(self, port: int, name: int, before: Writer | None = None) -> None:
@@ -34,7 +34,7 @@ class Writer(threading.Thread):
         self.name_number = name
         self.sent: int = before.sent if before is not None else 0
         self.newest: list[int] = list(before.newest) if before is not None else [0] * PLACES
-        """By place: the newest number that was acknowledged."""
+        """The newest acknowledged number for each pair of keys."""
         self.acknowledged = 0
         """How many writes were acknowledged to this writer."""
 
@@ -77,7 +77,7 @@ def check(node: NodeProcess, writers: list[Writer]) -> None:
 
 
 @pytest.mark.timeout(60 + 10 * KILLS)
-def test_no_acknowledged_write_is_lost_over_kills_under_load(tmp_path: Path) -> None:
+def test_no_acknowledged_write_is_lost_across_random_kills_under_load(tmp_path: Path) -> None:
     seed = int(os.environ.get("REDAN_TEST_SEED", random.SystemRandom().randrange(1 << 32)))
     print(f"REDAN_TEST_SEED={seed}")
     rng = random.Random(seed)
@@ -106,7 +106,7 @@ POINTS = ("proposed", "persisting", "durable", "applying", "applied")
 
 
 @pytest.mark.parametrize("point", POINTS)
-def test_a_crash_at_a_named_point_loses_nothing_acknowledged(tmp_path: Path, point: str) -> None:
+def test_node_process_killed_at_each_crash_point_loses_no_acknowledged_write(tmp_path: Path, point: str) -> None:
     node = NodeProcess(tmp_path)
     node.environment = {"REDAN_CRASH_POINT": f"{point}:40"}
     try:

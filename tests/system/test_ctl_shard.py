@@ -35,7 +35,7 @@ def refusal(cluster, *arguments):
     return str(raised.value)
 
 
-def test_a_cluster_grows_and_shrinks_as_the_dry_run_says_and_keeps_a_large_slot_in_place(tmp_path):
+def test_shard_add_matches_dry_run_skips_large_slot_and_remove_moves_keys_back(tmp_path):
     assert slot_of(LARGE.encode()) >= SLOTS // 2, "an even goal takes the last slots"
     with ShardProcesses(tmp_path) as cluster:
         with cluster.nodes()[0].client() as client:
@@ -71,8 +71,8 @@ def test_a_cluster_grows_and_shrinks_as_the_dry_run_says_and_keeps_a_large_slot_
 
 
 @pytest.mark.parametrize("fault", ["down", "has keys"])
-def test_a_new_shard_that_cannot_take_slots_is_refused(tmp_path, fault):
-    """Once it was active, no plan could end without it, and commands that need all shards failed."""
+def test_shard_add_rejects_shard_that_is_down_or_not_empty(tmp_path, fault):
+    """If such a shard became active, no plan could finish without it, and commands that need all shards would fail."""
     with ShardProcesses(tmp_path) as cluster:
         cluster.prepare()
         home = cluster[0]["n1"]
@@ -92,7 +92,7 @@ def test_a_new_shard_that_cannot_take_slots_is_refused(tmp_path, fault):
             assert home.client().dbsize() == 0
 
 
-def test_a_retired_shard_is_added_again_only_if_it_runs(tmp_path):
+def test_removed_shard_can_be_added_again_only_while_running(tmp_path):
     with ShardProcesses(tmp_path, shards=2) as cluster:
         [other] = cluster[1].running()
         cluster.shard_ctl("remove", "1")
@@ -104,7 +104,7 @@ def test_a_retired_shard_is_added_again_only_if_it_runs(tmp_path):
         assert states(cluster) == ["active", "active"]
 
 
-def test_a_plan_that_waits_says_why_and_can_be_stopped(tmp_path):
+def test_blocked_slot_move_reports_reason_and_can_be_stopped(tmp_path):
     with ShardProcesses(tmp_path, options=("--fsync", "os")) as cluster:
         cluster.prepare()
         cluster.start(1)

@@ -1,4 +1,4 @@
-"""A node that is cut off from its peers sends its clients away, and a failover does not."""
+"""A node that is cut off from its peers disconnects its clients. An ordinary failover disconnects none."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def connections_that_need_a_leader(node):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_clients_are_sent_away_until_the_node_has_a_leader_again(tmp_path, role):
+def test_partitioned_node_disconnects_clients_until_it_has_leader_again(tmp_path, role):
     with RelayCluster(tmp_path, 3, *SOON) as cluster:
         node = cluster.leader() if role == "leader" else cluster.followers()[0]
         connections, monitoring = connections_that_need_a_leader(node), connection_after(node, "PING")
@@ -81,7 +81,7 @@ def test_clients_are_sent_away_until_the_node_has_a_leader_again(tmp_path, role)
         assert node.client().set("k", "new")
 
 
-def test_stale_readers_stay(tmp_path):
+def test_partitioned_node_keeps_serving_readers_in_stale_read_mode(tmp_path):
     with RelayCluster(tmp_path, 3, *SOON, "--read-mode", "stale") as cluster:
         node = cluster.leader()
         writer = connection_after(node, "SET k v")
@@ -96,7 +96,7 @@ def test_stale_readers_stay(tmp_path):
     ("settings", "expected_ms"),
     [({}, 5000), ({"leader_wait_ms": 30_000}, 30_000), ({"cut_off_after_ms": 0}, None)],
 )
-def test_the_settings_say_when(settings, expected_ms):
+def test_partition_detection_delay_follows_cut_off_and_leader_wait_settings(settings, expected_ms):
     status, now_ms, calls = ReplicaStatus(), 0, []
     status.node, detector = Mock(leader_id=None), CutOffDetector(status, Config(**settings))
     status.on_cut_off.append(lambda: calls.append(now_ms))
@@ -128,7 +128,7 @@ def test_a_failover_closes_no_connection_to_a_surviving_node(tmp_path):
                 assert expected[name] in connection.recv(1000), name
 
 
-def test_the_sentinel_port_reports_that_mode_and_lists_nobody_else(tmp_path):
+def test_sentinel_port_reports_sentinel_mode_and_no_replicas_or_other_sentinels(tmp_path):
     with NodeProcess(tmp_path, "--sentinel-addr", "127.0.0.1:0") as node:
         sentinel = redis.Redis(*node.addresses["sentinel"])
         assert (sentinel.info("server")["redis_mode"], sentinel.role()) == ("sentinel", [b"sentinel", [b"mymaster"]])

@@ -13,7 +13,7 @@ from tests.harness.process import NodeProcess
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_fewer_databases_than_the_data_uses_are_refused_by_name(tmp_path: Path, end: str) -> None:
+def test_node_refuses_to_start_with_fewer_databases_than_its_data_uses(tmp_path: Path, end: str) -> None:
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
             client.execute_command("SELECT", 9)
@@ -26,7 +26,7 @@ def test_fewer_databases_than_the_data_uses_are_refused_by_name(tmp_path: Path, 
         assert client.get("key") == b"value"
 
 
-def test_a_refused_swapdb_is_not_applied_by_a_start_with_more_databases(tmp_path: Path) -> None:
+def test_rejected_swapdb_is_not_applied_after_restart_with_more_databases(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node, node.client() as client:
         client.set("key", "value")
         with pytest.raises(redis.ResponseError, match="out of range"):
@@ -40,7 +40,7 @@ def test_a_refused_swapdb_is_not_applied_by_a_start_with_more_databases(tmp_path
         NodeProcess(tmp_path).start()
 
 
-def test_a_database_can_be_used_once_every_member_has_it(tmp_path: Path) -> None:
+def test_extra_database_is_usable_only_after_every_member_is_configured_with_it(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 3)
     first, *others = cluster.nodes.values()
     first.environment["REDAN_DATABASES"] = "32"

@@ -21,7 +21,7 @@ def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
 
 
 def said(node: ClusterNode | NodeProcess, *command: str) -> Any:
-    """Return the answer; again while nobody knows what became of a command because a leader has gone."""
+    """Return a command's reply. Retry while its outcome is UNKNOWN because the leader was lost."""
     client: Any = node.client()
     deadline = time.monotonic() + TIMEOUT_S
     while True:
@@ -32,7 +32,7 @@ def said(node: ClusterNode | NodeProcess, *command: str) -> Any:
                 raise
 
 
-def test_every_member_has_the_digest_of_what_was_acknowledged_anywhere(cluster: ClusterProcesses) -> None:
+def test_debug_digest_is_equal_on_all_nodes_after_each_acknowledged_write(cluster: ClusterProcesses) -> None:
     leader, followers = cluster.leader(), cluster.followers()
     digests = {said(node, "DEBUG", "DIGEST") for node in cluster.nodes.values()}
     assert digests == {b"0" * 40}
@@ -40,7 +40,7 @@ def test_every_member_has_the_digest_of_what_was_acknowledged_anywhere(cluster: 
     said(followers[1], "SET", "lasting", "1", "EX", "100000")
     for node in (*followers, leader):
         number = int(said(node, "INCR", "n"))
-        # No wait: each waits by itself until it has what was committed.
+        # The test need not wait, because each node first catches up with what was committed.
         digests = {said(other, "DEBUG", "DIGEST") for other in cluster.nodes.values()}
         assert len(digests) == 1, number
     assert {said(node, "DEBUG", "DIGEST-VALUE", "k:7")[0] for node in cluster.nodes.values()} != {b"0" * 40}
@@ -50,7 +50,7 @@ def test_every_member_has_the_digest_of_what_was_acknowledged_anywhere(cluster: 
     assert {said(node, "DEBUG", "DIGEST") for node in cluster.nodes.values()} == {b"0" * 40}
 
 
-def test_members_are_reloaded_under_writes_and_nothing_acknowledged_is_missing(cluster: ClusterProcesses) -> None:
+def test_debug_reload_under_writes_loses_no_acknowledged_write(cluster: ClusterProcesses) -> None:
     said(cluster.leader(), "DEBUG", "POPULATE", "2000")
     with Writer(cluster) as writer:
         writer.wait_for(200)
@@ -70,7 +70,7 @@ def test_members_are_reloaded_under_writes_and_nothing_acknowledged_is_missing(c
     assert missing(cluster.leader(), keys) == []
 
 
-def test_debug_is_refused_unless_it_is_allowed(tmp_path: Path) -> None:
+def test_debug_command_is_rejected_unless_enabled(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node:
         for line in ("DIGEST", "RELOAD", "POPULATE 1", "PAUSE-CRON 1"):
             with pytest.raises(redis.ResponseError, match="DEBUG command not allowed"):

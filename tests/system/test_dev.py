@@ -1,4 +1,4 @@
-"""`redan dev`: a cluster in one command, which says how to talk to it and what ends, and leaves nothing behind."""
+"""`redan dev` starts a cluster with one command, prints how to connect, reports node exits, and cleans up."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def folder_with_free_ports(place: Path) -> Path:
     return place
 
 
-def test_three_nodes_start_say_how_to_talk_to_them_and_stop_together(tmp_path: Path) -> None:
+def test_redan_dev_starts_restarts_and_stops_three_nodes_and_prints_usage(tmp_path: Path) -> None:
     place = folder_with_free_ports(tmp_path / "kept")
     with dev(tmp_path, "--nodes", "3", "--dir", str(place)) as cluster:
         said = cluster.wait_for(TOLD)
@@ -138,7 +138,7 @@ def test_three_nodes_start_say_how_to_talk_to_them_and_stop_together(tmp_path: P
         assert "holds a cluster whose addresses are in use" in second.said()
 
 
-def test_a_setting_that_is_refused_ends_it_and_the_reason_is_shown(tmp_path: Path) -> None:
+def test_redan_dev_exits_and_shows_reason_for_invalid_setting(tmp_path: Path) -> None:
     with dev(tmp_path, "--nodes", "1", "--dir", str(tmp_path / "kept"), "--read-mode", "sometimes") as cluster:
         assert cluster.process.wait(WAIT_S) == 2
     said = cluster.said()
@@ -146,7 +146,7 @@ def test_a_setting_that_is_refused_ends_it_and_the_reason_is_shown(tmp_path: Pat
     assert "read-mode" in said or "read_mode" in said
 
 
-def test_what_was_not_named_is_removed_at_the_end(tmp_path: Path) -> None:
+def test_redan_dev_removes_temporary_data_directory_on_exit(tmp_path: Path) -> None:
     with dev(tmp_path, "--nodes", "1") as cluster:
         said = cluster.wait_for(TOLD)
         place = re.search(r"data in (\S+) \(removed at the end\)", said)
@@ -156,7 +156,7 @@ def test_what_was_not_named_is_removed_at_the_end(tmp_path: Path) -> None:
     assert not Path(place[1]).exists()
 
 
-def test_nodes_end_with_the_terminal_that_they_were_started_in(tmp_path: Path) -> None:
+def test_redan_dev_stops_its_nodes_on_sighup(tmp_path: Path) -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # whoever runs the tests may have it ignored (nohup)
     try:
         with dev(tmp_path, "--nodes", "1") as cluster:
@@ -168,7 +168,7 @@ def test_nodes_end_with_the_terminal_that_they_were_started_in(tmp_path: Path) -
         signal.signal(signal.SIGHUP, before)
 
 
-def test_shards_start_with_their_share_of_the_slots_also_with_a_password(tmp_path: Path) -> None:
+def test_redan_dev_splits_slots_evenly_between_password_protected_shards(tmp_path: Path) -> None:
     with dev(tmp_path, "--shards", "2", "--requirepass", "sésame") as cluster:
         ports = re.findall(r"^  s\d-n1  pid \d+ +redis \S+ +cluster [\d.]+:(\d+)", cluster.wait_for(TOLD), re.MULTILINE)
         with redis.Redis(port=int(ports[0]), password="sésame", socket_timeout=WAIT_S) as client:

@@ -1,7 +1,7 @@
-"""Real nodes whose data differs: they stop serving, and are repaired by themselves or by an operator's choice.
+"""Real nodes whose data has diverged stop serving, and are repaired automatically or as an operator chooses.
 
-A node is made to differ by editing its snapshot while it is stopped, or by the fault of b11048f: a follower of that
-release that restarts while a client waits in BLPOP keeps the element that the others hand out.
+A node is made to diverge by editing its snapshot while it is stopped, or through a bug of release b11048f: a follower
+that restarts while a client waits in BLPOP keeps the element that the other nodes pop.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def loaded(path):
 
 
 def falsify(node, key, value):
-    """Give a stopped node's newest snapshot another value of a key, as a defect would: all checksums are right."""
+    """Change a key's value in a stopped node's newest snapshot. All checksums stay valid, as they would with a bug."""
     newest = list_snapshots(node.data_dir / "snapshots", RealDisk())[0]
     machine = loaded(newest.path)
     machine.databases[0].set(key, value)
@@ -59,7 +59,7 @@ def falsify(node, key, value):
 
 
 def restart_with(cluster, node, value):
-    """Let a node hold another value of `key` than the others, which no digest shows until it is used."""
+    """Restart a node with a different value of `key`. No digest reveals the difference until the key is used."""
     cluster.until_all_applied()
     until_equal(cluster)
     node.client().save()
@@ -69,7 +69,7 @@ def restart_with(cluster, node, value):
 
 
 def until_equal(cluster):
-    """Wait until every node serves, and has found its newest entry equal on every other."""
+    """Wait until every node serves and the digests of all nodes are equal at the newest entry."""
 
     def agrees(node):
         told = node.client().info("everything")
@@ -111,7 +111,7 @@ def ctl(*arguments):
 
 
 def values_at(cluster, key):
-    """Return what each node holds itself."""
+    """Return the set of values that the nodes hold locally for a key."""
     request, found = kv_pb2.GetRequest(key=key, read_mode=kv_pb2.READ_MODE_STALE), set()
     for node in cluster.running():
         with grpc.insecure_channel(node.grpc_endpoint) as channel:
@@ -124,14 +124,14 @@ def reply_of(connection):
 
 
 @pytest.mark.slow
-def test_a_follower_that_answered_no_write_repairs_itself_under_load_and_stays_repaired(tmp_path):
+def test_diverged_follower_that_answered_no_write_is_repaired_automatically(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, odd = cluster.leader(), cluster.followers()[0]
         client = leader.client()
         client.set("key", "1")
         restart_with(cluster, odd, b"5")
         term, count = odd.status().term, 0
-        # Each INCR has to be applied exactly once, whether it lies before the snapshot, behind it, or comes later.
+        # Each INCR must be applied exactly once, whether it comes before the snapshot, after it, or after the repair.
         while not odd.has_said("serving_resumed") and count < 20_000:
             count += 1
             assert client.incr("key") == 1 + count
@@ -152,7 +152,7 @@ def test_a_follower_that_answered_no_write_repairs_itself_under_load_and_stays_r
 
 
 @pytest.mark.slow
-def test_a_node_that_differs_serves_nobody_and_does_not_lead_until_an_operator_has_it_repaired(tmp_path):
+def test_diverged_leader_stops_serving_and_leading_until_operator_repairs_it(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         odd, other = cluster.followers()
         cluster.leader().client().set("key", "1")
@@ -183,7 +183,7 @@ def test_a_node_that_differs_serves_nobody_and_does_not_lead_until_an_operator_h
         with pytest.raises(RuntimeError, match="has diverged; repair it first"):
             cluster.ctl("transfer", odd.name)
 
-        # A kill does not make it forget. With another node down, its vote and its disk make the majority.
+        # The divergence is remembered across a kill. With another node down, its vote and disk complete the majority.
         odd.kill()
         odd.launch()
         until_contained(cluster, odd)
@@ -242,7 +242,7 @@ def _check_that_it_refuses(node, channel):
         assert (response.code, REFUSAL in response.read().decode()) == (503, True)
 
 
-def test_only_a_user_who_may_do_everything_compares_or_repairs_and_a_stranger_is_not_trusted(tmp_path):
+def test_ctl_diff_and_repair_require_full_permissions_and_repair_rejects_non_member(tmp_path):
     with ClusterProcesses(tmp_path, 1) as cluster:
         node = cluster["n1"]
         node.client().execute_command("ACL", "SETUSER", "app", "on", ">secret", "+@all", "~app:*")
@@ -257,7 +257,7 @@ def test_only_a_user_who_may_do_everything_compares_or_repairs_and_a_stranger_is
 
 
 @pytest.mark.slow
-def test_a_repair_survives_a_kill_at_each_of_its_steps(tmp_path):
+def test_divergence_repair_survives_kill_at_each_step(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, odd = cluster.leader(), cluster.followers()[0]
         for number, point in enumerate(REPAIR_CRASH_POINTS):
@@ -276,7 +276,7 @@ def test_a_repair_survives_a_kill_at_each_of_its_steps(tmp_path):
 
 
 @pytest.mark.slow
-def test_of_three_different_states_only_the_leader_serves_and_any_can_be_trusted_under_load(tmp_path):
+def test_with_three_different_states_followers_stop_serving_until_operator_picks_one(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, (second, third) = cluster.leader(), cluster.followers()
         leader.client().set("key", "10")
@@ -300,7 +300,7 @@ def test_of_three_different_states_only_the_leader_serves_and_any_can_be_trusted
 
 
 @pytest.mark.slow
-def test_of_two_voters_neither_is_repaired_by_itself_and_a_learner_follows_the_choice(tmp_path):
+def test_divergence_between_two_voters_needs_manual_repair_that_includes_learner(tmp_path):
     with ClusterProcesses(tmp_path, 2) as cluster:
         leader, [odd] = cluster.leader(), cluster.followers()
         leader.client().set("key", "1")
@@ -317,7 +317,7 @@ def test_of_two_voters_neither_is_repaired_by_itself_and_a_learner_follows_the_c
 
 
 @pytest.mark.nightly
-def test_a_cluster_of_the_last_release_with_a_wrong_majority_is_upgraded_and_takes_the_state_of_the_minority(tmp_path):
+def test_upgraded_cluster_with_diverged_majority_is_repaired_from_correct_minority(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     for node in cluster.nodes.values():
         released_program("b11048f").is_run_by(node)

@@ -1,4 +1,4 @@
-"""What the documents tell a new user to type goes as they show it."""
+"""The commands that the documentation shows to a new user work as shown."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def first_section() -> str:
     return README.read_text(encoding="utf-8").partition(FIRST)[2].partition("\n## ")[0]
 
 
-def test_the_first_commands_of_the_readme_answer_what_it_shows(tmp_path: Path) -> None:
+def test_readme_quickstart_commands_print_documented_output(tmp_path: Path) -> None:
     if not shutil.which("redis-cli"):
         pytest.skip("redis-cli is not installed")
     conversation = CONVERSATION.findall(first_section())
@@ -55,7 +55,7 @@ def test_the_first_commands_of_the_readme_answer_what_it_shows(tmp_path: Path) -
             assert output_of("redis-cli", "--no-raw", "-p", port, *shlex.split(command)) == shown
 
 
-def test_who_has_no_redis_cli_gets_the_same_with_redan(tmp_path: Path) -> None:
+def test_readme_quickstart_works_with_redan_ctl_instead_of_redis_cli(tmp_path: Path) -> None:
     commands = [shlex.split(command) for command in WITHOUT_REDIS_CLI.findall(first_section())]
     assert len(commands) == 2
     with NodeProcess(tmp_path) as node:
@@ -67,7 +67,7 @@ def test_who_has_no_redis_cli_gets_the_same_with_redan(tmp_path: Path) -> None:
     assert (put, get.splitlines()[-1].split()) == ("stored", ["greeting", "hello"])
 
 
-def test_the_calls_that_the_page_of_grpc_shows_go_in_a_shell(tmp_path: Path) -> None:
+def test_buf_curl_examples_in_grpc_docs_work(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "grpc.md").read_text(encoding="utf-8")
     commands = [shlex.split(text) for text in BUF_CURL.findall(page.replace("\\\n", ""))]
     assert [command[4].rpartition("/")[2] for command in commands] == ["Set", "Get", "Scan"]
@@ -83,7 +83,7 @@ def test_the_calls_that_the_page_of_grpc_shows_go_in_a_shell(tmp_path: Path) -> 
     assert scan["entries"] == [{"key": "Y2l0eQ==", "value": get["value"]}]
 
 
-def test_the_requests_that_the_page_of_grpc_shows_for_grpcurl_take_plain_text(tmp_path: Path) -> None:
+def test_grpcurl_example_requests_in_grpc_docs_work(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "grpc.md").read_text(encoding="utf-8")
     with NodeProcess(tmp_path) as node, grpc.insecure_channel("{}:{}".format(*node.addresses["grpc"])) as channel:
         for text, method in GRPCURL.findall(page):
@@ -93,7 +93,7 @@ def test_the_requests_that_the_page_of_grpc_shows_for_grpcurl_take_plain_text(tm
 
 
 @needs("curl")
-def test_the_readme_takes_a_key_through_http_a_backup_and_an_rdb_file(tmp_path: Path) -> None:
+def test_readme_examples_for_http_backup_and_rdb_export_work(tmp_path: Path) -> None:
     script = README.read_text(encoding="utf-8").partition("## Console, HTTP")[2].split("```")[1]
     with NodeProcess(tmp_path) as node:
         environment = {
@@ -109,7 +109,7 @@ def test_the_readme_takes_a_key_through_http_a_backup_and_an_rdb_file(tmp_path: 
 
 
 @needs("redis-cli")
-def test_the_examples_of_scripts_print_what_the_page_shows(tmp_path: Path) -> None:
+def test_examples_in_scripting_docs_print_documented_output(tmp_path: Path) -> None:
     conversation = CONVERSATION.findall((ROOT / "docs" / "scripts.md").read_text(encoding="utf-8"))
     assert conversation
     with NodeProcess(tmp_path) as node:
@@ -118,7 +118,7 @@ def test_the_examples_of_scripts_print_what_the_page_shows(tmp_path: Path) -> No
 
 
 def blocks_of_security() -> list[str]:
-    """Return the command that makes a user, the file of users, the commands of TLS, and reset-admin."""
+    """Return the code blocks of docs/security.md: create a user, deny scripts, the aclfile, TLS, and reset-admin."""
     blocks = (ROOT / "docs" / "security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
     assert len(blocks) == 5, "a new block of the page needs a test"
     return [block.strip() for block in blocks]
@@ -148,7 +148,7 @@ def assert_shop_keeps_to_its_keys(node: NodeProcess, folder: Path, password: str
 
 
 @needs("redis-cli")
-def test_the_page_of_security_sets_a_password_and_makes_a_user(tmp_path: Path) -> None:
+def test_security_docs_example_sets_password_and_creates_user(tmp_path: Path) -> None:
     line = blocks_of_security()[0]
     (tmp_path / "password").write_text("of-default\n")
     with NodeProcess(tmp_path, "--requirepass-file", str(tmp_path / "password")) as node:
@@ -160,7 +160,7 @@ def test_the_page_of_security_sets_a_password_and_makes_a_user(tmp_path: Path) -
 
 
 @needs("redis-cli")
-def test_the_page_of_security_denies_scripts_to_a_user(tmp_path: Path) -> None:
+def test_security_docs_example_denies_scripts_to_user(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         port = node.addresses["resp"][1]
         create, deny = (line.replace("redis-cli", f"redis-cli -p {port}") for line in blocks_of_security()[:2])
@@ -173,7 +173,7 @@ def test_the_page_of_security_denies_scripts_to_a_user(tmp_path: Path) -> None:
             assert shop.set("shop:1", "still allowed")
 
 
-def test_the_file_of_users_on_the_page_of_security_lets_in_only_them(tmp_path: Path) -> None:
+def test_aclfile_example_in_security_docs_admits_only_its_users(tmp_path: Path) -> None:
     (tmp_path / "users.acl").write_text(blocks_of_security()[2])
     with NodeProcess(tmp_path, "--aclfile", str(tmp_path / "users.acl")) as node:
         with node.client() as stranger, pytest.raises(redis.AuthenticationError):
@@ -184,7 +184,7 @@ def test_the_file_of_users_on_the_page_of_security_lets_in_only_them(tmp_path: P
 
 
 @needs("redis-cli", "curl", "openssl")
-def test_the_page_of_security_turns_on_tls_for_every_kind_of_client(tmp_path: Path) -> None:
+def test_security_docs_example_enables_tls_for_every_client_type(tmp_path: Path) -> None:
     serve, *clients = blocks_of_security()[3].splitlines()
     certificate(tmp_path, "node", authority(tmp_path, "ca"))
     (tmp_path / "ca.pem").rename(tmp_path / "ca.crt")

@@ -38,7 +38,7 @@ def snapshots(node: NodeProcess) -> list[int]:
 
 
 @pytest.mark.parametrize("fsync", ["always", "interval", "os"])
-def test_every_fsync_mode_survives_the_end_of_the_process(tmp_path: Path, fsync: str) -> None:
+def test_acknowledged_writes_survive_process_kill_in_every_fsync_mode(tmp_path: Path, fsync: str) -> None:
     with NodeProcess(tmp_path, "--fsync", fsync, "--fsync-interval-ms", "50") as node:
         with node.client() as client:
             for number in range(100):
@@ -51,7 +51,7 @@ def test_every_fsync_mode_survives_the_end_of_the_process(tmp_path: Path, fsync:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill"])
-def test_databases_encodings_and_deadlines_come_back_as_they_were(tmp_path: Path, how: str) -> None:
+def test_databases_encodings_and_expiry_times_survive_restart(tmp_path: Path, how: str) -> None:
     """By snapshot after a clean stop, by the log after a kill: both must give the same."""
     with NodeProcess(tmp_path) as node:
         for index in range(16):
@@ -106,7 +106,7 @@ def described(client: redis.Redis) -> dict[bytes, tuple[object, str, int]]:
     }
 
 
-def test_an_expired_key_stays_expired_and_another_keeps_its_time(tmp_path: Path) -> None:
+def test_restart_keeps_expired_key_expired_and_preserves_other_ttl(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
             client.set("short", "v", px=50)
@@ -121,7 +121,7 @@ def test_an_expired_key_stays_expired_and_another_keeps_its_time(tmp_path: Path)
                 assert client.pexpiretime("long") == deadline_ms
 
 
-def test_a_deadline_that_passes_while_the_node_is_down_is_kept(tmp_path: Path) -> None:
+def test_key_expires_when_its_ttl_passes_while_node_is_down(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
             client.set("k", "v", px=300)
@@ -134,7 +134,7 @@ def test_a_deadline_that_passes_while_the_node_is_down_is_kept(tmp_path: Path) -
             until(lambda: client.dbsize() == 1)
 
 
-def test_stamps_of_the_log_never_decrease_over_restarts(tmp_path: Path) -> None:
+def test_log_timestamps_and_terms_never_decrease_across_process_restarts(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--snapshot-every-seconds", "0") as node:
         for how in ("kill", "stop"):
             with node.client() as client:
@@ -177,7 +177,9 @@ class Writer(threading.Thread):
     [("--snapshot-every-bytes", "2mb", "--snapshot-every-seconds", "0"), ("--snapshot-every-seconds", "1")],
     ids=["by-bytes", "by-time"],
 )
-def test_snapshots_under_writes_keep_two_and_purge_the_log(tmp_path: Path, options: tuple[str, ...]) -> None:
+def test_automatic_snapshots_under_writes_retain_two_files_and_purge_log(
+    tmp_path: Path, options: tuple[str, ...]
+) -> None:
     with NodeProcess(tmp_path, "--wal-segment-bytes", "256kb", *options) as node:
         writer = Writer(node)
         writer.start()
@@ -205,7 +207,7 @@ def taken(node: NodeProcess) -> list[dict[str, object]]:
     return [event for event in node.events() if event.get("event") == "snapshot_finished"]
 
 
-def test_flushed_databases_stay_empty_and_what_came_later_is_there(tmp_path: Path) -> None:
+def test_flushall_after_snapshot_and_later_write_survive_kill(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
             client.mset({f"k{number}": number for number in range(2000)})

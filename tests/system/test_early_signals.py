@@ -34,7 +34,7 @@ START = str(ROOT / "helm" / "redan" / "files" / "start.py")
     ("program", "module"),
     [(SERVE, "kvservice.cli.settings"), (SERVE, "kvservice.process.server"), (START, "argparse"), (START, "uvloop")],
 )
-def test_a_stop_is_heard_while_the_program_is_still_being_imported(program: str, module: str, tmp_path: Path) -> None:
+def test_sigterm_during_module_import_exits_cleanly(program: str, module: str, tmp_path: Path) -> None:
     (tmp_path / "replicas").write_text("1")
     options = {SERVE: ["serve"], START: ["--domain", "example", "--replicas-file", str(tmp_path / "replicas")]}
     code = HALTED.format(module=module, arguments=[program, *options[program]], program=program)
@@ -50,7 +50,7 @@ def test_a_stop_is_heard_while_the_program_is_still_being_imported(program: str,
     assert not (tmp_path / "data").exists()
 
 
-def test_a_stop_that_the_starter_held_back_is_heard(tmp_path: Path) -> None:
+def test_sigterm_left_pending_by_parent_process_stops_node_at_startup(tmp_path: Path) -> None:
     blocked = "import os, signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]);"
     blocked += "os.kill(os.getpid(), signal.SIGTERM); os.execv(sys.argv[1], sys.argv[1:])"
     command = [sys.executable, "-m", "kvservice", "serve", "--data-dir", str(tmp_path / "data")]
@@ -59,7 +59,7 @@ def test_a_stop_that_the_starter_held_back_is_heard(tmp_path: Path) -> None:
     assert not (tmp_path / "data").exists()
 
 
-def test_a_node_outlives_its_terminal(tmp_path: Path) -> None:
+def test_node_keeps_running_after_sighup(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node, node.client() as client:
         os.kill(node.pid, signal.SIGHUP)
         assert client.ping()

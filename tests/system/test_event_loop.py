@@ -1,6 +1,6 @@
-"""The event loop of a whole node, in this process: nothing that serves clients waits for a disk, a lock or a sleep.
+"""A whole node runs in this process, and its event loop never blocks on a disk, a lock or a sleep while it serves.
 
-But for one write: a node alone writes its log from the loop while the disk is quick (persistence/disk_pace).
+The one exception is that a single node writes its log from the loop while the disk is fast (persistence/disk_pace).
 """
 
 import asyncio
@@ -22,12 +22,12 @@ from kvservice.settings.sources import load_config
 WAIT_SECONDS = 60.0
 NOWHERE = "127.0.0.1:0"
 SERVING = ["kvservice", "replication", "persistence"]
-# blockbuster knows sleep, sockets, locks and streams; these are what a log and its snapshots wait for.
+# blockbuster already covers sleep, sockets, locks and streams. These are the blocking calls of the log and snapshots.
 DISK_CALLS = ("fsync", "fdatasync", "pwritev", "pread", "open", "close", "rename", "ftruncate", "posix_fallocate")
 
 
 class Recorded(blockbuster.BlockingError):
-    """A blocking call that is remembered even where somebody catches the exception."""
+    """The error for a blocking call. It is recorded, so that it is noticed even if the exception is caught."""
 
     seen: list[str]
 
@@ -45,7 +45,7 @@ def blocking_calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def guard() -> BlockBuster:
-    """Return a guard of the loop that also knows the calls of a disk."""
+    """Return a detector of blocking calls on the event loop that also covers disk calls."""
     guard = BlockBuster(SERVING)
     for name in DISK_CALLS:
         guard.functions[f"os.{name}"] = BlockBusterFunction(
@@ -80,7 +80,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Server]:
 
 
 async def use(client: redis.asyncio.Redis) -> None:
-    """Do a bit of everything, and so much of it that segments of the log are switched and purged behind snapshots."""
+    """Run a mixed workload that is large enough for log segments to be rotated, and purged after snapshots."""
     for turn in range(1, 4):
         async with client.pipeline(transaction=False) as pipeline:
             for number in range(500):
@@ -97,7 +97,7 @@ async def use(client: redis.asyncio.Redis) -> None:
     await client.flushall()
 
 
-async def test_serving_never_blocks_the_loop(node: Server, blocking_calls: list[str]) -> None:
+async def test_serving_clients_makes_no_blocking_call_on_event_loop(node: Server, blocking_calls: list[str]) -> None:
     client = redis.asyncio.Redis(port=node.config.resp_addr.port)
     try:
         await client.ping()
@@ -115,7 +115,7 @@ async def test_serving_never_blocks_the_loop(node: Server, blocking_calls: list[
     assert blocking_calls == []
 
 
-async def test_the_guard_sees_a_sync_on_the_loop(blocking_calls: list[str], tmp_path: Path) -> None:
+async def test_blocking_call_detector_catches_fsync_on_event_loop(blocking_calls: list[str], tmp_path: Path) -> None:
     from persistence.disk import RealDisk
 
     disk = RealDisk()

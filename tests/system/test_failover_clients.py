@@ -1,9 +1,9 @@
-"""What clients see of a failover: a pause, and an error only for a write that was under way and may have happened.
+"""In a failover, clients see a pause, and an error only for an in-flight write that may have been applied.
 
-Each caller has one connection of redis-py that repeats nothing, to one node, and adds one to its key and reads it in
-turn. A node that has lost its leader keeps what comes until it has another one; what it had sent to the leader that is
-gone may have happened, so that and nothing else is answered with an error. Tests count elections by terms: on a machine
-without time for the nodes there may be more of them than were asked for, each of which may cost a caller one answer.
+Each caller has one redis-py connection to one node, never retries, and alternately increments and reads its own key.
+A node that has lost its leader queues new commands until it has another. Writes that it had already sent to the old
+leader may have been applied, so only those fail. The tests count elections by terms: an overloaded machine may cause
+more elections than the test intended, and each of them may cost a caller one reply.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.harness.resp2 import encode_command
 
 CALLERS_PER_NODE: Final = 6
 PAUSE_S: Final = 0.004
-"""Between two commands of a caller, which leaves a shared machine to the nodes."""
+"""The pause between a caller's commands, which leaves CPU time for the nodes on a shared machine."""
 SOME: Final = 20
 HAND_OVERS: Final = 3
 
@@ -43,16 +43,16 @@ class Failed(NamedTuple):
 
 
 class Caller(threading.Thread):
-    """One connection, one command at a time; when it breaks, a new one to the next node that may be tried."""
+    """Sends one command at a time over one connection. If that breaks, it connects to the next node of its list."""
 
     def __init__(self, name: str, nodes: Sequence[ClusterNode]) -> None:
         super().__init__(daemon=True, name=name)
         self.failed: list[Failed] = []
         self.acknowledged = 0
         self.answered = 0
-        """Commands, also reads."""
+        """The number of answered commands, including reads."""
         self.wrong: list[tuple[int, int, int]] = []
-        """Reads that no order explains: value, and the least and the most that it could have been."""
+        """Impossible replies, each as the value and the lowest and highest value that it could have been."""
         self.longest_s = 0.0
         self._nodes = list(nodes)
         self._client: Any = self._nodes[0].client()
@@ -60,7 +60,7 @@ class Caller(threading.Thread):
 
     @property
     def unknown(self) -> int:
-        """Writes that may have happened or not."""
+        """The number of writes whose outcome is unknown."""
         return sum(failed.command == "INCR" for failed in self.failed)
 
     def run(self) -> None:
@@ -83,7 +83,7 @@ class Caller(threading.Thread):
                 self.answered += 1
 
     def stop(self) -> None:
-        """End."""
+        """Stop the caller and wait for its thread."""
         self._stopping.set()
         self.join(TIMEOUT_S)
         assert not self.is_alive(), f"{self.name} hangs"
@@ -91,7 +91,7 @@ class Caller(threading.Thread):
 
 @contextmanager
 def calling(nodes: Sequence[ClusterNode], *, then: Sequence[ClusterNode] = ()) -> Iterator[list[Caller]]:
-    """Have callers on each of some nodes, of which all are served; they go to ``then`` when a connection breaks."""
+    """Start callers on each node and wait until all are served. They move to ``then`` when a connection breaks."""
     callers = [Caller(f"{node.name}-{number}", [node, *then]) for node in nodes for number in range(CALLERS_PER_NODE)]
     for caller in callers:
         caller.start()
@@ -104,7 +104,7 @@ def calling(nodes: Sequence[ClusterNode], *, then: Sequence[ClusterNode] = ()) -
 
 
 def until_served(callers: Sequence[Caller]) -> None:
-    """Wait until each caller is answered some times more."""
+    """Wait until each caller has received ``SOME`` more replies."""
     goals = {caller: caller.answered + SOME for caller in callers}
     deadline = time.monotonic() + TIMEOUT_S
     while late := [caller for caller, goal in goals.items() if caller.answered < goal]:
@@ -113,7 +113,7 @@ def until_served(callers: Sequence[Caller]) -> None:
 
 
 def until_known(nodes: Sequence[ClusterNode], gone: ClusterNode) -> dict[str, float]:
-    """Wait until each node knows that a leader is gone; return when each was seen to."""
+    """Wait until each node has noticed that its leader is gone; return the time at which each was seen to know."""
     known: dict[str, float] = {}
     with ExitStack() as stack:
         clients = {node.name: stack.enter_context(node.client()) for node in nodes}
@@ -134,7 +134,7 @@ def term_of(node: ClusterNode) -> int:
 
 
 def assert_served(callers: Sequence[Caller], *, unknown_max: int) -> None:
-    """Check that callers got right answers, and errors for so many writes at most, which may have happened."""
+    """Check that all replies were correct, and that each caller's only errors were ``unknown_max`` UNKNOWN or fewer."""
     for caller in callers:
         assert caller.wrong == []
         assert len(caller.failed) <= unknown_max
@@ -144,7 +144,7 @@ def assert_served(callers: Sequence[Caller], *, unknown_max: int) -> None:
 
 
 @pytest.mark.parametrize("how", ["killed", "paused"])
-def test_clients_of_followers_get_an_error_only_for_a_write_that_was_under_way(tmp_path: Path, how: str) -> None:
+def test_failover_fails_only_inflight_writes_of_follower_clients(tmp_path: Path, how: str) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, followers = cluster.leader(), cluster.followers()
         before = term_of(followers[0])
@@ -163,7 +163,7 @@ def test_clients_of_followers_get_an_error_only_for_a_write_that_was_under_way(t
                 assert all(failed.began_s < known[caller.name.partition("-")[0]] for failed in caller.failed)
 
 
-def test_what_comes_while_nobody_leads_waits_for_the_next_leader(tmp_path: Path) -> None:
+def test_commands_sent_while_there_is_no_leader_wait_for_next_leader(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--leader-wait-ms", "30000") as cluster:
         leader, (follower, other) = cluster.leader(), cluster.followers()
         other.pause()
@@ -175,7 +175,7 @@ def test_what_comes_while_nobody_leads_waits_for_the_next_leader(tmp_path: Path)
                 sockets = [stack.enter_context(follower.connect()) for _ in commands]
                 for one, command in zip(sockets, commands, strict=True):
                     one.sendall(command)
-                # What came before is read before: so they are there, and none of them is answered.
+                # The node reads input in order of arrival, so after this PING it has read all the commands.
                 assert follower.client().ping()
                 assert select(sockets, [], [], 0)[0] == []
                 other.resume()
@@ -185,7 +185,7 @@ def test_what_comes_while_nobody_leads_waits_for_the_next_leader(tmp_path: Path)
             other.resume()
 
 
-def test_clients_of_the_leader_lose_their_connection_and_are_served_by_the_others(tmp_path: Path) -> None:
+def test_clients_of_killed_leader_reconnect_and_are_served_by_other_nodes(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, followers = cluster.leader(), cluster.followers()
         before = term_of(leader)
@@ -199,7 +199,7 @@ def test_clients_of_the_leader_lose_their_connection_and_are_served_by_the_other
         assert_served(callers, unknown_max=elections)
 
 
-def test_a_hand_over_is_no_error_for_anybody(tmp_path: Path) -> None:
+def test_leadership_transfer_causes_no_client_errors(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, calling(list(cluster.nodes.values())) as callers:
         before = term_of(cluster["n1"])
         for _ in range(HAND_OVERS):
@@ -208,7 +208,7 @@ def test_a_hand_over_is_no_error_for_anybody(tmp_path: Path) -> None:
         assert_served(callers, unknown_max=term_of(cluster["n1"]) - before - HAND_OVERS)
 
 
-def test_a_leader_that_stops_in_order_is_no_error_for_clients_of_the_others(tmp_path: Path) -> None:
+def test_graceful_leader_shutdown_causes_no_errors_for_clients_of_other_nodes(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, followers = cluster.leader(), cluster.followers()
         before = term_of(leader)
@@ -219,7 +219,7 @@ def test_a_leader_that_stops_in_order_is_no_error_for_clients_of_the_others(tmp_
         assert_served(callers, unknown_max=elections - 1)
 
 
-def test_a_cluster_client_that_repeats_what_it_may_sees_no_error(tmp_path: Path) -> None:
+def test_cluster_client_with_retries_sees_no_error_during_failover(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         host, port = cluster.followers()[0].addresses["resp"]
         client: Any = RedisCluster(host=host, port=port, retry=Retry(ExponentialBackoff(cap=0.2, base=0.01), 20))

@@ -1,9 +1,9 @@
-"""Real clusters under load, through one failover after another: no wrong answer, no acknowledged write lost, one state.
+"""Real clusters under load go through repeated failovers without a wrong reply, a lost write or a divergence.
 
-Clients write and read through all nodes all the time (tests/harness/history). Of every trial the histories are judged
-for linearizability, what was acknowledged must be there once, and the nodes must end in the same state.
-TEST_FAILOVERS sets how many failovers all trials together go through at least; without it, each goes through its list
-once. A history that is wrong is kept in build/histories, and so are the logs of the nodes.
+Clients write and read through all nodes all the time (tests/harness/history). In every trial, the histories are checked
+for linearizability, each acknowledged write must be present exactly once, and the nodes must end in the same state.
+TEST_FAILOVERS sets the minimum total number of failovers of all trials. Without it, each trial runs its list of faults
+once. A history that fails the check is saved in build/histories, together with the logs of the nodes.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from tests.harness.storm import Storm
 IN_A_ROUND: Final = {"three": 6, "links": 3, "relays": 3, "five": 4, "storm": 1, "full": 1}
 """Failovers of each trial when it goes through its list once."""
 STORM_STEPS: Final = 6
-"""In a round; nobody counts the failovers that they bring."""
+"""The number of steps per round. The failovers that they cause are not counted."""
 ROUNDS: Final = max(1, -(-int(os.environ.get("TEST_FAILOVERS", "0")) // sum(IN_A_ROUND.values())))
 SEED: Final = int(os.environ.get("TEST_FAILOVER_SEED", "1"))
 
@@ -55,13 +55,13 @@ Step = Callable[[], object]
 
 
 def in_rounds(*steps: Step) -> Iterator[Step]:
-    """Yield all steps, each once a round, in another order each round after the first."""
+    """Yield every step once per round. All rounds after the first are shuffled."""
     random = Random(SEED)
     for number in range(ROUNDS):
         yield from random.sample(steps, len(steps)) if number else steps
 
 
-def test_three_nodes_outlive_leaders_that_die_stall_end_or_lose_their_disk(tmp_path: Path) -> None:
+def test_three_nodes_stay_linearizable_when_leader_dies_stalls_stops_or_loses_disk(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 3, *SMALL)
     with Trial("three", cluster, SEED) as trial:
         for step in in_rounds(
@@ -83,11 +83,11 @@ needs_namespaces = pytest.mark.skipif(not has_namespaces(), reason="needs root, 
 
 @pytest.mark.root
 @needs_namespaces
-def test_three_nodes_outlive_cut_links_both_ways_and_one_way(tmp_path: Path) -> None:
+def test_three_nodes_stay_linearizable_under_two_way_and_one_way_partitions(tmp_path: Path) -> None:
     go_through_cut_links("links", NamespaceCluster(tmp_path, 3, *SMALL))
 
 
-def test_three_nodes_that_read_by_lease_outlive_relays_that_pass_nothing_on_for_a_while(tmp_path: Path) -> None:
+def test_lease_reads_stay_linearizable_under_network_partitions(tmp_path: Path) -> None:
     go_through_cut_links("relays", RelayCluster(tmp_path, 3, *SMALL, "--read-mode", "lease"))
 
 
@@ -104,7 +104,7 @@ def go_through_cut_links(name: str, cluster: NamespaceCluster | RelayCluster) ->
 
 
 @pytest.mark.nightly
-def test_five_nodes_outlive_two_at_a_time_and_change_their_members_meanwhile(tmp_path: Path) -> None:
+def test_five_nodes_stay_linearizable_under_double_failures_and_membership_changes(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 5, *SMALL)
     random = Random(SEED)
     with Trial("five", cluster, SEED) as trial:
@@ -126,7 +126,7 @@ def test_five_nodes_outlive_two_at_a_time_and_change_their_members_meanwhile(tmp
 @pytest.mark.nightly
 @pytest.mark.root
 @needs_namespaces
-def test_five_nodes_outlive_a_leader_with_a_minority_and_faults_that_begin_and_end_at_any_time(tmp_path: Path) -> None:
+def test_five_nodes_stay_linearizable_under_split_and_overlapping_random_faults(tmp_path: Path) -> None:
     cluster = NamespaceCluster(tmp_path, 5, *SMALL)
     faults = {
         "killed": kill,
@@ -148,7 +148,7 @@ def test_five_nodes_outlive_a_leader_with_a_minority_and_faults_that_begin_and_e
 
 
 @needs_mount
-def test_three_nodes_outlive_a_leader_whose_disk_is_full(tmp_path: Path) -> None:
+def test_three_nodes_stay_linearizable_when_leader_disk_fills_up(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
         cluster = ClusterProcesses(tmp_path, 3, *SMALL)
         cluster["n1"].data_dir = disk / "data"
@@ -160,11 +160,11 @@ def test_three_nodes_outlive_a_leader_whose_disk_is_full(tmp_path: Path) -> None
             trial.conclude(ROUNDS * IN_A_ROUND["full"])
 
 
-# -- those who judge are judged ---------------------------------------------------------------------------------------
+# -- tests of the checkers --------------------------------------------------------------------------------------------
 
 
 class OneRedis:
-    """A redis-server as a cluster of which the callers know nothing more."""
+    """Wraps a redis-server so that the load generator can use it like a cluster node."""
 
     def __init__(self, oracle: Oracle) -> None:
         self._path = str(Path(oracle.folder.name) / "redis.sock")
@@ -181,7 +181,7 @@ needs_redis = pytest.mark.skipif(REDIS_SERVER is None, reason="needs redis-serve
 
 @pytest.mark.nightly
 @needs_redis
-def test_a_server_that_keeps_everything_is_found_right() -> None:
+def test_history_checker_accepts_real_redis_server() -> None:
     with Oracle() as oracle, Load("right", lambda: [OneRedis(oracle)], SEED) as load:
         load.wait_for(300)
         load.settle()
@@ -191,7 +191,7 @@ def test_a_server_that_keeps_everything_is_found_right() -> None:
 
 @pytest.mark.nightly
 @needs_redis
-def test_a_server_that_forgets_is_found_wrong_and_the_history_is_kept() -> None:
+def test_history_checker_detects_lost_writes_and_saves_history() -> None:
     with Oracle() as oracle, Load("forgets", lambda: [OneRedis(oracle)], SEED) as load:
         load.wait_for(100)
         oracle.send([[b"FLUSHALL"]])
@@ -203,7 +203,7 @@ def test_a_server_that_forgets_is_found_wrong_and_the_history_is_kept() -> None:
 
 @pytest.mark.nightly
 @needs_redis
-def test_one_stale_answer_of_a_second_server_is_found_wrong() -> None:
+def test_history_checker_detects_stale_replies_from_second_server() -> None:
     with Oracle() as oracle, Oracle() as stale, Load("stale", lambda: [OneRedis(oracle)], SEED) as load:
         load.wait_for(100)
         load.direct(lambda: [OneRedis(oracle), OneRedis(stale)])
@@ -223,5 +223,5 @@ def test_one_stale_answer_of_a_second_server_is_found_wrong() -> None:
         (b"2,1,4,", "out of order: [2, 1, 4]"),
     ],
 )
-def test_a_journal_tells_what_is_wrong_with_it(value: bytes, fault: str) -> None:
+def test_append_history_check_reports_missing_repeated_rejected_or_reordered_writes(value: bytes, fault: str) -> None:
     assert Entries(acknowledged=[1, 2, 4], refused=[3]).fault_of(value, known=3) == fault

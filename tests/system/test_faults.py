@@ -1,4 +1,4 @@
-"""A disk that fails or lies: the node stops with exit code 3 and acknowledges nothing that is not there."""
+"""When its disk fails or corrupts data, a node exits with code 3 and acknowledges nothing that is not stored."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.harness.small_disk import SMALL_DISK_BYTES, needs_mount, small_disk
 
 
 class NodeOnSmallDisk(NodeProcess):
-    """A node whose data is on a small disk and whose log is not."""
+    """A node whose data directory is on a small disk, while its log output is written elsewhere."""
 
     def __init__(self, disk: Path, folder: Path, *options: str) -> None:
         super().__init__(disk, *options)
@@ -32,7 +32,7 @@ class NodeOnSmallDisk(NodeProcess):
 
 
 @needs_mount
-def test_a_new_node_that_finds_its_disk_full_at_the_start_ends_instead_of_waiting(tmp_path: Path) -> None:
+def test_new_node_exits_with_code_3_when_disk_is_full_at_startup(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
         filler = disk / "filler"
         filler.write_bytes(bytes(SMALL_DISK_BYTES - 64 * 1024))
@@ -48,7 +48,7 @@ def test_a_new_node_that_finds_its_disk_full_at_the_start_ends_instead_of_waitin
 # -- calls that fail ---------------------------------------------------------------------------------------------------
 
 
-async def test_after_a_failed_sync_nothing_is_acknowledged_and_the_node_ends(tmp_path: Path) -> None:
+async def test_failed_fsync_stops_node_without_acknowledging_write(tmp_path: Path) -> None:
     node = LocalServer(tmp_path / "data")
     reader, writer = await node.connect()
     writer.write(b"SET before 1\r\n")
@@ -69,7 +69,7 @@ async def test_after_a_failed_sync_nothing_is_acknowledged_and_the_node_ends(tmp
     assert await again.stopped() == 0
 
 
-async def test_a_vote_that_cannot_be_made_durable_ends_the_node(tmp_path: Path) -> None:
+async def test_node_exits_when_its_vote_cannot_be_persisted(tmp_path: Path) -> None:
     node = LocalServer(tmp_path / "data")
     node.disk.is_failing_frames = True
     assert await node.ended() == EXIT_STORAGE
@@ -80,7 +80,7 @@ async def test_a_vote_that_cannot_be_made_durable_ends_the_node(tmp_path: Path) 
     assert await again.stopped() == 0
 
 
-async def test_with_many_writers_no_reply_follows_the_failure(tmp_path: Path) -> None:
+async def test_disk_failure_under_concurrent_writers_loses_no_acknowledged_write(tmp_path: Path) -> None:
     node = LocalServer(tmp_path / "data")
     streams = [await node.connect() for _ in range(10)]
     acknowledged = [0] * len(streams)
@@ -113,7 +113,7 @@ async def test_with_many_writers_no_reply_follows_the_failure(tmp_path: Path) ->
     assert await again.stopped() == 0
 
 
-async def test_a_failure_while_the_node_stops_is_told_by_the_exit_code(tmp_path: Path) -> None:
+async def test_disk_failure_during_shutdown_is_reported_in_exit_code(tmp_path: Path) -> None:
     node = LocalServer(tmp_path / "data")
     reader, writer = await node.connect()
     writer.write(b"SET k 1\r\n")
@@ -124,7 +124,7 @@ async def test_a_failure_while_the_node_stops_is_told_by_the_exit_code(tmp_path:
 
 
 @pytest.mark.parametrize("fsync", ["always", "interval"])
-async def test_a_failed_snapshot_alone_stops_nothing(tmp_path: Path, fsync: str) -> None:
+async def test_failed_snapshot_does_not_stop_node(tmp_path: Path, fsync: str) -> None:
     node = LocalServer(tmp_path / "data", fsync=fsync)
     reader, writer = await node.connect()
     writer.write(b"SET k 1\r\n")
@@ -140,7 +140,7 @@ async def test_a_failed_snapshot_alone_stops_nothing(tmp_path: Path, fsync: str)
     assert await node.stopped() == 0
 
 
-# -- bytes that changed ------------------------------------------------------------------------------------------------
+# -- corrupted files ---------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -169,7 +169,7 @@ def frame_ends(data_dir: Path) -> tuple[Path, list[int]]:
         disk.close(handle)
 
 
-def test_a_flipped_byte_in_the_middle_is_refused_by_name_and_nothing_is_changed(killed: Path, tmp_path: Path) -> None:
+def test_corrupt_byte_in_wal_fails_startup_with_offset_and_leaves_file_unchanged(killed: Path, tmp_path: Path) -> None:
     node = copy_of(killed, tmp_path)
     path, ends = frame_ends(node.data_dir)
     content = bytearray(path.read_bytes())
@@ -187,10 +187,10 @@ def test_a_flipped_byte_in_the_middle_is_refused_by_name_and_nothing_is_changed(
     assert f"damaged at offset {ends[100]}" in found.stdout
 
 
-def test_a_log_cut_off_anywhere_opens_with_all_its_whole_batches(killed: Path, tmp_path: Path) -> None:
+def test_node_recovers_all_complete_batches_from_wal_with_truncated_tail(killed: Path, tmp_path: Path) -> None:
     source, ends = frame_ends(killed / "data")
     rng = random.Random(11)
-    # All but the last frames are known durable, so a cut there would be damage; of the tail any byte may be missing.
+    # Only the tail may be cut, at any byte. Earlier frames are known to be durable, so a cut there would be damage.
     for number, cut in enumerate(sorted(rng.sample(range(ends[-2], ends[-1] + 300), 4))):
         folder = tmp_path / str(number)
         folder.mkdir()
@@ -199,7 +199,7 @@ def test_a_log_cut_off_anywhere_opens_with_all_its_whole_batches(killed: Path, t
         os.truncate(path, cut)
         with node, node.client() as client:
             whole = sum(end <= cut for end in ends)
-            # The first two frames are the vote and the no-op, each other one a SET or the mark of an idle log.
+            # The first two frames are the vote and the no-op. Each later one is a SET or the marker of an idle log.
             lost = len(ends) - whole
             assert client.dbsize() >= 200 - lost
             assert client.dbsize() in (199, 200)
@@ -209,7 +209,7 @@ def test_a_log_cut_off_anywhere_opens_with_all_its_whole_batches(killed: Path, t
             assert all(0 < int(str(event["bytes"])) <= place[2] for event, place in zip(told, torn, strict=True))
 
 
-def test_a_missing_log_is_refused_and_not_begun_anew(killed: Path, tmp_path: Path) -> None:
+def test_node_refuses_to_start_when_wal_is_missing(killed: Path, tmp_path: Path) -> None:
     node = copy_of(killed, tmp_path)
     path, _ends = frame_ends(node.data_dir)
     path.unlink()
@@ -218,7 +218,7 @@ def test_a_missing_log_is_refused_and_not_begun_anew(killed: Path, tmp_path: Pat
     assert list((node.data_dir / "wal").glob("*.wal")) == []
 
 
-def test_missing_snapshots_are_refused_once_the_log_was_purged_behind_them(tmp_path: Path) -> None:
+def test_node_refuses_to_start_without_snapshots_after_log_was_purged(tmp_path: Path) -> None:
     flags = ("--wal-segment-bytes", "64kb")
     node = NodeProcess(tmp_path, *flags)
     with node, node.client() as client:

@@ -13,11 +13,11 @@ def set_active_expiry(cluster, is_on):
         node.client().execute_command("DEBUG", "SET-ACTIVE-EXPIRE", is_on)
 
 
-def test_deadlines_survive_restarts_and_the_next_leader_removes_the_fields(tmp_path):
+def test_hash_field_ttls_survive_restarts_and_new_leader_removes_expired_fields(tmp_path):
     names = [f"f{number}" for number in range(FIELDS)]
     with ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes", "--election-timeout-ms", "2000") as cluster:
         leader, (restarted, other) = cluster.leader(), cluster.followers()
-        # So the fields are still stored when the leader dies.
+        # Turn off active expiry, so that the fields are still stored when the leader dies.
         set_active_expiry(cluster, 0)
         call = other.client().execute_command
         call("HSETEX", "h", "PXAT", LATER_MS, "FIELDS", 1, "later", "v")

@@ -42,14 +42,14 @@ def write(client: redis.Redis, keys: list[str]) -> None:
 
 
 @needs_mount
-def test_data_that_outgrows_the_disk_is_refused_until_keys_are_deleted(tmp_path: Path) -> None:
+def test_writes_that_would_fill_disk_are_rejected_until_keys_are_deleted(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk", DISK_BYTES) as disk, node_on(disk) as node:
         keys = [f"k{number}" for number in range(KEYS_MAX // 3)]
         # The log of these writes alone is larger than the disk.
         write(node.client(), keys * 4)
         with node.client() as client:
             keys += [key for key in map(str, range(KEYS_MAX)) if not refusal(client, key)]
-            # These are never refused, and their log would take the space of the snapshots.
+            # Deletes are never rejected, and their log entries could use up the space that snapshots need.
             deletes = client.pipeline(transaction=False)
             for _ in range(KEYS_MAX // 2):
                 deletes.srem("none", bytes(VALUE_BYTES))
@@ -64,7 +64,7 @@ def test_data_that_outgrows_the_disk_is_refused_until_keys_are_deleted(tmp_path:
 
 
 @needs_mount
-def test_a_node_restarts_and_deletes_while_another_program_takes_all_free_space(tmp_path: Path) -> None:
+def test_node_restarts_and_serves_deletes_while_another_program_fills_disk(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk", DISK_BYTES) as disk, node_on(disk) as node:
         keys = [f"{number:05000}" for number in range(100)]
         write(node.client(), keys)
@@ -72,7 +72,7 @@ def test_a_node_restarts_and_deletes_while_another_program_takes_all_free_space(
         filler = fill(disk)
         with node.start().client() as client:
             assert "no disk space on" in refusal(client)
-            # These names fill two segments.
+            # The long key names of these deletes fill two log segments.
             for key in keys:
                 fill(disk)
                 assert (client.strlen(key), client.delete(key)) == (VALUE_BYTES, 1)
@@ -83,7 +83,7 @@ def test_a_node_restarts_and_deletes_while_another_program_takes_all_free_space(
 
 
 @needs_mount
-def test_writes_are_refused_only_while_no_majority_has_room(tmp_path: Path) -> None:
+def test_writes_are_rejected_only_while_majority_of_disks_is_full(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 3, *SMALL)
     with ExitStack() as stack:
         for node in cluster.nodes.values():

@@ -49,7 +49,7 @@ async def test_redis_and_grpc_clients_see_one_keyspace(node: NodeProcess) -> Non
     await client.channel.close()
 
 
-async def test_what_was_acknowledged_is_there_after_a_kill(node: NodeProcess) -> None:
+async def test_acknowledged_grpc_pipeline_writes_survive_kill(node: NodeProcess) -> None:
     client = client_of(node)
     requests = [
         batch(number, [[b"SET", b"key:%d:%d" % (number, at), b"%d" % number] for at in range(100)], database=number % 3)
@@ -75,7 +75,7 @@ async def test_what_was_acknowledged_is_there_after_a_kill(node: NodeProcess) ->
     await client.channel.close()
 
 
-async def test_a_stop_ends_an_idle_stream_and_the_process(node: NodeProcess) -> None:
+async def test_node_shutdown_aborts_idle_grpc_stream_and_exits_cleanly(node: NodeProcess) -> None:
     client = client_of(node)
     call = client.kv.Pipeline()
     await call.write(batch(1, [[b"SET", b"k", b"v"]]))
@@ -86,7 +86,7 @@ async def test_a_stop_ends_an_idle_stream_and_the_process(node: NodeProcess) -> 
     await client.channel.close()
 
 
-async def test_a_second_node_on_the_same_grpc_port_says_so(node: NodeProcess, tmp_path: Path) -> None:
+async def test_node_fails_to_start_when_grpc_port_is_in_use(node: NodeProcess, tmp_path: Path) -> None:
     port = node.addresses["grpc"][1]
     folder = tmp_path / "second"
     folder.mkdir()
@@ -94,7 +94,7 @@ async def test_a_second_node_on_the_same_grpc_port_says_so(node: NodeProcess, tm
         NodeProcess(folder, "--grpc-addr", f"127.0.0.1:{port}").start()
 
 
-async def test_status_health_and_metrics_tell_the_truth(node: NodeProcess) -> None:
+async def test_grpc_status_and_health_report_leader_and_metrics_count_call(node: NodeProcess) -> None:
     client = client_of(node)
     status = await client.cluster.Status(cluster_pb2.StatusRequest())
     assert (status.role, status.leader, status.node) == (cluster_pb2.ROLE_LEADER, "n1", "n1")
@@ -109,7 +109,7 @@ async def test_status_health_and_metrics_tell_the_truth(node: NodeProcess) -> No
     await client.channel.close()
 
 
-async def test_a_scan_of_many_keys_streams_all_of_them(node: NodeProcess) -> None:
+async def test_grpc_scan_stream_returns_all_of_20000_keys(node: NodeProcess) -> None:
     client = client_of(node)
     keys = [b"key:%05d" % number for number in range(20_000)]
     requests = [
@@ -124,7 +124,7 @@ async def test_a_scan_of_many_keys_streams_all_of_them(node: NodeProcess) -> Non
     await client.channel.close()
 
 
-async def test_a_client_that_never_reads_costs_bounded_memory(node: NodeProcess) -> None:
+async def test_grpc_client_that_never_reads_uses_bounded_server_memory(node: NodeProcess) -> None:
     client = client_of(node)
     await client.kv.Set(kv_pb2.SetRequest(key=b"large", value=b"x" * 4_000_000))
     before = node.resident_bytes

@@ -1,4 +1,4 @@
-"""A hand-over is no error for anybody, moves nothing out of its order and lets nobody read what is old."""
+"""A leadership transfer causes no client errors, no reordering and no stale reads."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ HAND_OVERS = 9
 CALLS = 60
 PATIENCE_S = 60
 CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A machine that is busy with other tests brings about no election, which would make a write UNKNOWN."""
+"""A long election timeout, because an election on a busy machine would make a write UNKNOWN."""
 
 
 def unfinished(had_it: list[str]) -> bool:
-    """Tell whether leadership has to go on going round."""
+    """Return whether more leadership transfers are needed."""
     return len(had_it) < HAND_OVERS
 
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed, so there is nothing to compare with")
-def test_a_node_answers_as_redis_does_while_leadership_comes_and_goes(tmp_path: Path) -> None:
+def test_replies_match_redis_during_repeated_leadership_transfers(tmp_path: Path) -> None:
     rng = Random(2)
     calls = [call for name in sorted(ARGUMENTS) for call in pool_of(name)]
     with (
@@ -44,7 +44,7 @@ def test_a_node_answers_as_redis_does_while_leadership_comes_and_goes(tmp_path: 
 
 
 @pytest.mark.parametrize("mode", ["linearizable", "lease"])
-def test_a_read_on_any_node_sees_what_was_written_on_another(tmp_path: Path, mode: str) -> None:
+def test_reads_on_any_node_see_latest_write_during_leadership_transfers(tmp_path: Path, mode: str) -> None:
     with ClusterProcesses(tmp_path, 3, *CALM, "--read-mode", mode) as cluster:
         clients = [node.client() for node in cluster.nodes.values()]
         with leadership_going_round(cluster) as had_it:

@@ -1,4 +1,4 @@
-"""Bytes from outside against a real node: a clear error or a closed connection, others served, memory bounded."""
+"""Bad input to a real node gets a clear error or a disconnect, while others are served and memory stays bounded."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def assert_serves(node: NodeProcess) -> None:
 
 
 def connected_clients(node: NodeProcess) -> int:
-    """Return what INFO counts, without the connection that asks."""
+    """Return the number of clients that INFO reports, excluding the connection that asks."""
     answer = exchange(node.connect, [encode_command([b"INFO", b"clients"])])
     return int(answer.split(b"connected_clients:")[1].split(b"\r\n")[0]) - 1
 
@@ -86,12 +86,14 @@ def connected_clients(node: NodeProcess) -> int:
     ],
     ids=lambda value: repr(value[:24]),
 )
-def test_a_broken_stream_is_answered_by_name_and_closed(node: NodeProcess, stream: bytes, error: bytes) -> None:
+def test_malformed_resp_gets_specific_protocol_error_and_connection_is_closed(
+    node: NodeProcess, stream: bytes, error: bytes
+) -> None:
     assert answer_until_closed(node.connect, PING + stream) == PONG + b"-ERR Protocol error: " + error + b"\r\n"
     assert_serves(node)
 
 
-def test_an_http_request_is_closed_without_running_its_body(node: NodeProcess) -> None:
+def test_http_request_to_redis_port_is_closed_without_running_its_body(node: NodeProcess) -> None:
     assert answer_until_closed(node.connect, HTTP_POST) == b""
     assert exchange(node.connect, [encode_command([b"EXISTS", b"stolen"])]) == b":0\r\n"
 
@@ -113,21 +115,21 @@ def test_an_http_request_is_closed_without_running_its_body(node: NodeProcess) -
     ],
     ids=lambda value: repr(value)[:32],
 )
-def test_a_wrong_command_is_answered_by_name_and_the_connection_goes_on(
+def test_invalid_command_gets_specific_error_and_connection_stays_usable(
     node: NodeProcess, command: list[bytes], error: bytes
 ) -> None:
     around = [b"SET", b"text", b"words"]
     assert exchange(node.connect, [encode_commands([around, command, around])]) == b"+OK\r\n" + error + b"+OK\r\n"
 
 
-def test_the_largest_key_and_value_are_taken(node: NodeProcess) -> None:
+def test_key_and_value_of_maximum_size_are_accepted(node: NodeProcess) -> None:
     key, value = b"k" * KEY_BYTES_MAX, b"v" * VALUE_BYTES_MAX
     conversation = encode_commands([[b"SET", key, value], [b"STRLEN", key], [b"DEL", key]])
     assert exchange(node.connect, [conversation]) == b"+OK\r\n:%d\r\n:1\r\n" % VALUE_BYTES_MAX
 
 
 @pytest.mark.parametrize("plane", ["resp", "grpc", "admin"])
-def test_noise_on_any_port_harms_nobody(node: NodeProcess, plane: str) -> None:
+def test_random_bytes_on_client_ports_do_not_disturb_node_or_leak_memory(node: NodeProcess, plane: str) -> None:
     noise = random.Random(plane)
     before = node.resident_bytes
     for _ in range(60):
@@ -138,14 +140,14 @@ def test_noise_on_any_port_harms_nobody(node: NodeProcess, plane: str) -> None:
     assert node.resident_bytes - before < 16 * MIB
 
 
-def test_random_resp_never_stops_a_node(node: NodeProcess) -> None:
+def test_random_resp_fragments_do_not_crash_node(node: NodeProcess) -> None:
     rng = random.Random(7)
     for _ in range(400):
         exchange(node.connect, [b"".join(rng.choices(FRAGMENTS, k=12))])
     assert_serves(node)
 
 
-def test_half_a_command_and_silence_delay_nobody(node: NodeProcess) -> None:
+def test_incomplete_commands_on_idle_connections_do_not_block_other_clients(node: NodeProcess) -> None:
     halves = [
         b"*",
         b"*3\r\n$3\r\nSET\r\n$",
@@ -173,7 +175,7 @@ def test_an_idle_connection_is_closed_after_the_timeout(tmp_path: Path) -> None:
         assert_serves(node)
 
 
-def test_a_client_that_never_reads_holds_little_memory_and_gets_all_in_the_end(node: NodeProcess) -> None:
+def test_unread_replies_use_bounded_memory_and_are_all_delivered_later(node: NodeProcess) -> None:
     value = random.Random(1).randbytes(MIB)
     reply = b"$%d\r\n%b\r\n" % (MIB, value)
     count = 1500
@@ -191,7 +193,7 @@ def test_a_client_that_never_reads_holds_little_memory_and_gets_all_in_the_end(n
         assert received(deaf, 5) == b"$-1\r\n"
 
 
-def test_a_client_that_writes_without_reading_is_read_no_faster_than_it_reads(node: NodeProcess) -> None:
+def test_node_stops_reading_from_client_that_does_not_read_replies(node: NodeProcess) -> None:
     before = node.resident_bytes
     with node.connect() as deaf:
         deaf.setblocking(False)
@@ -218,7 +220,7 @@ def test_a_client_that_writes_without_reading_is_read_no_faster_than_it_reads(no
     ],
     ids=["PING", "SET and GET", "unknown inline"],
 )
-def test_a_flood_of_small_commands_leaves_others_served(node: NodeProcess, flood: bytes) -> None:
+def test_flood_of_small_commands_does_not_starve_other_clients(node: NodeProcess, flood: bytes) -> None:
     with node.connect() as flooder, node.connect() as other:
         flooder.setblocking(False)
         at = 0
@@ -251,7 +253,7 @@ def test_a_hundred_thousand_pipelined_commands_are_answered_in_order(node: NodeP
         assert answered == expected
 
 
-def test_connections_that_are_reset_leave_nothing_behind(node: NodeProcess) -> None:
+def test_reset_connections_are_removed_from_connected_clients(node: NodeProcess) -> None:
     until(lambda: connected_clients(node) == 0)
     for half in [b"", b"*3\r\n$3\r\nSET\r\n", encode_command([b"GET", b"large"]) * 50] * 60:
         with node.connect() as peer:
@@ -262,7 +264,7 @@ def test_connections_that_are_reset_leave_nothing_behind(node: NodeProcess) -> N
     assert_serves(node)
 
 
-def test_one_client_too_many_is_told_so(tmp_path: Path) -> None:
+def test_client_beyond_maxclients_receives_error(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--maxclients", "2") as node, ExitStack() as stack:
         peers = [stack.enter_context(node.connect()) for _ in range(2)]
         for peer in peers:
@@ -274,7 +276,7 @@ def test_one_client_too_many_is_told_so(tmp_path: Path) -> None:
         until(lambda: exchange(node.connect, [PING]) == PONG)
 
 
-def test_a_node_raises_its_limit_of_open_files_for_its_clients(tmp_path: Path) -> None:
+def test_node_raises_open_file_limit_to_fit_maxclients(tmp_path: Path) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(1024, hard), hard))
     try:
@@ -285,7 +287,7 @@ def test_a_node_raises_its_limit_of_open_files_for_its_clients(tmp_path: Path) -
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_clients_cannot_use_up_the_files_that_the_log_needs(tmp_path: Path) -> None:
+def test_clients_cannot_exhaust_file_descriptors_reserved_for_storage(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node, ExitStack() as stack:
         few = RESERVED_FILES + 50 + 50 // (GRPC_SHARE - 1)
         resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (few, few))
@@ -302,7 +304,7 @@ def test_clients_cannot_use_up_the_files_that_the_log_needs(tmp_path: Path) -> N
         assert received(peers[0], 10) == b"+OK\r\n+OK\r\n"
 
 
-def test_strangers_are_kept_short(tmp_path: Path) -> None:
+def test_unauthenticated_clients_have_small_request_size_limits(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--requirepass", "secret") as node:
         for stream, error in (
             (b"*11\r\n", b"-ERR Protocol error: unauthenticated multibulk length\r\n"),
@@ -314,7 +316,7 @@ def test_strangers_are_kept_short(tmp_path: Path) -> None:
         assert exchange(node.connect, [mset]) == b"+OK\r\n+OK\r\n"
 
 
-def test_ten_thousand_idle_connections_cost_memory_but_no_service(tmp_path: Path) -> None:
+def test_node_serves_with_ten_thousand_idle_connections_using_little_memory(tmp_path: Path) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     count = min(10_000, hard - 500)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count + 500), hard))

@@ -23,7 +23,7 @@ def with_disks(tmp_path):
 
 
 @pytest.mark.parametrize("old_nodes", [["n2"], pytest.param(["n2", "n3"], marks=pytest.mark.nightly)], ids=len)
-def test_a_leader_with_a_hung_disk_hands_over_beside_nodes_of_an_earlier_release(tmp_path, old_nodes):
+def test_leader_with_hung_disk_transfers_leadership_in_mixed_version_cluster(tmp_path, old_nodes):
     cluster, disks = with_disks(tmp_path)
     for name in old_nodes:
         released_program("9c89d4b").is_run_by(cluster[name])
@@ -41,7 +41,7 @@ def test_a_leader_with_a_hung_disk_hands_over_beside_nodes_of_an_earlier_release
             assert node.client().mget(values) == list(values.values())
 
 
-def test_without_a_majority_of_disks_writes_get_errors_and_reads_go_on(tmp_path):
+def test_writes_fail_but_reads_work_while_majority_of_disks_hang(tmp_path):
     cluster, disks = with_disks(tmp_path)
     with cluster, ExitStack() as stack:
         leader = cluster.leader()

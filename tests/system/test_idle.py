@@ -1,4 +1,4 @@
-"""What nodes do that nobody talks to: next to nothing, counted in wake-ups of the thread that runs their event loop."""
+"""Idle nodes do almost nothing, measured in wake-ups of the thread that runs their event loop."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def await_rest(nodes: Sequence[NodeProcess], wakes_max: int) -> None:
         rates = [(wakes_of(node.pid) - wakes) / passed for node, wakes in zip(nodes, before, strict=True)]
 
 
-def test_a_node_alone_sleeps_and_serves_at_once(tmp_path: Path) -> None:
+def test_idle_single_node_rarely_wakes_up_and_still_serves_and_expires_keys(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node, node.client() as client:
         client.set("key", "value", px=60_000)
         await_rest([node], ALONE_MAX)
@@ -45,7 +45,7 @@ def test_a_node_alone_sleeps_and_serves_at_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("read_mode", ["linearizable", "lease"])
-def test_members_of_a_cluster_wake_for_heartbeats_and_little_else(tmp_path: Path, read_mode: str) -> None:
+def test_idle_cluster_nodes_rarely_wake_up_and_still_detect_leader_failure(tmp_path: Path, read_mode: str) -> None:
     with ClusterProcesses(tmp_path, 3, "--read-mode", read_mode) as cluster:
         leader = cluster.leader()
         await_rest(cluster.running(), IN_A_CLUSTER_MAX)

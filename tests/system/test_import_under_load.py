@@ -104,7 +104,9 @@ def mixed_load(source: Server, keys: int) -> Iterator[None]:
         pytest.param(KEYS, id="large", marks=[pytest.mark.nightly, pytest.mark.timeout(0)]),
     ],
 )
-def test_import_survives_kills_and_verify_finds_only_a_planted_difference(tmp_path: Path, way: str, keys: int) -> None:
+def test_import_from_redis_survives_kills_and_verify_reports_only_injected_difference(
+    tmp_path: Path, way: str, keys: int
+) -> None:
     began_s = time.monotonic()
 
     def note(step: str) -> None:

@@ -29,7 +29,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 WHEELS: Final = ROOT / "build" / "wheels"
 NOBODY: Final = 65534
 SECONDS_MAX: Final = 500
-# What installs takes two minutes of a busy machine.
+# An installation takes two minutes on a busy machine.
 pytestmark = pytest.mark.timeout(900)
 COMPILERS: Final = re.compile(r"(.*-)?(gcc|g\+\+|cc|c\+\+|clang|clang\+\+|cpp)(-\d+)?|apt-get|tcc|c89.*|c99.*")
 SYSTEM_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
@@ -67,7 +67,7 @@ def filled_folder_of_wheels() -> Path:
 
 
 class Newcomer:
-    """Somebody with a clone, a home and no rights beyond; root where no other user can run a Python."""
+    """An unprivileged user with a clone and a home directory. It is root if no other user can run Python."""
 
     def __init__(self, home: Path) -> None:
         self.home = home
@@ -105,7 +105,7 @@ class Newcomer:
 
     @contextmanager
     def serving(self, *command: str, until: str, path: str = SYSTEM_PATH) -> Iterator[list[str]]:
-        """Run what serves until the block ends; yield the lines up to the one with a text in it."""
+        """Run a server until the block ends. Yield its output up to the first line that contains ``until``."""
         folder = self.clone if command[0] == "make" else self.home
         process = subprocess.Popen(
             command,
@@ -172,7 +172,7 @@ def path_without_compilers(folder: Path) -> str:
     return str(folder)
 
 
-def test_make_run_serves_without_a_compiler_and_faster_once_there_is_one(newcomer: Newcomer) -> None:
+def test_make_run_works_without_compiler_and_compiles_modules_once_there_is_one(newcomer: Newcomer) -> None:
     python = newcomer.clone / ".venv" / "bin" / "python"
     with newcomer.serving("make", "run", until="Ready", path=path_without_compilers(newcomer.home / "bin")) as lines:
         [notice] = [line for line in lines if line.startswith("install:") and "slower Python code" in line]
@@ -220,7 +220,7 @@ def check_that_a_compile_error_fails_and_names_the_switch(newcomer: Newcomer) ->
 
 
 @pytest.mark.nightly
-def test_pip_installs_a_clone_and_the_client_comes_and_goes_beside_it(newcomer: Newcomer) -> None:
+def test_pip_installed_server_works_with_and_without_separate_client_package(newcomer: Newcomer) -> None:
     programs = newcomer.home / "environment" / "bin"
     pip = (str(programs / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check")
     newcomer.run(newcomer.python, "-m", "venv", "environment")
@@ -249,7 +249,7 @@ def test_pip_installs_a_clone_and_the_client_comes_and_goes_beside_it(newcomer: 
 
 
 @pytest.mark.nightly
-def test_pip_and_uv_install_from_git_and_from_a_wheel_what_runs_three_nodes(newcomer: Newcomer) -> None:
+def test_pip_and_uv_installs_from_git_and_wheel_can_run_three_node_cluster(newcomer: Newcomer) -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     subprocess.run(
         [sys.executable, "-m", "pip", "install", "--quiet", "--target", newcomer.home / "uv", UV], check=True
@@ -278,7 +278,7 @@ def test_pip_and_uv_install_from_git_and_from_a_wheel_what_runs_three_nodes(newc
         assert newcomer.read(python, "-c", THROUGH_A_FAILOVER) == "b'hello'\n"
 
 
-def test_the_source_distribution_can_compile_and_nothing_generated_is_kept(tmp_path: Path) -> None:
+def test_sdist_has_cython_sources_and_no_generated_c_is_shipped_or_tracked(tmp_path: Path) -> None:
     def tracked(pattern: str) -> set[str]:
         return set(subprocess.check_output(["git", "ls-files", pattern], cwd=ROOT, text=True).split())
 

@@ -24,7 +24,7 @@ def words(line):
     return line.encode().split()
 
 
-def test_a_follower_that_restarts_beside_a_waiting_and_a_watching_client_stays_equal(cluster):
+def test_follower_restarted_during_blpop_and_watch_does_not_diverge(cluster):
     leader, follower = cluster.leader(), cluster.followers()[0]
     with leader.connect() as waiting, leader.connect() as watching, client_of(leader) as client:
         worker, teller = Connection(waiting), Connection(watching)
@@ -44,7 +44,7 @@ def test_a_follower_that_restarts_beside_a_waiting_and_a_watching_client_stays_e
     assert not any(node.has_said("state_diverged") for node in cluster.running())
 
 
-def test_a_read_behind_a_late_write_on_a_stopped_leader_sees_what_the_next_leader_acknowledged(cluster):
+def test_read_queued_after_write_on_paused_leader_sees_write_of_new_leader(cluster):
     old, followers = cluster.leader(), cluster.followers()
     with old.connect() as peer, client_of(followers[0]) as other:
         connection = Connection(peer)

@@ -1,4 +1,4 @@
-"""Keyspace notifications of real nodes: Redis's words, and a key that expires is told once at every node."""
+"""Keyspace notifications of real nodes match Redis's, and each expired key is reported once on every node."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ KEYS = 60
 LIVES_MS = 3000
 
 
-def test_clients_of_one_node_follow_the_script(tmp_path: Path) -> None:
+def test_keyspace_notification_scenarios_pass_on_single_node(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node, ServedClients([node.connect]) as clients:
         play(SEVERAL / "keyspace_events.txt", clients)
 
 
-def test_clients_of_three_nodes_follow_the_script(tmp_path: Path) -> None:
+def test_keyspace_notification_scenarios_pass_across_three_nodes(tmp_path: Path) -> None:
     with (
         ClusterProcesses(tmp_path, 3, *CALM) as cluster,
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,
@@ -28,7 +28,7 @@ def test_clients_of_three_nodes_follow_the_script(tmp_path: Path) -> None:
         play(SEVERAL / "keyspace_events.txt", clients)
 
 
-def test_events_are_told_after_a_restart(tmp_path: Path) -> None:
+def test_keyspace_notifications_stay_enabled_after_restart_and_are_not_replayed(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node:
         with node.client() as client:
             client.config_set("notify-keyspace-events", "E$")
@@ -43,7 +43,7 @@ def test_events_are_told_after_a_restart(tmp_path: Path) -> None:
             assert subscriber.get_message(timeout=0.2) is None, "a replay tells nobody"
 
 
-def test_a_key_that_expires_is_told_once_at_every_node_though_the_leader_dies(tmp_path: Path) -> None:
+def test_expired_event_is_published_once_on_every_node_despite_failover(tmp_path: Path) -> None:
     """As Spring Session listens: to the expired keys of all databases."""
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         leader = cluster.leader()

@@ -21,7 +21,7 @@ def patient(node):
     return redis.Redis(*node.addresses["resp"], socket_timeout=60, retry=None)
 
 
-def test_a_bloom_filter_of_128_mib_holds_through_everything(tmp_path):
+def test_128_mib_bitmap_survives_copy_snapshot_backup_and_failover(tmp_path):
     expected = bytearray(BITS // 8)
     for offset in OFFSETS:
         expected[offset >> 3] |= 128 >> (offset & 7)

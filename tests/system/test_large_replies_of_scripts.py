@@ -1,4 +1,4 @@
-"""No script makes its node build a reply without a bound."""
+"""A script cannot make its node build a reply of unbounded size."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ def connection(node: NodeProcess) -> Iterator[Connection]:
     [MANY_BIG + b"return #redis.call('MGET', unpack(keys))", b"return #redis.pcall('SRANDMEMBER', 'set', -500)"],
     ids=["mget", "picks"],
 )
-def test_a_script_that_asks_for_more_than_its_memory_is_ended(connection: Connection, source: bytes) -> None:
+def test_script_fails_when_command_reply_exceeds_script_memory_limit(connection: Connection, source: bytes) -> None:
     assert connection.send([[b"EVAL", WRITE + source, b"0"]]) == [b"-ERR not enough memory\r\n"]
 
 
 @pytest.mark.parametrize(
     "command", [[b"EVAL", b"return redis.call('GET', 'big')", b"0"], [b"GETRANGE", b"big", b"1", b"-1"]], ids=repr
 )
-def test_a_transaction_with_a_script_and_too_many_large_replies_is_refused(
+def test_transaction_with_script_is_rejected_when_replies_exceed_script_memory_limit(
     connection: Connection, command: list[bytes]
 ) -> None:
     *_, reply = connection.send([[b"MULTI"], [b"EVAL", WRITE, b"0"], *[command] * 400, [b"EXEC"]])

@@ -64,7 +64,7 @@ def alarms_of(node):
 
 
 @pytest.mark.parametrize(("mebibytes", "options"), SIZES)
-def test_three_nodes_take_the_largest_value_and_refuse_a_larger_one(tmp_path, mebibytes, options):
+def test_cluster_accepts_value_of_maximum_size_and_rejects_larger_one(tmp_path, mebibytes, options):
     value = noise(mebibytes)
     with ClusterProcesses(tmp_path, 3, *options, *UNDISTURBED) as cluster:
         follower, other = cluster.followers()
@@ -93,7 +93,7 @@ def test_three_nodes_take_the_largest_value_and_refuse_a_larger_one(tmp_path, me
         until(lambda: "script_too_large" in alarms_of(other), "the alarm")
 
 
-def test_http_takes_the_largest_value_in_base64(tmp_path):
+def test_http_api_accepts_base64_value_of_maximum_size(tmp_path):
     value = noise(64)
     with NodeProcess(tmp_path) as node:
         body = {"command": ["SET", "key", {"base64": b64encode(value).decode()}]}

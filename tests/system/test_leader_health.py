@@ -39,7 +39,7 @@ async def until_answered_by(client: kv_pb2_grpc.KVServiceStub, name: str) -> Non
             in_a_row = in_a_row + 1 if response.header.node == name else 0
 
 
-async def test_a_client_with_round_robin_and_health_checks_follows_the_leader(cluster: ClusterProcesses) -> None:
+async def test_grpc_client_with_round_robin_and_health_checks_follows_leader(cluster: ClusterProcesses) -> None:
     target = "ipv4:" + ",".join(node.grpc_endpoint for node in cluster.nodes.values())
     leader = cluster.leader()
     async with grpc.aio.insecure_channel(target, options=[("grpc.service_config", service_config())]) as channel:

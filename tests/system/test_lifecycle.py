@@ -1,4 +1,4 @@
-"""Starting and stopping: exit codes, seals, locks, progress, and what the offline commands say of what is left."""
+"""Startup and shutdown: exit codes, sealing the log, directory locks, replay progress, and the offline commands."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def wait_until_blocked(control: redis.Redis, count: int) -> None:
         time.sleep(0.01)
 
 
-def test_sigterm_finishes_saves_seals_and_the_next_start_loads_the_snapshot(tmp_path: Path) -> None:
+def test_sigterm_saves_snapshot_and_seals_wal_so_restart_needs_no_replay(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path)
     try:
         node.start()
@@ -68,7 +68,7 @@ def test_sigterm_finishes_saves_seals_and_the_next_start_loads_the_snapshot(tmp_
         node.kill()
 
 
-def test_sigterm_answers_what_was_sent_before(tmp_path: Path) -> None:
+def test_writes_in_flight_at_sigterm_are_either_acknowledged_or_not_applied(tmp_path: Path) -> None:
     """Either an acknowledgement that holds, or a refusal that promises nothing was done; then the end of the stream."""
     with NodeProcess(tmp_path) as node:
         with node.connect() as peer, peer.makefile("rb") as replies:
@@ -85,7 +85,7 @@ def test_sigterm_answers_what_was_sent_before(tmp_path: Path) -> None:
             assert client.dbsize() == acknowledged
 
 
-def test_a_stop_serves_on_until_load_balancers_have_looked_elsewhere(tmp_path: Path) -> None:
+def test_node_reports_not_ready_but_keeps_serving_during_shutdown_delay(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--shutdown-delay-seconds", "300") as node:
         os.kill(node.pid, signal.SIGTERM)
         node.wait_for_events("drain_started")
@@ -96,7 +96,7 @@ def test_a_stop_serves_on_until_load_balancers_have_looked_elsewhere(tmp_path: P
         node.kill()
 
 
-def test_a_stop_ends_after_its_delay(tmp_path: Path) -> None:
+def test_node_exits_after_shutdown_delay(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--shutdown-delay-seconds", "1") as node:
         asked_s = time.monotonic()
         os.kill(node.pid, signal.SIGTERM)
@@ -104,7 +104,7 @@ def test_a_stop_ends_after_its_delay(tmp_path: Path) -> None:
         assert time.monotonic() - asked_s >= 1
 
 
-def test_a_stop_answers_who_sleeps_who_waits_and_whom_a_pause_holds(tmp_path: Path) -> None:
+def test_shutdown_returns_error_to_sleeping_and_paused_clients(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os", "--enable-debug-command", "local") as node:
         with node.connect() as sleeper, node.connect() as paused, node.client() as control:
             sleeper.sendall(b"DEBUG SLEEP 3600\r\nPING\r\n")
@@ -119,7 +119,7 @@ def test_a_stop_answers_who_sleeps_who_waits_and_whom_a_pause_holds(tmp_path: Pa
         assert node.wait() == 0
 
 
-def test_a_reply_that_is_read_after_the_stop_has_begun_is_whole(tmp_path: Path) -> None:
+def test_large_reply_in_progress_is_delivered_completely_during_shutdown(tmp_path: Path) -> None:
     length = 8_000_000
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
@@ -133,7 +133,7 @@ def test_a_reply_that_is_read_after_the_stop_has_begun_is_whole(tmp_path: Path) 
         assert node.wait() == 0
 
 
-def test_a_client_that_never_reads_does_not_hold_a_stop_up_for_ever(tmp_path: Path) -> None:
+def test_client_that_never_reads_does_not_block_shutdown(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--shutdown-timeout-seconds", "1") as node:
         with node.client() as client:
             client.set("long", b"v" * 8_000_000)
@@ -144,7 +144,7 @@ def test_a_client_that_never_reads_does_not_hold_a_stop_up_for_ever(tmp_path: Pa
             assert node.wait() == 0
 
 
-def test_a_second_node_on_the_same_directory_is_refused(tmp_path: Path) -> None:
+def test_second_node_on_same_data_directory_fails_to_start(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         second = redan("serve", "--data-dir", str(node.data_dir), "--resp-addr", "127.0.0.1:0", "--log-format", "json")
         assert second.returncode == 3
@@ -155,7 +155,7 @@ def test_a_second_node_on_the_same_directory_is_refused(tmp_path: Path) -> None:
             assert client.ping() is True
 
 
-def test_a_port_that_is_taken_is_named_and_nothing_is_left_locked(tmp_path: Path) -> None:
+def test_redis_port_in_use_fails_startup_and_releases_data_directory_lock(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         refused = redan("serve", "--data-dir", str(tmp_path / "data"), "--resp-addr", f"127.0.0.1:{port}")
@@ -167,7 +167,7 @@ def test_a_port_that_is_taken_is_named_and_nothing_is_left_locked(tmp_path: Path
 
 
 @pytest.mark.parametrize("plane", ["grpc", "admin"])
-def test_a_taken_port_of_another_plane_is_a_failure_too(tmp_path: Path, plane: str) -> None:
+def test_grpc_or_admin_port_in_use_fails_startup(tmp_path: Path, plane: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         others = [other for other in ("resp", "grpc", "admin") if other != plane]
         free = [flag for other in others for flag in (f"--{other}-addr", "127.0.0.1:0")]
@@ -177,7 +177,7 @@ def test_a_taken_port_of_another_plane_is_a_failure_too(tmp_path: Path, plane: s
     assert address in refused.stdout + refused.stderr
 
 
-def test_verify_and_log_read_what_a_kill_left(tmp_path: Path) -> None:
+def test_redan_verify_and_log_read_data_directory_of_killed_node(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
             client.set("greeting", "hello\r\n")
@@ -202,14 +202,14 @@ def test_verify_and_log_read_what_a_kill_left(tmp_path: Path) -> None:
             assert client.get("greeting") == b"hello\r\n"
 
 
-def test_verify_runs_beside_a_node_that_serves(tmp_path: Path) -> None:
+def test_redan_verify_and_log_work_while_node_is_running(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node, node.client() as client:
         client.set("k", "v")
         assert redan("verify", str(node.data_dir)).returncode == 0
         assert '"k" "v"' in redan("log", str(node.data_dir)).stdout
 
 
-def test_a_big_replay_shows_its_progress_and_answers_loading_meanwhile(tmp_path: Path) -> None:
+def test_long_wal_replay_logs_progress_and_answers_clients_with_loading(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path, "--fsync", "os", "--snapshot-every-seconds", "0")
     try:
         node.start()
@@ -260,7 +260,7 @@ def loading_replies(node: NodeProcess) -> list[bytes]:
     return told
 
 
-def test_the_shutdown_command_seals_the_log_as_a_signal_does(tmp_path: Path) -> None:
+def test_shutdown_command_seals_wal_and_exits_cleanly(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
             client.set("k", "v")

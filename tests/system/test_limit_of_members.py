@@ -28,7 +28,7 @@ def is_full_after(node: ClusterNode, writes_max: int) -> bool:
     return False
 
 
-def test_the_limit_that_any_node_is_given_holds_for_all_and_outlives_the_leader(tmp_path: Path) -> None:
+def test_maxmemory_set_on_one_node_applies_to_all_and_survives_failover(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         writer = cluster.followers()[0]
         client: Any = writer.client()

@@ -16,7 +16,7 @@ FAMILIES = [family for family in ("127.0.0.1", "::1") if family == "127.0.0.1" o
 
 
 @pytest.mark.parametrize("host", ["[::]", "127.0.0.1:0,[::1]"])
-def test_a_node_listens_on_both_families_at_every_port(tmp_path: Path, host: str) -> None:
+def test_node_listens_on_ipv4_and_ipv6_on_every_port(tmp_path: Path, host: str) -> None:
     if "::1" in host and len(FAMILIES) == 1:
         pytest.skip("no IPv6 here")
     with NodeProcess(tmp_path, *(part for plane in PLANES for part in (f"--{plane}-addr", f"{host}:0"))) as node:
@@ -26,7 +26,7 @@ def test_a_node_listens_on_both_families_at_every_port(tmp_path: Path, host: str
         assert len(node.addresses) == len(PLANES)
 
 
-def test_a_free_port_is_chosen_again_if_it_is_in_use_on_another_address(monkeypatch) -> None:
+def test_ephemeral_port_is_chosen_again_if_in_use_on_another_listen_address(monkeypatch) -> None:
     with socket.create_server(("127.0.0.2", 0)) as other:
         taken, port_of = [other.getsockname()[1]], listening._port_of
         monkeypatch.setattr(

@@ -1,4 +1,4 @@
-"""Locks at three real nodes whose leader is killed: one holder at a time, and nobody waits for ever."""
+"""Locks on three real nodes whose leader is killed have one holder at a time, and no client waits forever."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class Worker:
-    """Adds one to a number while it holds the lock: reads it, and writes it by its token. Repeats at the next node."""
+    """Increments a number under the lock, with a write fenced by its token. It retries calls at the next node."""
 
     def __init__(self, endpoints: list[str]) -> None:
         self._endpoints = endpoints
@@ -38,7 +38,7 @@ class Worker:
         self.breaks = 0
 
     async def ask(self, call: Callable[[Any], Awaitable[T]]) -> T:
-        """Call until it is answered; all calls here may be repeated."""
+        """Retry a call until it is answered. All calls here are safe to repeat."""
         while True:
             async with grpc.aio.insecure_channel(self._endpoints[0]) as channel:
                 try:
@@ -82,7 +82,7 @@ class Worker:
         self.added += (await self.ask(lambda stub: stub.Txn(request, timeout=CALL_S))).succeeded
 
     async def run(self, is_over: Callable[[], bool]) -> None:
-        """Work until it is over."""
+        """Lock, increment and unlock until ``is_over`` returns true."""
         lease = await self.grant()
         unlock = kv_pb2.UnlockRequest(name=b"l", lease_id=lease)
         while not is_over():
@@ -90,7 +90,7 @@ class Worker:
             await self.ask(lambda stub: stub.Unlock(unlock, timeout=CALL_S))
 
 
-async def test_a_leader_is_killed_and_the_lock_still_has_one_holder_at_a_time(tmp_path: Path) -> None:
+async def test_lock_has_one_holder_at_a_time_across_failover(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         endpoints = [node.grpc_endpoint for node in cluster.nodes.values()]
         workers = [Worker([*endpoints[at % 3 :], *endpoints[: at % 3]]) for at in range(6)]
@@ -111,7 +111,7 @@ async def test_a_leader_is_killed_and_the_lock_still_has_one_holder_at_a_time(tm
     assert all(worker.added for worker in workers)
 
 
-async def test_what_a_dead_client_held_goes_to_the_next_although_the_leader_dies_too(tmp_path: Path) -> None:
+async def test_lock_of_dead_client_passes_to_next_waiter_despite_failover(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         leader = cluster.leader()
         endpoints = [node.grpc_endpoint for node in cluster.followers()]
@@ -128,7 +128,7 @@ async def test_what_a_dead_client_held_goes_to_the_next_although_the_leader_dies
         assert dead.added == 0
 
 
-def test_leases_and_locks_outlive_reloads_and_restarts(tmp_path: Path) -> None:
+def test_leases_and_locks_survive_debug_reload_and_restart(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--enable-debug-command", "yes") as node:
 
         def ask(method: str, request: Any) -> Any:

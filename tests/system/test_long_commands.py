@@ -1,4 +1,4 @@
-"""Long commands on three nodes: the leader stays, other clients go on, and all nodes come to the same keys."""
+"""Long commands on three nodes cause no leader change, let other clients continue, and leave all replicas equal."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NAMES = KEYS[:SIZE]
 COPIES = 3 if SortedSet is fallback.SortedSet else 20
 """The number of sets in the long union. It is lower for the Python fallback, which is much slower."""
 OPTIONS = ("--election-timeout-ms", "2000", "--enable-debug-command", "yes")
-"""On a machine that is busy with other tests, a shorter time-out would end a leadership for no fault of the command."""
+"""On a busy machine, a shorter timeout would cause leader changes that have nothing to do with the command."""
 
 
 @pytest.fixture(scope="module")
@@ -43,12 +43,12 @@ def node(cluster: ClusterProcesses, request: pytest.FixtureRequest) -> Iterator[
     assert not any(each.has_said("state_diverged") for each in cluster.running())
 
 
-def test_others_write_while_a_union_is_made(node: ClusterNode) -> None:
+def test_other_clients_can_write_during_long_zunionstore(node: ClusterNode) -> None:
     asking, other = patient(node), patient(node)
     other.delete("to")
     between = 0
     with ThreadPoolExecutor(1) as pool:
-        # The write before it is answered when the union has begun.
+        # The SET before the union is answered when the union has begun, so the key `begun` marks its start.
         pipeline = (
             asking.pipeline(transaction=False).set("begun", 1).zunionstore("to", ["zset"] * COPIES).delete("begun")
         )
@@ -61,7 +61,7 @@ def test_others_write_while_a_union_is_made(node: ClusterNode) -> None:
     assert other.zscore("to", "m7") == 7 * COPIES
 
 
-def test_very_many_keys_come_and_go_at_once(node: ClusterNode) -> None:
+def test_mset_and_del_of_very_many_keys_are_atomic(node: ClusterNode) -> None:
     asking, other = patient(node), patient(node)
     seen = set()
     with ThreadPoolExecutor(1) as pool:
@@ -72,7 +72,7 @@ def test_very_many_keys_come_and_go_at_once(node: ClusterNode) -> None:
     assert seen <= {0, 2}
 
 
-def test_a_long_pop_among_the_commands_of_other_clients_keeps_its_place(node: ClusterNode) -> None:
+def test_long_zpopmin_keeps_its_order_in_pipeline(node: ClusterNode) -> None:
     asking = patient(node)
     asking.copy("zset", "popped", replace=True)
     pipeline = asking.pipeline(transaction=False).set("a", 1).zpopmin("popped", SIZE - 1).zcard("popped").incr("a")
@@ -80,7 +80,7 @@ def test_a_long_pop_among_the_commands_of_other_clients_keeps_its_place(node: Cl
     assert (done, [member for member, _score in popped], left, count) == (True, NAMES[:-1], 1, 2)
 
 
-def test_a_script_with_a_long_command_can_be_killed_within_it(cluster: ClusterProcesses) -> None:
+def test_script_kill_interrupts_long_command_inside_script(cluster: ClusterProcesses) -> None:
     asking, other = patient(cluster.leader()), patient(cluster.leader())
     script = "return redis.call('ZUNIONSTORE', 'scripted', 200, unpack(ARGV))"
 
@@ -99,7 +99,7 @@ def test_a_script_with_a_long_command_can_be_killed_within_it(cluster: ClusterPr
     assert asking.eval("return redis.call('ZSCORE', 'scripted', 'm7')", 0) == b"7"
 
 
-def test_a_node_that_is_killed_applies_long_entries_again_at_its_start(cluster: ClusterProcesses) -> None:
+def test_killed_follower_replays_long_command_to_same_state(cluster: ClusterProcesses) -> None:
     follower = cluster.followers()[0]
     assert patient(cluster.leader()).zunionstore("again", ["zset"] * 5) == SIZE
     follower.kill()

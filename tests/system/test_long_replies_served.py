@@ -1,4 +1,4 @@
-"""Long replies reach Redis clients whole and in order, from the leader and through a node that follows."""
+"""Long replies reach Redis clients complete and in order, from the leader and through a follower."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.harness.oracle import Connection
 from tests.kvservice.commands.long_calls import IN_ANY_ORDER, IN_ORDER, filling
 
 NO_ELECTIONS = ("--election-timeout-ms", "2000")
-"""On a machine that is busy with other tests, a write would be UNKNOWN for no fault of long replies."""
+"""On a busy machine, a shorter timeout would cause elections, and writes would fail as UNKNOWN."""
 
 
 @pytest.fixture(scope="module")
@@ -47,11 +47,11 @@ def answered(node: ClusterNode, lines: list[str]) -> bytes:
 
 
 def everything(peer: socket.socket) -> bytes:
-    """Return what comes until the other side closes."""
+    """Return all bytes received until the other side closes."""
     return b"".join(iter(lambda: peer.recv(1 << 16), b""))
 
 
-def test_long_replies_stand_in_their_places_among_others(node: ClusterNode, model: InProcess) -> None:
+def test_long_replies_keep_pipeline_order_with_short_ones(node: ClusterNode, model: InProcess) -> None:
     lines = [line for read in IN_ORDER + IN_ANY_ORDER for line in (read, "LLEN list")]
     assert answered(node, lines) == encode_resp2([model.say(line) for line in lines])
     assert answered(node, ["HELLO 3", *lines]).endswith(encode_resp3([model.say(line) for line in lines]))
@@ -61,20 +61,20 @@ def test_long_replies_stand_in_their_places_among_others(node: ClusterNode, mode
     "lines",
     [["HGETALL hash"], ["HSET hash new 1", "HGETALL hash", "HDEL hash new", "HGETALL hash", "HLEN hash"]],
 )
-def test_a_long_read_sees_the_writes_before_it_and_none_behind_it(
+def test_long_read_in_pipeline_sees_earlier_writes_but_not_later_ones(
     node: ClusterNode, model: InProcess, lines: list[str]
 ) -> None:
     assert answered(node, lines) == encode_resp2([model.say(line) for line in lines])
 
 
-def test_a_client_that_has_closed_its_side_gets_its_reply_and_the_end(node: ClusterNode, model: InProcess) -> None:
+def test_half_closed_client_receives_complete_long_reply(node: ClusterNode, model: InProcess) -> None:
     with node.connect() as peer:
         peer.sendall(encode_commands([[b"HGETALL", b"hash"]]))
         peer.shutdown(socket.SHUT_WR)
         assert everything(peer) == encode_resp2([model.say("HGETALL hash")])
 
 
-def test_what_is_sent_while_a_long_read_waits_for_its_round_is_answered_behind_it(
+def test_command_sent_while_long_read_awaits_quorum_is_answered_after_it(
     cluster: ClusterProcesses, model: InProcess
 ) -> None:
     leader, others = cluster.leader(), cluster.followers()
@@ -93,11 +93,11 @@ def test_what_is_sent_while_a_long_read_waits_for_its_round_is_answered_behind_i
         assert everything(peer) == encode_resp2([model.say("HGETALL hash")]) + b"+OK\r\n"
 
 
-def test_a_grpc_client_gets_a_long_reply_whole(node: ClusterNode, model: InProcess) -> None:
+def test_grpc_client_receives_complete_long_reply(node: ClusterNode, model: InProcess) -> None:
     with grpc.insecure_channel(node.grpc_endpoint) as channel:
         response = kv_pb2_grpc.KVServiceStub(channel).HashGetAll(kv_pb2.HashGetAllRequest(key=b"hash"), timeout=60)
     assert {entry.field: entry.value for entry in response.entries} == model.say("HGETALL hash")
 
 
-def test_a_long_reply_that_is_skipped_counts_as_one(node: ClusterNode) -> None:
+def test_client_reply_skip_skips_whole_long_reply(node: ClusterNode) -> None:
     assert answered(node, ["CLIENT REPLY SKIP", "HGETALL hash", "PING"]) == b"+PONG\r\n"

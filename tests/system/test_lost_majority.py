@@ -1,4 +1,4 @@
-"""A majority whose logs are damaged at once: nothing wrong is answered, and an operator gets everything back."""
+"""When a majority loses its data at once, no wrong reply is given, and an operator can recover everything."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Write
 from tests.harness.failovers import flip_newest_segment
 
 
-def test_two_damaged_logs_of_three_serve_nothing_and_the_whole_one_recovers_all(tmp_path: Path) -> None:
+def test_cluster_with_two_corrupt_logs_elects_no_leader_and_is_recovered_from_third(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         with Writer(cluster) as writer:
             writer.wait_for(200)
@@ -26,7 +26,7 @@ def test_two_damaged_logs_of_three_serve_nothing_and_the_whole_one_recovers_all(
         for node in damaged:
             cluster.until(lambda node=node: _waits_for_others(node), f"{node.name} to wait for others")  # type: ignore[misc]
             node.wait_for_events("damage_set_aside")
-        # Two of three remember nothing of what they acknowledged: no vote of theirs may make a leader.
+        # Two of the three nodes have forgotten what they acknowledged, so their votes must not elect a leader.
         cluster.until(lambda: _waits_for_a_leader(whole), "the whole one to read its log")
         assert {node.status().last_index for node in damaged} == {0}
         cluster.kill_all()
@@ -46,7 +46,7 @@ def _waits_for_others(node: ClusterNode) -> bool:
     return "grpc" in node.addresses and {"no leader", "quarantined"} <= set(node.status().not_ready)
 
 
-def test_a_sole_voter_without_its_data_says_so_and_a_learner_is_recovered_once(
+def test_data_loss_on_sole_voter_raises_alarm_and_cluster_is_recovered_from_learner(
     tmp_path: Path, capsys, monkeypatch
 ) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
@@ -75,7 +75,7 @@ def test_a_sole_voter_without_its_data_says_so_and_a_learner_is_recovered_once(
         assert "has 2 log entries beyond the recovery point" in capsys.readouterr().err
         meta = (learner.data_dir / "META").read_bytes()
         assert (recover(f"{point}0"), recover(point)) == (2, 0)
-        # As if it had been killed between writing the log and writing the new cluster id.
+        # Simulate a kill of `redan recover` between writing the log and writing the new cluster id.
         (learner.data_dir / "META").write_bytes(meta)
         assert (recover(point), recover(point)) == (0, 2)
         assert learner.start().client().get("kept") == b"yes"

@@ -15,7 +15,7 @@ VALUE_BYTES = 50_000
 COUNT = 3000
 
 
-def test_flushall_shrinks_the_process(tmp_path: Path) -> None:
+def test_flushall_returns_memory_to_operating_system(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1, "--fsync", "os") as cluster:
         node = cluster["n1"]
         client = node.client()
@@ -28,7 +28,7 @@ def test_flushall_shrinks_the_process(tmp_path: Path) -> None:
         cluster.until(lambda: node.resident_bytes < full - COUNT * VALUE_BYTES * 3 // 4, "memory to be given back")
 
 
-def test_deleting_values_of_a_megabyte_shrinks_the_process(tmp_path: Path) -> None:
+def test_deleting_large_values_returns_memory_to_operating_system(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1, "--fsync", "os") as cluster:
         node, keys = cluster["n1"], [f"key:{number}" for number in range(300)]
         client = node.client()

@@ -85,11 +85,11 @@ async def check_load(cluster, name, through, before=lambda: None):
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
 @pytest.mark.parametrize("name", LOADS)
-async def test_a_load_during_a_snapshot_fits(cluster, name, through):
+async def test_load_during_snapshot_stays_below_pod_memory_limit(cluster, name, through):
     await check_load(cluster, name, through)
 
 
-async def test_a_follower_that_lags_and_loads_a_snapshot_fits(cluster):
+async def test_lagging_follower_loading_snapshot_stays_below_pod_memory_limit(cluster):
     leader, follower = cluster.leader(), cluster.followers()[0]
 
     def fall_behind():
@@ -107,5 +107,5 @@ async def test_a_follower_that_lags_and_loads_a_snapshot_fits(cluster):
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
 @pytest.mark.parametrize("name", GRPC)
-async def test_a_load_on_grpc_aio_fits(aio_cluster, name, through):
+async def test_load_on_grpc_aio_server_stays_below_pod_memory_limit(aio_cluster, name, through):
     await check_load(aio_cluster, name, through)

@@ -29,7 +29,9 @@ def client(node: NodeProcess) -> Iterator[redis.Redis]:
 @pytest.mark.parametrize(
     "command", ["'SETRANGE', at, ARGV[1], 'x'", "'SETBIT', at, 8 * ARGV[1], 1", "'COPY', 'first', at"]
 )
-def test_a_script_that_adds_more_than_there_is_room_for_does_nothing(client: redis.Redis, command: str) -> None:
+def test_script_that_would_far_exceed_maxmemory_fails_with_oom_and_writes_nothing(
+    client: redis.Redis, command: str
+) -> None:
     loop = f"redis.call('SETRANGE', 'first', ARGV[1], 'x') for at = 1, ARGV[2] do redis.pcall({command}) end"
     with pytest.raises(redis.exceptions.OutOfMemoryError):
         client.eval(loop, 0, VALUE_BYTES, 50)
@@ -39,7 +41,9 @@ def test_a_script_that_adds_more_than_there_is_room_for_does_nothing(client: red
 
 
 @pytest.mark.parametrize("is_inside", [True, False], ids=["in scripts", "beside scripts"])
-def test_pipelined_writes_fill_the_memory_and_then_are_refused(client: redis.Redis, is_inside: bool) -> None:
+def test_writes_pipelined_with_scripts_fail_with_oom_once_maxmemory_is_reached(
+    client: redis.Redis, is_inside: bool
+) -> None:
     with client.pipeline(transaction=False) as pipeline:
         for at in range(50):
             pipeline.eval("return 1", 0)

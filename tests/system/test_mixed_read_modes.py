@@ -1,4 +1,4 @@
-"""Nodes of one cluster that differ in ``read_mode`` or ``election_timeout_ms``: it is said, and reads go by rounds."""
+"""Nodes that differ in ``read_mode`` or ``election_timeout_ms`` log the mismatch, and reads fall back to ReadIndex."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.harness.failovers import raft_of
 SAID = "lease_not_honoured"
 
 
-def test_nodes_that_rest_on_leases_name_the_one_that_honours_none(tmp_path: Path) -> None:
+def test_nodes_in_lease_mode_log_peer_that_uses_another_read_mode(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--read-mode", "lease") as cluster:
         n1, n2, n3 = cluster.nodes.values()
         assert {raft_of(node)["raft_read_mode"] for node in (n1, n2, n3)} == {"lease"}

@@ -1,4 +1,4 @@
-"""Names that the system knows, while no DNS server answers."""
+"""Host names from /etc/hosts are resolved even while no DNS server answers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CALLERS = {
 
 
 @pytest.mark.parametrize("caller", CALLERS)
-def test_a_name_of_the_hosts_file_is_found_while_no_dns_server_answers(tmp_path: Path, caller: str) -> None:
+def test_clients_resolve_name_from_hosts_file_while_dns_server_is_silent(tmp_path: Path, caller: str) -> None:
     (tmp_path / "hosts").write_text(f"127.0.0.1 localhost {NAME}\n")
     (tmp_path / "resolv.conf").write_text(f"nameserver {SILENT}\n")
     within = ["unshare", "--mount", "sh", "-c", ENTER, str(tmp_path)]

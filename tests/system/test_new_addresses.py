@@ -1,7 +1,7 @@
 """Nodes that keep their names and get new IP addresses, as pods do, and clusters that move to another domain.
 
-A node's own name keeps its first address for ever, like an entry of a DNS cache that never expires. Only its alias
-follows it. So a cluster that serves has not waited for any cache.
+A node's own name keeps its first address forever, like a DNS cache entry that never expires. Only its alias resolves
+to the new address. So if the cluster serves, it has not waited for any cache to expire.
 """
 
 from __future__ import annotations
@@ -69,11 +69,11 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
     made.kill_all()
 
 
-def test_nodes_with_new_addresses_serve_whatever_is_cached_for_their_names(tmp_path: Path, pods: Pods) -> None:
+def test_cluster_serves_after_pod_ips_change_despite_stale_dns_cache(tmp_path: Path, pods: Pods) -> None:
     tls = certificate(tmp_path, "node", authority(tmp_path, "ours"), host="DNS:*.pods.old.test")
     pods.options += ("--peer-tls-cert", str(tls.certificate), "--peer-tls-key", str(tls.key))
     pods.options += ("--peer-tls-ca", str(tls.authority))
-    # For n3, the cache holds that there is no such name.
+    # For n3, the cache has a negative entry.
     pods.cache({"n1": "127.0.0.11", "n2": "127.0.0.12"})
     pods.launch(n1="127.0.0.11", n2="127.0.0.12", n3="127.0.0.13")
     pods.serves_everywhere("founded")
@@ -81,7 +81,7 @@ def test_nodes_with_new_addresses_serve_whatever_is_cached_for_their_names(tmp_p
 
     pods.kill_all()
     with dropping_packets("127.0.0.11", pods.port):
-        # The name of n1 now loses packets, and that of n2 leads to n1.
+        # Packets to the cached address of n1 are now lost, and the cached address of n2 now belongs to n1.
         pods.launch(n1="127.0.0.12", n2="127.0.0.22", n3="127.0.0.23")
         pods.serves_everywhere("all have moved")
 
@@ -94,7 +94,7 @@ def test_nodes_with_new_addresses_serve_whatever_is_cached_for_their_names(tmp_p
 
 
 @pytest.mark.nightly
-def test_a_node_of_a_release_is_found_at_its_new_address(pods: Pods) -> None:
+def test_node_of_old_release_is_reached_after_its_ip_address_changes(pods: Pods) -> None:
     def launch_release(ip: str) -> None:
         released_program("b11048f").is_run_by(pods.make("n3", ip))
         pods["n3"].launch()
@@ -109,9 +109,7 @@ def test_a_node_of_a_release_is_found_at_its_new_address(pods: Pods) -> None:
         pods.serves_everywhere("moved")
 
 
-def test_copies_in_another_domain_form_their_cluster_only_when_the_originals_are_gone(
-    tmp_path: Path, pods: Pods
-) -> None:
+def test_cloned_nodes_in_another_dns_domain_start_only_after_originals_are_gone(tmp_path: Path, pods: Pods) -> None:
     old_ips = {"n1": "127.0.0.11", "n2": "127.0.0.12", "n3": "127.0.0.13"}
     new_ips = {"n1": "127.0.0.21", "n2": "127.0.0.22", "n3": "127.0.0.23"}
     pods.cache(old_ips)
@@ -131,7 +129,7 @@ def test_copies_in_another_domain_form_their_cluster_only_when_the_originals_are
         pods.serves_everywhere("untouched")
 
         pods.kill_all()
-        # A release in another namespace generates its own secret.
+        # A Helm release in another namespace generates its own secret.
         copies.options = ("--cluster-secret", "the secret of the new release")
         copies.launch(**new_ips)
         copies.serves_everywhere("copied")

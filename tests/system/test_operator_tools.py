@@ -48,7 +48,7 @@ def before_and_after_a_failover(cluster, leader):
 
 @pytest.mark.nightly
 @pytest.mark.skipif(EXPORTER is None, reason="prometheus-redis-exporter is not installed")
-def test_the_exporter_for_prometheus_reads_figures_and_the_length_of_a_queue(tmp_path):
+def test_prometheus_redis_exporter_scrapes_follower_before_and_after_failover(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, node, [port] = cluster.leader(), cluster.followers()[0], free_ports(1)
         options = ["-redis.addr", "{}:{}".format(*node.addresses["resp"]), "-web.listen-address", f"127.0.0.1:{port}"]

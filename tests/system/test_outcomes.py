@@ -1,4 +1,4 @@
-"""What clients of both protocols may conclude from an error: not applied, or unknown; and that they can go on."""
+"""Errors tell Redis and gRPC clients whether a write was not applied or is unknown, and the connection stays usable."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.harness.resp2 import encode_command
 from tests.kvservice.grpc.local_node import Client, Failure, failure_of
 
 IMPATIENT = ("--leader-wait-ms", "500", "--outcome-timeout-ms", "1500", "--election-timeout-ms", "3000")
-"""Nobody stands for election while a test still asks the paused leader, however slow the machine is."""
+"""No node starts an election while a test still calls the paused leader, however slow the machine is."""
 OK = b"+OK\r\n"
 LOST = b"-UNKNOWN outcome: leadership moved while the write was in flight, and it may have been applied\r\n"
 NO_LEADER = b"-CLUSTERDOWN The cluster has no leader\r\n"
@@ -46,17 +46,17 @@ async def both_protocols(node: ClusterNode) -> AsyncIterator[tuple[Connection, C
 
 
 def increment(client: Client, key: bytes) -> asyncio.Task[Failure]:
-    """Have it fail."""
+    """Start an Increment call that is expected to fail."""
     return asyncio.ensure_future(failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=key), timeout=TIMEOUT_S)))
 
 
 async def next_of(resp: Connection) -> bytes:
-    """Wait for a reply without keeping this thread from other calls."""
+    """Wait for the next reply without blocking the event loop."""
     return await asyncio.to_thread(resp.receive)
 
 
 async def until_sent(node: ClusterNode, calls: int) -> None:
-    """Wait until a follower has passed on what it was asked: that it did is all that can be seen of it."""
+    """Wait until a follower has forwarded so many calls. Its forwarding counter is the only visible sign of them."""
     async with asyncio.timeout(TIMEOUT_S):
         while forwarded(node) < calls:
             await asyncio.sleep(0.01)
@@ -70,7 +70,7 @@ def forwarded(node: ClusterNode) -> int:
     return int(float(line.split()[-1]))
 
 
-def test_clients_that_give_up_an_answer_and_repeat_hear_of_the_outcome_before_that(tmp_path: Path) -> None:
+def test_write_without_quorum_returns_unknown_before_redis_py_would_retry_it(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as running:
         leader, (follower, other) = running.leader(), running.followers()
         host, port = leader.addresses["resp"]
@@ -81,7 +81,7 @@ def test_clients_that_give_up_an_answer_and_repeat_hear_of_the_outcome_before_th
             follower.kill()
             other.kill()
             threading.Timer(0.1, leader.resume).start()
-            # As it is without settings: after 5 s without an answer it sends the command once more.
+            # This client has default settings, so after 5 s without a reply it would send the command again.
             lost, refused = client.pipeline(transaction=False).incr("count").get("other").execute(raise_on_error=False)
             assert str(lost).startswith("UNKNOWN")
             assert isinstance(refused, redis.exceptions.ClusterDownError)
@@ -92,7 +92,7 @@ def test_clients_that_give_up_an_answer_and_repeat_hear_of_the_outcome_before_th
             assert int(follower.client().get("count") or 0) <= 1
 
 
-async def test_a_follower_that_loses_its_leader_tells_writes_that_may_have_happened_from_those_that_have_not(
+async def test_follower_that_loses_leader_distinguishes_unknown_from_not_applied_writes(
     cluster: ClusterProcesses,
 ) -> None:
     leader, (node, other) = cluster.leader(), cluster.followers()
@@ -121,7 +121,7 @@ async def test_a_follower_that_loses_its_leader_tells_writes_that_may_have_happe
         assert resp.send([[b"GET", b"by resp"], [b"GET", b"by grpc"]]) == [b"$-1\r\n"] * 2, "they died with the leader"
 
 
-async def test_a_leader_that_loses_the_others_says_so_of_writes_that_it_proposed_and_of_what_came_later(
+async def test_leader_without_quorum_returns_unknown_for_pending_writes_and_rejects_new_ones(
     cluster: ClusterProcesses,
 ) -> None:
     leader, others = cluster.leader(), cluster.followers()
@@ -140,5 +140,5 @@ async def test_a_leader_that_loses_the_others_says_so_of_writes_that_it_proposed
         for node in others:
             node.resume()
         cluster.until(lambda: resp.send([[b"GET", b"k"]]) == [b"$1\r\n0\r\n"], "an answer on the same connection")
-        # Whoever leads now has the writes or not; once is the most.
+        # The current leader may or may not have the writes, but each is applied at most once.
         assert set(resp.send([[b"GET", b"by resp"], [b"GET", b"by grpc"]])) <= {b"$-1\r\n", b"$1\r\n1\r\n"}

@@ -1,7 +1,7 @@
-"""Packages as their users use them, on a follower whose leader is killed while they work.
+"""Third-party packages are used as their users would use them, on a follower whose leader is killed meanwhile.
 
-The programs of ``packages`` check first what the manuals of their packages promise; a real redis-server passes the same
-checks. Then they count, and in the end compare what is stored with what was acknowledged.
+The programs in ``packages`` first check what the manuals of their packages promise; a real redis-server passes the same
+checks. Then they increment counters, and finally compare the stored values with the acknowledged writes.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ PYTHON_OF_ARQ: Final = PACKAGES / "arq" / "bin" / "python"
 JARS: Final = PACKAGES / "jars"
 JARS_OF_REDISSON: Final = PACKAGES / "clients" / "java"
 END_S: Final = 240
-"""So long a program may take for what it has begun, on a machine that is busy."""
+"""The time that a program may take to finish its work on a busy machine."""
 ROUNDS: Final = 2
-"""That each program does before the leader dies, and again after it."""
+"""The number of rounds that each program does before the leader dies, and again afterwards."""
 MANY_ROUNDS: Final = 20
-"""The same of a program that works alone."""
+"""The number of rounds for a program that runs alone."""
 
 pytestmark = pytest.mark.timeout(420)
 
 
 class Program:
-    """A program at work, which goes on until it is told that it is enough."""
+    """A running program, which works until its standard input is closed."""
 
     def __init__(self, folder: Path, address: tuple[str, int], runtime: str, name: str, *arguments: str) -> None:
         self.name = " ".join([name, *arguments])
@@ -63,7 +63,7 @@ class Program:
         return self.said.splitlines().count("round")
 
     def end(self) -> None:
-        """Tell it that it is enough, and check that it is content with what is stored."""
+        """Tell the program to finish, and assert that its check of the stored data passes."""
         self.running.communicate(timeout=END_S)
         assert self.running.returncode == 0, f"{self.name}:\n{self.said}"
         print(*(line for line in self.said.splitlines() if line != "round"), sep="\n")
@@ -71,7 +71,7 @@ class Program:
 
 @contextmanager
 def started(program: Program) -> Iterator[Program]:
-    """Leave nothing of a program behind."""
+    """Yield a program, and kill it afterwards."""
     with program.running:
         try:
             yield program
@@ -80,7 +80,7 @@ def started(program: Program) -> Iterator[Program]:
 
 
 def work_through_a_failover(folder: Path, runtime: str, *programs: tuple[str, ...], rounds: int = ROUNDS) -> set[str]:
-    """Have programs work side by side on a follower, and kill the leader. Return the commands that the others ran."""
+    """Run programs concurrently on a follower, and kill the leader. Return the commands that the other nodes ran."""
     with ClusterProcesses(folder, 3) as cluster, ExitStack() as stack:
         leader, address = cluster.leader(), cluster.followers()[0].addresses["resp"]
         working = [stack.enter_context(started(Program(folder, address, runtime, *program))) for program in programs]
@@ -104,49 +104,49 @@ def work_through_a_failover(folder: Path, runtime: str, *programs: tuple[str, ..
 
 
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
-def test_redis_py_django_and_limits_lose_nothing_when_a_leader_dies(tmp_path: Path) -> None:
+def test_redis_py_django_cache_and_limits_package_lose_no_write_across_failover(tmp_path: Path) -> None:
     programs = ("redis_py.py",), ("django_caches.py",), ("limits_windows.py",)
     work_through_a_failover(tmp_path, str(PYTHON), *programs)
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
-def test_workers_on_a_stream_do_every_entry_when_a_leader_dies(tmp_path: Path) -> None:
+def test_stream_consumers_process_every_entry_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON), ("stream_workers.py",))
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
-def test_celery_dramatiq_and_huey_do_every_job_when_a_leader_dies(tmp_path: Path) -> None:
+def test_celery_dramatiq_and_huey_run_every_job_across_failover(tmp_path: Path) -> None:
     programs = [("job_queues.py", package) for package in ("celery", "dramatiq", "huey")]
     work_through_a_failover(tmp_path, str(PYTHON), *programs)
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
-def test_rq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
+def test_rq_runs_every_job_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON), ("job_queues.py", "rq"), rounds=MANY_ROUNDS)
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON_OF_ARQ.exists(), reason="make user-tools installs arq")
-def test_arq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
+def test_arq_runs_every_job_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON_OF_ARQ), ("job_queues.py", "arq"), rounds=MANY_ROUNDS)
 
 
 @pytest.mark.skipif(not (PACKAGES / "node_modules").exists(), reason="make user-tools installs the packages for Node")
-def test_ioredis_node_redis_and_their_rate_limiters_lose_nothing_when_a_leader_dies(tmp_path: Path) -> None:
+def test_rate_limiters_on_ioredis_and_node_redis_lose_no_write_across_failover(tmp_path: Path) -> None:
     programs = ("rate_limiters.mjs", "ioredis"), ("rate_limiters.mjs", "redis")
     work_through_a_failover(tmp_path, which("node") or "node", *programs)
 
 
 @pytest.mark.skipif(not (PACKAGES / "node_modules").exists(), reason="make user-tools installs the packages for Node")
-def test_bullmq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
+def test_bullmq_runs_every_job_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, which("node") or "node", ("job_queues.mjs",), rounds=MANY_ROUNDS)
 
 
 @pytest.mark.skipif(not (PACKAGES / "node_modules").exists(), reason="make user-tools installs the packages for Node")
-def test_bullmq_finds_its_workers_on_three_nodes(tmp_path: Path) -> None:
+def test_bullmq_lists_workers_connected_to_all_three_nodes(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--cluster-enabled", "never", "--client-scope", "cluster") as cluster:
         ports = [str(node.addresses["resp"][1]) for node in cluster.running()]
         command = [which("node") or "node", str(PROGRAMS / "listed_workers.mjs"), *ports]
@@ -156,37 +156,37 @@ def test_bullmq_finds_its_workers_on_three_nodes(tmp_path: Path) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
-def test_caches_in_clients_subscribers_and_celery_events_hear_all_when_a_leader_dies(tmp_path: Path) -> None:
+def test_client_caches_subscribers_and_celery_events_miss_nothing_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON), ("messages.py",))
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not (PACKAGES / "node_modules").exists(), reason="make user-tools installs the packages for Node")
-def test_socket_io_reaches_the_clients_of_all_its_servers_when_a_leader_dies(tmp_path: Path) -> None:
+def test_socket_io_reaches_clients_of_all_its_servers_across_failover(tmp_path: Path) -> None:
     programs = ("socket_servers.mjs", "channels"), ("socket_servers.mjs", "shards")
     work_through_a_failover(tmp_path, which("node") or "node", *programs)
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(which("sidekiq") is None, reason="sidekiq is not installed")
-def test_sidekiq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
+def test_sidekiq_runs_every_job_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, "ruby", ("job_queues.rb",), rounds=MANY_ROUNDS)
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not JARS.exists(), reason="make user-tools installs the packages for Java")
-def test_spring_session_hears_once_that_a_session_has_expired_when_a_leader_dies(tmp_path: Path) -> None:
+def test_spring_session_receives_each_expiry_event_once_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, which("java") or "java", ("SpringSessions.java",))
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
-def test_the_locks_of_huey_expire_when_a_leader_dies(tmp_path: Path) -> None:
+def test_huey_locks_expire_across_failover(tmp_path: Path) -> None:
     assert {"hsetnx", "hexpire"} <= work_through_a_failover(tmp_path, str(PYTHON), ("huey_locks.py",))
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not JARS_OF_REDISSON.exists(), reason="make user-tools installs the packages for Java")
-def test_the_entries_of_a_redisson_cache_expire_or_stay_when_a_leader_dies(tmp_path: Path) -> None:
+def test_redisson_cache_entries_expire_or_persist_as_set_across_failover(tmp_path: Path) -> None:
     ran = work_through_a_failover(tmp_path, which("java") or "java", ("RedissonCaches.java",))
     assert {"hpexpire", "hpersist", "hpttl"} <= ran

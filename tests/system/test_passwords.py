@@ -1,4 +1,4 @@
-"""A password against a real node: wrong and missing on every plane, beside a real redis-server, and in no log."""
+"""Wrong and missing passwords on every port of a real node, compared with redis-server. No log contains a password."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def said(peer: socket.socket, conversation: bytes) -> bytes:
 
 
 def spoken(*commands: str) -> bytes:
-    """Return commands, their words apart by blanks, as clients send them; @ is the right password, ! a wrong one."""
+    """Encode space-separated commands as RESP, followed by QUIT. @ stands for the right password, ! for a wrong one."""
     meant = {"@": PASSWORD, "!": WRONG}
     parts = []
     for command in (*commands, "QUIT"):
@@ -73,7 +73,9 @@ def spoken(*commands: str) -> bytes:
     ],
     ids=lambda commands: commands[0],
 )
-def test_redis_clients_are_answered_as_by_redis(node: NodeProcess, commands: tuple[str, ...]) -> None:
+def test_auth_and_hello_replies_match_redis_when_password_is_required(
+    node: NodeProcess, commands: tuple[str, ...]
+) -> None:
     with Oracle() as oracle:
         oracle.send([[b"CONFIG", b"SET", b"requirepass", PASSWORD.encode()]])
         peer = socket.socket(socket.AF_UNIX)
@@ -86,7 +88,7 @@ def test_redis_clients_are_answered_as_by_redis(node: NodeProcess, commands: tup
 
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
-def test_without_a_password_auth_says_so_as_redis_does(tmp_path: Path) -> None:
+def test_auth_replies_match_redis_when_no_password_is_set(tmp_path: Path) -> None:
     commands = ("AUTH !", "AUTH default !", "AUTH nobody !", "ECHO in")
     with Oracle() as oracle, NodeProcess(tmp_path, "--fsync", "os") as open_node:
         peer = socket.socket(socket.AF_UNIX)
@@ -114,12 +116,12 @@ def calls() -> Iterator[tuple[str, Message]]:
     ],
     ids=["missing", "wrong", "another scheme", "no scheme", "empty"],
 )
-def test_no_call_of_a_grpc_client_goes_without_the_password(
+def test_every_grpc_method_rejects_missing_or_wrong_password(
     node: NodeProcess, metadata: tuple[tuple[str, str], ...], text: str
 ) -> None:
     host, port = node.addresses["grpc"]
     with grpc.insecure_channel(f"{host}:{port}") as channel:
-        # All begin at once, because each refusal comes up to two seconds late.
+        # All calls start at once, because each rejection is delayed by up to two seconds.
         begun = {}
         for path, request in calls():
             # Every kind of call can be made as a stream of one request.
@@ -133,7 +135,7 @@ def test_no_call_of_a_grpc_client_goes_without_the_password(
     assert len(begun) >= 15
 
 
-def test_the_right_token_lets_a_grpc_client_in(node: NodeProcess) -> None:
+def test_grpc_accepts_password_as_bearer_token_with_case_insensitive_scheme(node: NodeProcess) -> None:
     host, port = node.addresses["grpc"]
     with grpc.insecure_channel(f"{host}:{port}") as channel:
         call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/redan.kv.v1.KVService/Get")
@@ -142,7 +144,7 @@ def test_the_right_token_lets_a_grpc_client_in(node: NodeProcess) -> None:
             call(request, metadata=(("authorization", f"{scheme} {PASSWORD}"),), timeout=TIMEOUT_S)
 
 
-def test_health_and_reflection_are_open(node: NodeProcess) -> None:
+def test_grpc_health_and_reflection_need_no_password(node: NodeProcess) -> None:
     host, port = node.addresses["grpc"]
     with grpc.insecure_channel(f"{host}:{port}") as channel:
         health = health_pb2_grpc.HealthStub(channel)
@@ -154,7 +156,7 @@ def test_health_and_reflection_are_open(node: NodeProcess) -> None:
         assert "redan.kv.v1.KVService" in {found.name for found in answer.list_services_response.service}
 
 
-def test_probes_and_metrics_need_no_password_and_say_nothing_of_keys_or_secrets(node: NodeProcess) -> None:
+def test_probes_and_metrics_need_no_password_and_reveal_no_keys_or_secrets(node: NodeProcess) -> None:
     written = said(node.connect(), spoken("AUTH @", "SET a-key-nobody-should-see a-value-nobody-should-see"))
     assert written == b"+OK\r\n" * 3
     host, port = node.addresses["admin"]
@@ -166,7 +168,7 @@ def test_probes_and_metrics_need_no_password_and_say_nothing_of_keys_or_secrets(
     assert PASSWORD not in told
 
 
-def test_redan_ctl_is_asked_for_the_password_and_takes_a_file(node: NodeProcess, tmp_path: Path) -> None:
+def test_redan_ctl_needs_password_and_reads_it_from_password_file(node: NodeProcess, tmp_path: Path) -> None:
     host, port = node.addresses["grpc"]
 
     def ctl(*options: str) -> subprocess.CompletedProcess[str]:
@@ -182,7 +184,7 @@ def test_redan_ctl_is_asked_for_the_password_and_takes_a_file(node: NodeProcess,
     assert ctl("--password-file", str(tmp_path / "right")).returncode == 0
 
 
-def test_refusals_are_logged_with_where_they_came_from_and_without_what_was_given(node: NodeProcess) -> None:
+def test_failed_logins_are_logged_with_client_address_but_without_password(node: NodeProcess) -> None:
     before = len([line for line in node.events() if line["event"] == "authentication_failed"])
     said(node.connect(), spoken("AUTH !"))
     host, port = node.addresses["grpc"]
@@ -190,7 +192,7 @@ def test_refusals_are_logged_with_where_they_came_from_and_without_what_was_give
         call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/redan.kv.v1.KVService/Get")
         with pytest.raises(grpc.RpcError):
             call(b"", metadata=(("authorization", f"Bearer {WRONG}"),), timeout=TIMEOUT_S)
-    # Of one kind the log has only so many lines in a minute, and other tests have tried many passwords.
+    # The log limits the lines of each kind per minute, and other tests have already tried many passwords.
     failed = node.wait_for_events("authentication_failed", min(before + 2, LINES_MAX))
     assert all(str(line["address"]).startswith("127.0.0.1:") for line in failed)
     log = node.log_path.read_text()

@@ -1,4 +1,4 @@
-"""A command answers and changes the same whether or not a script is pipelined beside it, or calls it."""
+"""A command has the same reply and effect whether it runs alone, in a pipeline with a script, or inside a script."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def send(node: ClusterNode, *lines: str) -> list[bytes]:
         return Connection(peer).send([*map(words, lines)])
 
 
-def test_a_transaction_beside_a_script_keeps_all_its_writes(node: ClusterNode) -> None:
+def test_transaction_pipelined_with_script_keeps_all_its_writes(node: ClusterNode) -> None:
     send(node, "SADD jobs a b c d e f g h")
     replies = send(node, SCRIPT, "MULTI", "SET paid yes", "SPOP jobs", "SPOP jobs 2", "RPUSH done x", "EXEC")
     stored, first, others, length = parts_of(replies[-1])
@@ -53,7 +53,7 @@ def test_a_transaction_beside_a_script_keeps_all_its_writes(node: ClusterNode) -
     assert b"".join(sorted(map(bulk_of, [first, *parts_of(others), *parts_of(left)]))) == b"abcdefgh"
 
 
-def test_a_transaction_beside_a_script_keeps_its_databases_and_its_watch(node: ClusterNode) -> None:
+def test_transaction_pipelined_with_script_honours_watch_and_select(node: ClusterNode) -> None:
     send(node, "SADD jobs a b c", "SET guard 1")
     broken = send(node, "WATCH guard", SCRIPT, "INCR guard", "MULTI", "SET paid yes", "SPOP jobs", "EXEC")
     assert broken[-1] == b"*-1\r\n"
@@ -74,7 +74,7 @@ def in_one_batch(node: ClusterNode, *commands: tuple[str, str]) -> list[kv_pb2.V
 
 
 @pytest.mark.parametrize("command", ["SPOP jobs", "SPOP jobs 2", "INCR jobs"])
-def test_a_write_with_a_request_id_beside_a_script_runs_once(node: ClusterNode, command: str) -> None:
+def test_write_with_request_id_pipelined_with_script_runs_once(node: ClusterNode, command: str) -> None:
     send(node, "SADD jobs a b c d e f g h")
     write = (command, f"{node.name} {command}")
     _, first = in_one_batch(node, (SCRIPT, ""), write)
@@ -84,7 +84,7 @@ def test_a_write_with_a_request_id_beside_a_script_runs_once(node: ClusterNode, 
     assert send(node, "EXISTS jobs") == [b":0\r\n"]
 
 
-def test_messages_and_waiting_clients_beside_a_script_get_each_thing_once(
+def test_transaction_pipelined_with_script_publishes_and_unblocks_exactly_once(
     cluster: ClusterProcesses, node: ClusterNode
 ) -> None:
     with node.connect() as subscriber, node.connect() as worker, node.client() as client:
@@ -123,7 +123,7 @@ SETTINGS = {"trim": ("stream-node-max-entries", 2, 100), "sparse": ("hll-sparse-
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_commands_answer_a_script_as_they_answer_a_client(cluster: ClusterProcesses, name: str) -> None:
+def test_commands_return_same_replies_inside_script_as_to_client(cluster: ClusterProcesses, name: str) -> None:
     node, lines = cluster.leader(), STORIES[name]
     setting, changed, default = SETTINGS.get(name, ("hll-sparse-max-bytes", 3000, 3000))
     assert send(node, f"CONFIG SET {setting} {changed}", "FLUSHALL") == [OK, OK]
@@ -147,12 +147,12 @@ def integers(*numbers: int) -> list[bytes]:
     return [b":%d\r\n" % number for number in numbers]
 
 
-def test_pipelined_scripts_may_write_more_than_one_entry_holds(node: ClusterNode) -> None:
+def test_pipelined_scripts_can_together_write_more_than_one_log_entry_holds(node: ClusterNode) -> None:
     replies = send(node, "SET small 1", *(writing(f"k{at % 2}", 1) for at in range(36)), "INCR runs", "STRLEN k1")
     assert replies == [OK, *integers(*range(1, 38), 2**20)]
 
 
-def test_only_the_script_that_writes_too_much_is_refused(node: ClusterNode) -> None:
+def test_only_script_exceeding_write_limit_is_rejected_in_pipeline(node: ClusterNode) -> None:
     whole = ["MULTI", writing("k", 9), writing("k", 9), "EXEC"]
     replies = send(node, "INCR runs", writing("k", 17), "INCR runs", *whole, "INCR runs", "EXISTS k")
     refusal = replies[1]
@@ -161,7 +161,7 @@ def test_only_the_script_that_writes_too_much_is_refused(node: ClusterNode) -> N
 
 
 @pytest.mark.slow
-def test_the_limit_of_scripts_is_not_that_of_a_command_beside_one(node: ClusterNode) -> None:
+def test_script_write_limit_does_not_apply_to_command_in_same_pipeline(node: ClusterNode) -> None:
     # Each argument counts with 100 bytes towards the limit.
     many = [b"RPUSH", b"list", *[b"x"] * 170_000]
     with node.connect() as peer:

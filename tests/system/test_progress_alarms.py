@@ -28,7 +28,7 @@ def wait_until_recovered(cluster):
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to delay syncs")
-def test_hung_disks_are_named_and_make_a_node_unready_only_while_the_others_can_serve(tmp_path, capsys):
+def test_hung_disk_raises_alarm_and_fails_readiness_only_while_others_can_serve(tmp_path, capsys):
     cluster = ClusterProcesses(tmp_path, 3, *STEADY)
     disks = {name: Disk(tmp_path / f"{name}.disk") for name in cluster.nodes}
     for name, disk in disks.items():
@@ -53,7 +53,7 @@ def test_hung_disks_are_named_and_make_a_node_unready_only_while_the_others_can_
 
 
 @pytest.mark.parametrize("leader_version", ["current", pytest.param("9c89d4b", marks=pytest.mark.nightly)])
-def test_a_follower_that_hears_the_leader_but_cannot_reach_it_is_not_ready(tmp_path, capsys, leader_version):
+def test_follower_that_receives_from_leader_but_cannot_send_to_it_is_not_ready(tmp_path, capsys, leader_version):
     cluster = RelayCluster(tmp_path, 3, *STEADY)
     if leader_version != "current":
         released_program(leader_version).is_run_by(cluster["n1"])
@@ -83,7 +83,7 @@ def test_a_follower_that_hears_the_leader_but_cannot_reach_it_is_not_ready(tmp_p
     ],
     ids=["pause", "script"],
 )
-def test_a_command_that_blocks_all_others_is_named_with_its_remedy(tmp_path, command, cause, remedy):
+def test_client_pause_or_endless_script_raises_alarm_that_names_remedy(tmp_path, command, cause, remedy):
     with NodeProcess(tmp_path, "--name", "n1", "--busy-reply-threshold", "10") as node, node.connect() as connection:
         connection.sendall(command + b"\r\n")
         [alarm] = alarms_of(node, "blocked")

@@ -22,7 +22,7 @@ def not_ready(node: ClusterNode) -> list[str] | None:
     return list(node.status().not_ready) if "grpc" in node.addresses else None
 
 
-def test_one_voter_becomes_three_in_one_change_and_only_learners_that_ask_get_a_vote(tmp_path: Path) -> None:
+def test_auto_promotion_goes_from_one_voter_to_three_and_skips_learners_without_flag(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         first, second = cluster["n1"], cluster.joining("n2", *PROMOTED)
         second.launch()
@@ -42,7 +42,7 @@ def test_one_voter_becomes_three_in_one_change_and_only_learners_that_ask_get_a_
         assert missing(cluster.leader(), keys) == []
 
 
-def test_a_removed_node_stays_out_until_it_is_added_and_then_votes_again_with_its_old_data(tmp_path: Path) -> None:
+def test_removed_node_rejoins_as_voter_with_old_data_only_after_being_added(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, *PROMOTED) as cluster:
         node = cluster["n3"]
         cluster.ctl("remove", "n3")
@@ -58,7 +58,7 @@ def test_a_removed_node_stays_out_until_it_is_added_and_then_votes_again_with_it
 
 
 @pytest.mark.nightly
-def test_a_learner_is_ready_under_an_old_leader_and_is_promoted_by_a_new_one(tmp_path: Path) -> None:
+def test_learner_is_ready_under_old_version_leader_and_promoted_by_upgraded_one(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 2)
     for node in cluster.nodes.values():
         released_program("b11048f").is_run_by(node)

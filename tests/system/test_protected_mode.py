@@ -1,4 +1,4 @@
-"""Protected mode with callers of another machine, which is a network namespace; beside a real redis-server."""
+"""Protected mode with remote clients, which run in another network namespace, compared with a real redis-server."""
 
 from __future__ import annotations
 
@@ -63,9 +63,7 @@ def ctl(links: NamespaceLinks, namespace: str, host: str) -> subprocess.Complete
 
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
-def test_a_redis_client_of_another_machine_is_told_what_redis_tells_it(
-    links: NamespaceLinks, node: NodeProcess
-) -> None:
+def test_protected_mode_denies_remote_client_with_same_error_as_redis(links: NamespaceLinks, node: NodeProcess) -> None:
     with inside(links.namespace("server")):
         oracle = Oracle("--port", str(REDIS_PORT), "--bind", "0.0.0.0")
     with oracle:
@@ -77,9 +75,7 @@ def test_a_redis_client_of_another_machine_is_told_what_redis_tells_it(
     assert node.is_running
 
 
-def test_a_redis_client_of_this_machine_lets_others_in_and_shuts_them_out_again(
-    links: NamespaceLinks, node: NodeProcess
-) -> None:
+def test_config_set_protected_mode_allows_and_denies_remote_clients(links: NamespaceLinks, node: NodeProcess) -> None:
     server = links.address("server")
     asked = said(links, "server", "127.0.0.1", RESP_PORT, "CONFIG GET protected-mode", "CONFIG SET protected-mode no")
     assert asked == b"*2\r\n$14\r\nprotected-mode\r\n$3\r\nyes\r\n+OK\r\n"
@@ -93,9 +89,7 @@ def test_a_redis_client_of_this_machine_lets_others_in_and_shuts_them_out_again(
     assert node.is_running
 
 
-def test_a_grpc_client_of_another_machine_is_refused_with_the_ways_out(
-    links: NamespaceLinks, node: NodeProcess
-) -> None:
+def test_protected_mode_rejects_remote_grpc_client_with_advice(links: NamespaceLinks, node: NodeProcess) -> None:
     refused = ctl(links, "client", links.address("server"))
     assert refused.returncode == 1
     assert "protected mode: no password is set" in refused.stderr
@@ -104,7 +98,9 @@ def test_a_grpc_client_of_another_machine_is_refused_with_the_ways_out(
     assert node.is_running
 
 
-def test_with_a_password_callers_of_another_machine_are_asked_for_it(links: NamespaceLinks, node: NodeProcess) -> None:
+def test_protected_mode_admits_remote_clients_with_auth_once_password_is_set(
+    links: NamespaceLinks, node: NodeProcess
+) -> None:
     assert said(links, "server", "127.0.0.1", RESP_PORT, "CONFIG SET requirepass secret") == b"+OK\r\n"
     try:
         asked = said(links, "client", links.address("server"), RESP_PORT, "PING", "AUTH wrong", "AUTH secret", "PING")

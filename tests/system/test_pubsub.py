@@ -14,7 +14,7 @@ from tests.harness.served_clients import ServedClients
 from tests.harness.several_clients import SEVERAL, play
 
 CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A machine that is busy with other tests brings about no election."""
+"""A long election timeout, so that a busy machine causes no election."""
 MESSAGES = 300
 
 
@@ -29,13 +29,13 @@ def messages_of(subscriber: redis.client.PubSub, count: int) -> list[bytes]:
     return found
 
 
-def test_clients_of_one_node_follow_the_scripts(tmp_path: Path) -> None:
+def test_pubsub_and_client_tracking_scenarios_pass_on_single_node(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node, ServedClients([node.connect]) as clients:
         for name in ("pubsub_resp2.txt", "pubsub_resp3.txt", "tracking.txt"):
             play(SEVERAL / name, clients)
 
 
-def test_clients_of_three_nodes_follow_the_scripts(tmp_path: Path) -> None:
+def test_pubsub_and_client_tracking_scenarios_pass_across_three_nodes(tmp_path: Path) -> None:
     with (
         ClusterProcesses(tmp_path, 3, *CALM) as cluster,
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,
@@ -45,7 +45,7 @@ def test_clients_of_three_nodes_follow_the_scripts(tmp_path: Path) -> None:
         play(SEVERAL / "tracking.txt", clients, without=("REDIRECT", "NOLOOP"))
 
 
-def test_subscribers_of_all_nodes_hear_every_publisher_in_one_order(tmp_path: Path) -> None:
+def test_subscribers_on_all_nodes_receive_all_messages_in_same_order(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, *CALM) as cluster:
         nodes = list(cluster.nodes.values())
         subscribers = [node.client().pubsub() for node in nodes]
@@ -62,7 +62,7 @@ def test_subscribers_of_all_nodes_hear_every_publisher_in_one_order(tmp_path: Pa
 
 
 @pytest.mark.parametrize("victim", ["leader", "follower"])
-def test_subscribers_hear_on_when_a_node_dies_and_its_own_count_no_more(tmp_path: Path, victim: str) -> None:
+def test_pubsub_continues_after_node_dies_and_stops_counting_its_subscribers(tmp_path: Path, victim: str) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         killed = cluster.leader() if victim == "leader" else cluster.followers()[0]
         living = [node for node in cluster.nodes.values() if node is not killed]
@@ -97,7 +97,7 @@ def test_subscribers_hear_on_when_a_node_dies_and_its_own_count_no_more(tmp_path
             assert [text for text in heard if text in known] == known
 
 
-def test_monitor_shows_commands_of_all_ways_and_no_password(tmp_path: Path) -> None:
+def test_monitor_shows_plain_and_transaction_commands_and_hides_passwords(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node, node.client().monitor() as monitor:
         client = node.client()
         client.set("k", "v")
@@ -115,7 +115,7 @@ def test_monitor_shows_commands_of_all_ways_and_no_password(tmp_path: Path) -> N
         assert not any("secret" in line for line in seen)
 
 
-def test_a_subscriber_that_does_not_read_is_closed_and_the_others_hear_all(tmp_path: Path) -> None:
+def test_slow_subscriber_is_disconnected_while_others_keep_receiving(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node:
         client = node.client()
         assert client.config_set("client-output-buffer-limit", "pubsub 4mb 0 0")

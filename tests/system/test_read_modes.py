@@ -1,4 +1,4 @@
-"""What a read promises in each ``read_mode``, on nodes that are cut off while the others go on without them."""
+"""The guarantees of each ``read_mode``, on a node that is partitioned while the other nodes continue without it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SLOW_ELECTIONS = ("--election-timeout-ms", "1500")
 
 
 def ask(node: ClusterNode, *args: bytes, seconds: float = TIMEOUT_S) -> bytes | None:
-    """Return the raw reply of a node to one command; None if none has come after so long."""
+    """Return a node's raw reply to one command, or None if there is none within ``seconds``."""
     with node.connect() as peer:
         connection = Connection(peer)
         peer.settimeout(seconds)
@@ -82,13 +82,13 @@ def cut_off(cluster: NamespaceCluster, node: ClusterNode) -> None:
 
 
 def write_new(cluster: NamespaceCluster, absent: ClusterNode) -> None:
-    """Have the others acknowledge the new value."""
+    """Write the new value through the nodes other than ``absent``."""
     other = next(node for node in cluster.nodes.values() if node is not absent)
     cluster.until(lambda: ask(other, b"SET", b"k", b"new") == OK, "the others to take a write")
 
 
 def mend(cluster: NamespaceCluster, node: ClusterNode) -> None:
-    """Heal the links; until it has the new value, a node answers that it has no leader, and nothing else."""
+    """Heal the links, and check that the node replies only with "no leader" until it returns the new value."""
     cluster.links.heal()
     answers: list[bytes | None] = []
 
@@ -100,7 +100,7 @@ def mend(cluster: NamespaceCluster, node: ClusterNode) -> None:
     assert set(answers) <= {NEW, NO_LEADER}
 
 
-def test_a_follower_that_is_cut_off_never_answers_what_has_been_overwritten(linearizable: NamespaceCluster) -> None:
+def test_partitioned_follower_serves_no_stale_read_in_linearizable_mode(linearizable: NamespaceCluster) -> None:
     leader, follower = all_with_old(linearizable)
     cut_off(linearizable, follower)
     write_new(linearizable, follower)
@@ -110,7 +110,7 @@ def test_a_follower_that_is_cut_off_never_answers_what_has_been_overwritten(line
     mend(linearizable, follower)
 
 
-def test_a_leader_that_is_cut_off_acknowledges_nothing(linearizable: NamespaceCluster) -> None:
+def test_partitioned_leader_acknowledges_no_write_and_serves_no_stale_read(linearizable: NamespaceCluster) -> None:
     leader, follower = all_with_old(linearizable)
     cut_off(linearizable, leader)
     assert ask(leader, b"SET", b"k", b"lost") == LOST
@@ -121,9 +121,9 @@ def test_a_leader_that_is_cut_off_acknowledges_nothing(linearizable: NamespaceCl
     mend(linearizable, leader)
 
 
-def test_a_leader_with_a_lease_answers_alone_until_it_ends(leased: NamespaceCluster) -> None:
+def test_leader_serves_reads_without_followers_until_its_lease_expires(leased: NamespaceCluster) -> None:
     def answers_alone() -> bool:
-        """Tell whether a leader answers while the others are stopped, and see that it does not for long."""
+        """Return whether the leader serves a read while the others are paused, and wait until it stops doing so."""
         leader, _follower = all_with_old(leased)
         others = [node for node in leased.nodes.values() if node is not leader]
         try:
@@ -141,13 +141,13 @@ def test_a_leader_with_a_lease_answers_alone_until_it_ends(leased: NamespaceClus
             for node in others:
                 node.resume()
 
-    # On a busy machine the lease may have ended before it is asked.
+    # On a busy machine, the lease may expire before the read arrives.
     assert any(answers_alone() for _ in range(TRIES))
     leader, _follower = all_with_old(leased)
     assert ask(leader, b"GET", b"k") == OLD
 
 
-def test_a_leader_with_a_lease_that_is_cut_off_never_answers_what_has_been_overwritten(
+def test_partitioned_leader_serves_no_stale_read_in_lease_mode(
     leased: NamespaceCluster,
 ) -> None:
     leader, _follower = all_with_old(leased)
@@ -158,7 +158,7 @@ def test_a_leader_with_a_lease_that_is_cut_off_never_answers_what_has_been_overw
 
 
 @pytest.mark.parametrize("mode", ["linearizable", "leased"])
-def test_a_leader_that_slept_answers_nothing_old_when_it_wakes(request: pytest.FixtureRequest, mode: str) -> None:
+def test_paused_leader_serves_no_stale_read_after_resuming(request: pytest.FixtureRequest, mode: str) -> None:
     cluster: NamespaceCluster = request.getfixturevalue(mode)
     leader, _follower = all_with_old(cluster)
     with leader.connect() as peer:
@@ -166,7 +166,7 @@ def test_a_leader_that_slept_answers_nothing_old_when_it_wakes(request: pytest.F
         assert connection.send([[b"GET", b"k"]]) == [OLD]
         leader.pause()
         try:
-            # The first thing that it finds when it wakes.
+            # This read is the first input that the leader finds when it resumes.
             peer.sendall(encode_command([b"GET", b"k"]))
             write_new(cluster, leader)
         finally:
@@ -174,7 +174,7 @@ def test_a_leader_that_slept_answers_nothing_old_when_it_wakes(request: pytest.F
         assert connection.receive() == NEW
 
 
-def test_a_stale_node_that_is_cut_off_answers_at_once_what_it_has(stale: NamespaceCluster) -> None:
+def test_partitioned_follower_serves_old_value_in_stale_read_mode(stale: NamespaceCluster) -> None:
     _leader, follower = all_with_old(stale)
     cut_off(stale, follower)
     write_new(stale, follower)

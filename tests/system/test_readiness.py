@@ -1,4 +1,4 @@
-"""A real node that comes back far behind: clients are sent to it only once it is near its leader."""
+"""A real node that restarts far behind reports readiness only once it has nearly caught up with its leader."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.harness.process import readyz
 
 
 @pytest.mark.timeout(300)
-def test_a_node_that_was_away_for_long_is_ready_when_it_is_near_its_leader_and_not_before(tmp_path: Path) -> None:
+def test_lagging_node_becomes_ready_only_when_nearly_caught_up(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         away = cluster.followers()[0]
         away.kill()

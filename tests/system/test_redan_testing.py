@@ -40,7 +40,7 @@ def processes_in(folder):
     return found
 
 
-def test_the_examples_of_the_manual_pass_and_leave_nothing_behind(tmp_path, temporary):
+def test_documented_redan_testing_examples_pass_and_leave_no_process_or_file(tmp_path, temporary):
     assert len(FIXTURE_EXAMPLE.splitlines()) <= 15
     (tmp_path / "test_queue.py").write_text(FIXTURE_EXAMPLE)
     for arguments, expected in (
@@ -53,7 +53,7 @@ def test_the_examples_of_the_manual_pass_and_leave_nothing_behind(tmp_path, temp
 
 
 @pytest.mark.parametrize("moment", ["starting", "ready"])
-def test_a_test_run_that_is_killed_leaves_no_process_and_no_file(temporary, moment):
+def test_redan_testing_leaves_no_process_or_file_when_test_run_is_killed(temporary, moment):
     program = "import redan_testing, time; cluster = redan_testing.Cluster(3); print(flush=True); time.sleep(300)"
     deadline = time.monotonic() + 2 * TIMEOUT_S
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, start_new_session=True) as run:
@@ -71,7 +71,7 @@ def test_a_test_run_that_is_killed_leaves_no_process_and_no_file(temporary, mome
     assert list(temporary.iterdir()) == []
 
 
-def test_a_single_node_keeps_its_data_and_address_through_a_restart(temporary):
+def test_redan_testing_node_keeps_data_and_address_across_restart(temporary):
     with Cluster(1, requirepass="secret") as cluster:
         [node] = cluster.nodes
         with redis.Redis(node.host, node.port, password="secret") as client:
@@ -85,13 +85,13 @@ def test_a_single_node_keeps_its_data_and_address_through_a_restart(temporary):
         cluster.leader()
 
 
-def test_a_wrong_setting_is_named(temporary):
+def test_redan_testing_cluster_error_names_invalid_setting(temporary):
     with pytest.raises(ClusterError, match="maxmemory"):
         Cluster(1, maxmemory="plenty")
     assert (processes_in(temporary), list(temporary.iterdir())) == ([], [])
 
 
-def test_a_cluster_and_sync_ignore_the_packages_of_the_project_and_do_not_fork(tmp_path, monkeypatch):
+def test_redan_testing_and_sync_command_neither_fork_nor_import_from_user_project(tmp_path, monkeypatch):
     for name in ("kvservice", "persistence", "replication", "redan_testing"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text("raise SystemExit('imported from the project')")

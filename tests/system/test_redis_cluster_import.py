@@ -128,7 +128,7 @@ def saved(folder: Path, nodes: list[Server], name: str = "dump.rdb") -> list[Pat
 
 @pytest.mark.tools
 @each_server
-def test_a_redis_cluster_goes_into_fewer_shards_or_one_cluster_and_back(
+def test_redis_cluster_files_import_into_shards_or_single_node_and_export_back(
     node: Node, tmp_path: Path, server: oracle.Server
 ) -> None:
     with redis_cluster(tmp_path, server) as nodes, NodeProcess(tmp_path) as process, closing(Node(process)) as alone:
@@ -163,7 +163,7 @@ def test_a_redis_cluster_goes_into_fewer_shards_or_one_cluster_and_back(
 
 @pytest.mark.tools
 @each_server
-def test_files_that_share_a_slot_are_refused_before_anything_changes(
+def test_import_rejects_files_with_overlapping_slots_before_changing_data(
     node: Node, tmp_path: Path, server: oracle.Server
 ) -> None:
     def refused(*paths: Path) -> str:
@@ -212,7 +212,7 @@ def test_files_that_share_a_slot_are_refused_before_anything_changes(
             assert "run SAVE on each primary" in refused(*folders)
 
 
-def test_an_import_warns_if_the_file_of_a_primary_is_left_out(node: Node, tmp_path: Path) -> None:
+def test_import_warns_when_file_of_one_redis_cluster_primary_is_missing(node: Node, tmp_path: Path) -> None:
     paths = []
     for first, last in RANGES:
         with redis_server(folder := tmp_path / str(first)) as primary:
@@ -227,7 +227,9 @@ def test_an_import_warns_if_the_file_of_a_primary_is_left_out(node: Node, tmp_pa
     assert first <= RANGES[1][0] < RANGES[1][1] <= last
 
 
-def test_commands_go_to_their_shards_unless_one_spans_slots(node: Node, shards: ShardProcesses, tmp_path: Path) -> None:
+def test_aof_import_routes_commands_to_shards_and_rejects_cross_slot_commands(
+    node: Node, shards: ShardProcesses, tmp_path: Path
+) -> None:
     keys, file = [shards.key_on(0), shards.key_on(1)], tmp_path / "a.aof"
     each = "SET {0} 1 PXAT 5; INCR {0}; PEXPIREAT {0} 4000000000000; SET {{{0}}}gone 1 PXAT 5"
     file.write_bytes(logged(";".join(map(each.format, keys))))
@@ -240,7 +242,7 @@ def test_commands_go_to_their_shards_unless_one_spans_slots(node: Node, shards: 
         assert (ended.code, "is not within one slot" in ended.said, node("DBSIZE")) == (1, True, 2), ended
 
 
-def test_deadlines_are_released_on_all_shards(node: Node, shards: ShardProcesses) -> None:
+def test_import_release_deadlines_restores_key_expiry_on_all_shards(node: Node, shards: ShardProcesses) -> None:
     keys = [shards.key_on(number, "held") for number in (0, 1)]
     for process, key in zip(shards.nodes(), keys, strict=True):
         record = b"\xfc%b\0%c%b\x01v" % ((4_000_000_000_000).to_bytes(8, "little"), len(key), key.encode())
@@ -250,7 +252,7 @@ def test_deadlines_are_released_on_all_shards(node: Node, shards: ShardProcesses
     assert [node("PEXPIRETIME", key) for key in keys] == [4_000_000_000_000] * 2
 
 
-def test_a_server_is_followed_into_one_prepared_shard_but_not_into_two(node: Node, tmp_path: Path) -> None:
+def test_live_import_works_into_one_shard_but_is_rejected_with_two(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path / "source") as source, ShardProcesses(tmp_path) as cluster:
         ended = node.redan("import", source.url, "--flush")
         assert (ended.code, "only into one shard" in ended.said) == (1, True), ended
@@ -280,7 +282,7 @@ def test_a_server_is_followed_into_one_prepared_shard_but_not_into_two(node: Nod
 
 
 @pytest.mark.nightly
-def test_slots_do_not_move_while_an_import_follows_into_a_cluster_that_was_unprepared(tmp_path: Path) -> None:
+def test_live_import_started_before_shard_prepare_blocks_rebalance(tmp_path: Path) -> None:
     with (
         redis_server(tmp_path / "source") as source,
         ShardProcesses(tmp_path) as cluster,
@@ -298,7 +300,7 @@ def test_slots_do_not_move_while_an_import_follows_into_a_cluster_that_was_unpre
 
 
 @pytest.mark.nightly
-def test_commands_that_are_replayed_into_a_shard_run_once_through_a_failover(tmp_path: Path) -> None:
+def test_live_import_into_shard_applies_each_command_once_across_failover(tmp_path: Path) -> None:
     writes = "INCR rounds;RPUSH list{k} {n};SET text{k} {n} EX 9000;MULTI;INCR one;INCR other;EXEC"
     with (
         redis_server(tmp_path / "source") as source,

@@ -19,7 +19,7 @@ from tests.kvservice.http.api.calling import url_of
 KEYS = [f"key{number}" for number in range(40)]
 
 
-def test_clients_from_before_the_shards_see_no_error_and_lose_no_write(tmp_path):
+def test_connected_clients_see_no_error_and_lose_no_write_when_cluster_is_sharded(tmp_path):
     with ShardProcesses(tmp_path, shards=1, nodes=1, options=("--leader-wait-ms", "20000")) as cluster:
         node = cluster[0].leader()
         counter, is_over, rounds, popped = node.client(), threading.Event(), [], []
@@ -81,7 +81,7 @@ def test_clients_from_before_the_shards_see_no_error_and_lose_no_write(tmp_path)
             assert waiting.result().acquired
 
 
-def test_shards_of_three_nodes_relay_through_followers_and_failures(tmp_path):
+def test_commands_are_relayed_between_shards_through_followers_and_node_failures(tmp_path):
     """One test, because starting six nodes is most of its time."""
     options = ("--leader-wait-ms", "60000", "--outcome-timeout-ms", "60000")
     with ShardProcesses(tmp_path, shards=1, nodes=3, options=options) as cluster:
@@ -187,7 +187,7 @@ def check_the_death_of_a_relaying_node(cluster: ShardProcesses) -> None:
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-def test_a_job_that_was_offered_to_another_shard_is_not_lost_when_its_owner_ends(tmp_path, end):
+def test_element_popped_for_client_of_another_shard_survives_restart_of_owning_shard(tmp_path, end):
     with ShardProcesses(tmp_path, shards=2) as cluster:
         (home, owner), key = cluster.nodes(), cluster.key_on(1).encode()
         with home.connect() as worker, cluster_port_client(owner) as producer:

@@ -22,7 +22,7 @@ def read_until_closed(connection) -> bytes:
     return received
 
 
-def test_a_removed_node_closes_old_connections_at_once_and_new_ones_after_a_refusal(tmp_path: Path) -> None:
+def test_removed_node_closes_existing_connections_and_rejects_new_ones(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 2) as cluster:
         (removed,) = cluster.followers()
         with (

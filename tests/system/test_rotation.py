@@ -79,7 +79,7 @@ def until_alarms(cluster, title, count):
     cluster.until(are_raised if count else lambda: title not in get(cluster["n3"], "/v1/cluster", NEW).text, title)
 
 
-def test_the_password_the_secret_and_the_authority_are_changed_under_writes(tmp_path, monkeypatch):
+def test_password_cluster_secret_and_ca_rotate_without_losing_writes(tmp_path, monkeypatch):
     password = OLD
 
     def client(node):
@@ -111,7 +111,7 @@ def test_the_password_the_secret_and_the_authority_are_changed_under_writes(tmp_
         assert [missing(node, written) for node in cluster.running()] == [[], [], []]
 
 
-def test_the_secret_and_tls_are_turned_on_and_off_under_writes(tmp_path):
+def test_cluster_secret_and_peer_tls_are_enabled_and_disabled_without_losing_writes(tmp_path):
     required = {"cluster_secret": NEW_SECRET, **tls_of(tmp_path, "node")}
     optional = required | {"cluster_secret_optional": "yes", "peer_tls_optional": "yes"}
     with cluster_with(tmp_path, {}) as cluster, Writer(cluster, pause_s=0.02) as writer:
@@ -129,7 +129,7 @@ def test_the_secret_and_tls_are_turned_on_and_off_under_writes(tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("has_secret", [False, True])
-def test_the_upgrade_from_a_release_can_be_the_first_step(tmp_path, has_secret):
+def test_node_in_first_step_of_credential_rotation_works_with_old_release(tmp_path, has_secret):
     old = {"cluster_secret": OLD_SECRET} if has_secret else {}
     first_step = {"cluster_secret_alternate": NEW_SECRET} if has_secret else {"cluster_secret_optional": "yes"}
     # Of two nodes, both are needed for a write.

@@ -41,7 +41,7 @@ def damage_entry(directory: Path, key: bytes) -> None:
         file.write(b"?")
 
 
-def test_recover_uses_the_snapshot_and_the_log_that_a_start_has_moved_aside(tmp_path):
+def test_redan_recover_uses_snapshot_and_wal_that_startup_moved_aside(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         survivor = cluster["n3"]
         fill(survivor)
@@ -63,7 +63,7 @@ def test_recover_uses_the_snapshot_and_the_log_that_a_start_has_moved_aside(tmp_
         assert keys_of(cluster.joining("n4").start()) == set(KEYS)
 
 
-def test_a_node_whose_meta_was_damaged_founds_no_empty_cluster_and_can_be_restored(tmp_path):
+def test_node_with_corrupt_meta_file_starts_no_empty_cluster_and_can_be_restored(tmp_path):
     with ClusterProcesses(tmp_path, 2) as cluster:
         survivor, lost = cluster.nodes.values()
         fill(survivor)
@@ -87,7 +87,7 @@ def test_a_node_whose_meta_was_damaged_founds_no_empty_cluster_and_can_be_restor
         assert keys_of(node) == set(KEYS)
 
 
-def test_restore_and_recover_say_which_writes_damage_has_cost(tmp_path):
+def test_restore_and_recover_report_entries_lost_to_wal_corruption(tmp_path):
     with NodeProcess(tmp_path) as node:
         fill(node)
         node.kill()
@@ -144,7 +144,7 @@ def client_of(node: NodeProcess, user: str | None, password: str | None) -> redi
 
 
 @pytest.mark.parametrize(("shards", "members"), [(1, 1), (1, 3), pytest.param(2, 1, marks=pytest.mark.nightly)])
-def test_a_forgotten_password_is_reset_and_all_other_users_stay(tmp_path, shards, members):
+def test_forgotten_admin_password_can_be_reset_without_changing_other_users(tmp_path, shards, members):
     with ShardProcesses(tmp_path, shards, members) as cluster:
         chosen = (cluster[0].followers() or cluster.nodes())[-1]
         with chosen.client() as client:

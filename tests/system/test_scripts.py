@@ -1,4 +1,4 @@
-"""Scripts on real nodes: whatever one does costs that script, and what it wrote outlives every node."""
+"""Scripts on real nodes: a misbehaving script harms only itself, and a script's writes survive node failures."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
 
 
 class Call(threading.Thread):
-    """A command that takes long, on a connection of its own."""
+    """Runs a long command in a thread, on its own connection."""
 
     def __init__(self, node: ClusterNode, *command: str) -> None:
         super().__init__(daemon=True)
@@ -47,7 +47,7 @@ class Call(threading.Thread):
 
 
 def until_busy(node: ClusterNode) -> None:
-    """Wait until others are told that a script runs."""
+    """Wait until other clients get a BUSY error because a script is running."""
     deadline = time.monotonic() + TIMEOUT_S
     with node.client() as client:
         while time.monotonic() < deadline:
@@ -60,7 +60,7 @@ def until_busy(node: ClusterNode) -> None:
     pytest.fail("nobody is told that the server is busy")
 
 
-def test_an_endless_script_is_killed_through_any_node_and_leaves_nothing(cluster: ClusterProcesses) -> None:
+def test_script_kill_through_follower_stops_endless_script_and_discards_its_writes(cluster: ClusterProcesses) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     client: Any = follower.client()
     assert client.eval(COUNT, 1, "n") == 2
@@ -75,7 +75,7 @@ def test_an_endless_script_is_killed_through_any_node_and_leaves_nothing(cluster
         client.execute_command("SCRIPT", "KILL")
 
 
-def test_scripts_functions_and_what_they_wrote_outlive_the_leader_and_a_restart(cluster: ClusterProcesses) -> None:
+def test_scripts_functions_and_their_writes_survive_failover_and_restart(cluster: ClusterProcesses) -> None:
     client: Any = cluster.followers()[0].client()
     digest = client.script_load(COUNT)
     assert client.evalsha(digest, 1, "n") == 2
@@ -100,7 +100,7 @@ RUNAWAYS = {
 
 
 @pytest.mark.parametrize("compiled", ["yes", "no"])
-def test_a_runaway_script_changes_nothing_and_its_node_stays_the_leader(
+def test_runaway_script_is_aborted_without_writes_or_leader_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: str
 ) -> None:
     monkeypatch.setenv("REDAN_COMPILED", compiled)
@@ -119,7 +119,7 @@ def test_a_runaway_script_changes_nothing_and_its_node_stays_the_leader(
         assert Path(f"/proc/{leader.pid}/task/{leader.pid}/children").read_text() == ""
 
 
-def test_a_node_stops_while_a_script_runs_without_end(tmp_path: Path) -> None:
+def test_node_shuts_down_cleanly_while_endless_script_runs(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--busy-reply-threshold", str(BUSY_AFTER_MS)) as node:
         endless = Call(node, "EVAL", ENDLESS, "1", "n")
         until_busy(node)
@@ -128,7 +128,7 @@ def test_a_node_stops_while_a_script_runs_without_end(tmp_path: Path) -> None:
         assert node.start().client().get("n") is None
 
 
-def test_a_client_of_any_node_hears_of_a_key_that_its_script_has_read(cluster: ClusterProcesses) -> None:
+def test_client_tracking_invalidates_key_read_by_script_on_any_node(cluster: ClusterProcesses) -> None:
     for number, node in enumerate(cluster.running()):
         with node.connect() as peer, peer.makefile("rb") as replies, cluster.leader().client() as writer:
             peer.sendall(b"HELLO 3\r\nCLIENT TRACKING ON\r\n")
@@ -143,7 +143,7 @@ def test_a_client_of_any_node_hears_of_a_key_that_its_script_has_read(cluster: C
             assert replies.read(len(push)) == push
 
 
-def test_no_depth_of_a_reply_ends_a_node_when_a_follower_forwards_the_script(tmp_path: Path) -> None:
+def test_deeply_nested_script_reply_through_follower_crashes_no_node(tmp_path: Path) -> None:
     nested = "local reply = 1 for _ = 1, ARGV[1] do reply = {map = {a = reply}} end return reply"
     with ClusterProcesses(tmp_path, 3) as cluster, cluster.followers()[0].connect() as socket:
         connection = Connection(socket)

@@ -18,7 +18,7 @@ def evaluate_others(node: ClusterNode, start: int, count: int) -> None:
 
 
 @pytest.mark.slow
-def test_a_script_that_only_reads_stays_in_use_through_a_restart_and_a_failover(tmp_path: Path) -> None:
+def test_recently_used_read_only_script_stays_cached_across_restart_and_failover(tmp_path: Path) -> None:
     used, unused = "return redis.call('GET', 'k')", "return 'unused'"
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         leader, followers = cluster.leader(), cluster.followers()

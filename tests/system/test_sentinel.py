@@ -31,7 +31,7 @@ def raw(port, protocol=3):
     return client
 
 
-def test_every_member_is_a_standalone_server_and_tells_its_subscribers_of_the_next_leader(cluster):
+def test_every_node_acts_as_standalone_sentinel_and_publishes_switch_master(cluster):
     old, living = cluster.leader(), cluster.followers()
     for node in cluster.running():
         client = node.client()
@@ -87,7 +87,7 @@ def real_sentinel(tmp_path):
         process.wait()
 
 
-def test_replies_have_the_fields_of_a_real_sentinel(real_sentinel, cluster):
+def test_sentinel_replies_have_same_fields_as_real_redis_sentinel(real_sentinel, cluster):
     theirs, ours = raw(real_sentinel), raw(port_of(cluster.followers()[0]))
 
     def fields(client):

@@ -76,7 +76,7 @@ def is_unanswered(peer: socket.socket) -> bool:
         peer.settimeout(TIMEOUT_S)
 
 
-def test_a_client_finds_itself_in_the_list(client: redis.Redis) -> None:
+def test_client_list_and_client_info_describe_calling_connection(client: redis.Redis) -> None:
     own = client.client_id()
     [described] = [line for line in client.client_list() if line["id"] == str(own)]
     assert described["name"] == "tester"
@@ -85,7 +85,7 @@ def test_a_client_finds_itself_in_the_list(client: redis.Redis) -> None:
     assert client.client_info()["id"] == own
 
 
-def test_info_parses_and_counts_what_was_sent(client: redis.Redis) -> None:
+def test_info_is_parsed_by_redis_py_and_counts_executed_commands(client: redis.Redis) -> None:
     client.config_resetstat()
     for number in range(5):
         client.set("counted", number)
@@ -100,14 +100,14 @@ def test_info_parses_and_counts_what_was_sent(client: redis.Redis) -> None:
     assert told["total_net_input_bytes"] > 0
 
 
-def test_commands_are_described_as_a_client_parses_them(client: redis.Redis) -> None:
+def test_command_and_command_getkeys_replies_are_parsed_by_redis_py(client: redis.Redis) -> None:
     described = client.command()
     assert len(described) == client.command_count()
     assert described["mset"]["step_count"] == 2
     assert client.command_getkeys("mset", "a", "1", "b", "2") == ["a", "b"]
 
 
-def test_settings_change_at_run_time(client: redis.Redis) -> None:
+def test_config_set_of_slowlog_threshold_takes_effect_at_run_time(client: redis.Redis) -> None:
     client.config_set("slowlog-log-slower-than", 0)
     client.slowlog_reset()
     client.set("slow", "x" * 200)
@@ -118,7 +118,7 @@ def test_settings_change_at_run_time(client: redis.Redis) -> None:
     ]
 
 
-def test_replies_keep_their_order_whatever_plane_a_command_is_of(node: NodeProcess) -> None:
+def test_pipeline_of_data_and_server_commands_is_answered_in_order(node: NodeProcess) -> None:
     pipeline = (
         b"SET a 1\r\nCLIENT SETNAME x\r\nINCR a\r\nCONFIG GET hz\r\nGET a\r\nSELECT 7\r\nGET a\r\nSET a 9\r\nDBSIZE\r\n"
     )
@@ -126,14 +126,14 @@ def test_replies_keep_their_order_whatever_plane_a_command_is_of(node: NodeProce
     assert said(node, pipeline) == expected
 
 
-def test_hello_switches_the_protocol_between_two_replies(node: NodeProcess) -> None:
+def test_hello_switches_resp_version_in_middle_of_pipeline(node: NodeProcess) -> None:
     answered = said(node, b"GET missing\r\nHELLO 3\r\nGET missing\r\nHELLO 2\r\nGET missing\r\n")
     assert answered.startswith(b"$-1\r\n%7\r\n")
     assert b"\r\n_\r\n*14\r\n" in answered
     assert answered.endswith(b"$-1\r\n+OK\r\n")
 
 
-def test_client_reply_leaves_out_what_it_says(node: NodeProcess) -> None:
+def test_client_reply_off_and_skip_suppress_replies(node: NodeProcess) -> None:
     conversation = (
         b"CLIENT REPLY OFF\r\nSET r 1\r\nGET r\r\nCLIENT REPLY ON\r\nECHO on\r\n"
         b"CLIENT REPLY SKIP\r\nECHO skipped\r\nECHO seen\r\nCLIENT REPLY SKIP\r\nSET r 2\r\nGET r\r\n"
@@ -141,7 +141,7 @@ def test_client_reply_leaves_out_what_it_says(node: NodeProcess) -> None:
     assert said(node, conversation) == b"+OK\r\n$2\r\non\r\n$4\r\nseen\r\n$1\r\n2\r\n+OK\r\n"
 
 
-def test_a_paused_write_waits_and_a_read_does_not(node: NodeProcess) -> None:
+def test_client_pause_write_blocks_writes_but_not_reads(node: NodeProcess) -> None:
     with node.client() as control, node.connect() as peer:
         control.set("paused", "before")
         control.client_pause(3_600_000, all=False)
@@ -158,14 +158,14 @@ def test_a_paused_write_waits_and_a_read_does_not(node: NodeProcess) -> None:
         assert read_all(peer) == b"+OK\r\n$5\r\nafter\r\n+OK\r\n"
 
 
-def test_a_pause_ends_by_itself(node: NodeProcess) -> None:
+def test_client_pause_ends_after_its_timeout(node: NodeProcess) -> None:
     with node.client() as control, node.connect() as peer:
         control.client_pause(50)
         peer.sendall(b"SET held 1\r\nQUIT\r\n")
         assert read_all(peer) == b"+OK\r\n+OK\r\n"
 
 
-def test_unpause_lets_held_commands_go_at_once(node: NodeProcess) -> None:
+def test_client_unpause_releases_paused_commands(node: NodeProcess) -> None:
     with node.client() as control, node.connect() as peer:
         control.client_pause(60_000)
         peer.sendall(b"SET held 1\r\nQUIT\r\n")
@@ -173,7 +173,7 @@ def test_unpause_lets_held_commands_go_at_once(node: NodeProcess) -> None:
         assert read_all(peer) == b"+OK\r\n+OK\r\n"
 
 
-def test_a_sleeping_node_still_answers_probes(node: NodeProcess) -> None:
+def test_liveness_probe_is_answered_during_debug_sleep(node: NodeProcess) -> None:
     host, port = node.addresses["admin"]
     with node.client() as control, node.connect() as peer, node.connect() as other:
         peer.sendall(b"DEBUG SLEEP 3600\r\nPING\r\n")
@@ -189,11 +189,11 @@ def test_a_sleeping_node_still_answers_probes(node: NodeProcess) -> None:
             control.client_unpause()
 
 
-def test_a_sleep_ends_by_itself(node: NodeProcess) -> None:
+def test_debug_sleep_returns_after_its_duration(node: NodeProcess) -> None:
     assert said(node, b"DEBUG SLEEP 0.05\r\nPING\r\n") == b"+OK\r\n+PONG\r\n+OK\r\n"
 
 
-def test_a_connection_has_the_number_of_its_socket(node: NodeProcess) -> None:
+def test_client_list_fd_field_is_real_socket_descriptor(node: NodeProcess) -> None:
     with node.client() as control, node.connect() as peer:
         peer.sendall(b"PING\r\n")
         assert peer.recv(READ_BYTES) == b"+PONG\r\n"
@@ -202,7 +202,7 @@ def test_a_connection_has_the_number_of_its_socket(node: NodeProcess) -> None:
         assert os.readlink(f"/proc/{node.pid}/fd/{line['fd']}").startswith("socket:")
 
 
-def test_kill_closes_the_connection_that_is_named(node: NodeProcess) -> None:
+def test_client_kill_by_id_closes_that_connection(node: NodeProcess) -> None:
     with node.client() as control, node.connect() as peer:
         peer.sendall(b"CLIENT ID\r\n")
         its_id = int(peer.recv(READ_BYTES)[1:-2])
@@ -211,14 +211,14 @@ def test_kill_closes_the_connection_that_is_named(node: NodeProcess) -> None:
         assert str(its_id) not in [line["id"] for line in control.client_list()]
 
 
-def test_killing_oneself_answers_first(node: NodeProcess) -> None:
+def test_client_kill_of_own_connection_replies_before_closing(node: NodeProcess) -> None:
     with node.connect() as peer:
         own = "{}:{}".format(*peer.getsockname())
         peer.sendall(f"CLIENT KILL {own}\r\nPING\r\n".encode())
         assert read_all(peer) == b"+OK\r\n"
 
 
-def test_save_makes_a_snapshot_and_lastsave_moves(node: NodeProcess) -> None:
+def test_save_takes_snapshot_and_updates_lastsave(node: NodeProcess) -> None:
     with node.client() as client:
         before_s = int(time.time())
         client.set("saved", "yes")
@@ -230,7 +230,7 @@ def test_save_makes_a_snapshot_and_lastsave_moves(node: NodeProcess) -> None:
         assert before_s <= client.lastsave().timestamp() <= time.time()
 
 
-def test_a_password_set_at_run_time_holds_for_new_connections(node: NodeProcess) -> None:
+def test_config_set_requirepass_applies_to_new_connections(node: NodeProcess) -> None:
     with node.client() as control:
         control.config_set("requirepass", "secret")
         try:
@@ -245,7 +245,7 @@ def test_a_password_set_at_run_time_holds_for_new_connections(node: NodeProcess)
             control.config_set("requirepass", "")
 
 
-def test_shutdown_ends_the_process_cleanly_and_keeps_the_data(tmp_path: Path) -> None:
+def test_shutdown_nosave_exits_cleanly_and_keeps_data(tmp_path: Path) -> None:
     process = NodeProcess(tmp_path)
     with process as running, running.connect() as peer:
         peer.sendall(b"SET kept 1\r\nSHUTDOWN NOSAVE\r\n")
@@ -266,7 +266,7 @@ def test_shutdown_ends_the_process_cleanly_and_keeps_the_data(tmp_path: Path) ->
         (["MEMORY", "DOCTOR"], "keyspace"),
     ],
 )
-def test_redis_cli_understands_the_answers(node: NodeProcess, options: list[str], shown: str) -> None:
+def test_redis_cli_bigkeys_memkeys_resp3_and_json_modes_work(node: NodeProcess, options: list[str], shown: str) -> None:
     with node.client() as client:
         client.set("big", "x" * 1000)
     command = ["redis-cli", "-p", str(node.addresses["resp"][1]), *options]
@@ -274,7 +274,7 @@ def test_redis_cli_understands_the_answers(node: NodeProcess, options: list[str]
     assert shown in ran.stdout
 
 
-def test_a_connection_that_is_reset_before_it_is_accepted_is_no_defect(tmp_path: Path) -> None:
+def test_connection_reset_before_accept_logs_no_error(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         node.pause()
         try:

@@ -53,7 +53,7 @@ def restored_keys(target: Any, folder: Path, *options: object) -> list[bytes]:
 
 
 @pytest.mark.parametrize("dead", [pytest.param(0, marks=pytest.mark.nightly), 1])
-def test_a_backup_without_one_shard_copies_the_other_and_counts_nowhere_as_finished(
+def test_backup_with_one_shard_down_copies_other_shard_and_is_marked_unfinished(
     cluster: ShardProcesses, tmp_path: Path, dead: int
 ) -> None:
     target, nodes = tmp_path / "target", cluster.nodes()
@@ -78,7 +78,7 @@ def test_a_backup_without_one_shard_copies_the_other_and_counts_nowhere_as_finis
     assert restored_keys(target, tmp_path / "new") == sorted(KEYS)
 
 
-def test_a_backup_that_ended_before_it_had_seen_a_new_shard_does_not_restore_half_the_keys(tmp_path: Path) -> None:
+def test_backup_interrupted_before_copying_new_shard_still_restores_all_keys(tmp_path: Path) -> None:
     target = tmp_path / "target"
     with ShardProcesses(tmp_path / "old") as cluster:
         [home] = cluster.nodes()
@@ -97,7 +97,9 @@ def test_a_backup_that_ended_before_it_had_seen_a_new_shard_does_not_restore_hal
 
 
 @pytest.mark.nightly
-def test_each_shard_that_has_had_a_number_is_restored_for_its_own_time(cluster: ShardProcesses, tmp_path: Path) -> None:
+def test_point_in_time_restore_picks_right_shard_when_shard_number_was_reused(
+    cluster: ShardProcesses, tmp_path: Path
+) -> None:
     target, home = tmp_path / "target", cluster.nodes()[0]
     back_up(target, home)
     early = listed(target)["restorable_on_all_shards"]
@@ -116,7 +118,7 @@ def test_each_shard_that_has_had_a_number_is_restored_for_its_own_time(cluster: 
 
 @pytest.mark.nightly
 @pytest.mark.usefixtures("s3")
-def test_shards_of_three_nodes_are_followed_by_tls_into_a_bucket_through_failovers(tmp_path: Path) -> None:
+def test_continuous_backup_of_shards_to_s3_over_tls_survives_failovers(tmp_path: Path) -> None:
     target, output = "s3://backups/shards", tmp_path / "output"
     cert, key, ca = map(str, certificate(tmp_path, "node", authority(tmp_path, "ca"))[:3])
     tls = ("--grpc-tls-addr", "127.0.0.1:0", "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
@@ -148,7 +150,7 @@ def test_shards_of_three_nodes_are_followed_by_tls_into_a_bucket_through_failove
     assert restored_keys(target, tmp_path / "new") == keys
 
 
-def test_a_hold_is_renewed_and_an_import_or_export_fails_if_slots_move_after_it_has_lapsed(
+def test_import_renews_slot_move_lock_and_import_or_export_fails_if_slots_move(
     cluster: ShardProcesses, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home, file = cluster.nodes()[0], tmp_path / "dump.rdb"
@@ -197,7 +199,7 @@ def test_a_hold_is_renewed_and_an_import_or_export_fails_if_slots_move_after_it_
 
 
 @pytest.mark.parametrize("lost", [pytest.param(0, marks=pytest.mark.nightly), 1])
-def test_a_lost_shard_that_comes_back_after_an_adoption_takes_no_write(
+def test_lost_shard_rejects_writes_when_it_returns_after_being_replaced(
     cluster: ShardProcesses, tmp_path: Path, lost: int
 ) -> None:
     nodes, key = cluster.nodes(), cluster.key_on(lost, "new")

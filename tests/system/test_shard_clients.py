@@ -1,4 +1,4 @@
-"""Cluster libraries, plain clients and gRPC keep counting while a released node goes to 3 shards, then 2.
+"""Cluster libraries, plain clients and gRPC keep working while a node from a release grows to 3 shards, then to 2.
 
 The programs are those of tests/system/connect. Every client increments keys of its own and knows what each reply must
 be, so an error, a lost write and a repeated one all show.
@@ -32,7 +32,7 @@ CLIENTS = [f"{library}/shards" for library in LIBRARIES]
 PIPELINES = [f"{library}/pipelines" for library in LIBRARIES if library != "Jedis"]
 """The pipelines of Jedis do not follow MOVED."""
 KEYS = 24
-"""Of each client; enough for some to be in every range that moves."""
+"""The number of keys per client. It is enough for every range of slots that moves to contain some."""
 PAUSE_S = 0.02
 
 
@@ -113,7 +113,7 @@ def contents(node, only=None):
     reason="make client-tools installs the clients",
 )
 def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
-    # On a busy machine a parcel can take longer than the usual 2 s, after which its slots answer TRYAGAIN.
+    # On a busy machine, moving a batch of slots can take longer than the usual 2 s, after which they answer TRYAGAIN.
     cluster = ShardProcesses(tmp_path, options=("--leader-wait-ms", "20000", "--cluster-enabled", "yes"))
     folder = cluster.folder_of(0) / "n1"
     folder.mkdir(parents=True)
@@ -139,7 +139,7 @@ def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
                 cluster[0].until(lambda: counter.failure or counter.done >= goal, counter.name)  # noqa: B023
             assert [counter.failure for counter in counters if counter.failure] == []
 
-        # The map of these clients names the plain port, so they are relayed until they load it again.
+        # The slot map of these clients names the plain port, so their commands are relayed until they reload it.
         timeouts = {"socket_timeout": 60}
         sentinel = redis.Sentinel([node.addresses["resp"]], sentinel_kwargs=timeouts, **timeouts)
         count_on(
@@ -167,7 +167,7 @@ def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
 @pytest.mark.skipif(
     not (which("node") and (PACKAGES / "node_modules").exists()), reason="make user-tools installs BullMQ"
 )
-def test_bullmq_does_every_job_once_while_its_queue_moves(tmp_path):
+def test_bullmq_runs_every_job_once_while_its_queue_moves_between_shards(tmp_path):
     kinds = "plain", "cluster"
     slots = [str(slot_of(kind.encode())) for kind in kinds]
     with ShardProcesses(tmp_path, shards=2, options=("--leader-wait-ms", "20000")) as cluster, ExitStack() as stack:

@@ -92,7 +92,7 @@ def times_of(target: Path, shard: int, command: str) -> list[str]:
     return re.findall(rf'commands (\S+Z)\n(?:    .*\n)*?.*"{command}"', log)
 
 
-def test_a_restore_to_any_moment_of_a_rebalance_has_each_key_once(tmp_path: Path) -> None:
+def test_point_in_time_restore_during_rebalance_has_each_key_once(tmp_path: Path) -> None:
     target, output = tmp_path / "target", tmp_path / "output"
     with ShardProcesses(tmp_path / "old") as cluster:
         [home] = cluster.nodes()
@@ -139,7 +139,7 @@ def cluster(tmp_path: Path) -> Iterator[ShardProcesses]:
         yield processes
 
 
-def test_shards_that_are_restored_one_by_one_know_each_other_and_not_the_original(
+def test_shards_restored_one_by_one_form_cluster_separate_from_original(
     cluster: ShardProcesses, tmp_path: Path
 ) -> None:
     target, (home, other) = tmp_path / "target", cluster.nodes()
@@ -167,7 +167,7 @@ def test_shards_that_are_restored_one_by_one_know_each_other_and_not_the_origina
 
 
 @pytest.mark.parametrize("lost", [pytest.param(0, marks=pytest.mark.nightly), 1])
-def test_a_shard_that_is_restored_alone_serves_only_if_its_epochs_agree(
+def test_restored_shard_is_adopted_only_if_its_slot_ownership_is_current(
     cluster: ShardProcesses, tmp_path: Path, lost: int
 ) -> None:
     nodes, key = cluster.nodes(), cluster.key_on(lost)
@@ -203,7 +203,7 @@ def test_a_shard_that_is_restored_alone_serves_only_if_its_epochs_agree(
 
 
 @pytest.mark.nightly
-def test_a_recovered_shard_serves_once_it_is_adopted(cluster: ShardProcesses) -> None:
+def test_shard_after_redan_recover_serves_only_once_adopted(cluster: ShardProcesses) -> None:
     (home, other), key = cluster.nodes(), cluster.key_on(1)
     other.kill()
     redan("recover", other.data_dir, "--name", other.name, "--yes")
@@ -214,7 +214,7 @@ def test_a_recovered_shard_serves_once_it_is_adopted(cluster: ShardProcesses) ->
     assert sorted(keys_of(home)) == sorted(KEYS)
 
 
-def test_a_shard_that_starts_alone_serves_on_an_operators_word_or_with_another_shard(cluster: ShardProcesses) -> None:
+def test_shard_restarted_alone_serves_only_after_ctl_serve_or_contact_with_another(cluster: ShardProcesses) -> None:
     (home, other), key = cluster.nodes(), cluster.key_on(1)
     for way in ("operator", "another shard"):
         home.kill()
@@ -237,7 +237,7 @@ def answer_of(node: NodeProcess, key: str) -> object:
         return error
 
 
-def test_the_files_of_several_primaries_are_split_by_owner_and_exported_as_one(
+def test_rdb_files_of_several_primaries_are_split_across_shards_and_exported_as_one(
     cluster: ShardProcesses, tmp_path: Path
 ) -> None:
     files = [tmp_path / name / "dump.rdb" for name in ("first", "second")]
@@ -270,7 +270,7 @@ def test_the_files_of_several_primaries_are_split_by_owner_and_exported_as_one(
             assert node.redan("import", loaded.url, "--verify")[:2] == (0, "")
 
 
-def test_a_hold_keeps_the_plan_and_a_shard_refuses_foreign_keys(cluster: ShardProcesses) -> None:
+def test_import_lock_blocks_slot_moves_and_shard_rejects_keys_it_does_not_own(cluster: ShardProcesses) -> None:
     home = cluster.nodes()[0]
     version = int(json.loads(ctl(home, "list", "-o", "json"))["goal_version"])
     with Target([endpoint_of(home)]) as target:

@@ -63,7 +63,7 @@ def move(cluster, tag, target):
         ("EVAL return(redis.call('DBSIZE')) 1 {b}1", "by itself"),
     ],
 )
-def test_every_api_gives_the_same_refusal(cluster, client, plain, line, advice):
+def test_redis_grpc_and_http_apis_reject_cross_shard_commands_with_same_advice(cluster, client, plain, line, advice):
     words = line.split()
     with pytest.raises(redis.ResponseError, match=advice):
         plain.execute_command(*words)
@@ -101,7 +101,7 @@ def test_pipelined_scripts_of_many_clients_run_once_and_in_order_while_their_slo
         result.result()
 
 
-def test_transactions_need_one_slot_and_pipelines_do_not(client, plain):
+def test_sharded_transactions_need_one_slot_but_pipelines_do_not(client, plain):
     assert plain.pipeline().incr("{b}t1").incr("{b}t2").execute() == [1, 1]
     with pytest.raises(redis.ResponseError, match="same slot"):
         plain.pipeline().incr("{b}t1").incr("{a}t1").execute()
@@ -112,7 +112,7 @@ def test_transactions_need_one_slot_and_pipelines_do_not(client, plain):
     assert client.pipeline().increment("{b}t1").increment("{a}t1").execute() == [2, 1]
 
 
-def test_a_lease_holds_only_keys_of_home(client):
+def test_sharded_lease_accepts_only_keys_with_home_hash_tag(client):
     with client.lease(300) as lease:
         client.set("{home}leased", "v", lease_id=lease.id)
         with pytest.raises(RequestError, match=r"hash tag \{home}"):
@@ -122,7 +122,7 @@ def test_a_lease_holds_only_keys_of_home(client):
     assert client.get("{home}leased") is None
 
 
-def test_a_lock_excludes_the_clients_of_all_shards(cluster, client):
+def test_lock_is_exclusive_across_clients_of_all_shards(cluster, client):
     def fenced_set(key, token):
         transaction = client.transaction().expect_lock("lock", token)
         transaction.success.set(key, "v")
@@ -144,7 +144,7 @@ def test_a_lock_excludes_the_clients_of_all_shards(cluster, client):
         fenced_set("{a}fenced", waiter.token)
 
 
-def test_scans_cover_all_shards_and_ranges_one_hash_tag(cluster, client, plain):
+def test_scan_covers_all_shards_but_key_range_needs_hash_tag(cluster, client, plain):
     keys = {b"scan:%d" % number for number in range(50)}
     for key in [*keys, "{b}range:1", "{b}range:2"]:
         client.set(key, "v")
@@ -167,7 +167,7 @@ def test_scans_cover_all_shards_and_ranges_one_hash_tag(cluster, client, plain):
     assert client.delete_range(prefix="{b}range") == 2
 
 
-def test_a_watch_finds_the_owner_and_never_resumes_in_the_log_of_another_shard(cluster, client, capsys):
+def test_grpc_watch_finds_owning_shard_and_cannot_resume_after_slot_move(cluster, client, capsys):
     tag = "{watched}"
     move(cluster, tag, 0)
     with Client(cluster[0]["n1"].grpc_endpoint, settings=PATIENT) as of_home, of_home.watch("{b}other") as other:

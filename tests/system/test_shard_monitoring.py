@@ -44,7 +44,7 @@ def assert_shown(until, node, now, shards):
     test_console.play("shards", {"n1": node}, TEXTS=json.dumps({"now": now, "shards": shards}))
 
 
-def test_a_move_that_waits_and_a_parcel_that_is_stuck_are_shown_until_they_go_on(tmp_path):
+def test_stuck_slot_move_is_shown_in_status_console_and_metrics_until_it_resumes(tmp_path):
     with ShardProcesses(tmp_path) as cluster:
         source, until = cluster[0]["n1"], cluster[0].until
         source.stop()

@@ -1,4 +1,4 @@
-"""Parcels move between real nodes, which are killed at every step of their way."""
+"""Slots move between real nodes, which are killed at every step of the move."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def increment_once(node, key="a"):
         return kv_pb2_grpc.KVServiceStub(channel).Execute(request, timeout=TIMEOUT_S).value
 
 
-def test_a_move_survives_kill_9_at_every_step_on_both_sides(tmp_path):
+def test_slot_move_survives_kill_of_source_or_target_at_every_step(tmp_path):
     with ShardProcesses(tmp_path) as cluster:
         cluster.prepare()
         cluster.start(1)
@@ -101,12 +101,12 @@ def make_leader(shard, node):
     shard.until(leads, f"{node.name} to lead")
 
 
-def test_followers_finish_a_move_whose_leader_is_killed_at_any_step(tmp_path):
+def test_new_leader_finishes_slot_move_when_leader_is_killed_at_any_step(tmp_path):
     with ShardProcesses(tmp_path, nodes=3, options=PATIENT) as cluster:
         cluster.prepare()
         cluster.start(1)
         witness, moved = cluster[0]["n2"], {}
-        # A node that restarts passes the points of applied entries again, so those come first or are counted.
+        # A restarted node passes the crash points of applied entries again, so those points come first or use a count.
         steps = [("move-given", "move-received"), ("move-asked", "move-loaded")]
         steps += [("move-sent",), ("move-taken",), ("move-forgotten",)]
         assert {point for points in steps for point in points} == {*MOVE_CRASH_POINTS}
@@ -139,7 +139,7 @@ def test_followers_finish_a_move_whose_leader_is_killed_at_any_step(tmp_path):
             assert {tag: (increment_once(node, tag), content_at(node, tag)) for tag in moved} == moved
 
 
-def test_a_slot_of_50_megabytes_arrives_and_is_read_through_the_relay(tmp_path):
+def test_slot_of_50_megabytes_is_moved_and_stays_readable_through_source_shard(tmp_path):
     with ShardProcesses(tmp_path, options=("--value-bytes-max", "32mb")) as cluster:
         cluster.prepare()
         cluster.start(1)
@@ -160,7 +160,7 @@ def has_report_of(node, name):
         return any(member["name"] == name and member["version"] for member in json.load(answer)["members"])
 
 
-def test_a_move_waits_for_the_settings_of_every_member_and_stops_one_that_it_could_not_ask(tmp_path):
+def test_slot_move_waits_for_member_with_too_few_databases_which_later_fails_to_start(tmp_path):
     with ShardProcesses(tmp_path) as cluster:
         cluster.prepare()
         cluster.start(1)

@@ -1,4 +1,4 @@
-"""Clients that leave in the middle of something give their descriptors back, on every port."""
+"""The node releases the file descriptors of clients that disconnect in the middle of an operation, on every port."""
 
 import os
 import socket
@@ -72,7 +72,7 @@ def come_and_go(node):
 
 
 @pytest.mark.parametrize("request_bytes", [b"SUBSCRIBE news\r\n", b"SET key 1\r\nWATCH key\r\nBLPOP list 0\r\n"])
-def test_a_client_that_has_closed_its_side_is_answered_and_closed(node, request_bytes):
+def test_half_closed_subscriber_or_blocked_client_gets_replies_and_is_closed(node, request_bytes):
     with node.connect() as peer, peer.makefile("rb") as stream:
         peer.settimeout(10)
         peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # the end arrives together with the commands
@@ -81,7 +81,7 @@ def test_a_client_that_has_closed_its_side_is_answered_and_closed(node, request_
         assert stream.read().startswith((b"*3", b"+OK"))
 
 
-def test_clients_that_leave_give_their_descriptors_back(node):
+def test_sockets_of_clients_that_disconnect_mid_operation_are_released(node):
     with node.client() as client:
         client.ping()
         before = open_sockets(node)

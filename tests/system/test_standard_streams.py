@@ -1,4 +1,4 @@
-"""What becomes of a node's standard error is no matter for its clients."""
+"""The state of a node's standard error does not affect its clients."""
 
 import os
 import socket
@@ -45,7 +45,7 @@ SERVE: Final = (sys.executable, "-m", "kvservice", "serve", "--log-level", "debu
 
 
 @pytest.mark.parametrize("standard_error", ["unread", "full", "closed"])
-def test_a_node_serves_and_stops_whatever_its_standard_error_does(
+def test_node_serves_and_stops_with_blocked_full_or_closed_stderr(
     standard_error: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     end: BinaryIO | None = request.getfixturevalue(standard_error)

@@ -24,7 +24,7 @@ def send(node: ClusterNode, *calls: str | list[bytes]) -> list:
         return [*map(parsed, Connection(peer).send(commands))]
 
 
-def test_a_repeated_xadd_adds_nothing_and_a_blocked_claim_is_served_under_the_next_leader(tmp_path):
+def test_idempotent_xadd_and_blocked_xreadgroup_claim_work_across_failover(tmp_path):
     script = [b"EVAL", FROM_SCRIPT, b"1", b"s"]
     options = ("--fsync", "os", "--election-timeout-ms", "2000", "--enable-debug-command", "yes")
     with ClusterProcesses(tmp_path, 3, *options) as cluster:

@@ -1,4 +1,4 @@
-"""A cluster with TLS: callers by TLS are sent to TLS ports, and certificates that end are told of."""
+"""A cluster with TLS: TLS clients are given the TLS ports, and expiring certificates are reported."""
 
 import re
 import shutil
@@ -41,7 +41,7 @@ def ports_of(cluster, plane):
 
 
 @pytest.mark.parametrize("plane", ["resp", "resp_tls"])
-def test_a_redis_client_is_told_the_ports_of_its_own_kind(cluster, plane):
+def test_cluster_slots_and_nodes_list_tls_ports_only_to_tls_clients(cluster, plane):
     host, port = cluster.followers()[0].addresses[plane]
     tls = {**REDIS_TLS, "ssl_ca_certs": str(cluster.folder / "ca.pem")} if plane == "resp_tls" else {}
     with redis.Redis(host, port, protocol=3, **tls) as client:
@@ -55,7 +55,7 @@ def test_a_redis_client_is_told_the_ports_of_its_own_kind(cluster, plane):
 
 
 @pytest.mark.parametrize("kind", ["", "_tls"])
-def test_a_grpc_client_is_told_the_ports_of_its_own_kind(cluster, kind):
+def test_grpc_member_list_has_tls_ports_only_for_tls_clients(cluster, kind):
     node = cluster.followers()[0]
     target = "{}:{}".format(*node.addresses[f"grpc{kind}"])
     trusted = grpc.ssl_channel_credentials((cluster.folder / "ca.pem").read_bytes())
@@ -72,7 +72,7 @@ def test_a_grpc_client_is_told_the_ports_of_its_own_kind(cluster, kind):
             assert told == [f"127.0.0.1:{port}" for port in ports_of(cluster, plane + kind)]
 
 
-def test_certificates_that_end_raise_alarms_until_their_files_are_replaced(cluster):
+def test_expiring_certificates_raise_alarms_until_their_files_are_replaced(cluster):
     node = cluster["n1"]
     assert alarms_of(node, "peer_certificate", 3)[2]["title"] == "The certificate of n3 for peers expires in 28 days"
     alarms_of(node, "client_certificate", 3)
@@ -88,7 +88,7 @@ def test_certificates_that_end_raise_alarms_until_their_files_are_replaced(clust
 
 
 @pytest.mark.parametrize("setting", [name for name in Config.model_fields if re.search("tls_(cert|ca)", name)])
-def test_every_certificate_in_every_file_is_watched(tmp_path, setting):
+def test_expiry_alarm_covers_every_certificate_in_every_pem_bundle(tmp_path, setting):
     pems = certificate(tmp_path, "node", authority(tmp_path, "ca", days=365), days=365)
     bundle = tmp_path / "bundle.pem"
     first = pems.certificate if setting.endswith("cert") else pems.authority
@@ -104,7 +104,7 @@ def test_every_certificate_in_every_file_is_watched(tmp_path, setting):
         assert run_command(["ctl", "status", "--endpoint", "{}:{}".format(*node.addresses["grpc"])]) == 0
 
 
-def test_config_set_makes_a_node_use_and_watch_other_certificate_files(tmp_path):
+def test_config_set_switches_tls_certificate_files_and_reloads_them_on_change(tmp_path):
     first, second = (certificate(tmp_path, name, authority(tmp_path, f"{name}-ca")) for name in ("first", "second"))
 
     def is_served_with(pems):

@@ -1,4 +1,4 @@
-"""The socket in the file system, as Redis has it."""
+"""The Unix domain socket behaves as it does in Redis."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def client_at(path: Path) -> redis.Redis:
 
 
 @pytest.mark.parametrize("compiled", ["1", "0"])
-def test_clients_at_a_socket_file_are_served_and_shown_as_redis_shows_them(tmp_path: Path, compiled: str) -> None:
+def test_unix_socket_clients_are_served_and_listed_as_in_redis(tmp_path: Path, compiled: str) -> None:
     path = tmp_path / "redan.sock"
     node = NodeProcess(
         tmp_path, "--unixsocket", str(path), "--unixsocketperm", "700", "--enable-debug-command", "local"
@@ -42,7 +42,7 @@ def test_clients_at_a_socket_file_are_served_and_shown_as_redis_shows_them(tmp_p
         assert not path.exists()
 
 
-def test_a_socket_file_of_a_killed_node_is_replaced(tmp_path: Path) -> None:
+def test_stale_unix_socket_of_killed_node_is_replaced_at_restart(tmp_path: Path) -> None:
     path = tmp_path / "redan.sock"
     with NodeProcess(tmp_path, "--unixsocket", str(path)) as node:
         node.kill()
@@ -52,7 +52,7 @@ def test_a_socket_file_of_a_killed_node_is_replaced(tmp_path: Path) -> None:
             assert client.ping()
 
 
-def test_a_socket_that_somebody_has_and_a_file_are_left_alone(tmp_path: Path) -> None:
+def test_node_refuses_unix_socket_path_taken_by_live_socket_or_regular_file(tmp_path: Path) -> None:
     path, file = tmp_path / "other.sock", tmp_path / "notes.txt"
     file.write_text("kept")
     with socket.socket(socket.AF_UNIX) as other:

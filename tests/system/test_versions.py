@@ -1,4 +1,4 @@
-"""Versions of keys, and streams of keys, at real nodes: through the death of a leader, a snapshot and a restore."""
+"""Key versions and ScanStream on real nodes, across a failover, a snapshot and a restore."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ROUNDS = 15
 
 def increment(client: Client) -> int:
     """Add 1 to a counter by reading and writing it; return the version that was replaced."""
-    # A try fails only where another worker has succeeded meanwhile.
+    # An attempt fails only if another worker has succeeded in the meantime.
     for _ in range(2 * ROUNDS * WORKERS):
         found = client.get_versioned("counter")
         transaction = client.transaction().expect_version("counter", found.version)
@@ -47,7 +47,7 @@ def version_at(cluster: ClusterProcesses, node: ClusterNode, key: bytes) -> int:
     return found[0].version
 
 
-def test_reading_and_writing_by_version_counts_exactly_through_the_death_of_a_leader(tmp_path: Path) -> None:
+def test_compare_and_set_by_key_version_counts_exactly_across_failover(tmp_path: Path) -> None:
     is_killed = Event()
     with ClusterProcesses(tmp_path, 3) as cluster, Client(endpoints_of(cluster), settings=PATIENT) as client:
         client.hash_set("quiet", {"f": "v"})
@@ -81,7 +81,7 @@ def test_reading_and_writing_by_version_counts_exactly_through_the_death_of_a_le
         assert [version_at(cluster, node, b"quiet") for node in cluster.running()] == [quiet] * 3
 
 
-def test_a_restored_node_gives_out_no_version_of_the_old_one_again(tmp_path: Path) -> None:
+def test_key_versions_are_not_reused_after_restore_from_backup(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as old, Client(endpoint_of(old), settings=PATIENT) as client:
         given = [increment(client) for _ in range(2)]
         client.version("counter")  # so the backup has a version of it
@@ -93,7 +93,7 @@ def test_a_restored_node_gives_out_no_version_of_the_old_one_again(tmp_path: Pat
         assert increment(client) > max(given)
 
 
-def test_a_stream_of_keys_is_read_to_its_end_through_the_death_of_its_node(tmp_path: Path) -> None:
+def test_scan_stream_returns_all_keys_when_its_node_is_killed(tmp_path: Path) -> None:
     # The values are more than the buffers between node and client hold, so the stream is open when its node dies.
     stored = {b"k%d" % number: bytes(16_000) for number in range(2_000)}
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:

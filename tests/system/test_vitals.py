@@ -1,4 +1,4 @@
-"""What real nodes know of their cluster: under traffic, when members are killed, and beside a released version."""
+"""The cluster status that real nodes report: under traffic, when members are killed, and with an older version."""
 
 import json
 import shlex
@@ -40,7 +40,7 @@ def answer_when(node, what, condition):
 
 
 def alarms_of(node, kind, count=1):
-    """Return the alarms of a kind, once there are so many."""
+    """Wait until a node shows exactly ``count`` alarms of a kind, and return them."""
 
     def of_kind(state):
         return [alarm for alarm in state["alarms"] if alarm["kind"] == kind]
@@ -69,8 +69,8 @@ def commands_in(history):
     return tuple(round(history["series"][name][-1] * history["step_s"]) for name in ("reads", "writes"))
 
 
-def test_every_node_counts_each_command_of_the_cluster_once(cluster):
-    # At the first entry of a new cluster, followers renew their stream to the leader, and a read under way runs twice.
+def test_history_endpoint_of_every_node_counts_each_cluster_command_once(cluster):
+    # At a new cluster's first entry, followers reopen their stream to the leader, and a read in flight runs twice.
     cluster.leader().client().config_set("maxmemory", "1gb")
     cluster.until_all_applied()
     for node in cluster.running():
@@ -85,7 +85,7 @@ def test_every_node_counts_each_command_of_the_cluster_once(cluster):
             stub.Set(kv_pb2.SetRequest(key=b"key", value=b"1"))
             stub.Set(kv_pb2.SetRequest(key=b"key", value=b"1", request_id=node.name))
             stub.Get(kv_pb2.GetRequest(key=b"key"))
-    # The next report of every node has its commands, and shows by this change that it has arrived.
+    # Each node's next report includes its commands. The new term in a report shows that it has arrived.
     cluster.ctl("transfer")
     term = cluster.leader().status().term
     for node in cluster.running():
@@ -95,7 +95,7 @@ def test_every_node_counts_each_command_of_the_cluster_once(cluster):
         assert 0 < history["series"]["p50_ms"][-1] <= history["series"]["p99_ms"][-1]
 
 
-def test_a_follower_knows_every_member_and_its_disk(cluster):
+def test_follower_reports_version_and_disk_size_of_every_member(cluster):
     node = cluster.followers()[0]
     state = answer_when(node, "cluster", knows_all)
     assert (state["may_fail"], state["leader"]) == (1, cluster.leader().name)
@@ -104,7 +104,7 @@ def test_a_follower_knows_every_member_and_its_disk(cluster):
     assert metrics_of(node)["redan_cluster_may_fail"] == node.status().verdict.may_fail == 1
 
 
-def test_activity_has_the_rows_of_all_nodes_and_the_open_answers_none_of_them(cluster):
+def test_activity_endpoint_lists_clients_of_all_nodes_and_public_endpoints_do_not(cluster):
     clients = {node.name: node.client() for node in cluster.running()}
     for name, client in clients.items():
         client.client_setname(f"private-{name}")
@@ -122,14 +122,14 @@ def test_activity_has_the_rows_of_all_nodes_and_the_open_answers_none_of_them(cl
     assert str(cluster.folder) not in opened
 
 
-def test_snapshots_of_other_nodes_are_listed(cluster):
+def test_snapshots_endpoint_lists_snapshots_of_other_nodes(cluster):
     [taken] = cluster.ctl("snapshot", at=cluster["n3"])
     [row] = answer_when(cluster["n1"], "snapshots", lambda answer: not answer["not_asked"])["snapshots"]
     assert (row["node"], row["entry"], row["bytes"]) == ("n3", taken["last_index"], taken["bytes"])
 
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="needs redis-cli")
-def test_the_command_of_the_memory_alarm_ends_it(cluster):
+def test_command_suggested_by_memory_alarm_clears_it(cluster):
     client, node = cluster.leader().client(), cluster.followers()[0]
     client.set("large", b"x" * 3_000_000)
     client.config_set("maxmemory", "2mb")
@@ -141,7 +141,7 @@ def test_the_command_of_the_memory_alarm_ends_it(cluster):
     assert client.set("more", "1")
 
 
-def test_a_disk_without_room_and_a_standstill_are_named(tmp_path):
+def test_cluster_status_reports_nearly_full_disk_and_stalled_node(tmp_path):
     with NodeProcess(tmp_path, "--name", "n1", "--snapshot-every-bytes", "1000000gb") as node:
         assert alarms_of(node, "disk")[0]["title"] == "The disk of n1 is nearly full"
         node.client().get("key")
@@ -151,7 +151,7 @@ def test_a_disk_without_room_and_a_standstill_are_named(tmp_path):
         answer_when(node, "cluster", lambda state: state["speed"].startswith("Slow: a node stalled for over"))
 
 
-def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, capsys):
+def test_cluster_status_reports_member_down_lost_majority_and_recovery(tmp_path, capsys):
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader = cluster.leader()
         node, other = (each for each in cluster.running() if each is not leader)
@@ -187,7 +187,7 @@ def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, 
 
 
 @pytest.mark.nightly
-def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path):
+def test_cluster_status_shows_members_of_old_release_with_limited_details(tmp_path):
     old = released_program("7aa5e95")
     cluster = ClusterProcesses(tmp_path, 3)
     node = cluster["n1"]
@@ -196,7 +196,7 @@ def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path):
     with cluster:
         if cluster.leader().name != "n2":
             cluster.ctl("transfer", "n2")
-        # Long enough for an idle member to be missed, if it said nothing.
+        # This is long enough for an idle member to be reported as down if it sent nothing.
         until = time.time() + 4
         state = answer_when(node, "cluster", lambda state: state["time"] > until and state["state"] == "well")
         assert [(one["up"], one["version"]) for one in state["members"][1:]] == [(True, None)] * 2

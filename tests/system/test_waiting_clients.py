@@ -1,4 +1,4 @@
-"""Clients that wait for keys, at real processes: alone, at several nodes, and while nodes are killed."""
+"""Blocked clients on real processes: on one node, on several nodes, and while nodes are killed."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from tests.harness.served_clients import ServedClients
 from tests.harness.several_clients import SEVERAL, play
 
 CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A machine that is busy with other tests brings about no election."""
+"""A long election timeout, so that a busy machine causes no election."""
 WAITING = ["blocking_lists.txt", "blocking_sorted_sets.txt", "blocking_streams.txt"]
 WORKERS = 4
 JOBS = 150
 
 
-def test_clients_of_one_node_follow_the_scripts(tmp_path: Path) -> None:
+def test_blocking_command_scenarios_pass_on_single_node(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node, ServedClients([node.connect]) as clients:
         for name in [*WAITING, "unblocking.txt"]:
             play(SEVERAL / name, clients)
 
 
-def test_clients_of_three_nodes_follow_the_scripts(tmp_path: Path) -> None:
-    """INFO counts the blocked clients of one node, and HELLO tells of the cluster."""
+def test_blocking_command_scenarios_pass_across_three_nodes(tmp_path: Path) -> None:
+    """INFO and HELLO are left out: INFO counts only one node's blocked clients, and HELLO describes the cluster."""
     with (
         ClusterProcesses(tmp_path, 3, *CALM) as cluster,
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,
@@ -70,14 +70,14 @@ class Reader(Worker):
     """Reads what is new in a stream, one entry after the other."""
 
     def take(self) -> bytes:
-        """Wait for the next entry behind the last one that it has."""
+        """Wait for the entry after the last one that was read."""
         [[_, [[entry_id, _]]]] = self._client.xread({"news": self.taken[-1] if self.taken else "$"}, 1, 0)
         return bytes(entry_id)
 
 
 @pytest.mark.parametrize("victim", ["leader", "follower"])
-def test_a_node_is_killed_while_clients_wait_at_all(tmp_path: Path, victim: str) -> None:
-    """Each acknowledged job is taken once, by a client that is there."""
+def test_blpop_delivers_each_job_once_when_node_with_blocked_clients_is_killed(tmp_path: Path, victim: str) -> None:
+    """Each acknowledged job is taken exactly once, by a client that is still connected."""
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         killed = cluster.leader() if victim == "leader" else cluster.followers()[0]
         living = [node for node in cluster.nodes.values() if node is not killed]
@@ -89,7 +89,7 @@ def test_a_node_is_killed_while_clients_wait_at_all(tmp_path: Path, victim: str)
 
         def push(start: int) -> None:
             for number in range(start, start + JOBS):
-                # Of a job whose fate is UNKNOWN nothing can be said.
+                # A push that fails with UNKNOWN may or may not have been applied, so it is not checked.
                 with suppress(redis.ResponseError):
                     client.rpush("jobs", number)
                     known.add(b"%d" % number)
@@ -107,8 +107,8 @@ def test_a_node_is_killed_while_clients_wait_at_all(tmp_path: Path, victim: str)
         client.close()
 
 
-def test_all_who_wait_for_news_get_each_entry_once_through_a_death_of_the_leader(tmp_path: Path) -> None:
-    """They wait for what comes behind ``$`` while nothing is added, and the leader is killed then."""
+def test_blocked_xread_clients_receive_each_entry_once_across_failover(tmp_path: Path) -> None:
+    """The leader is killed while the readers are blocked on ``$`` and nothing has been added yet."""
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         killed = cluster.leader()
         living = [node for node in cluster.nodes.values() if node is not killed]
@@ -121,7 +121,7 @@ def test_all_who_wait_for_news_get_each_entry_once_through_a_death_of_the_leader
             cluster.until(lambda each=each: each.info("clients")["blocked_clients"] == 2, "the readers to wait")
         killed.kill()
         for number in range(JOBS):
-            # Of an entry whose fate is UNKNOWN the stream tells.
+            # The stream shows whether an UNKNOWN write was applied.
             with suppress(redis.ResponseError):
                 client.xadd("news", {"number": number})
         notifications = [entry_id for entry_id, _ in client.xrange("news")][1:]
@@ -133,7 +133,7 @@ def test_all_who_wait_for_news_get_each_entry_once_through_a_death_of_the_leader
         other.close()
 
 
-def test_a_pop_with_a_request_id_that_waited_at_a_node_that_died_is_repeated_at_another(tmp_path: Path) -> None:
+def test_blocking_pop_with_request_id_pops_once_when_retried_after_its_node_dies(tmp_path: Path) -> None:
     """The first job is given to the wait of the dead node, or to the repetition if that wait has ended before."""
     request = kv_pb2.ListPopRequest(keys=[b"jobs"], wait={"seconds": 600}, request_id="one")
     with ClusterProcesses(tmp_path, 3, *CALM) as cluster:

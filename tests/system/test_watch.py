@@ -1,4 +1,4 @@
-"""Who watches keys by gRPC, at three real nodes whose leader is killed: no change is missing, and none comes twice."""
+"""gRPC Watch on three real nodes whose leader is killed: no change is missed, and none is delivered twice."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LAST = b"w:last"
 
 
 class Follower:
-    """Watches all keys of the writer, and goes on at the next node when one is gone."""
+    """Watches all keys of the writer, and resumes at the next node when its node fails."""
 
     def __init__(self, endpoints: list[str]) -> None:
         self.endpoints = endpoints
@@ -43,7 +43,7 @@ class Follower:
             await asyncio.sleep(PAUSE_S)
 
 
-async def test_a_leader_is_killed_and_no_change_is_missing_or_comes_twice(tmp_path: Path) -> None:
+async def test_grpc_watch_misses_and_repeats_no_change_across_failover(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         endpoints = [node.grpc_endpoint for node in cluster.nodes.values()]
         followers = [Follower([*endpoints[at:], *endpoints[:at]]) for at in range(3)]
@@ -66,7 +66,7 @@ async def test_a_leader_is_killed_and_no_change_is_missing_or_comes_twice(tmp_pa
         async with asyncio.timeout(60):
             await asyncio.gather(*tasks)
     assert sum(follower.breaks for follower in followers) >= 1
-    # Each may have begun a little earlier or later than the others.
+    # The watchers may have started at slightly different positions.
     begin = max((follower.changes[0].index, follower.changes[0].place) for follower in followers)
     heard = [
         [(change.index, change.place, change.key, change.value) for change in follower.changes]

@@ -1,4 +1,4 @@
-"""What real nodes say of themselves and the others: leader, follower, learner, candidate, and a node alone."""
+"""INFO, ROLE and CLUSTER replies of real nodes: a leader, a follower, a learner, a candidate and a single node."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def raft_of(node: ClusterNode) -> dict[str, Any]:
 
 
 def there(node: ClusterNode) -> set[int]:
-    """Return the ports of the members that a node says are there; none while its commands do not agree."""
+    """Return the ports of the members that a node reports as online, or none while its CLUSTER replies disagree."""
     lines = said(node, "CLUSTER NODES").items()
     connected = {int(address.rpartition(":")[2]) for address, line in lines if line["connected"]}
     online = {port for port, (_role, _offset, health) in shard_of(node).items() if health == b"online"}
@@ -59,7 +59,9 @@ def names(value: Any) -> set[str]:
     return set(value if isinstance(value, list) else filter(None, str(value).split(",")))
 
 
-def test_leader_follower_and_learner_each_tell_the_truth(cluster: ClusterProcesses) -> None:
+def test_info_and_cluster_commands_report_correct_roles_on_leader_follower_and_learner(
+    cluster: ClusterProcesses,
+) -> None:
     learner = cluster.joining("n4")
     learner.start()
     leader = cluster.leader()
@@ -95,7 +97,7 @@ def test_leader_follower_and_learner_each_tell_the_truth(cluster: ClusterProcess
         assert (first, last, master[1], len(replicas)) == (0, 16383, leader.addresses["resp"][1], 3)
 
 
-def test_every_node_tells_who_is_there_and_how_far(cluster: ClusterProcesses) -> None:
+def test_cluster_shards_and_nodes_report_member_health_and_replication_offset(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     stopped, other = cluster.followers()
     store(other.client(), "k", "v")
@@ -118,7 +120,7 @@ def test_every_node_tells_who_is_there_and_how_far(cluster: ClusterProcesses) ->
         cluster.until(lambda node=node: there(node) == left, f"{node.name} to miss the dead")  # type: ignore[misc]
 
 
-def test_the_keys_of_a_slot_are_asked_of_any_node(cluster: ClusterProcesses) -> None:
+def test_countkeysinslot_and_getkeysinslot_are_current_on_any_node(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     slot = str(said(leader, "CLUSTER", "KEYSLOT", "{a}"))
     for count, node in enumerate(cluster.nodes.values(), 1):
@@ -128,7 +130,7 @@ def test_the_keys_of_a_slot_are_asked_of_any_node(cluster: ClusterProcesses) -> 
         assert sorted(listed) == sorted(b"{a}n%d" % number for number in range(1, count + 1))
 
 
-def test_bytes_between_nodes_and_turns_of_the_loop_are_counted(cluster: ClusterProcesses) -> None:
+def test_info_stats_counts_replication_bytes_and_event_loop_iterations(cluster: ClusterProcesses) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
 
     def replicated(node: ClusterNode) -> tuple[int, int]:
@@ -148,7 +150,7 @@ def test_bytes_between_nodes_and_turns_of_the_loop_are_counted(cluster: ClusterP
     )
 
 
-def test_a_node_without_a_leader_says_so(cluster: ClusterProcesses) -> None:
+def test_node_without_leader_reports_candidate_role_and_cluster_state_fail(cluster: ClusterProcesses) -> None:
     node, *others = cluster.nodes.values()
     for other in others:
         other.kill()
@@ -166,7 +168,7 @@ def test_a_node_without_a_leader_says_so(cluster: ClusterProcesses) -> None:
     assert said(node, "ROLE")[0] == b"master"
 
 
-def test_a_node_alone_is_one_redis_to_its_clients(tmp_path: Path) -> None:
+def test_single_node_reports_itself_as_standalone_master_without_replicas(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         node = cluster["n1"]
         fields = raft_of(node)

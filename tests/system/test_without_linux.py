@@ -25,11 +25,11 @@ def _without_linux(tmp_path, monkeypatch):
     ("code", "error"),
     [("import os; os.fdatasync", "AttributeError"), ("open('/proc/self/statm')", "FileNotFoundError")],
 )
-def test_the_names_and_files_are_hidden(code, error):
+def test_non_linux_simulation_hides_fdatasync_and_proc_files(code, error):
     assert error in subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stderr
 
 
-def test_a_node_serves_reports_and_keeps_its_writes_after_a_kill(tmp_path):
+def test_node_without_linux_apis_serves_and_keeps_writes_after_kill(tmp_path):
     node = NodeProcess(tmp_path)
     with node, node.client() as client:
         assert client.set("in the snapshot", "1")
@@ -48,7 +48,7 @@ def test_a_node_serves_reports_and_keeps_its_writes_after_a_kill(tmp_path):
         assert node.stop() == 0
 
 
-def test_redan_dev_runs_three_nodes(tmp_path):
+def test_redan_dev_runs_three_nodes_without_linux_apis(tmp_path):
     with dev(tmp_path, "--nodes", "3", "--dir", str(folder_with_free_ports(tmp_path / "cluster"))) as cluster:
         first, _second, third = (int(port) for *_, port in NODE.findall(cluster.wait_for(TOLD)))
         with redis.Redis(port=first) as writer, redis.Redis(port=third) as reader:

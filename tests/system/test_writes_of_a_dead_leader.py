@@ -1,4 +1,4 @@
-"""Writes that a follower had sent to a leader that dies: the follower's own log tells what became of them."""
+"""A follower learns from its own log whether the writes that it forwarded to a dead leader were applied."""
 
 from __future__ import annotations
 
@@ -20,9 +20,7 @@ ADD = "return redis.call('INCR', KEYS[1])"
 
 
 @pytest.mark.parametrize("by_script", [False, True], ids=["INCR", "EVAL"])
-def test_every_increment_by_way_of_a_follower_is_answered_though_the_leader_dies(
-    tmp_path: Path, *, by_script: bool
-) -> None:
+def test_increments_through_follower_succeed_exactly_once_across_failover(tmp_path: Path, *, by_script: bool) -> None:
     with ClusterProcesses(tmp_path, 3, *PATIENT) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         answers: list[list[int]] = [[] for _ in range(THREADS)]

@@ -1,4 +1,4 @@
-"""Ranges, watches, leases and locks while nodes fail, against stand-ins for nodes."""
+"""Tests of ranges, watches, leases and locks during node failures, using mock nodes."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def page(*keys: bytes, more: str = "") -> kv_pb2.RangeResponse:
     return kv_pb2.RangeResponse(entries=entries, next_page_token=more)
 
 
-def test_a_range_goes_on_from_page_to_page_also_when_calls_fail(node: Node) -> None:
+def test_client_range_reads_all_pages_and_retries_failed_calls(node: Node) -> None:
     node.answers = [page(b"a", b"b", more="2"), unknown(), page(more="3"), not_applied(), page(b"c")]
     with Client(node.address, settings=QUICK) as client:
         found = list(client.range(prefix="", page_size=2, keys_only=True, reverse=True, read_mode="stale"))
@@ -65,7 +65,7 @@ def refused() -> Any:
 
 
 @pytest.mark.parametrize(("limit", "pages"), [(1, 1), (2, 1), (3, 2), (0, 2)])
-def test_a_range_ends_with_its_limit(node: Node, limit: int, pages: int) -> None:
+def test_client_range_stops_fetching_pages_at_its_limit(node: Node, limit: int, pages: int) -> None:
     node.answers = [page(b"a", b"b", more="2"), page(b"c", b"d")]
     with Client(node.address, settings=QUICK) as client:
         found = list(client.range(start="a", end="x", limit=limit))
@@ -74,7 +74,7 @@ def test_a_range_ends_with_its_limit(node: Node, limit: int, pages: int) -> None
     assert node.requests()[0] == kv_pb2.RangeRequest(range=kv_pb2.KeyRange(first=b"a", end=b"x"), limit=limit)
 
 
-def test_which_keys_are_meant_has_to_be_clear() -> None:
+def test_client_rejects_missing_or_conflicting_arguments() -> None:
     with Client("127.0.0.1:1") as client:
         for ask in (
             lambda: client.delete_range(),
@@ -101,7 +101,9 @@ def told(index: int, *values: int) -> kv_pb2.WatchResponse:
     [not_applied("SHUTTING_DOWN"), Refusal(grpc.StatusCode.UNAVAILABLE), None],
     ids=["shutting down", "connection lost", "ended in order"],
 )
-def test_a_watch_goes_on_at_another_node_where_it_was(node: Node, other: Node, end: Refusal | None) -> None:
+def test_client_watch_resumes_on_another_node_from_its_last_position(
+    node: Node, other: Node, end: Refusal | None
+) -> None:
     node.answers = [[told(5), told(6, 1, 2), told(8, 3), end]]
     other.answers = [[told(9), told(10, 4)]]
     other.status = lambda: leading("n2", n2=other.address, n1=node.address)
@@ -115,7 +117,7 @@ def compacted(first: int) -> Refusal:
     return Refusal(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED", outcome="rejected", first_index=str(first))
 
 
-def test_changes_that_one_node_lacks_are_asked_of_the_others(node: Node, other: Node) -> None:
+def test_client_watch_raises_compacted_error_only_when_all_nodes_lack_the_changes(node: Node, other: Node) -> None:
     node.answers = [[told(5), told(6, 1), Refusal(grpc.StatusCode.UNAVAILABLE)], [compacted(9)]]
     other.answers = [[told(7), told(8, 2), Refusal(grpc.StatusCode.UNAVAILABLE)], [compacted(20)]]
     with Client([node.address, other.address], settings=QUICK) as client, client.watch("k") as watch:
@@ -125,7 +127,7 @@ def test_changes_that_one_node_lacks_are_asked_of_the_others(node: Node, other: 
                 next(watch)
 
 
-def test_a_watch_leaves_a_node_that_is_cut_off(node: Node, other: Node) -> None:
+def test_client_watch_switches_away_from_node_that_has_no_leader(node: Node, other: Node) -> None:
     quiet = told(5)
     node.answers = [[quiet, quiet, quiet]]
     other.answers = [[told(5), told(6, 1)]]
@@ -135,14 +137,14 @@ def test_a_watch_leaves_a_node_that_is_cut_off(node: Node, other: Node) -> None:
         assert next(watch).value == b"1"
 
 
-def test_a_user_who_may_not_ask_who_leads_may_watch(node: Node) -> None:
+def test_client_watch_works_without_permission_for_status_rpc(node: Node) -> None:
     node.answers = [[told(5), told(5), told(6, 1)]]
     node.status = refused
     with Client(node.address, settings=QUICK) as client, client.watch("k") as watch:
         assert next(watch).value == b"1"
 
 
-def test_a_watch_that_no_node_serves_fails_and_may_be_tried_again(node: Node) -> None:
+def test_client_watch_fails_when_no_node_is_available_and_can_be_retried(node: Node) -> None:
     node.answers = [[told(5), Refusal(grpc.StatusCode.UNAVAILABLE)], [Refusal(grpc.StatusCode.UNAVAILABLE)]]
     with Client(node.address, settings=SHORT) as client, client.watch("k") as watch:
         with pytest.raises(NotAppliedError):
@@ -151,7 +153,7 @@ def test_a_watch_that_no_node_serves_fails_and_may_be_tried_again(node: Node) ->
         assert next(watch).value == b"1"
 
 
-def test_a_lease_that_cannot_be_kept_alive_is_lost_when_its_time_is_over(node: Node) -> None:
+def test_client_reports_lease_lost_after_ttl_when_keep_alives_fail(node: Node) -> None:
     node.answers = [GRANTED, unknown()]
     with Client(node.address, settings=SHORT) as client:
         lease = client.lease(1)
@@ -165,7 +167,7 @@ def test_a_lease_that_cannot_be_kept_alive_is_lost_when_its_time_is_over(node: N
     assert {method for method, _ in node.asked} == {"LeaseGrant", "LeaseKeepAlive"}
 
 
-def test_a_lease_that_has_ended_is_lost_at_once(node: Node) -> None:
+def test_client_reports_lease_lost_immediately_on_lease_not_found(node: Node) -> None:
     node.answers = [kv_pb2.LeaseGrantResponse(lease_id=7, ttl=Duration(seconds=3)), GONE]
     with Client(node.address, settings=QUICK) as client:
         lease = client.lease(3)
@@ -179,7 +181,7 @@ def answering(answers: dict[str, Any]) -> Any:
     return lambda request: answers[type(request).__name__.removesuffix("Request")]
 
 
-def test_a_lock_that_another_one_holds_leaves_no_lease_behind(node: Node) -> None:
+def test_client_revokes_its_lease_when_lock_is_held_by_another_client(node: Node) -> None:
     node.answers = [
         answering({"LeaseGrant": GRANTED, "Lock": kv_pb2.LockResponse(), "LeaseRevoke": kv_pb2.LeaseRevokeResponse()})
     ]
@@ -189,7 +191,7 @@ def test_a_lock_that_another_one_holds_leaves_no_lease_behind(node: Node) -> Non
     assert [method for method, _ in node.asked] == ["LeaseGrant", "Lock", "LeaseRevoke"]
 
 
-def test_a_lock_is_asked_for_again_for_the_same_lease(node: Node) -> None:
+def test_client_retries_lock_request_with_same_lease_id(node: Node) -> None:
     node.answers = [
         GRANTED,
         unknown(),
@@ -207,7 +209,7 @@ def test_a_lock_is_asked_for_again_for_the_same_lease(node: Node) -> None:
     assert {request.lease_id for request in asked} == {7}
 
 
-def test_a_transaction_is_repeated_as_the_same_one(node: Node) -> None:
+def test_client_retries_transaction_with_same_request_id(node: Node) -> None:
     node.answers = [unknown(), kv_pb2.TxnResponse(succeeded=True, values=[kv_pb2.Value(integer=1)])]
     with Client(node.address, settings=QUICK) as client:
         transaction = client.transaction()
@@ -230,7 +232,7 @@ def keys_streamed(key: bytes, token: str) -> kv_pb2.ScanStreamResponse:
     return kv_pb2.ScanStreamResponse(entries=[kv_pb2.ScanEntry(key=key)], next_page_token=token)
 
 
-def test_a_stream_of_keys_goes_on_behind_its_last_response(node: Node) -> None:
+def test_client_scan_stream_resumes_from_last_page_token(node: Node) -> None:
     node.answers = [
         [keys_streamed(b"a", "1"), Refusal(grpc.StatusCode.UNAVAILABLE)],
         [not_applied()],
@@ -243,7 +245,7 @@ def test_a_stream_of_keys_goes_on_behind_its_last_response(node: Node) -> None:
     assert {(request.match, request.read_mode) for request in node.requests()} == {(b"*", kv_pb2.READ_MODE_STALE)}
 
 
-def test_a_stream_of_keys_that_no_node_goes_on_with_fails(node: Node) -> None:
+def test_client_scan_stream_fails_when_no_node_can_resume_it(node: Node) -> None:
     node.answers = [[keys_streamed(b"a", "1"), unknown()], [unknown()]]
     with Client(node.address, settings=SHORT) as client:
         keys = client.scan_stream()

@@ -1,4 +1,4 @@
-"""Pipelines: what is sent together, what comes back, and what is sent again."""
+"""Tests of how the client batches pipelined commands, returns their results and retries them."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def names(request: kv_pb2.PipelineRequest) -> list[bytes]:
     return [command.args[1] for command in request.commands]
 
 
-def test_results_come_in_order_as_python_has_them(node: Node) -> None:
+def test_client_pipeline_returns_results_in_order_as_python_values(node: Node) -> None:
     node.answers = [
         values(OK, kv_pb2.Value(), kv_pb2.Value(integer=3), kv_pb2.Value(bulk=b"v"), kv_pb2.Value(integer=1500))
     ]
@@ -57,7 +57,7 @@ def test_results_come_in_order_as_python_has_them(node: Node) -> None:
     ]
 
 
-def test_many_commands_are_sent_in_several_messages_and_streams(node: Node) -> None:
+def test_client_splits_large_pipeline_into_several_messages(node: Node) -> None:
     count = COMMANDS_PER_MESSAGE * (MESSAGES_PER_STREAM + 2)
     node.answers = [all_ok]
     with Client(node.address, settings=QUICK) as client:
@@ -71,7 +71,7 @@ def test_many_commands_are_sent_in_several_messages_and_streams(node: Node) -> N
     assert max(len(request.commands) for request in node.requests()) == COMMANDS_PER_MESSAGE
 
 
-def test_what_was_not_answered_is_sent_again_with_the_same_ids(node: Node) -> None:
+def test_client_pipeline_resends_unanswered_commands_with_same_request_ids(node: Node) -> None:
     node.answers = [all_ok, Refusal(grpc.StatusCode.UNAVAILABLE), all_ok]
     with Client(node.address, settings=QUICK) as client:
         pipeline = client.pipeline()
@@ -84,7 +84,7 @@ def test_what_was_not_answered_is_sent_again_with_the_same_ids(node: Node) -> No
     assert [command.request_id for command in again.commands] == [command.request_id for command in lost.commands]
 
 
-def test_only_the_commands_that_the_cluster_refused_or_lost_are_sent_again(node: Node) -> None:
+def test_client_pipeline_resends_only_commands_that_failed_with_retryable_errors(node: Node) -> None:
     node.answers = [
         values(
             OK,
@@ -102,7 +102,7 @@ def test_only_the_commands_that_the_cluster_refused_or_lost_are_sent_again(node:
     assert names(node.requests()[1]) == [b"b", b"d"]
 
 
-def test_without_request_ids_a_lost_stream_is_an_error_for_each_command_without_an_answer(node: Node) -> None:
+def test_broken_pipeline_stream_without_request_ids_reports_unknown_outcome(node: Node) -> None:
     node.answers = [all_ok, Refusal(grpc.StatusCode.UNAVAILABLE)]
     with Client(node.address, settings=QUICK, request_ids=False) as client:
         pipeline = client.pipeline()
@@ -121,7 +121,7 @@ NOT_THE_ANSWERS: dict[str, Answer] = {
 
 
 @pytest.mark.parametrize("answer", NOT_THE_ANSWERS.values(), ids=NOT_THE_ANSWERS)
-def test_a_message_without_its_answer_has_an_unknown_outcome(node: Node, answer: Answer) -> None:
+def test_pipeline_message_with_missing_or_mismatched_response_has_unknown_outcome(node: Node, answer: Answer) -> None:
     node.answers = [answer]
     with Client(node.address, settings=QUICK, request_ids=False) as client:
         results = client.pipeline().increment("a").increment("b").execute(raise_errors=False)
@@ -130,7 +130,9 @@ def test_a_message_without_its_answer_has_an_unknown_outcome(node: Node, answer:
 
 
 @pytest.mark.parametrize("answer", NOT_THE_ANSWERS.values(), ids=NOT_THE_ANSWERS)
-async def test_a_message_without_its_answer_is_sent_again_with_the_same_ids(node: Node, answer: Answer) -> None:
+async def test_pipeline_message_with_missing_or_mismatched_response_is_resent_unchanged(
+    node: Node, answer: Answer
+) -> None:
     node.answers = [answer, all_ok]
     async with AsyncClient(node.address, settings=QUICK) as client:
         assert await client.pipeline().set("a", 1).set("b", 2).execute() == [True, True]
@@ -138,7 +140,7 @@ async def test_a_message_without_its_answer_is_sent_again_with_the_same_ids(node
     assert lost == again
 
 
-def test_a_command_that_may_have_been_applied_is_not_made_undone_by_a_refused_repetition(node: Node) -> None:
+def test_pipelined_command_keeps_unknown_outcome_when_its_retry_is_refused(node: Node) -> None:
     lost = failed("LEADERSHIP_LOST", kv_pb2.OUTCOME_UNKNOWN)
     refused = failed("OUT_OF_MEMORY", kv_pb2.OUTCOME_NOT_APPLIED)
     wrong = failed("WRONG_TYPE", kv_pb2.OUTCOME_REJECTED)
@@ -159,7 +161,7 @@ def test_a_command_that_may_have_been_applied_is_not_made_undone_by_a_refused_re
     [lambda _: Refusal(grpc.StatusCode.UNAVAILABLE), *NOT_THE_ANSWERS.values()],
     ids=["the connection breaks", *NOT_THE_ANSWERS],
 )
-def test_the_commands_of_a_lost_message_are_not_made_undone_by_a_refused_repetition(
+def test_commands_of_lost_pipeline_message_keep_unknown_outcome_when_retry_is_refused(
     node: Node, broken: Callable[[kv_pb2.PipelineRequest], object]
 ) -> None:
     refused = failed("OUT_OF_MEMORY", kv_pb2.OUTCOME_NOT_APPLIED)
@@ -170,7 +172,7 @@ def test_the_commands_of_a_lost_message_are_not_made_undone_by_a_refused_repetit
     assert len(node.asked) == 2
 
 
-def test_what_was_never_sent_has_the_error_for_which_the_client_gave_up(node: Node) -> None:
+def test_unsent_pipeline_commands_report_the_error_that_made_client_give_up(node: Node) -> None:
     lost = failed("LEADERSHIP_LOST", kv_pb2.OUTCOME_UNKNOWN)
     count = COMMANDS_PER_MESSAGE * MESSAGES_PER_STREAM
     node.answers = [
@@ -186,7 +188,7 @@ def test_what_was_never_sent_has_the_error_for_which_the_client_gave_up(node: No
     assert not any(b"RESETSTAT" in names(request) for request in node.requests())
 
 
-async def test_the_pipeline_for_asyncio_does_the_same_and_raises_the_first_error(node: Node) -> None:
+async def test_async_client_pipeline_retries_and_raises_first_error(node: Node) -> None:
     node.answers = [Refusal(grpc.StatusCode.UNAVAILABLE), values(OK, failed("WRONG_TYPE", kv_pb2.OUTCOME_REJECTED))]
     async with AsyncClient(node.address, settings=QUICK) as client:
         with pytest.raises(RequestError, match="it failed"):

@@ -1,4 +1,4 @@
-"""Ranges, transactions, watches, leases and locks against a real cluster (REDAN_ADDRESSES); left out without."""
+"""Tests of ranges, transactions, watches, leases and locks on a real cluster. They need REDAN_ADDRESSES."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def awaited() -> AsyncIterator[AsyncClient]:
         yield one
 
 
-def test_ranges_are_read_and_removed_in_order(client: Client) -> None:
+def test_client_reads_key_ranges_in_order_and_deletes_them(client: Client) -> None:
     client.set_many({f"user:{number:03}": number for number in range(100)})
     client.hash_set("user:h", {"f": 1})
     client.set("v", "behind")
@@ -56,7 +56,7 @@ def test_ranges_are_read_and_removed_in_order(client: Client) -> None:
     assert [entry.key for entry in client.range()] == [b"v"]
 
 
-def test_a_string_is_swapped_if_it_is_the_expected_one(client: Client) -> None:
+def test_client_compare_and_swap_writes_only_if_current_value_matches(client: Client) -> None:
     assert client.compare_and_swap("k", None, "a", ttl=100)
     assert client.compare_and_swap("k", None, "b") == Swap(False, b"a")
     assert not client.compare_and_swap("k", "b", "c")
@@ -66,7 +66,7 @@ def test_a_string_is_swapped_if_it_is_the_expected_one(client: Client) -> None:
     assert client.get("k") is None
 
 
-def test_a_transaction_runs_the_commands_for_what_it_finds(client: Client) -> None:
+def test_client_transaction_runs_success_or_failure_branch_by_its_conditions(client: Client) -> None:
     client.set_many({"balance": 10, "name": "b"})
     transaction = client.transaction().expect_value("balance", 10).expect_exists("payment", False)
     transaction.expect_value("name", "a", "greater").expect_value("name", "c", "less").expect_value(
@@ -77,7 +77,7 @@ def test_a_transaction_runs_the_commands_for_what_it_finds(client: Client) -> No
     result = transaction.execute()
     assert result
     assert result.results == [7, True, 1]
-    # The same again is not the same transaction.
+    # A second execute() is a new transaction, not a retry of the first.
     result = transaction.execute()
     assert not result
     assert result.results == [b"7"]
@@ -90,14 +90,14 @@ def test_a_transaction_runs_the_commands_for_what_it_finds(client: Client) -> No
     assert client.get("balance") == b"9"
 
 
-def test_reads_are_as_fresh_as_is_asked_for(client: Client) -> None:
+def test_client_reads_accept_linearizable_and_stale_read_modes(client: Client) -> None:
     client.set("k", "v")
     assert client.get("k", read_mode="linearizable") == b"v"
     assert client.pipeline(read_mode="stale").get("none").execute() == [None]
     assert client.execute("GET", "none", read_mode="stale") is None
 
 
-def test_a_watch_tells_changes_from_then_on(client: Client) -> None:
+def test_client_watch_reports_new_changes_and_can_start_from_a_position(client: Client) -> None:
     client.set("user:1", "old")
     with client.watch(prefix="user:", with_previous=True) as watch, client.watch("user:2") as one:
         client.set("other", 1)
@@ -120,7 +120,7 @@ def test_a_watch_tells_changes_from_then_on(client: Client) -> None:
         assert next(behind).key == b"user:3"
 
 
-def test_closing_ends_an_iteration_of_another_thread(client: Client) -> None:
+def test_closing_client_watch_ends_iteration_in_another_thread(client: Client) -> None:
     told: Queue[bytes | None] = Queue()
     with client.watch("k") as watch, ThreadPoolExecutor() as threads:
         reading = threads.submit(lambda: [told.put(change.value) for change in watch])
@@ -130,7 +130,7 @@ def test_closing_ends_an_iteration_of_another_thread(client: Client) -> None:
         assert reading.result(30) == [None]
 
 
-async def test_a_wait_for_changes_that_is_cancelled_loses_none(awaited: AsyncClient) -> None:
+async def test_cancelled_wait_on_async_client_watch_loses_no_changes(awaited: AsyncClient) -> None:
     async with awaited.watch("k") as watch:
         for number in range(5):
             with pytest.raises(TimeoutError):
@@ -140,19 +140,19 @@ async def test_a_wait_for_changes_that_is_cancelled_loses_none(awaited: AsyncCli
             assert (await anext(watch)).value == str(number).encode()
 
 
-async def test_changes_that_nobody_keeps_are_an_error_of_their_own(awaited: AsyncClient) -> None:
+async def test_client_watch_from_compacted_position_raises_compacted_error(awaited: AsyncClient) -> None:
     async with awaited.watch("k"):
         with pytest.raises(CompactedError) as raised:
             await anext(awaited.watch("k", position=Position(1, 0)))
     assert int(raised.value.metadata["first_index"]) > 1
 
 
-async def test_keys_live_as_long_as_their_lease(awaited: AsyncClient) -> None:
+async def test_client_lease_keeps_its_keys_alive_until_it_is_closed(awaited: AsyncClient) -> None:
     async with awaited.lease(2) as lease:
         assert lease.id in [number async for number in awaited.list_leases()]
         await awaited.set("k", "v", lease_id=lease.id)
         assert await awaited.compare_and_swap("other", None, "v", lease_id=lease.id)
-        assert not await lease.wait_lost(4)  # longer than it lives without being kept alive
+        assert not await lease.wait_lost(4)  # This exceeds the TTL, so the lease depends on keep-alives.
         info = await awaited.get_lease(lease.id)
         assert 0 < info.remaining <= info.ttl == lease.ttl == 2
         assert sorted(info.keys) == [(4, b"k"), (4, b"other")]
@@ -162,7 +162,7 @@ async def test_keys_live_as_long_as_their_lease(awaited: AsyncClient) -> None:
         await awaited.get_lease(lease.id)
 
 
-async def test_a_lease_that_was_ended_by_others_is_lost(awaited: AsyncClient) -> None:
+async def test_client_reports_externally_revoked_lease_as_lost(awaited: AsyncClient) -> None:
     lease = awaited.lease(1)
     await lease.grant()
     await awaited._run(awaited._requests.revoke_lease(lease.id))
@@ -175,13 +175,13 @@ async def test_a_lease_that_was_ended_by_others_is_lost(awaited: AsyncClient) ->
     await awaited._run(awaited._requests.revoke_lease(lock.lease.id))
     with pytest.raises(LeaseLostError):
         await lock.__aexit__(None, None, None)
-    # An error of the block itself is more important.
+    # An exception raised inside the block takes precedence over LeaseLostError.
     await lock.acquire()
     await awaited._run(awaited._requests.revoke_lease(lock.lease.id))
     await lock.__aexit__(ValueError, ValueError(), None)
 
 
-async def test_one_at_a_time_holds_a_lock(awaited: AsyncClient) -> None:
+async def test_client_lock_has_one_holder_at_a_time_with_increasing_tokens(awaited: AsyncClient) -> None:
     tokens: list[int] = []
     inside = 0
 
@@ -207,7 +207,7 @@ async def test_one_at_a_time_holds_a_lock(awaited: AsyncClient) -> None:
     assert await awaited.get_lock("jobs") == (0, 0, 0)
 
 
-def test_a_lock_is_waited_for_as_long_as_the_caller_wants(client: Client) -> None:
+def test_client_lock_waits_for_release_up_to_the_given_timeout(client: Client) -> None:
     with client.lease(10) as lease, client.lock("a", lease=lease) as first, client.lock("b", lease=lease) as second:
         assert first.token < second.token
         assert sorted(client.get_lease(lease.id).locks) == [b"a", b"b"]
@@ -224,7 +224,7 @@ def test_a_lock_is_waited_for_as_long_as_the_caller_wants(client: Client) -> Non
             client.lock("a", wait=0).acquire()
 
 
-def test_a_client_that_is_closed_leaves_no_lease_and_no_watch() -> None:
+def test_closing_client_releases_its_locks_and_ends_its_watches() -> None:
     with Client(ADDRESSES) as other:
         with Client(ADDRESSES) as client:
             client.lock("left").acquire()

@@ -1,4 +1,4 @@
-"""Every method against a real cluster, whose addresses are in REDAN_ADDRESSES; left out without."""
+"""Tests of every client method on a real cluster. They are skipped unless REDAN_ADDRESSES names its nodes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def client() -> Iterator[Client]:
         yield one
 
 
-def test_strings_conditions_and_counters(client: Client) -> None:
+def test_client_string_methods_support_conditional_set_swap_and_increment(client: Client) -> None:
     assert client.get("k") is None
     assert client.set("k", "v")
     assert client.get(b"k") == b"v"
@@ -42,7 +42,7 @@ def test_strings_conditions_and_counters(client: Client) -> None:
     assert raised.value.metadata["outcome"] == "rejected"
 
 
-def test_deadlines_are_set_kept_and_taken_away(client: Client) -> None:
+def test_client_sets_keeps_and_removes_key_ttl(client: Client) -> None:
     tomorrow = datetime.now(UTC) + timedelta(days=1)
     assert client.ttl("k") is None
     client.set("k", "v", ttl=1000.5)
@@ -62,7 +62,7 @@ def test_deadlines_are_set_kept_and_taken_away(client: Client) -> None:
     assert client.get("k") is None
 
 
-def test_many_keys_and_scans_of_several_pages(client: Client) -> None:
+def test_client_multi_key_methods_and_paged_scans_return_all_keys(client: Client) -> None:
     entries = {f"key:{number}": number for number in range(300)}
     assert client.set_many(entries)
     assert not client.set_many({"key:1": 0, "other": 0}, if_all_absent=True)
@@ -73,7 +73,7 @@ def test_many_keys_and_scans_of_several_pages(client: Client) -> None:
     assert list(client.scan_stream("key:*", with_values=True, page_size=20)) == found
 
 
-def test_keys_are_read_with_their_versions_which_transactions_compare(client: Client) -> None:
+def test_client_reads_key_versions_and_transactions_compare_them(client: Client) -> None:
     def holds(version: int) -> bool:
         transaction = client.transaction().expect_version("k", version)
         transaction.success.set("k", "v")
@@ -90,7 +90,7 @@ def test_keys_are_read_with_their_versions_which_transactions_compare(client: Cl
     assert (found.version > version, found.type, found.collection) == (True, "hash", {b"f": b"v"})
 
 
-def test_commands_and_pipelines_have_the_same_results(client: Client) -> None:
+def test_client_execute_and_pipeline_return_decoded_replies(client: Client) -> None:
     client.set_many({"a": 1, "b": 2})
     assert client.execute("MGET", "a", b"b", "none") == [b"1", b"2", None]
     assert client.execute("SET", "c", 3) == "OK"
@@ -108,7 +108,7 @@ def test_commands_and_pipelines_have_the_same_results(client: Client) -> None:
     assert results == [True, b"a"]
 
 
-def test_a_pipeline_may_have_more_commands_than_one_call() -> None:
+def test_client_pipeline_executes_more_commands_than_fit_in_one_rpc() -> None:
     # On a busy machine, a call of 10,000 commands takes longer than the default limit of an attempt.
     with Client(ADDRESSES, database=1, settings=Settings(timeout=120, attempt_timeout=120)) as client:
         big = client.pipeline().delete("sum")
@@ -117,12 +117,12 @@ def test_a_pipeline_may_have_more_commands_than_one_call() -> None:
         assert big.execute()[-1] == sum(range(11_000))
 
 
-def test_status_names_the_leader(client: Client) -> None:
+def test_client_status_reports_a_member_as_leader(client: Client) -> None:
     status = client.status()
     assert status.leader in {member.name for member in status.members}
 
 
-async def test_the_client_for_asyncio_has_the_same_methods() -> None:
+async def test_async_client_has_same_methods_as_sync_client() -> None:
     async with AsyncClient(ADDRESSES.split(","), database=2) as client:
         await client.execute("FLUSHDB")
         assert await client.set("k", "v", ttl=10)
@@ -134,7 +134,7 @@ async def test_the_client_for_asyncio_has_the_same_methods() -> None:
         assert {name for name in dir(Client) if name[0] != "_"} == {name for name in dir(client) if name[0] != "_"}
 
 
-def test_fields_of_a_hash_have_deadlines(client: Client) -> None:
+def test_client_sets_reads_and_removes_hash_field_ttls(client: Client) -> None:
     assert client.hash_set_with_expiry("e", {"a": 1, "b": 2, "c": 3}, ttl=1000)
     assert not client.hash_set_with_expiry("e", {"a": 9, "d": 9}, keep_ttl=True, condition="if_absent")
     assert client.hash_persist("e", "b", "none") == [True, False]
@@ -149,7 +149,7 @@ def test_fields_of_a_hash_have_deadlines(client: Client) -> None:
     assert client.hash_get_all("e") == {b"c": b"3"}
 
 
-def test_hashes_are_changed_and_read_by_calls_of_their_own(client: Client) -> None:
+def test_client_hash_methods_write_and_read_fields(client: Client) -> None:
     assert client.hash_set("h", {"a": 1, b"\xff": "x"}) == 2
     assert client.hash_set("h", {"a": 2}, if_absent=True) == 0
     assert client.hash_increment("h", "a", 4) == 5
@@ -160,7 +160,7 @@ def test_hashes_are_changed_and_read_by_calls_of_their_own(client: Client) -> No
     assert client.hash_get_all("none") == {}
 
 
-def test_lists_are_changed_and_read_by_calls_of_their_own(client: Client) -> None:
+def test_client_list_methods_push_pop_move_and_trim_elements(client: Client) -> None:
     assert client.list_push("l", 1, 2, "three") == 3
     assert client.list_push("l", 0, end="head") == 4
     assert client.list_push("none", 0, if_present=True) == 0
@@ -175,7 +175,7 @@ def test_lists_are_changed_and_read_by_calls_of_their_own(client: Client) -> Non
     assert (client.list_range("l", 0, 0), client.list_length("l")) == ([b"2"], 2)
 
 
-def test_a_wait_may_be_longer_than_other_calls() -> None:
+def test_client_blocking_pop_can_wait_longer_than_request_timeout() -> None:
     settings = Settings(timeout=0.5, attempt_timeout=0.5)
     with Client(ADDRESSES, database=1, settings=settings) as client, ThreadPoolExecutor() as threads:
         client.delete("queue")
@@ -186,7 +186,7 @@ def test_a_wait_may_be_longer_than_other_calls() -> None:
         assert popped.result(30) == (b"queue", [b"late"])
 
 
-def test_sets_are_changed_and_read_by_calls_of_their_own(client: Client) -> None:
+def test_client_set_methods_add_remove_and_combine_members(client: Client) -> None:
     assert client.set_add("s", "a", "b", 3) == 3
     assert client.set_contains("s", "a", "none") == [True, False]
     assert client.set_members("s") == set(client.set_scan("s")) == {b"a", b"b", b"3"}
@@ -199,7 +199,7 @@ def test_sets_are_changed_and_read_by_calls_of_their_own(client: Client) -> None
     assert client.set_pop("u") == set()
 
 
-def test_sorted_sets_are_changed_and_read_by_calls_of_their_own(client: Client) -> None:
+def test_client_sorted_set_methods_add_rank_and_remove_members(client: Client) -> None:
     assert client.sorted_set_add("z", {"a": 1, "b": 2.5, "c": 4}) == 3
     assert client.sorted_set_add("z", {"a": 0, "b": 3}, condition="if_greater") == 1
     assert client.sorted_set_increment("z", "a") == 2.0
@@ -215,7 +215,7 @@ def test_sorted_sets_are_changed_and_read_by_calls_of_their_own(client: Client) 
     assert client.sorted_set_pop("z", wait=0.01) is None
 
 
-def test_commands_about_collections_have_their_replies_in_pipelines(client: Client) -> None:
+def test_client_pipeline_decodes_replies_of_collection_commands(client: Client) -> None:
     pipeline = client.pipeline().command("HSET", "h", "a", 1).command("HGETALL", "h").command("SADD", "s", "x")
     pipeline.command("SMEMBERS", "s").command("ZADD", "z", 0.5, "m").command("ZSCORE", "z", "m")
     pipeline.command("ZRANGE", "z", 0, -1, "WITHSCORES").command("RPUSH", "l", 1, 2).command("LPOP", "l", 2)

@@ -1,4 +1,4 @@
-"""What the clients repeat and what they do not, against stand-ins for nodes."""
+"""Tests of which requests the Python clients retry, using mock nodes."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def client_of(*nodes: Node, **options: Any) -> Client:
     ],
     ids=["no leader", "overloaded", "leadership lost", "connection lost", "stream reset"],
 )
-def test_a_write_is_repeated_with_the_same_request_id(node: Node, failure: Refusal) -> None:
+def test_client_retries_write_with_same_request_id(node: Node, failure: Refusal) -> None:
     node.answers = [failure, failure, SUM]
     with client_of(node) as client:
         assert client.increment("n") == 7
@@ -59,7 +59,7 @@ def test_a_write_is_repeated_with_the_same_request_id(node: Node, failure: Refus
     assert ids[0]
 
 
-def test_two_writes_have_two_request_ids(node: Node) -> None:
+def test_client_uses_different_request_id_for_each_write(node: Node) -> None:
     node.answers = [SUM]
     with client_of(node) as client:
         client.increment("n")
@@ -69,30 +69,30 @@ def test_two_writes_have_two_request_ids(node: Node) -> None:
 
 
 @pytest.mark.parametrize("failure", [unknown(), Refusal(grpc.StatusCode.UNAVAILABLE)])
-def test_without_a_request_id_a_write_of_unknown_outcome_is_not_repeated(node: Node, failure: Refusal) -> None:
+def test_client_without_request_ids_does_not_retry_write_of_unknown_outcome(node: Node, failure: Refusal) -> None:
     node.answers = [failure, SUM]
     with client_of(node, request_ids=False) as client, pytest.raises(OutcomeUnknownError):
         client.increment("n")
     assert [request.request_id for request in node.requests()] == [""]
 
 
-def test_without_a_request_id_a_write_that_was_not_applied_is_repeated(node: Node) -> None:
+def test_client_without_request_ids_retries_write_that_was_not_applied(node: Node) -> None:
     node.answers = [not_applied(), SUM]
     with client_of(node, request_ids=False) as client:
         assert client.increment("n") == 7
     assert [request.request_id for request in node.requests()] == ["", ""]
 
 
-def test_what_found_no_connection_was_not_applied() -> None:
+def test_client_raises_not_applied_error_when_connection_is_refused() -> None:
     with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # and does not listen
+        nobody.bind(("127.0.0.1", 0))  # The socket does not listen, so connections are refused.
         with Client([f"127.0.0.1:{nobody.getsockname()[1]}"], settings=SHORT) as client:
             for ask in (lambda: client.get("k"), lambda: client.set("k", "v")):
                 with pytest.raises(NotAppliedError):
                     ask()
 
 
-def test_a_read_is_repeated_whatever_became_of_it(node: Node) -> None:
+def test_client_retries_read_even_after_unknown_outcome(node: Node) -> None:
     node.answers = [unknown(), Refusal(grpc.StatusCode.UNAVAILABLE), kv_pb2.GetResponse(value=b"v")]
     with client_of(node, request_ids=False) as client:
         assert client.get("k") == b"v"
@@ -111,7 +111,7 @@ def test_a_read_is_repeated_whatever_became_of_it(node: Node) -> None:
     ],
     ids=lambda failure: failure.code.name,
 )
-async def test_a_read_never_has_an_unknown_outcome(node: Node, failure: Refusal) -> None:
+async def test_client_reports_failed_read_as_not_applied_never_as_unknown(node: Node, failure: Refusal) -> None:
     node.answers = [failure]
     with client_of(node, settings=SHORT) as client:
         for ask in (
@@ -150,7 +150,9 @@ async def test_a_read_never_has_an_unknown_outcome(node: Node, failure: Refusal)
     ],
     ids=["rejected", "wrong password", "out of memory", "reply not kept", "script", "no such call", "message too long"],
 )
-def test_what_will_not_pass_is_not_repeated(node: Node, failure: Refusal, kind: type[RedanError], reason: str) -> None:
+def test_client_does_not_retry_permanent_errors(
+    node: Node, failure: Refusal, kind: type[RedanError], reason: str
+) -> None:
     node.answers = [failure]
     with client_of(node) as client, pytest.raises(kind) as raised:
         client.set("k", "v")
@@ -169,7 +171,7 @@ def test_what_will_not_pass_is_not_repeated(node: Node, failure: Refusal, kind: 
     ],
     ids=["out of memory", "rejected", "wrong password"],
 )
-def test_a_write_that_may_have_been_applied_is_not_made_undone_by_a_refused_repetition(
+def test_client_write_keeps_unknown_outcome_when_its_retry_is_refused(
     node: Node, before: Refusal, refused: Refusal
 ) -> None:
     node.answers = [before, not_applied(), refused]
@@ -179,38 +181,36 @@ def test_a_write_that_may_have_been_applied_is_not_made_undone_by_a_refused_repe
     assert len(node.asked) == 3
 
 
-def test_a_write_that_may_have_been_applied_is_not_made_undone_by_giving_up(node: Node) -> None:
+def test_client_write_keeps_unknown_outcome_when_retries_time_out(node: Node) -> None:
     node.answers = [unknown(), not_applied()]
     with client_of(node, settings=SHORT) as client, pytest.raises(OutcomeUnknownError):
         client.increment("n")
 
 
-def test_the_answer_of_the_command_itself_tells_what_became_of_the_first_attempt(node: Node) -> None:
+def test_client_reports_command_error_from_retry_instead_of_unknown_outcome(node: Node) -> None:
     node.answers = [unknown(), rejected()]
     with client_of(node) as client, pytest.raises(RequestError, match="because of WRONG_TYPE"):
         client.increment("n")
 
 
 @pytest.mark.parametrize(("name", "times"), [("GET", 2), ("incr", 2), ("SHUTDOWN", 1), ("CONFIG", 1)])
-def test_a_command_about_one_node_is_not_repeated_when_its_outcome_is_unknown(
-    node: Node, name: str, times: int
-) -> None:
+def test_client_does_not_retry_node_local_command_of_unknown_outcome(node: Node, name: str, times: int) -> None:
     node.answers = [Refusal(grpc.StatusCode.UNAVAILABLE), rejected()]
     with client_of(node) as client, pytest.raises(RedanError):
         client.execute(name, "x")
     assert len(node.asked) == times
 
 
-def test_a_call_ends_within_its_time_limit_with_the_last_error(node: Node) -> None:
+def test_client_raises_last_error_when_timeout_expires(node: Node) -> None:
     node.answers = [not_applied()]
     with client_of(node, settings=SHORT) as client, pytest.raises(RedanError) as raised:
         client.increment("n")
-    # The time limit may end the last attempt while it waits for its answer.
+    # The timeout may expire while the last attempt is waiting for its response.
     assert raised.value.reason == "NO_LEADER" or raised.value.code == "DEADLINE_EXCEEDED"
     assert len(node.asked) >= 1
 
 
-def test_the_leader_is_asked_and_not_the_node_that_names_it(node: Node) -> None:
+def test_client_discovers_leader_and_sends_writes_directly_to_it(node: Node) -> None:
     with stand_in() as leader:
         node.status = lambda: leading("n2", n1=node.address, n2=leader.address)
         leader.answers = [SUM]
@@ -220,7 +220,7 @@ def test_the_leader_is_asked_and_not_the_node_that_names_it(node: Node) -> None:
         assert (len(node.asked), len(leader.asked), node.status_calls) == (0, 2, 1)
 
 
-def test_a_new_term_makes_the_client_look_for_the_leader_again(node: Node) -> None:
+def test_client_rediscovers_leader_after_seeing_a_new_term(node: Node) -> None:
     with stand_in() as next_leader:
         node.answers = [kv_pb2.IncrementResponse(header=kv_pb2.ResponseHeader(term=2), value=1)]
         next_leader.answers = [SUM]
@@ -231,33 +231,33 @@ def test_a_new_term_makes_the_client_look_for_the_leader_again(node: Node) -> No
 
 
 @pytest.mark.parametrize("reason", ["SHUTTING_DOWN", "REMOVED", "DIVERGED", "SHARD_UNREACHABLE"])
-def test_a_node_that_fails_is_left_for_another_one(node: Node, reason: str) -> None:
+def test_client_fails_over_to_another_node_when_node_cannot_serve(node: Node, reason: str) -> None:
     with stand_in() as other:
         node.answers = [not_applied(reason)]
-        # The other one does not know yet that the leader has gone, and takes the write itself.
+        # The other node does not know yet that the leader is gone, and accepts the write itself.
         other.status = lambda: leading("n1", n2=other.address, n1=node.address)
         other.answers = [SUM]
         with client_of(node, other) as client:
             assert client.increment("n") == 7
-        # After some time the first one may be asked again.
+        # The client may try the first node again after some time.
         assert len(node.asked) >= 1
         assert len(other.asked) == 1
 
 
-def test_a_node_that_does_not_answer_is_passed_over(node: Node) -> None:
+def test_client_skips_unreachable_node(node: Node) -> None:
     node.answers = [SUM]
     with Client(["127.0.0.1:1", node.address], settings=QUICK) as client:
         assert client.increment("n") == 7
 
 
-def test_the_password_goes_with_every_call(node: Node) -> None:
+def test_client_sends_password_as_bearer_token(node: Node) -> None:
     node.answers = [SUM]
     with client_of(node, password="secret") as client:
         client.increment("n")
     assert node.metadata[0]["authorization"] == "Bearer secret"
 
 
-def test_the_name_of_a_user_goes_with_the_password(node: Node) -> None:
+def test_client_sends_user_and_password_as_basic_authorization(node: Node) -> None:
     node.answers = [SUM]
     with client_of(node, user="ann", password="grün") as client:
         client.increment("n")
@@ -265,7 +265,7 @@ def test_the_name_of_a_user_goes_with_the_password(node: Node) -> None:
     assert (scheme, b64decode(named).decode()) == ("Basic", "ann:grün")
 
 
-async def test_the_client_for_asyncio_repeats_the_same(node: Node) -> None:
+async def test_async_client_retries_transient_errors_with_same_request_id(node: Node) -> None:
     node.answers = [unknown(), not_applied(), SUM]
     async with AsyncClient(node.address, settings=QUICK) as client:
         assert await client.increment("n") == 7
@@ -276,7 +276,7 @@ async def test_the_client_for_asyncio_repeats_the_same(node: Node) -> None:
     assert len(node.asked) == 4
 
 
-def test_of_two_connections_that_threads_make_to_one_node_one_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_closes_duplicate_channel_when_two_threads_connect_to_one_node(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Client("127.0.0.1:1")
     made: list[Any] = []
     closed: list[Any] = []
@@ -289,7 +289,7 @@ def test_of_two_connections_that_threads_make_to_one_node_one_is_closed(monkeypa
         channel = Channel()
         made.append(channel)
         if len(made) == 1:
-            client._channel(address)  # what another thread does meanwhile
+            client._channel(address)  # Simulate another thread that connects at the same time.
         return channel
 
     monkeypatch.setattr(grpc, "insecure_channel", make)
@@ -300,18 +300,18 @@ def test_of_two_connections_that_threads_make_to_one_node_one_is_closed(monkeypa
 
 
 @pytest.mark.parametrize("addresses", ["", "nowhere:0", "a:b", "::1", []])
-def test_what_is_no_address_is_refused_by_name(addresses: Any) -> None:
+def test_client_rejects_invalid_address(addresses: Any) -> None:
     with pytest.raises(ValueError, match="address"):
         Client(addresses)
 
 
 @pytest.mark.parametrize("password", ["grün", "se\ncret", "se\x01cret"])
-def test_a_password_that_grpc_cannot_carry_is_refused_and_not_shown(password: str) -> None:
+def test_client_rejects_password_invalid_in_grpc_metadata_without_revealing_it(password: str) -> None:
     with pytest.raises(ValueError, match="the password has characters that gRPC") as caught:
         Client("127.0.0.1:1", password=password)
     assert password not in str(caught.value)
 
 
-def test_time_limits_of_nothing_are_refused() -> None:
+def test_client_settings_reject_zero_attempt_timeout() -> None:
     with pytest.raises(ValueError, match="attempt_timeout is 0"):
         Settings(attempt_timeout=0)

@@ -1,4 +1,4 @@
-"""Backups in a bucket of a local S3 server, by TLS, and what the AWS_* variables may say."""
+"""Tests of backups in a bucket of a local S3 server over TLS, and of the AWS_* environment variables."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ def s3(server: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> dict[str, str
     for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)
     for name, value in server.items():
-        monkeypatch.setenv(name, value + "\n")  # as a Kubernetes Secret that was made with `echo` has it
+        monkeypatch.setenv(name, value + "\n")  # A Kubernetes Secret created with `echo` ends with a newline.
     return server
 
 
 @pytest.mark.usefixtures("s3")
-def test_a_backup_in_a_bucket_is_listed_verified_pruned_and_restored(tmp_path: Path) -> None:
+def test_s3_backup_can_be_listed_verified_pruned_and_restored(tmp_path: Path) -> None:
     target, large = "s3://backups/shop/Rīga orders/", os.urandom(9 << 20)
     with NodeProcess(tmp_path) as node:
         back_up(target, node)
@@ -69,7 +69,7 @@ def test_a_backup_in_a_bucket_is_listed_verified_pruned_and_restored(tmp_path: P
         assert node.client().mget("city", "large") == [b"Riga", large]
 
 
-def test_what_keeps_a_bucket_out_of_reach_is_said_in_one_line(
+def test_s3_access_errors_are_reported_in_one_line_without_secret_key(
     s3: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def complaint(target: str = "s3://backups/any") -> str:
@@ -106,7 +106,7 @@ def test_what_keeps_a_bucket_out_of_reach_is_said_in_one_line(
         ("s3://", KEYS, "s3://BUCKET/PREFIX"),
     ],
 )
-def test_unusable_settings_are_refused_before_there_is_a_client(
+def test_invalid_s3_settings_are_rejected_without_revealing_secrets(
     tmp_path: Path, target: str, variables: dict[str, str], said: str
 ) -> None:
     with pytest.raises(UsageError, match=said) as refusal:
@@ -114,7 +114,7 @@ def test_unusable_settings_are_refused_before_there_is_a_client(
     assert "secret-word" not in str(refusal.value)
 
 
-def test_keys_come_from_a_profile_as_windows_saves_it(tmp_path: Path) -> None:
+def test_s3_credentials_file_with_bom_and_crlf_is_accepted(tmp_path: Path) -> None:
     file = tmp_path / "profiles"
     file.write_bytes(b"\xef\xbb\xbf[work]\r\naws_access_key_id = tester\r\naws_secret_access_key=a%b \r\n")
     config = settings_of("s3://b", {"AWS_SHARED_CREDENTIALS_FILE": str(file), "AWS_PROFILE": "work"}).config

@@ -129,21 +129,21 @@ def store(environment):
     return s3.BucketStore("s3://bucket", environment)
 
 
-async def test_files_are_deleted_without_the_bulk_request_even_if_some_are_missing(bucket, store):
+async def test_s3_delete_works_without_bulk_api_and_ignores_missing_files(bucket, store):
     names = [f"log/{number}" for number in range(40)]
     bucket.files.update(dict.fromkeys([*names[1::2], "kept"], b"x"))
     await store.delete(names)
     assert list(bucket.files) == ["kept"]
 
 
-async def test_a_delete_that_is_denied_is_an_error(bucket, store):
+async def test_s3_delete_raises_error_on_access_denied(bucket, store):
     bucket.refusals = [(403, "AccessDenied")]
     with pytest.raises(StoreError, match="AccessDenied"):
         await store.delete(["a", "b"])
 
 
 @pytest.mark.parametrize("is_locked", [True, False])
-async def test_a_checksum_is_sent_only_to_a_server_that_demands_it(bucket, store, is_locked):
+async def test_s3_upload_sends_checksum_only_to_server_that_requires_it(bucket, store, is_locked):
     bucket.is_locked = is_locked
     for name in "abc":
         await store.put(name, name.encode())
@@ -152,7 +152,7 @@ async def test_a_checksum_is_sent_only_to_a_server_that_demands_it(bucket, store
 
 
 @pytest.mark.parametrize("refusal", [(503, "SlowDown"), (503, "ServiceUnavailable"), (429, "TooManyRequests")])
-async def test_every_request_outlasts_a_busy_server(bucket, store, refusal):
+async def test_every_s3_request_is_retried_while_server_is_throttling(bucket, store, refusal):
     async def when_busy(request):
         bucket.refusals = [refusal] * 5
         return await request
@@ -166,7 +166,9 @@ async def test_every_request_outlasts_a_busy_server(bucket, store, refusal):
 
 
 @pytest.mark.parametrize(("status", "code", "seconds"), [(503, "SlowDown", 60), (403, "AccessDenied", 0)])
-async def test_only_a_busy_server_is_waited_for_and_only_for_a_minute(bucket, store, pauses, status, code, seconds):
+async def test_s3_store_retries_throttling_for_one_minute_but_not_access_denied(
+    bucket, store, pauses, status, code, seconds
+):
     bucket.refusals = [(status, code)] * 100
     with pytest.raises(StoreError, match=f"^s3://bucket: {code}: Refused$"):
         await store.put("a", b"a")
@@ -174,7 +176,7 @@ async def test_only_a_busy_server_is_waited_for_and_only_for_a_minute(bucket, st
 
 
 @pytest.mark.parametrize("fault", [Bucket.reset, Bucket.hang_up, Bucket.time_out])
-async def test_every_request_is_repeated_after_a_transient_error(bucket, store, fault):
+async def test_every_s3_request_is_retried_after_transient_error(bucket, store, fault):
     requests = {
         "put": (["log/a", b"abc"], None),
         "get": (["log/a"], b"abc"),
@@ -189,7 +191,7 @@ async def test_every_request_is_repeated_after_a_transient_error(bucket, store, 
     assert (bucket.files, len(bucket.methods)) == ({}, 2 * len(requests))
 
 
-async def test_a_truncated_response_is_requested_again(bucket, store):
+async def test_s3_request_is_retried_after_truncated_response(bucket, store):
     bucket.files["log/a"], bucket.faults = b"abc", [Bucket.truncate]
     assert await store.get("log/a") == b"abc"
     bucket.faults = [Bucket.truncate]
@@ -197,14 +199,14 @@ async def test_a_truncated_response_is_requested_again(bucket, store):
 
 
 @pytest.mark.slow
-async def test_an_unanswered_delete_is_repeated(bucket, environment, monkeypatch):
+async def test_s3_delete_is_retried_after_response_timeout(bucket, environment, monkeypatch):
     monkeypatch.setattr(s3, "SILENCE", timedelta(seconds=1))
     bucket.files["a"], bucket.faults = b"abc", [Bucket.stay_silent]
     await s3.BucketStore("s3://bucket", environment).delete(["a"])
     assert bucket.files == {}
 
 
-async def test_a_transient_error_that_persists_is_reported_after_four_attempts(bucket, store):
+async def test_persistent_s3_timeout_is_reported_after_four_attempts(bucket, store):
     bucket.faults = [Bucket.time_out] * 100
     with pytest.raises(StoreError, match="RequestTimeout"):
         await store.put("a", b"a")
@@ -219,7 +221,7 @@ async def test_a_transient_error_that_persists_is_reported_after_four_attempts(b
         ("AWS_SERVER_SIDE_ENCRYPTION", "x-amz-server-side-encryption", "AES256\n", "AES256"),
     ],
 )
-async def test_variables_are_stripped_and_empty_ones_are_unset(
+async def test_aws_environment_variables_are_trimmed_and_empty_ones_ignored(
     bucket, environment, monkeypatch, name, header, value, sent
 ):
     monkeypatch.setenv(name, value)

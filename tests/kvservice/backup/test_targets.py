@@ -62,7 +62,9 @@ def cut(path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("harm", [flip, cut, Path.unlink])
-def test_verify_finds_harm_to_any_one_file(target: Path, harm: Callable[[Path], None]) -> None:
+def test_backup_verify_detects_any_corrupt_truncated_or_missing_file(
+    target: Path, harm: Callable[[Path], None]
+) -> None:
     assert len(files_of(target)) >= 9
     for path in files_of(target):
         content = path.read_bytes()
@@ -73,20 +75,22 @@ def test_verify_finds_harm_to_any_one_file(target: Path, harm: Callable[[Path], 
     assert "all checksums match" in redan("backups", "verify", target)
 
 
-def test_only_the_owner_may_read_a_backup_or_what_is_restored(original: Path, new: Path) -> None:
+def test_backup_and_restored_files_are_readable_only_by_owner(original: Path, new: Path) -> None:
     redan("restore", original, "--data-dir", new)
     assert {path.stat().st_mode & 0o177 for path in files_of(original) + files_of(new)} == {0}
 
 
 @pytest.mark.parametrize("harm", [flip, Path.unlink])
-def test_an_older_snapshot_stands_in_for_a_damaged_one(target: Path, harm: Callable[[Path], None]) -> None:
+def test_restore_falls_back_to_older_snapshot_when_newest_is_damaged(
+    target: Path, harm: Callable[[Path], None]
+) -> None:
     harm(max(target.glob("snapshots/*/*.part")))
     with restored(target, target.parent) as node:
         assert node.client().get("count") == b"3"
 
 
 @pytest.mark.parametrize("harm", [flip, Path.unlink])
-def test_a_restore_that_needs_a_damaged_file_leaves_nothing(
+def test_restore_that_needs_damaged_log_file_fails_and_leaves_no_data_directory(
     target: Path, new: Path, harm: Callable[[Path], None]
 ) -> None:
     first, second, _ = (snapshot["index"] for snapshot in listed(target)["snapshots"])
@@ -96,7 +100,7 @@ def test_a_restore_that_needs_a_damaged_file_leaves_nothing(
     redan("restore", target, "--data-dir", new, "--to-index", first)
 
 
-def test_a_backup_that_has_lost_its_end_is_not_restored_as_if_it_were_whole(target: Path, new: Path) -> None:
+def test_restore_fails_when_newest_backup_files_are_missing(target: Path, new: Path) -> None:
     shutil.rmtree(max(target.glob("snapshots/*")))
     max(target.glob("log/*")).unlink()
     assert "are missing" in redan("restore", target, "--data-dir", new, code=3)
@@ -104,7 +108,7 @@ def test_a_backup_that_has_lost_its_end_is_not_restored_as_if_it_were_whole(targ
     assert "choose it with --to-index" in redan("restore", target, "--data-dir", new, code=3)
 
 
-def test_a_backup_of_a_newer_version_is_refused(target: Path, new: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_rejects_backup_from_newer_version(target: Path, new: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archive, "NEWEST_LEVEL", 1)
     assert "newer version" in redan("restore", target, "--data-dir", new, code=1)
 
@@ -121,19 +125,21 @@ def test_a_backup_of_a_newer_version_is_refused(target: Path, new: Path, monkeyp
         ("--name a/b", "--name 'a/b'"),
     ],
 )
-def test_a_restore_with_wrong_options_makes_nothing(original: Path, new: Path, options: str, said: str) -> None:
+def test_restore_with_invalid_options_creates_no_data_directory(
+    original: Path, new: Path, options: str, said: str
+) -> None:
     assert said in redan("restore", original, "--data-dir", new, *options.split(), code=2)
     assert not new.exists()
 
 
-def test_both_ends_that_the_list_shows_can_be_restored(original: Path, tmp_path: Path) -> None:
+def test_restore_accepts_first_and_last_listed_restorable_time(original: Path, tmp_path: Path) -> None:
     [span] = listed(original)["restorable"]
     for end in ("first", "last"):
         said = redan("restore", original, "--data-dir", tmp_path / end, "--to-time", span[f"{end}_time"])
         assert f"at index {span[f'{end}_index']} " in said
 
 
-def test_a_restore_overwrites_nothing(original: Path, new: Path) -> None:
+def test_restore_never_overwrites_non_empty_directory(original: Path, new: Path) -> None:
     (new / "lost+found").mkdir(parents=True)
     redan("restore", original, "--data-dir", new, "--if-empty")
     before = (new / "META").read_bytes()
@@ -145,11 +151,9 @@ def test_a_restore_overwrites_nothing(original: Path, new: Path) -> None:
 
 
 @pytest.mark.slow
-def test_no_node_starts_on_a_restore_that_was_killed_and_the_next_restore_finishes(
-    target: Path, original: Path, new: Path
-) -> None:
+def test_killed_restore_blocks_node_start_until_restore_is_run_again(target: Path, original: Path, new: Path) -> None:
     index = listed(target)["snapshots"][0]["index"] + 1
-    # Reading a pipe never ends, so the restore stands still behind its snapshot.
+    # Reading from the pipe blocks forever, so the restore hangs after it has restored the snapshot.
     (pipe := min(target.glob("log/*"))).unlink()
     os.mkfifo(pipe)
     with redan_running(new.with_name("restore.log"), "restore", target, "--data-dir", new, "--to-index", index):
@@ -161,7 +165,7 @@ def test_no_node_starts_on_a_restore_that_was_killed_and_the_next_restore_finish
         assert node.client().get("count") == b"3"
 
 
-def test_prune_keeps_the_newest_snapshots_with_their_log_and_files_of_others(target: Path) -> None:
+def test_backup_prune_keeps_newest_snapshots_their_log_and_unrelated_files(target: Path) -> None:
     before = listed(target)
     (notes := target / "log" / "notes.txt").write_text("mine")
     redan("backups", "prune", target, "--keep", 2)
@@ -174,7 +178,9 @@ def test_prune_keeps_the_newest_snapshots_with_their_log_and_files_of_others(tar
 
 
 @pytest.mark.parametrize("steps", range(7))
-def test_a_prune_that_breaks_off_leaves_no_damage(target: Path, monkeypatch: pytest.MonkeyPatch, steps: int) -> None:
+def test_interrupted_backup_prune_leaves_valid_backup(
+    target: Path, monkeypatch: pytest.MonkeyPatch, steps: int
+) -> None:
     delete, allowed = DirectoryStore.delete, [True] * steps
 
     async def failing(store: DirectoryStore, names: list[str]) -> None:
@@ -191,7 +197,7 @@ def test_a_prune_that_breaks_off_leaves_no_damage(target: Path, monkeypatch: pyt
     assert len(list(target.glob("snapshots/*"))) == 1
 
 
-def test_what_is_no_target_is_refused_and_left_alone(node: NodeProcess, tmp_path: Path) -> None:
+def test_invalid_backup_target_is_rejected_and_left_unchanged(node: NodeProcess, tmp_path: Path) -> None:
     (letter := tmp_path / "letter").write_text("mine")
     assert "is not empty and holds no backup" in back_up(tmp_path, node, code=2)
     assert "is not a directory" in redan("backups", "list", letter, code=1)
@@ -201,7 +207,7 @@ def test_what_is_no_target_is_refused_and_left_alone(node: NodeProcess, tmp_path
     assert list(tmp_path.iterdir()) == [letter]
 
 
-async def test_a_target_needs_the_newest_version_only_from_the_entry_that_raises_the_level(tmp_path: Path) -> None:
+async def test_backup_requires_newest_feature_level_only_after_entry_that_raises_it(tmp_path: Path) -> None:
     levels = []
     for index, command in enumerate([[b"PING"], raising(NEWEST_LEVEL), [b"PING"]], 1):
         written = archive.Archive(DirectoryStore(tmp_path))

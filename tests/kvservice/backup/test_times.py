@@ -1,4 +1,4 @@
-"""Moments and durations as people type them."""
+"""Tests of parsing the times and durations that users type."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ def central_european_time() -> Iterator[None]:
         *("90m ago", "1 hour 30 minutes ago", "-1.5h", "1772353800", "@1772353800.0", "1772353800000"),
     ],
 )
-def test_one_moment_is_read_in_all_its_usual_forms(text: str) -> None:
+def test_restore_time_parser_accepts_all_common_formats(text: str) -> None:
     assert format_time(parse_time(text, NOW)) == "2026-03-01T08:30:00.000Z"
 
 
-def test_days_and_milliseconds_are_read_exactly() -> None:
+def test_restore_time_parser_handles_dates_and_milliseconds_exactly() -> None:
     assert format_time(parse_time("2026-03-01 +02:00", NOW)) == "2026-02-28T22:00:00.000Z"
     assert format_time(parse_time("yesterday 12:00", NOW)) == "2026-02-28T11:00:00.000Z"
     stamps = range(1772353800000, 1772353801000)
@@ -45,24 +45,24 @@ def test_days_and_milliseconds_are_read_exactly() -> None:
 @pytest.mark.parametrize(
     "text", ["", "1041", "03/01/2026", "2026-02-30", "25:00", "9:30 CST", "2:30 pm", "999999999w ago"]
 )
-def test_what_is_no_certain_moment_is_refused(text: str) -> None:
+def test_restore_time_parser_rejects_invalid_or_ambiguous_times(text: str) -> None:
     with pytest.raises(ValueError, match="write a time such as"):
         parse_time(text, NOW)
 
 
 @pytest.mark.parametrize("text", ["2026-03-29 02:30", "2026-10-25 02:30"])
-def test_a_local_time_that_summer_time_skips_or_repeats_is_refused(text: str) -> None:
+def test_restore_time_parser_rejects_local_time_skipped_or_repeated_by_dst(text: str) -> None:
     with pytest.raises(ValueError, match="add an offset"):
         parse_time(text, NOW)
 
 
-def test_a_duration_is_above_zero_and_in_seconds_by_default() -> None:
+def test_duration_parser_defaults_to_seconds_and_requires_positive_value() -> None:
     assert [parse_duration(text) for text in ("90", "500ms", "1h30m", "2 Days")] == [90, 0.5, 5400, 172_800]
     for text in ("0", "-1s", "nan", "3 months", ""):
         with pytest.raises(ValueError, match="above zero"):
             parse_duration(text)
 
 
-def test_only_a_time_with_a_date_and_a_zone_is_absolute() -> None:
+def test_restore_time_is_absolute_only_with_date_and_time_zone() -> None:
     assert all(map(is_absolute, ("2026-03-01T08:30:00Z", "2026-03-01 09:30 +01:00", "1772375400")))
     assert not any(map(is_absolute, ("10m ago", "-1h", "9:30", "08:30 utc", "yesterday 08:30Z", "2026-03-01 09:30")))

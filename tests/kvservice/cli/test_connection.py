@@ -1,4 +1,4 @@
-"""`redan ctl` with TLS and named users against real nodes: what works, and what it says of each mistake."""
+"""Tests of `redan ctl` with TLS and named users on real nodes, including the error message for each mistake."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def ctl(line: str, *more: str) -> int:
     return run_command(["ctl", *line.split(), *more])
 
 
-def test_commands_work_with_a_client_certificate_as_a_named_user(nodes: Nodes, capsys: Capture) -> None:
+def test_ctl_commands_work_with_client_certificate_and_named_user(nodes: Nodes, capsys: Capture) -> None:
     options = f"--endpoint {address_of(nodes['mutual'])} {MUTUAL} --user {USER} --password-file password".split()
     assert ctl("lease grant 600 -o json", *options) == 0
     lease = json.loads(capsys.readouterr().out)["lease"]
@@ -64,7 +64,7 @@ def test_commands_work_with_a_client_certificate_as_a_named_user(nodes: Nodes, c
     assert nodes["mutual"].client().get("k") == b"w"
 
 
-def test_variables_stand_for_options_and_options_win(
+def test_ctl_reads_options_from_environment_and_flags_override_them(
     nodes: Nodes, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     variables = {
@@ -94,7 +94,7 @@ def test_variables_stand_for_options_and_options_win(
         ("mutual", "--cacert windows-ca.pem --cert windows-good.crt --key windows-good.key"),
     ],
 )
-def test_system_authorities_a_server_name_and_files_from_windows_work(
+def test_ctl_tls_works_with_system_cas_server_name_and_windows_pem_files(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, node: str, options: str
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", "ca.pem")
@@ -117,7 +117,7 @@ def test_system_authorities_a_server_name_and_files_from_windows_work(
         ("mutual", "resp_tls", MUTUAL, "speaks TLS, but not gRPC"),
     ],
 )
-def test_a_failed_handshake_is_named_before_the_command_is_tried(
+def test_ctl_reports_cause_of_failed_tls_handshake(
     nodes: Nodes, capsys: Capture, node: str, plane: str, options: str, cause: str
 ) -> None:
     endpoint = address_of(nodes[node], plane)
@@ -128,7 +128,7 @@ def test_a_failed_handshake_is_named_before_the_command_is_tried(
         assert cause in line
 
 
-def test_grpc_prints_nothing_of_its_own_about_a_failed_handshake(
+def test_ctl_suppresses_grpc_log_output_on_failed_tls_handshake(
     nodes: Nodes, made: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("GRPC_VERBOSITY", raising=False)
@@ -151,14 +151,16 @@ def test_grpc_prints_nothing_of_its_own_about_a_failed_handshake(
         ("--user app:secret", "--user takes only a name"),
     ],
 )
-def test_unusable_files_and_options_are_usage_errors(nodes: Nodes, capsys: Capture, options: str, cause: str) -> None:
+def test_ctl_reports_invalid_tls_files_and_options_as_usage_errors(
+    nodes: Nodes, capsys: Capture, options: str, cause: str
+) -> None:
     assert ctl(f"members {options} --endpoint", address_of(nodes["open"])) == 2
     said = capsys.readouterr().err
     assert cause in said
     assert "secret" not in said
 
 
-def test_keys_values_and_names_do_not_act_on_the_terminal(nodes: Nodes, capsys: Capture) -> None:
+def test_ctl_escapes_terminal_control_characters_in_keys_and_values(nodes: Nodes, capsys: Capture) -> None:
     text = "text\x1b[2J\x9b\x7f\u202e"
     nodes["open"].client().set(text, text)
     nodes["open"].client().hset(f"{text}h", text, text)
@@ -170,7 +172,7 @@ def test_keys_values_and_names_do_not_act_on_the_terminal(nodes: Nodes, capsys: 
             assert said.replace("\n", "").isprintable()
 
 
-def test_status_and_changes_of_members_reach_the_other_nodes_by_tls(
+def test_ctl_status_and_transfer_reach_other_nodes_over_tls(
     tmp_path: Path, made: Certificates, capsys: Capture
 ) -> None:
     with ClusterProcesses(tmp_path, 2, *tls_options(made.good)) as cluster:

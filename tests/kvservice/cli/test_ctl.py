@@ -1,4 +1,4 @@
-"""`redan ctl` against a node in this process and against stand-ins: what it prints, whom it asks, how it ends."""
+"""Tests of the output, routing and exit codes of `redan ctl`, against an in-process node and mock servers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def ctl(*arguments: str) -> int:
     return await asyncio.to_thread(run_command, ["ctl", *arguments])
 
 
-async def test_status_of_a_node_alone_shows_that_it_leads(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_status_shows_single_node_as_leader(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         assert await ctl("status", "--endpoint", str(node.api.address)) == 0
         heading, columns, row = capsys.readouterr().out.splitlines()
@@ -47,7 +47,9 @@ async def test_status_of_a_node_alone_shows_that_it_leads(capsys: pytest.Capture
         assert "n1 is not ready: draining" in capsys.readouterr().err
 
 
-async def test_members_and_snapshots_are_printed_for_people_and_programs(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_prints_members_as_table_or_json_and_transfer_result_as_json(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async with serving() as (node, _):
         endpoint = ("--endpoint", str(node.api.address))
         assert await ctl("members", *endpoint) == 0
@@ -59,7 +61,7 @@ async def test_members_and_snapshots_are_printed_for_people_and_programs(capsys:
         assert json.loads(capsys.readouterr().out)["leader"] == "n1"
 
 
-async def test_what_the_cluster_refuses_is_said_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_reports_rejected_membership_change_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         endpoint = ("--endpoint", str(node.api.address))
         for arguments, text in (
@@ -74,7 +76,7 @@ async def test_what_the_cluster_refuses_is_said_in_one_line(capsys: pytest.Captu
             assert text in line
 
 
-async def test_a_password_is_read_from_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_reads_password_from_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "password").write_bytes("\ufeffsecret \r\n".encode())
     async with serving(requirepass="secret") as (node, _):
         endpoint = ("--endpoint", str(node.api.address))
@@ -85,7 +87,7 @@ async def test_a_password_is_read_from_a_file(tmp_path: Path, capsys: pytest.Cap
 
 
 @pytest.mark.parametrize("password", ["grün".encode(), b"se\x01cret", b"se\ncret"])
-def test_a_password_that_grpc_cannot_carry_is_refused_and_not_shown(
+def test_ctl_rejects_password_invalid_in_grpc_metadata_without_revealing_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], password: bytes
 ) -> None:
     (tmp_path / "password").write_bytes(password)
@@ -95,9 +97,7 @@ def test_a_password_that_grpc_cannot_carry_is_refused_and_not_shown(
         assert capsys.readouterr().err == said
 
 
-def test_a_password_file_in_another_encoding_is_refused_with_its_name(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_ctl_rejects_utf16_password_file_and_names_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "password").write_text("secret", encoding="utf-16")
     assert run_command(["ctl", "members", "--password-file", str(tmp_path / "password")]) == 2
     said = f"redan: {tmp_path}/password does not hold a password: it is in UTF-16; save it as UTF-8\n"
@@ -115,14 +115,14 @@ def test_a_password_file_in_another_encoding_is_refused_with_its_name(
         ("nothing",),
     ],
 )
-def test_usage_is_refused_before_anybody_is_asked(
+def test_ctl_cluster_commands_exit_with_code_2_on_invalid_arguments(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", *arguments]) == 2
     assert capsys.readouterr().err
 
 
-def test_an_endpoint_that_does_not_answer_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctl_members_error_names_unreachable_endpoint(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "members", "--timeout", "0.3", "--endpoint", CLOSED]) == 1
     assert f"redan: {CLOSED}: cannot be reached" in capsys.readouterr().err
 
@@ -166,7 +166,7 @@ def refusal(reason: str, **metadata: str) -> status_pb2.Status:
     return status
 
 
-async def test_a_node_that_does_not_lead_is_left_for_the_leader(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_follows_not_leader_redirect_to_leader(capsys: pytest.CaptureFixture[str]) -> None:
     asked: list[tuple[str, str]] = []
 
     def added(request: cluster_pb2.AddMemberRequest) -> cluster_pb2.AddMemberResponse:
@@ -182,13 +182,13 @@ async def test_a_node_that_does_not_lead_is_left_for_the_leader(capsys: pytest.C
     assert capsys.readouterr().out.split()[5:8] == ["n4", "learner", "h:1"]
 
 
-async def test_an_endpoint_that_is_another_server_is_told_from_a_node(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_reports_endpoint_that_is_not_a_redan_node(capsys: pytest.CaptureFixture[str]) -> None:
     async with stand_in(ListMembers=lambda _: cluster_pb2.ListMembersResponse()) as elsewhere:
         assert await ctl("transfer", "--endpoint", elsewhere) == 1
     assert f"redan: {elsewhere}: not the gRPC address of a node" in capsys.readouterr().err
 
 
-async def test_while_nobody_leads_the_same_nodes_are_asked_again(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_retries_while_no_leader_is_known(capsys: pytest.CaptureFixture[str]) -> None:
     answers: list[Any] = [refusal("NOT_LEADER")] * 3
     answers.append(cluster_pb2.TransferLeadershipResponse(leader="n2", term=7))
     async with stand_in(TransferLeadership=lambda _: answers.pop(0)) as node:
@@ -197,7 +197,7 @@ async def test_while_nobody_leads_the_same_nodes_are_asked_again(capsys: pytest.
 
 
 @pytest.mark.parametrize("command", [("transfer",), ("remove", "n3"), ("add", "n4", "h:1"), ("promote", "n3")])
-async def test_without_a_leader_it_ends_soon_and_says_that_nothing_was_changed(
+async def test_ctl_without_leader_gives_up_and_reports_that_nothing_was_changed(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
 ) -> None:
     monkeypatch.setattr(client, "LEADER_SECONDS", 0.3)
@@ -210,7 +210,7 @@ async def test_without_a_leader_it_ends_soon_and_says_that_nothing_was_changed(
     assert capsys.readouterr().err == f"redan: {node}: {said}\n"
 
 
-async def test_an_attempt_that_was_cut_off_may_have_been_carried_out(
+async def test_ctl_warns_that_unanswered_attempt_may_have_been_applied(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "LEADER_SECONDS", 0.0)
@@ -221,7 +221,7 @@ async def test_an_attempt_that_was_cut_off_may_have_been_carried_out(
     assert "nothing was changed; but an earlier attempt got no reply; check the member list" in capsys.readouterr().err
 
 
-async def test_status_names_members_that_do_not_answer_and_states_that_differ(
+async def test_ctl_status_reports_unreachable_and_diverged_members(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     members = [
@@ -249,7 +249,7 @@ async def test_status_names_members_that_do_not_answer_and_states_that_differ(
         (False, cluster_pb2.DIGEST_STATE_DIVERGED, ("-", "diverged")),
     ],
 )
-def test_of_a_member_that_the_leader_does_not_hear_of_only_what_stays_true_is_shown(
+def test_ctl_status_hides_stale_lag_of_inactive_member_but_shows_divergence(
     is_active: bool, digest: cluster_pb2.DigestState, shown: tuple[str, str]
 ) -> None:
     peer = cluster_pb2.Peer(name="n2", lag_entries=3, digest=digest, active=is_active)
@@ -268,7 +268,7 @@ class Foreign(grpc.GenericRpcHandler):
 
 
 @pytest.mark.parametrize("command", [("members",), ("status",), ("get", "k"), ("put", "k", "v")])
-def test_what_a_foreign_server_says_does_not_act_on_the_terminal(
+def test_ctl_escapes_terminal_control_characters_in_server_error_messages(
     command: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     server = grpc.server(ThreadPoolExecutor(2), handlers=[Foreign()])

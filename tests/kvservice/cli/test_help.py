@@ -48,7 +48,9 @@ def examples_in(text: str) -> Iterator[list[str]]:
 
 
 @pytest.mark.parametrize("path", COMMANDS, ids=" ".join)
-def test_every_command_has_examples_that_parse(path: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_of_every_cli_command_has_examples_that_parse(
+    path: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
     examples = list(examples_in(printed(capsys, *path, "-h")))
     assert path in {tuple(words[: len(path)]) for words in examples}
     for words in examples:
@@ -61,27 +63,29 @@ def test_every_command_has_examples_that_parse(path: tuple[str, ...], capsys: py
 
 
 @pytest.mark.parametrize("path", [(), ("serve",), ("dev",), ("config", "print"), ("ctl", "put")], ids=" ".join)
-def test_all_ways_to_ask_give_the_same_help(path: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_help_command_and_help_flags_print_same_text(
+    path: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
     assert printed(capsys, "help", *path) == printed(capsys, *path, "--help") == printed(capsys, *path, "-h")
 
 
 @pytest.mark.parametrize("line", ["-h", "ctl -h", "ctl get -h", "ctl get", "ctl gte", "clt", "-- ctl get -h"])
-def test_the_part_of_the_program_that_is_loaded_prints_what_the_whole_does(line, capsys, monkeypatch) -> None:
+def test_lazily_loaded_cli_prints_same_output_as_fully_loaded_cli(line, capsys, monkeypatch) -> None:
     of_part = run_command(line.split()), capsys.readouterr()
     monkeypatch.setattr("kvservice.cli.program._program_for", lambda _arguments: whole_program())
     assert (run_command(line.split()), capsys.readouterr()) == of_part
 
 
-def test_help_of_an_unknown_command_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_help_for_unknown_command_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["help", "sevre"]) == 2
     assert "No such command 'sevre'" in capsys.readouterr().err
 
 
-def test_the_version_is_a_flag_too(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_version_flags_print_same_text_as_version_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert printed(capsys, "--version") == printed(capsys, "-v") == printed(capsys, "version")
 
 
-def test_the_help_of_serve_begins_with_ten_settings(capsys: pytest.CaptureFixture[str]) -> None:
+def test_serve_help_lists_ten_common_settings_first(capsys: pytest.CaptureFixture[str]) -> None:
     flags = re.findall(r"^  (--[a-z-]+)", printed(capsys, "serve", "-h"), re.MULTILINE)
     flags.remove("--requirepass-file")
     assert flags[:10] == [SETTINGS[field].flag for field in COMMON_SETTINGS]
@@ -101,19 +105,19 @@ def in_shell(shell: str, script: str, home: Path) -> str:
         ("config print --origin --maxmemory-policy allkeys-l", "allkeys-lru allkeys-lfu"),
     ],
 )
-def test_bash_completes_commands_flags_and_values(typed: str, offered: str, tmp_path: Path) -> None:
+def test_bash_completion_offers_commands_flags_and_values(typed: str, offered: str, tmp_path: Path) -> None:
     script = f"source <(redan completion bash); COMP_WORDS=(redan {typed}); COMP_CWORD={len(typed.split())}; "
     assert in_shell("bash", script + '_redan_completion redan; echo "${COMPREPLY[@]}"', tmp_path) == f"{offered}\n"
 
 
 @pytest.mark.tools
-def test_fish_completes_every_setting(tmp_path: Path) -> None:
+def test_fish_completion_offers_every_setting(tmp_path: Path) -> None:
     lines = in_shell("fish", "redan completion fish | source; complete -C 'redan serve --'", tmp_path).splitlines()
     assert {line.partition("\t")[0] for line in lines} >= {setting.flag for setting in SETTINGS.values()}
 
 
 @pytest.mark.tools
-def test_zsh_completes_a_flag_at_the_tab_key(tmp_path: Path) -> None:
+def test_zsh_completion_completes_flag_on_tab(tmp_path: Path) -> None:
     script = r"""
         zmodload zsh/zpty; zpty shell zsh -f
         zpty -w shell 'autoload compinit; compinit -uD; source <(redan completion zsh); echo $((6*7))loaded'

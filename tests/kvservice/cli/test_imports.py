@@ -36,13 +36,13 @@ def imported_by(*arguments):
     return imported(done.stderr)
 
 
-def test_help_imports_neither_a_client_nor_a_server():
+def test_cli_help_imports_neither_client_nor_server_modules():
     modules = imported_by("--help")
     assert "typer" in modules
     assert not among(modules, *OF_A_SERVER, "asyncio", "ssl", "grpc", "redan_client", "kvservice.cli.keys")
 
 
-def test_a_node_and_ctl_get_import_only_their_own_parts(tmp_path):
+def test_node_and_ctl_get_import_only_the_modules_they_need(tmp_path):
     node = NodeProcess(tmp_path)
     node.environment |= VERBOSE
     with node:

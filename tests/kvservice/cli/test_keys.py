@@ -1,4 +1,4 @@
-"""`redan ctl get|put|del|scan|show` against a node in this process: what is stored, what is printed, how it ends."""
+"""Tests of the effects, output and exit codes of `redan ctl get|put|del|scan|show`, against an in-process node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ BINARY = b"\x00\xff\n"
 BINARY_ARGUMENT = os.fsdecode(b"\xff\n")
 
 
-async def test_a_key_is_stored_shown_found_and_removed(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_puts_gets_scans_and_deletes_a_key(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         terminal = Terminal(node.api.address, capsys)
         assert await terminal.run("put", "greeting", "hello world") == "stored\n"
@@ -34,7 +34,7 @@ async def test_a_key_is_stored_shown_found_and_removed(capsys: pytest.CaptureFix
         assert await terminal.json("del", "a") == {"deleted": 0}
 
 
-async def test_bytes_that_are_no_text_are_escaped_for_people_and_in_base64_for_programs(
+async def test_ctl_prints_binary_data_escaped_in_tables_and_as_base64_in_json(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "value").write_bytes(BINARY)
@@ -48,12 +48,12 @@ async def test_bytes_that_are_no_text_are_escaped_for_people_and_in_base64_for_p
         assert await terminal.json("scan", "--values") == [{**expected, "value_omitted": False}]
 
 
-def test_an_escape_is_not_mistaken_for_text() -> None:
+def test_ctl_output_escapes_backslashes_and_control_characters_unambiguously() -> None:
     assert escaped(b"a\\n\n\xc3\xa4\xe2\x80\xae\x1b[2J") == "a\\\\n\\nä\\u202e\\x1b[2J"
     assert as_json("key", "ä\n".encode()) == {"key": "ä\n", "key_encoding": "utf-8"}
 
 
-async def test_a_condition_that_does_not_hold_is_exit_code_1(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_put_exits_with_code_1_when_condition_fails(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         assert await terminal.run("put", "k", "1", "--if-present", code=1) == "not stored\n"
@@ -97,7 +97,7 @@ async def test_a_condition_that_does_not_hold_is_exit_code_1(capsys: pytest.Capt
         ),
     ],
 )
-async def test_what_a_key_holds_is_shown_whatever_its_type(
+async def test_ctl_show_prints_contents_of_every_key_type(
     command: str, table: str, elements: list[object], capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with serving() as (node, client):
@@ -108,7 +108,7 @@ async def test_what_a_key_holds_is_shown_whatever_its_type(
         assert (await terminal.json("show", "k"))["elements"] == elements
 
 
-async def test_a_hash_is_shown_with_the_ttls_of_its_fields(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_show_prints_hash_field_ttls(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         await client.execute(b"HSET", b"k", b"a", b"1", b"b", b"2")
@@ -118,7 +118,7 @@ async def test_a_hash_is_shown_with_the_ttls_of_its_fields(capsys: pytest.Captur
         assert ttls == ["inf", pytest.approx(8500, abs=500)]
 
 
-async def test_a_hash_is_shown_by_a_cluster_that_is_not_upgraded_yet(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_show_prints_hash_without_hpttl_at_old_feature_level(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"HSET", b"k", b"a", b"1")
         node.machine.reported_level = 2
@@ -127,7 +127,7 @@ async def test_a_hash_is_shown_by_a_cluster_that_is_not_upgraded_yet(capsys: pyt
         assert "hpttl" not in str(await client.execute(b"INFO", b"commandstats"))
 
 
-async def test_a_long_list_is_shown_up_to_a_limit(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_show_truncates_list_at_limit(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"RPUSH", b"k", *(b"%d" % number for number in range(5)))
         terminal = Terminal(node.api.address, capsys)
@@ -135,7 +135,9 @@ async def test_a_long_list_is_shown_up_to_a_limit(capsys: pytest.CaptureFixture[
         assert len((await terminal.json("show", "k", "--limit", "0"))["elements"]) == 5
 
 
-async def test_a_database_is_chosen_and_a_limit_is_said_to_cut(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_scan_uses_selected_database_and_warns_when_limit_truncates_output(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async with serving() as (node, _):
         terminal = Terminal(node.api.address, capsys)
         for number in range(5):
@@ -150,7 +152,9 @@ async def test_a_database_is_chosen_and_a_limit_is_said_to_cut(capsys: pytest.Ca
         assert shown.err == "redan: there are more than 2 keys; --limit 0 lists all\n"
 
 
-async def test_what_the_cluster_refuses_is_said_in_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_get_reports_authentication_and_database_errors(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "password").write_text("secret\n")
     async with serving(requirepass="secret") as (node, _):
         terminal = Terminal(node.api.address, capsys)
@@ -161,7 +165,7 @@ async def test_what_the_cluster_refuses_is_said_in_one_line(tmp_path: Path, caps
         assert said.startswith("redan: database: 16 is out of range")
 
 
-def test_nobody_who_answers_is_said_by_name(capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctl_get_error_names_unreachable_endpoint(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "get", "k", "--timeout", "0.3", "--endpoint", CLOSED]) == 1
     said = capsys.readouterr().err
     # The time limit may end the last attempt before the system has refused the connection.
@@ -183,7 +187,7 @@ def test_nobody_who_answers_is_said_by_name(capsys: pytest.CaptureFixture[str]) 
         ("get", "k", "--password-file", "/nowhere/at/all"),
     ],
 )
-def test_usage_is_refused_before_anybody_is_asked(
+def test_ctl_key_commands_exit_with_code_2_on_invalid_arguments(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", *arguments]) == 2
@@ -191,7 +195,7 @@ def test_usage_is_refused_before_anybody_is_asked(
 
 
 @pytest.mark.parametrize("ttl", ["inf", "nan", "1e+20", "0"])
-def test_a_time_to_live_that_cannot_be_is_refused_with_the_range(ttl: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctl_put_rejects_invalid_ttl_and_prints_allowed_range(ttl: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "put", "k", "v", "--ttl", ttl]) == 2
     expected = f"redan: --ttl is {ttl}, and has to be from 0.001 to 315576000000 seconds (10,000 years)\n"
     assert capsys.readouterr().err == expected

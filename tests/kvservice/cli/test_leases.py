@@ -60,7 +60,7 @@ def holder(node: LocalNode) -> int:
     return 0 if held is None else held.token
 
 
-async def test_a_lease_is_made_used_shown_kept_alive_and_ended(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_grants_shows_renews_and_revokes_a_lease(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node, capsys)
         number, *words = (await terminal.run("lease", "grant", "60")).split()
@@ -93,7 +93,7 @@ async def test_a_lease_is_made_used_shown_kept_alive_and_ended(capsys: pytest.Ca
         ("put", "k", "v", "--ttl", "5", "--lease", "7"),
     ],
 )
-def test_usage_is_refused_before_anybody_is_asked(
+def test_ctl_lease_and_lock_commands_exit_with_code_2_on_invalid_arguments(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", *arguments]) == 2
@@ -101,7 +101,7 @@ def test_usage_is_refused_before_anybody_is_asked(
 
 
 @pytest.mark.slow
-async def test_a_command_runs_while_the_lock_is_held_and_its_exit_code_is_passed_on(
+async def test_ctl_lock_runs_command_while_holding_lock_and_returns_its_exit_code(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async with serving() as (node, _):
@@ -120,7 +120,7 @@ async def test_a_command_runs_while_the_lock_is_held_and_its_exit_code_is_passed
 
 
 @pytest.mark.slow
-async def test_a_lease_is_kept_alive_until_told_to_stop_or_until_it_has_ended(
+async def test_ctl_lease_keep_alive_runs_until_interrupted_or_lease_is_revoked(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async with serving() as (node, client):
@@ -140,7 +140,7 @@ async def test_a_lease_is_kept_alive_until_told_to_stop_or_until_it_has_ended(
             assert (code, "there is no such lease" in complaint) == (int(is_revoked), is_revoked)
 
 
-async def test_what_cannot_be_started_is_said_and_the_lock_is_free_again(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_lock_reports_command_that_cannot_start_and_releases_lock(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         code, _, complaint = await ended(await Terminal(node, capsys).begin(command=("/nowhere/at/all",)))
         assert (code, complaint) == (127, "redan: /nowhere/at/all cannot be started: No such file or directory\n")
@@ -148,7 +148,7 @@ async def test_what_cannot_be_started_is_said_and_the_lock_is_free_again(capsys:
 
 
 @pytest.mark.slow
-async def test_without_a_command_the_lock_is_held_until_told_to_stop(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_lock_without_command_holds_lock_until_signal(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         terminal = Terminal(node, capsys)
         first = await terminal.begin()
@@ -165,7 +165,7 @@ async def test_without_a_command_the_lock_is_held_until_told_to_stop(capsys: pyt
         assert (await ended(second))[0] == 0
 
 
-async def test_a_command_ends_when_the_lock_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_lock_stops_command_when_lock_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         process = await Terminal(node, capsys).begin("--ttl", "2", command=("sleep", "600"))
         await until(lambda: holder(node) > 0)
@@ -176,7 +176,7 @@ async def test_a_command_ends_when_the_lock_is_lost(capsys: pytest.CaptureFixtur
         assert (code, "it was not kept alive in time" in complaint) == (1, True)
 
 
-async def test_what_the_page_on_locks_shows_is_what_happens(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_examples_in_locks_documentation_print_documented_output(capsys: pytest.CaptureFixture[str]) -> None:
     text = (ROOT / "docs" / "locks.md").read_text(encoding="utf-8")
     [program] = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     conversation = re.findall(r"^\$ redan ctl (.+)\n(.+)\n", text, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Directories of `redan dev`: whose they are, and what is refused before any process is started."""
+"""Tests of the directories and ports of `redan dev`, and of what it rejects before it starts any process."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ def ports(cluster: LocalCluster) -> list[int]:
     return [node.ports[listener] for node in cluster.nodes for listener in LISTENERS]
 
 
-def test_a_cluster_has_three_nodes_unless_more_are_wanted_and_ports_of_their_own(tmp_path: Path) -> None:
+def test_dev_cluster_defaults_to_three_nodes_and_assigns_distinct_ports(tmp_path: Path) -> None:
     assert [node.name for node in stopped(tmp_path / "a", None).nodes] == ["n1", "n2", "n3"]
     five = ports(stopped(tmp_path / "b", 5))
     assert len(set(five)) == 5 * len(LISTENERS)
 
 
-def test_a_directory_that_is_kept_says_how_many_nodes_there_are_and_where(tmp_path: Path) -> None:
+def test_dev_cluster_reuses_node_count_and_ports_from_existing_directory(tmp_path: Path) -> None:
     first = stopped(tmp_path, 2)
     for count in (None, 2):
         assert ports(stopped(tmp_path, count)) == ports(first)
@@ -47,7 +47,7 @@ def test_a_directory_that_is_kept_says_how_many_nodes_there_are_and_where(tmp_pa
     assert NODES == 3
 
 
-def test_ports_that_somebody_else_has_are_named(tmp_path: Path) -> None:
+def test_dev_cluster_reports_ports_that_are_in_use(tmp_path: Path) -> None:
     cluster = stopped(tmp_path, 1)
     port = cluster.nodes[0].ports["grpc"]
     with socket.create_server((HOST, port)), pytest.raises(PortsTaken, match=f"n1 grpc {HOST}:{port}"):
@@ -55,7 +55,7 @@ def test_ports_that_somebody_else_has_are_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"n1": {}}', '{"n1": {"resp": "x"}}', '{"n1": 7}'])
-def test_a_directory_that_cannot_be_read_is_refused(
+def test_dev_command_rejects_malformed_cluster_json(
     tmp_path: Path, content: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "cluster.json").write_text(content)
@@ -63,13 +63,15 @@ def test_a_directory_that_cannot_be_read_is_refused(
     assert f"redan: {tmp_path}/cluster.json cannot be read" in capsys.readouterr().err
 
 
-def test_a_directory_that_cannot_be_made_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dev_command_rejects_directory_that_cannot_be_created(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "file").write_bytes(b"")
     assert dev_command(3, tmp_path / "file", []) == 2
     assert "cannot be used" in capsys.readouterr().err
 
 
-def test_a_directory_keeps_its_shards(tmp_path: Path) -> None:
+def test_dev_cluster_reuses_shard_layout_from_existing_directory(tmp_path: Path) -> None:
     first = stopped(tmp_path, 2, 2)
     assert [(node.name, node.shard) for node in first.nodes] == [("s0-n1", 0), ("s0-n2", 0), ("s1-n1", 1), ("s1-n2", 1)]
     assert len({port for node in first.nodes for port in node.ports.values()}) == 4 * (len(LISTENERS) + 1)
@@ -79,7 +81,7 @@ def test_a_directory_keeps_its_shards(tmp_path: Path) -> None:
         stopped(tmp_path, None, 3)
 
 
-def test_ports_stay_reserved_while_no_node_listens_on_them(tmp_path: Path) -> None:
+def test_dev_cluster_keeps_ports_reserved_while_no_node_listens_on_them(tmp_path: Path) -> None:
     with ExitStack() as stack:
         first = LocalCluster(tmp_path / "a", 3)
         stack.callback(first.stop)

@@ -72,7 +72,7 @@ def run_program(*arguments: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-def test_log_prints_commands_as_redis_cli_quotes_them(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_log_prints_commands_with_redis_cli_quoting(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["log", str(data_dir)]) == 0
     assert capsys.readouterr().out.splitlines() == [
         '0 term=1 hard-state - "n1"',
@@ -85,12 +85,12 @@ def test_log_prints_commands_as_redis_cli_quotes_them(data_dir: Path, capsys: py
     ]
 
 
-def test_log_starts_at_the_index_that_was_asked_for(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_log_starts_at_requested_index(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["log", str(data_dir), "--from", "3"]) == 0
     assert capsys.readouterr().out.startswith("3 term=1 commands")
 
 
-def test_log_as_json_has_one_object_a_command_and_cuts_nothing(
+def test_cli_log_json_prints_one_untruncated_object_per_command(
     data_dir: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["log", str(data_dir), "--json", "--from", "1"]) == 0
@@ -104,7 +104,7 @@ def test_log_as_json_has_one_object_a_command_and_cuts_nothing(
     ]
 
 
-def test_nothing_that_log_prints_acts_on_a_terminal(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_log_escapes_terminal_control_characters(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     key = "\x1b[2J\x7f\u0085\u009b31m\u2028\u202eback\U000e0041 grün"
     write_log(tmp_path / "data", [[commands_entry(1, [b"SET", key.encode(), b"1"])]])
     assert run_command(["log", str(tmp_path / "data"), "--json"]) == 0
@@ -116,7 +116,7 @@ def test_nothing_that_log_prints_acts_on_a_terminal(tmp_path: Path, capsys: pyte
     assert capsys.readouterr().err == "redan: no\\x1b[31m\\u202esuch: no such directory\n"
 
 
-def test_verify_finds_nothing_wrong_with_a_sealed_directory(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_verify_accepts_cleanly_closed_data_directory(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["verify", str(data_dir)]) == 0
     out = capsys.readouterr().out
     assert "META" in out
@@ -124,7 +124,7 @@ def test_verify_finds_nothing_wrong_with_a_sealed_directory(data_dir: Path, caps
     assert "entries 1 to 3" in out
 
 
-def test_verify_and_log_end_with_3_when_a_byte_is_flipped(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_verify_and_log_exit_with_code_3_on_corrupt_wal(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (segment,) = (data_dir / "wal").glob("*.wal")
     content = bytearray(segment.read_bytes())
     content[content.index(b"long") + 1] ^= 1
@@ -139,13 +139,17 @@ def test_verify_and_log_end_with_3_when_a_byte_is_flipped(data_dir: Path, capsys
     assert "is damaged at offset" in captured.err
 
 
-def test_verify_says_when_the_log_begins_too_late(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_verify_reports_missing_log_prefix_without_snapshot(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     write_log(tmp_path / "late", [[commands_entry(7, [b"SET", b"a", b"1"])]])
     assert run_command(["verify", str(tmp_path / "late")]) == 3
     assert "the log begins at entry 7, and no sound snapshot is there" in capsys.readouterr().out
 
 
-def test_verify_shows_a_damaged_snapshot_and_a_missing_meta(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_verify_reports_damaged_snapshot_and_missing_meta_file(
+    data_dir: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (data_dir / "snapshots" / f"{3:016x}-{1:016x}.snap").write_bytes(b"no snapshot")
     (data_dir / "META").unlink()
     assert run_command(["verify", str(data_dir)]) == 3
@@ -155,14 +159,18 @@ def test_verify_shows_a_damaged_snapshot_and_a_missing_meta(data_dir: Path, caps
 
 
 @pytest.mark.parametrize("command", ["verify", "log"])
-def test_what_is_no_data_directory_is_refused(command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_verify_and_log_reject_path_that_is_not_a_data_directory(
+    command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run_command([command, str(tmp_path / "absent")]) == 2
     assert run_command([command, str(tmp_path)]) == 1
     assert "not a data directory" in capsys.readouterr().err
 
 
 @pytest.mark.usefixtures("redan_variables_unset")
-def test_config_print_shows_origins(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_print_shows_where_each_setting_came_from(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("REDAN_TIMEOUT", "7")
     assert run_command(["config", "print", "--origin", "-o", "json", "--maxmemory", "1mb"]) == 0
     printed = json.loads(capsys.readouterr().out)
@@ -182,7 +190,7 @@ def test_config_print_shows_origins(capsys: pytest.CaptureFixture[str], monkeypa
         (["now"], "unexpected argument 'now'"),
     ],
 )
-def test_bad_usage_of_serve_is_one_line_and_exit_code_2(
+def test_serve_reports_usage_error_in_one_line_with_exit_code_2(
     arguments: list[str], problem: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["serve", *arguments]) == 2
@@ -190,7 +198,7 @@ def test_bad_usage_of_serve_is_one_line_and_exit_code_2(
 
 
 @pytest.mark.slow
-def test_the_program_itself_ends_with_the_same_exit_codes() -> None:
+def test_cli_subprocess_exits_with_code_2_on_usage_error_and_0_on_success() -> None:
     assert run_program("serve", "--fsync", "never").returncode == 2
     assert run_program("nonsense").returncode == 2
     assert run_program("verify", "/absent").returncode == 2
@@ -198,19 +206,19 @@ def test_the_program_itself_ends_with_the_same_exit_codes() -> None:
     assert (version.returncode, version.stdout.split()[0]) == (0, "redan")
 
 
-def test_help_of_serve_names_every_setting() -> None:
+def test_serve_help_lists_every_setting() -> None:
     # From Python 3.13 on, a flag that has an alias is followed by a comma.
     words = run_program("serve", "--help").stdout.replace(",", " ").split()
     assert [setting.flag for setting in SETTINGS.values() if setting.flag not in words] == []
 
 
-def test_a_client_command_starts_without_the_settings_of_a_server() -> None:
+def test_cli_client_modules_do_not_import_pydantic() -> None:
     modules = "kvservice.cli.program, kvservice.cli.handshakes, kvservice.migration.importer"
     code = f"import sys, {modules}; sys.exit('pydantic' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False, timeout=30).returncode == 0
 
 
-def test_a_reader_that_goes_away_ends_log_quietly(tmp_path: Path) -> None:
+def test_cli_log_exits_quietly_on_broken_pipe(tmp_path: Path) -> None:
     entries = [commands_entry(index, [b"SET", b"k", b"v" * 100]) for index in range(1, 2000)]
     write_log(tmp_path / "data", [entries])
     ended = subprocess.run(
@@ -222,7 +230,7 @@ def test_a_reader_that_goes_away_ends_log_quietly(tmp_path: Path) -> None:
 
 
 @given(st.binary(max_size=64))
-def test_a_quoted_argument_reads_back_as_itself(argument: bytes) -> None:
+def test_cli_log_argument_quoting_round_trips(argument: bytes) -> None:
     text = quote(argument)
     assert text.isascii()
     assert text.isprintable()
@@ -230,23 +238,23 @@ def test_a_quoted_argument_reads_back_as_itself(argument: bytes) -> None:
 
 
 @given(st.lists(st.lists(st.binary(max_size=20), min_size=1, max_size=4), max_size=6))
-def test_commands_of_a_payload_are_those_that_were_logged(commands: list[list[bytes]]) -> None:
+def test_cli_log_decodes_entry_payload_into_original_commands(commands: list[list[bytes]]) -> None:
     plain = [command for command in commands if command[0].upper() != b"SELECT"]
     assert list(commands_of(encode_commands(plain))) == [LoggedCommand(0, command) for command in plain]
 
 
-def test_a_payload_that_is_no_commands_is_refused() -> None:
+def test_cli_log_rejects_malformed_entry_payload() -> None:
     for payload in (b"*1\r\n$3\r\nab\r\n", b"hello", b"*1\r\n"):
         with pytest.raises(ValueError, match="stored commands"):
             list(commands_of(payload))
 
 
-def test_many_arguments_are_counted_and_not_printed() -> None:
+def test_cli_log_truncates_long_argument_list_and_prints_its_length() -> None:
     line = command_line(LoggedCommand(0, [b"DEL", *(b"%d" % number for number in range(1000))]))
     assert line.endswith("…(1000 arguments)")
     assert len(line) < 500
 
 
-def test_a_record_without_a_stamp_shows_a_dash() -> None:
+def test_cli_log_prints_dash_for_missing_timestamp() -> None:
     assert stamp(0) == "-"
     assert stamp(1) == "1970-01-01T00:00:00.001Z"

@@ -1,4 +1,4 @@
-"""`redan serve redis.conf`: what is taken, listed and refused, and that redis-server reads a file the same way."""
+"""Tests of which redis.conf directives are applied, reported or rejected, compared with redis-server."""
 
 import os
 import subprocess
@@ -40,7 +40,7 @@ def load(text: str, **flags: str) -> tuple[Config, str]:
 @pytest.mark.root
 @pytest.mark.tools
 @pytest.mark.skipif(not os.access(DEBIAN, os.R_OK), reason="the redis.conf of Debian's redis-server cannot be read")
-def test_every_directive_of_debian_s_file_is_taken_or_listed() -> None:
+def test_every_directive_in_debian_redis_conf_is_applied_or_reported() -> None:
     loaded, notes = load_redis_conf(DEBIAN, {}, {})
     assert set(loaded.config.resp_addr.hosts) <= {"127.0.0.1", "::1"}
     assert (loaded.config.data_dir, loaded.config.fsync) == (Path("/var/lib/redis"), "always")
@@ -48,7 +48,7 @@ def test_every_directive_of_debian_s_file_is_taken_or_listed() -> None:
     assert {directive.name for directive in RedisConf(DEBIAN).directives} <= set(said)
 
 
-def test_a_node_and_redis_server_take_the_same_values_from_one_file(tmp_path: Path) -> None:
+def test_node_and_redis_server_read_same_values_from_same_redis_conf(tmp_path: Path) -> None:
     Path("conf.d").mkdir()
     Path("conf.d/1.conf").write_text("maxmemory 1gb\ntimeout 700\n")
     Path("conf.d/2.conf").write_text("MaxMemory 100M\r\n\tlua-time-limit '300'\r\n")
@@ -87,12 +87,12 @@ def test_a_node_and_redis_server_take_the_same_values_from_one_file(tmp_path: Pa
         ("bind -127.0.0.2 -2001:db8::1", "127.0.0.2:6379"),
     ],
 )
-def test_bind_and_port_make_one_address(text: str, address: str) -> None:
+def test_redis_conf_bind_and_port_combine_into_listen_address(text: str, address: str) -> None:
     config, _ = load(text)
     assert (str(config.resp_addr), config.protected_mode) == (address, True)
 
 
-def test_tls_is_taken_with_paths_relative_to_dir() -> None:
+def test_redis_conf_tls_paths_are_resolved_relative_to_dir() -> None:
     config, _ = load(f'{TLS}tls-protocols "TLSv1.2 TLSv1.3"\nbind 127.0.0.2\naclfile users.acl\ndir /srv')
     assert (str(config.resp_tls_addr), config.tls_auth_clients) == ("127.0.0.2:6380", "yes")
     assert (config.tls_cert, config.tls_ca) == (Path("/srv/a.crt"), Path("/ca.crt"))
@@ -100,7 +100,7 @@ def test_tls_is_taken_with_paths_relative_to_dir() -> None:
 
 
 @pytest.mark.parametrize("line_end", ["\r\n", "\r", " \t\n", "\n\ufeff"])
-def test_marks_and_line_ends_of_other_systems_make_no_difference(line_end: str) -> None:
+def test_redis_conf_accepts_byte_order_marks_and_any_line_ending(line_end: str) -> None:
     config, _ = load(line_end.join(["\ufeff# ours", "requirepass hunter2", "maxmemory 2MB", ""]))
     assert (config.requirepass, config.maxmemory) == ("hunter2", 2 * MB)
 
@@ -138,7 +138,7 @@ def test_marks_and_line_ends_of_other_systems_make_no_difference(line_end: str) 
         ("include redis.conf", "does one include itself?"),
     ],
 )
-def test_what_cannot_be_followed_is_refused_without_the_password(text: str, said: str) -> None:
+def test_invalid_redis_conf_is_rejected_without_revealing_password(text: str, said: str) -> None:
     with pytest.raises(ConfigError) as refused:
         load(text)
     assert said in str(refused.value)
@@ -151,7 +151,7 @@ def passwords_accepted(node: NodeProcess, *logins: str) -> list[str]:
     return [login for login, reply in zip(logins, replies, strict=True) if reply == b"+OK\r\n"]
 
 
-def test_the_default_user_of_config_rewrite_says_only_what_requirepass_says(tmp_path: Path) -> None:
+def test_default_user_line_written_by_config_rewrite_is_treated_as_requirepass(tmp_path: Path) -> None:
     text = (Path(__file__).parent / "redis-7.2-rewritten.conf").read_text()
     assert load(f"{text}aclfile users.acl")[0].acl_users == ""
     FILE.write_text(text)
@@ -162,7 +162,7 @@ def test_the_default_user_of_config_rewrite_says_only_what_requirepass_says(tmp_
         assert passwords_accepted(node, "pw", "other") == ["other"]
 
 
-def test_that_default_user_replaces_only_users_that_came_from_a_file(tmp_path: Path) -> None:
+def test_rewritten_default_user_in_redis_conf_replaces_only_users_loaded_from_file(tmp_path: Path) -> None:
     rewritten = "requirepass pw\nuser default on >pw ~* &* +@all\n"
     assert "nopass" not in load(f"{rewritten}user app on >x")[0].acl_users
     kept = tmp_path / "data" / KEPT_NAME
@@ -180,7 +180,7 @@ def test_that_default_user_replaces_only_users_that_came_from_a_file(tmp_path: P
                 until(lambda: kept.exists() and msgpack.decode(kept.read_bytes(), type=Kept).seen)
 
 
-def test_users_are_taken_from_the_file_and_leave_with_their_line(tmp_path: Path) -> None:
+def test_redis_conf_users_are_loaded_and_removed_when_their_line_is_deleted(tmp_path: Path) -> None:
     text = 'requirepass old\nuser default on >new ~* &* +@all\nuser app on ">a b" ~app:* +@read (+set ~log:*)\n'
     logins = ("old", "new", "app:a b", "made:x")
     FILE.write_text(text)
@@ -195,7 +195,7 @@ def test_users_are_taken_from_the_file_and_leave_with_their_line(tmp_path: Path)
         assert passwords_accepted(node, *logins) == ["new"]
 
 
-def test_directives_of_newer_servers_are_taken_or_explained() -> None:
+def test_redis_conf_directives_of_newer_servers_are_applied_or_explained() -> None:
     text = "commandlog-slow-execution-max-len 7\nmaxmemory-policy allkeys-lrm\ntls-auth-clients-user CN"
     config, notes = load(text)
     assert (config.slowlog_max_len, config.maxmemory_policy) == (7, "allkeys-lru")
@@ -205,7 +205,7 @@ def test_directives_of_newer_servers_are_taken_or_explained() -> None:
 
 @pytest.mark.tools
 @pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
-def test_every_setting_of_a_newer_server_is_taken_or_listed(server: Server) -> None:
+def test_redis_conf_with_every_setting_of_newer_server_loads(server: Server) -> None:
     with Oracle(server=server) as oracle:
         texts = [bulk_of(part).decode() for part in parts_of(oracle.send([[b"CONFIG", b"GET", b"*"]])[0])]
     lines = [f"{name} {value or repr('')}" for name, value in zip(texts[::2], texts[1::2], strict=True)]
@@ -214,13 +214,13 @@ def test_every_setting_of_a_newer_server_is_taken_or_listed(server: Server) -> N
         assert load((server.path.parents[1] / "etc/redis.conf").read_text())[0].protected_mode
 
 
-def test_a_variable_does_not_open_the_port_that_the_file_closes() -> None:
+def test_redis_conf_port_0_is_rejected_even_with_address_in_environment() -> None:
     FILE.write_text(f"{TLS}port 0")
     with pytest.raises(ConfigError, match="cannot be closed"):
         load_redis_conf(FILE, {}, {"REDAN_RESP_ADDR": "[::]:6379"})
 
 
-def test_notes_say_what_is_left_out_overridden_or_less_durable() -> None:
+def test_redis_conf_notes_list_ignored_overridden_and_less_durable_directives() -> None:
     text = "masterauth hunter2\nnewer-thing 1\nbind 127.0.0.1\nappendonly yes\nappendfsync no\nloadmodule x.so"
     _, notes = load(text, resp_addr="127.0.0.2:1")
     assert "not taken: masterauth, newer-thing, appendonly\n" in notes
@@ -230,7 +230,7 @@ def test_notes_say_what_is_left_out_overridden_or_less_durable() -> None:
     assert "hunter2" not in notes
 
 
-def test_the_name_of_the_file_decides_its_format(capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_file_format_is_chosen_by_file_name(capsys: pytest.CaptureFixture[str]) -> None:
     Path("redan.toml").write_text('maxmemory = "3mb"')
     FILE.write_text("maxmemory 3mb")
     for name in ("redan.toml", "redis.conf"):

@@ -1,4 +1,4 @@
-"""`redan ctl txn`: lines that people type, and what becomes of them."""
+"""Tests of how `redan ctl txn` parses and executes its input lines."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.kvservice.cli.terminal import Terminal
 from tests.kvservice.grpc.local_node import serving
 
 
-async def test_commands_run_as_keys_are_expected(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_txn_runs_then_or_else_commands_depending_on_condition(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         lines = ("if greeting missing", 'then SET greeting "good bye"', "then incr changes", "else GET greeting")
@@ -44,14 +44,16 @@ async def test_commands_run_as_keys_are_expected(capsys: pytest.CaptureFixture[s
         ("if version = 5", False),
     ],
 )
-async def test_keys_are_compared(condition: str, holds: bool, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_txn_evaluates_value_existence_lock_and_version_conditions(
+    condition: str, holds: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
     async with serving() as (node, client):
         await client.execute(b"SET", b"b", b"5")
         terminal = Terminal(node.api.address, capsys)
         assert await terminal.json("txn", condition, code=int(not holds)) == {"succeeded": holds, "replies": []}
 
 
-async def test_a_version_that_get_shows_holds_until_the_key_changes(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_ctl_txn_version_condition_holds_until_key_changes(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"SET", b"k", b"v")
         await client.execute(b"SADD", b"set", b"m")
@@ -65,7 +67,7 @@ async def test_a_version_that_get_shows_holds_until_the_key_changes(capsys: pyte
         await terminal.run("txn", *lines, code=1)
 
 
-async def test_lines_come_from_a_file_and_replies_lose_nothing(
+async def test_ctl_txn_reads_lines_from_file_and_prints_lossless_json_replies(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "lines"
@@ -94,14 +96,14 @@ async def test_lines_come_from_a_file_and_replies_lose_nothing(
         (("then GET a", "--file", "x"), "lines exclude --file"),
     ],
 )
-def test_a_line_that_says_nothing_is_named(
+def test_ctl_txn_reports_syntax_errors_as_usage_errors(
     lines: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", "txn", *lines]) == 2
     assert capsys.readouterr().err.startswith(f"redan: {said}")
 
 
-def test_what_tables_show_can_be_typed() -> None:
+def test_ctl_escaped_output_parses_back_to_original_bytes() -> None:
     for content in (
         bytes(range(256)),
         "ä\x85\xa0\xad\u202e\U000e0001€".encode(),

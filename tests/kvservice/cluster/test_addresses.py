@@ -1,4 +1,4 @@
-"""Members that have moved are found by what they say of themselves, and only where the old address is of no use."""
+"""A member that has moved gets its advertised address in the configuration, but only if the old one is unusable."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ADDRESSES = {"n1": "n1:7401", "n2": "n2:7401", "n3": "n3:7401"}
 
 
 class Setting:
-    """A leader of three, and what it hears."""
+    """The leader of three members, and the addresses at which it reaches the others."""
 
     def __init__(self) -> None:
         self.members = Members("n1", Addresses("n1:7401"), "c1")
@@ -33,7 +33,7 @@ class Setting:
         done(None)
 
     def check(self) -> list[Change]:
-        """Look once; return what was proposed."""
+        """Run one check, and return the changes that it proposed."""
         self.changes = []
         self.updater.check(self.node)
         return self.changes
@@ -44,7 +44,7 @@ def setting() -> Setting:
     return Setting()
 
 
-def test_a_a_leader_that_has_moved_tells_the_others(setting: Setting) -> None:
+def test_leader_proposes_address_change_when_its_own_address_changes(setting: Setting) -> None:
     assert setting.check() == []
     setting.members.own = Addresses("elsewhere:7401")
     assert setting.check() == [Change(CHANGE_ADDRESS, "n1", "elsewhere:7401")]
@@ -52,12 +52,12 @@ def test_a_a_leader_that_has_moved_tells_the_others(setting: Setting) -> None:
     assert setting.check() == []
 
 
-def test_b_a_member_that_is_reached_elsewhere_has_moved(setting: Setting) -> None:
+def test_leader_proposes_address_change_for_member_reached_at_new_address(setting: Setting) -> None:
     setting.reached["n2"] = "elsewhere:7401"
     assert setting.check() == [Change(CHANGE_ADDRESS, "n2", "elsewhere:7401")]
 
 
-def test_b_members_are_written_down_one_after_the_other(setting: Setting) -> None:
+def test_leader_proposes_member_address_changes_one_at_a_time(setting: Setting) -> None:
     setting.reached = {"n2": "elsewhere:7401", "n3": "there:7401"}
     assert [change.name for change in setting.check()] == ["n2"]
     setting.members.configuration_changed(
@@ -66,12 +66,12 @@ def test_b_members_are_written_down_one_after_the_other(setting: Setting) -> Non
     assert [change.name for change in setting.check()] == ["n3"]
 
 
-def test_c_a_member_that_is_reached_where_it_should_be_or_not_at_all_stays_there(setting: Setting) -> None:
+def test_leader_keeps_address_of_unreachable_or_unmoved_member(setting: Setting) -> None:
     del setting.reached["n3"]
     assert setting.check() == []
 
 
-def test_who_does_not_lead_or_is_alone_writes_nothing_down(setting: Setting) -> None:
+def test_follower_and_single_node_propose_no_address_changes(setting: Setting) -> None:
     setting.reached["n2"] = "elsewhere:7401"
     setting.node.is_leader = False
     assert setting.check() == []
@@ -90,12 +90,12 @@ def test_who_does_not_lead_or_is_alone_writes_nothing_down(setting: Setting) -> 
         (HostPort("outside", 16379), HostPort("0.0.0.0", 6379), "n1:7401", "outside:16379"),
     ],
 )
-def test_a_plane_that_listens_everywhere_is_found_where_the_node_is(
+def test_advertised_address_uses_peer_host_when_listening_on_wildcard(
     chosen: HostPort | None, bound: HostPort, peer: str, says: str
 ) -> None:
     assert str(advertised(chosen, bound, peer)) == says
 
 
-def test_what_cannot_be_dialed() -> None:
+def test_empty_wildcard_and_portless_addresses_cannot_be_dialed() -> None:
     assert can_be_dialed("n1:7401")
     assert not any(map(can_be_dialed, ("", "0.0.0.0:7401", "[::]:7401", "n1:0", "n1")))

@@ -1,4 +1,4 @@
-"""Administration against a stand-in for the node: what is refused, what is waited for, and what a caller is told."""
+"""Tests of membership changes and leadership transfer on a mock node: rejections, waiting and reported errors."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ FOUR = Configuration(("n1", "n2", "n3"), learners=("n4",), addresses=ADDRESSES)
 
 
 class StandIn:
-    """A leader of three voters and a learner, whose changes end as a test says."""
+    """A mock leader of three voters and a learner. The test decides the outcome of its changes."""
 
     def __init__(self) -> None:
         self.is_leader = True
@@ -54,7 +54,7 @@ class StandIn:
         self.is_silent = False
         self.transfers: list[str] = []
         self.refusal: Exception | None = None
-        """Of the next transfer or proposal."""
+        """The error that the next transfer or proposal raises."""
         self.proposed: list[tuple[int, bytes, int]] = []
         self.raft = SimpleNamespace(progress={name: self._progress(name) for name in ("n2", "n3", "n4")}, unfit=())
 
@@ -88,7 +88,7 @@ class StandIn:
 
 
 class Setting:
-    """A stand-in and its administration."""
+    """A mock node and its Administration."""
 
     def __init__(self) -> None:
         self.node = StandIn()
@@ -105,7 +105,7 @@ def setting(monkeypatch: pytest.MonkeyPatch) -> Setting:
     return Setting()
 
 
-async def test_a_new_node_is_added_as_a_learner_and_a_known_one_moved(setting: Setting) -> None:
+async def test_add_member_adds_new_node_as_learner_and_updates_address_of_inactive_member(setting: Setting) -> None:
     await setting.admin.add("n5", "n5:7401")
     await setting.admin.add("n2", "n2:7401")
     setting.node.raft.progress["n2"].recent_active = False
@@ -125,7 +125,7 @@ async def test_a_new_node_is_added_as_a_learner_and_a_known_one_moved(setting: S
         ("n4", "n9:7401", "n4 answers at n4:7401: stop it first, or start it with advertise_peer_addr = n9:7401"),
     ],
 )
-async def test_an_address_that_is_known_to_be_wrong_is_refused(
+async def test_add_member_rejects_address_in_use_or_move_of_active_member(
     setting: Setting, name: str, address: str, told: str
 ) -> None:
     with pytest.raises(ChangeRefused, match=f"^{told}$"):
@@ -133,7 +133,7 @@ async def test_an_address_that_is_known_to_be_wrong_is_refused(
     assert setting.node.changes == []
 
 
-async def test_what_a_member_says_of_itself_is_written_down_while_it_answers(setting: Setting) -> None:
+async def test_add_member_accepts_new_address_that_active_member_advertises(setting: Setting) -> None:
     setting.members.met("n2", Addresses("host2:7401"))
     await setting.admin.add("n2", "host2:7401")
     setting.members.own = Addresses("host1:7401")
@@ -141,7 +141,7 @@ async def test_what_a_member_says_of_itself_is_written_down_while_it_answers(set
     assert setting.node.changes == [Change(CHANGE_ADDRESS, name, f"host{name[1]}:7401") for name in ("n2", "n1")]
 
 
-async def test_a_learner_gets_a_vote_once_it_has_caught_up(setting: Setting) -> None:
+async def test_learner_is_promoted_only_after_it_has_caught_up(setting: Setting) -> None:
     await setting.admin.promote("n2")
     assert setting.node.changes == []
     await setting.admin.promote("n4")
@@ -154,14 +154,14 @@ async def test_a_learner_gets_a_vote_once_it_has_caught_up(setting: Setting) -> 
         await setting.admin.promote("n4", 0.05)
 
 
-async def test_a_node_that_nobody_could_find_takes_no_members(setting: Setting) -> None:
+async def test_add_member_is_rejected_when_leader_advertises_wildcard_address(setting: Setting) -> None:
     setting.members.own = Addresses("0.0.0.0:7401")
     with pytest.raises(ChangeRefused, match=r"this one is at 0\.0\.0\.0:7401: start it with advertise_peer_addr"):
         await setting.admin.add("n5", "n5:7401")
     assert setting.node.changes == []
 
 
-async def test_a_change_is_answered_once_a_later_entry_has_told_the_members_that_it_is_committed(
+async def test_membership_change_returns_only_after_following_noop_entry_commits(
     setting: Setting,
 ) -> None:
     await setting.admin.add("n5", "n5:7401")
@@ -172,7 +172,7 @@ async def test_a_change_is_answered_once_a_later_entry_has_told_the_members_that
     assert setting.node.changes == [Change(ADD_LEARNER, name, f"{name}:7401") for name in ("n5", "n6")]
 
 
-async def test_a_removal_needs_a_majority_of_the_rest_that_answers(setting: Setting) -> None:
+async def test_remove_member_requires_active_majority_of_remaining_voters_unless_forced(setting: Setting) -> None:
     await setting.admin.remove("n3")
     setting.node.raft.progress["n2"].recent_active = False
     with pytest.raises(QuorumAtRisk, match="without n3, 1 of 2 voters would answer"):
@@ -181,7 +181,7 @@ async def test_a_removal_needs_a_majority_of_the_rest_that_answers(setting: Sett
     assert setting.node.changes == [Change(REMOVE, "n3")] * 2
 
 
-async def test_a_leader_that_is_removed_hands_over_first_and_names_its_successor(setting: Setting) -> None:
+async def test_removing_leader_transfers_leadership_first_and_redirects_to_successor(setting: Setting) -> None:
     with pytest.raises(NotTheLeader) as refused:
         await setting.admin.remove("n1")
     assert setting.node.transfers == ["n2"]
@@ -189,7 +189,7 @@ async def test_a_leader_that_is_removed_hands_over_first_and_names_its_successor
     assert refused.value.metadata == {"leader": "n2", "leader_grpc_address": "n2:7400"}
 
 
-async def test_leadership_goes_to_whom_is_named_or_to_who_is_furthest(setting: Setting) -> None:
+async def test_leadership_transfer_goes_to_named_voter_and_rejects_learner(setting: Setting) -> None:
     assert await setting.admin.transfer("n1") == "n1"
     with pytest.raises(ChangeRefused, match="n4: a learner, not a voter"):
         await setting.admin.transfer("n4")
@@ -198,27 +198,27 @@ async def test_leadership_goes_to_whom_is_named_or_to_who_is_furthest(setting: S
 
 
 @pytest.mark.parametrize("gives_up", [True, False])
-async def test_a_transfer_that_comes_to_nothing_says_who_leads(setting: Setting, gives_up: bool) -> None:
+async def test_failed_leadership_transfer_reports_current_leader(setting: Setting, gives_up: bool) -> None:
     setting.node.is_silent = True
     setting.node.raft.transferee = None if gives_up else "n2"
     with pytest.raises(TransferFailed, match="n2 did not take over; n1 leads"):
         await setting.admin.transfer("")
 
 
-async def test_leadership_is_not_offered_to_who_does_not_answer(setting: Setting) -> None:
+async def test_leadership_transfer_to_unresponsive_voter_is_rejected(setting: Setting) -> None:
     setting.node.raft.progress["n3"].recent_active = False
     with pytest.raises(TransferFailed, match="n3 does not answer; n1 leads"):
         await setting.admin.transfer("n3")
     assert setting.node.transfers == []
 
 
-async def test_a_transfer_that_the_node_refuses_is_told_like_any_other_refusal(setting: Setting) -> None:
+async def test_leadership_transfer_on_deposed_leader_redirects_to_new_leader(setting: Setting) -> None:
     setting.node.refusal = replication_errors.NotLeading("n2")
     with pytest.raises(NotTheLeader, match="ask the leader, n2 at n2:7400"):
         await setting.admin.transfer("n2")
 
 
-async def test_a_node_that_does_not_lead_says_who_does(setting: Setting) -> None:
+async def test_membership_change_on_follower_fails_and_names_leader(setting: Setting) -> None:
     setting.node.is_leader, setting.node.leader_id = False, "n2"
     with pytest.raises(NotTheLeader, match="ask the leader, n2 at n2:7400"):
         await setting.admin.add("n5", "n5:1")
@@ -228,7 +228,7 @@ async def test_a_node_that_does_not_lead_says_who_does(setting: Setting) -> None
 
 
 @pytest.mark.parametrize("call", ["promote", "remove", "transfer"])
-async def test_who_is_no_member_is_named(setting: Setting, call: str) -> None:
+async def test_promote_remove_and_transfer_reject_unknown_member(setting: Setting, call: str) -> None:
     with pytest.raises(UnknownMemberError, match="'n9' is not a member; members are n1, n2, n3, n4"):
         await getattr(setting.admin, call)("n9")
 
@@ -246,7 +246,7 @@ async def test_who_is_no_member_is_named(setting: Setting, call: str) -> None:
         (replication_errors.OutcomeUnknown(7, 3, "time"), LeadershipLost),
     ],
 )
-async def test_what_the_node_says_of_a_change_is_told_in_our_own_terms(
+async def test_raft_errors_of_membership_change_are_translated_to_service_errors(
     setting: Setting, outcome: Exception, told: type[Exception]
 ) -> None:
     setting.node.outcome = outcome
@@ -254,13 +254,13 @@ async def test_what_the_node_says_of_a_change_is_told_in_our_own_terms(
         await setting.admin.add("n5", "n5:1")
 
 
-async def test_a_change_that_is_not_committed_in_time_has_an_unknown_outcome(setting: Setting) -> None:
+async def test_membership_change_not_committed_in_time_has_unknown_outcome(setting: Setting) -> None:
     setting.node.is_silent = True
     with pytest.raises(CommitTimeout, match="may still be"):
         await setting.admin.add("n5", "n5:1")
 
 
-def test_the_successor_is_a_voter_that_responds() -> None:
+def test_leadership_successor_is_most_up_to_date_responsive_voter() -> None:
     setting = Setting()
     progress: dict[str, Any] = setting.node.raft.progress
     assert successor_of(setting.members, setting.node.raft) == "n2"
@@ -270,7 +270,7 @@ def test_the_successor_is_a_voter_that_responds() -> None:
     assert successor_of(setting.members, setting.node.raft) == ""
 
 
-def test_members_keep_what_they_were_told_and_forget_who_is_gone() -> None:
+def test_member_list_keeps_advertised_addresses_and_forgets_removed_members() -> None:
     members = Setting().members
     assert members.addresses_of("n2") == Addresses("n2:7401", "n2:6379", "n2:7400")
     members.met("n2", Addresses("other:1", "", "n2:7500"))

@@ -1,4 +1,4 @@
-"""How a node with an empty directory begins: every case of the decision, and the questions it takes."""
+"""Tests of how a node with an empty directory bootstraps: each case of the decision, and the requests it sends."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def decided(*answers: Answer | None, newcomer: Newcomer = ME, waited_seconds: fl
     return decide(newcomer, FIRST, by_name, waited_seconds=waited_seconds)
 
 
-def test_a_all_fresh_members_found_the_same_cluster_each_by_itself() -> None:
+def test_all_fresh_members_independently_bootstrap_same_cluster() -> None:
     charters = []
     for name in NAMES:
         others = {other: fresh(other) for other in NAMES if other != name}
@@ -44,26 +44,26 @@ def test_a_all_fresh_members_found_the_same_cluster_each_by_itself() -> None:
     assert charters == [ClusterMeta("id-n1", FIRST, 0, FOUNDERS)] * 3
 
 
-def test_a_nobody_founds_while_a_member_has_not_answered() -> None:
+def test_bootstrap_waits_until_every_initial_member_has_responded() -> None:
     assert decided(fresh("n1"), None, waited_seconds=1000) is None
 
 
-def test_a_different_lists_of_members_found_nothing() -> None:
+def test_bootstrap_is_rejected_when_members_have_different_initial_cluster() -> None:
     other = Configuration(("n1", "n2"), addresses={"n1": "n1:7401", "n2": "n2:7401"})
     with pytest.raises(BootstrapRefused, match="n1 was started with another initial_cluster"):
         decided(fresh("n1", other), fresh("n3"))
 
 
-def test_a_what_could_not_be_read_founds_nothing() -> None:
+def test_node_with_unreadable_data_directory_does_not_bootstrap_new_cluster() -> None:
     assert decided(fresh("n1"), fresh("n3"), newcomer=ME._replace(may_found=False)) is None
 
 
-def test_b_a_founder_that_comes_late_begins_like_the_others() -> None:
+def test_late_initial_member_bootstraps_with_same_metadata_as_others() -> None:
     assert decided(settled("n1"), settled("n3")) == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
     assert decided(settled("n1"), fresh("n3")) == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
 
 
-def test_b_a_founder_that_comes_late_waits_for_all_answers_and_at_last_for_the_leader_alone() -> None:
+def test_late_initial_member_waits_for_all_peers_then_starts_quarantined_if_leader_exists() -> None:
     assert decided(settled("n1"), None) is None
     assert decided(settled("n1", leader=""), None, waited_seconds=1000) is None
     cluster_meta = decided(settled("n1"), None, waited_seconds=module.LATE_SECONDS)
@@ -71,13 +71,13 @@ def test_b_a_founder_that_comes_late_waits_for_all_answers_and_at_last_for_the_l
     assert cluster_meta.is_quarantined
 
 
-def test_b_a_founder_among_other_founders_than_its_settings_name_is_refused() -> None:
+def test_bootstrap_is_rejected_when_initial_cluster_differs_from_actual_founders() -> None:
     with pytest.raises(BootstrapRefused, match="was founded by n1, n2, and initial_cluster names n1"):
         decided(settled("n1", {"n1": "id-n1", "n2": "id-n2"}), fresh("n3"))
 
 
 @pytest.mark.parametrize("others", [(settled("n1", {**FOUNDERS, "n2": "gone"}), None), (settled("n1"), "n3-differs")])
-def test_c_a_member_with_another_directory_begins_quarantined(others: tuple[Answer, Answer | str | None]) -> None:
+def test_member_with_replaced_data_directory_starts_quarantined(others: tuple[Answer, Answer | str | None]) -> None:
     first, second = others
     last = settled("n3", {**FOUNDERS, "n2": "gone"}) if second == "n3-differs" else None
     if last is None:
@@ -88,34 +88,34 @@ def test_c_a_member_with_another_directory_begins_quarantined(others: tuple[Answ
     assert (cluster_meta.cluster_id, cluster_meta.configuration, cluster_meta.term) == ("id-n1", FIRST, 4)
 
 
-def test_c_a_directory_that_could_not_be_read_begins_quarantined() -> None:
+def test_member_with_unreadable_data_directory_starts_quarantined() -> None:
     cluster_meta = decided(settled("n1"), settled("n3"), newcomer=ME._replace(may_found=False))
     assert cluster_meta is not None
     assert cluster_meta.is_quarantined
 
 
-def test_c_the_configuration_is_that_of_the_member_who_knows_most() -> None:
+def test_bootstrap_takes_configuration_from_member_with_highest_commit_index() -> None:
     grown = Configuration(("n1", "n2", "n3", "n4"))
     cluster_meta = decided(settled("n1", {}, commit_index=5), settled("n3", {}, commit_index=9, configuration=grown))
     assert cluster_meta is not None
     assert cluster_meta.configuration == grown
 
 
-def test_d_who_was_removed_is_refused_and_told_how_to_come_back() -> None:
+def test_bootstrap_of_removed_member_is_rejected_with_advice_to_use_join() -> None:
     without = Configuration(("n1", "n3"))
     with pytest.raises(BootstrapRefused, match=r"n2 is not a member .* start it with --join"):
         decided(settled("n1", configuration=without), settled("n3"))
-    # Without a leader the member may only lag behind.
+    # Without a leader, the responding member may just be lagging, so the node keeps waiting.
     assert decided(settled("n1", configuration=without, leader=""), None) is None
 
 
-def test_d_members_of_two_clusters_are_refused() -> None:
+def test_bootstrap_is_rejected_when_peers_belong_to_different_clusters() -> None:
     with pytest.raises(BootstrapRefused, match="n1 to id-n1, n3 to other"):
         decided(settled("n1"), settled("n3", cluster_id="other"))
 
 
 class Nodes:
-    """Answers by address; an address that has none is refused."""
+    """Mock peers, with responses by address. A connection to an address without a response is refused."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "POLL_SECONDS", 0.0)
@@ -154,9 +154,9 @@ def says_fresh(name: str) -> Callable[[], raft_pb2.IntroduceResponse]:
     )
 
 
-async def test_a_member_asks_until_all_have_answered(nodes: Nodes) -> None:
+async def test_bootstrap_polls_peers_until_each_responds_with_expected_name(nodes: Nodes) -> None:
     nodes.introductions["n1:7401"] = says_fresh("n1")
-    nodes.introductions["n3:7401"] = says_fresh("n1")  # somebody else's address
+    nodes.introductions["n3:7401"] = says_fresh("n1")  # A different node responds at the address of n3.
     founding = asyncio.ensure_future(bootstrap(ME, FIRST, nodes))
     async with asyncio.timeout(60):
         while len(nodes.asked) < 6:
@@ -174,7 +174,7 @@ def says_settled(name: str, addresses: dict[str, str]) -> Callable[[], raft_pb2.
 
 
 @pytest.mark.parametrize("other", ["fresh", "settled"])
-async def test_d_a_second_node_of_a_name_is_refused_while_the_first_answers(nodes: Nodes, other: str) -> None:
+async def test_bootstrap_is_rejected_while_another_node_with_same_name_is_running(nodes: Nodes, other: str) -> None:
     moved = {**ADDRESSES, "n2": "moved:7401"}
     for name in ("n1", "n3"):
         nodes.introductions[f"{name}:7401"] = says_settled(name, moved) if other == "settled" else says_fresh(name)
@@ -185,20 +185,20 @@ async def test_d_a_second_node_of_a_name_is_refused_while_the_first_answers(node
         await bootstrap(me, FIRST, nodes)
 
 
-async def test_a_node_that_answers_itself_at_its_own_address_is_no_twin(nodes: Nodes) -> None:
+async def test_bootstrap_does_not_mistake_own_response_for_duplicate_node(nodes: Nodes) -> None:
     for name in NAMES:
         nodes.introductions[f"{name}:7401"] = says_fresh(name)
     assert await bootstrap(ME, FIRST, nodes) == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
     assert "n2:7401" in nodes.asked
 
 
-async def test_a_node_alone_founds_its_cluster_without_asking(nodes: Nodes) -> None:
+async def test_single_node_bootstraps_without_contacting_peers(nodes: Nodes) -> None:
     alone = Configuration(("n2",), addresses={"n2": "n2:7401"})
     assert await bootstrap(ME, alone, nodes) == ClusterMeta("id-n2", alone, 0, {"n2": "id-n2"})
     assert nodes.asked == []
 
 
-async def test_who_joins_follows_to_the_leader_and_begins_quarantined(nodes: Nodes) -> None:
+async def test_joining_node_follows_redirect_to_leader_and_starts_quarantined(nodes: Nodes) -> None:
     grown = Configuration(("n1", "n3"), learners=("n2",))
     nodes.joins["n3:7401"] = [OSError("refused"), raft_pb2.JoinResponse(leader="n1", leader_address="n1:7401")]
     nodes.joins["n1:7401"] = [
@@ -210,7 +210,7 @@ async def test_who_joins_follows_to_the_leader_and_begins_quarantined(nodes: Nod
     assert cluster_meta == ClusterMeta("id-n1", grown, 0, {}, is_quarantined=True)
 
 
-async def test_who_is_refused_by_name_does_not_ask_again(nodes: Nodes) -> None:
+async def test_joining_node_does_not_retry_after_explicit_rejection(nodes: Nodes) -> None:
     metadata = grpc.aio.Metadata()
     refusal = grpc.aio.AioRpcError(
         grpc.StatusCode.FAILED_PRECONDITION, metadata, metadata, "a member of this name lives"
@@ -220,7 +220,7 @@ async def test_who_is_refused_by_name_does_not_ask_again(nodes: Nodes) -> None:
         await join(ME, ["n1:7401"], nodes)
 
 
-def test_a_charter_comes_back_whole_and_other_bytes_are_refused() -> None:
+def test_cluster_metadata_round_trips_and_malformed_bytes_are_rejected() -> None:
     cluster_meta = ClusterMeta(
         "id-n1", FIRST, 7, FOUNDERS, is_quarantined=True, term=9, latest=Configuration(("n1", "n4"))
     )

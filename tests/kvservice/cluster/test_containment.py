@@ -1,4 +1,4 @@
-"""What a node makes of the digests of others: whether it serves, and whether it may repair itself."""
+"""Tests of how a node reacts to its peers' digests: whether it keeps serving, and whether it may repair itself."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ class Member:
         return self.containment.status.is_repairing
 
 
-def test_what_was_applied_last_is_told_once_nothing_comes_after_it():
+def test_node_reports_digest_of_last_applied_entry_once_log_is_idle():
     member, told = Member(), []
     assert member.containment.digest()[:2] == NO_DIGEST[:2]
     for index in (1, 2):
@@ -129,9 +129,7 @@ def test_what_was_applied_last_is_told_once_nothing_comes_after_it():
         (5, {"n2": SAME, "n3": 1, "n4": 1, "n5": 2}, True, True),
     ],
 )
-def test_a_node_stops_serving_if_it_differs_from_a_majority_or_without_one_from_the_leader(
-    size, states, at_once, in_the_end
-):
+def test_node_stops_serving_when_digest_differs_from_majority_or_else_from_leader(size, states, at_once, in_the_end):
     member = Member(size).second(**states)
     assert member.serves is at_once
     for _ in range(LEADER_CHECKS):
@@ -139,13 +137,13 @@ def test_a_node_stops_serving_if_it_differs_from_a_majority_or_without_one_from_
     assert member.serves is in_the_end
 
 
-def test_learners_make_no_majority():
+def test_learner_digests_do_not_count_toward_divergence_majority():
     member = Member()
     member.raft.use_configuration(Configuration(("n1", "n2", "n3"), ("n4", "n5")))
     assert member.second(n3=1, n4=1, n5=1).serves
 
 
-def test_only_a_newer_equal_digest_ends_it_and_no_restart_does():
+def test_diverged_node_serves_again_only_after_newer_matching_digest_not_after_restart():
     member = Member().second(n2=SAME, n3=SAME)
     for _ in range(LEADER_CHECKS + 1):
         member.second(n2=1)
@@ -156,7 +154,7 @@ def test_only_a_newer_equal_digest_ends_it_and_no_restart_does():
     assert member.restarted().serves
 
 
-def test_a_record_that_cannot_be_read_keeps_the_node_from_serving_until_it_has_compared():
+def test_corrupt_divergence_record_stops_node_from_serving_until_digests_match():
     disk = Member().disk
     write_file_atomically(disk, Path("/n1") / RECORD, b'{"is_cont')
     member = Member(disk=disk)
@@ -164,13 +162,13 @@ def test_a_record_that_cannot_be_read_keeps_the_node_from_serving_until_it_has_c
     assert member.second(n2=SAME).serves
 
 
-def test_it_repairs_itself_if_its_last_write_was_answered_before_the_digests_were_equal():
+def test_diverged_node_repairs_itself_if_its_last_write_preceded_matching_digests():
     member = Member()
     member.answer_a_write()
     assert member.second(n2=SAME, n3=SAME).second(n2=1, n3=1).begins_repair
 
 
-def test_it_does_not_after_a_write_that_it_answered_or_proposed_since():
+def test_diverged_node_does_not_self_repair_if_it_handled_write_since_digests_matched():
     for do_it in (Member.answer_a_write, lambda member: setattr(member.node, "proposed_index", 2)):
         member = Member().second(n2=SAME, n3=SAME)
         do_it(member)
@@ -179,25 +177,25 @@ def test_it_does_not_after_a_write_that_it_answered_or_proposed_since():
         assert not member.restarted().second(n2=1, n3=1).begins_repair
 
 
-def test_it_does_not_below_the_new_feature_level():
+def test_diverged_node_does_not_self_repair_at_old_feature_level():
     assert not Member(level=2).second(n2=1, n3=1).begins_repair
 
 
 @pytest.mark.parametrize("last", [{}, {"n5": 2}, {"n5": SAME}, {"n5": (1, Status(is_repairing=True))}])
-def test_it_does_not_unless_every_other_voter_agrees_and_none_is_being_repaired(last):
+def test_diverged_node_self_repairs_only_if_all_other_voters_agree_and_none_is_repairing(last):
     member = Member(5).second(n2=1, n3=1, n4=1, **last)
     assert (member.serves, member.begins_repair) == (False, False)
     assert member.second(n2=1, n3=1, n4=1, n5=1).begins_repair
 
 
-def test_it_does_not_by_what_a_voter_said_before_it_fell_silent():
+def test_diverged_node_does_not_self_repair_while_a_voter_is_silent():
     member = Member().second(n2=1, n3=1)
     for _ in range(SILENT_CHECKS + 1):
         member.second(n2=1)
     assert (member.begins_repair, member.repair.obstacle()) == (False, "n3 does not answer")
 
 
-def test_after_a_kill_every_entry_counts_as_answered_and_after_a_clean_stop_none():
+def test_self_repair_needs_new_matching_digest_after_crash_but_not_after_clean_stop():
     member = Member().second(n2=SAME, n3=SAME)
     assert not member.restarted().second(n2=1, n3=1).begins_repair
     assert member.restarted().second(n2=SAME, n3=SAME).second(n2=1, n3=1).begins_repair
@@ -206,13 +204,13 @@ def test_after_a_kill_every_entry_counts_as_answered_and_after_a_clean_stop_none
     assert member.restarted().second(n2=1, n3=1).begins_repair
 
 
-def test_a_clean_stop_vouches_for_the_next_run_only():
+def test_clean_stop_permits_self_repair_only_during_next_run():
     member = Member().second(n2=SAME, n3=SAME)
     member.containment.stopped()
     assert not member.restarted().restarted().second(n2=1, n3=1).begins_repair
 
 
-def test_the_state_that_an_operator_chose_is_not_replaced_by_that_of_the_majority_again():
+def test_self_repair_does_not_overwrite_state_chosen_by_operator():
     member = Member().second(n2=SAME, n3=SAME)
     member.containment.contain("an operator trusts a learner")
     member.replica.divergence.state_replaced()

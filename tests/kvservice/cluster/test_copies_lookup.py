@@ -1,4 +1,4 @@
-"""The check for copies leaves no name lookup in the event loop, where it could not be cancelled."""
+"""The check for duplicate nodes keeps DNS lookups out of the event loop, where they could not be cancelled."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from kvservice.cluster.copies import _takes_connections
 from tests.harness.peer_nodes import WAIT_SECONDS
 
 
-def test_a_lookup_of_the_old_address_that_hangs_does_not_keep_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_dns_lookup_in_duplicate_node_check_does_not_block_process_exit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     asked, release, threads = threading.Event(), threading.Event(), []
 
     def getaddrinfo(*_arguments: Any, flags: int = 0, **_options: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The feature level rises when the last member can read more, and a node alone has the newest before it serves."""
+"""The feature level rises once all members support it. A single node reaches the newest level before it serves."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RAISED = resp(f"REDAN.NEEDS.NEWER.VERSION.{NEWEST_LEVEL} {NEWEST_LEVEL}", "REDAN
 
 
 class Setting:
-    """Levels of n1, on a service that a test drives, and what its peers have said."""
+    """The Levels of n1 on the fake node, and the levels that its peers have reported."""
 
     def __init__(self, **said: int) -> None:
         self.bench = Bench()
@@ -30,14 +30,14 @@ class Setting:
         self.node: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
 
     def check(self) -> list[bytes]:
-        """Look, let happen what follows, and return what was proposed so far."""
+        """Run one check, commit its proposals, and return everything that was proposed so far."""
         self.levels.check(self.node)
         self.bench.turn()
         self.bench.commit()
         return self.bench.payloads()
 
 
-def test_the_level_rises_once_when_the_last_member_has_said_that_it_can_read_it() -> None:
+def test_leader_raises_feature_level_once_after_all_members_support_it() -> None:
     setting = Setting(n2=0, n3=OLDEST_LEVEL)
     assert setting.check() == []
     setting.said["n2"] = NEWEST_LEVEL
@@ -53,7 +53,7 @@ def test_the_level_rises_once_when_the_last_member_has_said_that_it_can_read_it(
     assert setting.check() == [RAISED], "it never falls"
 
 
-def test_the_number_of_databases_follows_the_fewest_that_a_member_has() -> None:
+def test_cluster_database_count_is_minimum_over_all_members() -> None:
     setting = Setting(n2=NEWEST_LEVEL, n3=NEWEST_LEVEL)
     counts = []
     for said in ({"n2": 8, "n3": 32}, {"n3": 32}, {"n2": 32, "n3": 32}, {"n2": 32, "n3": 4}):
@@ -63,7 +63,7 @@ def test_the_number_of_databases_follows_the_fewest_that_a_member_has() -> None:
     assert counts == [8, 8, 16, 4]
 
 
-def test_it_is_proposed_once_while_the_entry_is_on_its_way() -> None:
+def test_feature_level_raise_is_not_proposed_again_while_uncommitted() -> None:
     setting = Setting(n2=NEWEST_LEVEL)
     for _ in range(3):
         setting.levels.check(setting.node)
@@ -71,7 +71,7 @@ def test_it_is_proposed_once_while_the_entry_is_on_its_way() -> None:
     assert setting.bench.payloads() == [RAISED]
 
 
-async def test_a_node_alone_has_the_newest_level_before_it_serves() -> None:
+async def test_single_node_reaches_newest_feature_level_before_serving() -> None:
     setting = Setting()
     setting.bench.replica.status.refusal = Loading()
     settling = asyncio.ensure_future(setting.levels.settle(setting.node))
@@ -84,7 +84,7 @@ async def test_a_node_alone_has_the_newest_level_before_it_serves() -> None:
 
 
 @pytest.mark.parametrize(("said", "told"), [(OLDEST_LEVEL, OLDEST_LEVEL), (NEWEST_LEVEL, NEWEST_LEVEL)])
-async def test_a_member_waits_no_longer_than_until_another_has_said_what_to_expect(said: int, told: int) -> None:
+async def test_starting_follower_waits_only_until_a_peer_reports_feature_level(said: int, told: int) -> None:
     setting = Setting(n2=0)
     setting.node.is_leader = False
     settling = asyncio.ensure_future(setting.levels.settle(setting.node))
@@ -95,14 +95,14 @@ async def test_a_member_waits_no_longer_than_until_another_has_said_what_to_expe
     assert setting.bench.machine.level == told
 
 
-async def test_a_member_that_hears_of_nobody_serves_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_starting_member_stops_waiting_for_feature_level_after_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(levels, "SETTLE_SECONDS", 0.01)
     setting = Setting(n2=0)
     await asyncio.wait_for(setting.levels.settle(setting.node), 2)
     assert setting.bench.machine.level == OLDEST_LEVEL
 
 
-def test_who_cannot_read_the_level_is_refused_by_name_on_either_side() -> None:
+def test_peer_handshake_rejects_and_names_node_too_old_for_feature_level() -> None:
     ours, theirs = NodeIdentity("n1", 1), NodeIdentity("n2", 1)
     ours.cluster_level = lambda: NEWEST_LEVEL
     assert ours.accept(theirs.greeting("n1")).feature_level == NEWEST_LEVEL

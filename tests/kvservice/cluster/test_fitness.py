@@ -14,7 +14,7 @@ THROTTLED = Condition(is_starved=True, cores=0.1, sync_ms=0)
     ("better", "worse"),
     [(HEALTHY, THROTTLED), (HEALTHY, Condition(sync_ms=1000)), (THROTTLED, FULL), (FULL, Condition(is_disk_hung=True))],
 )
-def test_a_node_is_far_better_than_one_with_a_worse_fault(better, worse):
+def test_node_is_preferred_as_leader_over_one_with_worse_fault(better, worse):
     assert is_far_better(better, worse)
     assert not is_far_better(worse, better)
 
@@ -31,12 +31,12 @@ COMPARABLE = {
 
 
 @pytest.mark.parametrize(("one", "other"), COMPARABLE.values(), ids=COMPARABLE)
-def test_neither_of_two_comparable_nodes_is_far_better(one, other):
+def test_neither_of_two_similarly_healthy_nodes_is_preferred_as_leader(one, other):
     assert not is_far_better(one, other)
     assert not is_far_better(other, one)
 
 
-def test_round_trips_ignore_clock_offsets_and_a_single_late_message():
+def test_peer_round_trip_time_ignores_clock_offset_and_single_late_message():
     here, there, offset_ms = RoundTrips(), RoundTrips(), 1_000_000
     measured = []
     for number, delay_ms in enumerate([1, 1, 900, 1, 100, 100]):
@@ -59,6 +59,6 @@ def test_round_trips_ignore_clock_offsets_and_a_single_late_message():
     ],
     ids=["free machine", "idle", "equally busy machine", "equal limit"],
 )
-def test_a_peer_is_better_than_a_starved_leader_only_if_it_could_get_more_processor_time(peer, is_better):
+def test_peer_is_preferred_over_cpu_starved_leader_only_if_it_can_get_more_cpu(peer, is_better):
     condition = Condition(cores=available_cores(Resources(), peer))
     assert is_far_better(condition, Condition(is_starved=True, cores=0.2)) is is_better

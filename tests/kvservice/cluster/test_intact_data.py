@@ -1,4 +1,4 @@
-"""What is rebuilt from a damaged log is a log that the node has had, and what is lost is reported."""
+"""A log rebuilt from a damaged one is a log that the node once had, and any lost entries are reported."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SMALL = WalOptions(segment_bytes=64 * 1024)
 
 
 def write_log(path: Path, frames: str, *, is_quarantined: bool = False, padding: int = 0) -> None:
-    """Write a frame for each word, which is INDEX.TERM or, for one without entries, "-". A "!" marks it as damaged."""
+    """Write one frame per word. A word is INDEX.TERM, or "-" for a frame without entries. "!" damages the frame."""
     for folder in ("wal", "snapshots"):
         (path / folder).mkdir(parents=True, exist_ok=True)
     wal, _ = Wal.open(path / "wal", RealDisk(), SMALL, salt=SALT)
@@ -60,17 +60,17 @@ def move_aside(path: Path) -> None:
         ("1.1 2.1! 3.1", "1.1", True),
         ("1.1 2.1!", "1.1", True),
         ("1.1! 2.1", "", True),
-        # Entry 3 never followed the entry 2 of term 1.
+        # Entry 3 never followed entry 2 of term 1, so the two must not be joined.
         ("1.1 2.1 2.2! 3.2", "1.1 2.1", True),
         ("1.1 2.1 2.2! 3.2 3.3", "1.1 2.1", True),
     ],
 )
-def test_entries_are_joined_across_damage_only_if_they_followed_each_other(tmp_path, frames, entries, is_loss):
+def test_log_salvage_joins_entries_across_damage_only_if_they_were_consecutive(tmp_path, frames, entries, is_loss):
     write_log(tmp_path, frames)
     assert rebuilt(tmp_path) == (entries, is_loss)
 
 
-def test_segments_are_joined_and_a_missing_last_one_is_a_loss(tmp_path, monkeypatch):
+def test_log_salvage_joins_segments_and_reports_missing_last_segment_as_loss(tmp_path, monkeypatch):
     monkeypatch.setattr(intact_data, "BATCH_BYTES", 50_000)
     write_log(tmp_path, "1.1 2.2 3.3", padding=40_000)
     assert rebuilt(tmp_path) == ("1.1 2.2 3.3", False)
@@ -78,14 +78,14 @@ def test_segments_are_joined_and_a_missing_last_one_is_a_loss(tmp_path, monkeypa
     assert rebuilt(tmp_path) == ("1.1 2.2", True)
 
 
-def test_a_damaged_header_costs_no_entry(tmp_path):
+def test_log_salvage_loses_no_entry_when_only_segment_header_is_damaged(tmp_path):
     write_log(tmp_path, "1.1 2.1")
     with min(tmp_path.glob("wal/*.wal")).open("r+b") as file:
         file.write(b"?")
     assert rebuilt(tmp_path) == ("1.1 2.1", False)
 
 
-def test_what_was_moved_aside_is_never_overwritten_and_counts_until_a_quarantine_ends(tmp_path, monkeypatch):
+def test_log_salvage_uses_data_moved_aside_until_quarantine_ends(tmp_path, monkeypatch):
     monkeypatch.setattr(intact_data, "time_ns", lambda: 0)
     write_log(tmp_path, "1.5 2.5 3.5")
     for frames in ("1.5", ""):
@@ -104,7 +104,7 @@ def write_member(path: Path, frames: str) -> None:
     write_meta(path, RealDisk(), Meta(b"n1", SALT, True, encoded))
 
 
-def test_recover_refuses_a_directory_without_usable_data(tmp_path, capsys):
+def test_recover_command_rejects_directory_without_usable_data(tmp_path, capsys):
     write_member(tmp_path, "1.1! 2.1")
     move_aside(tmp_path)
     write_log(tmp_path, "", is_quarantined=True)
@@ -132,7 +132,7 @@ class FailingDisk(RealDisk):
 
 
 @pytest.mark.slow
-def test_a_recovery_that_fails_at_any_step_can_be_repeated(tmp_path, monkeypatch):
+def test_recover_command_can_be_repeated_after_disk_failure_at_any_step(tmp_path, monkeypatch):
     write_member(tmp_path / "original", "1.1 -! 2.1 3.1")
     monkeypatch.setattr(recover, "WalOptions", lambda: SMALL)
     for calls in count():

@@ -1,4 +1,4 @@
-"""Whether others are there, as a node that does not lead hears them."""
+"""Tests of how a node that is not the leader decides whether its peers are up."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from kvservice.cluster.liveness import SILENT_SECONDS, PeerLiveness
 
 
 class Ear:
-    """What a node hears, with the streams and the clock in the test's hands."""
+    """A PeerLiveness whose streams and clock the test controls."""
 
     def __init__(self) -> None:
         self.streams = {"n2", "n3"}
@@ -14,7 +14,7 @@ class Ear:
         self.liveness = PeerLiveness(lambda peer: peer in self.streams, lambda: self.now_s)
 
 
-def test_a_stream_is_enough_until_its_member_has_told_something() -> None:
+def test_connected_peer_counts_as_up_before_its_first_digest() -> None:
     ear = Ear()
     ear.now_s += 100 * SILENT_SECONDS
     assert ear.liveness.is_up("n2")
@@ -22,7 +22,7 @@ def test_a_stream_is_enough_until_its_member_has_told_something() -> None:
     assert not ear.liveness.is_up("n4")
 
 
-def test_who_falls_silent_is_there_no_more_until_it_tells_again() -> None:
+def test_silent_peer_counts_as_down_until_its_next_digest() -> None:
     ear = Ear()
     ear.liveness.digest_received("n2", 7)
     ear.now_s += SILENT_SECONDS - 0.001
@@ -35,7 +35,7 @@ def test_who_falls_silent_is_there_no_more_until_it_tells_again() -> None:
     assert ear.liveness.index_of("n2") == 0
 
 
-def test_who_has_no_stream_is_missed_at_once() -> None:
+def test_peer_counts_as_down_as_soon_as_its_stream_closes() -> None:
     ear = Ear()
     ear.liveness.digest_received("n2", 7)
     ear.streams.clear()
@@ -43,7 +43,7 @@ def test_who_has_no_stream_is_missed_at_once() -> None:
     assert ear.liveness.index_of("n2") == 7
 
 
-def test_what_a_member_told_ends_with_its_next_stream() -> None:
+def test_peer_liveness_state_is_reset_when_peer_reconnects() -> None:
     ear = Ear()
     ear.liveness.digest_received("n2", 7)
     ear.now_s += SILENT_SECONDS
@@ -52,7 +52,7 @@ def test_what_a_member_told_ends_with_its_next_stream() -> None:
     assert ear.liveness.index_of("n2") == 0
 
 
-def test_former_members_are_forgotten() -> None:
+def test_peer_liveness_forgets_removed_members() -> None:
     ear = Ear()
     ear.liveness.digest_received("n2", 7)
     ear.liveness.digest_received("n3", 8)

@@ -1,4 +1,4 @@
-"""What the plane between nodes writes into the log, and whom it hears."""
+"""Tests of the peer server's log messages, and of which peers it trusts."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ from replication.peer_servicer import RpcRefused
 from tests.harness.cluster import Cluster
 
 
-async def test_whoever_invents_names_does_not_fill_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_log_warnings_about_rejected_peers_are_deduplicated_and_rate_limited(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     now_s = 1000.0
     said: list[object] = []
     monkeypatch.setattr(
@@ -46,7 +48,7 @@ async def test_whoever_invents_names_does_not_fill_the_log(tmp_path: Path, monke
     assert said[REFUSED_LINES_MAX:] == ["n3"], "who was not named is named later"
 
 
-def test_a_peer_that_does_not_honour_leases_is_named_with_both_settings_once(
+def test_peer_with_incompatible_lease_settings_is_logged_once_with_both_settings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     said: list[dict[str, object]] = []
@@ -72,7 +74,7 @@ def test_a_peer_that_does_not_honour_leases_is_named_with_both_settings_once(
     assert len(said) == 3, "a node that needs no leases does not ask for them"
 
 
-async def test_what_a_member_told_is_kept_until_it_greets_again_or_leaves(tmp_path: Path) -> None:
+async def test_peer_reported_index_is_kept_until_it_reconnects_or_is_removed(tmp_path: Path) -> None:
     plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     for name in ("n2", "n3", "n4"):
         plane.liveness.digest_received(name, 7)
@@ -86,7 +88,7 @@ async def test_what_a_member_told_is_kept_until_it_greets_again_or_leaves(tmp_pa
     ("leader", "is_early", "is_removed"),
     [("n2", True, True), ("n3", True, False), ("n3", False, True), ("", False, False)],
 )
-async def test_during_an_election_only_a_leader_can_say_that_a_node_was_removed(
+async def test_during_election_node_trusts_only_leader_to_report_its_removal(
     leader: str, is_early: bool, is_removed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     members = Members("n1", Addresses(""), "c1")
@@ -103,7 +105,7 @@ async def test_during_an_election_only_a_leader_can_say_that_a_node_was_removed(
     assert await plane.is_removed(is_early=is_early) is is_removed
 
 
-async def test_a_node_whose_version_is_too_old_for_the_cluster_is_not_added(tmp_path: Path) -> None:
+async def test_join_request_from_node_too_old_for_cluster_is_rejected(tmp_path: Path) -> None:
     plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     plane._node = cast(Node, SimpleNamespace(is_leader=True))
     plane._cluster_meta = ClusterMeta("c1", Configuration(("n1",)))

@@ -25,12 +25,12 @@ def append(commit_index: int, *, after: int = 0, count: int = 0, term: int = 1) 
     return AppendEntries(term, after, term if after else 0, commit_index, entries, 0, False)
 
 
-def test_a_node_without_a_leader_is_not_ready() -> None:
+def test_node_without_leader_is_not_ready() -> None:
     assert reasons_of(None) == ["no leader"]
     assert reasons_of(follower().node) == ["no leader"]
 
 
-def test_a_leader_is_ready_alone_or_not() -> None:
+def test_leader_is_ready_with_or_without_followers() -> None:
     alone = Bench()
     alone.elect()
     assert alone.node.lag_entries == 0
@@ -39,7 +39,7 @@ def test_a_leader_is_ready_alone_or_not() -> None:
     assert reasons_of(cluster.elect("n1").node) == []
 
 
-def test_a_follower_is_ready_within_the_bound_and_not_one_entry_beyond() -> None:
+def test_follower_is_ready_only_while_lag_is_within_limit() -> None:
     bench = follower()
     bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX))
     assert (bench.node.lag_entries, reasons_of(bench.node)) == (1000, [])
@@ -50,13 +50,13 @@ def test_a_follower_is_ready_within_the_bound_and_not_one_entry_beyond() -> None
     assert (bench.node.lag_entries, reasons_of(bench.node)) == (1000, [])
 
 
-def test_an_append_tells_how_far_the_leader_is_as_well() -> None:
+def test_follower_readiness_uses_commit_index_from_append_entries() -> None:
     bench = follower()
     bench.hear(append(LAG_ENTRIES_MAX + 1))
     assert reasons_of(bench.node) == ["catching up"]
 
 
-def test_a_follower_that_its_leader_has_told_nothing_is_not_ready() -> None:
+def test_follower_is_not_ready_until_it_learns_leader_commit_index() -> None:
     bench = follower()
     bench.node.snapshot_received("n2", InstallSnapshot(1, 0, 0, THREE))
     assert (bench.node.leader_id, bench.node.lag_entries) == ("n2", None)
@@ -65,21 +65,21 @@ def test_a_follower_that_its_leader_has_told_nothing_is_not_ready() -> None:
     assert reasons_of(bench.node) == []
 
 
-def test_what_an_earlier_leader_said_is_no_measure() -> None:
+def test_follower_readiness_ignores_commit_index_of_previous_leader() -> None:
     bench = follower()
     bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
     bench.hear(Heartbeat(2, 0, 0, LAG_ENTRIES_MAX), sender="n3")
     assert reasons_of(bench.node) == []
 
 
-def test_a_node_that_loses_its_leader_far_behind_says_only_that_it_has_none() -> None:
+def test_lagging_follower_that_loses_leader_reports_only_no_leader() -> None:
     bench = follower()
     bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
     bench.node.peer_lost("n2")
     assert reasons_of(bench.node) == ["no leader"]
 
 
-def test_a_node_in_quarantine_says_so_beside_every_other_reason() -> None:
+def test_readiness_reports_quarantine_together_with_other_reasons() -> None:
     bench = follower()
     bench.node.raft.is_quarantined = True
     assert reasons_of(bench.node) == ["no leader", "quarantined"]
@@ -89,7 +89,7 @@ def test_a_node_in_quarantine_says_so_beside_every_other_reason() -> None:
     assert reasons_of(bench.node) == ["quarantined"]
 
 
-def test_a_node_that_loads_a_snapshot_is_not_ready_though_it_is_near() -> None:
+def test_node_is_not_ready_while_loading_snapshot() -> None:
     bench = follower()
     bench.node.snapshot_received("n2", InstallSnapshot(1, 5000, 1, Configuration(("n1", "n2", "n3"))))
     bench.hear(Heartbeat(1, 0, 0, 5000))
@@ -107,7 +107,7 @@ def write_many(cluster: Cluster) -> None:
     cluster.until(lambda: all(waiter.outcome == "done" for waiter in written))
 
 
-def test_a_follower_is_not_ready_while_its_disk_holds_it_back_and_ready_by_itself_afterwards() -> None:
+def test_follower_with_stalled_disk_is_not_ready_until_it_catches_up() -> None:
     cluster = Cluster(settings=APART)
     cluster.elect("n1")
     cluster.tick(20)
@@ -123,7 +123,7 @@ def test_a_follower_is_not_ready_while_its_disk_holds_it_back_and_ready_by_itsel
     cluster.until(lambda: held.node.applied_index == cluster.leader.node.applied_index)
 
 
-def test_a_follower_that_was_away_for_long_is_ready_again_without_another_write() -> None:
+def test_restarted_lagging_follower_becomes_ready_without_new_writes() -> None:
     cluster = Cluster()
     cluster.elect("n1")
     cluster.kill("n3")
@@ -134,7 +134,7 @@ def test_a_follower_that_was_away_for_long_is_ready_again_without_another_write(
     assert member.node.applied_index >= cluster.leader.node.commit_index - LAG_ENTRIES_MAX
 
 
-def test_a_follower_that_needs_a_snapshot_is_ready_after_it_without_another_write() -> None:
+def test_follower_becomes_ready_after_snapshot_install_without_new_writes() -> None:
     cluster = Cluster(kept_bytes=0)
     cluster.elect("n1")
     cluster.kill("n3")

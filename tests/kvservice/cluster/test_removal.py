@@ -1,4 +1,4 @@
-"""A node that was removed finds out, says so, and belongs again when a leader speaks to it."""
+"""A removed node detects its removal and reports it. It serves again once it is a member and hears from a leader."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from replication.core.membership import Configuration
 
 
 class Setting:
-    """A removal, and stand-ins for the node and its replica."""
+    """A Removal with mocks for the node and its replica."""
 
     def __init__(self) -> None:
         self.disconnects: list[bool] = []
@@ -42,7 +42,7 @@ def setting() -> Setting:
     return Setting()
 
 
-def test_the_others_are_asked_only_while_there_is_no_leader(setting: Setting) -> None:
+def test_node_asks_peers_whether_it_was_removed_only_while_it_has_no_leader(setting: Setting) -> None:
     setting.tick(ASK_TICKS - 1)
     setting.node.leader_id = "n2"
     setting.tick(ASK_TICKS)
@@ -55,7 +55,7 @@ def test_the_others_are_asked_only_while_there_is_no_leader(setting: Setting) ->
     assert setting.asked == len(EARLY_TICKS) + 2
 
 
-def test_a_removed_node_refuses_stands_for_nothing_and_asks_no_more(setting: Setting) -> None:
+def test_removed_node_rejects_clients_and_stops_polling_peers(setting: Setting) -> None:
     setting.removal.answered(setting.node, is_removed=True)
     setting.removal.answered(setting.node, is_removed=True)
     assert setting.removal.is_removed
@@ -69,7 +69,7 @@ def test_a_removed_node_refuses_stands_for_nothing_and_asks_no_more(setting: Set
     assert setting.disconnects == [False] + [True] * (2 * ASK_TICKS // DISCONNECT_TICKS)
 
 
-def test_the_word_of_others_counts_for_nothing_once_a_leader_has_spoken(setting: Setting) -> None:
+def test_node_ignores_removal_report_from_peers_while_it_has_leader(setting: Setting) -> None:
     setting.node.leader_id = "n2"
     setting.removal.answered(setting.node, is_removed=True)
     setting.node.leader_id = None
@@ -78,7 +78,7 @@ def test_the_word_of_others_counts_for_nothing_once_a_leader_has_spoken(setting:
     assert setting.replica.status.refusal is None
 
 
-def test_it_belongs_again_once_a_leader_speaks_and_it_is_a_member(setting: Setting) -> None:
+def test_removed_node_serves_again_once_it_has_leader_and_is_member_again(setting: Setting) -> None:
     setting.members.configuration_changed(Configuration(("n2", "n3")), 6)
     setting.removal.answered(setting.node, is_removed=True)
     setting.node.leader_id = "n2"
@@ -90,7 +90,7 @@ def test_it_belongs_again_once_a_leader_speaks_and_it_is_a_member(setting: Setti
     assert setting.replica.status.refusal is None
 
 
-def test_a_refusal_for_another_reason_stays(setting: Setting) -> None:
+def test_node_removal_and_rejoin_do_not_override_loading_error(setting: Setting) -> None:
     loading = setting.replica.status.refusal = Loading()
     setting.removal.answered(setting.node, is_removed=True)
     assert setting.replica.status.refusal is loading

@@ -1,4 +1,4 @@
-"""The snapshots of a repaired node are exchanged as a whole, wherever the power fails."""
+"""A repaired node replaces its snapshots atomically, at whichever point the power fails."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def contents(disk, directory):
 
 @pytest.mark.parametrize("new_index", [7, 9], ids=["older than the node's own", "of the same name"])
 @pytest.mark.parametrize("keeps_names", [False, True])
-def test_after_a_power_cut_at_any_call_the_node_has_its_old_snapshots_or_only_the_new_one(new_index, keeps_names):
+def test_power_cut_during_repair_leaves_either_old_snapshots_or_only_new_one(new_index, keeps_names):
     outcomes = set()
     for call in count(1):
         disk = SimulatedDisk()

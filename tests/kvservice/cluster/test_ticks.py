@@ -1,4 +1,4 @@
-"""The pulse: an idle node sleeps, what is late by little is made up for, a standstill is one tick."""
+"""Tests of the Raft tick timer: an idle node sleeps, short delays are caught up, and a long stall is one tick."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class Counted:
             self.on_event()
 
 
-def test_ticks_come_every_ten_milliseconds_while_each_has_something_to_do() -> None:
+def test_raft_timer_ticks_every_10_ms_while_work_is_due() -> None:
     counted = Counted()
     for _ in range(100):
         counted.loop.reach()
@@ -87,7 +87,7 @@ def test_ticks_come_every_ten_milliseconds_while_each_has_something_to_do() -> N
     assert counted.loop.now == pytest.approx(101.0)
 
 
-def test_a_leader_sleeps_until_its_next_heartbeat() -> None:
+def test_leader_tick_timer_sleeps_until_next_heartbeat() -> None:
     counted = Counted(until_due=10)
     for _ in range(11):
         counted.loop.reach()
@@ -95,7 +95,7 @@ def test_a_leader_sleeps_until_its_next_heartbeat() -> None:
     assert counted.loop.now == pytest.approx(101.01)
 
 
-def test_who_follows_counts_the_last_ticks_before_an_election_one_by_one() -> None:
+def test_follower_counts_last_ticks_before_election_timeout_one_by_one() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.until_due = LISTENING_TICKS
@@ -107,7 +107,7 @@ def test_who_follows_counts_the_last_ticks_before_an_election_one_by_one() -> No
     assert counted.loop.now == pytest.approx(100.51)
 
 
-def test_whatever_happens_to_a_node_that_sleeps_finds_its_ticks_counted() -> None:
+def test_event_on_sleeping_node_first_accounts_for_elapsed_ticks() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.happens(0.234)
@@ -119,7 +119,7 @@ def test_whatever_happens_to_a_node_that_sleeps_finds_its_ticks_counted() -> Non
     assert counted.told == counted.count == 54
 
 
-def test_news_of_another_leader_are_told_with_the_next_tick() -> None:
+def test_leader_change_wakes_tick_timer_at_next_tick() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.happens(0.1)
@@ -128,7 +128,7 @@ def test_news_of_another_leader_are_told_with_the_next_tick() -> None:
     assert counted.loop.due == pytest.approx(counted.loop.now + 0.01)
 
 
-def test_what_is_due_early_by_what_happened_is_not_slept_over() -> None:
+def test_tick_timer_wakes_earlier_when_event_advances_next_deadline() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.until_due = 3
@@ -139,7 +139,7 @@ def test_what_is_due_early_by_what_happened_is_not_slept_over() -> None:
     assert counted.count == 1 + 20 + 3
 
 
-def test_a_busy_node_is_asked_how_long_it_may_sleep_some_times_in_a_tick_and_not_at_each_event() -> None:
+def test_busy_node_reschedules_tick_timer_only_a_few_times_per_tick() -> None:
     counted = Counted(until_due=10)
     counted.loop.reach()
     for number in range(1, 9):
@@ -152,7 +152,7 @@ def test_a_busy_node_is_asked_how_long_it_may_sleep_some_times_in_a_tick_and_not
     assert counted.count == 2
 
 
-def test_a_busy_node_stays_awake_for_a_while_and_then_sleeps_again() -> None:
+def test_busy_node_ticks_continuously_for_a_while_and_then_sleeps_again() -> None:
     counted = Counted(until_due=10)
     counted.loop.reach()
     for _ in range(EVENTS_A_TICK + 1):
@@ -167,7 +167,7 @@ def test_a_busy_node_stays_awake_for_a_while_and_then_sleeps_again() -> None:
     assert counted.loop.due == pytest.approx(counted.loop.now + 0.1)
 
 
-def test_what_was_late_by_little_is_made_up_for() -> None:
+def test_tick_timer_catches_up_missed_ticks_after_short_delay() -> None:
     counted = Counted()
     counted.loop.reach(late=0.035)
     assert counted.count == 4
@@ -176,7 +176,7 @@ def test_what_was_late_by_little_is_made_up_for() -> None:
     assert counted.loop.now == pytest.approx(100.05)
 
 
-def test_nothing_is_made_up_for_where_a_promise_would_end_early_by_it() -> None:
+def test_tick_timer_does_not_catch_up_missed_ticks_with_leader_leases() -> None:
     counted = Counted(has_leases=True)
     counted.loop.reach(late=0.035)
     assert counted.count == 1
@@ -186,10 +186,10 @@ def test_nothing_is_made_up_for_where_a_promise_would_end_early_by_it() -> None:
 
 
 @pytest.mark.parametrize(("until_due", "is_leader", "count"), [(1, False, 2), (50, False, 2), (10, True, 11)])
-def test_a_standstill_is_one_tick_and_is_logged(
+def test_long_process_stall_counts_as_one_tick_and_is_logged(
     until_due: int, is_leader: bool, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The ticks that a leader has slept for end with the heartbeat that others wait for."""
+    """A leader also counts the ticks that it slept through, because they end with a heartbeat that peers expect."""
     said: list[tuple[object, dict[str, object]]] = []
     monkeypatch.setattr(
         "kvservice.observability.logs.Log.warning", lambda _self, event, **fields: said.append((str(event), fields))
@@ -201,7 +201,7 @@ def test_a_standstill_is_one_tick_and_is_logged(
     assert said == [("ticks_late", {"seconds": 5.0})]
 
 
-def test_a_standstill_that_a_message_ends_is_one_tick_too() -> None:
+def test_long_process_stall_ended_by_message_counts_as_one_tick() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.happens(7.0)
@@ -213,7 +213,7 @@ def test_a_standstill_that_a_message_ends_is_one_tick_too() -> None:
     assert counted.count == 2 + 50 - LISTENING_TICKS
 
 
-def test_nothing_comes_after_the_stop() -> None:
+def test_stopped_tick_timer_delivers_no_more_ticks() -> None:
     counted = Counted(until_due=50)
     counted.loop.reach()
     counted.happens(0.3)

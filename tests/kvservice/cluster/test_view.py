@@ -1,4 +1,4 @@
-"""What a node knows of the others, by the role that it has."""
+"""Tests of what a node knows about its peers, depending on its role."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ SILENT = Sighting(False, 0)
 
 
 def view_of(node: object, name: str, *streams: str) -> tuple[GroupView, PeerLiveness]:
-    """Return what a node shows that has streams from or to others."""
+    """Return the GroupView and PeerLiveness of a node that has open streams with the peers in `streams`."""
     liveness = PeerLiveness(lambda peer: peer in streams)
     replica = SimpleNamespace(node=node)
     return GroupView(cast("Any", replica), Members(name, Addresses("")), liveness), liveness
 
 
-def test_a_leader_goes_by_what_its_followers_acknowledge() -> None:
+def test_leader_derives_peer_status_from_follower_acknowledgements() -> None:
     cluster = Cluster()
     node = cluster.elect("n1").node
     view, _liveness = view_of(node, "n1")
@@ -35,7 +35,7 @@ def test_a_leader_goes_by_what_its_followers_acknowledge() -> None:
     assert view.sighting("n9") == SILENT
 
 
-def test_a_follower_hears_the_leader_within_an_election_timeout_and_others_by_their_streams() -> None:
+def test_follower_judges_leader_by_election_timeout_and_other_peers_by_connection() -> None:
     cluster = Cluster()
     leader = cluster.elect("n1").node
     cluster.tick(Settings().heartbeat_ticks)
@@ -50,12 +50,12 @@ def test_a_follower_hears_the_leader_within_an_election_timeout_and_others_by_th
     assert view.sighting("n1") == Sighting(False, leader.commit_index)
 
 
-def test_a_node_without_a_leader_goes_by_its_streams_alone() -> None:
+def test_node_without_leader_derives_peer_status_from_connections_only() -> None:
     cluster = Cluster()
     view, _liveness = view_of(cluster["n1"].node, "n1", "n2")
     assert (view.sighting("n2"), view.sighting("n3")) == (Sighting(True, 0), SILENT)
 
 
-def test_a_node_that_starts_knows_of_nobody() -> None:
+def test_starting_node_reports_every_peer_as_down() -> None:
     view, _liveness = view_of(StartingNode(), "n1", "n2")
     assert view.sighting("n2") == SILENT

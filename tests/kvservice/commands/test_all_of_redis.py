@@ -56,12 +56,12 @@ SUBCOMMANDS = {
 }
 
 
-def test_every_command_is_there() -> None:
+def test_every_redis_7_2_command_is_registered() -> None:
     assert [name for name in COMMANDS if TABLE.find(name.encode()) is None] == []
 
 
 @pytest.mark.parametrize("name", sorted(SUBCOMMANDS))
-def test_every_subcommand_is_there(name: str) -> None:
+def test_every_redis_7_2_subcommand_is_registered(name: str) -> None:
     spec = TABLE.by_name[name.encode()]
     assert set(SUBCOMMANDS[name].split()) <= {each.decode().lower() for each in spec.subcommands}
 
@@ -72,7 +72,7 @@ def refused(specs: list[CommandSpec]) -> list[CommandSpec]:
 
 
 @pytest.mark.parametrize("spec", refused(TABLE.specs), ids=lambda spec: spec.name)
-def test_what_is_refused_says_why(spec: CommandSpec) -> None:
+def test_unsupported_command_returns_error_with_reason(spec: CommandSpec) -> None:
     name = spec.name.replace("|", " ").upper()
     words = [*name.split(" "), *["1"] * (spec.arity_min - len(name.split(" ")))]
     assert Caller().text(" ".join(words)).startswith(f"-ERR {name} is not supported: ")

@@ -75,7 +75,7 @@ def replies_of(calls, compiled: str):
 
 @pytest.mark.slow
 @pytest.mark.skipif(implementation() != "compiled", reason="the compiled modules are not in use")
-def test_only_commands_that_declare_it_reply_differently_in_the_two_builds() -> None:
+def test_compiled_and_python_builds_reply_differently_only_for_declared_commands() -> None:
     calls = [*all_calls()]
     (one_build, ones), (other_build, others) = replies_of(calls, "yes"), replies_of(calls, "no")
     assert (one_build, other_build) == ("compiled", "python")
@@ -87,7 +87,7 @@ def test_only_commands_that_declare_it_reply_differently_in_the_two_builds() -> 
 
 
 @pytest.mark.parametrize("read", [[b"DUMP", b"k"], [b"FUNCTION", b"DUMP"]])
-def test_only_the_leader_computes_the_reply_of_a_retryable_transaction_with_a_dump(read) -> None:
+def test_retryable_transaction_with_dump_replicates_its_reply_instead_of_dump_command(read) -> None:
     commands = [[b"INCR", b"n"], read]
     whole = txn.composed([], [*map(TABLE.spec_for, commands)], commands, [])
     request = [*request_ids.wrapped(TABLE, b"id", whole)]

@@ -55,7 +55,7 @@ touch b | del b none | del b | mset a 1 b 2 c 3 | unlink a b | flushdb | flushdb
 """
 
 
-def test_every_command_counts_as_many_changes_as_a_real_server(oracle: Oracle) -> None:
+def test_write_commands_count_same_changes_since_last_save_as_redis(oracle: Oracle) -> None:
     machine = Machine(TABLE, 16, random.Random)
     machine.begin_entry(1, 1, 1_700_000_000_000, b"")
     oracle.send([[b"FLUSHALL"]])
@@ -80,7 +80,7 @@ def changes_of(oracle: Oracle) -> int:
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_strings_that_are_stored_together_are_counted_one_by_one(count: int) -> None:
+def test_each_set_in_a_batch_counts_as_one_key_change(count: int) -> None:
     machine = Machine(TABLE, 1, random.Random)
     spec = TABLE.find(b"set")
     assert spec is not None

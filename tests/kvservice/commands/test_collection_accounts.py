@@ -1,4 +1,4 @@
-"""What a database says that its collections take is what they take, however commands reach them."""
+"""A database's memory accounting matches the actual size of its collections after any commands."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CALLS = {"lists": LISTS, "streams": STREAMS} | {f"newer {name}": family.REDIS fo
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("kind", CALLS)
-def test_a_database_knows_what_its_collections_take(ours: InProcess, kind: str, seed: int) -> None:
+def test_used_memory_matches_collection_sizes_after_random_commands(ours: InProcess, kind: str, seed: int) -> None:
     rng = Random(seed)
     calls = [call for name in sorted(CALLS[kind]) for call in whole_pool_of(name)]
     names: list[bytes] = []

@@ -48,11 +48,11 @@ def filled(node: InProcess, writes) -> InProcess:
 
 
 def scenarios(spec):
-    """Yield writes and a call: as generated, and with keys that are named like the command's options."""
+    """Yield setup writes and a call, first as generated and then with keys named like the command's options."""
     rng, words = Random(spec.name), sorted(set(option_words(spec.arguments)))
     for call in calls_of(spec)[:CALLS]:
         yield stores_before(spec, rng), call
-    # A finder is most likely to be misled where it finds many keys, and where options follow them.
+    # A key finder is most likely to go wrong when a call has many keys and options follow them.
     for call in sorted(calls_of(spec)[: 8 * CALLS], key=lambda call: -len(key_positions(call)))[:2]:
         writes, keys = stores_before(spec, rng), sorted({call[at] for at in key_positions(call)})
         for word in words if keys else ():
@@ -89,18 +89,18 @@ def check_declared_keys(spec) -> None:
 @pytest.mark.parametrize(
     "spec", [spec for spec in SPECS if spec.name not in WITHOUT_DECLARED_KEYS], ids=lambda s: s.name
 )
-def test_a_command_uses_only_the_keys_and_the_database_that_it_declares(spec) -> None:
+def test_command_accesses_only_keys_and_database_that_it_declares(spec) -> None:
     check_declared_keys(spec)
 
 
-def test_the_check_finds_a_key_finder_that_takes_a_key_for_an_option() -> None:
+def test_declared_keys_check_detects_key_mistaken_for_option() -> None:
     bug = rewritten(sort.keys_of, "type(args[at]) is ReleasedStore", 'word == b"STORE"')
     with bug, pytest.raises(AssertionError, match=r"does not declare|depend on their names"):
         check_declared_keys(TABLE.by_name[b"SORT"])
 
 
 def with_another_history(node: InProcess, writes) -> InProcess:
-    """Give a node the same keys, and everything different that is not replicated."""
+    """Give a node the same keys, but make all of its unreplicated state different."""
     filled(node, [[b"SET", b"{a}%d" % number, b"expired", b"PXAT", node.clock.now_ms + 1] for number in range(50)])
     node.databases[0].track_use(node.clock.now_ms - 9000)
     node.pass_ms(1)
@@ -115,7 +115,7 @@ def with_another_history(node: InProcess, writes) -> InProcess:
 
 
 @pytest.mark.parametrize("spec", [spec for spec in SPECS if not varies_in_one_build(spec)], ids=lambda spec: spec.name)
-def test_a_command_does_the_same_on_every_node_unless_it_declares_otherwise(spec) -> None:
+def test_command_is_deterministic_across_nodes_unless_declared_otherwise(spec) -> None:
     one, other, rng = InProcess(), InProcess(), Random(spec.name)
     for node in (one, other):
         node.context._random_source_for = Random
@@ -128,12 +128,12 @@ def test_a_command_does_the_same_on_every_node_unless_it_declares_otherwise(spec
         assert content(one) == content(other), call
 
 
-def test_no_option_needs_a_higher_level_than_the_fast_paths_assume() -> None:
+def test_no_command_option_needs_higher_feature_level_than_fast_paths_assume() -> None:
     levels = {spec.level_for(call) for spec in SPECS if spec.find_level for call in calls_of(spec)}
     assert max(levels) == NEWEST_OPTIONS_LEVEL
 
 
-def test_entries_of_level_3_have_the_keys_of_sort_that_their_release_found() -> None:
+def test_sort_keeps_legacy_key_extraction_at_older_feature_levels() -> None:
     call = b"SORT {by}l STORE by STORE far".split()
     spec = TABLE.spec_for(call)
     assert (spec.keys_of(call), keys_at_level_2(spec.keys_of, call)) == ([b"{by}l", b"far"], [b"{by}l", b"by"])

@@ -1,4 +1,4 @@
-"""The decorator that declares a command: what it derives, and what it refuses to guess."""
+"""Tests of the decorator that declares a command: what it derives, and which omissions it rejects."""
 
 import pytest
 
@@ -13,7 +13,7 @@ def frob(_ctx, _args):
     """
 
 
-def test_everything_about_a_command_comes_from_its_declaration() -> None:
+def test_command_spec_is_derived_from_its_declaration() -> None:
     command = CommandGroup("hash")
     declare = command("frob key:0 field+", "write fast", keys="RW delete", since="8.0.0", level=3, tips="a b")
     assert declare(frob) is frob
@@ -36,7 +36,7 @@ def test_everything_about_a_command_comes_from_its_declaration() -> None:
         ("to:0 numkeys:integer key:1+", -4, KeySpec(1, 1), "a 1 b", "a b"),
     ],
 )
-def test_arity_and_keys_follow_from_the_syntax(syntax, arity, positions, call, keys) -> None:
+def test_command_arity_and_key_positions_are_derived_from_syntax(syntax, arity, positions, call, keys) -> None:
     command = CommandGroup()
     command.add(frob, f"frob {syntax}", "write", keys="RW update", since="8.0.0", level=3)
     spec = command.specs["frob"]
@@ -57,12 +57,12 @@ def test_arity_and_keys_follow_from_the_syntax(syntax, arity, positions, call, k
         (lambda _ctx, _args: None, "frob", {"level": 3}, "docstring"),
     ],
 )
-def test_an_incomplete_declaration_is_refused(run, syntax, options, message) -> None:
+def test_incomplete_command_declaration_is_rejected(run, syntax, options, message) -> None:
     with pytest.raises(AssertionError, match=message):
         CommandGroup().add(run, syntax, "write", since="8.0.0", **options)
 
 
-def test_a_subcommand_joins_its_container_in_front_of_help() -> None:
+def test_subcommand_is_registered_before_help_and_duplicates_are_rejected() -> None:
     command = CommandGroup("server", plane=Plane.SERVER)
     command.container("box", "Holds commands.", "FROB", since="8.0.0")
     command.add(frob, "box|frob value", "", since="8.0.0")

@@ -1,6 +1,6 @@
-"""Our data commands and a real redis-server are told the same, and must answer the same.
+"""Redan and a real redis-server receive the same data commands and must return the same replies.
 
-Hypothesis makes the conversations (``strategies``); what is compared, and what may differ, is in ``comparison``.
+Hypothesis generates the command sequences (``strategies``). ``comparison`` defines what is compared and may differ.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ CONVERSATIONS = {
 }  # fmt: skip
 """How many conversations a family gets: about three seconds each on one core."""
 TIMES = int(os.environ.get("TEST_CONVERSATIONS", "1"))
-"""The nightly run has more."""
+"""A multiplier for the number of conversations. The nightly run sets it higher."""
 
 
 def _together(arguments: dict[str, Any]) -> dict[str, Any]:
-    """Leave out XSETID, which 7.2 refuses behind an XDEL where 7.0 does not: all that comes later differs then."""
+    """Leave out XSETID. Redis 7.2 rejects it after an XDEL where 7.0 does not, and all later replies would differ."""
     return {name: of_it for name, of_it in arguments.items() if name != "xsetid"}
 
 
@@ -57,7 +57,7 @@ FAMILIES = {
 KINDS = {
     name: (name,) for name in ("lists", "hashes", "sets", "sorted_sets", "streams", "groups", "places", "hyperloglogs")
 }
-"""What is stored, if not only strings."""
+"""The kinds of values that a family stores, if they are not only strings."""
 KIND_OF = {
     command: KINDS[kind]
     for kind in ("lists", "sorted_sets", "streams", "groups", "places", "hyperloglogs")
@@ -79,7 +79,7 @@ def comparison(oracle: Oracle) -> Comparison:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("family", sorted(FAMILIES))
-def test_we_answer_as_redis_does(comparison: Comparison, family: str) -> None:
+def test_random_command_sequences_return_same_replies_as_redis(comparison: Comparison, family: str) -> None:
     @settings(max_examples=CONVERSATIONS[family] * TIMES, print_blob=True, suppress_health_check=list(HealthCheck))
     @given(conversations(FAMILIES[family], kinds=KINDS.get(family, ("strings",))))
     def hold(conversation: list[list[bytes]]) -> None:
@@ -90,7 +90,7 @@ def test_we_answer_as_redis_does(comparison: Comparison, family: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(ARGUMENTS))
-def test_each_command_alone_answers_as_redis_does(comparison: Comparison, name: str) -> None:
+def test_each_data_command_returns_same_replies_as_redis(comparison: Comparison, name: str) -> None:
     @settings(max_examples=15, print_blob=True, suppress_health_check=list(HealthCheck))
     @given(conversations([name], kinds=KIND_OF.get(name, ("strings",))))
     def hold(conversation: list[list[bytes]]) -> None:
@@ -100,20 +100,20 @@ def test_each_command_alone_answers_as_redis_does(comparison: Comparison, name: 
 
 
 ELSEWHERE = {"scripting", "pubsub"}
-"""Scripts need Lua, which these conversations do without. Nor do they have anybody who waits or listens."""
+"""These conversations have no Lua for scripts, and no clients that block or subscribe."""
 SLOW = {"pfselftest"}
-"""Redis takes a second for it."""
+"""Redis needs a second for this command."""
 
 
-def test_every_data_command_has_a_strategy() -> None:
+def test_every_data_command_has_a_hypothesis_strategy() -> None:
     specs = [spec for spec in TABLE.specs if spec.plane is Plane.DATA and spec.group not in ELSEWHERE]
     named = {spec.name for spec in specs if "blocking" not in spec.flags or spec.name in ARGUMENTS}
     assert named == set(EVERY_COMMAND) | SLOW
 
 
 @pytest.mark.nightly
-def test_a_planted_difference_is_found(oracle: Oracle) -> None:
-    """The comparison itself is tested: a reply, an error text, a value and an encoding that differ."""
+def test_reply_comparison_with_redis_detects_injected_difference(oracle: Oracle) -> None:
+    """This tests the comparison itself, with replies and error texts that differ from those of Redis."""
     for hidden, said in (
         ([b"GET", b"a"], b"$1\r\n1\r\n"),
         ([b"INCR", b"a"], b"-ERR value is not an integer\r\n"),

@@ -1,4 +1,4 @@
-"""Every command says what it did to keys, as Redis does."""
+"""Every command emits the same keyspace events as in Redis."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def is_same(ours: list[Heard], theirs: list[Heard]) -> bool:
     return left == right
 
 
-def test_a_story_of_all_commands_is_told_as_a_real_server_tells_it(listener: Listener) -> None:
+def test_fixed_sequence_of_write_commands_emits_same_keyspace_events_as_redis(listener: Listener) -> None:
     hearing = Hearing()
     hearing.taken()
     for args in story():
@@ -80,7 +80,7 @@ def test_a_story_of_all_commands_is_told_as_a_real_server_tells_it(listener: Lis
 
 
 @pytest.mark.slow
-def test_generated_calls_are_told_as_a_real_server_tells_them(listener: Listener) -> None:
+def test_random_commands_emit_same_keyspace_events_as_redis(listener: Listener) -> None:
     hearing = Hearing()
     hearing.taken()
     told = 0
@@ -114,7 +114,7 @@ ABOUT_DELIVERIES = ("xreadgroup", "xack", "xclaim", "xautoclaim")
 
 
 @pytest.mark.slow
-def test_no_write_command_changes_a_key_in_silence() -> None:
+def test_every_key_change_by_write_command_appears_in_change_feed() -> None:
     hearing, rng = Hearing(""), Random(1)
     hearing.apply([WATCH])
     machine = hearing.machine
@@ -145,7 +145,7 @@ def test_no_write_command_changes_a_key_in_silence() -> None:
 
 
 @pytest.mark.slow
-def test_the_compiled_modules_and_python_tell_the_same() -> None:
+def test_compiled_and_python_builds_emit_same_keyspace_events() -> None:
     said = [
         subprocess.run(
             [sys.executable, "-m", "tests.kvservice.commands.hearing"], cwd=ROOT, capture_output=True, check=True,
@@ -161,7 +161,7 @@ def test_the_compiled_modules_and_python_tell_the_same() -> None:
     ("asked", "shown"),
     [("KEA", "AKE"), ("Egx", "gxE"), ("g$lshzxetdK", "AK"), ("Em", "Em"), ("nE", "nE"), ("AnE", "AE"), ("", "")],
 )
-def test_classes_are_shown_as_redis_shows_them(oracle: Oracle, asked: str, shown: str) -> None:
+def test_notify_keyspace_events_flags_are_normalized_as_in_redis(oracle: Oracle, asked: str, shown: str) -> None:
     assert events.shown(letters_of(asked)) == shown
     ask = [
         [b"CONFIG", b"SET", b"notify-keyspace-events", asked.encode()],
@@ -171,6 +171,6 @@ def test_classes_are_shown_as_redis_shows_them(oracle: Oracle, asked: str, shown
     oracle.send([[b"CONFIG", b"SET", b"notify-keyspace-events", b""]])
 
 
-def test_a_letter_that_names_no_class_is_refused_as_redis_refuses_it(oracle: Oracle) -> None:
+def test_invalid_notify_keyspace_events_flag_is_rejected_as_in_redis(oracle: Oracle) -> None:
     line = "CONFIG SET notify-keyspace-events KEq"
     assert Caller().text(line) == oracle.send([[word.encode() for word in line.split()]])[0].decode().strip()

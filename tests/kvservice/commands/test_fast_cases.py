@@ -1,4 +1,4 @@
-"""The compiled usual cases of commands beside the commands' own functions: the same replies, state and accounts."""
+"""The compiled fast paths of commands give the same replies, state and counters as the Python implementations."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ KEYS = {kind: [b"{%b}%d" % (kind.encode(), number % 2) + b"x" * number for numbe
 
 
 class Listener:
-    """Stands for a watch and for clients that wait, and notes what it is told about the keys that it cares for."""
+    """A mock for a WATCH and for blocked clients. It records the notifications about the keys of interest."""
 
     def __init__(self) -> None:
         self.interest = Interest(({KEYS[kind][0]: None for kind in ("string", "hash", "set")},), (PrefixIndex(),))
@@ -110,7 +110,7 @@ class Listener:
 def some_command(rng: random.Random, names: int) -> list[bytes]:
     kind = rng.choice([*FORMS])
     name, *words = rng.choice(OF_ANY_TYPE if rng.random() < 0.06 else FORMS[kind]).split()
-    # A string at the key of a collection would stay there, and refuse all that follows.
+    # A string stored at the key of a collection would stay there, and make all later commands on that key fail.
     makers = {
         "key": lambda: rng.choice(KEYS[kind] if kind == "string" or rng.random() < 0.98 else KEYS["string"]),
         "text": lambda: b"v" * rng.choice([0, 3, 3, 3, 3, 3, 40, 70]),
@@ -141,7 +141,7 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_random_commands_do_what_their_twins_do(seed: int) -> None:
+def test_compiled_fast_paths_match_python_fallback_for_random_commands(seed: int) -> None:
     """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
     rng = random.Random(seed)
     worlds = InProcess(TABLE), InProcess(TWINS)
@@ -174,7 +174,7 @@ def test_random_commands_do_what_their_twins_do(seed: int) -> None:
 
 
 @pytest.mark.parametrize("line", ["HGETALL h", "ZRANGE z 0 -1", "ZREVRANGE z 0 -1", "ZRANGEBYSCORE z 0 1 WITHSCORES"])
-def test_a_long_reply_is_still_built_in_slices_and_counts_one_hit(line: str) -> None:
+def test_compiled_fast_path_builds_large_reply_incrementally_and_counts_one_hit(line: str) -> None:
     world, args = InProcess(), line.encode().split()
     for number in range(LONG_FROM):
         world.say(f"HSET h {number} v")
@@ -183,14 +183,14 @@ def test_a_long_reply_is_still_built_in_slices_and_counts_one_hit(line: str) -> 
     assert world.context.hits == 1
 
 
-def test_keys_of_any_length_and_bytes_are_stored_in_their_slots() -> None:
+def test_compiled_fast_path_stores_any_key_in_correct_hash_slot() -> None:
     world, rng = InProcess(), random.Random(0)
     for key in [rng.randbytes(number % 40) for number in range(1000)]:
         world.run(b"INCR", key)
         assert key in world.databases[0].values[slot_of(key)]
 
 
-def test_a_member_that_a_small_set_has_converts_it_if_no_set_may_be_small() -> None:
+def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() -> None:
     for world in InProcess(TABLE), InProcess(TWINS):
         world.say("SADD s a")
         world.context.tables.of(ClusterSettings).change([b"set-max-listpack-entries", b"0"])
@@ -198,7 +198,7 @@ def test_a_member_that_a_small_set_has_converts_it_if_no_set_may_be_small() -> N
 
 
 @pytest.mark.slow
-def test_very_many_keys_of_one_deadline_are_renewed_as_the_twins_do() -> None:
+def test_compiled_and_python_set_renew_many_keys_with_same_ttl_identically() -> None:
     worlds = InProcess(TABLE), InProcess(TWINS)
     for world in worlds:
         for number in range(30_000):
@@ -208,7 +208,7 @@ def test_very_many_keys_of_one_deadline_are_renewed_as_the_twins_do() -> None:
     assert deadlines_of(worlds[0]) == deadlines_of(worlds[1])
 
 
-def test_usual_cases_do_not_call_the_twins() -> None:
+def test_common_commands_use_compiled_fast_path_without_python_fallback() -> None:
     world = InProcess()
     long = "x" * 70
     world.say("XADD x * f v")

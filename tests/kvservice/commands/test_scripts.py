@@ -1,4 +1,4 @@
-"""The same scripts are played to us and to a real redis-server, and must read the same."""
+"""The same scripts of commands and expected replies run against Redan and against a real redis-server."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ FILES = scripts_in(SCRIPTS)
 
 
 @pytest.mark.parametrize("path", FILES)
-def test_our_commands_follow_the_script(ours: InProcess, path: Path) -> None:
+def test_commands_return_replies_expected_by_transcript(ours: InProcess, path: Path) -> None:
     steps = steps_of(path.read_text())
     for step, reply in zip(steps, replies_to(steps, ours), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
 
 @pytest.mark.parametrize("path", scripts_in(SCRIPTS, for_their_servers=True))
-def test_a_real_redis_server_follows_the_script(path: Path) -> None:
+def test_real_redis_returns_replies_expected_by_command_transcript(path: Path) -> None:
     steps = steps_of(path.read_text())
     with Oracle(server=server_of(path)) as oracle:
         replies = replies_to(steps, oracle)
@@ -29,15 +29,15 @@ def test_a_real_redis_server_follows_the_script(path: Path) -> None:
         assert reply == step.expected or step.since > oracle.version, f"{path.name}:{step.line_number}"
 
 
-def test_there_are_scripts() -> None:
+def test_command_transcript_files_are_found() -> None:
     assert len(FILES) >= 5
 
 
-def test_words_are_split_as_redis_cli_splits_them() -> None:
+def test_transcript_parser_splits_arguments_like_redis_cli() -> None:
     assert words_of(r'SET a "b c" "\x00\xff\n\"\\" ""') == [b"SET", b"a", b"b c", b'\x00\xff\n"\\', b""]
 
 
-def test_rewriting_changes_replies_only(ours: InProcess) -> None:
+def test_regenerating_transcript_changes_only_expected_replies(ours: InProcess) -> None:
     script = "# Why.\n\n> SET a 1\nwrong\n> MGET a b\n# Then.\n@9.9\n> GET a\nkept\n\n"
     expected = '# Why.\n\n> SET a 1\nOK\n> MGET a b\n1) "1"\n2) (nil)\n# Then.\n@9.9\n> GET a\nkept\n\n'
     assert rewritten(script, ours, (7, 0)) == expected

@@ -27,7 +27,7 @@ WATCH = b"n1/1/1"
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(set(WRITES) - CHANGE_UNTOLD_IN_REDIS))
-def test_a_write_breaks_a_watch_as_on_a_real_server(oracle, name):
+def test_write_invalidates_watch_in_same_cases_as_redis(oracle, name):
     kinds = STORES_BY_GROUP.get(TABLE.named(name.encode()).group, [*STORES])
     rng, ours, compared = Random(name), Hearing(""), 0
     ours.now_ms = int(time.time() * 1000)
@@ -78,7 +78,7 @@ def outcome(oracle, ours, call, rng):
     ],
     ids=lambda line: line[:24],
 )
-def test_entries_of_the_released_level_replay_as_they_ran(level, stored, same, other):
+def test_no_op_write_invalidates_watch_only_when_replayed_at_feature_level_2(level, stored, same, other):
     def has_run(write):
         machine = Machine(TABLE, 1, Random)
         lines = [f"REDAN.NEEDS.NEWER.VERSION {level}", stored, "REDAN.WATCH w k", write, "REDAN.EXEC w 3 SET ran 1"]

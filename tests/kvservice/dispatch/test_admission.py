@@ -1,4 +1,4 @@
-"""Refusals: their order, and their words against a real Redis where it has the case."""
+"""Tests of the order in which a command is checked before it runs, and of the error texts."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def refused(line: str, *, authenticated: bool = True, node: RedanError | None = 
         ("MSET a waytoolongvalue", True, False, ""),
     ],
 )
-def test_the_first_reason_in_the_order_of_redis_is_given(
+def test_command_checks_report_first_failure_in_same_order_as_redis(
     line: str, authenticated: bool, is_loading: bool, prefix: str
 ) -> None:
     told = refused(line, authenticated=authenticated, node=Loading() if is_loading else None)
@@ -58,11 +58,11 @@ def test_the_first_reason_in_the_order_of_redis_is_given(
         ([b"no\r\npe", b"a\nb"], "ERR unknown command 'no  pe', with args beginning with: 'a b' "),
     ],
 )
-def test_an_unknown_command_is_repeated_on_one_line(args: list[bytes], line: str) -> None:
+def test_unknown_command_error_echoes_arguments_on_one_line(args: list[bytes], line: str) -> None:
     assert unknown_command(args).line == line
 
 
-def test_an_unknown_command_is_repeated_in_part_only() -> None:
+def test_unknown_command_error_truncates_long_arguments() -> None:
     line = unknown_command([b"n" * 5000, b"a" * 100, b"b" * 5000, b"c" * 5000]).line
     assert len(line) < 400
     assert "'" + "n" * 128 + "'" in line
@@ -70,5 +70,5 @@ def test_an_unknown_command_is_repeated_in_part_only() -> None:
     assert "c" not in line.replace("command", "")
 
 
-def test_bytes_that_are_no_text_survive_in_the_error() -> None:
+def test_unknown_command_error_preserves_non_utf8_bytes() -> None:
     assert unknown_command([b"\xff\xfe"]).line.encode("utf-8", "surrogateescape").find(b"'\xff\xfe'") > 0

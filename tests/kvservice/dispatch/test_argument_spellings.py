@@ -38,7 +38,7 @@ def outcome(*commands):
 
 
 @pytest.mark.parametrize("text", [b"1", b"16", b"9" * 11, b"", *spellings_of(b"1")], ids=lambda text: repr(text[:12]))
-def test_select_does_the_same_alone_in_a_transaction_and_in_a_script(text: bytes) -> None:
+def test_select_parses_its_argument_same_alone_in_transaction_and_in_script(text: bytes) -> None:
     select = [b"SELECT", text]
     expected = outcome(select, SET)
     assert expected[1] == [1 if text == b"1" else 0]
@@ -47,7 +47,7 @@ def test_select_does_the_same_alone_in_a_transaction_and_in_a_script(text: bytes
     assert outcome([b"EVAL", SELECT_AND_SET, b"0", text]) == expected
 
 
-def test_select_in_a_transaction_is_decided_once() -> None:
+def test_select_in_transaction_is_not_revalidated_after_commands_run() -> None:
     node = Bench()
     # A database beyond the cluster's count can be selected only while it has keys.
     node.machine.tables.of(DatabaseCount).value = 2
@@ -55,14 +55,14 @@ def test_select_in_a_transaction_is_decided_once() -> None:
     assert node.run(node.peer(), "MULTI", "SELECT 5", "GETDEL k", "EXEC")[-1] == [OK, b"v"]
 
 
-def test_a_logged_select_with_a_leading_zero_replays_as_it_first_ran() -> None:
+def test_logged_select_with_leading_zero_replays_as_it_originally_ran() -> None:
     machine = Bench().machine
     machine.replay(resp("REDAN.EXEC ? 2 SELECT 01 3 SET k v").replace(b"$1\r\n?", b"$0\r\n"))
     assert machine.databases[1].get(b"k") == b"v"
 
 
 @pytest.mark.parametrize(("line", "db"), [("COPY a b DB 1 DB 2", 2), ("COPY 1 2 REPLACE", None), ("move a 19", 19)])
-def test_the_destination_of_copy_and_move_is_found(line: str, db: int | None) -> None:
+def test_destination_database_of_copy_and_move_is_parsed(line: str, db: int | None) -> None:
     assert destination_database(InProcess().context, line.encode().split()) == db
 
 
@@ -76,7 +76,7 @@ def parsers_of(spec):
 
 
 @pytest.mark.parametrize("spec", [*filter(parsers_of, SPECS)], ids=lambda spec: spec.name)
-def test_a_declaration_accepts_every_number_that_its_command_accepts(spec) -> None:
+def test_command_declaration_accepts_every_number_format_that_command_accepts(spec) -> None:
     node = InProcess()
     for write in stores_before(spec, Random(spec.name)):
         node.run(*write)

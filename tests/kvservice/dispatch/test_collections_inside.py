@@ -65,7 +65,7 @@ def is_queued(call: Call) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("inside", [InTransactions, InScripts])
-def test_collections_are_answered_as_by_redis(inside: Callable[[Send], Conversation]) -> None:
+def test_collection_commands_in_transactions_and_scripts_match_redis(inside: Callable[[Send], Conversation]) -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
     clients, rng = Clients(), Random(1)

@@ -17,14 +17,14 @@ def bench_with(**settings: object) -> Bench:
     return bench
 
 
-def test_the_limit_on_keys_holds_for_the_keys_of_msetex_and_not_for_its_values() -> None:
+def test_key_size_limit_applies_to_msetex_keys_but_not_values() -> None:
     long = "x" * 101
     replies = run(bench_with(key_bytes_max=100), f"MSETEX 2 a {long} b 2", f"MSETEX 2 c 1 {long} 2", "EXISTS c")
     assert texts(replies) == [1, "ERR key is 101 bytes long, allowed are 0..100 (key-bytes-max)", 0]
 
 
 @pytest.mark.parametrize("release", ["DELEX lock IFEQ me", "DELIFEQ lock me"])
-def test_a_full_node_refuses_what_may_add_memory_but_releases_a_lock(release: str) -> None:
+def test_node_over_maxmemory_rejects_conditional_writes_but_allows_conditional_deletes(release: str) -> None:
     bench = bench_with()
     run(bench, "SET lock me")
     run(bench, "CONFIG SET maxmemory 1")
@@ -33,7 +33,7 @@ def test_a_full_node_refuses_what_may_add_memory_but_releases_a_lock(release: st
     assert run(bench, release) == [1]
 
 
-def test_a_repeated_increx_answers_the_same_digits() -> None:
+def test_increx_retried_with_request_id_returns_same_exact_digits() -> None:
     bench = bench_with()
     peer = bench.peer()
     peer.is_trusted = True

@@ -1,4 +1,4 @@
-"""Full disks refuse exactly the commands that may add data, on every route and in every form."""
+"""With full disks, exactly the commands that may add data are rejected, on every route and in every form."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def route(request):
 
 
 def has_valid_size(spec, call) -> bool:
-    """Return whether a call passes the check that precedes the one for room."""
+    """Return whether a call passes the size check, which comes before the check for disk space."""
     try:
         if spec.check_growth is not None:
             spec.check_growth(call, lambda _key: 0, 1 << 20)
@@ -46,7 +46,7 @@ def whole_transaction(route, call):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("route", routes.ROUTES, indirect=True)
-def test_only_commands_that_may_add_data_are_refused(route) -> None:
+def test_full_disk_rejects_only_commands_that_may_add_data(route) -> None:
     forms = routes.alone, whole_transaction, routes.in_a_script, routes.with_a_request_id
     for spec in [spec for spec in SPECS if spec.is_write and spec.blocking is None]:
         call = routes.tagged(next(call for call in calls_of(spec) if has_valid_size(spec, call)))
@@ -58,7 +58,7 @@ def test_only_commands_that_may_add_data_are_refused(route) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("route", [routes.Leader, routes.Follower], indirect=True)
-def test_grpc_and_http_cannot_add_data_but_can_delete(route) -> None:
+def test_full_disk_rejects_grpc_and_http_writes_but_allows_deletes(route) -> None:
     for send, in_a_transaction in product(PROTOCOLS, (False, True)):
         assert send(route.apis, SET, "", in_a_transaction=in_a_transaction) == FAILED
         assert send(route.apis, [b"DEL", routes.TAG], "", in_a_transaction=in_a_transaction) != FAILED
@@ -66,18 +66,18 @@ def test_grpc_and_http_cannot_add_data_but_can_delete(route) -> None:
 
 @pytest.mark.parametrize("route", [routes.Leader], indirect=True)
 @pytest.mark.parametrize("first_line", [b"", b"#!lua\n", b"#!lua flags=allow-oom\n"])
-def test_a_script_that_deletes_and_then_adds_data_changes_nothing(route, first_line: bytes) -> None:
+def test_full_disk_rolls_back_script_that_deletes_and_then_adds_data(route, first_line: bytes) -> None:
     source = first_line + b"redis.call('DEL', KEYS[1]) return redis.pcall('SET', KEYS[1], 'new')"
     assert REFUSED.encode() in route.ask([[b"EVAL", source, b"1", routes.TAG]])
     assert routes.alone(route, [b"GET", routes.TAG]) == b"v"
 
 
 @pytest.mark.parametrize("route", [routes.Leader], indirect=True)
-def test_a_shard_with_full_disks_reports_no_room_for_slots(route) -> None:
+def test_shard_with_full_disks_reports_no_capacity_for_slots(route) -> None:
     assert routes.alone(route, [NODE])[2] < 0
 
 
-def test_writes_that_are_not_yet_on_disk_count_against_its_room() -> None:
+def test_writes_not_yet_on_disk_count_against_free_disk_space() -> None:
     bench = Bench()
     bench.replica.this_node.disk.appended_bytes_max = 25_000
     bench.replica.update_limits()

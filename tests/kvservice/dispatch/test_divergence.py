@@ -1,4 +1,4 @@
-"""Peers whose state differs are found, however far ahead or behind they are."""
+"""A peer whose state differs is detected, however far ahead or behind it is."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ class Replica:
         self.machine.end_entry()
 
     def tell(self, other: Replica) -> None:
-        """Tell another node the newest checkpoint."""
+        """Send the newest digest checkpoint to another node."""
         newest = self.machine.digests.checkpoint()
         assert newest is not None
         other.divergence.receive("peer", *newest)
 
     @property
     def found(self) -> PeerDigest:
-        """What comparing with the peer gave."""
+        """The result of the comparison with the peer."""
         return self.divergence.with_peer("peer")
 
 
@@ -50,7 +50,7 @@ def theirs() -> Replica:
     return Replica()
 
 
-def test_nodes_with_one_state_agree(ours: Replica, theirs: Replica) -> None:
+def test_nodes_with_same_state_report_equal_digests(ours: Replica, theirs: Replica) -> None:
     assert (ours.found, ours.divergence.agreement) == (PeerDigest(), Agreement.UNKNOWN)
     for index in range(1, 5):
         ours.apply(index)
@@ -61,7 +61,7 @@ def test_nodes_with_one_state_agree(ours: Replica, theirs: Replica) -> None:
 
 
 @pytest.mark.parametrize("lag", [0, 3, 200])
-def test_a_peer_that_lags_is_compared_at_its_own_index(ours: Replica, theirs: Replica, lag: int) -> None:
+def test_digest_of_lagging_peer_is_compared_at_its_own_index(ours: Replica, theirs: Replica, lag: int) -> None:
     for index in range(1, 300):
         ours.apply(index)
         if index <= 299 - lag:
@@ -70,7 +70,7 @@ def test_a_peer_that_lags_is_compared_at_its_own_index(ours: Replica, theirs: Re
     assert ours.found == PeerDigest(Agreement.DIVERGED, 299 - lag)
 
 
-def test_a_peer_that_is_ahead_is_compared_when_we_have_come_so_far(ours: Replica, theirs: Replica) -> None:
+def test_digest_of_peer_that_is_ahead_is_compared_after_catching_up(ours: Replica, theirs: Replica) -> None:
     for index in range(1, 7):
         theirs.apply(index, "INCR k" if index != 4 else "DECR k")
         theirs.tell(ours)
@@ -80,7 +80,7 @@ def test_a_peer_that_is_ahead_is_compared_when_we_have_come_so_far(ours: Replica
         assert ours.found == PeerDigest(Agreement.EQUAL if index < 4 else Agreement.DIVERGED, index)
 
 
-def test_what_waits_of_one_peer_is_bounded(ours: Replica, theirs: Replica) -> None:
+def test_queue_of_pending_peer_digests_is_bounded(ours: Replica, theirs: Replica) -> None:
     for index in range(1, 10 * AHEAD_MAX):
         theirs.apply(index)
         theirs.tell(ours)
@@ -94,7 +94,7 @@ def test_what_waits_of_one_peer_is_bounded(ours: Replica, theirs: Replica) -> No
     assert not waiting
 
 
-def test_who_has_diverged_stays_so_until_it_takes_over_a_sound_state(ours: Replica, theirs: Replica) -> None:
+def test_diverged_peer_stays_diverged_until_it_installs_correct_snapshot(ours: Replica, theirs: Replica) -> None:
     ours.apply(1)
     theirs.apply(1, "INCR other")
     theirs.tell(ours)
@@ -115,7 +115,7 @@ def test_who_has_diverged_stays_so_until_it_takes_over_a_sound_state(ours: Repli
     assert ours.found == PeerDigest(Agreement.EQUAL, 5)
 
 
-def test_an_older_checkpoint_that_comes_late_changes_nothing(ours: Replica, theirs: Replica) -> None:
+def test_late_older_peer_digest_is_ignored(ours: Replica, theirs: Replica) -> None:
     ours.apply(1)
     theirs.apply(1, "INCR other")
     late = theirs.machine.digests.checkpoint()
@@ -129,7 +129,7 @@ def test_an_older_checkpoint_that_comes_late_changes_nothing(ours: Replica, thei
     assert ours.found == found
 
 
-def test_one_diverged_peer_among_others_shows(ours: Replica, theirs: Replica) -> None:
+def test_one_diverged_peer_makes_overall_digest_state_diverged(ours: Replica, theirs: Replica) -> None:
     ours.apply(1)
     theirs.apply(1, "DECR k")
     theirs.tell(ours)

@@ -1,4 +1,4 @@
-"""Plain SETs are told to who subscribes to their events, and cost nothing for keys that nobody hears of."""
+"""A plain SET notifies the subscribers of its events, and costs nothing extra for keys without subscribers."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ KEYS = ["{t}a:1", "{t}a:2", "{t}b:1", "{t}b"]
         ("KEx", "PSUBSCRIBE *", [], []),
     ],
 )
-def test_who_hears_of_a_set(letters: str, subscription: str, heard: list[str], told: list[str]) -> None:
+def test_set_publishes_keyspace_events_only_for_keys_with_subscribers(
+    letters: str, subscription: str, heard: list[str], told: list[str]
+) -> None:
     bench = Bench()
     writer, subscriber = bench.peer(), bench.peer()
     bench.run(writer, f"CONFIG SET notify-keyspace-events {letters}", "SET {t}first v")

@@ -1,6 +1,6 @@
-"""Every command of the table answers within MULTI as it does outside, or is refused there by name.
+"""Every command in the table replies the same inside MULTI as outside, or is explicitly rejected there.
 
-Nothing here names the commands: whatever the table gets is tried, with and without the arguments that its pool has.
+No command is listed here. Each command in the table is tried, with generated arguments if it has any.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ TELLS_WHAT_PASSES = {
     "cluster",
     "acl",
 }
-"""Of these the kind of the reply is compared: they tell of time, memory and the calls before."""
+"""Only the reply type of these is compared, because they report time, memory or earlier calls."""
 LEAVES = [leaf for spec in TABLE.specs if spec.blocking is None for leaf in (spec.subcommands.values() or [spec])]
-"""Without those that wait outside, and never inside: scripts/several has them."""
+"""Blocking commands are left out, because they wait only outside a transaction. scripts/several covers them."""
 
 
 def calls_of(spec: CommandSpec) -> list[list[bytes]]:
-    """Return calls of a row: some of its pool, or as few words as it takes, all of them numbers."""
+    """Return calls of a command: a sample of its generated calls, or else minimal calls with numbers as arguments."""
     words = spec.name.upper().encode().split(b"|")
     if spec.name in EVERY_COMMAND:
         return Random(spec.name).sample(whole_pool_of(spec.name), CALLS)
@@ -59,7 +59,7 @@ def new_bench() -> Bench:
 
 
 def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
-    """Send commands one by one, let everything happen, and return the last reply."""
+    """Send commands one by one, run all pending work after each, and return the last reply."""
     for command in commands:
         bench.connections.submit(peer, [command], None)
         for _ in range(20):
@@ -75,13 +75,13 @@ def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
-def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
+def test_command_returns_same_reply_inside_multi_as_outside(spec: CommandSpec) -> None:
     name = spec.name.partition("|")[0]
     if name in ABOUT_THE_TRANSACTION:
         return
     outside, inside = new_bench(), new_bench()
     there, here = outside.peer(), inside.peer()
-    # In RESP2 a subscriber may not ask for anything else.
+    # In RESP2 a subscribed client may not send other commands.
     there.protocol = here.protocol = 3 if spec.group == "pubsub" else 2
     for store in Random(1).sample(stores_for(spec.name), STORES):
         answer(outside, there, store)
@@ -108,5 +108,5 @@ def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
         else:
             assert encode_resp2(reply) == encode_resp2([expected]), call
     if spec.group != "pubsub" and spec.name != "acl|setuser":
-        # The cluster knows who subscribes, and its users.
+        # Subscriptions and ACL users are replicated, so those commands change the digest.
         assert inside.machine.tables.digest == new_bench().machine.tables.digest

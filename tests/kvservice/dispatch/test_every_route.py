@@ -1,6 +1,6 @@
-"""Every command has the same reply, effect and side effects on every route and in every form as alone on the leader.
+"""Every command has the same reply and effects on every route and in every form as when sent alone to the leader.
 
-Nothing here names a command: a new one is covered once it is in the table.
+No command is listed here, so a new one is covered as soon as it is in the command table.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ TAG = b"{t}"
 FREE_PORT = {"grpc_addr": HostPort("127.0.0.1", 0)}
 LFU = {"maxmemory": 1 << 30, "maxmemory_policy": "allkeys-lfu", **FREE_PORT}
 LONG_WORD = b"x" * 70_000
-"""Longer than the compiled front takes."""
+"""An argument that is too long for the compiled RESP server to handle."""
 CALLING = b"return redis.pcall(unpack(ARGV))"
 EXTREME_REPLIES = [
     b"local t = {} t.map = {a = t} return t",
@@ -95,7 +95,7 @@ class Route:
         raise NotImplementedError
 
     def ask(self, commands) -> bytes:
-        """Send commands in one piece; return the RESP of the replies."""
+        """Send commands as one pipeline, and return the replies in RESP."""
         self._entry.connections.submit(self.client, commands, None)
         self.settle()
         return encode_resp2(self.client.taken())
@@ -146,7 +146,7 @@ class Leader(Route):
 
 
 class Front(Route):
-    """The leader, through a socket and the compiled front."""
+    """The leader, reached through a socket and the compiled RESP server."""
 
     def __init__(self) -> None:
         self._node = OPEN.enter_context(closing(SteppedNode(has_front=True, **LFU)))
@@ -188,7 +188,7 @@ class Follower(Route):
 
 
 class FollowerWithBatches(Follower):
-    """It sends no batches under a policy that tracks the use of keys."""
+    """A follower that sends batches. It would send none under an eviction policy that tracks the use of keys."""
 
     tracks_use = False
 
@@ -306,7 +306,7 @@ def outcome(kind, form, spec, writes, call) -> dict:
     route.prepare(writes)
     reply, effects = comparable(form(route, call)), route.effects()
     if form is in_a_txn_with_a_request_id or isinstance(reply, tuple):
-        # The UNLINK beside the command uses a key too, and some routes refuse a wrong call before any key is used.
+        # The UNLINK beside the command also uses a key, and some routes reject an invalid call before any key is used.
         effects.pop("used keys", None)
     if varies_in_one_build(spec) or spec.name == "spop":
         return {"reply": type(reply)} | ({} if spec.is_write else effects)
@@ -314,7 +314,7 @@ def outcome(kind, form, spec, writes, call) -> dict:
 
 
 @pytest.mark.parametrize("spec", SPECS, ids=lambda spec: spec.name)
-def test_a_command_does_the_same_on_every_route(spec) -> None:
+def test_command_behaves_same_on_leader_follower_and_other_shard(spec) -> None:
     for writes, call in scenarios(spec):
         if spec.blocking is not None and outcome(Leader, in_multi, spec, writes, call)["reply"] is None:
             continue
@@ -330,7 +330,7 @@ def test_a_command_does_the_same_on_every_route(spec) -> None:
 
 
 @pytest.mark.parametrize("spec", SPECS, ids=lambda spec: spec.name)
-def test_a_command_does_the_same_over_grpc_and_http(spec) -> None:
+def test_command_behaves_same_over_grpc_and_http_as_over_resp(spec) -> None:
     plain = route_of(Leader)
     for writes, call in [*scenarios(spec)][CALLS - 1 :]:
         if spec.blocking is not None and outcome(Leader, in_multi, spec, writes, call)["reply"] is None:
@@ -356,7 +356,7 @@ def test_a_command_does_the_same_over_grpc_and_http(spec) -> None:
 
 
 @pytest.mark.parametrize("source", EXTREME_REPLIES, ids=range(len(EXTREME_REPLIES)))
-def test_an_extreme_reply_fails_at_most_its_own_call_over_grpc_and_http(source: bytes) -> None:
+def test_huge_or_deeply_nested_script_reply_fails_only_its_own_grpc_or_http_call(source: bytes) -> None:
     script = [b"EVAL", b"redis.call('INCR', KEYS[1]) " + source, b"1", TAG]
     for kind, send in product((Leader, Follower, Relay), PROTOCOLS):
         route, request_id = route_of(kind), f"id{next(REQUEST_IDS)}"
@@ -379,11 +379,11 @@ def check_extreme_reply(source: bytes, kinds) -> None:
 
 
 @pytest.mark.parametrize("source", EXTREME_REPLIES, ids=range(len(EXTREME_REPLIES)))
-def test_an_extreme_reply_arrives_or_fails_only_its_call(source: bytes) -> None:
+def test_huge_or_deeply_nested_script_reply_is_delivered_or_fails_only_its_own_call(source: bytes) -> None:
     check_extreme_reply(source, [kind for kind in ROUTES if kind is not Front])
 
 
-def test_the_check_finds_a_reply_that_cannot_be_encoded_for_a_follower(monkeypatch) -> None:
+def test_extreme_reply_check_detects_reply_that_cannot_be_encoded_for_follower(monkeypatch) -> None:
     monkeypatch.setattr(reply_codec, "_FRAMES_MAX", 10_000)
     check_extreme_reply(EXTREME_REPLIES[0], [Follower, Relay])
     monkeypatch.setattr(batch, "encode_for_peer", lambda replies, _peer: reply_codec.encode_replies(replies))

@@ -44,7 +44,7 @@ def reply_at(node: InProcess, call, stamp_ms: int, now_ms: int) -> bytes:
 
 
 @pytest.mark.parametrize("spec", [spec for spec in SPECS if not spec.is_write], ids=lambda spec: spec.name)
-def test_a_read_whose_reply_depends_on_an_unlogged_expiry_asks_for_a_timestamp(spec) -> None:
+def test_read_affected_by_expiry_after_last_log_timestamp_requests_new_timestamp(spec) -> None:
     node, rng = InProcess(), Random(spec.name)
     for number, call in enumerate(calls_of(spec)[:8]):
         node.flush()
@@ -62,7 +62,7 @@ def test_a_read_whose_reply_depends_on_an_unlogged_expiry_asks_for_a_timestamp(s
                 reply_at(node, call, EXPIRY_MS - 1, EXPIRY_MS)
 
 
-def test_every_read_with_a_path_of_its_own_has_an_example() -> None:
+def test_every_read_with_special_execution_path_has_an_expiry_test_case() -> None:
     specs = [leaf for spec in TABLE.specs for leaf in spec.subcommands.values() or [spec]]
     names = {
         spec.name for spec in specs if spec.begin or (not spec.is_data and "readonly" in spec.flags and spec.keys.first)
@@ -72,7 +72,7 @@ def test_every_read_with_a_path_of_its_own_has_an_example() -> None:
 
 @pytest.mark.parametrize("reads_at_once", [True, False])
 @pytest.mark.parametrize("name", [*SLICED_READS, *OTHER_READS])
-def test_a_read_with_a_path_of_its_own_waits_for_the_log(name: str, reads_at_once: bool) -> None:
+def test_read_with_special_execution_path_waits_for_log_before_reporting_expiry(name: str, reads_at_once: bool) -> None:
     line, expected = (SLICED_READS | OTHER_READS)[name]
     node = Bench()
     reader, writer, db = node.peer(), node.peer(), node.machine.databases[0]
@@ -104,7 +104,7 @@ def test_a_read_with_a_path_of_its_own_waits_for_the_log(name: str, reads_at_onc
     assert (reader.pending, node.machine.has_readers) == (0, False)
 
 
-def test_a_scripted_transaction_that_may_have_seen_a_lease_expire_logs_its_time() -> None:
+def test_scripted_txn_that_may_have_seen_lease_expire_logs_its_timestamp() -> None:
     node = Bench()
     client = node.peer()
     client.is_trusted = True
@@ -117,7 +117,7 @@ def test_a_scripted_transaction_that_may_have_seen_a_lease_expire_logs_its_time(
     assert node.machine.clock.stamp_ms == EXPIRY_MS
 
 
-def test_memory_usage_waits_for_the_log_in_a_transaction_but_not_in_a_script() -> None:
+def test_memory_usage_of_expiring_key_waits_for_log_in_transaction_but_not_in_script() -> None:
     node = Bench()
     client = node.peer()
     node.run(client, f"SET kk v PXAT {EXPIRY_MS}")

@@ -41,13 +41,13 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
         ["EVAL redis.pcall('NEWER','k');return(redis.pcall('NEWER','k')) 0"],
     ],
 )
-def test_a_newer_command_or_option_is_refused_until_the_level_is_reached(bench: Bench, lines: list[str]) -> None:
+def test_newer_command_or_option_is_rejected_until_feature_level_is_raised(bench: Bench, lines: list[str]) -> None:
     assert str(texts(run(bench, *lines))).count(TOO_NEW) == 1
     bench.machine.reported_level = 3
     assert "ERR" not in str(texts(run(bench, *lines)))
 
 
-def test_a_key_with_the_name_of_a_new_option_is_not_refused(bench: Bench) -> None:
+def test_key_named_like_newer_option_is_accepted_at_old_feature_level(bench: Bench) -> None:
     assert run(bench, "OLDER NEW old") == [OK]
 
 
@@ -66,7 +66,7 @@ def test_a_key_with_the_name_of_a_new_option_is_not_refused(bench: Bench) -> Non
         "HSCAN h 0 novalues",
     ],
 )
-def test_a_new_option_that_an_older_member_lets_through_is_the_syntax_error_of_the_release(line: str) -> None:
+def test_newer_option_in_log_at_old_feature_level_gives_syntax_error(line: str) -> None:
     bench = Bench()
     level = bench.machine.tables.of(FeatureLevel)
     level.raise_to(2)
@@ -81,11 +81,11 @@ def test_a_new_option_that_an_older_member_lets_through_is_the_syntax_error_of_t
 @pytest.mark.parametrize(
     "line", ["SET ifeq ifeq", "BITOP OR one diff", "ZUNION 2 aggregate count", "ZSCAN noscores 0 MATCH noscores"]
 )
-def test_a_call_that_the_release_accepts_is_not_refused(bench: Bench, line: str) -> None:
+def test_arguments_resembling_newer_options_are_accepted_at_old_feature_level(bench: Bench, line: str) -> None:
     assert "ERR" not in str(texts(run(bench, line)))
 
 
-def test_an_acl_rule_needs_level_3_exactly_if_the_release_lacks_its_command() -> None:
+def test_acl_rule_needs_feature_level_3_only_if_old_release_lacks_its_command() -> None:
     def is_refused(rule: str) -> bool:
         try:
             User.read(TABLE, rule.encode()).check_level(2)
@@ -100,13 +100,13 @@ def test_an_acl_rule_needs_level_3_exactly_if_the_release_lacks_its_command() ->
     assert not is_refused("~+digest +@string +select|digest")
 
 
-def test_acl_setuser_with_a_newer_command_changes_nothing_until_the_level_is_reached(bench: Bench) -> None:
+def test_acl_setuser_with_newer_command_is_rejected_at_old_feature_level(bench: Bench) -> None:
     assert "newer version" in str(texts(run(bench, "ACL SETUSER app on +delex")))
     assert bench.payloads() == []
 
 
 @pytest.mark.parametrize(("level", "version"), [(2, b"7.2.5"), (3, b"7.4.5")])
-def test_the_version_is_that_of_the_commands_that_work(bench: Bench, level: int, version: bytes) -> None:
+def test_reported_redis_version_follows_feature_level(bench: Bench, level: int, version: bytes) -> None:
     bench.machine.reported_level = level
     hello, info = run(bench, "HELLO", "INFO server")
     assert hello[b"version"] == version

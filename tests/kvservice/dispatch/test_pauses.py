@@ -1,4 +1,4 @@
-"""CLIENT PAUSE's clockwork."""
+"""Tests of the timers of CLIENT PAUSE."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def held(holds: Pauses) -> set[str]:
     return {spec.name for spec in specs if holds.holds(Peer(1), spec, may_write=spec.is_write)}
 
 
-def test_a_pause_ends_by_itself_and_releases_in_order(clockwork: Clockwork) -> None:
+def test_client_pause_expires_and_releases_clients_in_order(clockwork: Clockwork) -> None:
     clockwork.pauses.pause(START_MS + 100, writes_only=False)
     for number in (3, 1, 2):
         clockwork.holds.hold(Peer(number), Hold.PAUSE)
@@ -65,7 +65,7 @@ def test_a_pause_ends_by_itself_and_releases_in_order(clockwork: Clockwork) -> N
     assert (clockwork.pauses.is_paused, clockwork.released) == (False, [3, 1, 2])
 
 
-def test_a_second_pause_lengthens_and_widens_and_never_shortens(clockwork: Clockwork) -> None:
+def test_second_client_pause_can_extend_and_widen_but_not_shorten_first(clockwork: Clockwork) -> None:
     clockwork.pauses.pause(START_MS + 100, writes_only=True)
     assert held(clockwork.pauses) == {"set"}
     clockwork.pauses.pause(START_MS + 50, writes_only=False)
@@ -78,7 +78,7 @@ def test_a_second_pause_lengthens_and_widens_and_never_shortens(clockwork: Clock
     assert not clockwork.pauses.is_paused
 
 
-def test_after_a_pause_a_new_one_starts_afresh(clockwork: Clockwork) -> None:
+def test_client_pause_after_unpause_ignores_earlier_mode_and_deadline(clockwork: Clockwork) -> None:
     clockwork.pauses.pause(START_MS + 100, writes_only=False)
     clockwork.pauses.unpause()
     clockwork.pauses.pause(START_MS + 10, writes_only=True)
@@ -87,7 +87,7 @@ def test_after_a_pause_a_new_one_starts_afresh(clockwork: Clockwork) -> None:
     assert not clockwork.pauses.is_paused
 
 
-def test_the_timer_of_a_pause_that_ended_early_ends_no_later_one(clockwork: Clockwork) -> None:
+def test_timer_of_cancelled_client_pause_does_not_end_later_pause(clockwork: Clockwork) -> None:
     clockwork.pauses.pause(START_MS + 100, writes_only=True)
     clockwork.pauses.unpause()
     clockwork.pass_ms(60)
@@ -98,13 +98,13 @@ def test_the_timer_of_a_pause_that_ended_early_ends_no_later_one(clockwork: Cloc
     assert not clockwork.pauses.is_paused
 
 
-def test_a_pause_that_is_over_already_ends_at_the_next_turn(clockwork: Clockwork) -> None:
+def test_client_pause_with_past_deadline_ends_in_next_loop_iteration(clockwork: Clockwork) -> None:
     clockwork.pauses.pause(START_MS - 5, writes_only=True)
     clockwork.pass_ms(0)
     assert not clockwork.pauses.is_paused
 
 
-def test_a_session_is_released_once(clockwork: Clockwork) -> None:
+def test_paused_client_is_released_only_once(clockwork: Clockwork) -> None:
     clockwork.pauses.pause(START_MS + 100, writes_only=True)
     peer = Peer(7)
     clockwork.holds.hold(peer, Hold.PAUSE)

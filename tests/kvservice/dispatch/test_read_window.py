@@ -1,4 +1,4 @@
-"""When reads ask for a round: not while one is under way, and not before most callers are back."""
+"""A ReadIndex round starts only when none is running and most clients of the last round have sent another read."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def rounds(bench: Bench) -> list[int]:
     return [len(batch.calls) for batch in bench.node.reads]  # type: ignore[attr-defined]
 
 
-def test_a_round_waits_for_most_of_those_who_were_answered() -> None:
+def test_read_index_round_waits_for_most_clients_of_previous_round() -> None:
     bench, callers = readers(16)
     for caller in callers[:13]:
         ask(bench, [caller])
@@ -46,7 +46,7 @@ def test_a_round_waits_for_most_of_those_who_were_answered() -> None:
     assert rounds(bench) == [15]
 
 
-def test_a_round_waits_no_longer_than_the_window() -> None:
+def test_read_index_round_starts_when_batching_window_expires() -> None:
     bench, callers = readers(4)
     ask(bench, callers[:3])
     assert rounds(bench) == []
@@ -55,14 +55,14 @@ def test_a_round_waits_no_longer_than_the_window() -> None:
     assert rounds(bench) == [3]
 
 
-def test_a_single_caller_never_waits() -> None:
+def test_single_client_never_waits_for_read_batching_window() -> None:
     bench, callers = readers(1)
     assert not bench.timers
     ask(bench, callers)
     assert rounds(bench) == [1]
 
 
-def test_a_timer_of_a_window_that_is_closed_changes_nothing() -> None:
+def test_timer_of_closed_read_batching_window_is_ignored() -> None:
     bench, callers = readers(2)
     timers, bench.timers = bench.timers, []
     ask(bench, callers)
@@ -74,7 +74,7 @@ def test_a_timer_of_a_window_that_is_closed_changes_nothing() -> None:
     assert rounds(bench) == []
 
 
-def test_reads_go_with_a_write_and_wait_for_nobody() -> None:
+def test_write_starts_read_index_round_for_waiting_reads_immediately() -> None:
     bench, callers = readers(4)
     ask(bench, callers[:1])
     assert rounds(bench) == []
@@ -83,7 +83,7 @@ def test_reads_go_with_a_write_and_wait_for_nobody() -> None:
     assert rounds(bench) == [1]
 
 
-def test_reads_that_wait_are_tried_again_when_the_leadership_is_lost() -> None:
+def test_reads_waiting_for_read_index_are_retried_after_leadership_loss() -> None:
     bench, callers = readers(2)
     ask(bench, callers)
     ask(bench, callers[:1])
@@ -97,7 +97,7 @@ def test_reads_that_wait_are_tried_again_when_the_leadership_is_lost() -> None:
     assert [caller.taken() for caller in callers] == [[None, None], [None]]
 
 
-def test_reads_behind_a_round_of_a_stopped_node_are_refused() -> None:
+def test_read_queued_behind_read_index_round_is_rejected_when_node_stops() -> None:
     bench, callers = readers(2)
     ask(bench, callers[:1])
     bench.fire_timers()
@@ -108,7 +108,7 @@ def test_reads_behind_a_round_of_a_stopped_node_are_refused() -> None:
     assert texts(callers[1].taken()) == ["CLUSTERDOWN The node is shutting down"]
 
 
-def test_a_refused_round_is_not_waited_for() -> None:
+def test_failed_read_index_round_does_not_delay_next_round() -> None:
     bench, callers = readers(2)
     ask(bench, callers)
     bench.replica.runner.refused(bench.node.reads.popleft(), NotLeading("n2"))
@@ -117,7 +117,7 @@ def test_a_refused_round_is_not_waited_for() -> None:
     assert rounds(bench) == [1]
 
 
-def test_a_stop_waits_for_no_reads() -> None:
+def test_shutdown_flushes_reads_waiting_in_batching_window() -> None:
     bench, callers = readers(4)
     ask(bench, callers[:1])
     assert rounds(bench) == []
@@ -128,7 +128,7 @@ def test_a_stop_waits_for_no_reads() -> None:
     assert texts(callers[0].taken()) == ["CLUSTERDOWN The node is shutting down"]
 
 
-def test_windows_that_are_of_no_use_become_rare() -> None:
+def test_read_batching_window_backs_off_while_it_does_not_fill() -> None:
     timers = []
     window = ReadWindow(lambda _seconds, act: timers.append(act), lambda: 0)
     opened = []

@@ -52,7 +52,7 @@ def reasons(replies):
 
 
 @pytest.mark.parametrize("line", READS + WRITES)
-def test_a_transaction_applies_its_writes_and_refuses_replies_beyond_the_bound(bench, line):
+def test_transaction_over_reply_size_limit_applies_writes_and_returns_errors_for_excess(bench, line):
     replies, peak = peak_of(lambda: bench.run(bench.peer(), "MULTI", "SET a 1", *[line] * COUNT, "INCR a", "EXEC")[-1])
     assert peak < BUDGET + 6 * MB
     assert (replies[0], replies[-1], len(replies)) == (OK, 2, COUNT + 2)
@@ -65,7 +65,7 @@ def test_a_transaction_applies_its_writes_and_refuses_replies_beyond_the_bound(b
 
 @pytest.mark.parametrize("line", READS + WRITES)
 @pytest.mark.parametrize("before", [[], ["SET a 1"]])
-def test_a_pipeline_gathers_no_more_than_the_bound(bench, before, line):
+def test_pipeline_replies_stay_within_memory_limit(bench, before, line):
     peer = bench.peer()
     replies, peak = peak_of(lambda: bench.run(peer, *before, *[line] * COUNT))
     assert peak < BUDGET + 6 * MB
@@ -75,7 +75,7 @@ def test_a_pipeline_gathers_no_more_than_the_bound(bench, before, line):
     assert machine.is_equal(bench.machine)
 
 
-def test_values_that_are_not_copied_use_none_of_the_budget(bench):
+def test_values_returned_without_copying_do_not_count_toward_reply_limit(bench):
     peer = bench.peer()
     bench.run(peer, *(f"SET k{number} {'v' * MB}" for number in range(8)))
     assert bench.run(peer, "MULTI", *(f"GET k{number}" for number in range(8)), "EXEC")[-1] == [b"v" * MB] * 8
@@ -86,14 +86,14 @@ def test_values_that_are_not_copied_use_none_of_the_budget(bench):
     [f"MGET{' big' * COUNT}", f"HMGET hash{' f' * COUNT}", "SORT names BY nosort GET b*"],
     ids=lambda line: line[:5],
 )
-def test_a_value_that_one_command_names_many_times_is_copied_once(bench, line):
+def test_value_requested_many_times_by_one_command_is_copied_once(bench, line):
     bench.run(bench.peer(), f"RPUSH names{' ig' * COUNT}")
     [reply], peak = peak_of(lambda: bench.run(bench.peer(), line))
     assert [*map(len, reply)] == [MB] * COUNT
     assert peak < 3 * MB
 
 
-def test_a_replay_keeps_the_answer_of_a_request_with_its_reads(bench):
+def test_log_replay_stores_read_results_in_reply_cached_for_request_id(bench):
     inside = [[b"INCR", b"n"], [b"STRLEN", b"big"]]
     whole = composed(b"", map(TABLE.spec_for, inside), inside)
     replies = []
@@ -103,7 +103,7 @@ def test_a_replay_keeps_the_answer_of_a_request_with_its_reads(bench):
     assert replayed(bench)[0].request_ids.answers() == bench.machine.request_ids.answers()
 
 
-def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monkeypatch):
+def test_read_that_runs_out_of_memory_in_transaction_returns_oom_error(bench, monkeypatch):
     def exhausted(_value):
         raise MemoryError
 
@@ -112,7 +112,7 @@ def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monke
     assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
 
 
-def test_an_entry_that_pauses_keeps_its_budget(bench):
+def test_reply_size_limit_still_applies_across_pauses_of_long_entry(bench):
     runner = bench.replica.runner
     runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
     pauses = []

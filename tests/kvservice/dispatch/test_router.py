@@ -1,4 +1,4 @@
-"""When batches are sent off: what they wait for, and for how long."""
+"""Tests of when a batch of writes is proposed: what it waits for, and for how long."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def one_turn(bench: Bench) -> None:
         bench.soon.popleft()()
 
 
-def test_a_batch_is_sent_off_when_a_turn_brings_nothing_more() -> None:
+def test_write_batch_is_proposed_after_loop_iteration_without_new_commands() -> None:
     bench = Bench()
     peers = [bench.peer() for _ in range(3)]
     for number, peer in enumerate(peers):
@@ -31,7 +31,7 @@ def test_a_batch_is_sent_off_when_a_turn_brings_nothing_more() -> None:
     assert [peer.taken() for peer in peers] == [[OK]] * 3
 
 
-def test_calls_are_open_until_their_batch_is_sent_off() -> None:
+def test_router_counts_calls_as_open_until_their_batch_is_proposed() -> None:
     bench = Bench()
     one, another = bench.peer(), bench.peer()
     assert bench.replica.router.calls_open == 0
@@ -47,7 +47,7 @@ def test_calls_are_open_until_their_batch_is_sent_off() -> None:
     assert (bench.replica.router.calls_open, len(bench.node.log)) == (0, 2)
 
 
-def test_callers_that_keep_coming_hold_nothing_back_for_long() -> None:
+def test_continuous_new_writes_delay_batch_only_for_bounded_loop_iterations() -> None:
     bench = Bench()
     turns = 0
     while not bench.node.log:
@@ -57,7 +57,7 @@ def test_callers_that_keep_coming_hold_nothing_back_for_long() -> None:
     assert turns == TURNS_MAX + 1
 
 
-def test_a_batch_that_is_large_enough_waits_for_no_more() -> None:
+def test_full_write_batch_is_proposed_immediately() -> None:
     bench = Bench()
     for _ in range(CALLS_ENOUGH):
         bench.send(bench.peer(), "SET k v")
@@ -65,7 +65,7 @@ def test_a_batch_that_is_large_enough_waits_for_no_more() -> None:
     assert len(bench.node.log) == 1
 
 
-def test_writes_wait_until_those_before_are_applied() -> None:
+def test_write_batch_waits_until_previous_entry_is_applied() -> None:
     bench = Bench()
     first, *others = [bench.peer() for _ in range(3)]
     bench.send(first, "SET k 1")
@@ -83,7 +83,7 @@ def test_writes_wait_until_those_before_are_applied() -> None:
     assert first.taken() == [OK, b"3"]
 
 
-def test_writes_wait_no_longer_when_those_before_take_their_time() -> None:
+def test_write_batch_is_proposed_after_timeout_if_previous_entry_is_slow() -> None:
     bench = Bench()
     peers = [bench.peer() for _ in range(3)]
     for number, peer in enumerate(peers):
@@ -112,7 +112,7 @@ def test_writes_wait_no_longer_when_those_before_take_their_time() -> None:
     ("calls", "seconds"),
     [(1, APPLY_SECONDS), (4, APPLY_SECONDS), (10, 10 * APPLY_SECONDS_PER_CALL), (60, APPLY_SECONDS_MAX)],
 )
-def test_writes_wait_longer_behind_many(calls: int, seconds: float) -> None:
+def test_write_batch_timeout_grows_with_size_of_previous_batch(calls: int, seconds: float) -> None:
     bench = Bench()
     for number in range(calls):
         bench.send(bench.peer(), f"SET k{number} v")
@@ -124,7 +124,7 @@ def test_writes_wait_longer_behind_many(calls: int, seconds: float) -> None:
     assert waited == seconds
 
 
-def test_reads_do_not_wait_for_writes_of_others() -> None:
+def test_read_index_round_does_not_wait_for_writes_of_other_clients() -> None:
     bench = Bench()
     bench.node.reads_at_once = False
     writer, reader = bench.peer(), bench.peer()
@@ -137,7 +137,7 @@ def test_reads_do_not_wait_for_writes_of_others() -> None:
     assert len(bench.node.log) == 1
 
 
-def test_what_was_not_sent_off_is_not_lost_with_the_leadership() -> None:
+def test_unproposed_writes_survive_leadership_loss() -> None:
     bench = Bench()
     first, second = bench.peer(), bench.peer()
     bench.send(first, "SET k 1")
@@ -154,7 +154,7 @@ def test_what_was_not_sent_off_is_not_lost_with_the_leadership() -> None:
     assert (first.taken(), second.taken()) == ([OK], [2])
 
 
-def test_a_flush_waits_for_nothing() -> None:
+def test_router_flush_proposes_batch_immediately() -> None:
     bench = Bench()
     for number in range(2):
         bench.send(bench.peer(), f"SET k{number} v")
@@ -164,7 +164,7 @@ def test_a_flush_waits_for_nothing() -> None:
     assert [entry.kind for entry in bench.node.log] == [EntryKind.COMMANDS] * 2
 
 
-def test_an_entry_gets_no_more_writes_than_peers_can_take_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_batch_is_split_at_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvservice.dispatch.router.ENTRY_BYTES_MAX", 1000)
     bench = Bench()
     peers = [bench.peer() for _ in range(10)]

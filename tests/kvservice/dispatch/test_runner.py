@@ -1,4 +1,4 @@
-"""What running commands leaves in the statistics, and what entries of other origin do."""
+"""Tests of the statistics of executed commands, and of applying entries that this process did not propose."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def counted(bench: Bench, name: str) -> tuple[int, int, int]:
     return (stats.calls, stats.rejected, stats.failed) if stats is not None else (0, 0, 0)
 
 
-def test_every_command_is_counted_once_wherever_it_ran() -> None:
+def test_commandstats_count_each_command_once_on_every_execution_path() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.run(peer, *(["SET k 1"] * 50))
@@ -35,7 +35,7 @@ def test_every_command_is_counted_once_wherever_it_ran() -> None:
 
 
 @pytest.mark.parametrize("last", ["SET c 3", "SET c 3 EX 100", "SET c 3 GET", "GETSET c 3", "APPEND c 3", "GET c"])
-def test_callers_of_one_entry_get_their_own_replies_in_order(last: str) -> None:
+def test_clients_sharing_log_entry_receive_their_own_replies_in_order(last: str) -> None:
     bench = Bench()
     first, second, third = peers = [bench.peer() for _ in range(3)]
     bench.run(first, "SET a 0")
@@ -52,7 +52,7 @@ def test_callers_of_one_entry_get_their_own_replies_in_order(last: str) -> None:
     assert len(bench.payloads()) == 2
 
 
-def test_callers_of_one_entry_write_to_their_own_databases() -> None:
+def test_clients_sharing_log_entry_write_to_their_own_databases() -> None:
     bench = Bench()
     first, second = bench.peer(), bench.peer()
     bench.run(second, "SELECT 1")
@@ -65,7 +65,7 @@ def test_callers_of_one_entry_write_to_their_own_databases() -> None:
     assert bench.run(second, "GET k") == [b"2"]
 
 
-def test_entries_of_earlier_runs_answer_nobody_and_are_not_counted() -> None:
+def test_replayed_entries_are_applied_but_not_counted_in_commandstats() -> None:
     bench = Bench()
     payload = resp("SET k 1", "APPEND k x", "INCR k", "SELECT 2", "SET j 2")
     bench.replica.runner.apply(Entry(3, 9, EntryKind.COMMANDS, START_MS, payload), None)
@@ -78,14 +78,14 @@ def test_entries_of_earlier_runs_answer_nobody_and_are_not_counted() -> None:
     assert not bench.machine.context.applying
 
 
-def test_an_entry_with_an_earlier_stamp_does_not_move_time_back() -> None:
+def test_entry_with_earlier_timestamp_does_not_move_log_time_back() -> None:
     bench = Bench()
     bench.replica.runner.apply(Entry(1, 1, EntryKind.NOOP, START_MS, b""), None)
     bench.replica.runner.apply(Entry(1, 2, EntryKind.NOOP, START_MS - 1000, b""), None)
     assert bench.replica.runner.stamp_ms == START_MS
 
 
-def test_a_slow_log_of_everything_names_each_command_of_a_group() -> None:
+def test_slowlog_with_zero_threshold_records_each_pipelined_command() -> None:
     bench = Bench(slowlog_log_slower_than=0)
     peer = bench.peer()
     bench.run(peer, "SET a 1", "SET b 2", "SET c 3")
@@ -102,19 +102,19 @@ LONG = "MGET MSET MSETNX DEL UNLINK EXISTS TOUCH APPEND GETRANGE SUBSTR SETRANGE
 
 
 @pytest.mark.parametrize(("names", "is_quick"), [(QUICK, True), (LONG, False)], ids=["quick", "long"])
-def test_what_is_timed_as_a_group_does_not_depend_on_the_size_of_what_it_meets(names: str, is_quick: bool) -> None:
+def test_only_commands_independent_of_data_size_are_flagged_as_quick(names: str, is_quick: bool) -> None:
     assert {name: TABLE.by_name[name.encode()].is_quick for name in names.split()} == dict.fromkeys(
         names.split(), is_quick
     )
 
 
-def test_no_command_whose_cost_grows_is_timed_as_a_group() -> None:
+def test_every_command_flagged_as_quick_has_constant_complexity() -> None:
     specs = [spec for spec in TABLE.specs if spec.is_data and spec.is_quick]
     assert len(specs) > 20
     assert {spec.name for spec in specs if spec.complexity != "O(1)"} == set()
 
 
-def test_a_long_command_within_a_group_of_quick_ones_is_named_in_the_slow_log() -> None:
+def test_slowlog_records_slow_command_pipelined_among_quick_ones() -> None:
     bench = Bench(slowlog_log_slower_than=1000)
     peer = bench.peer()
     bench.run(peer, f"SETRANGE k {16 * 1024 * 1024 - 1} x")
@@ -125,14 +125,14 @@ def test_a_long_command_within_a_group_of_quick_ones_is_named_in_the_slow_log() 
     assert [b"BITCOUNT", b"k"] in [entry[3] for entry in entries if isinstance(entry, list)]
 
 
-def test_a_slow_log_that_is_off_notes_nothing() -> None:
+def test_disabled_slowlog_records_nothing() -> None:
     bench = Bench(slowlog_log_slower_than=-1)
     peer = bench.peer()
     bench.run(peer, "SET a 1", "GET a")
     assert bench.run(peer, "SLOWLOG LEN") == [0]
 
 
-def test_a_defect_in_a_command_is_one_error_among_the_replies(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_in_command_affects_only_its_own_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     seen: list[str] = []
     bench.machine.on_defect = lambda spec, error: seen.append(f"{spec.name}: {error!r}")
@@ -152,7 +152,7 @@ def test_a_defect_in_a_command_is_one_error_among_the_replies(monkeypatch: pytes
     assert counted(bench, "pexpiretime") == (1, 0, 1)
 
 
-def test_what_ran_is_told_to_who_tracks_use() -> None:
+def test_executed_commands_are_reported_to_key_access_tracking() -> None:
     bench = Bench()
     peer = bench.peer()
     touched: list[Args] = []
@@ -163,7 +163,7 @@ def test_what_ran_is_told_to_who_tracks_use() -> None:
 
 
 @pytest.mark.parametrize(("level", "prefix"), [(NEWEST_LEVEL, "UNKNOWN"), (3, "ERR")])
-def test_a_write_that_a_bug_has_interrupted_is_not_reported_as_done(monkeypatch, level: int, prefix: str) -> None:
+def test_write_interrupted_by_internal_error_is_not_reported_as_success(monkeypatch, level: int, prefix: str) -> None:
     bench = Bench()
     bench.machine.tables.of(FeatureLevel).raise_to(level)
     bench.machine.on_defect = lambda _spec, _error: None
@@ -177,7 +177,7 @@ def test_a_write_that_a_bug_has_interrupted_is_not_reported_as_done(monkeypatch,
     assert bench.machine.context.write_defect_ms == START_MS
 
 
-def test_no_key_can_be_changed_while_an_entry_is_paused() -> None:
+def test_removing_key_while_log_entry_is_paused_raises_assertion() -> None:
     bench = Bench()
     bench.run(bench.peer(), "SET a 1 PX 10", "RPUSH l x")
     machine, db = bench.machine, bench.machine.databases[0]

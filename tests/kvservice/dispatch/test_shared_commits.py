@@ -1,6 +1,6 @@
-"""A pipeline shares its log entries and read rounds, whatever its commands, and keeps the order of its replies.
+"""The commands of a pipeline share log entries and ReadIndex rounds, and their replies stay in order.
 
-A new command is covered once it is in the table. It must either share, or be listed here with its reason.
+A new command is covered once it is in the table. It must either share them, or be listed here with the reason why not.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ LINES = {
     "xread": "xread streams s 0",
     "xreadgroup": "xreadgroup group g c streams s >",
 }  # fmt: skip
-"""Pipelines for the commands that need particular arguments or neighbours. The argument is the number of the repeat."""
+"""Pipelines for commands that need particular arguments or neighbours. {0} is the number of the repetition."""
 LEAVES = [leaf for spec in TABLE.specs for leaf in spec.subcommands.values() or [spec]]
 
 
@@ -138,13 +138,13 @@ def must_wait(spec) -> bool:
     return not spec.name.endswith("|help") and not WAITING.isdisjoint({spec.name, spec.name.partition("|")[0]})
 
 
-def test_commands_that_must_wait_exist():
+def test_pipeline_test_tables_name_only_existing_commands():
     assert {spec.name for spec in TABLE.with_subcommands()} >= WAITING | LINES.keys()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("node", ["n1", "n2"])
-def test_every_other_command_shares_commits_alone_and_between_writes(node):
+def test_pipelined_commands_share_log_entries_unless_listed_as_exempt(node):
     cluster, costly = Cluster(), []
     for spec in [spec for spec in LEAVES if not must_wait(spec)]:
         for between in ([], commands_of("set k v"), commands_of("get k")):
@@ -173,7 +173,7 @@ ORDERED = (
 
 @pytest.mark.parametrize("sends_batches", [True, False])
 @pytest.mark.parametrize("node", ["n1", "n2"])
-def test_pipeline_gets_the_same_replies_and_messages_in_the_same_order_as_single_commands(node, sends_batches):
+def test_pipeline_gets_same_replies_and_pubsub_messages_as_separate_commands(node, sends_batches):
     cluster = Cluster(sends_batches=sends_batches)
     peer = cluster.client(node)
     for args in commands_of(ORDERED):
@@ -184,7 +184,7 @@ def test_pipeline_gets_the_same_replies_and_messages_in_the_same_order_as_single
     assert received(peer) == one_by_one
 
 
-def test_resp2_commands_are_admitted_by_the_subscriptions_before_them():
+def test_resp2_subscribe_restricts_later_commands_in_same_pipeline():
     cluster = Cluster()
     peer = cluster.benches["n2"].peer()
     assert cluster.run("n2", peer, commands_of("set k v;subscribe a;get k;ping;unsubscribe;get k;ping")) == 1
@@ -209,7 +209,7 @@ def test_forwarded_subscription_is_not_confirmed_before_its_node_has_applied_it(
     assert peer.taken() == [[[b"subscribe", b"a", 1]], [[b"subscribe", b"b", 2]]]
 
 
-def test_forwarded_calls_keep_their_databases_while_the_leader_holds_them():
+def test_forwarded_commands_keep_their_selected_database_while_queued_on_leader():
     cluster = Cluster(sends_batches=False)
     peer = cluster.client("n2")
     # The leader holds the writes until it has answered the read.
@@ -218,7 +218,7 @@ def test_forwarded_calls_keep_their_databases_while_the_leader_holds_them():
     assert [databases[number].get(b"k") for number in range(4)] == [None, b"a", b"b", None]
 
 
-def test_dump_of_a_long_value_in_a_pipeline_still_runs_in_slices():
+def test_pipelined_dump_of_large_value_still_runs_incrementally():
     cluster = Cluster()
     peer = cluster.client("n1")
     cluster.run("n1", peer, [[b"rpush", b"long", *[b"x"] * (LONG_FROM + 1)], [b"set", b"short", b"x"]])
@@ -226,7 +226,7 @@ def test_dump_of_a_long_value_in_a_pipeline_still_runs_in_slices():
     assert cluster.run("n1", peer, commands_of("dump long;dump long;dump long")) == 3
 
 
-def test_select_waits_while_a_member_may_run_an_older_version():
+def test_pipelined_select_starts_new_log_entry_at_old_feature_level():
     cluster = Cluster(LEVEL_4)
     assert cluster.run("n2", cluster.client("n2"), commands_of("set k 0;select 1;set k 1;select 2;set k 2")) == 3
 

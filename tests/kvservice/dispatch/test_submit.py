@@ -1,4 +1,4 @@
-"""The path of a command: who waits for whom, what becomes an entry, and what is refused."""
+"""Tests of how commands are submitted: their order, what becomes a log entry, and what is rejected."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def wall_clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 # -- order -------------------------------------------------------------------------------------------------------------
 
 
-def test_a_write_is_answered_when_it_is_applied_and_not_before() -> None:
+def test_write_is_acknowledged_only_after_it_is_applied() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.send(peer, "SET k 1")
@@ -38,7 +38,7 @@ def test_a_write_is_answered_when_it_is_applied_and_not_before() -> None:
     assert peer.pending == 0
 
 
-def test_a_read_of_a_caller_with_nothing_pending_is_answered_at_once() -> None:
+def test_read_of_idle_client_on_single_node_is_answered_immediately() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.send(peer, "GET k")
@@ -46,7 +46,7 @@ def test_a_read_of_a_caller_with_nothing_pending_is_answered_at_once() -> None:
     assert bench.node.log == []
 
 
-def test_a_read_behind_a_write_waits_for_it_and_sees_it() -> None:
+def test_read_after_own_write_waits_for_it_and_sees_it() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.send(peer, "SET k 1")
@@ -62,7 +62,7 @@ def test_a_read_behind_a_write_waits_for_it_and_sees_it() -> None:
     assert bench.run(peer, "PING") == [b"1", 2, b"2", PONG]
 
 
-def test_a_read_in_one_chunk_with_writes_is_answered_in_its_place_and_not_stored() -> None:
+def test_reads_pipelined_with_writes_are_answered_in_order_and_not_logged() -> None:
     bench = Bench()
     peer = bench.peer()
     assert bench.run(peer, "GET k", "SET k 1", "GET k", "INCR k", "STRLEN k", "DEL k", "GET k") == [
@@ -71,7 +71,7 @@ def test_a_read_in_one_chunk_with_writes_is_answered_in_its_place_and_not_stored
     assert bench.payloads() == [resp("SET k 1", "INCR k", "DEL k")]
 
 
-def test_another_caller_does_not_wait_for_writes_that_are_not_its_own() -> None:
+def test_read_does_not_wait_for_uncommitted_write_of_another_client() -> None:
     bench = Bench()
     writer, reader = bench.peer(), bench.peer()
     bench.send(writer, "SET k 1")
@@ -83,7 +83,7 @@ def test_another_caller_does_not_wait_for_writes_that_are_not_its_own() -> None:
     assert reader.taken() == [b"1"]
 
 
-def test_writes_of_all_callers_in_one_turn_are_one_entry() -> None:
+def test_writes_of_all_clients_in_one_loop_iteration_form_one_log_entry() -> None:
     bench = Bench()
     peers = [bench.peer() for _ in range(5)]
     for number, peer in enumerate(peers):
@@ -95,7 +95,7 @@ def test_writes_of_all_callers_in_one_turn_are_one_entry() -> None:
     assert [peer.taken() for peer in peers] == [[OK]] * 5
 
 
-def test_entries_select_the_database_of_their_commands() -> None:
+def test_log_entry_contains_select_for_commands_of_other_databases() -> None:
     bench = Bench()
     first, second = bench.peer(), bench.peer()
     bench.run(second, "SELECT 3")
@@ -108,7 +108,7 @@ def test_entries_select_the_database_of_their_commands() -> None:
     assert [bench.machine.databases[index].key_count for index in (0, 3)] == [2, 1]
 
 
-def test_an_entry_replays_to_the_state_that_it_made(wall_clock: list[int]) -> None:
+def test_replaying_log_entries_reproduces_original_state(wall_clock: list[int]) -> None:
     bench = Bench()
     first, second = bench.peer(), bench.peer()
     bench.run(second, "SELECT 5")
@@ -126,7 +126,7 @@ def test_an_entry_replays_to_the_state_that_it_made(wall_clock: list[int]) -> No
     assert bench.machine.databases[6].key_count == 2
 
 
-def test_a_server_command_waits_for_what_its_caller_asked_before() -> None:
+def test_client_no_touch_waits_for_earlier_commands_of_same_connection() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.send(peer, "SET k 1", "CLIENT NO-TOUCH ON", "GET k", "SELECT 1", "GET k", "CLIENT GETNAME")
@@ -141,7 +141,7 @@ def test_a_server_command_waits_for_what_its_caller_asked_before() -> None:
     assert (peer.holds, peer.db) == ((), 1)
 
 
-def test_what_arrives_while_a_caller_is_held_keeps_its_place() -> None:
+def test_commands_queued_on_waiting_connection_keep_their_order() -> None:
     bench = Bench()
     peer = bench.peer()
     expected: list[object] = []
@@ -152,7 +152,7 @@ def test_what_arrives_while_a_caller_is_held_keeps_its_place() -> None:
     assert got == [*expected, b"done"]
 
 
-def test_a_late_reply_holds_back_what_follows() -> None:
+def test_pending_save_delays_only_later_commands_of_same_client() -> None:
     bench = Bench()
     saves: list[Pending] = []
 
@@ -174,7 +174,7 @@ def test_a_late_reply_holds_back_what_follows() -> None:
     assert bench.run(peer, "GET k") == [None, OK, b"1"]
 
 
-def test_a_late_reply_for_a_caller_that_left_is_dropped() -> None:
+def test_delayed_reply_for_disconnected_client_is_dropped() -> None:
     bench = Bench()
     late = Pending()
     bench.replica.this_node.save = lambda: late
@@ -186,8 +186,8 @@ def test_a_late_reply_for_a_caller_that_left_is_dropped() -> None:
     assert peer.taken() == []
 
 
-def test_random_conversations_are_answered_in_order() -> None:
-    """Each reply names its own command, so that any exchange of two shows."""
+def test_random_pipelines_of_several_clients_are_answered_in_order() -> None:
+    """Each reply identifies its command, so that any two swapped replies are detected."""
     for seed in range(60):
         rng = random.Random(seed)
         bench = Bench()
@@ -222,7 +222,7 @@ def test_random_conversations_are_answered_in_order() -> None:
 # -- time --------------------------------------------------------------------------------------------------------------
 
 
-def test_a_read_of_a_key_that_is_due_waits_until_the_log_has_said_so(wall_clock: list[int]) -> None:
+def test_read_of_expired_key_waits_for_noop_entry_that_advances_log_time(wall_clock: list[int]) -> None:
     bench = Bench()
     peer = bench.peer()
     bench.run(peer, "SET k v PX 500", "SET j w")
@@ -241,7 +241,7 @@ def test_a_read_of_a_key_that_is_due_waits_until_the_log_has_said_so(wall_clock:
     assert peer.taken() == [None, b"w"]
 
 
-def test_a_read_that_waits_for_time_keeps_later_ones_behind_it(wall_clock: list[int]) -> None:
+def test_read_waiting_for_log_time_delays_later_commands_of_same_client(wall_clock: list[int]) -> None:
     bench = Bench()
     peer = bench.peer()
     bench.run(peer, "SET k v PX 500", "SET j w")
@@ -255,7 +255,7 @@ def test_a_read_that_waits_for_time_keeps_later_ones_behind_it(wall_clock: list[
     assert peer.taken() == [None, b"w", b"end"]
 
 
-def test_a_read_is_answered_by_the_log_when_the_wall_clock_stepped_back(wall_clock: list[int]) -> None:
+def test_expired_key_stays_expired_when_wall_clock_steps_back(wall_clock: list[int]) -> None:
     bench = Bench()
     peer = bench.peer()
     bench.run(peer, "SET k v PX 500")
@@ -265,7 +265,7 @@ def test_a_read_is_answered_by_the_log_when_the_wall_clock_stepped_back(wall_clo
     assert bench.run(peer, "GET k", "EXISTS k", "PTTL k") == [None, 0, -2]
 
 
-def test_time_moves_once_a_turn() -> None:
+def test_no_noop_entry_is_proposed_when_write_already_advances_log_time() -> None:
     bench = Bench()
     bench.replica.router.move_time()
     bench.replica.router.move_time()
@@ -277,7 +277,7 @@ def test_time_moves_once_a_turn() -> None:
 # -- pausing -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_pause_of_writes_holds_writes_and_lets_reads_pass(wall_clock: list[int]) -> None:
+def test_client_pause_write_delays_writes_but_not_reads(wall_clock: list[int]) -> None:
     bench = Bench()
     writer, reader, admin = bench.peer(), bench.peer(), bench.peer()
     bench.run(reader, "SET k 1")
@@ -290,7 +290,7 @@ def test_a_pause_of_writes_holds_writes_and_lets_reads_pass(wall_clock: list[int
     assert writer.taken() == [OK, b"2"]
 
 
-def test_a_pause_of_all_holds_reads_and_ends_by_itself(wall_clock: list[int]) -> None:
+def test_client_pause_all_delays_reads_until_it_expires(wall_clock: list[int]) -> None:
     bench = Bench()
     peer, admin = bench.peer(), bench.peer()
     bench.replica.pauses.pause(wall_clock[0] + 1000, False)
@@ -307,7 +307,7 @@ def test_a_pause_of_all_holds_reads_and_ends_by_itself(wall_clock: list[int]) ->
     assert peer.taken() == [None, OK, b"1"]
 
 
-def test_writes_proposed_before_a_pause_are_answered_and_later_ones_wait(wall_clock: list[int]) -> None:
+def test_client_pause_lets_already_proposed_writes_finish_and_delays_later_ones(wall_clock: list[int]) -> None:
     bench = Bench()
     peer = bench.peer()
     bench.send(peer, "SET k 1")

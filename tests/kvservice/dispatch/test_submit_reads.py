@@ -1,4 +1,4 @@
-"""Reads of a leader of several voters: they wait for a round, and neither they nor what follows changes its order."""
+"""On a leader with several voters, reads wait for a ReadIndex round, and each client's commands stay in order."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def leader_of_several(**settings: object) -> Bench:
     return bench
 
 
-def test_a_read_is_not_answered_before_its_round_ends() -> None:
+def test_read_is_not_answered_before_its_read_index_round_ends() -> None:
     """The node ends no round before the no-op of its term is committed, so a new leader answers nothing stale."""
     bench = leader_of_several()
     peer = bench.peer()
@@ -40,7 +40,7 @@ def test_a_read_is_not_answered_before_its_round_ends() -> None:
     assert peer.pending == 0
 
 
-def test_a_read_sees_what_was_applied_while_its_round_ran() -> None:
+def test_read_sees_writes_applied_during_its_read_index_round() -> None:
     bench = leader_of_several()
     reader, writer = bench.peer(), bench.peer()
     bench.send(reader, "GET k")
@@ -51,7 +51,7 @@ def test_a_read_sees_what_was_applied_while_its_round_ran() -> None:
     assert reader.taken() == [b"1"]
 
 
-def test_a_read_does_not_overtake_an_earlier_read_of_its_client() -> None:
+def test_read_does_not_overtake_earlier_read_of_same_client() -> None:
     """The first read waits for a round alone; the second one joins a later round, which an entry brings along."""
     bench = leader_of_several()
     reader, another, writer = [bench.peer() for _ in range(3)]
@@ -67,7 +67,7 @@ def test_a_read_does_not_overtake_an_earlier_read_of_its_client() -> None:
     assert reader.taken() == [b"1", b"1"]
 
 
-def test_the_reads_of_a_lost_round_are_retried_and_counted_once() -> None:
+def test_reads_of_failed_read_index_round_are_retried_and_counted_once() -> None:
     bench = leader_of_several()
     readers, writer = [bench.peer() for _ in range(2)], bench.peer()
     for reader in readers:
@@ -84,7 +84,7 @@ def test_the_reads_of_a_lost_round_are_retried_and_counted_once() -> None:
     assert (bench.machine.context.hits, bench.machine.context.misses) == (2, 0)
 
 
-def test_reads_of_all_callers_in_one_turn_are_one_round() -> None:
+def test_reads_of_all_clients_in_one_loop_iteration_share_read_index_round() -> None:
     bench = leader_of_several()
     peers = [bench.peer() for _ in range(5)]
     for peer in peers:
@@ -95,7 +95,7 @@ def test_reads_of_all_callers_in_one_turn_are_one_round() -> None:
     assert [peer.taken() for peer in peers] == [[None, None]] * 5
 
 
-def test_a_write_behind_reads_that_wait_is_proposed_after_them() -> None:
+def test_write_is_proposed_only_after_earlier_reads_of_same_client() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.send(peer, "GET k")
@@ -110,7 +110,7 @@ def test_a_write_behind_reads_that_wait_is_proposed_after_them() -> None:
     assert peer.taken() == [OK, b"1"]
 
 
-def test_reads_behind_reads_join_the_next_round() -> None:
+def test_reads_arriving_during_read_index_round_join_next_round() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.send(peer, "GET k")
@@ -128,7 +128,7 @@ def test_reads_behind_reads_join_the_next_round() -> None:
     assert peer.taken() == [0, 0]
 
 
-def test_a_read_behind_a_write_that_is_not_proposed_yet_shares_its_entry() -> None:
+def test_read_after_own_unproposed_write_is_served_with_its_entry_without_read_index() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.send(peer, "SET k 1")
@@ -139,7 +139,7 @@ def test_a_read_behind_a_write_that_is_not_proposed_yet_shares_its_entry() -> No
     assert peer.taken() == [OK, b"1"]
 
 
-def test_a_mixed_group_behind_reads_waits_for_them() -> None:
+def test_pipeline_of_reads_and_writes_waits_for_earlier_read_of_same_client() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.send(peer, "GET k")
@@ -154,7 +154,7 @@ def test_a_mixed_group_behind_reads_waits_for_them() -> None:
     ]  # fmt: skip
 
 
-def test_a_refusal_of_a_caller_that_waits_for_nothing_is_told_at_once() -> None:
+def test_invalid_command_of_idle_client_is_rejected_without_read_index_round() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.send(peer, "NOSUCH", "GET")
@@ -162,7 +162,7 @@ def test_a_refusal_of_a_caller_that_waits_for_nothing_is_told_at_once() -> None:
     assert not bench.node.reads
 
 
-def test_a_lease_answers_at_once_and_its_end_brings_rounds_back() -> None:
+def test_read_is_immediate_under_leader_lease_and_waits_after_lease_ends() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.node.reads_at_once = True
@@ -173,7 +173,7 @@ def test_a_lease_answers_at_once_and_its_end_brings_rounds_back() -> None:
     assert peer.taken() == []
 
 
-def test_a_read_of_a_key_that_is_due_waits_for_time_behind_its_round(wall_clock: list[int]) -> None:
+def test_read_of_expired_key_waits_for_log_time_after_read_index_and_keeps_order(wall_clock: list[int]) -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.run(peer, "SET k v PX 500", "SET j w")
@@ -200,7 +200,7 @@ def test_a_read_of_a_key_that_is_due_waits_for_time_behind_its_round(wall_clock:
     assert peer.taken() == [OK]
 
 
-def test_a_read_that_waits_for_time_does_not_delay_the_other_clients_of_its_round(wall_clock: list[int]) -> None:
+def test_read_waiting_for_log_time_does_not_delay_other_clients(wall_clock: list[int]) -> None:
     bench = leader_of_several()
     peers = [bench.peer() for _ in range(4)]
     bench.run(peers[0], "SET k v PX 500", "SET j w")
@@ -219,7 +219,7 @@ def test_a_read_that_waits_for_time_does_not_delay_the_other_clients_of_its_roun
     assert bench.stats.of(spec).calls == calls + 4
 
 
-def test_stale_reads_are_answered_at_once_by_any_node_as_of_its_last_entry(wall_clock: list[int]) -> None:
+def test_stale_read_is_answered_immediately_as_of_last_applied_entry(wall_clock: list[int]) -> None:
     bench = leader_of_several(read_mode="stale")
     peer = bench.peer()
     bench.run(peer, "SET k v PX 500")
@@ -233,7 +233,7 @@ def test_stale_reads_are_answered_at_once_by_any_node_as_of_its_last_entry(wall_
 
 
 @pytest.mark.parametrize("reads_at_once", [True, False])
-def test_a_read_behind_an_uncommitted_write_does_not_see_a_key_that_has_expired_since(reads_at_once: bool) -> None:
+def test_read_after_uncommitted_write_does_not_see_key_that_expired_since(reads_at_once: bool) -> None:
     bench = leader_of_several()
     bench.node.reads_at_once = reads_at_once
     bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
@@ -245,7 +245,7 @@ def test_a_read_behind_an_uncommitted_write_does_not_see_a_key_that_has_expired_
     assert bench.run(peer, "GET k") == [OK, None]
 
 
-def test_a_stale_read_does_not_overtake_a_write_of_its_caller() -> None:
+def test_stale_read_does_not_overtake_write_of_same_client() -> None:
     bench = leader_of_several(read_mode="stale")
     peer = bench.peer()
     bench.send(peer, "SET k 1")
@@ -283,7 +283,7 @@ class Conversation:
 
 
 @pytest.mark.slow
-def test_random_conversations_over_rounds_and_entries_are_answered_in_order() -> None:
+def test_random_reads_and_writes_with_read_index_rounds_are_answered_in_order() -> None:
     for seed in range(80):
         rng = random.Random(seed)
         bench = leader_of_several()
@@ -311,7 +311,7 @@ def stale_leader() -> Bench:
     return leader_of_several(read_mode="stale")
 
 
-def test_a_caller_who_wants_the_newest_waits_for_a_round_where_others_do_not() -> None:
+def test_linearizable_client_waits_for_read_index_when_default_mode_is_stale() -> None:
     bench = stale_leader()
     reader, careful = bench.peer(), bench.peer()
     careful.is_stale = False
@@ -328,7 +328,7 @@ def test_a_caller_who_wants_the_newest_waits_for_a_round_where_others_do_not() -
     assert careful.taken() == [None, None, 0]
 
 
-def test_a_caller_who_wants_the_newest_sees_the_time_of_its_read(wall_clock: list[int]) -> None:
+def test_linearizable_client_sees_key_expiry_that_stale_client_does_not(wall_clock: list[int]) -> None:
     bench = stale_leader()
     bench.node.reads_at_once = True
     reader, careful = bench.peer(), bench.peer()
@@ -340,7 +340,7 @@ def test_a_caller_who_wants_the_newest_sees_the_time_of_its_read(wall_clock: lis
     assert bench.run(careful, "GET k") == [None]
 
 
-def test_a_caller_who_may_read_what_is_old_waits_for_nobody() -> None:
+def test_stale_read_is_answered_without_leader() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     peer.is_stale = True

@@ -1,4 +1,4 @@
-"""What admission refuses, with which error, and that the error keeps its place among the replies."""
+"""Tests of which commands are rejected before they run, with which error, and that replies stay in order."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from replication.feature_level import LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
 
 
-def test_refusals_are_answered_in_their_place() -> None:
+def test_errors_of_invalid_commands_keep_their_position_in_pipeline() -> None:
     bench = Bench()
     peer = bench.peer()
     replies = bench.run(peer, "SET k 1", "NONSENSE a b", "GET", "INCR k", "CONFIG NONE", "SET k", "GET k")
@@ -30,7 +30,7 @@ def test_refusals_are_answered_in_their_place() -> None:
     assert bench.payloads() == [resp("SET k 1", "INCR k")]
 
 
-def test_a_loading_node_answers_loading_and_nothing_is_proposed() -> None:
+def test_loading_node_returns_loading_error_and_proposes_nothing() -> None:
     bench = Bench()
     bench.replica.status.refusal = Loading()
     peer = bench.peer()
@@ -40,7 +40,7 @@ def test_a_loading_node_answers_loading_and_nothing_is_proposed() -> None:
     assert bench.node.log == []
 
 
-def test_a_draining_node_refuses_new_writes_and_finishes_those_proposed() -> None:
+def test_node_shutting_down_rejects_new_writes_and_finishes_proposed_ones() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.send(peer, "SET k 1")
@@ -53,7 +53,7 @@ def test_a_draining_node_refuses_new_writes_and_finishes_those_proposed() -> Non
     assert len([*filter(None, bench.payloads())]) == 1
 
 
-def test_a_stopped_node_refuses_what_it_did_not_take() -> None:
+def test_stopped_node_rejects_commands_with_shutting_down() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.node.is_stopped = True
@@ -64,7 +64,7 @@ def test_a_stopped_node_refuses_what_it_did_not_take() -> None:
     assert peer.pending == 0
 
 
-def test_a_password_is_asked_for_before_anything_else_is_answered() -> None:
+def test_requirepass_rejects_commands_with_noauth_until_auth_succeeds() -> None:
     bench = Bench(requirepass="secret")
     peer = bench.peer()
     asked = "NOAUTH Authentication required."
@@ -76,7 +76,7 @@ def test_a_password_is_asked_for_before_anything_else_is_answered() -> None:
     assert texts(bench.run(peer, "AUTH secret", "SET k 1", "GET k")) == ["OK", "OK", b"1"]
 
 
-def test_a_key_that_is_too_long_is_refused_and_a_long_value_is_not() -> None:
+def test_key_size_limit_rejects_long_keys_but_not_long_values() -> None:
     bench = Bench(key_bytes_max=8)
     peer = bench.peer()
     long = "k" * 9
@@ -99,7 +99,9 @@ def test_a_key_that_is_too_long_is_refused_and_a_long_value_is_not() -> None:
         ("BITFIELD k SET u8 #1023 1 GET u8 9000", [0, 0], "BITFIELD k SET u8 8185 1", BAD_BIT_OFFSET),
     ],
 )
-def test_a_value_does_not_grow_beyond_what_may_be_sent(fits: str, answer: object, grows: str, says: str) -> None:
+def test_command_that_would_grow_string_beyond_value_size_limit_is_rejected(
+    fits: str, answer: object, grows: str, says: str
+) -> None:
     bench = Bench(value_bytes_max=1024, key_bytes_max=100)
     peer = bench.peer()
     bench.run(peer, "SET k " + "v" * 1020)
@@ -109,7 +111,7 @@ def test_a_value_does_not_grow_beyond_what_may_be_sent(fits: str, answer: object
     assert bench.payloads() == proposed
 
 
-def test_the_length_of_a_value_that_has_expired_does_not_count() -> None:
+def test_value_size_limit_ignores_length_of_expired_value() -> None:
     bench = Bench(value_bytes_max=1024, key_bytes_max=100)
     peer = bench.peer()
     bench.run(peer, "SET k " + "v" * 1024 + " PX 5")
@@ -119,7 +121,7 @@ def test_the_length_of_a_value_that_has_expired_does_not_count() -> None:
     assert bench.payloads()[1:] == [resp("APPEND k x")]
 
 
-def test_too_much_that_waits_for_the_disk_refuses_writes_and_not_reads() -> None:
+def test_disk_backlog_rejects_writes_as_overloaded_but_serves_reads() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.node.bytes_pending = 1 << 40
@@ -131,7 +133,7 @@ def test_too_much_that_waits_for_the_disk_refuses_writes_and_not_reads() -> None
     assert bench.run(peer, "SET k 1") == [OK]
 
 
-def test_a_held_caller_that_left_leaves_nothing_behind() -> None:
+def test_queued_commands_of_disconnected_client_are_not_proposed() -> None:
     bench = Bench()
     peer = bench.peer()
     bench.send(peer, "SET k 1", "CLIENT ID", "SET k 2")
@@ -142,7 +144,9 @@ def test_a_held_caller_that_left_leaves_nothing_behind() -> None:
     assert len(bench.node.log) == 1
 
 
-def test_a_defect_of_a_server_command_is_answered_and_not_fatal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_in_server_command_returns_error_and_connection_continues(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     bench = Bench()
     seen: list[str] = []
     bench.machine.on_defect = lambda spec, error: seen.append(f"{spec.name}: {error}")
@@ -159,7 +163,7 @@ def test_a_defect_of_a_server_command_is_answered_and_not_fatal(monkeypatch: pyt
     assert seen == ["save: oops"]
 
 
-def test_settings_reach_those_who_listen() -> None:
+def test_config_set_notifies_configuration_listeners() -> None:
     bench = Bench()
     told: list[frozenset[str]] = []
     bench.replica.this_node.on_config_changed.append(told.append)
@@ -167,7 +171,7 @@ def test_settings_reach_those_who_listen() -> None:
     assert told == [frozenset({"maxmemory"})]
 
 
-def test_quit_ends_the_session_behind_its_replies() -> None:
+def test_quit_closes_connection_after_earlier_replies_and_drops_later_commands() -> None:
     bench = Bench()
     peer = bench.peer()
     assert texts(bench.run(peer, "SET k 1", "QUIT", "SET k 2")) == ["OK", "OK"]
@@ -175,7 +179,7 @@ def test_quit_ends_the_session_behind_its_replies() -> None:
     assert len(bench.node.log) == 1
 
 
-def test_shutdown_asks_the_process_to_stop() -> None:
+def test_shutdown_command_asks_process_to_stop() -> None:
     bench = Bench()
     asked: list[bool] = []
     bench.replica.this_node.shutdown = lambda: asked.append(True)
@@ -190,9 +194,7 @@ EXEC_ABORT = (
 
 
 @pytest.mark.parametrize("in_pieces", [False, True])
-def test_nothing_of_a_transaction_runs_while_a_member_could_not_read_it(
-    monkeypatch: pytest.MonkeyPatch, *, in_pieces: bool
-) -> None:
+def test_transaction_is_aborted_at_oldest_feature_level(monkeypatch: pytest.MonkeyPatch, *, in_pieces: bool) -> None:
     monkeypatch.setattr(Machine, "level", OLDEST_LEVEL)
     bench = Bench()
     peer = bench.peer()
@@ -203,7 +205,7 @@ def test_nothing_of_a_transaction_runs_while_a_member_could_not_read_it(
     assert bench.payloads() == [resp("INCR seen")]
 
 
-def test_a_command_that_cannot_travel_is_refused_for_good(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_too_large_to_replicate_is_rejected_until_cluster_is_upgraded(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("entry_sizes", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     bench = Bench(key_bytes_max=900)
@@ -221,7 +223,7 @@ def test_a_command_that_cannot_travel_is_refused_for_good(monkeypatch: pytest.Mo
     assert texts(bench.run(peer, long)) == ["OK"]
 
 
-def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_above_cluster_feature_level_is_rejected_and_never_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
     spec = CommandSpec("newer", lambda _context, _args: OK, 1, flags("write"), level=NEWEST_LEVEL)
     monkeypatch.setitem(TABLE.by_name, b"NEWER", spec)
     bench = Bench()

@@ -56,7 +56,7 @@ async def run(bench, clients, turns, *, commits=True):
         bench.connections.check_invariants()
 
 
-async def test_writers_wait_for_a_slow_log_and_short_commands_do_not(bench):
+async def test_slow_raft_commits_throttle_bulk_writers_but_not_short_commands(bench):
     writers = [Client(bench, SET * 20) for _ in range(10)]
     assert not bench.replica.this_node.budget.is_limiting_clients
     await run(bench, writers, 20, commits=False)
@@ -72,7 +72,7 @@ async def test_writers_wait_for_a_slow_log_and_short_commands_do_not(bench):
     assert [writer.sent for writer in writers] == [OK * 20] * 10
 
 
-async def test_a_waiting_writer_is_refused_once_the_log_has_stalled(bench):
+async def test_throttled_writer_receives_clusterdown_once_raft_log_stalls(bench):
     await run(bench, [Client(bench, SET * 20)], 20, commits=False)
     writer = Client(bench, SET)
     await run(bench, [writer], 3, commits=False)
@@ -82,21 +82,21 @@ async def test_a_waiting_writer_is_refused_once_the_log_has_stalled(bench):
     assert writer.sent.startswith(b"-CLUSTERDOWN")
 
 
-async def test_a_writer_that_the_log_keeps_up_with_never_waits(bench):
+async def test_writer_is_not_throttled_while_commits_keep_up(bench):
     writer = Client(bench, SET * 100)
     await run(bench, [writer], 100)
     assert (writer.sent, bench.replica.this_node.budget.times_limited) == (OK * 100, 0)
 
 
 @pytest.mark.parametrize("text", [LONG_SET, resp("MULTI") + SET * 80 + resp("EXEC")], ids=["value", "transaction"])
-async def test_long_requests_that_do_not_fit_together_arrive_one_after_another(bench, text):
+async def test_large_requests_exceeding_shared_input_budget_are_read_one_after_another(bench, text):
     writers = [Client(bench, text) for _ in range(6)]
     await run(bench, writers, 500)
     assert [(writer.connection.is_closed, writer.sent[-5:]) for writer in writers] == [(False, OK)] * 6
     assert bench.replica.this_node.buffers.held_bytes == 0
 
 
-async def test_half_sent_requests_delay_a_writer_and_are_closed_oldest_first(bench):
+async def test_stalled_partial_requests_are_closed_oldest_first_to_admit_another_writer(bench):
     clients = [*(Client(bench, LONG_SET[:-10]) for _ in range(3)), Client(bench, LONG_SET)]
     await run(bench, clients, 4 * (STALL_POLLS + 70))
     assert clients[-1].sent == OK
@@ -106,14 +106,14 @@ async def test_half_sent_requests_delay_a_writer_and_are_closed_oldest_first(ben
     assert bench.replica.this_node.buffers.held_bytes == 0
 
 
-async def test_commands_behind_a_blocked_one_count_as_buffers_and_stop_nobody(bench):
+async def test_commands_queued_behind_blpop_count_as_buffers_and_do_not_throttle_others(bench):
     blocked, writer = Client(bench, resp("BLPOP list 0") + SET * 20), Client(bench, SET * 50)
     await run(bench, [blocked, writer], 100)
     assert (blocked.sent, writer.sent) == (b"", OK * 50)
     assert bench.replica.this_node.buffers.held_bytes > QUEUED_BYTES
 
 
-async def test_the_waiting_input_of_a_client_that_has_gone_is_dropped(bench):
+async def test_throttled_input_of_disconnected_client_is_dropped(bench):
     writer, gone = Client(bench, SET * 20), Client(bench, SET.replace(b"key", b"bye"))
     await run(bench, [writer], 20, commits=False)
     await run(bench, [gone], 1, commits=False)
@@ -123,7 +123,7 @@ async def test_the_waiting_input_of_a_client_that_has_gone_is_dropped(bench):
 
 
 @pytest.mark.parametrize(("resident_mb", "kept"), [(700, 13), (900, 6)])
-async def test_client_buffers_get_less_near_the_limit_of_the_process(resident_mb, kept):
+async def test_client_buffer_budget_shrinks_near_process_memory_limit(resident_mb, kept):
     bench = Bench(process_memory_max="1gb", maxmemory="512mb")
     node = bench.replica.this_node
     node.budget.read_resident_bytes = lambda: resident_mb << 20

@@ -17,7 +17,7 @@ def node(request):
     node.close()
 
 
-def test_a_held_connection_closes_after_its_last_reply(node):
+def test_gracefully_closed_connection_closes_after_its_pending_reply(node):
     client = node.connect()
     client.send([[b"EVAL", b"return 1", b"0"]])
     client.send([[b"GET", b"key"]])
@@ -26,7 +26,7 @@ def test_a_held_connection_closes_after_its_last_reply(node):
     assert (client.taken(), client.connection.is_closed) == (b":1\r\n", True)
 
 
-def test_a_connection_closes_when_the_last_of_any_two_holds_has_ended(node):
+def test_gracefully_closed_connection_stays_open_until_all_its_waits_end(node):
     holds = node.bench.replica.holds
     for first, second in permutations(Hold, 2):
         connection = node.connect().connection
@@ -39,7 +39,7 @@ def test_a_connection_closes_when_the_last_of_any_two_holds_has_ended(node):
         assert connection.is_closed
 
 
-def test_a_connection_whose_reply_never_comes_is_closed_at_a_deadline(node):
+def test_gracefully_closed_blocked_connection_is_closed_after_timeout(node):
     client = node.connect()
     assert node.ask(client, "BLPOP queue 0") == b""
     client.connection.close(after_replies=True)
@@ -48,7 +48,7 @@ def test_a_connection_whose_reply_never_comes_is_closed_at_a_deadline(node):
     assert client.connection.is_closed
 
 
-def test_reading_resumes_when_the_backlog_has_been_submitted():
+def test_connection_resumes_reading_after_its_backlog_is_submitted():
     node = SteppedNode(has_front=False)
     client = node.connect()
     client.send([[b"EVAL", b"return 1", b"0"]])

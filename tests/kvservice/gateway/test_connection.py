@@ -1,4 +1,4 @@
-"""What a connection tells of itself and of its client's mistakes, without a socket."""
+"""Tests of a connection's state and of how it reports protocol errors, without a socket."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def connected(bench: Bench, loop: asyncio.AbstractEventLoop) -> tuple[Connection
     return connection, wire
 
 
-def test_a_protocol_error_is_counted_as_an_error_reply(loop: asyncio.AbstractEventLoop) -> None:
+def test_protocol_error_is_counted_in_error_statistics(loop: asyncio.AbstractEventLoop) -> None:
     bench = Bench()
     connection, wire = connected(bench, loop)
     connection.data_received(b"*abc\r\n")
@@ -84,7 +84,7 @@ def test_a_protocol_error_is_counted_as_an_error_reply(loop: asyncio.AbstractEve
     assert (bench.stats.error_replies, bench.stats.errors) == (1, {"ERR": 1})
 
 
-def test_a_value_that_is_too_long_is_logged_with_its_client(
+def test_oversized_value_is_rejected_and_logged_with_client_address(
     loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     logged: list[tuple[object, ...]] = []
@@ -101,7 +101,7 @@ def test_a_value_that_is_too_long_is_logged_with_its_client(
 
 
 @pytest.mark.parametrize("begun", [b"*3\r\n", b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\n", b"GE"])
-def test_the_front_serves_nobody_who_is_in_the_middle_of_a_command(
+def test_compiled_fast_path_is_disabled_while_command_is_partly_received(
     loop: asyncio.AbstractEventLoop, begun: bytes
 ) -> None:
     connection, _wire = connected(Bench(), loop)
@@ -110,13 +110,13 @@ def test_the_front_serves_nobody_who_is_in_the_middle_of_a_command(
     assert connection.fast_path_protocol() == 0
 
 
-def test_a_connection_knows_its_last_command(loop: asyncio.AbstractEventLoop) -> None:
+def test_connection_records_name_of_last_command(loop: asyncio.AbstractEventLoop) -> None:
     connection, _wire = connected(Bench(), loop)
     connection.data_received(b"SET a 1\r\nGET a\r\n")
     assert connection.last_name == b"GET"
 
 
-def test_a_command_that_has_half_arrived_is_seen_in_memory(loop: asyncio.AbstractEventLoop) -> None:
+def test_partly_received_command_counts_toward_connection_memory(loop: asyncio.AbstractEventLoop) -> None:
     connection, _wire = connected(Bench(), loop)
     idle_bytes = connection.memory_bytes
     connection.data_received(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100\r\nabc")
@@ -126,7 +126,7 @@ def test_a_command_that_has_half_arrived_is_seen_in_memory(loop: asyncio.Abstrac
     assert (connection.query_buffer_bytes, connection.argument_bytes) == (0, 0)
 
 
-def test_a_queue_without_end_has_the_bound_of_unfinished_commands(loop: asyncio.AbstractEventLoop) -> None:
+def test_client_that_queues_unbounded_transaction_is_closed_at_buffer_limit(loop: asyncio.AbstractEventLoop) -> None:
     bench, limits = small_bench(), Limits(1 << 20, 1 << 20)
     budget_bytes = bench.replica.this_node.buffers.bytes_max
     client, other = [Connection(bench.connections, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
@@ -143,7 +143,7 @@ def test_a_queue_without_end_has_the_bound_of_unfinished_commands(loop: asyncio.
 
 
 @pytest.mark.parametrize("wraps", [False, True])
-def test_a_long_array_leaves_in_pieces_while_others_are_served(loop: asyncio.AbstractEventLoop, wraps: bool) -> None:
+def test_large_array_reply_is_written_in_pieces_as_client_reads(loop: asyncio.AbstractEventLoop, wraps: bool) -> None:
     connection, wire = connected(Bench(), loop)
     names: list[Reply] = [b"key:%d" % number for number in range(100_000)]
     reply: Reply = [b"0", names] if wraps else names

@@ -1,4 +1,4 @@
-"""Clients of a whole node: replies in order, whichever way their commands go and however their bytes are cut."""
+"""Clients of a complete node receive replies in order, on any command path and however their bytes are split."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def reply_of(model: InProcess, command: list[bytes]) -> Reply:
 
 
 async def converse(node: LocalServer, number: int, *, plain_share: float, protocol: int) -> None:
-    """Send random commands in random cuts, and compare all replies with those of the commands' own functions."""
+    """Send random commands in random fragments, and compare all replies with those of an in-process model."""
     rng = random.Random(f"{number} {plain_share} {protocol}")
     prefix = b"client%d" % number
     model = InProcess()
@@ -116,14 +116,14 @@ async def converse(node: LocalServer, number: int, *, plain_share: float, protoc
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("plain_share", [1.0, 0.9, 0.3])
 @pytest.mark.slow
-async def test_clients_have_the_replies_of_their_own_commands_in_order(
+async def test_concurrent_resp_clients_receive_their_own_replies_in_order(
     node: LocalServer, plain_share: float, protocol: int
 ) -> None:
     await asyncio.gather(*[converse(node, number, plain_share=plain_share, protocol=protocol) for number in range(8)])
 
 
 @pytest.mark.slow
-async def test_the_log_says_what_groups_have_done(node: LocalServer) -> None:
+async def test_replaying_log_of_concurrent_resp_clients_reproduces_same_state(node: LocalServer) -> None:
     _, writer = await node.connect()
     replica = node.server.replica
     machine = replica.machine
@@ -144,7 +144,7 @@ async def test_the_log_says_what_groups_have_done(node: LocalServer) -> None:
     writer.close()
 
 
-async def test_a_flood_of_reads_behind_ones_own_writes_sees_them(node: LocalServer) -> None:
+async def test_pipelined_gets_see_preceding_set_of_same_connection(node: LocalServer) -> None:
     reader, writer = await node.connect()
     for number in range(300):
         writer.write(encode_command([b"SET", b"counter", b"%d" % number]))
@@ -158,7 +158,7 @@ async def test_a_flood_of_reads_behind_ones_own_writes_sees_them(node: LocalServ
     writer.close()
 
 
-async def test_a_consumer_waits_only_where_it_says_so(node: LocalServer) -> None:
+async def test_pipelined_xreadgroup_blocks_only_with_block_option(node: LocalServer) -> None:
     reader, writer = await node.connect()
     other = (await node.connect())[1]
     read = [b"XREADGROUP", b"GROUP", b"g", b"c", b"STREAMS", b"s", b">"]
@@ -179,8 +179,8 @@ async def test_a_consumer_waits_only_where_it_says_so(node: LocalServer) -> None
     other.close()
 
 
-async def test_a_client_that_is_still_sending_reads_why_it_is_refused(node: LocalServer) -> None:
-    """Its last bytes come after the refusal, as those of a value that is too long do."""
+async def test_client_still_sending_oversized_value_can_read_protocol_error(node: LocalServer) -> None:
+    """The client is still sending the oversized value after the node has rejected it."""
     reader, writer = await node.connect()
     writer.write(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$600000000\r\n")
     for _ in range(300):
@@ -191,7 +191,7 @@ async def test_a_client_that_is_still_sending_reads_why_it_is_refused(node: Loca
     await writer.wait_closed()
 
 
-async def test_a_long_command_within_a_group_stands_in_the_slow_log(tmp_path: Path) -> None:
+async def test_slowlog_records_slow_command_between_fast_path_commands(tmp_path: Path) -> None:
     node = LocalServer(tmp_path, slowlog_log_slower_than=1000)
     reader, writer = await node.connect()
     last = 16 * 1024 * 1024 - 1
@@ -208,7 +208,7 @@ async def test_a_long_command_within_a_group_stands_in_the_slow_log(tmp_path: Pa
 
 
 @pytest.mark.parametrize("unusual", [[b"GET", b"appended"], [b"LRANGE", b"list", b"0", b"-1"]])
-async def test_writes_behind_a_read_that_is_not_plain_keep_their_place_in_the_log(
+async def test_writes_after_non_fast_path_read_are_applied_in_log_order(
     node: LocalServer, unusual: list[bytes]
 ) -> None:
     (first_reader, first), (second_reader, second) = await node.connect(), await node.connect()
@@ -217,7 +217,7 @@ async def test_writes_behind_a_read_that_is_not_plain_keep_their_place_in_the_lo
     await first_reader.readuntil(b"filled\r\n")
     payloads: list[bytes] = []
     node.server.replica.runner.before_entry.append(lambda entry: payloads.append(entry.payload))
-    # Both are read in one turn of the event loop, so they are one group.
+    # Both clients are read in one event loop iteration, so their commands form one batch.
     first.write(b"".join(map(encode_command, [[b"SET", b"other", b"1"], unusual, [b"SET", b"key", b"1st"]])))
     second.write(encode_command([b"SET", b"key", b"2nd"]))
     await second_reader.readuntil(b"+OK\r\n")

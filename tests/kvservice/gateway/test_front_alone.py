@@ -1,4 +1,4 @@
-"""The compiled front with clients on pairs of sockets: what it answers, gathers, holds back and hands over."""
+"""Tests of the compiled RESP server on socket pairs: what it answers, batches, delays and passes to Python."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def bench() -> Iterator[Bench]:
     assert bench.errors == []
 
 
-def test_reads_are_answered_in_the_turn_that_brings_them(bench: Bench) -> None:
+def test_compiled_resp_server_answers_reads_in_same_poll(bench: Bench) -> None:
     client = Client(bench)
     bench.db.set(b"a", b"one")
     client.ask(b"GET", b"a")
@@ -111,7 +111,7 @@ def test_reads_are_answered_in_the_turn_that_brings_them(bench: Bench) -> None:
     assert (client.last_active_s, client.last_name) == (7.5, b"GET")
 
 
-def test_writes_of_all_clients_are_one_group_with_one_payload(bench: Bench) -> None:
+def test_compiled_resp_server_batches_writes_of_all_clients_into_one_payload(bench: Bench) -> None:
     first, second = Client(bench), Client(bench)
     first.ask(b"SET", b"a", b"1")
     second.ask(b"SET", b"a", b"2")
@@ -126,7 +126,7 @@ def test_writes_of_all_clients_are_one_group_with_one_payload(bench: Bench) -> N
     assert (first.socket.recv(99), second.socket.recv(99)) == (b"+OK\r\n", b"+OK\r\n$1\r\n2\r\n")
 
 
-def test_what_a_client_asks_during_its_round_waits_for_the_end_of_it(bench: Bench) -> None:
+def test_compiled_resp_server_delays_write_until_clients_read_index_round_ends(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"GET", b"a")
     _, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
@@ -140,7 +140,7 @@ def test_what_a_client_asks_during_its_round_waits_for_the_end_of_it(bench: Benc
     assert client.socket.recv(99) == b"+OK\r\n"
 
 
-def test_another_command_behind_writes_is_counted_behind_them(bench: Bench) -> None:
+def test_compiled_resp_server_marks_writes_pending_when_passing_next_command_to_python(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"SET", b"a", b"1")
     writes, _, _, _ = bench.poll(front_module.AT_ONCE)
@@ -151,7 +151,7 @@ def test_another_command_behind_writes_is_counted_behind_them(bench: Bench) -> N
     assert bench.run(writes) == ([], [client])
 
 
-def test_an_unfolded_group_is_given_back_and_never_run(bench: Bench) -> None:
+def test_compiled_resp_server_returns_dissolved_batch_without_running_it(bench: Bench) -> None:
     client, other = Client(bench), Client(bench)
     client.ask(b"SET", b"a", b"1")
     other.ask(b"GET", b"a")
@@ -162,7 +162,7 @@ def test_an_unfolded_group_is_given_back_and_never_run(bench: Bench) -> None:
     assert bench.db.key_count == 0
 
 
-def test_the_writes_of_a_client_that_has_left_are_applied(bench: Bench) -> None:
+def test_compiled_resp_server_applies_writes_of_disconnected_client(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"SET", b"a", b"1")
     writes, _, _, _ = bench.poll(front_module.AT_ONCE)
@@ -173,7 +173,7 @@ def test_the_writes_of_a_client_that_has_left_are_applied(bench: Bench) -> None:
     assert bench.db.get(b"a") == 1
 
 
-def test_what_is_no_plain_command_goes_to_the_connection_with_all_behind_it(bench: Bench) -> None:
+def test_compiled_resp_server_passes_unsupported_command_and_later_input_to_python(bench: Bench) -> None:
     client = Client(bench)
     other = encode_command([b"SET", b"a", b"1", b"NX"]) + encode_command([b"GET", b"a"])
     client.socket.sendall(encode_command([b"GET", b"a"]) + other)
@@ -186,7 +186,7 @@ def test_what_is_no_plain_command_goes_to_the_connection_with_all_behind_it(benc
         assert client.handed_over == odd
 
 
-def test_a_value_of_another_kind_is_left_to_the_commands_own_function(bench: Bench) -> None:
+def test_compiled_resp_server_leaves_get_of_mutable_string_to_python(bench: Bench) -> None:
     client = Client(bench)
     bench.db.put(b"grown", bytearray(b"x"))
     client.ask(b"SET", b"a", b"1")
@@ -198,7 +198,7 @@ def test_a_value_of_another_kind_is_left_to_the_commands_own_function(bench: Ben
     assert client.socket.recv(99) == b"+OK\r\n"
 
 
-def test_a_client_that_is_held_back_goes_on_when_its_group_is_unfolded(bench: Bench) -> None:
+def test_compiled_resp_server_resumes_waiting_client_when_its_batch_is_dissolved(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"GET", b"a")
     _, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
@@ -212,7 +212,7 @@ def test_a_client_that_is_held_back_goes_on_when_its_group_is_unfolded(bench: Be
     assert client.handed_over == encode_command([b"GET", b"b"])
 
 
-def test_pings_are_answered_without_a_leader_but_never_before_earlier_replies(bench: Bench) -> None:
+def test_compiled_resp_server_answers_ping_without_leader_but_keeps_reply_order(bench: Bench) -> None:
     bench.front.answers_pings = True
     client = Client(bench)
     client.socket.sendall(b"PING\r\n*1\r\n$4\r\nping\r\n")

@@ -124,7 +124,7 @@ def counted(node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(5)], (5, 2), (6, 2)])
-def test_random_traffic_leaves_the_same_log_replies_and_digest(make_node, seed, level):
+def test_compiled_and_python_resp_servers_give_same_log_and_replies_for_random_traffic(make_node, seed, level):
     front, python = make_node(has_front=True, level=level), make_node(has_front=False, level=level)
     for step, (ours, expected) in enumerate(zip(run_story(front, seed), run_story(python, seed), strict=True)):
         assert ours == expected, step
@@ -160,7 +160,7 @@ def run_scripts(node, seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_random_scripts_leave_the_same_log_and_replies(make_node, seed):
+def test_compiled_and_python_resp_servers_give_same_log_and_replies_for_random_scripts(make_node, seed):
     front, python = make_node(has_front=True), make_node(has_front=False)
     for step, (ours, expected) in enumerate(zip(run_scripts(front, seed), run_scripts(python, seed), strict=True)):
         assert ours == expected, step
@@ -168,7 +168,7 @@ def test_random_scripts_leave_the_same_log_and_replies(make_node, seed):
 
 
 @pytest.mark.parametrize("db", [0, 3])
-def test_sessions_and_job_queues_do_not_reach_the_python_connection(make_node, db):
+def test_compiled_resp_server_handles_transactions_and_blocking_pops_without_python(make_node, db):
     node = make_node(has_front=True)
     client = node.connect()
     node.ask(client, f"SELECT {db}")
@@ -184,19 +184,19 @@ def test_sessions_and_job_queues_do_not_reach_the_python_connection(make_node, d
 
 
 @pytest.mark.parametrize("level", [2, 3])
-def test_the_front_serves_the_commands_of_an_older_level_during_an_upgrade(make_node, level):
+def test_compiled_resp_server_handles_commands_at_older_feature_level(make_node, level):
     node = make_node(has_front=True, level=level)
     client = node.connect()
     assert node.ask(client, "HSET h f v", "LPUSH q a") == b":1\r\n:1\r\n"
     assert client.connection.parsed_bytes == 0
 
 
-def test_the_front_serves_while_the_slow_log_is_off(make_node):
+def test_compiled_resp_server_works_with_slowlog_disabled(make_node):
     node = make_node(has_front=True, slowlog_log_slower_than=-1)
     assert node.ask(node.connect(), "HSET h f v", "GET k", "SLOWLOG LEN") == b":1\r\n$-1\r\n:0\r\n"
 
 
-def test_the_slow_log_has_a_transaction_as_one_exec(make_node):
+def test_compiled_resp_server_records_transaction_as_one_exec_in_slowlog(make_node):
     node = make_node(has_front=True)
     client = node.connect()
     # Through its setting, a threshold this low would turn the fast path off.
@@ -221,7 +221,7 @@ def job(name):
 
 
 @pytest.mark.parametrize("fate", ["applied", "lost", "skipped by a snapshot"])
-def test_a_pop_with_an_unknown_outcome_is_repeated_only_if_it_took_nothing(make_node, fate):
+def test_fast_path_brpop_with_unknown_outcome_is_retried_only_if_it_popped_nothing(make_node, fate):
     node = make_node(has_front=True)
     bench, worker = node.bench, pop_in_flight(node)
     entry = bench.node.log[-1]
@@ -242,7 +242,7 @@ def test_a_pop_with_an_unknown_outcome_is_repeated_only_if_it_took_nothing(make_
     assert node.ask(worker, "LRANGE q 0 -1") == b"*1\r\n$6\r\nsecond\r\n"
 
 
-def test_a_transaction_ends_the_doubt_that_an_unknown_outcome_has_left(make_node):
+def test_fast_path_transaction_clears_connections_unknown_outcome_flag(make_node):
     node = make_node(has_front=True)
     client = node.connect()
     client.send([[b"SET", b"k", b"v"]])
@@ -257,14 +257,14 @@ def test_a_transaction_ends_the_doubt_that_an_unknown_outcome_has_left(make_node
     assert not client.connection.is_in_doubt
 
 
-def test_a_job_is_put_back_if_its_worker_has_gone(make_node):
+def test_fast_path_brpop_pushes_element_back_if_client_disconnected(make_node):
     node = make_node(has_front=True)
     pop_in_flight(node).connection.close(after_replies=False)
     node.settle()
     assert node.ask(node.connect(), "BRPOP q 0") == job(b"first")
 
 
-def test_a_move_is_refused_at_maxmemory_and_a_pop_is_not(make_node):
+def test_fast_path_rejects_brpoplpush_over_maxmemory_but_allows_brpop(make_node):
     node = make_node(has_front=True)
     worker = node.connect()
     node.ask(worker, "LPUSH q first second", "CONFIG SET maxmemory 1")
@@ -272,7 +272,7 @@ def test_a_move_is_refused_at_maxmemory_and_a_pop_is_not(make_node):
     assert node.ask(worker, "BRPOP q 0") == job(b"first")
 
 
-def test_a_pop_in_flight_does_not_block_on_a_node_that_is_stopping(make_node):
+def test_in_flight_fast_path_brpop_fails_instead_of_blocking_during_shutdown(make_node):
     node = make_node(has_front=True)
     worker = node.connect()
     worker.send([[b"BRPOP", b"q", b"0"]])
@@ -282,7 +282,7 @@ def test_a_pop_in_flight_does_not_block_on_a_node_that_is_stopping(make_node):
     assert not len(node.bench.machine.tables.of(BlockedClientTable))
 
 
-def test_a_pop_does_not_block_if_its_user_has_lost_the_right_meanwhile(make_node):
+def test_in_flight_fast_path_brpop_returns_noperm_if_user_lost_permission(make_node):
     node = make_node(has_front=True)
     operator, worker = node.connect(), node.connect()
     node.ask(operator, "ACL SETUSER worker on nopass ~q* +@all")
@@ -319,6 +319,6 @@ REPLIES = st.recursive(
 
 
 @given(REPLIES)
-def test_replies_are_encoded_as_python_encodes_them(reply):
+def test_compiled_reply_encoder_matches_python_encoder(reply):
     encode_reply = load("kvservice.state_machine.spec_table").encode_reply
     assert (encode_reply(reply, 2), encode_reply(reply, 3)) == (encode_resp2([reply]), encode_resp3([reply]))

@@ -6,7 +6,7 @@ from kvservice.gateway import logins
 from tests.harness.local_server import WAIT_SECONDS, LocalServer
 
 
-async def test_only_a_connection_that_has_not_authenticated_is_closed(tmp_path, monkeypatch):
+async def test_login_timeout_closes_only_unauthenticated_connections(tmp_path, monkeypatch):
     monkeypatch.setattr(logins, "LOGIN_SECONDS", 0.0)
     node = LocalServer(tmp_path)
     replies, client = await node.connect()

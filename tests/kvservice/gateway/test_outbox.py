@@ -1,4 +1,4 @@
-"""When replies leave: behind a batch, or at the end of the turn that brought them."""
+"""Replies are sent after a batch, or at the end of the event loop iteration that produced them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Noting:
             raise self._error
 
 
-def test_replies_leave_at_the_end_of_the_turn_each_connection_once() -> None:
+def test_outbox_flushes_each_connection_once_at_end_of_loop_iteration() -> None:
     soon: deque[Callable[[], object]] = deque()
     outbox = Outbox(soon.append)
     writers = [Noting() for _ in range(3)]
@@ -36,7 +36,7 @@ def test_replies_leave_at_the_end_of_the_turn_each_connection_once() -> None:
     assert [writer.flushes for writer in writers] == [1, 1, 1]
 
 
-def test_replies_leave_at_once_behind_a_batch_and_later_ones_with_their_turn() -> None:
+def test_outbox_flushes_immediately_on_request_and_later_replies_at_end_of_iteration() -> None:
     soon: deque[Callable[[], object]] = deque()
     outbox = Outbox(soon.append)
     first, second = Noting(), Noting()
@@ -49,7 +49,7 @@ def test_replies_leave_at_once_behind_a_batch_and_later_ones_with_their_turn() -
     assert (first.flushes, second.flushes) == (1, 1)
 
 
-def test_one_that_fails_holds_up_neither_the_others_nor_who_flushes_and_the_loop_hears_of_it() -> None:
+def test_outbox_flush_error_does_not_affect_other_connections_and_reaches_event_loop() -> None:
     soon: deque[Callable[[], object]] = deque()
     outbox = Outbox(soon.append)
     writers = [Noting(), Noting(ZeroDivisionError("it broke")), Noting()]

@@ -96,14 +96,14 @@ BROKEN = [
 @pytest.mark.parametrize(
     "stream", [stream for stream in BROKEN if is_read_alike(stream)], ids=lambda stream: repr(stream[:40])
 )
-def test_broken_streams_are_read_as_redis_reads_them(oracle: Oracle, stream: bytes) -> None:
+def test_malformed_resp_input_is_parsed_as_in_redis(oracle: Oracle, stream: bytes) -> None:
     check(oracle, stream)
 
 
 @pytest.mark.slow
 @settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(stream=STREAMS)
-def test_random_streams_are_read_as_redis_reads_them(oracle: Oracle, stream: bytes) -> None:
+def test_random_resp_input_is_parsed_as_in_redis(oracle: Oracle, stream: bytes) -> None:
     assume(is_read_alike(stream))
     check(oracle, stream)
 
@@ -120,5 +120,5 @@ def test_random_streams_are_read_as_redis_reads_them(oracle: Oracle, stream: byt
     ],
     ids=lambda stream: repr(stream[:40]),
 )
-def test_strangers_are_bounded_as_redis_bounds_them(guarded: Oracle, stream: bytes) -> None:
+def test_unauthenticated_clients_have_same_request_limits_as_in_redis(guarded: Oracle, stream: bytes) -> None:
     check(guarded, stream, authenticated=False)

@@ -74,7 +74,7 @@ def replies_to_random_scripts(node, seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_concurrent_random_scripts_get_the_replies_of_the_python_fallback(new_node, seed):
+def test_batched_random_scripts_get_same_replies_as_with_python_fallback(new_node, seed):
     front, python = new_node(), new_node(has_front=False)
     assert [*replies_to_random_scripts(front, seed)] == [*replies_to_random_scripts(python, seed)]
     assert not front.bench.replica.this_node.calls
@@ -82,7 +82,7 @@ def test_concurrent_random_scripts_get_the_replies_of_the_python_fallback(new_no
 
 @pytest.mark.parametrize("login", ["PING", "AUTH ann x", "SELECT 1"])
 @pytest.mark.parametrize("start", SCRIPTS[:3])
-def test_scripts_that_arrive_during_a_commit_are_one_call_and_are_counted_each(new_node, start, login):
+def test_scripts_arriving_during_commit_are_batched_and_counted_individually(new_node, start, login):
     node = new_node()
     clients = [node.connect() for _ in range(5)]
     for client in clients:
@@ -101,7 +101,7 @@ def test_scripts_that_arrive_during_a_commit_are_one_call_and_are_counted_each(n
     assert counted(node)[start[0].decode().lower()] == (5, 0)
 
 
-def test_a_client_behind_a_runaway_script_gets_busy_and_kill_undoes_only_that_script(new_node):
+def test_runaway_script_in_batch_causes_busy_and_script_kill_undoes_only_that_script(new_node):
     node = new_node(busy_reply_threshold=1000)
     node.bench.replica.router.scripts.is_slice_over = lambda: True
     node.bench.replica.router.scripts.pause_seconds = 0.001
@@ -121,7 +121,7 @@ def test_a_client_behind_a_runaway_script_gets_busy_and_kill_undoes_only_that_sc
     assert runaway.taken() == b"-ERR Script killed by user with SCRIPT KILL.\r\n:3\r\n"
 
 
-def test_a_monitor_that_connects_between_two_scripts_of_a_call_sees_the_second(new_node):
+def test_monitor_connecting_between_two_batched_scripts_sees_the_second(new_node):
     node = new_node()
     scheduler = node.bench.replica.router.scripts
     scheduler.is_slice_over, scheduler.pause_seconds = lambda: scheduler.running_script is None, 0.001
@@ -133,7 +133,7 @@ def test_a_monitor_that_connects_between_two_scripts_of_a_call_sees_the_second(n
     assert monitor.taken().endswith(b'"INCR" "second"\r\n')
 
 
-def test_the_slow_log_names_the_client_of_each_script_of_a_call_that_runs_in_parts(new_node):
+def test_slowlog_names_client_of_each_batched_script(new_node):
     node = new_node()
     clients = {name: node.connect() for name in (b"a", b"b", b"c")}
     for name, client in clients.items():
@@ -145,7 +145,7 @@ def test_the_slow_log_names_the_client_of_each_script_of_a_call_that_runs_in_par
     assert sorted(logged) == [(name, name) for name in clients]
 
 
-def test_an_unknown_outcome_reaches_only_the_clients_of_its_entry(new_node):
+def test_unknown_outcome_of_script_batch_affects_only_clients_in_that_entry(new_node):
     node = new_node()
     clients = [node.connect() for _ in range(2)]
     for client in clients:
@@ -160,7 +160,7 @@ def test_an_unknown_outcome_reaches_only_the_clients_of_its_entry(new_node):
     assert [client.connection.is_in_doubt for client in clients] == [False, True]
 
 
-def test_a_waiting_group_runs_with_the_newest_permissions_and_the_acl_log_names_the_client(new_node):
+def test_queued_script_runs_with_latest_permissions_and_acl_log_names_its_client(new_node):
     node = new_node()
     ann, admin = node.connect(), node.connect()
     node.ask(ann, "AUTH ann x", "CLIENT SETNAME worker")
@@ -173,7 +173,7 @@ def test_a_waiting_group_runs_with_the_newest_permissions_and_the_acl_log_names_
     assert b"name=worker" in node.ask(admin, "ACL LOG 1")
 
 
-def test_a_long_reply_keeps_its_place_among_the_short_ones_of_its_client(new_node):
+def test_large_script_reply_keeps_its_order_among_clients_short_replies(new_node):
     node = new_node()
     client, other = node.connect(), node.connect()
     for sender, source in ((client, b"return string.rep('x', 150000)"), (other, COUNT), (client, COUNT)):
@@ -184,7 +184,7 @@ def test_a_long_reply_keeps_its_place_among_the_short_ones_of_its_client(new_nod
 
 
 @pytest.mark.parametrize("closer", ["client", "node"])
-def test_a_connection_that_closes_gracefully_gets_the_replies_to_its_scripts(new_node, closer):
+def test_gracefully_closed_connection_receives_replies_to_its_scripts(new_node, closer):
     node = new_node()
     client = node.connect()
     client.send([script(COUNT)])
@@ -193,7 +193,7 @@ def test_a_connection_that_closes_gracefully_gets_the_replies_to_its_scripts(new
     assert (client.taken(), client.connection.is_closed) == (b":1\r\n", True)
 
 
-def test_a_client_that_sends_faster_than_its_scripts_commit_is_slowed_down(new_node):
+def test_client_sending_scripts_faster_than_they_commit_is_throttled(new_node):
     node = new_node()
     client = node.connect()
     for _ in range(100):

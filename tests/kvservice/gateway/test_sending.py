@@ -51,7 +51,7 @@ ONLY_RESP = {"verbatim": Verbatim(TEXT), "several": Several([TEXT, [TEXT]]), "en
 
 
 @pytest.mark.parametrize("kind", LARGE | ONLY_RESP)
-def test_the_slices_of_a_reply_are_its_resp(kind):
+def test_slices_of_large_reply_concatenate_to_its_resp_encoding(kind):
     replies = [OK, (LARGE | ONLY_RESP)[kind], 7]
     unsent = Unsent()
     unsent.add_replies(replies, 2)
@@ -66,7 +66,7 @@ def test_the_slices_of_a_reply_are_its_resp(kind):
 
 
 @pytest.mark.parametrize("kind", LARGE)
-def test_the_slices_of_a_reply_are_its_json(kind):
+def test_slices_of_large_reply_concatenate_to_its_json_encoding(kind):
     slices = [*_sliced(LARGE[kind])]
     is_equal = json.loads(b"".join(slices)) == json.loads(msgspec.json.encode(reply_to_json(LARGE[kind])))
     assert is_equal
@@ -74,7 +74,7 @@ def test_the_slices_of_a_reply_are_its_json(kind):
 
 
 class Loop:
-    """The event loop of a bench, as a connection needs it."""
+    """The part of an event loop that a connection needs, backed by the fake node."""
 
     def __init__(self, bench):
         self.call_soon = bench.soon.append
@@ -102,7 +102,7 @@ def no_memory(*_arguments):
 
 
 @pytest.mark.parametrize("place", ["encoding", "slicing", "writing"])
-def test_a_reply_that_fails_closes_its_connection_and_the_entry_is_applied(monkeypatch, place):
+def test_failure_to_send_reply_closes_connection_but_entry_is_still_applied(monkeypatch, place):
     bench = Bench()
     writer = bench.peer()
     bench.run(writer, f"SET old {'v' * (10 if place == 'encoding' else 2 * SLICE_BYTES)}")
@@ -124,7 +124,7 @@ def test_a_reply_that_fails_closes_its_connection_and_the_entry_is_applied(monke
         (b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n", tracking, "encode_resp3"),
     ],
 )
-def test_a_client_that_would_miss_a_push_is_closed(monkeypatch, request_bytes, module, encoder):
+def test_client_is_closed_when_its_push_message_cannot_be_encoded(monkeypatch, request_bytes, module, encoder):
     bench = Bench()
     connection, _wire = connected(bench, request_bytes)
     monkeypatch.setattr(module, encoder, no_memory)
@@ -132,7 +132,7 @@ def test_a_client_that_would_miss_a_push_is_closed(monkeypatch, request_bytes, m
     assert connection.is_closed
 
 
-def test_a_client_that_is_owed_too_many_invalidations_is_told_to_forget_all(monkeypatch):
+def test_too_many_pending_invalidations_are_replaced_by_full_invalidation(monkeypatch):
     monkeypatch.setattr(tracking, "OWED_BYTES_MAX", 1000, raising=False)
     bench = Bench()
     connection, wire = connected(bench, b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n")
@@ -145,7 +145,7 @@ def test_a_client_that_is_owed_too_many_invalidations_is_told_to_forget_all(monk
     assert wire.sent == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 
 
-def test_replies_that_wait_keep_their_protocol_and_their_place_among_pushes():
+def test_buffered_replies_keep_their_protocol_version_and_order_among_pushes():
     bench = Bench()
     connection, wire = connected(bench)
     connection.pause_writing()
@@ -172,7 +172,7 @@ def passed_on(stream):
     return [reply for response in responses for answer in response.replies for reply in decode_replies(answer.replies)]
 
 
-def test_replies_that_pile_up_for_a_forwarded_call_are_counted_and_bounded():
+def test_buffered_replies_of_forwarded_call_are_counted_and_bounded():
     buffers, stream, session = forwarded_call(11)
     for _ in range(10):
         session.deliver([bytes(300_000)])
@@ -182,7 +182,7 @@ def test_replies_that_pile_up_for_a_forwarded_call_are_counted_and_bounded():
     assert buffers.held_bytes == 0
 
 
-def test_a_reply_that_cannot_be_encoded_for_another_node_is_an_error(monkeypatch):
+def test_reply_that_cannot_be_encoded_for_peer_becomes_reply_too_large_error(monkeypatch):
     _buffers, stream, session = forwarded_call(1)
     monkeypatch.setattr(
         replies_for_peers, "encode_replies", lambda r: no_memory() if r == [b"v"] else encode_replies(r)

@@ -1,4 +1,4 @@
-"""Clients of a real node that ask for more than its limits: those that read are served, the others are ended."""
+"""Clients of a real node request replies above its limits. Those that read are served, and the others are closed."""
 
 import http.client
 import json
@@ -102,11 +102,11 @@ def assert_reads(node, commands, replies):
 
 
 @pytest.mark.parametrize("kind", LARGE)
-def test_a_client_that_reads_gets_replies_beyond_every_limit(node, kind):
+def test_client_that_keeps_reading_receives_replies_larger_than_buffer_limits(node, kind):
     assert_reads(node, *LARGE[kind])
 
 
-def test_a_client_that_stops_reading_beyond_its_limit_is_closed(node):
+def test_client_that_stops_reading_is_closed_above_output_buffer_limit(node):
     before = count_of(node, "client_too_slow")
     with ExitStack() as stack, node.client() as client:
         for commands, _replies in LARGE.values():
@@ -117,7 +117,7 @@ def test_a_client_that_stops_reading_beyond_its_limit_is_closed(node):
         assert within.getsockname()[1] in [int(each["addr"].rpartition(":")[2]) for each in client.client_list()]
 
 
-def test_long_replies_are_not_made_for_a_client_that_is_beyond_its_limit(node):
+def test_large_replies_are_not_built_for_client_above_output_buffer_limit(node):
     with ExitStack() as stack, node.client() as client:
         client.rpush("list", *[b"x" * 500] * 4000)
         calls = client.info("commandstats").get("cmdstat_lrange", {"calls": 0})["calls"]
@@ -129,7 +129,7 @@ def test_long_replies_are_not_made_for_a_client_that_is_beyond_its_limit(node):
 
 
 @pytest.mark.parametrize("command", [b"GET wide\r\n" * 12, b"HMGET hash" + b" field" * 12 + b"\r\n"])
-def test_clients_that_are_each_within_their_limit_share_one_budget(node, command):
+def test_slow_clients_within_own_limit_are_closed_when_shared_buffer_budget_is_full(node, command):
     with ExitStack() as stack, node.client() as client:
         client.set("wide", BIG[:900_000])
         client.hset("hash", "field", BIG[:900_000])
@@ -144,7 +144,7 @@ def test_clients_that_are_each_within_their_limit_share_one_budget(node, command
     [b"SUBSCRIBE news\r\n", b"MONITOR\r\n", b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n"],
     ids=["messages", "monitor", "invalidations"],
 )
-def test_pushes_count_in_the_budget(node, request_bytes):
+def test_unread_push_messages_count_toward_shared_buffer_budget(node, request_bytes):
     text = b"x" * 50_000
     with ExitStack() as stack, node.client() as client:
         for _ in range(30):
@@ -179,7 +179,7 @@ def grpc_node(shared_grpc_node):
 
 
 @pytest.mark.parametrize("kind", UNREAD_CALLS)
-def test_unread_answers_of_grpc_calls_share_the_budget_and_leave_it_with_their_clients(grpc_node, kind):
+def test_unread_grpc_responses_count_toward_buffer_budget_until_client_disconnects(grpc_node, kind):
     address = "{}:{}".format(*grpc_node.addresses["grpc"])
     with grpc_node.client() as client, grpc.insecure_channel(address, [("grpc.max_receive_message_length", -1)]) as to:
         stub = kv_pb2_grpc.KVServiceStub(to)
@@ -211,7 +211,7 @@ def http_request(*command):
     return head + b"content-length: %d\r\n\r\n%b" % (len(body), body)
 
 
-def test_unread_http_responses_share_the_budget_and_one_that_is_read_arrives(node):
+def test_unread_http_responses_count_toward_buffer_budget_and_reader_is_still_served(node):
     with ExitStack() as stack, node.client() as client:
         client.mset({f"zeros{number}": bytes(MB) for number in range(4)})  # six times as long in JSON
         request, stuck = http_request("MGET", *[f"zeros{number}" for number in range(4)]), []
@@ -228,7 +228,7 @@ def test_unread_http_responses_share_the_budget_and_one_that_is_read_arrives(nod
 
 
 @pytest.mark.slow
-def test_a_follower_passes_on_what_fits_and_the_leader_refuses_the_rest_by_its_size(tmp_path):
+def test_forwarded_replies_stay_within_buffer_budget_and_oversized_one_is_an_error(tmp_path):
     with ClusterProcesses(tmp_path, 3, *LIMITS, "--election-timeout-ms", "2000") as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         with follower.client() as client:

@@ -1,4 +1,4 @@
-"""Watch: changes of keys as they happen, from now on or from any entry that is kept."""
+"""gRPC Watch streams key changes as they happen, starting now or at any entry that is still in the history."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def told(changes: list[kv_pb2.KeyChange]) -> list[tuple[str, bytes]]:
     return [(change.event, change.key) for change in changes]
 
 
-async def test_a_change_comes_with_what_the_key_holds_and_held(node: Node) -> None:
+async def test_grpc_watch_reports_new_and_previous_value_of_key(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"k", b"old")
     stream = await watch(client, key=b"k", with_previous=True)
@@ -98,7 +98,7 @@ async def test_a_change_comes_with_what_the_key_holds_and_held(node: Node) -> No
     assert other.previous_type == ""
 
 
-async def test_who_watches_hears_of_the_keys_that_were_asked_for_only(node: Node) -> None:
+async def test_grpc_watch_reports_only_requested_keys(node: Node) -> None:
     _, client = node
     streams = [
         await watch(client, key=b"b"),
@@ -122,7 +122,7 @@ async def test_who_watches_hears_of_the_keys_that_were_asked_for_only(node: Node
     ]
 
 
-async def test_a_stream_goes_on_where_another_one_ended(node: Node) -> None:
+async def test_grpc_watch_resumes_from_any_earlier_position(node: Node) -> None:
     _, client = node
     first = await watch(client, prefix=b"k")
     commands = [kv_pb2.Command(args=[b"SET", b"k:%d" % number, b"v"]) for number in range(5)]
@@ -140,7 +140,7 @@ async def test_a_stream_goes_on_where_another_one_ended(node: Node) -> None:
         again.end()
 
 
-async def test_what_is_not_kept_any_more_is_refused_with_the_first_entry_that_is(node: Node) -> None:
+async def test_grpc_watch_from_compacted_position_fails_and_reports_first_available_index(node: Node) -> None:
     running, client = node
     first = await watch(client, prefix=b"")
     start = first.next
@@ -156,7 +156,7 @@ async def test_what_is_not_kept_any_more_is_refused_with_the_first_entry_that_is
     assert (await again.take(running.machine.index - index + 1))[0].index == index
 
 
-async def test_a_client_that_does_not_read_is_told_what_it_missed(node: Node) -> None:
+async def test_slow_grpc_watch_client_receives_gapless_changes_and_then_compacted_error(node: Node) -> None:
     _, client = node
     stream = await watch(client, prefix=b"")
     for number in range(200):
@@ -172,7 +172,7 @@ async def test_a_client_that_does_not_read_is_told_what_it_missed(node: Node) ->
     assert 0 < len(read) < 200
 
 
-async def test_a_move_ends_the_feeds_of_its_slots_and_of_ranges_across_slots(node: Node) -> None:
+async def test_slot_migration_ends_grpc_watches_of_moved_slot_and_of_multi_slot_ranges(node: Node) -> None:
     running, client = node
 
     async def run(*words: object) -> None:
@@ -205,7 +205,7 @@ async def test_a_move_ends_the_feeds_of_its_slots_and_of_ranges_across_slots(nod
     assert (await failure_of(Stream(client, key=b"a", start=foreign_start).read())).reason == "COMPACTED"
 
 
-async def test_time_alone_brings_a_client_forward(node: Node) -> None:
+async def test_grpc_watch_progress_responses_advance_position_without_changes(node: Node) -> None:
     _, client = node
     stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))
     before = stream.next.index
@@ -216,7 +216,7 @@ async def test_time_alone_brings_a_client_forward(node: Node) -> None:
     assert told(await stream.take(1)) == [("set", b"k")]
 
 
-async def test_what_happens_to_all_keys_is_one_change(node: Node) -> None:
+async def test_grpc_watch_reports_flushall_and_swapdb_as_single_changes(node: Node) -> None:
     _, client = node
     stream = await watch(client, key=b"k")
     await client.execute(b"FLUSHALL")
@@ -227,7 +227,7 @@ async def test_what_happens_to_all_keys_is_one_change(node: Node) -> None:
     assert (swapped.kind, swapped.event) == (kv_pb2.CHANGE_KIND_SWAPPED, "swapdb")
 
 
-async def test_nothing_is_kept_before_the_first_watch(node: Node) -> None:
+async def test_change_history_is_not_recorded_before_first_grpc_watch(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", b"1")
     assert running.machine.context.on_event is None
@@ -237,7 +237,7 @@ async def test_nothing_is_kept_before_the_first_watch(node: Node) -> None:
     assert [change.value for change in await stream.take(1)] == [b"2"]
 
 
-async def test_wrong_fields_are_named(node: Node) -> None:
+async def test_grpc_watch_error_names_invalid_request_field(node: Node) -> None:
     _, client = node
     wrong: dict[str, dict[str, Any]] = {
         "keys": {},
@@ -253,11 +253,11 @@ async def test_wrong_fields_are_named(node: Node) -> None:
 @pytest.mark.parametrize(
     ("prefix", "behind"), [(b"a", b"b"), (b"a\xff", b"b"), (b"", None), (b"\xff\xff", None), (b"az", b"a{")]
 )
-def test_the_end_of_a_prefix_is_behind_all_its_keys(prefix: bytes, behind: bytes | None) -> None:
+def test_prefix_end_is_smallest_key_after_all_keys_with_prefix(prefix: bytes, behind: bytes | None) -> None:
     assert prefix_end(prefix) == behind
 
 
-async def test_those_who_come_while_keys_change_get_each_change_once(node: Node) -> None:
+async def test_grpc_watches_started_during_writes_receive_each_change_once(node: Node) -> None:
     _, client = node
     first = await watch(client, prefix=b"k")
     start = first.next
@@ -285,7 +285,7 @@ async def test_those_who_come_while_keys_change_get_each_change_once(node: Node)
     assert all(changes == seen for changes in heard)
 
 
-async def test_a_node_that_is_behind_comes_as_far_as_the_client_was_elsewhere(node: Node) -> None:
+async def test_grpc_watch_on_lagging_node_skips_changes_before_its_start_position(node: Node) -> None:
     running, client = node
     earlier = await watch(client, key=b"k")
     running.log.is_held = True
@@ -300,7 +300,7 @@ async def test_a_node_that_is_behind_comes_as_far_as_the_client_was_elsewhere(no
     assert [change.value for change in await stream.take(1)] == [b"told"]
 
 
-async def test_a_client_that_is_far_behind_gets_each_change_once_in_responses_of_bounded_size() -> None:
+async def test_lagging_grpc_watch_receives_each_change_once_in_bounded_responses() -> None:
     async with serving() as (_, client):
         live = await watch(client, prefix=b"k")
         start = live.next
@@ -317,7 +317,7 @@ async def test_a_client_that_is_far_behind_gets_each_change_once_in_responses_of
             assert told(await stream.take(1)) == [("set", b"k:last")]
 
 
-async def test_those_who_go_on_at_one_place_together_share_responses_if_they_watch_alike(
+async def test_identical_grpc_watches_resuming_together_share_encoded_responses(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, client = node
@@ -338,7 +338,9 @@ async def test_those_who_go_on_at_one_place_together_share_responses_if_they_wat
     await until(lambda: not watchers._shared)
 
 
-async def test_changes_that_come_behind_a_round_wait_for_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_grpc_watch_progress_does_not_skip_changes_delayed_for_batching(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     running, client = node
     monkeypatch.setattr(change_feed, "SECONDS_PER_WATCHER", 3600.0)
     stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))

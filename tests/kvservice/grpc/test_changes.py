@@ -1,4 +1,4 @@
-"""Changes as responses of Watch have them: the compiled module writes the bytes that protobuf does."""
+"""The compiled encoder of Watch responses writes the same bytes as protobuf."""
 
 import pytest
 from hypothesis import given
@@ -21,7 +21,7 @@ OF_ALL_KEYS = st.builds(
 
 @pytest.mark.skipif(encoded is encoded_in_python, reason="the module is not compiled, or not wanted")
 @given(st.lists(OF_A_KEY | OF_ALL_KEYS, max_size=6), st.booleans(), st.integers(1, 400) | st.just(1 << 20))
-def test_the_compiled_module_writes_what_protobuf_writes(
+def test_compiled_watch_response_encoder_matches_protobuf(
     changes: list[Change], with_previous: bool, enough_bytes: int
 ) -> None:
     for index_base in (0, 31 << 48):

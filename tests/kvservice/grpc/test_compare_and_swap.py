@@ -26,7 +26,7 @@ async def swap(client: Client, **fields: object) -> tuple[bool, bytes | None]:
     return response.swapped, response.current if response.HasField("current") else None
 
 
-async def test_a_string_is_replaced_only_if_it_is_as_expected(node: Node) -> None:
+async def test_grpc_compare_and_swap_replaces_value_only_if_it_matches(node: Node) -> None:
     _, client = node
     assert await swap(client, expected=b"one", value=b"two") == (False, None)
     assert await swap(client, value=b"one") == (True, None), "without `expected` the key must not exist"
@@ -36,7 +36,7 @@ async def test_a_string_is_replaced_only_if_it_is_as_expected(node: Node) -> Non
     assert (await client.execute(b"GET", b"k")).bulk == b"2"
 
 
-async def test_a_key_without_a_new_string_is_removed(node: Node) -> None:
+async def test_grpc_compare_and_swap_without_new_value_deletes_key(node: Node) -> None:
     _, client = node
     await swap(client, value=b"")
     assert await swap(client, expected=b"other") == (False, b"")
@@ -44,7 +44,7 @@ async def test_a_key_without_a_new_string_is_removed(node: Node) -> None:
     assert (await client.execute(b"EXISTS", b"k")).integer == 0
 
 
-async def test_a_key_of_another_type_is_never_as_expected(node: Node) -> None:
+async def test_grpc_compare_and_swap_never_matches_key_of_another_type(node: Node) -> None:
     _, client = node
     await client.execute(b"RPUSH", b"k", b"x")
     assert await swap(client, value=b"new") == (False, None)
@@ -52,7 +52,7 @@ async def test_a_key_of_another_type_is_never_as_expected(node: Node) -> None:
     assert (await client.execute(b"LLEN", b"k")).integer == 1
 
 
-async def test_the_new_string_has_the_deadline_that_was_asked_for(node: Node) -> None:
+async def test_grpc_compare_and_swap_sets_keeps_or_clears_ttl_as_requested(node: Node) -> None:
     _, client = node
     await swap(client, value=b"1", ttl=Duration(seconds=100))
     assert 0 < (await client.execute(b"PTTL", b"k")).integer <= 100_000
@@ -62,7 +62,7 @@ async def test_the_new_string_has_the_deadline_that_was_asked_for(node: Node) ->
     assert (await client.execute(b"PTTL", b"k")).integer == -1
 
 
-async def test_one_that_is_sent_again_is_answered_as_it_was(node: Node) -> None:
+async def test_grpc_compare_and_swap_retried_with_request_id_returns_original_result(node: Node) -> None:
     _, client = node
     assert await swap(client, value=b"1", request_id="a") == (True, None)
     assert await swap(client, value=b"2", request_id="b") == (False, b"1")
@@ -82,7 +82,7 @@ async def test_one_that_is_sent_again_is_answered_as_it_was(node: Node) -> None:
         (kv_pb2.CompareAndSwapRequest(key=b"k", value=b"1", database=99), "database"),
     ],
 )
-async def test_what_cannot_be_asked_is_refused_by_name(
+async def test_grpc_compare_and_swap_error_names_invalid_field(
     node: Node, request_: kv_pb2.CompareAndSwapRequest, field: str
 ) -> None:
     running, client = node

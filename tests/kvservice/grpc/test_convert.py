@@ -45,23 +45,23 @@ def read_back(encoded: bytes) -> list[kv_pb2.Value]:
 
 @pytest.mark.slow
 @given(st.lists(replies, max_size=20))
-def test_the_wire_format_by_hand_is_that_of_the_generated_code(batch: list[Reply]) -> None:
+def test_custom_protobuf_reply_encoder_matches_generated_code(batch: list[Reply]) -> None:
     assert read_back(encode_values(batch, LIMIT)) == [to_value(reply) for reply in batch]
 
 
-def test_lengths_around_every_change_of_their_encoding_are_right() -> None:
+def test_protobuf_reply_encoder_handles_lengths_at_varint_boundaries() -> None:
     batch: list[Reply] = [b"x" * size for size in (*range(140), 16381, 16382, 16383, 16384, 16385)]
     assert [value.bulk for value in read_back(encode_values(batch, LIMIT))] == batch
 
 
 @pytest.mark.slow
 @given(st.lists(replies, min_size=1, max_size=10))
-def test_the_size_is_never_much_too_little(batch: list[Reply]) -> None:
+def test_reply_size_estimate_is_not_far_below_protobuf_size(batch: list[Reply]) -> None:
     assert to_value(batch).ByteSize() <= size_of(batch) + 64
 
 
 @given(st.lists(st.binary(max_size=400), max_size=40), st.integers(200, 4000))
-def test_what_does_not_fit_becomes_an_error_at_its_place(batch: list[bytes], limit: int) -> None:
+def test_grpc_reply_exceeding_size_limit_is_replaced_by_error_at_same_position(batch: list[bytes], limit: int) -> None:
     values = read_back(encode_values(list(batch), limit))
     assert len(values) == len(batch)
     for value, reply in zip(values, batch, strict=True):
@@ -69,13 +69,13 @@ def test_what_does_not_fit_becomes_an_error_at_its_place(batch: list[bytes], lim
     assert sum(len(value.bulk) for value in values) <= limit
 
 
-def test_one_large_reply_does_not_take_the_others_with_it() -> None:
+def test_oversized_grpc_reply_does_not_affect_other_replies_in_batch() -> None:
     values = read_back(encode_values([b"a", b"x" * 5000, b"b", [b"y" * 5000], OK], 1000))
     assert [value.WhichOneof("kind") for value in values] == ["bulk", "error", "bulk", "error", "status"]
     assert values[1].error.outcome == kv_pb2.OUTCOME_UNKNOWN
 
 
-def test_every_kind_of_reply_keeps_its_type() -> None:
+def test_every_reply_type_converts_to_matching_protobuf_value_kind() -> None:
     expected: list[tuple[Reply, str]] = [
         (None, "null"),
         (OK, "status"),
@@ -96,11 +96,11 @@ def test_every_kind_of_reply_keeps_its_type() -> None:
     assert [to_value(reply).WhichOneof("kind") for reply, _ in expected] == [kind for _, kind in expected]
 
 
-def test_an_error_among_other_replies_says_what_its_call_would() -> None:
+def test_error_reply_converts_to_protobuf_with_code_reason_and_outcome() -> None:
     error = to_value(ErrorReply(WrongType())).error
     assert (error.code, error.reason, error.outcome) == (9, "WRONG_TYPE", kv_pb2.OUTCOME_REJECTED)
     assert f"{error.prefix} {error.message}" == WrongType().line
 
 
-def test_varints_have_seven_bits_a_byte() -> None:
+def test_varint_encoder_writes_seven_bits_per_byte() -> None:
     assert [varint(number) for number in (0, 127, 128, 300)] == [b"\x00", b"\x7f", b"\x80\x01", b"\xac\x02"]

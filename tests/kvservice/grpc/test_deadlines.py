@@ -1,4 +1,4 @@
-"""Calls whose callers give up before anything was done for them."""
+"""Tests of gRPC calls that time out or are cancelled before their commands have run."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PATIENCE_MS = 60_000
 
 @pytest.fixture(autouse=True)
 def _long_way_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have calls answered after half of their time, so that the answer comes first on a busy machine too."""
+    """Make the node fail a call at half its deadline, so that its error arrives in time even on a busy machine."""
     monkeypatch.setattr(session, "RESPONSE_SHARE", 0.5)
     monkeypatch.setattr(session, "RESPONSE_SECONDS_MAX", PATIENCE_MS)
 
@@ -29,7 +29,7 @@ def lead_again(node: LocalNode) -> None:
     node.replica.runner.on_leadership(None, True, node.replica.node.term)
 
 
-async def test_a_write_that_waits_for_a_leader_ends_with_its_deadline_and_is_told_that_nothing_was_done() -> None:
+async def test_grpc_write_waiting_for_leader_fails_at_deadline_as_not_applied() -> None:
     async with serving(leader_wait_ms=PATIENCE_MS) as (node, client):
         lose_leader(node)
         calls = [
@@ -46,7 +46,7 @@ async def test_a_write_that_waits_for_a_leader_ends_with_its_deadline_and_is_tol
         assert (await client.execute(b"DBSIZE")).integer == 0
 
 
-async def test_nothing_is_done_for_a_caller_who_has_gone_while_its_commands_waited() -> None:
+async def test_grpc_write_cancelled_while_waiting_for_leader_is_not_applied() -> None:
     async with serving(leader_wait_ms=PATIENCE_MS) as (node, client):
         lose_leader(node)
         call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))
@@ -61,8 +61,8 @@ async def test_nothing_is_done_for_a_caller_who_has_gone_while_its_commands_wait
         assert (await client.execute(b"DBSIZE")).integer == 0
 
 
-async def test_callers_of_one_turn_give_up_one_by_one() -> None:
-    """Plain Sets of many callers run together, also where they wait."""
+async def test_batched_grpc_sets_time_out_and_cancel_independently() -> None:
+    """Plain Set calls of many clients are batched, even while they wait for a leader."""
     async with serving(leader_wait_ms=PATIENCE_MS) as (node, client):
         await client.kv.Get(kv_pb2.GetRequest())
         lose_leader(node)
@@ -87,7 +87,7 @@ async def test_callers_of_one_turn_give_up_one_by_one() -> None:
         }
 
 
-async def test_a_write_that_comes_back_from_a_lost_leadership_is_not_done_for_a_caller_who_has_gone() -> None:
+async def test_cancelled_grpc_write_is_not_retried_after_leadership_loss() -> None:
     async with serving(leader_wait_ms=PATIENCE_MS) as (node, client):
         await client.kv.Get(kv_pb2.GetRequest())
         node.log.is_held = True
@@ -105,7 +105,7 @@ async def test_a_write_that_comes_back_from_a_lost_leadership_is_not_done_for_a_
         assert {entry.key for entry in (await client.kv.Scan(kv_pb2.ScanRequest())).entries} == {b"first", b"stays"}
 
 
-async def test_a_script_that_waits_for_its_turn_does_not_run_for_a_caller_who_has_gone() -> None:
+async def test_queued_script_does_not_run_after_its_grpc_call_is_cancelled() -> None:
     async with serving() as (node, client):
         node.log.is_held = True
         write = asyncio.ensure_future(client.execute(b"SET", b"first", b"1"))
@@ -121,7 +121,7 @@ async def test_a_script_that_waits_for_its_turn_does_not_run_for_a_caller_who_ha
         assert (await client.execute(b"DBSIZE")).integer == 1
 
 
-async def test_what_a_pause_has_held_until_its_deadline_is_not_done_later() -> None:
+async def test_grpc_write_that_times_out_during_client_pause_is_not_applied_later() -> None:
     async with serving() as (node, client):
         await client.execute(b"CLIENT", b"PAUSE", b"60000", b"WRITE")
         write, count = kv_pb2.SetRequest(key=b"k", value=b"v"), kv_pb2.IncrementRequest(key=b"n")
@@ -135,8 +135,8 @@ async def test_what_a_pause_has_held_until_its_deadline_is_not_done_later() -> N
         assert (await client.execute(b"DBSIZE")).integer == 0
 
 
-async def test_a_call_that_arrives_after_its_deadline_is_not_begun() -> None:
-    """gRPC itself ends most of them; those that it lets through are refused here."""
+async def test_grpc_call_arriving_after_its_deadline_is_rejected() -> None:
+    """gRPC itself ends most such calls. The node rejects those that it lets through."""
 
     class Context:
         def time_remaining(self) -> float:

@@ -1,4 +1,4 @@
-"""What goes wrong, and what a caller is told: code, reason, outcome, field."""
+"""Tests of the status code, reason, outcome and field that a gRPC client receives for each error."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def leaves(root: type[RedanError]) -> Iterator[type[RedanError]]:
         yield from leaves(child)
 
 
-def test_every_error_has_a_status_a_reason_and_an_outcome() -> None:
+def test_every_error_class_has_grpc_status_code_and_reason() -> None:
     classes = [
         found for found in leaves(RedanError) if found.__module__.startswith(("kvservice.errors", "kvservice.grpc"))
     ]
@@ -44,24 +44,24 @@ def test_every_error_has_a_status_a_reason_and_an_outcome() -> None:
         assert found.reason != "UNSPECIFIED"
 
 
-def test_the_outcome_follows_the_branch_of_the_tree() -> None:
+def test_grpc_outcome_is_derived_from_error_base_class() -> None:
     assert outcome_of(RequestError("x")) == kv_pb2.OUTCOME_REJECTED
     assert outcome_of(NotAppliedError("x")) == kv_pb2.OUTCOME_NOT_APPLIED
     assert outcome_of(OutcomeUnknownError("x")) == kv_pb2.OUTCOME_UNKNOWN
     assert outcome_of(RedanError("x")) == kv_pb2.OUTCOME_UNKNOWN
 
 
-def test_a_text_with_bytes_of_a_client_is_valid_and_bounded() -> None:
+def test_grpc_error_text_with_client_bytes_is_valid_utf8_and_bounded() -> None:
     error = RequestError(b"unknown '\xff\xfe'".decode("utf-8", "surrogateescape") + "é" * 5000)
     text = text_of(error)
     assert text.startswith("unknown '\ufffd\ufffd'")
     assert len(status_of(error).SerializeToString()) < 4096
 
 
-async def test_a_long_text_that_is_not_ascii_reaches_the_client(node: Node) -> None:
+async def test_long_non_ascii_grpc_error_text_reaches_client(node: Node) -> None:
     _, client = node
     for argument in ("é" * 200, "%" * 1000, "\U0001f600" * 1000):
-        # The text of the first names the arguments, that of the second is a field's description as well.
+        # The text of this error quotes the arguments. That of the error below is also used as a field's description.
         failure = await failure_of(client.execute(argument.encode(), argument.encode()))
         assert (failure.code.name, failure.outcome) == ("INVALID_ARGUMENT", "rejected")
     error = InvalidField("field", "é" * 5000)
@@ -70,7 +70,7 @@ async def test_a_long_text_that_is_not_ascii_reaches_the_client(node: Node) -> N
     assert len(status_of(error).SerializeToString()) < 2048
 
 
-async def test_an_error_of_a_command_comes_with_its_details(node: Node) -> None:
+async def test_grpc_command_error_includes_reason_outcome_and_resp_prefix(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"text", b"abc")
     failure = await failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=b"text")))
@@ -80,7 +80,7 @@ async def test_an_error_of_a_command_comes_with_its_details(node: Node) -> None:
     assert failure.message == "value is not an integer or out of range"
 
 
-async def test_a_command_that_does_not_exist_is_named(node: Node) -> None:
+async def test_grpc_execute_error_names_unknown_command(node: Node) -> None:
     _, client = node
     failure = await failure_of(client.execute(b"NOSUCH\xff", b"a"))
     assert failure.code.name == "INVALID_ARGUMENT"
@@ -88,14 +88,14 @@ async def test_a_command_that_does_not_exist_is_named(node: Node) -> None:
 
 
 @pytest.mark.parametrize("line", [b"REDAN.KEYSINSLOT 0 10", b"redan.keysinslot 99999 10"])
-async def test_a_command_of_nodes_does_not_exist_for_callers(node: Node, line: bytes) -> None:
+async def test_grpc_execute_reports_internal_commands_as_unknown(node: Node, line: bytes) -> None:
     _, client = node
     failure = await failure_of(client.execute(*line.split()))
     assert failure.code.name == "INVALID_ARGUMENT"
     assert "unknown command" in failure.message
 
 
-async def test_a_wrong_number_of_arguments_is_refused(node: Node) -> None:
+async def test_grpc_execute_rejects_wrong_number_of_arguments(node: Node) -> None:
     _, client = node
     failure = await failure_of(client.execute(b"GET"))
     assert failure.message == "wrong number of arguments for 'get' command"
@@ -149,7 +149,7 @@ INVALID: list[tuple[str, str, object]] = [
 
 
 @pytest.mark.parametrize(("method", "field", "request_"), INVALID, ids=[f"{row[0]}-{row[1]}" for row in INVALID])
-async def test_a_field_out_of_range_is_named(node: Node, method: str, field: str, request_: object) -> None:
+async def test_grpc_error_names_invalid_request_field(node: Node, method: str, field: str, request_: object) -> None:
     _, client = node
     failure = await failure_of(getattr(client.kv, method)(request_))
     assert (failure.code.name, failure.reason, failure.outcome) == ("INVALID_ARGUMENT", "INVALID_FIELD", "rejected")
@@ -166,7 +166,7 @@ async def test_a_field_out_of_range_is_named(node: Node, method: str, field: str
         (Duration(seconds=0, nanos=-1), "must be between 1 and"),
     ],
 )
-async def test_what_is_no_duration_is_refused_with_its_value_and_what_is_allowed(
+async def test_grpc_rejects_invalid_duration_and_reports_allowed_range(
     node: Node, ttl: Duration, described: str
 ) -> None:
     _, client = node
@@ -182,14 +182,14 @@ async def test_what_is_no_duration_is_refused_with_its_value_and_what_is_allowed
         *(b"CLIENT REPLY OFF", b"client setname x", b"CLIENT ID", b"CLIENT TRACKING ON"),
     ],
 )
-async def test_commands_about_a_connection_are_refused(node: Node, command: bytes) -> None:
+async def test_grpc_execute_rejects_commands_that_need_redis_connection(node: Node, command: bytes) -> None:
     _, client = node
     failure = await failure_of(client.execute(*command.split()))
     assert failure.code.name == "INVALID_ARGUMENT"
     assert "needs a Redis connection" in failure.message
 
 
-async def test_a_loading_node_says_that_nothing_was_done(node: Node) -> None:
+async def test_loading_node_returns_grpc_unavailable_and_not_applied(node: Node) -> None:
     running, client = node
     running.replica.status.refusal = Loading()
     failure = await failure_of(client.kv.Get(kv_pb2.GetRequest(key=b"k")))
@@ -197,14 +197,14 @@ async def test_a_loading_node_says_that_nothing_was_done(node: Node) -> None:
     assert failure.has_retry_delay
 
 
-async def test_a_draining_node_says_that_nothing_was_done(node: Node) -> None:
+async def test_node_shutting_down_returns_grpc_unavailable_and_not_applied(node: Node) -> None:
     running, client = node
     running.replica.drain()
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == ("UNAVAILABLE", ShuttingDown.reason, "not_applied")
 
 
-async def test_a_full_memory_is_told(node: Node) -> None:
+async def test_grpc_write_over_maxmemory_returns_resource_exhausted(node: Node) -> None:
     running, client = node
     running.config.change({"maxmemory": 1})
     running.replica.this_node.config_changed(frozenset({"maxmemory"}))
@@ -217,7 +217,7 @@ async def test_a_full_memory_is_told(node: Node) -> None:
     )
 
 
-async def test_a_write_in_flight_when_the_node_stops_has_an_unknown_outcome(node: Node) -> None:
+async def test_grpc_write_in_flight_when_node_stops_has_unknown_outcome(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))
@@ -227,7 +227,7 @@ async def test_a_write_in_flight_when_the_node_stops_has_an_unknown_outcome(node
     assert (failure.code.name, failure.reason, failure.outcome) == ("ABORTED", "SESSION_ENDED", "unknown")
 
 
-async def test_a_call_past_its_deadline_may_still_be_applied(node: Node) -> None:
+async def test_proposed_grpc_write_is_still_applied_after_its_deadline(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"), timeout=1.5)
@@ -240,7 +240,7 @@ async def test_a_call_past_its_deadline_may_still_be_applied(node: Node) -> None
     assert running.api.gate.requests.size_bytes == 0
 
 
-async def test_bytes_that_are_no_message_are_refused(node: Node) -> None:
+async def test_malformed_grpc_message_is_rejected(node: Node) -> None:
     running, _ = node
     garbage = b"\xff\xff\xff\xff\xff\x01"
     async with running.channel() as channel:
@@ -253,14 +253,14 @@ async def test_bytes_that_are_no_message_are_refused(node: Node) -> None:
         assert (failure.code.name, failure.reason) == ("INVALID_ARGUMENT", "MALFORMED_MESSAGE")
 
 
-async def test_a_message_that_is_too_long_is_refused_before_it_is_read(node: Node) -> None:
+async def test_oversized_grpc_request_is_rejected_with_resource_exhausted(node: Node) -> None:
     _, client = node
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v" * 70_000)))
     assert failure.code.name == "RESOURCE_EXHAUSTED"
     assert (await client.execute(b"PING")).status == "PONG"
 
 
-async def test_a_reply_that_is_too_long_is_an_error_and_not_a_broken_call(node: Node) -> None:
+async def test_oversized_grpc_reply_returns_reply_too_large_error(node: Node) -> None:
     _, client = node
     keys = [b"%d" % number for number in range(40)]
     for key in keys:
@@ -270,7 +270,7 @@ async def test_a_reply_that_is_too_long_is_an_error_and_not_a_broken_call(node: 
         assert (failure.code.name, failure.reason) == ("RESOURCE_EXHAUSTED", "REPLY_TOO_LARGE")
 
 
-async def test_requests_in_memory_are_bounded(node: Node) -> None:
+async def test_large_grpc_request_is_rejected_as_overloaded_when_request_memory_is_full(node: Node) -> None:
     running, client = node
     running.api.gate.requests.take(running.config.query_buffer_bytes_max)
     request = kv_pb2.SetRequest(key=b"k", value=bytes(2000))
@@ -282,7 +282,7 @@ async def test_requests_in_memory_are_bounded(node: Node) -> None:
 
 
 @pytest.mark.parametrize("grpc_front", [True, False])
-async def test_a_long_request_is_not_read_until_there_is_room(grpc_front: bool) -> None:
+async def test_large_grpc_request_is_not_read_until_memory_is_available(grpc_front: bool) -> None:
     async with serving(grpc_front=grpc_front) as (running, client):
         queued = [1 << 40]
         running.replica.backpressure.add(sum(queued), lambda: sum(queued))
@@ -294,14 +294,16 @@ async def test_a_long_request_is_not_read_until_there_is_room(grpc_front: bool) 
         assert (await call).applied
 
 
-async def test_an_unknown_method_is_unimplemented(node: Node) -> None:
+async def test_unknown_grpc_method_returns_unimplemented(node: Node) -> None:
     running, _ = node
     async with running.channel() as channel:
         failure = await failure_of(unary_bytes(channel, "Nothing", b""))
     assert failure.code.name == "UNIMPLEMENTED"
 
 
-async def test_a_defect_is_reported_and_answered_as_internal(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_internal_error_in_grpc_call_is_reported_and_returns_internal_status(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     running, client = node
     reported: list[str] = []
     monkeypatch.setattr(running.api.gate, "_on_defect", lambda method, _error: reported.append(method))
@@ -311,7 +313,7 @@ async def test_a_defect_is_reported_and_answered_as_internal(node: Node, monkeyp
     assert reported == ["Get"]
 
 
-async def test_with_a_password_every_call_needs_it() -> None:
+async def test_every_grpc_call_requires_password_when_requirepass_is_set() -> None:
     async with serving(requirepass="sesame") as (running, client):
         failure = await failure_of(client.kv.Get(kv_pb2.GetRequest(key=b"k")))
         assert (failure.code.name, failure.reason) == ("UNAUTHENTICATED", "AUTHENTICATION_REQUIRED")
@@ -325,5 +327,5 @@ async def test_with_a_password_every_call_needs_it() -> None:
         assert running.machine.databases[0].key_count == 1
 
 
-def test_a_field_error_names_the_field_in_its_text_too() -> None:
+def test_invalid_field_error_text_starts_with_field_name() -> None:
     assert str(InvalidField("page_size", "is too large")) == "page_size: is too large"

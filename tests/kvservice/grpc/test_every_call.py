@@ -1,6 +1,6 @@
-"""All calls of all services, as their descriptors name them: what is wrong is refused, and the field is named.
+"""Every RPC in the service descriptors rejects invalid requests and names the invalid field.
 
-The rows are in wrong_requests; every_call has a right request for each call.
+The invalid requests are in wrong_requests; every_call has a valid request for each RPC.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ async def node() -> AsyncIterator[Node]:
 
 
 async def told_otherwise(client: Client, rows: Iterable[Row]) -> list[str]:
-    """Return the rows whose callers are told anything else, as text."""
+    """Send each row's request and describe the rows that do not get the expected error."""
     wrong: list[str] = []
     for row in rows:
         try:
@@ -50,11 +50,11 @@ async def told_otherwise(client: Client, rows: Iterable[Row]) -> list[str]:
     return wrong
 
 
-def test_every_call_has_a_right_request() -> None:
+def test_valid_request_table_covers_every_grpc_method() -> None:
     assert set(RIGHT) == set(METHODS)
 
 
-async def test_what_is_right_is_answered_with_the_header_of_the_node(node: Node) -> None:
+async def test_every_kv_rpc_response_has_header_with_node_term_and_index(node: Node) -> None:
     running, client = node
     for name, method in METHODS.items():
         if method.containing_service.name != "KVService":
@@ -71,29 +71,29 @@ async def test_what_is_right_is_answered_with_the_header_of_the_node(node: Node)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", METHODS)
-async def test_a_wrong_field_is_refused_by_its_name(node: Node, name: str) -> None:
+async def test_every_rpc_rejects_invalid_field_and_names_it(node: Node, name: str) -> None:
     _, client = node
     assert await told_otherwise(client, with_a_wrong_field(name)) == []
 
 
-async def test_fields_that_contradict_each_other_are_refused(node: Node) -> None:
+async def test_grpc_request_with_contradictory_fields_is_rejected(node: Node) -> None:
     _, client = node
     assert await told_otherwise(client, CONTRADICTIONS) == []
 
 
-async def test_a_request_without_what_it_needs_is_refused(node: Node) -> None:
+async def test_grpc_request_without_required_field_is_rejected(node: Node) -> None:
     _, client = node
     assert await told_otherwise(client, without_a_field()) == []
 
 
-async def test_a_key_of_another_type_is_refused(node: Node) -> None:
+async def test_grpc_call_on_key_of_wrong_type_is_rejected(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"text", b"v")
     await client.execute(b"HSET", b"hash", b"f", b"v")
     assert await told_otherwise(client, with_a_wrong_type()) == []
 
 
-async def test_a_lease_that_has_ended_is_not_found(node: Node) -> None:
+async def test_grpc_calls_with_revoked_lease_return_not_found(node: Node) -> None:
     _, client = node
     lease = (await client.kv.LeaseGrant(kv_pb2.LeaseGrantRequest(ttl=TTL))).lease_id
     await client.kv.LeaseRevoke(kv_pb2.LeaseRevokeRequest(lease_id=lease))
@@ -103,7 +103,7 @@ async def test_a_lease_that_has_ended_is_not_found(node: Node) -> None:
         assert (failure.info.domain, failure.outcome) == (DOMAIN, "rejected")
 
 
-async def test_a_page_token_is_good_for_its_own_request_in_its_own_cluster(
+async def test_grpc_page_token_from_another_rpc_or_cluster_is_rejected(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, client = node

@@ -1,4 +1,4 @@
-"""Plain Gets and Sets that run in groups: they answer, refuse and count as each would with its servicer."""
+"""The gRPC fast path runs plain Gets and Sets in batches, with the same replies, errors and metrics as the servicer."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ GET, SET = "redan.kv.v1.KVService/Get", "redan.kv.v1.KVService/Set"
 
 
 class Groups:
-    """The groups that have begun."""
+    """Records the size of each fast-path batch that starts."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.sizes: list[int] = []
@@ -52,7 +52,7 @@ async def node(groups: Groups) -> AsyncIterator[Node]:
 
 
 async def become_known(client: Client, **options: Any) -> None:
-    """Make a first call, which shows that the client may call."""
+    """Make a first call, which authorizes the connection so that later calls can take the fast path."""
     await client.kv.Get(kv_pb2.GetRequest(key=b"nothing"), **options)
 
 
@@ -60,7 +60,7 @@ def set_request(key: bytes = b"k", value: bytes = b"v") -> kv_pb2.SetRequest:
     return kv_pb2.SetRequest(key=key, value=value)
 
 
-async def test_calls_that_arrive_together_run_together(node: Node, groups: Groups) -> None:
+async def test_concurrent_grpc_gets_and_sets_are_batched(node: Node, groups: Groups) -> None:
     _, client = node
     numbers = range(200)
     answers = await asyncio.gather(*(client.kv.Set(set_request(b"k%d" % at, b"%d" % at)) for at in numbers))
@@ -71,7 +71,7 @@ async def test_calls_that_arrive_together_run_together(node: Node, groups: Group
     assert max(groups.sizes) > 1
 
 
-async def test_sets_with_request_ids_run_together_and_once(node: Node, groups: Groups) -> None:
+async def test_grpc_sets_with_request_ids_are_batched_and_applied_once(node: Node, groups: Groups) -> None:
     _, client = node
     requests = [kv_pb2.SetRequest(key=b"k%d" % at, value=b"first", request_id=f"id{at}") for at in range(100)]
     await asyncio.gather(*map(client.kv.Set, requests))
@@ -84,7 +84,7 @@ async def test_sets_with_request_ids_run_together_and_once(node: Node, groups: G
 
 
 @pytest.mark.parametrize("size", [0, 1, 127, 128, 16_000, 16_384, 20_000, 70_000])
-async def test_values_of_every_length_come_back(node: Node, size: int) -> None:
+async def test_grpc_fast_path_round_trips_values_of_various_sizes(node: Node, size: int) -> None:
     _, client = node
     await client.kv.Set(set_request(value=bytes(size)))
     answer = await client.kv.Get(kv_pb2.GetRequest(key=b"k"))
@@ -128,7 +128,7 @@ REQUESTS = {
 
 
 async def outcome_of(client: Client, method: str, request: Any) -> object:
-    """Return the response without the index, which writes move, or the failure."""
+    """Return the failure, or the response with its index zeroed, because writes change the index."""
     raw = request if isinstance(request, bytes) else request.SerializeToString()
     try:
         answer = getattr(kv_pb2, f"{method}Response").FromString(await unary_bytes(client.channel, method, raw))
@@ -140,18 +140,18 @@ async def outcome_of(client: Client, method: str, request: Any) -> object:
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-async def test_a_known_client_hears_what_a_new_one_does(name: str) -> None:
+async def test_grpc_fast_path_returns_same_result_as_regular_handler(name: str) -> None:
     method, request = REQUESTS[name]
     async with serving(key_bytes_max=100, value_bytes_max=1024) as (running, client), running.channel() as channel:
         for command in (b"SET text hello", b"SET number 7", b"RPUSH list a", b"RPUSH other-list a"):
             await client.execute(*command.split())
-        # The first call of a connection always has its servicer.
+        # The first call on a connection always goes through the servicer, not the fast path.
         expected = await outcome_of(Client(channel), method, request)
         await become_known(client)
         assert await outcome_of(client, method, request) == expected
 
 
-async def test_a_new_password_shuts_out_whom_the_old_one_let_in(groups: Groups) -> None:
+async def test_grpc_fast_path_rejects_old_password_after_requirepass_changes(groups: Groups) -> None:
     async with serving(requirepass="first") as (running, client):
         first, second = ((("authorization", f"Bearer {word}"),) for word in ("first", "second"))
         await become_known(client, metadata=first)
@@ -167,7 +167,7 @@ async def test_a_new_password_shuts_out_whom_the_old_one_let_in(groups: Groups) 
         assert groups.sizes == [1, 1]
 
 
-async def test_protected_mode_looks_at_every_client(
+async def test_protected_mode_rejects_repeated_grpc_calls_from_non_loopback_client(
     node: Node, groups: Groups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, _ = node
@@ -179,7 +179,7 @@ async def test_protected_mode_looks_at_every_client(
     assert groups.sizes == []
 
 
-async def test_a_node_that_drains_or_loads_refuses_with_its_reason(node: Node, groups: Groups) -> None:
+async def test_draining_node_rejects_grpc_set_as_unavailable(node: Node, groups: Groups) -> None:
     running, client = node
     running.replica.drain()
     failure = await failure_of(client.kv.Set(set_request()))
@@ -187,7 +187,7 @@ async def test_a_node_that_drains_or_loads_refuses_with_its_reason(node: Node, g
     assert groups.sizes == []
 
 
-async def test_full_memory_refuses_writes_and_answers_reads(node: Node, groups: Groups) -> None:
+async def test_grpc_fast_path_rejects_writes_but_serves_reads_at_maxmemory(node: Node, groups: Groups) -> None:
     running, client = node
     running.replica.make_room = lambda _commands, _bytes: False
     change_redis_settings(running.config, [("maxmemory", "1mb")])
@@ -198,7 +198,7 @@ async def test_full_memory_refuses_writes_and_answers_reads(node: Node, groups: 
     assert groups.sizes == [1, 1]
 
 
-async def test_a_deadline_passes_while_the_others_of_the_group_wait(node: Node) -> None:
+async def test_expired_grpc_deadline_does_not_affect_other_pending_set(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     patient = asyncio.ensure_future(client.kv.Set(set_request(), timeout=60))
@@ -211,17 +211,17 @@ async def test_a_deadline_passes_while_the_others_of_the_group_wait(node: Node) 
     assert stats.by_code == {"OK": 1, "CANCELLED": 1}
 
 
-async def test_the_server_ends_what_a_client_has_given_up(node: Node) -> None:
+async def test_grpc_server_enforces_grpc_timeout_header(node: Node) -> None:
     running, client = node
     running.log.is_held = True
-    # A client that says 50 ms and waits on hears it from the server.
+    # The client sends a 50 ms timeout but does not enforce it, so the error must come from the server.
     call = client.channel.unary_unary("/" + SET)(
         set_request().SerializeToString(), metadata=(("grpc-timeout", "50m"),), timeout=None
     )
     assert (await failure_of(call)).code is grpc.StatusCode.DEADLINE_EXCEEDED
 
 
-async def test_a_stopping_server_says_that_the_outcome_is_unknown(node: Node) -> None:
+async def test_pending_grpc_set_reports_unknown_outcome_when_server_stops(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     waiting = asyncio.ensure_future(failure_of(client.kv.Set(set_request())))
@@ -231,7 +231,7 @@ async def test_a_stopping_server_says_that_the_outcome_is_unknown(node: Node) ->
     assert (failure.code, failure.reason, failure.outcome) == (grpc.StatusCode.ABORTED, "SESSION_ENDED", "unknown")
 
 
-async def test_requests_and_calls_that_wait_are_counted_like_others(node: Node) -> None:
+async def test_grpc_fast_path_calls_are_counted_in_call_statistics(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     gate = running.api.gate
@@ -246,7 +246,7 @@ async def test_requests_and_calls_that_wait_are_counted_like_others(node: Node) 
     assert gate.methods[GET].by_code == {"OK": 1}
 
 
-async def test_with_too_many_bytes_waiting_a_call_is_refused() -> None:
+async def test_grpc_set_is_rejected_as_overloaded_when_request_buffer_is_full() -> None:
     async with serving(query_buffer_bytes_max=1024 * 1024, value_bytes_max=65_536) as (running, client):
         await become_known(client)
         gate = running.api.gate
@@ -256,10 +256,10 @@ async def test_with_too_many_bytes_waiting_a_call_is_refused() -> None:
         assert (await client.kv.Set(set_request(value=bytes(2000)))).applied
 
 
-async def test_a_value_longer_than_a_message_is_an_error() -> None:
+async def test_grpc_get_fails_when_reply_exceeds_max_message_size() -> None:
     async with serving(grpc_max_message_bytes=64 * 1024) as (_, client):
         await become_known(client)
-        # The longest message that may be sent is sent: header, tag and length take some bytes of it.
+        # A reply of exactly the maximum size is sent. The header, tag and length count toward that size.
         await client.execute(b"SET", b"k", bytes(65_400))
         answer = await client.kv.Get(kv_pb2.GetRequest(key=b"k"))
         longest = 65_400 + 64 * 1024 - answer.ByteSize()
@@ -270,16 +270,16 @@ async def test_a_value_longer_than_a_message_is_an_error() -> None:
 
 
 class Ear(ApiSession):
-    """Somebody who has sent MONITOR."""
+    """A session that has sent MONITOR."""
 
     heard = b""
 
     def push(self, encoded: bytes) -> None:
-        """Take what others do."""
+        """Record the MONITOR output."""
         self.heard += encoded
 
 
-async def test_a_monitor_sees_which_client_asked(node: Node, groups: Groups) -> None:
+async def test_monitor_shows_client_address_of_grpc_calls(node: Node, groups: Groups) -> None:
     running, client = node
     ear = Ear(running.connections, "", asyncio.get_running_loop())
     running.connections.monitors.add(ear)

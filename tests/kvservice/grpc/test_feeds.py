@@ -1,4 +1,4 @@
-"""Which feeds a change concerns: found by the key, as if each had been asked."""
+"""Looking up change feeds by key gives the same result as checking each feed against the change."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -29,7 +29,7 @@ def has(scope: Scope, change: Change) -> bool:
 
 
 @given(st.lists(st.tuples(SCOPES, st.booleans())), st.data(), st.lists(CHANGES, min_size=1))
-def test_a_change_finds_all_feeds_that_have_its_key(scopes, data, changes):
+def test_change_is_routed_to_exactly_the_watch_feeds_that_cover_its_key(scopes, data, changes):
     feeds = Feeds()
     watchers = [feeds.join(scope, (1, 0), with_previous=with_previous) for scope, with_previous in scopes]
     gone = data.draw(st.lists(st.sampled_from(range(len(watchers))), unique=True)) if watchers else []

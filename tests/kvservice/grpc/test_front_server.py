@@ -1,4 +1,4 @@
-"""What serves gRPC clients: the compiled front or grpc.aio, and what the front does with clients of every kind."""
+"""The choice between the compiled gRPC server and grpc.aio, and how the compiled server handles unusual clients."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def opened(method: str, *more: tuple[bytes, bytes]) -> bytes:
 
 
 @pytest.mark.parametrize("is_wanted", [True, False])
-async def test_a_setting_chooses_the_server_and_info_says_which_it_is(is_wanted: bool) -> None:
+async def test_setting_selects_grpc_server_implementation_and_info_reports_it(is_wanted: bool) -> None:
     async with serving(grpc_front=is_wanted) as (_, client):
         told = (await client.execute(b"INFO", b"server")).verbatim.text
         served_by = b"compiled" if is_wanted and is_built() else b"grpc.aio"
@@ -66,7 +66,9 @@ async def test_a_setting_chooses_the_server_and_info_says_which_it_is(is_wanted:
 
 
 @pytest.mark.parametrize("compression", [grpc.Compression.Gzip, grpc.Compression.Deflate])
-async def test_compressed_requests_are_read(compression: grpc.Compression) -> None:
+async def test_compressed_grpc_requests_are_accepted_up_to_decompressed_size_limit(
+    compression: grpc.Compression,
+) -> None:
     async with serving(grpc_max_message_bytes=64 * 1024) as (running, _):
         options = [("grpc.use_local_subchannel_pool", 1)]
         async with grpc.aio.insecure_channel(str(running.api.address), options, compression=compression) as channel:
@@ -103,7 +105,7 @@ async def test_compressed_requests_are_read(compression: grpc.Compression) -> No
         *("no-message", "too-long-a-message", "unknown-method", "half-a-message"),
     ],
 )  # fmt: skip
-async def test_a_wrong_call_gets_a_status_and_disturbs_no_other(node: Node, frames: bytes) -> None:
+async def test_malformed_grpc_call_ends_only_its_own_http2_stream(node: Node, frames: bytes) -> None:
     running, _ = node
     async with Http2Client.connected(running.api.address.port) as client:
         client.send(frames)
@@ -116,14 +118,14 @@ async def test_a_wrong_call_gets_a_status_and_disturbs_no_other(node: Node, fram
 
 
 @pytest.mark.parametrize("token", ["", "Bearer", "Bearer ", " Bearer x"])
-async def test_a_token_with_spaces_around_it_is_a_wrong_password(token: str) -> None:
+async def test_empty_or_malformed_bearer_token_is_rejected_as_wrong_password(token: str) -> None:
     async with serving(requirepass="secret") as (_, client):
         failure = await failure_of(client.kv.Get(kv_pb2.GetRequest(), metadata=(("authorization", token),)))
         assert failure.reason == "WRONG_PASSWORD"
 
 
 @needs_front
-async def test_who_connects_and_says_nothing_is_cut_off(node: Node) -> None:
+async def test_grpc_server_closes_connection_that_never_sends_http2_preface(node: Node) -> None:
     running, _ = node
     async with Http2Client.connected(running.api.address.port, greeting=b"") as client:
         assert (await client.next_of(SETTINGS)).flags == 0
@@ -133,7 +135,7 @@ async def test_who_connects_and_says_nothing_is_cut_off(node: Node) -> None:
 
 
 @needs_front
-async def test_a_silent_client_is_asked_and_stays_while_it_answers(node: Node) -> None:
+async def test_idle_grpc_client_is_pinged_and_disconnected_only_if_it_stops_answering(node: Node) -> None:
     running, _ = node
     async with Http2Client.connected(running.api.address.port) as client:
         front = front_of(running)
@@ -152,7 +154,7 @@ async def test_a_silent_client_is_asked_and_stays_while_it_answers(node: Node) -
 
 
 @needs_front
-async def test_requests_that_never_end_are_bounded_together(node: Node) -> None:
+async def test_total_bytes_of_incomplete_grpc_requests_are_limited(node: Node) -> None:
     running, other = node
     front = front_of(running)
     front.request_bytes_max = 30_000
@@ -165,14 +167,14 @@ async def test_requests_that_never_end_are_bounded_together(node: Node) -> None:
         client.send(begun)
         await client.end_of(5)
         assert front.held_bytes == 24_000
-        # One that is short finds room.
+        # A short request still fits under the limit.
         assert (await other.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))).applied
         client.close()
         await until(lambda: front.held_bytes == 0)
 
 
 @needs_front
-async def test_calls_that_never_end_are_bounded(node: Node) -> None:
+async def test_number_of_incomplete_grpc_requests_is_limited(node: Node) -> None:
     running, other = node
     front_of(running).requests_max = 2
     async with Http2Client.connected(running.api.address.port) as client:
@@ -195,7 +197,7 @@ NO_WINDOW = PREFACE + frame(SETTINGS, payload=(4).to_bytes(2, "big") + bytes(4))
     [("Get", GET), ("MultiGet", kv_pb2.MultiGetRequest(keys=[b"k"]).SerializeToString())],
     ids=["plain", "with a servicer"],
 )
-async def test_answers_that_a_client_does_not_read_are_bounded(method: str, request_bytes: bytes) -> None:
+async def test_unread_grpc_responses_are_limited_by_output_buffer_size(method: str, request_bytes: bytes) -> None:
     async with serving(output_buffer_bytes_max=MB, value_bytes_max=MB) as (running, other):
         await other.execute(b"SET", b"k", bytes(MB // 4))
         async with Http2Client.connected(running.api.address.port, NO_WINDOW) as client:
@@ -228,7 +230,7 @@ async def test_answers_that_a_client_does_not_read_are_bounded(method: str, requ
 
 
 @needs_front
-async def test_a_client_that_does_not_read_is_told_whether_its_call_ran(node: Node) -> None:
+async def test_grpc_output_buffer_errors_report_whether_call_may_have_run(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", bytes(10_000))
     running.log.is_held = True
@@ -244,7 +246,9 @@ async def test_a_client_that_does_not_read_is_told_whether_its_call_ran(node: No
 
 
 @needs_front
-async def test_a_client_gets_a_slice_of_a_turn(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_grpc_server_splits_burst_of_calls_from_one_client_into_smaller_batches(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     running, _ = node
     sizes = []
     take = fast_path.FastPath.take
@@ -270,7 +274,7 @@ def cancel(stream: int) -> bytes:
 
 
 @needs_front
-async def test_a_client_may_cancel_all_its_streams_several_times_over(node: Node) -> None:
+async def test_grpc_connection_stays_usable_after_thousands_of_stream_resets(node: Node) -> None:
     running, _ = node
     async with Http2Client.connected(running.api.address.port) as client:
         headers = request_headers("Get")
@@ -290,7 +294,7 @@ async def test_a_client_may_cancel_all_its_streams_several_times_over(node: Node
     ],
     ids=["blocking", "watch", "pipeline", "refused pipeline"],
 )
-async def test_a_call_that_ends_as_it_arrives_does_not_run(node: Node, frames: bytes) -> None:
+async def test_grpc_call_cancelled_on_arrival_does_not_run(node: Node, frames: bytes) -> None:
     running, other = node
     async with Http2Client.connected(running.api.address.port) as client:
         client.send(frames + call(3, "Get", GET))
@@ -301,7 +305,7 @@ async def test_a_call_that_ends_as_it_arrives_does_not_run(node: Node, frames: b
 
 
 @needs_front
-async def test_a_malformed_health_check_is_the_error_of_the_client(node: Node) -> None:
+async def test_malformed_grpc_health_check_is_reported_as_client_error(node: Node) -> None:
     _, client = node
     failure = await failure_of(client.channel.unary_unary("/grpc.health.v1.Health/Check")(b"\xff"))
     assert failure.reason == "MALFORMED_MESSAGE"
@@ -311,7 +315,7 @@ ANY_STREAM = (2**31 - 1).to_bytes(4, "big")
 
 
 @needs_front
-async def test_a_stopping_server_answers_calls_that_cross_its_goaway(
+async def test_stopping_grpc_server_answers_calls_sent_before_client_saw_goaway(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, _ = node
@@ -332,7 +336,7 @@ async def test_a_stopping_server_answers_calls_that_cross_its_goaway(
 
 
 @needs_front
-async def test_a_client_that_ignores_the_ping_does_not_keep_the_server_from_stopping(node: Node) -> None:
+async def test_grpc_server_stops_even_if_client_ignores_shutdown_ping(node: Node) -> None:
     running, _ = node
     async with Http2Client.connected(running.api.address.port) as client:
         client.send(call(1, "Get", GET))

@@ -1,4 +1,4 @@
-"""The choice of gRPC's poller is one that this gRPC knows; what the environment says stays."""
+"""The installed gRPC recognizes the poller setting, and existing environment variables are not overridden."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ def complaints(environ: dict[str, str]) -> str:
     return run.stderr
 
 
-def test_grpc_knows_what_it_is_told() -> None:
+def test_grpc_library_recognizes_poller_setting() -> None:
     assert complaints({}) == ""
     assert "Unknown experiment" in complaints({VARIABLE: "-no_such_thing"})
 
 
-def test_the_environment_has_the_last_word() -> None:
+def test_grpc_poller_defaults_do_not_override_existing_environment_variables() -> None:
     environ: dict[str, str] = {}
     prefer_poller(environ)
     keep_quiet(environ)

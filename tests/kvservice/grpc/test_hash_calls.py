@@ -34,7 +34,7 @@ async def all_fields(client: Client, key: bytes) -> dict[bytes, bytes]:
     return {entry.field: entry.value for entry in response.entries}
 
 
-async def test_fields_are_set_read_and_deleted(client: Client) -> None:
+async def test_grpc_hash_fields_can_be_set_read_and_deleted(client: Client) -> None:
     assert await set_fields(client, b"h", {b"a": b"1", b"\x00": b"\xff", b"": b""}) == 3
     assert await set_fields(client, b"h", {b"a": b"2", b"b": b"3"}) == 1
     lookups = (await client.kv.HashGet(kv_pb2.HashGetRequest(key=b"h", fields=[b"a", b"none", b""]))).lookups
@@ -45,7 +45,7 @@ async def test_fields_are_set_read_and_deleted(client: Client) -> None:
     assert await all_fields(client, b"none") == {}
 
 
-async def test_a_field_is_set_only_if_it_is_absent(client: Client) -> None:
+async def test_grpc_hash_set_if_absent_keeps_existing_field(client: Client) -> None:
     assert await set_fields(client, b"h", {b"a": b"1"}, if_absent=True) == 1
     assert await set_fields(client, b"h", {b"a": b"2"}, if_absent=True) == 0
     assert await all_fields(client, b"h") == {b"a": b"1"}
@@ -53,13 +53,13 @@ async def test_a_field_is_set_only_if_it_is_absent(client: Client) -> None:
     assert failure.fields == {"if_absent": "requires exactly one entry"}
 
 
-async def test_an_integer_in_a_field_is_incremented_once_for_a_request_id(client: Client) -> None:
+async def test_grpc_hash_increment_is_applied_once_per_request_id(client: Client) -> None:
     request = kv_pb2.HashIncrementRequest(key=b"h", field=b"n", delta=-5, request_id="one")
     assert [(await client.kv.HashIncrement(request)).value for _ in range(2)] == [-5, -5]
     assert (await client.kv.HashIncrement(kv_pb2.HashIncrementRequest(key=b"h", field=b"n"))).value == -4
 
 
-async def test_a_scan_goes_over_all_fields_in_pages(client: Client) -> None:
+async def test_grpc_hash_scan_returns_all_fields_in_pages(client: Client) -> None:
     fields = {b"field:%d" % number: b"%d" % number for number in range(2_000)}
     await set_fields(client, b"h", fields)
     found: dict[bytes, bytes] = {}
@@ -79,7 +79,7 @@ async def test_a_scan_goes_over_all_fields_in_pages(client: Client) -> None:
     assert matched.next_page_token == ""
 
 
-async def test_a_page_token_is_good_for_its_hash_and_pattern_only(client: Client) -> None:
+async def test_grpc_hash_scan_rejects_page_token_of_other_key_pattern_or_database(client: Client) -> None:
     await set_fields(client, b"h", {b"%d" % number: b"" for number in range(2_000)})
     token = (await client.kv.HashScan(kv_pb2.HashScanRequest(key=b"h", page_size=10))).next_page_token
     for wrong in (
@@ -90,7 +90,7 @@ async def test_a_page_token_is_good_for_its_hash_and_pattern_only(client: Client
         assert "page_token" in (await failure_of(client.kv.HashScan(wrong))).fields
 
 
-async def test_pages_of_long_values_are_short(client: Client) -> None:
+async def test_grpc_hash_scan_returns_fewer_entries_per_page_for_large_values(client: Client) -> None:
     for number in range(40):
         await set_fields(client, b"h", {b"%d" % number: b"x" * 200_000})
     page = await client.kv.HashScan(kv_pb2.HashScanRequest(key=b"h"))
@@ -98,7 +98,7 @@ async def test_pages_of_long_values_are_short(client: Client) -> None:
     assert page.next_page_token
 
 
-async def test_what_is_wrong_is_named(client: Client) -> None:
+async def test_grpc_hash_calls_report_missing_fields_and_wrong_type(client: Client) -> None:
     assert "entries" in (await failure_of(set_fields(client, b"h", {}))).fields
     assert "fields" in (await failure_of(client.kv.HashGet(kv_pb2.HashGetRequest(key=b"h")))).fields
     assert "key" in (await failure_of(client.kv.HashIncrement(kv_pb2.HashIncrementRequest()))).fields
@@ -121,7 +121,7 @@ async def set_with_expiry(client: Client, fields: dict[bytes, bytes], **more: ob
     return (await client.kv.HashSetWithExpiry(request)).applied
 
 
-async def test_expiry_times_of_fields_are_set_read_and_removed(client: Client) -> None:
+async def test_grpc_hash_field_ttls_can_be_set_read_and_removed(client: Client) -> None:
     assert (await expire(client, b"a", ttl=HOUR), await ttls_of(client, b"a")) == ([False], [None])
     await set_fields(client, b"h", {b"a": b"1", b"b": b"2", b"FIELDS": b"3"})
     assert await expire(client, b"a", b"none", ttl=HOUR) == [True, False]
@@ -134,7 +134,7 @@ async def test_expiry_times_of_fields_are_set_read_and_removed(client: Client) -
     assert await ttls_of(client, b"a") == [inf]
 
 
-async def test_fields_are_set_with_an_expiry_time_all_or_none(client: Client) -> None:
+async def test_grpc_hash_set_with_expiry_sets_all_fields_or_none(client: Client) -> None:
     absent, present = kv_pb2.SET_CONDITION_IF_ABSENT, kv_pb2.SET_CONDITION_IF_PRESENT
     assert await set_with_expiry(client, {b"a": b"1"}, ttl=HOUR, condition=absent)
     assert not await set_with_expiry(client, {b"a": b"2", b"b": b"2"}, ttl=HOUR, condition=absent)
@@ -146,7 +146,7 @@ async def test_fields_are_set_with_an_expiry_time_all_or_none(client: Client) ->
     assert await all_fields(client, b"h") == {b"b": b"3"}
 
 
-async def test_fields_are_read_and_changed_in_one_step_that_a_retry_does_not_repeat(client: Client) -> None:
+async def test_grpc_hash_get_and_expire_sets_ttl_and_get_and_delete_is_idempotent(client: Client) -> None:
     await set_fields(client, b"h", {b"a": b"1", b"b": b""})
     renewed = await client.kv.HashGetAndExpire(kv_pb2.HashGetAndExpireRequest(key=b"h", fields=[b"a", b"x"], ttl=HOUR))
     assert list(renewed.lookups) == [kv_pb2.Lookup(value=b"1"), kv_pb2.Lookup()]
@@ -157,7 +157,7 @@ async def test_fields_are_read_and_changed_in_one_step_that_a_retry_does_not_rep
     assert await all_fields(client, b"h") == {b"a": b"1"}
 
 
-async def test_an_expiry_time_beyond_the_range_of_fields_is_refused(client: Client) -> None:
+async def test_grpc_hash_expire_rejects_out_of_range_timestamp(client: Client) -> None:
     await set_fields(client, b"h", {b"a": b"1"})
     request = kv_pb2.HashExpireRequest(key=b"h", fields=[b"a"], expire_at=Timestamp(seconds=1 << 40))
     assert (await failure_of(client.kv.HashExpire(request))).code.name == "INVALID_ARGUMENT"

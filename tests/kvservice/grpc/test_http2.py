@@ -1,4 +1,4 @@
-"""What reads bytes of gRPC clients, against a conformance test of HTTP/2 and against bytes that nobody would send."""
+"""The compiled gRPC server is tested with the h2spec HTTP/2 conformance suite and with fuzzed input."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ JUSTIFIED: Final = {
     "half closed (remote): Sends a DATA frame",
     "half closed (remote): Sends a HEADERS frame",
     'Sends a DATA frame on the stream that is not in "open" or "half-closed (local)" state',
-    # So does libnghttp2 with a stream that should have come before.
+    # libnghttp2 also ignores a stream whose id is lower than an earlier one.
     "Sends stream identifier that is numerically smaller than previous",
     # New releases of it know no priorities, which RFC 9113 gave up, and end the connection for this window.
     "Sends a PRIORITY frame with 0x0 stream identifier",
@@ -57,7 +57,7 @@ JUSTIFIED: Final = {
 
 @pytest.mark.tools
 @pytest.mark.skipif(not H2SPEC.exists(), reason="h2spec is not there; `make http2-tools` builds it where Go is")
-async def test_the_front_conforms_to_http2(tmp_path: Path) -> None:
+async def test_compiled_grpc_server_passes_h2spec_except_for_known_cases(tmp_path: Path) -> None:
     report = tmp_path / "report.xml"
     async with serving() as (running, _):
         port = str(running.api.address.port)
@@ -108,7 +108,7 @@ HEADERS_SENT: Final = st.lists(
 
 @st.composite
 def frames(draw: st.DrawFn) -> bytes:
-    """Return what is a call, nearly one, or only a frame."""
+    """Generate a valid call, an almost valid call, or an arbitrary frame."""
     kind = draw(st.integers(0, 5))
     stream = draw(STREAMS)
     if kind < 2:
@@ -143,7 +143,7 @@ def running() -> Iterator[tuple[asyncio.Runner, LocalNode]]:
 
 
 async def send_and_look(node: LocalNode, sent: bytes, cuts: list[int]) -> None:
-    """Send bytes in pieces and go; the others are served, and nothing stays behind."""
+    """Send bytes in chunks and disconnect. Check that another client is served and that nothing leaks."""
     [server] = node.api._servers
     assert isinstance(server, FrontServer)
     front = server.front
@@ -162,7 +162,9 @@ async def send_and_look(node: LocalNode, sent: bytes, cuts: list[int]) -> None:
 
 
 @pytest.mark.slow
-def test_no_bytes_disturb_others_or_leave_anything_behind(running: tuple[asyncio.Runner, LocalNode]) -> None:
+def test_fuzzed_http2_input_does_not_affect_other_clients_or_leak_resources(
+    running: tuple[asyncio.Runner, LocalNode],
+) -> None:
     runner, node = running
 
     @settings(deadline=None)

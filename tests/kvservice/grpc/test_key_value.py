@@ -31,20 +31,20 @@ async def get(client: Client, key: bytes, database: int = 0) -> bytes | None:
     return response.value if response.HasField("value") else None
 
 
-async def test_get_returns_what_set_stored(node: Node) -> None:
+async def test_grpc_get_returns_binary_value_stored_by_set(node: Node) -> None:
     _, client = node
     assert (await set_key(client, b"\x00\xff", b"\xfe\x00")).applied
     assert await get(client, b"\x00\xff") == b"\xfe\x00"
 
 
-async def test_an_empty_value_is_told_from_no_value(node: Node) -> None:
+async def test_grpc_get_distinguishes_empty_value_from_missing_key(node: Node) -> None:
     _, client = node
     await set_key(client, b"empty", b"")
     assert await get(client, b"empty") == b""
     assert await get(client, b"absent") is None
 
 
-async def test_every_response_says_which_node_and_state_it_speaks_of(node: Node) -> None:
+async def test_grpc_response_header_has_cluster_id_node_term_and_index(node: Node) -> None:
     running, client = node
     first = (await set_key(client, b"k", b"1")).header
     second = (await set_key(client, b"k", b"2")).header
@@ -52,14 +52,14 @@ async def test_every_response_says_which_node_and_state_it_speaks_of(node: Node)
     assert 0 < first.index < second.index == running.machine.index
 
 
-async def test_databases_are_apart(node: Node) -> None:
+async def test_grpc_key_set_in_one_database_is_not_visible_in_another(node: Node) -> None:
     _, client = node
     await set_key(client, b"k", b"in five", database=5)
     assert await get(client, b"k") is None
     assert await get(client, b"k", database=5) == b"in five"
 
 
-async def test_set_stores_only_under_its_condition(node: Node) -> None:
+async def test_grpc_set_honors_if_absent_and_if_present_conditions(node: Node) -> None:
     _, client = node
     assert not (await set_key(client, b"k", b"1", condition=kv_pb2.SET_CONDITION_IF_PRESENT)).applied
     assert (await set_key(client, b"k", b"2", condition=kv_pb2.SET_CONDITION_IF_ABSENT)).applied
@@ -68,7 +68,7 @@ async def test_set_stores_only_under_its_condition(node: Node) -> None:
     assert await get(client, b"k") == b"4"
 
 
-async def test_set_returns_the_previous_value_and_whether_it_stored(node: Node) -> None:
+async def test_grpc_set_returns_previous_value_and_whether_it_was_applied(node: Node) -> None:
     _, client = node
     conditions = (
         kv_pb2.SET_CONDITION_UNSPECIFIED,
@@ -86,7 +86,7 @@ async def test_set_returns_the_previous_value_and_whether_it_stored(node: Node) 
             assert response.applied == (await get(client, b"k") == b"new"), (condition, existed)
 
 
-async def test_a_ttl_ends_up_as_a_deadline_and_keep_ttl_keeps_it(node: Node) -> None:
+async def test_grpc_set_preserves_ttl_only_with_keep_ttl(node: Node) -> None:
     _, client = node
     await set_key(client, b"k", b"1", ttl=Duration(seconds=100_000))
     await set_key(client, b"k", b"2", keep_ttl=True)
@@ -98,26 +98,26 @@ async def test_a_ttl_ends_up_as_a_deadline_and_keep_ttl_keeps_it(node: Node) -> 
     assert not response.HasField("ttl")
 
 
-async def test_a_ttl_is_rounded_up_to_whole_milliseconds(node: Node) -> None:
+async def test_grpc_set_rounds_ttl_up_to_whole_milliseconds(node: Node) -> None:
     running, client = node
     await set_key(client, b"k", b"1", ttl=Duration(seconds=7, nanos=1))
     deadline = running.machine.databases[0].expiry_of(b"k")
     assert deadline == running.machine.clock.stamp_ms + 7001
 
 
-async def test_a_deadline_that_has_passed_removes_the_key(node: Node) -> None:
+async def test_grpc_set_with_past_expiry_time_deletes_key(node: Node) -> None:
     _, client = node
     await set_key(client, b"k", b"1")
     await set_key(client, b"k", b"2", expire_at=Timestamp(seconds=1))
     assert await get(client, b"k") is None
 
 
-async def test_ttl_tells_a_missing_key_from_one_that_stays(node: Node) -> None:
+async def test_grpc_ttl_reports_that_missing_key_does_not_exist(node: Node) -> None:
     _, client = node
     assert not (await client.kv.Ttl(kv_pb2.TtlRequest(key=b"absent"))).exists
 
 
-async def test_expire_sets_moves_and_removes_deadlines(node: Node) -> None:
+async def test_grpc_expire_sets_changes_and_removes_ttl(node: Node) -> None:
     running, client = node
     at = int(time.time()) + 500
 
@@ -136,7 +136,7 @@ async def test_expire_sets_moves_and_removes_deadlines(node: Node) -> None:
     assert running.machine.databases[0].expiry_of(b"k") is None
 
 
-async def test_delete_and_exists_count_keys(node: Node) -> None:
+async def test_grpc_delete_and_exists_return_key_counts(node: Node) -> None:
     _, client = node
     await client.kv.MultiSet(
         kv_pb2.MultiSetRequest(entries=[kv_pb2.KeyValue(key=b"a", value=b"1"), kv_pb2.KeyValue(key=b"b", value=b"2")])
@@ -147,14 +147,14 @@ async def test_delete_and_exists_count_keys(node: Node) -> None:
     assert (await client.kv.Exists(kv_pb2.ExistsRequest(keys=[b"a", b"b"]))).count == 0
 
 
-async def test_increment_adds_one_unless_told_how_much(node: Node) -> None:
+async def test_grpc_increment_adds_delta_which_defaults_to_one(node: Node) -> None:
     _, client = node
     deltas: list[int | None] = [None, 5, -10, 0]
     values = [(await client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", delta=delta))).value for delta in deltas]
     assert values == [1, 6, -4, -4]
 
 
-async def test_increment_beyond_64_bits_is_refused(node: Node) -> None:
+async def test_grpc_increment_rejects_64_bit_overflow(node: Node) -> None:
     _, client = node
     await client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", delta=2**63 - 1))
     failure = await failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=b"n")))
@@ -162,7 +162,7 @@ async def test_increment_beyond_64_bits_is_refused(node: Node) -> None:
     assert failure.message == "increment or decrement would overflow"
 
 
-async def test_multi_get_answers_in_the_order_asked(node: Node) -> None:
+async def test_grpc_multi_get_returns_values_in_request_order(node: Node) -> None:
     _, client = node
     await set_key(client, b"a", b"1")
     await set_key(client, b"c", b"")
@@ -171,7 +171,7 @@ async def test_multi_get_answers_in_the_order_asked(node: Node) -> None:
     assert found == [b"", None, b"1", b"1"]
 
 
-async def test_multi_set_if_all_absent_writes_all_or_nothing(node: Node) -> None:
+async def test_grpc_multi_set_if_all_absent_writes_nothing_if_one_key_exists(node: Node) -> None:
     _, client = node
     await set_key(client, b"b", b"old")
     entries = [kv_pb2.KeyValue(key=key, value=b"new") for key in (b"a", b"b")]
@@ -182,7 +182,7 @@ async def test_multi_set_if_all_absent_writes_all_or_nothing(node: Node) -> None
     assert await get(client, b"b") == b"new"
 
 
-async def test_execute_runs_any_command_and_types_its_reply(node: Node) -> None:
+async def test_grpc_execute_runs_redis_commands_and_returns_typed_replies(node: Node) -> None:
     _, client = node
     assert (await client.execute(b"SET", b"k", b"10")).status == "OK"
     assert (await client.execute(b"incrby", b"k", b"-11")).integer == -1
@@ -192,7 +192,7 @@ async def test_execute_runs_any_command_and_types_its_reply(node: Node) -> None:
     assert [value.WhichOneof("kind") for value in array.values] == ["bulk", "null"]
 
 
-async def test_execute_runs_server_commands(node: Node) -> None:
+async def test_grpc_execute_runs_dbsize_and_client_list(node: Node) -> None:
     _, client = node
     await set_key(client, b"k", b"1")
     assert (await client.execute(b"DBSIZE")).integer == 1
@@ -200,7 +200,7 @@ async def test_execute_runs_server_commands(node: Node) -> None:
     assert listed.format == "txt"
 
 
-async def test_status_describes_the_node(node: Node) -> None:
+async def test_grpc_status_reports_role_leader_indexes_and_members(node: Node) -> None:
     running, client = node
     status = await client.cluster.Status(cluster_pb2.StatusRequest())
     assert (status.node, status.leader, status.role) == ("n1", "n1", cluster_pb2.ROLE_LEADER)

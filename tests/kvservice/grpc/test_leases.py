@@ -35,7 +35,7 @@ async def set_with(client: Client, lease_id: int, key: bytes, **fields: Any) -> 
     return await client.kv.Set(kv_pb2.SetRequest(key=key, value=b"v", lease_id=lease_id, **fields))
 
 
-async def test_a_lease_is_granted_kept_alive_looked_at_and_revoked(node: Node) -> None:
+async def test_grpc_lease_can_be_granted_renewed_inspected_and_revoked(node: Node) -> None:
     _, client = node
     lease_id = await lease_of(client)
     assert (await set_with(client, lease_id, b"a")).applied
@@ -53,7 +53,7 @@ async def test_a_lease_is_granted_kept_alive_looked_at_and_revoked(node: Node) -
     assert not (await client.kv.Exists(kv_pb2.ExistsRequest(keys=[b"a"]))).count
 
 
-async def test_a_lease_that_has_ended_is_not_found(node: Node) -> None:
+async def test_grpc_write_with_revoked_lease_returns_not_found_and_stores_nothing(node: Node) -> None:
     _, client = node
     lease_id = await lease_of(client)
     await client.kv.LeaseRevoke(kv_pb2.LeaseRevokeRequest(lease_id=lease_id))
@@ -71,7 +71,7 @@ async def test_a_lease_that_has_ended_is_not_found(node: Node) -> None:
     assert not (await client.kv.Exists(kv_pb2.ExistsRequest(keys=[b"k"]))).count
 
 
-async def test_a_lease_ends_by_itself_with_its_keys(node: Node) -> None:
+async def test_expired_lease_deletes_its_attached_keys(node: Node) -> None:
     running, client = node
     lease_id = await lease_of(client, seconds=1)
     await set_with(client, lease_id, b"k")
@@ -79,7 +79,7 @@ async def test_a_lease_ends_by_itself_with_its_keys(node: Node) -> None:
     assert not (await client.kv.Exists(kv_pb2.ExistsRequest(keys=[b"k"]))).count
 
 
-async def test_set_with_a_lease_has_its_conditions_and_runs_once_for_a_request_id(node: Node) -> None:
+async def test_grpc_set_with_lease_honors_conditions_and_request_id(node: Node) -> None:
     _, client = node
     lease_id = await lease_of(client)
     absent, present = kv_pb2.SET_CONDITION_IF_ABSENT, kv_pb2.SET_CONDITION_IF_PRESENT
@@ -90,7 +90,7 @@ async def test_set_with_a_lease_has_its_conditions_and_runs_once_for_a_request_i
     assert (refused.applied, refused.previous) == (False, b"v")
 
 
-async def test_a_swap_attaches_the_key_too(node: Node) -> None:
+async def test_grpc_compare_and_swap_attaches_key_to_lease(node: Node) -> None:
     _, client = node
     lease_id = await lease_of(client)
     swap = kv_pb2.CompareAndSwapRequest(key=b"k", value=b"v", lease_id=lease_id)
@@ -99,7 +99,7 @@ async def test_a_swap_attaches_the_key_too(node: Node) -> None:
     assert (await client.kv.LeaseRevoke(kv_pb2.LeaseRevokeRequest(lease_id=lease_id))).deleted == 1
 
 
-async def test_a_grant_and_a_revocation_run_once_for_a_request_id(node: Node) -> None:
+async def test_grpc_lease_grant_and_revoke_are_applied_once_per_request_id(node: Node) -> None:
     _, client = node
     lease_id, again = [await lease_of(client, request_id="grant") for _ in range(2)]
     assert lease_id == again
@@ -109,7 +109,7 @@ async def test_a_grant_and_a_revocation_run_once_for_a_request_id(node: Node) ->
         assert revoked.deleted == 1
 
 
-async def test_leases_are_listed_in_pages(node: Node) -> None:
+async def test_grpc_lease_list_is_paginated(node: Node) -> None:
     _, client = node
     made = [await lease_of(client) for _ in range(5)]
     pages, token = [], ""
@@ -135,7 +135,9 @@ async def test_leases_are_listed_in_pages(node: Node) -> None:
         ("Set", kv_pb2.SetRequest(key=b"k", lease_id=0), "lease_id"),
     ],
 )
-async def test_what_is_wrong_is_refused_by_its_field(node: Node, method: str, request_: Any, field: str) -> None:
+async def test_grpc_lease_calls_reject_invalid_field_and_name_it(
+    node: Node, method: str, request_: Any, field: str
+) -> None:
     failure = await failure_of(getattr(node[1].kv, method)(request_))
     assert failure.code is grpc.StatusCode.INVALID_ARGUMENT
     assert list(failure.fields) == [field]

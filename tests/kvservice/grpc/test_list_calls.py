@@ -48,7 +48,7 @@ async def content(client: Client, key: bytes, **more: int) -> list[bytes]:
     return [*(await client.kv.ListRange(kv_pb2.ListRangeRequest(key=key, **more))).values]
 
 
-async def test_a_list_is_a_queue_unless_ends_are_named(client: Client) -> None:
+async def test_grpc_list_pushes_to_tail_and_pops_from_head_by_default(client: Client) -> None:
     assert await push(client, b"l", b"1", b"2") == 2
     assert await push(client, b"l", b"3", b"\x00") == 4
     popped = await client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"none", b"l"]))
@@ -59,7 +59,7 @@ async def test_a_list_is_a_queue_unless_ends_are_named(client: Client) -> None:
     assert await content(client, b"l") == [b"b", b"a", b"2"]
 
 
-async def test_nothing_is_popped_from_nothing(client: Client) -> None:
+async def test_grpc_list_pop_and_move_return_no_value_for_missing_key(client: Client) -> None:
     popped = await client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"none"]))
     assert not popped.HasField("key")
     assert not popped.values
@@ -67,7 +67,7 @@ async def test_nothing_is_popped_from_nothing(client: Client) -> None:
     assert not moved.HasField("value")
 
 
-async def test_a_push_can_ask_for_a_list_that_is_there(client: Client) -> None:
+async def test_grpc_list_push_if_present_does_not_create_list(client: Client) -> None:
     assert await push(client, b"l", b"1", if_present=True) == 0
     await push(client, b"l", b"1")
     assert await push(client, b"l", b"2", if_present=True) == 2
@@ -83,7 +83,7 @@ async def test_a_push_can_ask_for_a_list_that_is_there(client: Client) -> None:
         ({"destination_end": HEAD}, [b"2", b"3"], [b"1", b"x"]),
     ],
 )
-async def test_a_value_moves_between_lists(
+async def test_grpc_list_move_moves_value_between_requested_ends(
     client: Client, ends: dict[str, int], left: list[bytes], there: list[bytes]
 ) -> None:
     await push(client, b"from", b"1", b"2", b"3")
@@ -93,7 +93,7 @@ async def test_a_value_moves_between_lists(
     assert (await content(client, b"from"), await content(client, b"to")) == (left, there)
 
 
-async def test_ranges_and_trims_go_to_the_end_unless_they_say_where(client: Client) -> None:
+async def test_grpc_list_range_and_trim_stop_at_end_of_list_by_default(client: Client) -> None:
     await push(client, b"l", *(b"%d" % number for number in range(6)))
     assert await content(client, b"l", start=4) == [b"4", b"5"]
     assert await content(client, b"l", start=0, stop=0) == [b"0"]
@@ -104,14 +104,14 @@ async def test_ranges_and_trims_go_to_the_end_unless_they_say_where(client: Clie
     assert (await client.kv.ListLength(kv_pb2.ListLengthRequest(key=b"l"))).length == 3
 
 
-async def test_a_pop_runs_once_for_a_request_id(client: Client) -> None:
+async def test_grpc_list_pop_is_applied_once_per_request_id(client: Client) -> None:
     await push(client, b"l", b"1", b"2", b"3")
     request = kv_pb2.ListPopRequest(keys=[b"l"], request_id="one")
     assert [[*(await client.kv.ListPop(request)).values] for _ in range(2)] == [[b"1"], [b"1"]]
     assert await content(client, b"l") == [b"2", b"3"]
 
 
-async def test_a_pop_waits_for_a_value(node: LocalNode, client: Client) -> None:
+async def test_grpc_blocking_list_pop_and_move_wait_for_push(node: LocalNode, client: Client) -> None:
     waiting = asyncio.ensure_future(client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"a", b"b"], wait=LONG)))
     await waits(node, 1)
     await push(client, b"b", b"1", b"2")
@@ -124,7 +124,7 @@ async def test_a_pop_waits_for_a_value(node: LocalNode, client: Client) -> None:
     assert await content(client, b"b") == [b"2", b"3"]
 
 
-async def test_a_call_that_waits_is_a_blocked_client(node: LocalNode, client: Client) -> None:
+async def test_waiting_grpc_list_pop_is_counted_in_info_blocked_clients(node: LocalNode, client: Client) -> None:
     waiting = asyncio.ensure_future(client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"l"], wait=LONG)))
     await waits(node, 1)
     assert b"blocked_clients:1\r" in (await client.execute(b"INFO", b"clients")).verbatim.text
@@ -134,13 +134,13 @@ async def test_a_call_that_waits_is_a_blocked_client(node: LocalNode, client: Cl
     assert not node.replica.this_node.calls
 
 
-async def test_a_wait_ends_without_a_value(client: Client) -> None:
+async def test_grpc_blocking_list_pop_returns_no_value_on_timeout(client: Client) -> None:
     short = Duration(nanos=20_000_000)
     popped = await client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"none"], wait=short))
     assert not popped.HasField("key")
 
 
-async def test_nothing_is_taken_for_a_caller_that_has_gone(node: LocalNode, client: Client) -> None:
+async def test_cancelled_grpc_blocking_pop_does_not_consume_later_push(node: LocalNode, client: Client) -> None:
     call = client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"l"], wait=LONG))
     await waits(node, 1)
     call.cancel()
@@ -149,7 +149,7 @@ async def test_nothing_is_taken_for_a_caller_that_has_gone(node: LocalNode, clie
     assert await content(client, b"l") == [b"1"]
 
 
-async def test_what_is_wrong_is_named(client: Client) -> None:
+async def test_grpc_list_calls_name_the_invalid_field(client: Client) -> None:
     assert "values" in (await failure_of(push(client, b"l"))).fields
     assert "keys" in (await failure_of(client.kv.ListPop(kv_pb2.ListPopRequest()))).fields
     assert "end" in (await failure_of(push(client, b"l", b"1", end=9))).fields

@@ -1,4 +1,4 @@
-"""Lock, Unlock and LockGet, and a transaction that only the holder may run."""
+"""The Lock, Unlock and LockGet RPCs, and transactions that succeed only for the lock's holder."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def waiting_at(node: LocalNode) -> int:
     return node.machine.tables.of(LeaseTable).locks.count_waiting(b"l")
 
 
-async def test_a_lock_is_taken_waited_for_looked_at_and_let_go(node: Node) -> None:
+async def test_grpc_lock_passes_to_waiter_with_higher_token_after_unlock(node: Node) -> None:
     running, client = node
     first, second = await lease_of(client), await lease_of(client)
     held = await lock(client, first)
@@ -62,7 +62,7 @@ async def test_a_lock_is_taken_waited_for_looked_at_and_let_go(node: Node) -> No
     assert await unlock(client, second)
 
 
-async def test_a_wait_ends_with_its_time(node: Node) -> None:
+async def test_grpc_lock_wait_times_out_without_acquiring(node: Node) -> None:
     running, client = node
     first, second = await lease_of(client), await lease_of(client)
     await lock(client, first)
@@ -70,7 +70,7 @@ async def test_a_wait_ends_with_its_time(node: Node) -> None:
     assert waiting_at(running) == 0
 
 
-async def test_a_call_that_is_cancelled_or_whose_deadline_passes_takes_its_place_back(node: Node) -> None:
+async def test_grpc_lock_waiter_leaves_queue_on_cancellation_or_deadline(node: Node) -> None:
     running, client = node
     first, second, third = [await lease_of(client) for _ in range(3)]
     await lock(client, first)
@@ -84,7 +84,7 @@ async def test_a_call_that_is_cancelled_or_whose_deadline_passes_takes_its_place
     assert (await client.kv.LockGet(kv_pb2.LockGetRequest(name=b"l"))).lease_id == 0
 
 
-async def test_a_call_whose_connection_ends_takes_its_place_back(node: Node) -> None:
+async def test_grpc_lock_waiter_leaves_queue_when_its_connection_closes(node: Node) -> None:
     running, client = node
     first, second = await lease_of(client), await lease_of(client)
     await lock(client, first)
@@ -96,7 +96,7 @@ async def test_a_call_whose_connection_ends_takes_its_place_back(node: Node) -> 
     await until(lambda: waiting_at(running) == 0)
 
 
-async def test_a_lock_passes_on_when_the_lease_of_its_holder_ends(node: Node) -> None:
+async def test_grpc_lock_passes_to_waiter_when_holder_lease_expires(node: Node) -> None:
     _, client = node
     first, second = await lease_of(client, seconds=1), await lease_of(client)
     await lock(client, first)
@@ -105,7 +105,7 @@ async def test_a_lock_passes_on_when_the_lease_of_its_holder_ends(node: Node) ->
     assert (failure.code, failure.reason) == (grpc.StatusCode.NOT_FOUND, "LEASE_NOT_FOUND")
 
 
-async def test_only_who_still_holds_a_lock_writes_by_its_token(node: Node) -> None:
+async def test_grpc_txn_with_fencing_token_succeeds_only_for_current_lock_holder(node: Node) -> None:
     _, client = node
     first, second = await lease_of(client), await lease_of(client)
 
@@ -121,7 +121,7 @@ async def test_only_who_still_holds_a_lock_writes_by_its_token(node: Node) -> No
     assert not await write(old)
     assert await write(new)
     assert (await client.execute(b"GET", b"k")).bulk == b"%d" % new
-    # Such a transaction may only read as well.
+    # A read-only transaction can also compare the lock token.
     compare = kv_pb2.Compare(key=b"l", lock_token=new)
     read = kv_pb2.TxnRequest(compare=[compare], success=[kv_pb2.Command(args=[b"GET", b"k"])])
     assert (await client.kv.Txn(read)).succeeded
@@ -144,7 +144,9 @@ async def test_only_who_still_holds_a_lock_writes_by_its_token(node: Node) -> No
         ),
     ],
 )
-async def test_what_is_wrong_is_refused_by_its_field(node: Node, method: str, request_: Any, field: str) -> None:
+async def test_grpc_lock_calls_reject_invalid_field_and_name_it(
+    node: Node, method: str, request_: Any, field: str
+) -> None:
     failure = await failure_of(getattr(node[1].kv, method)(request_))
     assert failure.code is grpc.StatusCode.INVALID_ARGUMENT
     assert list(failure.fields) == [field]

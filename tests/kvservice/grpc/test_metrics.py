@@ -9,7 +9,7 @@ from redan.kv.v1 import kv_pb2
 from tests.kvservice.grpc.local_node import failure_of, serving
 
 
-async def test_calls_are_shown_by_method_and_code_with_their_durations() -> None:
+async def test_grpc_metrics_report_calls_by_method_and_status_with_durations() -> None:
     async with serving() as (node, client):
         for number in range(3):
             await client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"%d" % number))

@@ -1,4 +1,4 @@
-"""Pipeline: order, errors in their places, databases, and bounds."""
+"""The Pipeline RPC: response order, per-command errors, databases and limits."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def next_of(call: Call) -> kv_pb2.PipelineResponse:
     return response
 
 
-async def test_every_batch_is_answered_once_and_in_order(node: Node) -> None:
+async def test_grpc_pipeline_answers_every_batch_once_and_in_order(node: Node) -> None:
     _, client = node
     requests = [batch(number, f"INCR n{number % 3}", "INCR total", f"GET n{number % 3}") for number in range(300)]
     responses = await converse(client, *requests)
@@ -62,14 +62,14 @@ async def test_every_batch_is_answered_once_and_in_order(node: Node) -> None:
         assert shown(response) == [count, number + 1, b"%d" % count]
 
 
-async def test_reads_see_the_writes_before_them(node: Node) -> None:
+async def test_grpc_pipeline_reads_see_earlier_writes(node: Node) -> None:
     _, client = node
     [first, second] = await converse(client, batch(1, "GET k", "SET k 1", "GET k"), batch(2, "GET k", "DEL k", "GET k"))
     assert shown(first) == [None, "OK", b"1"]
     assert shown(second) == [b"1", 1, None]
 
 
-async def test_a_failing_command_leaves_the_others_alone(node: Node) -> None:
+async def test_failing_command_in_grpc_pipeline_does_not_affect_other_commands(node: Node) -> None:
     _, client = node
     [response] = await converse(client, batch(7, "SET k abc", "INCR k", "NOSUCH", "GET", "GET k"))
     assert shown(response) == [
@@ -82,7 +82,7 @@ async def test_a_failing_command_leaves_the_others_alone(node: Node) -> None:
     assert response.values[1].error.outcome == kv_pb2.OUTCOME_REJECTED
 
 
-async def test_commands_about_a_connection_are_refused_in_their_places(node: Node) -> None:
+async def test_grpc_pipeline_returns_per_command_error_for_connection_commands(node: Node) -> None:
     _, client = node
     request = batch(1, "SELECT 3", "SET k 1", [], "quit", "CLIENT REPLY OFF", "GET k")
     [response] = await converse(client, request)
@@ -92,7 +92,7 @@ async def test_commands_about_a_connection_are_refused_in_their_places(node: Nod
     assert response.values[2].error.message == "empty command"
 
 
-async def test_nothing_runs_between_a_refused_multi_and_exec(node: Node) -> None:
+async def test_grpc_pipeline_rejects_all_commands_from_multi_to_exec(node: Node) -> None:
     _, client = node
     request = batch(1, "MULTI", "INCR paid", "multi", "INCR paid", "EXEC", "EXISTS paid")
     [response] = await converse(client, request)
@@ -100,13 +100,13 @@ async def test_nothing_runs_between_a_refused_multi_and_exec(node: Node) -> None
     assert response.values[5].integer == 0
 
 
-async def test_batches_of_nothing_and_of_refused_commands_only_are_answered(node: Node) -> None:
+async def test_grpc_pipeline_answers_empty_and_fully_rejected_batches(node: Node) -> None:
     _, client = node
     responses = await converse(client, batch(1), batch(2, "QUIT", "MULTI"), batch(3, "PING"))
     assert [len(response.values) for response in responses] == [0, 2, 1]
 
 
-async def test_each_batch_names_its_database(node: Node) -> None:
+async def test_grpc_pipeline_runs_each_batch_in_its_own_database(node: Node) -> None:
     _, client = node
     responses = await converse(
         client,
@@ -119,7 +119,7 @@ async def test_each_batch_names_its_database(node: Node) -> None:
     assert [shown(response)[-1] for response in responses] == ["OK", b"five", b"zero", 1, None]
 
 
-async def test_databases_stay_apart_while_the_stream_is_held_back(node: Node) -> None:
+async def test_grpc_pipeline_batches_keep_their_databases_while_clients_are_paused(node: Node) -> None:
     running, client = node
     call = client.kv.Pipeline()
     await call.write(batch(1, "PING"))
@@ -137,7 +137,7 @@ async def test_databases_stay_apart_while_the_stream_is_held_back(node: Node) ->
     call.cancel()
 
 
-async def test_batches_do_not_wait_for_the_commits_of_each_other(node: Node) -> None:
+async def test_grpc_pipeline_submits_batches_without_waiting_for_earlier_commits(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Pipeline()
@@ -151,20 +151,20 @@ async def test_batches_do_not_wait_for_the_commits_of_each_other(node: Node) -> 
     call.cancel()
 
 
-async def test_a_server_command_between_writes_waits_its_turn(node: Node) -> None:
+async def test_dbsize_in_grpc_pipeline_runs_in_order_with_surrounding_writes(node: Node) -> None:
     _, client = node
     [response] = await converse(client, batch(1, "SET a 1", "DBSIZE", "SET b 1", "DBSIZE", "DEL a b", "DBSIZE"))
     assert shown(response) == ["OK", 1, "OK", 2, 2, 0]
 
 
-async def test_a_loading_node_answers_every_command(node: Node) -> None:
+async def test_loading_node_reports_every_grpc_pipeline_command_as_not_applied(node: Node) -> None:
     running, client = node
     running.replica.status.refusal = Loading()
     [response] = await converse(client, batch(1, "SET k 1", "GET k"))
     assert [value.error.outcome for value in response.values] == [kv_pb2.OUTCOME_NOT_APPLIED] * 2
 
 
-async def test_what_is_wrong_with_the_stream_is_said_after_earlier_responses(node: Node) -> None:
+async def test_invalid_batch_fails_grpc_pipeline_after_earlier_responses_are_sent(node: Node) -> None:
     _, client = node
     call = client.kv.Pipeline(iter([batch(1, "SET k 1"), batch(2, "GET k"), batch(3, "GET k", database=99)]))
     assert shown(await next_of(call)) == ["OK"]
@@ -174,7 +174,7 @@ async def test_what_is_wrong_with_the_stream_is_said_after_earlier_responses(nod
     assert list(failure.fields) == ["database"]
 
 
-async def test_bytes_that_are_no_batch_end_the_stream(node: Node) -> None:
+async def test_malformed_message_ends_grpc_pipeline_with_invalid_argument(node: Node) -> None:
     running, client = node
     async with running.channel() as channel:
         pipeline: grpc.aio.StreamStreamMultiCallable[bytes, bytes]
@@ -184,14 +184,14 @@ async def test_bytes_that_are_no_batch_end_the_stream(node: Node) -> None:
     assert (await client.execute(b"PING")).status == "PONG"
 
 
-async def test_too_many_commands_in_a_batch_are_refused(node: Node) -> None:
+async def test_grpc_pipeline_rejects_batch_with_too_many_commands(node: Node) -> None:
     _, client = node
     request = kv_pb2.PipelineRequest(commands=[kv_pb2.Command(args=[b"PING"])] * 10_001)
     failure = await failure_of(client.kv.Pipeline(iter([request])).read())
     assert list(failure.fields) == ["commands"]
 
 
-async def test_a_client_that_does_not_read_is_not_read_from(node: Node) -> None:
+async def test_grpc_pipeline_applies_backpressure_when_client_does_not_read(node: Node) -> None:
     running, client = node
     await client.kv.Set(kv_pb2.SetRequest(key=b"large", value=b"x" * 1_000_000))
     call = client.kv.Pipeline()
@@ -219,7 +219,7 @@ async def test_a_client_that_does_not_read_is_not_read_from(node: Node) -> None:
     assert not running.replica.this_node.sessions
 
 
-async def test_bytes_of_waiting_batches_are_bounded(node: Node) -> None:
+async def test_grpc_pipeline_limits_bytes_of_pending_batches(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Pipeline()
@@ -242,7 +242,7 @@ async def test_bytes_of_waiting_batches_are_bounded(node: Node) -> None:
     call.cancel()
 
 
-async def test_a_reply_that_does_not_fit_is_an_error_in_its_place() -> None:
+async def test_oversized_reply_in_grpc_pipeline_fails_only_that_command() -> None:
     async with serving(grpc_max_message_bytes=65536, value_bytes_max=40_000, key_bytes_max=100) as (_, client):
         await client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"x" * 40_000))
         [response] = await converse(client, batch(1, "GET k", "GET k", "PING"))
@@ -250,13 +250,13 @@ async def test_a_reply_that_does_not_fit_is_an_error_in_its_place() -> None:
     assert response.values[1].error.reason == "REPLY_TOO_LARGE"
 
 
-async def test_an_argument_longer_than_allowed_is_refused_in_its_place() -> None:
+async def test_oversized_key_or_value_in_grpc_pipeline_fails_only_that_command() -> None:
     async with serving(value_bytes_max=2000, key_bytes_max=100) as (_, client):
         [response] = await converse(client, batch(1, [b"SET", b"k", b"v" * 2001], [b"SET", b"k" * 101, b"v"], "GET k"))
     assert [value.WhichOneof("kind") for value in response.values] == ["error", "error", "null"]
 
 
-async def test_a_stream_is_listed_and_can_be_killed(node: Node) -> None:
+async def test_grpc_pipeline_appears_in_client_list_and_is_ended_by_client_kill(node: Node) -> None:
     running, client = node
     call = client.kv.Pipeline()
     await call.write(batch(1, "PING"))
@@ -270,7 +270,7 @@ async def test_a_stream_is_listed_and_can_be_killed(node: Node) -> None:
 
 
 @pytest.mark.parametrize("answered", [0, 1], ids=["the first response", "a later response"])
-async def test_a_killed_stream_ends_while_its_client_does_not_read(node: Node, answered: int) -> None:
+async def test_client_kill_ends_grpc_pipeline_whose_client_is_not_reading(node: Node, answered: int) -> None:
     running, client = node
     await client.kv.Set(kv_pb2.SetRequest(key=b"large", value=b"x" * 1_000_000))
     async with running.channel(max_receive_message_length=-1) as channel:
@@ -291,7 +291,7 @@ async def test_a_killed_stream_ends_while_its_client_does_not_read(node: Node, a
     assert (failure.code.name, failure.reason) == ("ABORTED", "SESSION_ENDED")
 
 
-async def test_a_killed_stream_with_writes_in_flight_has_an_unknown_outcome(node: Node) -> None:
+async def test_killed_grpc_pipeline_with_pending_writes_reports_unknown_outcome(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Pipeline()
@@ -306,7 +306,7 @@ async def test_a_killed_stream_with_writes_in_flight_has_an_unknown_outcome(node
     await until(lambda: running.machine.databases[0].get(b"k") == b"v")
 
 
-async def test_a_client_that_goes_away_leaves_nothing_behind(node: Node) -> None:
+async def test_cancelled_grpc_pipeline_frees_its_session_and_buffers(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Pipeline()
@@ -318,7 +318,7 @@ async def test_a_client_that_goes_away_leaves_nothing_behind(node: Node) -> None
     await until(lambda: running.machine.databases[0].get(b"k") == b"v")
 
 
-async def test_the_end_of_the_client_is_answered_after_all_batches(node: Node) -> None:
+async def test_grpc_pipeline_answers_all_batches_after_client_half_closes(node: Node) -> None:
     _, client = node
     call = client.kv.Pipeline()
     for number in range(10):

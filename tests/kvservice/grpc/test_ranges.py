@@ -1,4 +1,4 @@
-"""Range and DeleteRange: keys in order, pages, tokens, and what is removed."""
+"""The Range and DeleteRange RPCs: key order, pagination, page tokens and deletion."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ KEYS = [b"", b"\x00", b"a", b"a\x00", b"a\xff", b"a\xff\xff", b"b", b"b:1", b"b:
 
 
 @pytest.mark.parametrize("limit", [0, 1, 2, 5])
-async def test_keys_come_in_the_order_of_their_bytes_from_either_end(node: Node, limit: int) -> None:
+async def test_grpc_range_returns_keys_in_byte_order_forward_and_reverse(node: Node, limit: int) -> None:
     _, client = node
     await store(client, *reversed(KEYS))
     ranges: list[tuple[dict[str, Any], list[bytes]]] = [
@@ -71,7 +71,7 @@ async def test_keys_come_in_the_order_of_their_bytes_from_either_end(node: Node,
         assert await keys_of(client, limit=limit, reverse=True, **fields) == expected[::-1]
 
 
-async def test_strings_come_with_their_keys_and_other_types_by_name(node: Node) -> None:
+async def test_grpc_range_returns_type_of_every_key_and_value_only_for_strings(node: Node) -> None:
     _, client = node
     await store(client, b"text", value=b"")
     await client.execute(b"SET", b"number", b"17")
@@ -89,7 +89,7 @@ async def test_strings_come_with_their_keys_and_other_types_by_name(node: Node) 
     assert [(one.type, one.HasField("value")) for one in bare.entries][-1] == ("string", False)
 
 
-async def test_a_page_ends_before_it_is_too_large_and_a_value_beyond_that_is_left_out(node: Node) -> None:
+async def test_grpc_range_limits_page_bytes_and_omits_oversized_values(node: Node) -> None:
     _, client = node
     for number in range(4):
         await store(client, b"%d" % number, value=b"x" * (PAGE_BYTES_MAX // 2 - 10))
@@ -100,7 +100,7 @@ async def test_a_page_ends_before_it_is_too_large_and_a_value_beyond_that_is_lef
     assert len(await pages(client, keys_only=True)) == 1
 
 
-async def test_keys_that_have_expired_are_not_there(node: Node) -> None:
+async def test_grpc_range_skips_expired_keys(node: Node) -> None:
     running, client = node
     await store(client, b"a", b"c")
     await client.execute(b"SET", b"d", b"1", b"PX", b"100000")
@@ -112,7 +112,7 @@ async def test_keys_that_have_expired_are_not_there(node: Node) -> None:
     assert await keys_of(client, limit=1) == [b"a", b"c", b"d"]
 
 
-async def test_a_key_that_stays_is_found_once_whatever_comes_and_goes(node: Node) -> None:
+async def test_grpc_range_returns_stable_keys_once_despite_writes_between_pages(node: Node) -> None:
     _, client = node
     staying = [b"key:%03d" % number for number in range(300)]
     await store(client, *staying)
@@ -131,7 +131,7 @@ async def test_a_key_that_stays_is_found_once_whatever_comes_and_goes(node: Node
         assert [key for key in seen if key in staying] == sorted(staying, reverse=reverse)
 
 
-async def test_a_token_is_good_for_its_own_range_only(node: Node) -> None:
+async def test_grpc_range_rejects_malformed_page_token_or_token_of_other_request(node: Node) -> None:
     _, client = node
     await store(client, *KEYS)
     token = (await client.kv.Range(kv_pb2.RangeRequest(limit=3))).next_page_token
@@ -149,7 +149,7 @@ async def test_a_token_is_good_for_its_own_range_only(node: Node) -> None:
         assert list(failure.fields) == ["page_token"]
 
 
-async def test_a_range_waits_for_the_order_and_others_do_not(node: Node) -> None:
+async def test_grpc_range_waits_for_sorted_key_index_to_be_built_while_writes_continue(node: Node) -> None:
     running, client = node
     database = running.machine.databases[0]
     for number in range(MANY):
@@ -165,7 +165,7 @@ async def test_a_range_waits_for_the_order_and_others_do_not(node: Node) -> None
 
 
 @pytest.mark.parametrize("count", [50, MANY])
-async def test_the_keys_of_a_range_are_removed_in_one_step(node: Node, count: int) -> None:
+async def test_grpc_delete_range_deletes_keys_by_prefix_range_and_limit(node: Node, count: int) -> None:
     running, client = node
     database = running.machine.databases[0]
     keys = [b"a%05d" % number for number in range(count)]
@@ -188,7 +188,7 @@ async def test_the_keys_of_a_range_are_removed_in_one_step(node: Node, count: in
     assert database.key_count == 0
 
 
-async def test_a_removal_that_is_sent_again_is_answered_as_it_was(node: Node) -> None:
+async def test_retried_grpc_delete_range_returns_original_result_and_deletes_nothing(node: Node) -> None:
     _, client = node
     await store(client, b"a", b"b")
     request = kv_pb2.DeleteRangeRequest(prefix=b"", request_id="one")
@@ -198,7 +198,7 @@ async def test_a_removal_that_is_sent_again_is_answered_as_it_was(node: Node) ->
     assert await keys_of(client) == [b"c"]
 
 
-async def test_too_many_keys_are_removed_in_parts_only(node: Node) -> None:
+async def test_grpc_delete_range_over_too_many_keys_requires_a_limit(node: Node) -> None:
     running, client = node
     database = running.machine.databases[0]
     for number in range(DELETED_MAX + 2):
@@ -210,7 +210,7 @@ async def test_too_many_keys_are_removed_in_parts_only(node: Node) -> None:
     assert [(await client.kv.DeleteRange(request)).deleted for _ in range(2)] == [DELETED_MAX, 2]
 
 
-async def test_who_watches_is_told_of_each_removed_key(node: Node) -> None:
+async def test_grpc_watch_reports_each_key_deleted_by_delete_range(node: Node) -> None:
     _, client = node
     await store(client, b"a", b"b", b"c")
     changes = client.kv.Watch(kv_pb2.WatchRequest(prefix=b""))
@@ -234,7 +234,9 @@ async def test_who_watches_is_told_of_each_removed_key(node: Node) -> None:
         ("DeleteRange", kv_pb2.DeleteRangeRequest(prefix=b"", request_id="x" * 65), "request_id"),
     ],
 )
-async def test_what_cannot_be_asked_is_refused_by_name(node: Node, call: str, request_: Any, field: str) -> None:
+async def test_grpc_range_calls_reject_invalid_field_and_name_it(
+    node: Node, call: str, request_: Any, field: str
+) -> None:
     running, client = node
     before = running.machine.index
     assert list((await failure_of(getattr(client.kv, call)(request_))).fields) == [field]

@@ -1,4 +1,4 @@
-"""`read_mode` of requests: who answers, and what is refused."""
+"""The `read_mode` field of gRPC requests: which reads need a leader, and which values are rejected."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def lose_leader(node: LocalNode) -> None:
 
 
 async def reads_of(client: Client, read_mode: int) -> dict[str, Message]:
-    """Return a right request for every call that reads, but for its read mode."""
+    """Return an otherwise valid request with the given read mode for every read RPC."""
     lease = await client.kv.LeaseGrant(kv_pb2.LeaseGrantRequest(ttl=TTL))
     requests = {name: altered(name, read_mode=read_mode) for name in READS}
     requests["LeaseGet"] = altered("LeaseGet", lease_id=lease.lease_id, read_mode=read_mode)
@@ -32,7 +32,7 @@ async def get(client: Client, read_mode: kv_pb2.ReadMode) -> bytes:
     return (await client.kv.Get(kv_pb2.GetRequest(key=b"text", read_mode=read_mode))).value
 
 
-async def test_without_a_leader_every_read_is_answered_if_it_may_be_stale_and_no_other() -> None:
+async def test_only_stale_grpc_reads_succeed_without_a_leader() -> None:
     async with serving(leader_wait_ms=100) as (node, client):
         await client.kv.Set(kv_pb2.SetRequest(key=b"text", value=b"old"))
         stale, usual = await reads_of(client, STALE), await reads_of(client, kv_pb2.READ_MODE_UNSPECIFIED)
@@ -41,12 +41,12 @@ async def test_without_a_leader_every_read_is_answered_if_it_may_be_stale_and_no
             await call(client.channel, name, request)
         assert await get(client, STALE) == b"old"
         for name, request in usual.items():
-            if name != "Pipeline":  # where each command has its own error
+            if name != "Pipeline":  # Pipeline reports errors per command, so the call itself succeeds.
                 failure = await failure_of(call(client.channel, name, request))
                 assert (name, failure.reason, failure.outcome) == (name, "NO_LEADER", "not_applied")
 
 
-async def test_a_node_that_reads_stale_by_default_asks_the_leader_if_a_request_wants_it() -> None:
+async def test_linearizable_grpc_read_needs_leader_even_if_node_defaults_to_stale() -> None:
     async with serving(leader_wait_ms=100, read_mode="stale") as (node, client):
         await client.kv.Set(kv_pb2.SetRequest(key=b"text", value=b"old"))
         requests = await reads_of(client, LINEARIZABLE)
@@ -59,14 +59,14 @@ async def test_a_node_that_reads_stale_by_default_asks_the_leader_if_a_request_w
 
 
 @pytest.mark.parametrize("read_mode", [-1, 3])
-async def test_a_read_mode_that_is_none_is_refused_by_its_name(read_mode: int) -> None:
+async def test_grpc_reads_reject_unknown_read_mode(read_mode: int) -> None:
     async with serving() as (_node, client):
         for name, request in (await reads_of(client, read_mode)).items():
             failure = await failure_of(call(client.channel, name, request))
             assert (name, failure.reason, list(failure.fields)) == (name, "INVALID_FIELD", ["read_mode"])
 
 
-async def test_batches_of_a_stream_read_as_each_of_them_says_and_in_order() -> None:
+async def test_grpc_pipeline_applies_read_mode_per_batch() -> None:
     async with serving(leader_wait_ms=100) as (node, client):
         await client.kv.Set(kv_pb2.SetRequest(key=b"text", value=b"old"))
         lose_leader(node)
@@ -83,7 +83,7 @@ async def test_batches_of_a_stream_read_as_each_of_them_says_and_in_order() -> N
         assert answers == [[none], [b"old", b"old"], [none, none], [b"old"] * 100]
 
 
-async def test_a_stale_read_sees_the_writes_of_its_stream_before_it() -> None:
+async def test_stale_read_in_grpc_pipeline_sees_earlier_writes_of_same_stream() -> None:
     async with serving() as (_node, client):
         write, read = batch(0, "SET k 1"), batch(1, "GET k")
         read.read_mode = STALE
@@ -91,7 +91,7 @@ async def test_a_stale_read_sees_the_writes_of_its_stream_before_it() -> None:
         assert answers == [["OK"], [b"1"]] * 20
 
 
-async def test_a_stale_read_sees_the_time_of_the_last_entry_and_waits_for_no_other() -> None:
+async def test_stale_read_evaluates_expiry_at_time_of_last_applied_entry() -> None:
     async with serving() as (node, client):
         await client.execute(b"SET", b"text", b"old", b"PX", b"1")
         index = node.machine.index

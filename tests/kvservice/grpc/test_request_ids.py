@@ -1,4 +1,4 @@
-"""Calls with a request id run once, by whatever call they come."""
+"""A write with a request id is applied only once, whichever RPC carries it."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def without_header(response: object) -> str:
 
 
 @pytest.mark.parametrize("name", CALLS)
-async def test_a_call_that_comes_again_is_answered_as_before(node: Node, name: str) -> None:
+async def test_grpc_write_retried_with_same_request_id_returns_original_response(node: Node, name: str) -> None:
     _, client = node
     await client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"old", ttl=Duration(seconds=100)))
     first, second, other = [
@@ -73,7 +73,7 @@ async def test_a_call_that_comes_again_is_answered_as_before(node: Node, name: s
     assert first != other, "another id is another write"
 
 
-async def test_each_command_of_a_batch_may_have_an_id(node: Node) -> None:
+async def test_grpc_pipeline_deduplicates_each_command_by_its_request_id(node: Node) -> None:
     _, client = node
     commands = [
         kv_pb2.Command(args=[b"INCR", b"n"], request_id=request_id) for request_id in ("a", "", "b", "a", "", "b")
@@ -83,14 +83,14 @@ async def test_each_command_of_a_batch_may_have_an_id(node: Node) -> None:
     assert values == [[1, 2, 3, 1, 4, 3], [1, 5, 3, 1, 6, 3]]
 
 
-async def test_an_id_that_comes_with_another_command_is_refused(node: Node) -> None:
+async def test_grpc_request_id_reused_for_different_command_is_rejected(node: Node) -> None:
     _, client = node
     await client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", request_id="a"))
     failure = await failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", delta=2, request_id="a")))
     assert (failure.code, failure.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "REQUEST_ID_REUSED")
 
 
-async def test_an_error_is_remembered_with_its_details(node: Node) -> None:
+async def test_grpc_retry_with_same_request_id_returns_original_error(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"n", b"text")
     for _ in range(2):
@@ -99,7 +99,7 @@ async def test_an_error_is_remembered_with_its_details(node: Node) -> None:
         await client.execute(b"SET", b"n", b"1")
 
 
-async def test_a_script_that_failed_behind_a_write_does_not_write_again(node: Node) -> None:
+async def test_retry_of_script_that_failed_after_writing_does_not_write_again(node: Node) -> None:
     _, client = node
     script = [b"EVAL", b"redis.call('INCR', 'n') error('no')", b"0"]
     for _ in range(2):
@@ -109,7 +109,7 @@ async def test_a_script_that_failed_behind_a_write_does_not_write_again(node: No
     assert (await client.kv.Get(kv_pb2.GetRequest(key=b"n"))).value == b"1"
 
 
-async def test_what_needs_no_id_passes_as_it_is(node: Node) -> None:
+async def test_request_id_is_ignored_for_reads_and_invalid_commands(node: Node) -> None:
     local, client = node
     await client.execute(b"SET", b"k", b"1")
     for value in (b"1", b"2"):
@@ -130,7 +130,7 @@ async def _outcome(client: Client, args: list[bytes], request_id: str) -> str:
     return str(response.value)
 
 
-async def test_an_id_that_is_too_long_is_refused_by_name(node: Node) -> None:
+async def test_too_long_grpc_request_id_is_rejected(node: Node) -> None:
     _, client = node
     failure = await failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", request_id="x" * 65)))
     assert (failure.code, failure.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_FIELD")
@@ -141,7 +141,7 @@ async def test_an_id_that_is_too_long_is_refused_by_name(node: Node) -> None:
 
 
 @pytest.mark.slow
-async def test_no_call_may_name_what_the_log_stores(node: Node) -> None:
+async def test_grpc_clients_cannot_run_internal_log_commands(node: Node) -> None:
     _, client = node
     table = node[0].replica.table
     names = [row.name.encode() for row in table._internal.values()]

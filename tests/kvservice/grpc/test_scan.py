@@ -1,4 +1,4 @@
-"""Scan and ScanStream: pages, tokens, values, and the promise about keys that stay."""
+"""The Scan and ScanStream RPCs: pages, tokens, values, and the guarantee that keys present throughout are returned."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def stream(client: Client, **fields: object) -> list[kv_pb2.ScanStreamResp
 KEYS = [b"user:%d" % number for number in range(500)]
 
 
-async def test_pages_together_hold_every_key_once(node: Node) -> None:
+async def test_grpc_scan_pages_contain_every_key_once(node: Node) -> None:
     _, client = node
     await store(client, KEYS)
     found = await pages(client, page_size=7)
@@ -59,7 +59,7 @@ async def test_pages_together_hold_every_key_once(node: Node) -> None:
     assert max(len(page.entries) for page in found) <= 7
 
 
-async def test_an_empty_database_is_one_empty_page(node: Node) -> None:
+async def test_grpc_scan_of_empty_database_returns_one_empty_page(node: Node) -> None:
     _, client = node
     [page] = await pages(client)
     assert not page.entries
@@ -67,7 +67,7 @@ async def test_an_empty_database_is_one_empty_page(node: Node) -> None:
     assert not response.entries
 
 
-async def test_a_pattern_selects_keys(node: Node) -> None:
+async def test_grpc_scan_filters_keys_by_pattern(node: Node) -> None:
     _, client = node
     await store(client, [*KEYS, b"other"])
     found = await pages(client, match=b"*1", page_size=50)
@@ -75,7 +75,7 @@ async def test_a_pattern_selects_keys(node: Node) -> None:
     assert keys == {key for key in KEYS if key.endswith(b"1")}
 
 
-async def test_values_come_with_the_keys_if_asked_for(node: Node) -> None:
+async def test_grpc_scan_returns_values_only_if_requested(node: Node) -> None:
     _, client = node
     await store(client, KEYS[:20], b"value")
     [page] = await pages(client, with_values=True)
@@ -84,7 +84,7 @@ async def test_values_come_with_the_keys_if_asked_for(node: Node) -> None:
     assert not any(entry.HasField("value") for entry in bare.entries)
 
 
-async def test_values_that_do_not_fit_are_left_out_and_marked(node: Node) -> None:
+async def test_grpc_scan_omits_and_flags_values_that_exceed_page_size(node: Node) -> None:
     _, client = node
     large = b"x" * (PAGE_BYTES // 2 - 10)
     await store(client, [b"a", b"b", b"c"], large)
@@ -93,7 +93,7 @@ async def test_values_that_do_not_fit_are_left_out_and_marked(node: Node) -> Non
     assert all(entry.HasField("value") != entry.value_omitted for entry in page.entries)
 
 
-async def test_a_page_of_long_keys_stays_below_what_clients_take(node: Node) -> None:
+async def test_grpc_scan_limits_page_bytes_for_long_keys(node: Node) -> None:
     _, client = node
     keys = [b"%04d" % number + b"k" * 60_000 for number in range(100)]
     for start in range(0, 100, 25):
@@ -103,7 +103,7 @@ async def test_a_page_of_long_keys_stays_below_what_clients_take(node: Node) -> 
     assert max(page.ByteSize() for page in found) <= PAGE_BYTES + 10_000
 
 
-async def test_a_key_that_stays_is_found_whatever_comes_and_goes(node: Node) -> None:
+async def test_grpc_scan_returns_all_stable_keys_despite_writes_between_pages(node: Node) -> None:
     _, client = node
     await store(client, KEYS)
     seen: set[bytes] = set()
@@ -119,7 +119,7 @@ async def test_a_key_that_stays_is_found_whatever_comes_and_goes(node: Node) -> 
     assert seen >= set(KEYS)
 
 
-async def test_a_token_is_good_for_its_own_scan_only(node: Node) -> None:
+async def test_grpc_scan_rejects_page_token_of_other_pattern_or_database(node: Node) -> None:
     _, client = node
     await store(client, KEYS)
     page = await client.kv.Scan(kv_pb2.ScanRequest(page_size=10))
@@ -131,7 +131,7 @@ async def test_a_token_is_good_for_its_own_scan_only(node: Node) -> None:
         assert failure.fields == {"page_token": "belongs to another request or another cluster"}
 
 
-async def test_a_stream_holds_every_key_once(node: Node) -> None:
+async def test_grpc_scan_stream_returns_every_key_once(node: Node) -> None:
     _, client = node
     await store(client, KEYS)
     responses = await stream(client, page_size=33, with_values=True)
@@ -141,7 +141,7 @@ async def test_a_stream_holds_every_key_once(node: Node) -> None:
     assert [bool(response.next_page_token) for response in responses] == [True] * (len(responses) - 1) + [False]
 
 
-async def test_a_stream_that_broke_is_resumed_where_it_was(node: Node) -> None:
+async def test_cancelled_grpc_scan_stream_resumes_from_page_token(node: Node) -> None:
     _, client = node
     await store(client, KEYS)
     call = client.kv.ScanStream(kv_pb2.ScanStreamRequest(page_size=100))
@@ -155,7 +155,9 @@ async def test_a_stream_that_broke_is_resumed_where_it_was(node: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_front", [True, False])
-async def test_a_stream_reads_on_only_as_fast_as_its_client(is_front: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_grpc_scan_stream_applies_backpressure_when_client_does_not_read(
+    is_front: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     begun: list[int] = []
     read_page = kv.read_page
 
@@ -180,7 +182,7 @@ async def test_a_stream_reads_on_only_as_fast_as_its_client(is_front: bool, monk
         await until(lambda: running.api.gate.running == 0)
 
 
-async def test_pages_without_a_match_are_not_sent(node: Node) -> None:
+async def test_grpc_scan_stream_skips_pages_without_matches(node: Node) -> None:
     _, client = node
     await store(client, [*KEYS, b"other"])
     responses = await stream(client, match=b"other", page_size=10)
@@ -188,7 +190,7 @@ async def test_pages_without_a_match_are_not_sent(node: Node) -> None:
     assert len(responses) <= 2
 
 
-async def test_the_database_of_a_scan_is_its_own(node: Node) -> None:
+async def test_grpc_scan_returns_only_keys_of_requested_database(node: Node) -> None:
     _, client = node
     await client.kv.Set(kv_pb2.SetRequest(database=3, key=b"k", value=b"three"))
     [page] = await pages(client, database=3, with_values=True)
@@ -196,7 +198,7 @@ async def test_the_database_of_a_scan_is_its_own(node: Node) -> None:
     assert not (await pages(client))[0].entries
 
 
-async def test_a_token_from_a_node_of_an_earlier_version_is_read_and_given_until_all_are_renewed(node: Node) -> None:
+async def test_grpc_scan_accepts_old_page_token_format_and_issues_it_until_upgrade_ends(node: Node) -> None:
     running, client = node
     await store(client, KEYS)
     running.machine.reported_level = OLDEST_LEVEL

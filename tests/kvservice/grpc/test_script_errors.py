@@ -1,4 +1,4 @@
-"""What gRPC says of a script that has failed: "rejected" only if nothing of it was done."""
+"""gRPC reports a failed script as "rejected" only if the script has not written anything."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def script(first: bytes, ending: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize(("ending", "prefix"), list(zip(ENDINGS, PREFIXES, strict=True)))
-async def test_a_script_that_fails_is_rejected_only_if_it_has_not_written(ending: bytes, prefix: str) -> None:
+async def test_grpc_reports_failed_script_as_rejected_only_if_it_did_not_write(ending: bytes, prefix: str) -> None:
     async with serving() as (_node, client):
         await client.execute(b"SET", b"k", b"1")
         reading, writing = [
@@ -29,7 +29,7 @@ async def test_a_script_that_fails_is_rejected_only_if_it_has_not_written(ending
         assert (await client.kv.Get(kv_pb2.GetRequest(key=b"k"))).value == b"2"
 
 
-async def test_each_script_of_a_transaction_has_its_own_outcome() -> None:
+async def test_grpc_txn_reports_separate_outcome_for_each_failed_script() -> None:
     async with serving() as (_node, client):
         commands = [kv_pb2.Command(args=script(first, ENDINGS[0])) for first in (b"INCR", b"GET")]
         response = await client.kv.Txn(kv_pb2.TxnRequest(success=commands))
@@ -41,7 +41,7 @@ def nested(depth: int, table: bytes = b"{t}") -> list[bytes]:
 
 
 @pytest.mark.parametrize(("table", "depth_max"), [(b"{t}", 49), (b"{map={k=t}}", 32)])
-async def test_a_reply_is_sent_as_deep_as_protobuf_decodes_and_refused_beyond(table: bytes, depth_max: int) -> None:
+async def test_script_reply_nested_beyond_protobuf_depth_limit_is_an_error(table: bytes, depth_max: int) -> None:
     async with serving() as (_node, client):
         deepest = kv_pb2.Command(args=nested(depth_max, table))
         value = await client.execute(*deepest.args)

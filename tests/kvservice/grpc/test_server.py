@@ -1,4 +1,4 @@
-"""The server around the calls: health, reflection, ports, counts, and bytes that are no gRPC."""
+"""The gRPC server itself: health checks, reflection, ports, statistics and non-gRPC input."""
 
 from __future__ import annotations
 
@@ -53,13 +53,13 @@ async def health_of(client: Client, service: str) -> int:
     return int((await stub.Check(health_pb2.HealthCheckRequest(service=service))).status)
 
 
-async def test_a_ready_leader_serves_under_every_name(node: Node) -> None:
+async def test_grpc_health_reports_serving_for_all_services_on_ready_leader(node: Node) -> None:
     _, client = node
     for name in ("", "readiness", "leader", "liveness", "redan.kv.v1.KVService", "redan.cluster.v1.ClusterService"):
         assert await health_of(client, name) == SERVING, name
 
 
-async def test_a_node_that_is_not_ready_is_alive_and_serves_nothing_else(node: Node) -> None:
+async def test_grpc_health_of_unready_node_is_serving_only_for_liveness_and_cluster_service(node: Node) -> None:
     running, client = node
     running.health.reasons = ["loading"]
     for name in ("", "readiness", "leader", "redan.kv.v1.KVService"):
@@ -69,7 +69,7 @@ async def test_a_node_that_is_not_ready_is_alive_and_serves_nothing_else(node: N
 
 
 @pytest.mark.parametrize("has_front", [True, False])
-async def test_the_health_of_all_services_is_listed(has_front: bool) -> None:
+async def test_grpc_health_list_matches_individual_health_checks(has_front: bool) -> None:
     async with serving(grpc_front=has_front) as (running, client):
         running.health.reasons = ["loading"]
         listed = (await health_pb2_grpc.HealthStub(client.channel).List(health_pb2.HealthListRequest())).statuses
@@ -79,13 +79,13 @@ async def test_the_health_of_all_services_is_listed(has_front: bool) -> None:
             assert await health_of(client, name) == answer.status, name
 
 
-async def test_the_health_of_a_service_that_does_not_exist_is_not_found(node: Node) -> None:
+async def test_grpc_health_check_of_unknown_service_returns_not_found(node: Node) -> None:
     _, client = node
     failure = await failure_of(health_of(client, "nothing"))
     assert failure.code.name == "NOT_FOUND"
 
 
-async def test_a_watcher_hears_of_changes_and_of_the_end(node: Node) -> None:
+async def test_grpc_health_watch_reports_status_changes_and_shutdown(node: Node) -> None:
     running, client = node
     stub = health_pb2_grpc.HealthStub(client.channel)
     watch = stub.Watch(health_pb2.HealthCheckRequest(service="leader"))
@@ -103,7 +103,7 @@ async def test_a_watcher_hears_of_changes_and_of_the_end(node: Node) -> None:
     assert await watch.code() is grpc.StatusCode.OK
 
 
-async def test_a_second_server_on_the_same_port_is_refused(node: Node) -> None:
+async def test_grpc_server_fails_to_start_if_port_is_in_use(node: Node) -> None:
     running, _ = node
     port = running.api.address.port
     other = LocalNode()
@@ -112,14 +112,14 @@ async def test_a_second_server_on_the_same_port_is_refused(node: Node) -> None:
         await other.api.start()
 
 
-async def test_the_server_may_be_stopped_twice_and_without_a_start() -> None:
+async def test_grpc_server_can_be_stopped_twice_or_before_start() -> None:
     async with serving() as (running, _):
         await running.api.stop()
         await running.api.stop()
         await LocalNode().api.stop()
 
 
-async def test_calls_are_counted_by_method_and_code(node: Node) -> None:
+async def test_grpc_calls_are_counted_by_method_and_status_code(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", b"v")
     await client.execute(b"GET", b"k")
@@ -143,7 +143,7 @@ async def three_of_six_are_refused(running: LocalNode, calls: list[Any]) -> None
             assert (await call).applied
 
 
-async def test_calls_at_one_time_are_bounded() -> None:
+async def test_concurrent_grpc_calls_are_limited_by_maxclients() -> None:
     async with serving(maxclients=3) as (running, client):
         running.log.is_held = True
         requests = [kv_pb2.SetRequest(key=b"k%d" % number, value=b"v") for number in range(6)]
@@ -151,7 +151,7 @@ async def test_calls_at_one_time_are_bounded() -> None:
         await three_of_six_are_refused(running, calls)
 
 
-async def test_calls_over_many_connections_are_bounded_together() -> None:
+async def test_maxclients_limits_grpc_calls_across_all_connections() -> None:
     async with serving(maxclients=3) as (running, _):
         running.log.is_held = True
         async with AsyncExitStack() as stack:
@@ -164,7 +164,7 @@ async def test_calls_over_many_connections_are_bounded_together() -> None:
             await three_of_six_are_refused(running, calls)
 
 
-async def test_streams_over_many_connections_are_all_served() -> None:
+async def test_grpc_pipelines_on_64_connections_are_all_served() -> None:
     async with serving() as (running, _), AsyncExitStack() as stack:
         streams = []
         for _number in range(64):
@@ -183,7 +183,7 @@ async def test_streams_over_many_connections_are_all_served() -> None:
         assert sorted(answers) == list(range(1, 65))
 
 
-async def test_clients_that_ping_often_stay_connected(node: Node) -> None:
+async def test_grpc_client_with_keepalive_enabled_is_served(node: Node) -> None:
     running, _ = node
     options = {"keepalive_time_ms": 10_000, "keepalive_timeout_ms": 1000, "keepalive_permit_without_calls": 1}
     async with running.channel(**options) as channel:
@@ -201,7 +201,7 @@ async def test_clients_that_ping_often_stay_connected(node: Node) -> None:
     ],
     ids=["tls", "http1", "resp", "bad-frames", "noise"],
 )
-async def test_bytes_that_are_no_grpc_close_their_connection_only(node: Node, garbage: bytes) -> None:
+async def test_non_grpc_bytes_on_grpc_port_close_only_that_connection(node: Node, garbage: bytes) -> None:
     running, client = node
     reader, writer = await asyncio.open_connection("127.0.0.1", running.api.address.port)
     writer.write(garbage)
@@ -212,7 +212,7 @@ async def test_bytes_that_are_no_grpc_close_their_connection_only(node: Node, ga
     assert (await client.execute(b"PING")).status == "PONG"
 
 
-async def test_a_connection_that_says_nothing_disturbs_nobody(node: Node) -> None:
+async def test_idle_tcp_connections_do_not_block_other_grpc_clients(node: Node) -> None:
     running, client = node
     writers = [(await asyncio.open_connection("127.0.0.1", running.api.address.port))[1] for _ in range(50)]
     assert (await client.execute(b"PING")).status == "PONG"
@@ -235,7 +235,7 @@ async def buf_curl(node: LocalNode, *arguments: str) -> str:
 @pytest.mark.slow
 @needs_buf
 @pytest.mark.parametrize("protocol", ["grpc-v1", "grpc-v1alpha"])
-async def test_a_tool_without_the_sources_finds_and_calls_everything(node: Node, protocol: str) -> None:
+async def test_buf_curl_lists_services_and_calls_get_through_grpc_reflection(node: Node, protocol: str) -> None:
     running, client = node
     await client.execute(b"SET", b"greeting", b"hello")
     reflected = ("--protocol", "grpc", "--reflect-protocol", protocol)
@@ -247,7 +247,7 @@ async def test_a_tool_without_the_sources_finds_and_calls_everything(node: Node,
     assert json.loads(answer)["value"] == "aGVsbG8="
 
 
-async def test_reflection_finds_a_method_by_its_full_name(node):
+async def test_grpc_reflection_finds_method_by_full_name(node):
     names = ["redan.kv.v1.KVService.Get", "redan.kv.v1.GetRequest", "redan.kv.v1.KVService.Missing", "Get"]
     requests = [reflection_pb2.ServerReflectionRequest(file_containing_symbol=name) for name in names]
     call = reflection_pb2_grpc.ServerReflectionStub(node[1].channel).ServerReflectionInfo(iter(requests))
@@ -257,7 +257,7 @@ async def test_reflection_finds_a_method_by_its_full_name(node):
     assert [response.error_response.error_code for response in missing] == 2 * [grpc.StatusCode.NOT_FOUND.value[0]]
 
 
-async def test_reflection_can_be_turned_off() -> None:
+async def test_grpc_reflection_can_be_disabled() -> None:
     async with serving(grpc_reflection=False) as (_, client):
         call: grpc.aio.StreamStreamMultiCallable[bytes, bytes] = client.channel.stream_stream(
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
@@ -267,7 +267,7 @@ async def test_reflection_can_be_turned_off() -> None:
         assert failure.code.name == "UNIMPLEMENTED"
 
 
-async def test_a_stopping_server_ends_idle_streams_by_itself(node: Node) -> None:
+async def test_stopping_grpc_server_aborts_idle_streams_before_grace_period_ends(node: Node) -> None:
     running, client = node
     call = client.kv.Pipeline()
     await call.write(kv_pb2.PipelineRequest(commands=[kv_pb2.Command(args=[b"PING"])]))
@@ -279,13 +279,13 @@ async def test_a_stopping_server_ends_idle_streams_by_itself(node: Node) -> None
     await until(lambda: not running.replica.this_node.sessions)
 
 
-async def test_a_stream_ended_while_its_first_response_is_sent_is_told_so() -> None:
+async def test_grpc_stream_closed_while_sending_first_response_reports_aborted() -> None:
     async with (
         serving(grpc_max_message_bytes=20_000_000) as (running, _),
         running.channel(max_receive_message_length=20_000_000) as channel,
     ):
         call = Client(channel).kv.Pipeline()
-        # What is long is under way for some turns of the loop.
+        # A large response takes several event loop iterations to send.
         # Two different commands leave the fast path, which does not set last_command.
         commands = [kv_pb2.Command(args=[b"DBSIZE"]), kv_pb2.Command(args=[b"ECHO", bytes(16_000_000)])]
         await call.write(kv_pb2.PipelineRequest(commands=commands))
@@ -298,13 +298,13 @@ async def test_a_stream_ended_while_its_first_response_is_sent_is_told_so() -> N
             while await call.read() is not grpc.aio.EOF:
                 pass
 
-        # Whether the response came first is a matter of moments.
+        # Whether the response arrives before the error depends on timing.
         failure = await failure_of(asyncio.wait_for(read_to_the_end(), 60))
         assert failure.code.name == "ABORTED"
         await until(lambda: not sessions)
 
 
-async def test_connections_of_grpc_clients_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_number_of_grpc_connections_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "grpc_connections_max", lambda: 2)
     node = LocalNode()
     await node.api.start()

@@ -25,7 +25,7 @@ async def members_of(client: Client, key: bytes) -> set[bytes]:
     return {*(await client.kv.SetMembers(kv_pb2.SetMembersRequest(key=key))).members}
 
 
-async def test_members_are_added_found_and_removed(client: Client) -> None:
+async def test_grpc_set_members_can_be_added_checked_and_removed(client: Client) -> None:
     assert await add(client, b"s", b"a", b"a", b"", b"\xff") == 3
     assert await add(client, b"s", b"a", b"b") == 1
     asked = kv_pb2.SetContainsRequest(key=b"s", members=[b"a", b"none", b""])
@@ -36,7 +36,7 @@ async def test_members_are_added_found_and_removed(client: Client) -> None:
     assert await members_of(client, b"none") == set()
 
 
-async def test_a_pop_takes_members_out_once_for_a_request_id(client: Client) -> None:
+async def test_grpc_set_pop_is_applied_once_per_request_id(client: Client) -> None:
     await add(client, b"s", *(b"%d" % number for number in range(10)))
     request = kv_pb2.SetPopRequest(key=b"s", count=3, request_id="one")
     first, again = [{*(await client.kv.SetPop(request)).members} for _ in range(2)]
@@ -55,7 +55,7 @@ async def test_a_pop_takes_members_out_once_for_a_request_id(client: Client) -> 
         (kv_pb2.SET_OPERATION_DIFFERENCE, {b"1"}),
     ],
 )
-async def test_sets_are_combined_and_the_result_returned_or_stored(
+async def test_grpc_set_combine_returns_or_stores_union_intersection_and_difference(
     client: Client, operation: kv_pb2.SetOperation, expected: set[bytes]
 ) -> None:
     await add(client, b"a", b"1", b"2")
@@ -69,7 +69,7 @@ async def test_sets_are_combined_and_the_result_returned_or_stored(
     assert await members_of(client, b"to") == expected
 
 
-async def test_a_scan_goes_over_all_members_in_pages(client: Client) -> None:
+async def test_grpc_set_scan_returns_all_members_in_pages(client: Client) -> None:
     members = {b"member:%d" % number for number in range(2_000)}
     await add(client, b"s", *members)
     found: set[bytes] = set()
@@ -84,7 +84,7 @@ async def test_a_scan_goes_over_all_members_in_pages(client: Client) -> None:
     assert found == members
 
 
-async def test_what_is_wrong_is_named(client: Client) -> None:
+async def test_grpc_set_type_calls_name_the_invalid_field(client: Client) -> None:
     assert "members" in (await failure_of(add(client, b"s"))).fields
     assert "keys" in (await failure_of(client.kv.SetCombine(kv_pb2.SetCombineRequest()))).fields
     assert "key" in (await failure_of(client.kv.SetPop(kv_pb2.SetPopRequest()))).fields

@@ -11,7 +11,7 @@ from kvservice.keyspace.slots import SLOTS
 from tests.kvservice.grpc.local_node import CLUSTER_ID, serving
 
 
-def test_the_event_loop_runs_between_the_reads_of_slot_sizes(monkeypatch):
+def test_measuring_slot_sizes_yields_to_event_loop_between_reads(monkeypatch):
     """A single node answers each read at once. Measuring a million keys in one turn held all clients for 0.7 s."""
 
     async def scenario():

@@ -70,14 +70,14 @@ async def users():
 
 
 @pytest.mark.parametrize("keys", [(), (b"ann:k",)])
-async def test_only_a_user_who_may_write_the_owners_keys_can_change_a_lease(users, keys):
+async def test_changing_lease_requires_write_permission_on_keys_of_its_owner(users, keys):
     for name in methods_with("lease_id"):
         for user in ("bob", "ann", "deputy", "root"):
             result = await users.call(user, name, key=user.encode() + b":x", lease_id=await users.grant("ann", *keys))
             assert result == (DENIED if user == "bob" and name != "LeaseGet" else "OK"), (name, user)
 
 
-async def test_users_share_a_lease_for_their_common_keys_but_not_its_locks(users):
+async def test_users_can_share_lease_for_common_keys_but_not_for_locks(users):
     lease = await users.grant("ann", b"both:1")
     assert await users.call("bob", "Set", key=b"both:2", lease_id=lease) == "OK"
     assert await users.call("bob", "LeaseKeepAlive", lease_id=lease) == "OK"
@@ -89,7 +89,7 @@ async def test_users_share_a_lease_for_their_common_keys_but_not_its_locks(users
     assert await users.call("bob", "LeaseRevoke", lease_id=lease) == "OK"
 
 
-async def test_attaching_the_first_key_gives_no_permission_to_revoke(users):
+async def test_attaching_first_key_to_lease_does_not_grant_permission_to_revoke_it(users):
     lease = await users.grant("root")
     assert await users.call("bob", "Set", key=b"bob:1", lease_id=lease) == "OK"
     assert await users.call("bob", "LeaseKeepAlive", lease_id=lease) == "OK"
@@ -100,7 +100,7 @@ async def test_attaching_the_first_key_gives_no_permission_to_revoke(users):
     assert ([*loaded.behind(0)], loaded.digest) == ([*table.behind(0)], table.digest)
 
 
-async def test_the_owner_renews_a_lease_with_a_foreign_key_but_does_not_see_or_delete_that_key(users):
+async def test_lease_owner_can_renew_but_not_list_or_revoke_lease_with_forbidden_key(users):
     lease = await users.grant("ann")
     assert await users.call("deputy", "Set", key=b"deputy:1", lease_id=lease) == "OK"
     for name in methods_with("lease_id"):
@@ -108,7 +108,7 @@ async def test_the_owner_renews_a_lease_with_a_foreign_key_but_does_not_see_or_d
         assert result == (DENIED if name in ("LeaseGet", "LeaseRevoke") else "OK"), name
 
 
-async def test_a_lease_from_before_the_upgrade_is_protected_by_its_keys(users):
+async def test_lease_granted_before_upgrade_is_protected_by_permissions_on_its_keys(users):
     users.node.machine.reported_level = LEVEL_4
     lease = await users.grant("ann", b"ann:k")
     for level in (LEVEL_4, LEVEL_5):
@@ -125,11 +125,11 @@ async def test_a_lease_from_before_the_upgrade_is_protected_by_its_keys(users):
         ("~a*", "~a* (+set ~b)", False), ("~a* -set", "~a*", False),
     ],
 )  # fmt: skip
-def test_whether_a_user_may_set_all_keys_of_another(own, other, expected):
+def test_acl_check_detects_whether_user_can_write_all_keys_of_another_user(own, other, expected):
     assert may_set_keys_of(*(User.read(TABLE, b"+set " + rules.encode()) for rules in (own, other))) is expected
 
 
-async def test_each_user_has_request_ids_of_its_own_in_every_method(users):
+async def test_request_ids_are_scoped_per_user_in_every_grpc_method(users):
     answers, remembered = users.node.machine.request_ids, 0
     for name in methods_with("request_id"):
         before = len(answers)
@@ -148,7 +148,7 @@ async def test_each_user_has_request_ids_of_its_own_in_every_method(users):
 
 
 @pytest.mark.parametrize("levels", [(LEVEL_4, LEVEL_5), (LEVEL_5, LEVEL_4)], ids=["upgrade", "lagging node"])
-async def test_a_retry_across_an_upgrade_is_applied_once(users, levels):
+async def test_request_retried_across_upgrade_is_applied_once(users, levels):
     kv, results, pops = users.client.kv, [], []
     script = kv_pb2.ExecuteRequest(args=[b"EVAL", b"return redis.call('INCR', 'n')", b"0"], request_id="script")
     for level in levels:
@@ -164,11 +164,11 @@ async def test_a_retry_across_an_upgrade_is_applied_once(users, levels):
     assert [response.values for response in await asyncio.gather(*pops)] == [[b"job"]] * 2
 
 
-def test_commands_for_a_shard_that_is_not_upgraded_name_no_owner():
+def test_owner_is_stripped_from_commands_sent_to_shard_that_is_not_upgraded():
     assert without_owner([ONCE, prefix_for(b"ann") + b"id", GRANT, b"1000", b"ann"]) == [ONCE, b"id", GRANT, b"1000"]
 
 
-async def test_blocked_pops_of_two_users_with_one_id_get_different_elements(users):
+async def test_blocking_pops_of_two_users_with_same_request_id_get_different_elements(users):
     request = kv_pb2.ListPopRequest(keys=[b"both:list"], wait={"seconds": 30}, request_id="pop")
     pops = [users.client.kv.ListPop(request, metadata=basic(user)) for user in ("ann", "bob")]
     await until(lambda: users.waits() == 2)
@@ -177,7 +177,7 @@ async def test_blocked_pops_of_two_users_with_one_id_get_different_elements(user
 
 
 @pytest.mark.parametrize("rules", [b"", b"on -@all"], ids=["deleted", "restricted"])
-async def test_a_push_in_the_entry_that_locks_a_user_out_does_not_reach_that_user(users, rules):
+async def test_blocked_pop_fails_if_user_loses_access_in_same_log_entry_as_push(users, rules):
     replica = users.node.replica
     pop = users.client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"ann:l"], wait={"seconds": 30}), metadata=basic("ann"))
     await until(users.waits)
@@ -187,13 +187,13 @@ async def test_a_push_in_the_entry_that_locks_a_user_out_does_not_reach_that_use
     assert (await users.client.execute(b"BLPOP", b"ann:l", b"30")).array.values[1].bulk == b"job"
 
 
-async def test_a_user_that_deletes_itself_gets_the_reply(users):
+async def test_user_who_deletes_own_account_still_receives_reply(users):
     request = kv_pb2.ExecuteRequest(args=[b"ACL", b"DELUSER", b"root"])
     assert (await users.client.kv.Execute(request, metadata=basic("root"))).value.integer == 1
 
 
 @pytest.mark.parametrize("key", [b"config", b"config2", b"shop:flag", b"nodes:1", b"other"])
-async def test_typed_calls_on_one_key_get_the_verdict_of_their_redis_command(users, key):
+async def test_typed_grpc_calls_get_same_acl_result_as_equivalent_redis_command(users, key):
     lease, only = await users.grant("app"), kv_pb2.KeyRange(first=key, end=key + b"\0")
     for name, request, args in (
         ("Watch", kv_pb2.WatchRequest(key=key), [b"GET", key]),

@@ -37,7 +37,7 @@ async def names(client: Client, key: bytes, **more: object) -> str:
     return b"".join(member for member, _score in await in_order(client, key, **more)).decode()
 
 
-async def test_members_have_scores_and_places(client: Client) -> None:
+async def test_grpc_sorted_set_returns_scores_and_ranks_of_members(client: Client) -> None:
     assert await add(client, b"z", ALL) == 5
     assert await in_order(client, b"z") == [*ALL.items()]
     asked = kv_pb2.SortedSetScoreRequest(key=b"z", members=[b"b", b"none"])
@@ -58,7 +58,7 @@ async def test_members_have_scores_and_places(client: Client) -> None:
         (kv_pb2.SCORE_CONDITION_IF_LESS, 2, {b"low": 1, b"high": 5, b"new": 5}),
     ],
 )
-async def test_a_score_is_set_only_under_its_condition(
+async def test_grpc_sorted_set_add_honors_score_condition(
     client: Client, condition: kv_pb2.ScoreCondition, changed: int, after: Scores
 ) -> None:
     await add(client, b"z", {b"low": 1, b"high": 9})
@@ -66,7 +66,7 @@ async def test_a_score_is_set_only_under_its_condition(
     assert dict(await in_order(client, b"z")) == after
 
 
-async def test_a_score_is_incremented_once_for_a_request_id(client: Client) -> None:
+async def test_grpc_sorted_set_increment_is_applied_once_per_request_id(client: Client) -> None:
     request = kv_pb2.SortedSetIncrementRequest(key=b"z", member=b"a", delta=0.5, request_id="one")
     assert [(await client.kv.SortedSetIncrement(request)).score for _ in range(2)] == [0.5, 0.5]
     plain = kv_pb2.SortedSetIncrementRequest(key=b"z", member=b"a")
@@ -92,7 +92,9 @@ async def test_a_score_is_incremented_once_for_a_request_id(client: Client) -> N
         ({"score": ScoreRange(max=2), "limit": 3}, "abc"),
     ],
 )
-async def test_a_range_goes_by_place_or_score(client: Client, asked: dict[str, object], found: str) -> None:
+async def test_grpc_sorted_set_range_selects_by_rank_or_score(
+    client: Client, asked: dict[str, object], found: str
+) -> None:
     await add(client, b"z", ALL)
     assert await names(client, b"z", **asked) == found
 
@@ -106,7 +108,7 @@ async def test_a_range_goes_by_place_or_score(client: Client, asked: dict[str, o
         ({"text": TextRange(min=b"b"), "reverse": True, "limit": 2}, "ed"),
     ],
 )
-async def test_members_of_one_score_are_in_the_order_of_their_texts(
+async def test_grpc_sorted_set_range_and_count_support_lexicographic_bounds(
     client: Client, asked: dict[str, object], found: str
 ) -> None:
     await add(client, b"z", dict.fromkeys(ALL, 0.0))
@@ -115,7 +117,7 @@ async def test_members_of_one_score_are_in_the_order_of_their_texts(
     assert (await client.kv.SortedSetCount(counted)).count == len(found) + (2 if "limit" in asked else 0)
 
 
-async def test_members_are_counted(client: Client) -> None:
+async def test_grpc_sorted_set_count_counts_all_members_or_score_range(client: Client) -> None:
     await add(client, b"z", ALL)
     assert (await client.kv.SortedSetCount(kv_pb2.SortedSetCountRequest(key=b"z"))).count == 5
     asked = kv_pb2.SortedSetCountRequest(key=b"z", score=ScoreRange(min=2))
@@ -130,14 +132,16 @@ async def test_members_are_counted(client: Client) -> None:
         ({"score": ScoreRange(max=2, max_excluded=True)}, "cde"),
     ],
 )
-async def test_members_are_removed_by_name_or_range(client: Client, asked: dict[str, object], left: str) -> None:
+async def test_grpc_sorted_set_remove_deletes_by_member_rank_or_score(
+    client: Client, asked: dict[str, object], left: str
+) -> None:
     await add(client, b"z", ALL)
     request = kv_pb2.SortedSetRemoveRequest(key=b"z", **asked)  # type: ignore[arg-type]
     assert (await client.kv.SortedSetRemove(request)).removed == 5 - len(left)
     assert await names(client, b"z") == left
 
 
-async def test_the_lowest_or_the_highest_are_popped(client: Client) -> None:
+async def test_grpc_sorted_set_pop_returns_lowest_or_highest_scores(client: Client) -> None:
     await add(client, b"z", ALL)
     popped = await client.kv.SortedSetPop(kv_pb2.SortedSetPopRequest(keys=[b"none", b"z"], count=2))
     assert popped.key == b"z"
@@ -147,7 +151,7 @@ async def test_the_lowest_or_the_highest_are_popped(client: Client) -> None:
     assert not (await client.kv.SortedSetPop(kv_pb2.SortedSetPopRequest(keys=[b"none"]))).HasField("key")
 
 
-async def test_what_is_wrong_is_named(client: Client) -> None:
+async def test_grpc_sorted_set_calls_name_the_invalid_field(client: Client) -> None:
     assert "entries" in (await failure_of(add(client, b"z", {}))).fields
     assert "entries[1].score" in (await failure_of(add(client, b"z", {b"a": 1, b"b": nan}))).fields
     assert "limit" in (await failure_of(in_order(client, b"z", rank=RankRange(), limit=1))).fields

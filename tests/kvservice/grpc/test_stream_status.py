@@ -52,5 +52,5 @@ async def status_of_a_stream_cancelled_after(iterations):
 
 
 @pytest.mark.parametrize("iterations", [0, 1, 2, 5, 20])
-def test_a_stream_that_is_ended_during_its_first_response_gets_its_status(iterations):
+def test_grpc_aio_stream_cancelled_during_first_response_still_sends_status(iterations):
     assert asyncio.run(status_of_a_stream_cancelled_after(iterations)) == SessionEnded().grpc_status

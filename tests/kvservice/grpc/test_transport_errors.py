@@ -1,4 +1,4 @@
-"""Errors that come from the server itself: they have details too, but for what grpc.aio answers alone."""
+"""Transport-level gRPC errors also carry error details, except those that grpc.aio sends on its own."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def node(request: pytest.FixtureRequest) -> AsyncIterator[Node]:
         yield running
 
 
-async def test_an_unknown_method_has_details(node: Node) -> None:
+async def test_unknown_grpc_method_returns_unimplemented_with_error_details(node: Node) -> None:
     _, client = node
     for path in ("/redan.kv.v1.KVService/Nothing", "/other.Service/Get", "/nothing"):
         call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = client.channel.unary_unary(path)
@@ -38,14 +38,14 @@ async def test_an_unknown_method_has_details(node: Node) -> None:
         assert failure.info.domain == DOMAIN
 
 
-async def test_a_service_without_health_has_details(node: Node) -> None:
+async def test_health_check_of_unknown_service_returns_error_details(node: Node) -> None:
     _, client = node
     health = health_pb2_grpc.HealthStub(client.channel)
     failure = await failure_of(health.Check(health_pb2.HealthCheckRequest(service="nothing")))
     assert (failure.code.name, failure.reason) == ("NOT_FOUND", "UNKNOWN_SERVICE")
 
 
-async def test_one_call_too_many_has_details(node: Node) -> None:
+async def test_grpc_call_over_maxclients_returns_overloaded_with_error_details(node: Node) -> None:
     running, client = node
     watches = [client.kv.Watch(kv_pb2.WatchRequest(prefix=b"")) for _ in range(20)]
     await until(lambda: running.api.gate.running == 20)
@@ -61,7 +61,7 @@ async def test_one_call_too_many_has_details(node: Node) -> None:
         watch.cancel()
 
 
-async def test_a_message_that_is_too_long_has_details_by_the_front(node: Node) -> None:
+async def test_oversized_grpc_message_is_rejected_with_details_only_on_compiled_server(node: Node) -> None:
     running, client = node
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v" * 70_000)))
     assert failure.code.name == "RESOURCE_EXHAUSTED"
@@ -71,7 +71,7 @@ async def test_a_message_that_is_too_long_has_details_by_the_front(node: Node) -
         assert failure.info is None, "grpc.aio says it before any code of ours is asked"
 
 
-async def test_bytes_that_are_no_message_have_details(node: Node) -> None:
+async def test_malformed_grpc_message_is_rejected_with_error_details(node: Node) -> None:
     _, client = node
     failure = await failure_of(unary_bytes(client.channel, "Get", struct.pack("8s", b"\xff" * 8)))
     assert (failure.code.name, failure.reason) == ("INVALID_ARGUMENT", "MALFORMED_MESSAGE")

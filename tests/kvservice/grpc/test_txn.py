@@ -36,7 +36,7 @@ def plain(response: kv_pb2.TxnResponse) -> tuple[bool, list[object]]:
     return response.succeeded, [getattr(value, str(value.WhichOneof("kind"))) for value in response.values]
 
 
-async def test_a_value_is_exchanged_only_if_it_is_as_expected(node: Node) -> None:
+async def test_grpc_txn_runs_success_branch_only_if_value_matches(node: Node) -> None:
     _, client = node
     swap = request_of(kv_pb2.Compare(key=b"k", value=b"old"), success=("SET k new", "INCR changes"), failure=("GET k",))
     assert plain(await client.kv.Txn(swap)) == (False, [0])
@@ -45,7 +45,7 @@ async def test_a_value_is_exchanged_only_if_it_is_as_expected(node: Node) -> Non
     assert plain(await client.kv.Txn(swap)) == (False, [b"new"])
 
 
-async def test_one_with_a_script_is_one_entry_and_runs_once_for_its_request_id(node: Node) -> None:
+async def test_grpc_txn_with_script_is_one_log_entry_and_applied_once_per_request_id(node: Node) -> None:
     local, client = node
     request = request_of(kv_pb2.Compare(key=b"n", exists=False), success=("SET n 5",), request_id="a")
     request.success.append(kv_pb2.Command(args=[b"EVAL", b"return redis.call('INCR', 'n')", b"0"]))
@@ -55,7 +55,7 @@ async def test_one_with_a_script_is_one_entry_and_runs_once_for_its_request_id(n
     assert local.machine.changes == before + 1
 
 
-async def test_commands_about_collections_have_their_kinds_of_replies(node: Node) -> None:
+async def test_grpc_txn_returns_typed_replies_for_collection_commands(node: Node) -> None:
     _, client = node
     lines = (
         "HSET h a 1",
@@ -88,7 +88,7 @@ async def test_commands_about_collections_have_their_kinds_of_replies(node: Node
         (kv_pb2.Compare(key=b"none", value=b"5", result="COMPARE_RESULT_LESS"), False),
     ],
 )
-async def test_keys_are_compared(node: Node, compare: kv_pb2.Compare, holds: bool) -> None:
+async def test_grpc_txn_succeeds_only_if_all_comparisons_hold(node: Node, compare: kv_pb2.Compare, holds: bool) -> None:
     _, client = node
     await client.kv.Set(kv_pb2.SetRequest(key=b"five", value=b"5"))
     assert (await client.kv.Txn(request_of(compare))).succeeded == holds
@@ -96,7 +96,7 @@ async def test_keys_are_compared(node: Node, compare: kv_pb2.Compare, holds: boo
     assert not (await client.kv.Txn(request_of(compare, also))).succeeded, "all must hold"
 
 
-async def test_it_is_one_entry_and_reads_need_none(node: Node) -> None:
+async def test_grpc_txn_writes_one_log_entry_and_none_if_read_only(node: Node) -> None:
     running, client = node
     first = await client.kv.Txn(request_of(success=("SET a 1", "SET b 2", "GET a")))
     second = await client.kv.Txn(request_of(success=("SET a 3", "INCR b", "APPEND c x")))
@@ -105,14 +105,14 @@ async def test_it_is_one_entry_and_reads_need_none(node: Node) -> None:
     assert running.machine.index == second.header.index
 
 
-async def test_a_command_that_fails_leaves_the_others(node: Node) -> None:
+async def test_failing_command_in_grpc_txn_does_not_stop_other_commands(node: Node) -> None:
     _, client = node
     response = await client.kv.Txn(request_of(success=("SET k text", "INCR k", "SET j 1")))
     assert [value.WhichOneof("kind") for value in response.values] == ["status", "error", "status"]
     assert response.values[1].error.prefix == "ERR"
 
 
-async def test_one_that_is_sent_again_is_answered_as_it_was(node: Node) -> None:
+async def test_grpc_txn_retried_with_same_request_id_returns_original_response(node: Node) -> None:
     _, client = node
     request = request_of(
         kv_pb2.Compare(key=b"k", exists=False), success=("INCR k", "DBSIZE", "GET none"), request_id="one"
@@ -141,7 +141,7 @@ async def test_one_that_is_sent_again_is_answered_as_it_was(node: Node) -> None:
         (kv_pb2.TxnRequest(success=[kv_pb2.Command()]), "success[0].args"),
     ],
 )
-async def test_what_cannot_be_part_of_it_is_refused_by_name(
+async def test_grpc_txn_rejects_invalid_comparison_or_command_and_names_the_field(
     node: Node, request_: kv_pb2.TxnRequest, field: str
 ) -> None:
     running, client = node

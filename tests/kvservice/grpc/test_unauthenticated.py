@@ -1,4 +1,4 @@
-"""What a caller without valid credentials can make the gRPC port hold, on both servers."""
+"""Limits on the resources that a caller without valid credentials can hold on the gRPC port, on both servers."""
 
 from __future__ import annotations
 
@@ -81,7 +81,9 @@ def watch_on(channel):
 @pytest.mark.slow
 @both_servers
 @pytest.mark.parametrize(("metadata", "reason"), [((), "AUTHENTICATION_REQUIRED"), (WRONG, "WRONG_PASSWORD")])
-async def test_every_method_refuses_large_and_unfinished_requests(has_front, metadata, reason, monkeypatch):
+async def test_every_rpc_rejects_large_and_incomplete_unauthenticated_requests(
+    has_front, metadata, reason, monkeypatch
+):
     monkeypatch.setattr("kvservice.node.acl.users.DELAY_SECONDS", 0)
     async with serving(grpc_front=has_front, requirepass="secret") as (node, client):
         paths = await every_path(client)
@@ -100,7 +102,7 @@ async def test_every_method_refuses_large_and_unfinished_requests(has_front, met
 
 
 @needs_front
-async def test_no_method_waits_for_the_rest_of_a_large_message():
+async def test_large_unauthenticated_grpc_message_is_rejected_before_it_fully_arrives():
     async with serving(requirepass="secret") as (node, other), Http2Client.connected(node.api.address.port) as client:
         for number, path in enumerate(await every_path(other)):
             stream = 2 * number + 1
@@ -111,7 +113,7 @@ async def test_no_method_waits_for_the_rest_of_a_large_message():
 
 
 @both_servers
-async def test_unfinished_calls_leave_room_for_clients_and_probes(has_front, monkeypatch):
+async def test_incomplete_unauthenticated_grpc_calls_do_not_block_clients_or_probes(has_front, monkeypatch):
     monkeypatch.setattr(unauthenticated, "CALLS_MAX", 5)
     async with serving(grpc_front=has_front, requirepass="secret", maxclients=2) as (node, client):
         calls = [client.channel.stream_stream(CHECK)() for _ in range(12)]
@@ -122,7 +124,7 @@ async def test_unfinished_calls_leave_room_for_clients_and_probes(has_front, mon
 
 
 @both_servers
-async def test_health_watches_have_a_quota_and_no_deadline(has_front):
+async def test_unauthenticated_health_watches_are_limited_in_number_but_not_duration(has_front):
     async with serving(grpc_front=has_front, requirepass="secret", maxclients=4) as (node, client):
         watches = []
         for _ in range(4):
@@ -141,7 +143,7 @@ async def test_health_watches_have_a_quota_and_no_deadline(has_front):
 
 
 @needs_front
-async def test_the_health_watch_of_a_real_client_is_not_displaced():
+async def test_health_watch_of_authenticated_grpc_client_is_not_evicted():
     async with serving(requirepass="secret", maxclients=1) as (node, client), node.channel() as other:
         watch = watch_on(client.channel)
         await watch.read()
@@ -152,7 +154,7 @@ async def test_the_health_watch_of_a_real_client_is_not_displaced():
 
 
 @both_servers
-async def test_a_call_whose_reply_is_unread_stays_in_the_quota_until_it_is_displaced(has_front, monkeypatch):
+async def test_unauthenticated_grpc_call_with_unread_reply_counts_toward_quota_until_evicted(has_front, monkeypatch):
     monkeypatch.setattr(unauthenticated, "CALLS_MAX", 1)
     request = reflection_pb2.ServerReflectionRequest(file_containing_symbol="redan.kv.v1.KVService")
     async with (
@@ -168,7 +170,7 @@ async def test_a_call_whose_reply_is_unread_stays_in_the_quota_until_it_is_displ
 
 
 @both_servers
-async def test_odd_reflection_requests_are_answered(has_front):
+async def test_grpc_reflection_answers_requests_with_empty_or_invalid_names(has_front):
     requests = [{}]
     for name in (
         "",
@@ -189,14 +191,14 @@ async def test_odd_reflection_requests_are_answered(has_front):
 
 
 @needs_front
-async def test_a_flood_of_empty_messages_ends_a_reflection_stream():
+async def test_flood_of_empty_messages_ends_grpc_reflection_stream():
     async with serving(requirepass="secret") as (node, _), Http2Client.connected(node.api.address.port) as client:
         client.send(opened(REFLECTION) + frame(DATA, 0, 1, message(b"") * 3000))
         assert (await client.next_of(HEADERS, 1)).flags & END_STREAM
 
 
 @needs_front
-async def test_unauthenticated_connections_make_room_for_new_ones(monkeypatch):
+async def test_unauthenticated_grpc_connections_are_evicted_to_admit_new_ones(monkeypatch):
     monkeypatch.setattr(server, "grpc_connections_max", lambda: 6)
     async with serving(requirepass="secret") as (node, _), AsyncExitStack() as stack:
         real = await stack.enter_async_context(Http2Client.connected(node.api.address.port))
@@ -214,7 +216,7 @@ async def test_unauthenticated_connections_make_room_for_new_ones(monkeypatch):
 
 @needs_front
 @pytest.mark.parametrize("last", [b"", frame(HEADERS, 0, 1, request_headers("Get"))], ids=["idle", "half the headers"])
-async def test_an_unauthenticated_connection_stays_only_while_it_has_a_call(last):
+async def test_unauthenticated_grpc_connection_without_active_call_is_closed(last):
     async with serving(requirepass="secret") as (node, other), Http2Client.connected(node.api.address.port) as client:
         watch = watch_on(other.channel)
         await watch.read()
@@ -228,7 +230,7 @@ async def test_an_unauthenticated_connection_stays_only_while_it_has_a_call(last
 
 
 @needs_front
-async def test_unfinished_requests_that_are_not_grpc_close_an_unauthenticated_connection():
+async def test_incomplete_non_grpc_requests_close_unauthenticated_connection():
     headers = header_block((b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/"), (b":authority", b"test"))
     async with serving(requirepass="secret") as (node, _), Http2Client.connected(node.api.address.port) as client:
         await received(client, b"".join(frame(HEADERS, END_HEADERS, stream, headers) for stream in range(1, 35, 2)))
@@ -236,7 +238,7 @@ async def test_unfinished_requests_that_are_not_grpc_close_an_unauthenticated_co
 
 
 @needs_front
-async def test_a_long_unfinished_header_closes_an_unauthenticated_connection():
+async def test_long_incomplete_header_closes_unauthenticated_grpc_connection():
     start = frame(HEADERS, 0, 1, header_block((b"name", b"x" * 60_000))[:100])
     async with serving(requirepass="secret") as (node, _), Http2Client.connected(node.api.address.port) as client:
         await received(client, b"")
@@ -245,14 +247,14 @@ async def test_a_long_unfinished_header_closes_an_unauthenticated_connection():
 
 
 @both_servers
-async def test_a_burst_of_calls_without_credentials_gets_the_usual_status(has_front):
+async def test_burst_of_grpc_calls_without_credentials_all_return_unauthenticated(has_front):
     async with serving(grpc_front=has_front, requirepass="secret") as (_, client):
         calls = [client.kv.Get(kv_pb2.GetRequest()) for _ in range(300)]
         assert {await each.code() for each in calls} == {grpc.StatusCode.UNAUTHENTICATED}
 
 
 @pytest.mark.parametrize("change", ["CONFIG SET requirepass secret", "ACL SETUSER default >secret"])
-async def test_a_new_password_applies_to_the_headers_of_an_open_connection(change):
+async def test_new_password_is_enforced_on_already_open_grpc_connection(change):
     async with serving() as (_, client):
         await client.execute(*change.encode().split())
         unfinished = client.channel.stream_stream("/redan.kv.v1.KVService/Get")(timeout=WAIT_SECONDS)
@@ -260,7 +262,7 @@ async def test_a_new_password_applies_to_the_headers_of_an_open_connection(chang
 
 
 @both_servers
-async def test_a_follower_serves_a_password_that_it_learns_by_catching_up(has_front, monkeypatch):
+async def test_follower_accepts_new_password_over_grpc_after_catching_up(has_front, monkeypatch):
     async with serving(grpc_front=has_front, requirepass="old") as (node, client):
         waits = []
         monkeypatch.setattr(node.replica, "catch_up", lambda: waits.append(Pending()) or waits[-1])
@@ -281,7 +283,7 @@ async def test_a_follower_serves_a_password_that_it_learns_by_catching_up(has_fr
 
 
 @needs_front
-async def test_the_timeout_of_a_call_runs_from_its_headers():
+async def test_grpc_timeout_starts_when_request_headers_arrive():
     async with serving() as (node, _), Http2Client.connected(node.api.address.port) as client:
         timeouts = []
         node.api._servers[0].take_fast_path = lambda calls: timeouts.extend(each.timeout for each in calls) or calls
@@ -296,14 +298,16 @@ async def test_the_timeout_of_a_call_runs_from_its_headers():
 
 @both_servers
 @pytest.mark.parametrize(("body", "is_served"), [(b"", True), (gzip.compress(GET) * 2, False)], ids=["empty", "two"])
-async def test_a_compressed_message_has_at_most_one_gzip_member(has_front, body, is_served):
+async def test_compressed_grpc_message_is_accepted_if_empty_and_rejected_with_two_gzip_members(
+    has_front, body, is_served
+):
     async with serving(grpc_front=has_front) as (node, _), Http2Client.connected(node.api.address.port) as client:
         client.send(opened("Get", (b"grpc-encoding", b"gzip")) + frame(DATA, END_STREAM, 1, message(body, True)))
         assert bool((await client.next_of(HEADERS, 1)).flags & END_STREAM) != is_served
 
 
 @both_servers
-async def test_the_request_of_a_response_stream_counts_until_the_call_ends(has_front):
+async def test_streaming_grpc_request_counts_toward_request_buffer_until_call_ends(has_front):
     padded = kv_pb2.WatchRequest(key=b"k").SerializeToString() + b"\xfa\x7f\x80\x40" + bytes(8192)
     async with serving(grpc_front=has_front) as (node, client):
         watch = client.channel.unary_stream("/redan.kv.v1.KVService/Watch")(padded)

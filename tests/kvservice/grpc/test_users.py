@@ -1,4 +1,4 @@
-"""Users of gRPC: who is let in, and that no call runs for one who has no right to it."""
+"""ACL users over gRPC: authentication, and that no call runs without the required permissions."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def told(client: Client, name: str, request: Message, metadata: Any = None
     return "OK"
 
 
-async def test_nothing_runs_for_a_user_without_the_right_to_it(node: Node) -> None:
+async def test_grpc_calls_are_denied_for_user_without_command_permissions(node: Node) -> None:
     running, client = node
     await add(running, b"nobody", b"on", b">pw", b"~*", b"&*")
     allowed = [
@@ -72,7 +72,7 @@ async def test_nothing_runs_for_a_user_without_the_right_to_it(node: Node) -> No
     assert allowed == ["Pipeline", "Txn"]
 
 
-async def test_keys_of_others_are_out_of_reach_also_by_ranges_and_watches(node: Node) -> None:
+async def test_acl_key_patterns_apply_to_grpc_ranges_watches_and_transactions(node: Node) -> None:
     running, client = node
     await add(running, b"ann", b"on", b">pw", b"~ann:*", b"+@all")
     key, prefix = kv_pb2.GetRequest(key=b"ann:1"), kv_pb2.RangeRequest(prefix=b"ann:")
@@ -94,7 +94,7 @@ async def test_keys_of_others_are_out_of_reach_also_by_ranges_and_watches(node: 
         assert (name, await told(client, name, request, basic("ann"))) == (name, "PERMISSION_DENIED")
 
 
-async def test_who_may_only_write_removes_a_range_and_who_may_not_costs_nothing(node: Node) -> None:
+async def test_delete_range_needs_only_write_permission_and_builds_no_index_if_denied(node: Node) -> None:
     running, client = node
     database = running.machine.databases[0]
     for number in range(AT_ONCE_KEYS + 1):
@@ -108,7 +108,7 @@ async def test_who_may_only_write_removes_a_range_and_who_may_not_costs_nothing(
     assert database.key_count == 0
 
 
-async def test_a_watch_ends_with_the_right_to_it_though_no_key_changes(node: Node) -> None:
+async def test_idle_grpc_watch_ends_when_user_loses_key_permission(node: Node) -> None:
     running, client = node
     await add(running, b"ann", b"on", b">pw", b"~ann:*", b"+get", b"+set")
     request = kv_pb2.WatchRequest(prefix=b"ann:", progress_interval=Duration(seconds=3600))
@@ -122,7 +122,7 @@ async def test_a_watch_ends_with_the_right_to_it_though_no_key_changes(node: Nod
     assert Failure(refused.value).reason == "PERMISSION_DENIED"
 
 
-async def test_who_calls_is_known_by_the_metadata(node: Node) -> None:
+async def test_grpc_user_is_authenticated_by_authorization_metadata(node: Node) -> None:
     running, client = node
     assert await told(client, "Execute", PING) == "OK"
     await add(running, b"ann", b"on", b">pw", b"~*", b"+@all")
@@ -140,7 +140,7 @@ async def test_who_calls_is_known_by_the_metadata(node: Node) -> None:
     assert await told(client, "Get", get, basic("ann")) == "WRONG_PASSWORD"
 
 
-async def test_wrong_passwords_are_counted_once_and_told_later_each_time(node: Node, monkeypatch) -> None:
+async def test_wrong_grpc_passwords_are_counted_once_and_increasingly_delayed(node: Node, monkeypatch) -> None:
     running, client = node
     monkeypatch.setattr("kvservice.grpc.calls.sleep", sleep := AsyncMock())
     for _ in range(5):

@@ -1,4 +1,4 @@
-"""Get with a version, and Txn that compares it."""
+"""Key versions over gRPC: Get returns a key's version, and Txn compares it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ async def node() -> AsyncIterator[Node]:
         ("stream", b"XADD k 1 f v", b"XRANGE k - +"),
     ],
 )
-async def test_a_collection_is_read_with_its_version(node: Node, kind: str, write: bytes, read: bytes) -> None:
+async def test_grpc_get_returns_collection_with_version_that_txn_can_compare(
+    node: Node, kind: str, write: bytes, read: bytes
+) -> None:
     _, client = node
     await client.execute(*write.split())
     whole, alone = await client.kv.Get(WITH_CONTENT), await client.kv.Get(WITHOUT_CONTENT)
@@ -48,7 +50,7 @@ async def test_a_collection_is_read_with_its_version(node: Node, kind: str, writ
     assert [plain(await client.kv.Txn(delete)) for _ in range(2)] == [(True, [1]), (False, [])]
 
 
-async def test_only_the_first_read_after_a_change_writes_to_the_log(node: Node) -> None:
+async def test_only_first_versioned_get_after_key_change_writes_to_raft_log(node: Node) -> None:
     running, client = node
     index = running.machine.index
     absent = await client.kv.Get(WITH_CONTENT)
@@ -60,7 +62,7 @@ async def test_only_the_first_read_after_a_change_writes_to_the_log(node: Node) 
     assert running.machine.index == index + 2
 
 
-async def test_a_transaction_that_is_repeated_gets_its_first_answer(node: Node) -> None:
+async def test_retried_txn_with_version_comparison_returns_original_response(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"k", b"1")
     seen = kv_pb2.Compare(key=b"k", version=(await client.kv.Get(WITH_CONTENT)).version)
@@ -73,7 +75,7 @@ async def test_a_transaction_that_is_repeated_gets_its_first_answer(node: Node) 
     assert plain(await client.kv.Txn(request_of(seen))) == (True, [])
 
 
-async def test_a_key_that_changes_between_the_steps_of_a_read_is_read_as_it_is_then(
+async def test_versioned_get_returns_new_content_if_key_changes_during_the_call(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, client = node
@@ -93,7 +95,7 @@ async def test_a_key_that_changes_between_the_steps_of_a_read_is_read_as_it_is_t
     assert found.version > before
 
 
-async def test_a_version_takes_the_right_to_get_and_content_the_right_to_its_command(node: Node) -> None:
+async def test_key_version_needs_get_permission_and_content_needs_its_read_command(node: Node) -> None:
     running, client = node
     await client.execute(b"HSET", b"k", b"f", b"v")
     compare = request_of(kv_pb2.Compare(key=b"k", version=1))
@@ -109,7 +111,7 @@ async def test_a_version_takes_the_right_to_get_and_content_the_right_to_its_com
         assert (name, [await told(client, *call, basic(name)) for call in calls]) == (name, expected)
 
 
-async def test_versions_are_refused_while_a_member_runs_the_release_before(node: Node) -> None:
+async def test_versioned_get_is_rejected_while_a_member_runs_previous_release(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", b"v")
     running.machine.reported_level = OLDEST_LEVEL

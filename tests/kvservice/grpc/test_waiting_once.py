@@ -1,4 +1,4 @@
-"""A call that waits and has a request id takes something at most once, however often it comes."""
+"""A blocking call with a request id consumes at most one element, however often it is retried."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def node() -> AsyncIterator[Node]:
         yield running
 
 
-async def test_what_was_there_at_once_is_answered_again(node: Node) -> None:
+async def test_retried_blocking_pop_that_did_not_wait_returns_original_value(node: Node) -> None:
     _, client = node
     await push(client, b"l", b"1", b"2")
     assert [(await client.kv.ListPop(POP)).values for _ in range(2)] == [[b"1"], [b"1"]]
@@ -34,7 +34,7 @@ async def test_what_was_there_at_once_is_answered_again(node: Node) -> None:
     assert (await failure_of(client.kv.ListPop(other))).reason == "REQUEST_ID_REUSED"
 
 
-async def test_repetitions_that_wait_together_get_the_same_value_also_after_a_snapshot(node: Node) -> None:
+async def test_blocked_pops_with_same_request_id_get_same_value_after_snapshot_restore(node: Node) -> None:
     running, client = node
     calls = []
     for count, request in enumerate((POP, kv_pb2.ListPopRequest(keys=[b"l"], wait=LONG, request_id="two"), POP), 1):
@@ -55,7 +55,7 @@ async def test_repetitions_that_wait_together_get_the_same_value_also_after_a_sn
     assert await content(client, b"l") == [b"3"]
 
 
-async def test_a_wait_that_was_given_up_may_be_repeated(node: Node) -> None:
+async def test_cancelled_blocking_pop_can_be_retried_with_same_request_id(node: Node) -> None:
     running, client = node
     call = client.kv.ListPop(POP)
     await waits(running, 1)
@@ -67,7 +67,7 @@ async def test_a_wait_that_was_given_up_may_be_repeated(node: Node) -> None:
     assert (await again).values == [b"1"]
 
 
-async def test_a_wait_whose_time_was_over_takes_nothing_when_it_comes_again(node: Node) -> None:
+async def test_retry_of_timed_out_blocking_pop_consumes_nothing(node: Node) -> None:
     _, client = node
     request = kv_pb2.ListPopRequest(keys=[b"l"], wait=Duration(nanos=20_000_000), request_id="one")
     assert not (await client.kv.ListPop(request)).values
@@ -76,7 +76,7 @@ async def test_a_wait_whose_time_was_over_takes_nothing_when_it_comes_again(node
     assert await content(client, b"l") == [b"1"]
 
 
-async def test_every_kind_of_wait_runs_once(node: Node) -> None:
+async def test_blocking_move_zpop_and_xreadgroup_are_applied_once_per_request_id(node: Node) -> None:
     running, client = node
     await client.execute(b"XGROUP", b"CREATE", b"s", b"g", b"$", b"MKSTREAM")
     move = kv_pb2.ListMoveRequest(source=b"l", destination=b"m", wait=LONG, request_id="move")
@@ -98,7 +98,7 @@ async def test_every_kind_of_wait_runs_once(node: Node) -> None:
         assert first.ByteSize() > 0
 
 
-async def test_an_error_is_answered_again(node: Node) -> None:
+async def test_retried_blocking_pop_returns_original_error(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"l", b"text")
     first = await failure_of(client.kv.ListPop(POP))
@@ -106,7 +106,7 @@ async def test_an_error_is_answered_again(node: Node) -> None:
     assert (await failure_of(client.kv.ListPop(POP))).reason == first.reason == "WRONG_TYPE"
 
 
-async def test_a_wait_needs_the_right_to_its_key_and_ends_with_it(node: Node) -> None:
+async def test_blocking_pop_requires_key_permission_and_fails_when_it_is_revoked(node: Node) -> None:
     running, client = node
     await push(client, b"l", b"1")
     await add(running, b"ann", b"on", b">pw", b"~ann:*", b"+@all")

@@ -1,4 +1,4 @@
-"""Verdict, alarms and events, as tables of facts."""
+"""Table-driven tests of the health verdict, alarms and events that are derived from facts about the cluster."""
 
 import re
 
@@ -21,7 +21,7 @@ NOW = 1_000_000_000
 
 
 def facts(count=3, *, gone="", learners="", leader="n1", after_s=0, **more):
-    """Return what n1 knows of a cluster; n1=…, n2=… are reports."""
+    """Return the facts that n1 has about a cluster. The keywords n1, n2, ... give the members' reports."""
     members = []
     for name in (f"n{number + 1}" for number in range(count)):
         is_up, report = name not in gone, more.pop(name, Report())
@@ -32,14 +32,14 @@ def facts(count=3, *, gone="", learners="", leader="n1", after_s=0, **more):
 
 
 def lasting(seconds, **scene):
-    """Return the alarms after a scene has lasted."""
+    """Return the alarms after a cluster state has lasted for the given time."""
     alarms = Alarms()
     alarms.update(facts(**scene))
     return alarms.update(facts(after_s=seconds, **scene))
 
 
 def with_shard(to_move=0, own=0, **second):
-    """Return the scene of two shards, with these figures for shard 1."""
+    """Return the state of a cluster with two shards, with the given figures for shard 1."""
     shards = [ShardSummary(0, "active", 8192, 8192), ShardSummary(1, "active", 8192, 8192, **second)]
     return {"shards": ShardsSummary(own, not to_move, to_move, shards)}
 
@@ -112,11 +112,11 @@ VERDICTS = [
 
 
 @pytest.mark.parametrize(("scene", "state", "headline", "spare"), VERDICTS)
-def test_the_verdict_says_how_it_is_and_how_many_may_fail(scene, state, headline, spare):
+def test_health_verdict_reports_cluster_state_and_remaining_fault_tolerance(scene, state, headline, spare):
     assert verdict_of(facts(**scene), lasting(60, **scene))[:3] == (state, headline, spare)
 
 
-def test_an_election_changes_the_verdict_and_raises_no_alarm():
+def test_short_election_changes_health_verdict_but_raises_no_alarm():
     scene = {"gone": "n3", "leader": None}
     assert lasting(3, **scene) == []
     assert verdict_of(facts(**scene), []).headline == "Electing a new leader"
@@ -189,7 +189,7 @@ ALARMS = [
 
 
 @pytest.mark.parametrize(("scene", "titles"), ALARMS)
-def test_what_lasts_raises_its_alarm_and_no_other(scene, titles):
+def test_persistent_cluster_problem_raises_exactly_the_expected_alarms(scene, titles):
     assert [alarm.title for alarm in lasting(60, **scene)] == titles
 
 
@@ -207,7 +207,7 @@ ALERTS_ON_OTHER_METRICS = {
 CHOSEN_BY_THE_OPERATOR = {"removed", "learner_waiting", "rotation", "peer_port_open"}
 
 
-def test_the_chart_has_an_alert_for_every_kind_of_alarm():
+def test_helm_chart_has_alert_for_every_kind_of_health_alarm():
     [group] = yaml.safe_load((ROOT / "helm/redan/files/alerts.yaml").read_text())["groups"]
     runbooks = {
         kind: rule["annotations"]["runbook"]
@@ -220,7 +220,7 @@ def test_the_chart_has_an_alert_for_every_kind_of_alarm():
     assert set(ALERTS_ON_OTHER_METRICS.values()) <= {rule["alert"] for rule in group["rules"]}
 
 
-def test_the_verdict_and_the_advice_name_the_shard():
+def test_health_verdict_and_alarm_advice_name_the_shard():
     spare = verdict_of(facts(**with_shard(to_move=1200, own=1)), []).spare
     assert spare.endswith("fail. This is shard 1, with 8,192 slots; 2 shards are active. 1,200 slots have yet to move.")
     for directory, unit in {"redan": "redan", "redan-0": "redan@0", "redan-12": "redan@12"}.items():
@@ -230,7 +230,7 @@ def test_the_verdict_and_the_advice_name_the_shard():
     assert "Shard 1: no room." in stuck.text
 
 
-def test_every_kind_of_alarm_has_a_scene_and_a_section_of_the_manual():
+def test_every_kind_of_alarm_has_test_case_and_troubleshooting_section():
     assert {alarm.kind for scene, _ in ALARMS for alarm in lasting(60, **scene)} == KINDS.keys()
     headings = re.findall(r"^## (.+)$", (ROOT / "docs" / "trouble.md").read_text(), re.MULTILINE)
     assert {kind.section for kind in KINDS.values()} <= {heading.lower().replace(" ", "-") for heading in headings}
@@ -245,19 +245,19 @@ def test_every_kind_of_alarm_has_a_scene_and_a_section_of_the_manual():
         ({"KUBERNETES_SERVICE_HOST": "api", "HOSTNAME": "workspace"}, ["redan ctl remove n3 --endpoint h:7400"]),
     ],
 )
-def test_the_advice_for_a_stopped_node_fits_the_way_it_was_started(environment, commands):
+def test_alarm_advice_for_stopped_node_matches_its_process_supervisor(environment, commands):
     [alarm] = lasting(60, gone="n3", supervisor=supervisor_of("n1", environment))
     assert alarm.commands == commands
     assert ("pod" if "kubectl" in commands[0] else "on n3's machine") in alarm.text
 
 
 @pytest.mark.parametrize("supervisor", ["", "kubernetes"])
-def test_no_alarm_advises_systemd_to_a_node_that_runs_without_it(supervisor):
+def test_alarms_suggest_no_systemd_commands_to_node_without_systemd(supervisor):
     alarms = [alarm for scene, _ in ALARMS for alarm in lasting(60, **scene, supervisor=supervisor)]
     assert not re.search("systemctl|journalctl", " ".join(command for alarm in alarms for command in alarm.commands))
 
 
-def test_without_a_majority_the_alarm_names_the_survivor_with_the_newest_log():
+def test_lost_majority_alarm_names_survivor_with_newest_log():
     def logs(**entries):
         reports = {name: Report(not_ready=["no leader"], last_entry=entry) for name, entry in entries.items()}
         (alarm,) = lasting(60, count=5, gone="n3 n4 n5", leader=None, cluster_id="c", **reports)
@@ -268,7 +268,7 @@ def test_without_a_majority_the_alarm_names_the_survivor_with_the_newest_log():
     assert "recovery point" not in logs(n1=(0, 0))
 
 
-def test_since_stays_while_the_cause_lasts_and_begins_anew_with_it():
+def test_alarm_start_time_is_stable_while_active_and_resets_when_raised_again():
     alarms = Alarms()
     scenes = enumerate([FULL, FULL, Report(), FULL])
     since = [[alarm.since - NOW for alarm in alarms.update(facts(n1=report, after_s=at))] for at, report in scenes]
@@ -303,7 +303,7 @@ SPEEDS = [
 
 
 @pytest.mark.parametrize(("scene", "words"), SPEEDS)
-def test_the_speed_is_told_with_its_cause(scene, words):
+def test_health_latency_summary_names_likely_cause_of_slowness(scene, words):
     assert words in speed_in_words(facts(**scene))
 
 
@@ -324,14 +324,14 @@ EVENTS = [
 
 
 @pytest.mark.parametrize(("before", "after", "texts"), EVENTS)
-def test_a_change_is_an_event(before, after, texts):
+def test_leader_and_member_changes_are_recorded_as_health_events(before, after, texts):
     events = Events()
     events.update(facts(**before))
     events.update(facts(after_s=1, **after))
     assert [event.text for event in events.newest if event.time > NOW] == texts
 
 
-def test_only_the_last_events_are_kept():
+def test_health_event_list_keeps_only_newest_events():
     events = Events()
     for term in range(100):
         events.update(facts(n1=Report(term=term)))

@@ -39,11 +39,11 @@ from tests.kvservice.health.test_judging import HUNG, STALLED, cut, facts, lasti
         (cut("n2 n5", "n3 n5", "n5 n4") | {"count": 5}, 1, []),
     ],
 )
-def test_may_fail_and_readiness_follow_from_the_progress_of_all_members(scene, may_fail, reasons):
+def test_fault_tolerance_and_readiness_account_for_hung_disks_and_broken_links(scene, may_fail, reasons):
     assert (facts(**scene).may_fail, facts(**scene).reasons_to_avoid) == (may_fail, reasons)
 
 
-def test_slow_disks_make_at_most_one_of_three_nodes_unready_although_reports_are_late():
+def test_slow_disks_make_at_most_one_of_three_nodes_unready_despite_stale_reports():
     def syncing(age_s):
         return waiting(sync_age_s=max(0, age_s), is_disk_hung=age_s >= 5)
 
@@ -70,7 +70,7 @@ def test_slow_disks_make_at_most_one_of_three_nodes_unready_although_reports_are
         pytest.param([(0, 0, 9, 1), (1, 8, 4, 2), (2, 12, 1, 2)], 0, False, id="caught up after a snapshot"),
     ],
 )
-def test_lag_is_the_age_of_the_oldest_commit_that_is_not_applied(samples, seconds, is_behind):
+def test_follower_lag_is_age_of_oldest_committed_entry_not_yet_applied(samples, seconds, is_behind):
     lag = Lag()
     for sample in samples:
         lag.update(*sample)
@@ -89,7 +89,7 @@ REFUSED = Report(hears=["n2"], progress=Progress(link_errors={"n3": "refused"}))
         ({"n1": Report(lags={"n2": 0})}, [BrokenLink("n1", "n3", "it does not answer")]),
     ],
 )
-def test_a_link_is_broken_if_its_error_lasts_and_the_other_member_is_running(scene, links):
+def test_peer_link_is_reported_broken_if_error_persists_and_peer_is_running(scene, links):
     roster = Roster("n1", 0, lambda _name: True)
     assert [roster.broken_links(facts(**scene).members, "n1", now_s) for now_s in (0, 2, 3)] == [[], [], links]
 
@@ -104,13 +104,13 @@ def test_a_link_is_broken_if_its_error_lasts_and_the_other_member_is_running(sce
     ],
     ids=["relative", "absolute", "no path", "hostile"],
 )
-def test_a_link_error_is_shown_without_paths_and_control_characters(error, shown):
+def test_peer_link_error_is_shown_without_paths_or_control_characters(error, shown):
     assert public_error(error) == shown
 
 
 @pytest.mark.parametrize("scene", [{"gone": "n3"}, {"gone": "n2 n3", "leader": None}])
 @pytest.mark.parametrize("answers", [True, False])
-def test_status_advises_to_start_a_member_only_if_it_does_not_answer(scene, answers):
+def test_ctl_status_advises_starting_member_only_if_it_does_not_respond(scene, answers):
     [alarm] = lasting(60, n1=waiting(link_errors={"n3": "refused"}), supervisor="systemd", **scene)
     verdict = cluster_pb2.Verdict(alarms=[{key: getattr(alarm, key) for key in ("kind", "node", "text", "commands")}])
     state = cluster_pb2.StatusResponse()
@@ -119,12 +119,12 @@ def test_status_advises_to_start_a_member_only_if_it_does_not_answer(scene, answ
     assert verdict.alarms[0].text.count("n1 cannot reach n3: refused.") == 1
 
 
-def test_of_all_alarms_only_stalled_writes_change_the_exit_code_of_status():
+def test_stalled_writes_is_only_alarm_that_changes_ctl_status_exit_code():
     verdict = cluster_pb2.Verdict(alarms=[{"kind": kind, "title": kind} for kind in KINDS])
     assert _problems(Overview("c", "n1", {}, {}, {}, [], verdict)) == ["writes_stalled"]
 
 
-def test_status_shows_the_verdict_of_the_leader_unless_only_a_follower_sees_that_writes_are_stalled():
+def test_ctl_status_shows_leader_verdict_unless_follower_reports_stalled_writes():
     leader, cut_off, stalled = (
         cluster_pb2.Verdict(alarms=[{"kind": kind}]) for kind in ("slow", "no_majority", "writes_stalled")
     )
@@ -132,7 +132,7 @@ def test_status_shows_the_verdict_of_the_leader_unless_only_a_follower_sees_that
     assert choose_verdict([leader, cut_off, stalled]) is stalled
 
 
-async def test_listing_snapshots_on_a_hung_disk_takes_one_thread(tmp_path, monkeypatch):
+async def test_repeatedly_listing_snapshots_on_hung_disk_uses_only_one_thread(tmp_path, monkeypatch):
     answered = threading.Event()
     listing = Mock(side_effect=lambda *_: answered.wait(60) and [])
     monkeypatch.setattr(inspection, "list_snapshots", listing)

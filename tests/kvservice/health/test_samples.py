@@ -1,4 +1,4 @@
-"""Reports of members become traffic, and traffic becomes samples."""
+"""Traffic figures are derived from members' health reports and stored as a time series."""
 
 import pytest
 from msgspec import msgpack
@@ -22,20 +22,20 @@ def fed(seconds):
     return samples
 
 
-def test_samples_cover_the_last_hour_and_no_more():
+def test_traffic_history_keeps_only_last_hour():
     samples = fed(4000)
     start, series = samples.series()
     assert (start, series.reads, series.memory) == (400, [3] * SAMPLES, [7] * SAMPLES)
     assert set(series.p99_ms) == {samples.usual_ms} == {1.023}
 
 
-def test_time_in_which_the_node_did_not_run_is_a_gap():
+def test_traffic_history_has_gap_for_time_when_node_was_not_running():
     samples = fed(40)
     samples.advance(80, 7)
     assert samples.series()[1].writes[-6:] == [None, 1, 1, None, None, 0]
 
 
-def test_a_clock_that_is_set_back_leaves_nothing_in_the_future():
+def test_traffic_history_drops_future_samples_when_clock_is_set_back():
     samples = fed(200)
     samples.advance(40, 7)
     assert samples.recent == NO_TRAFFIC
@@ -45,7 +45,7 @@ def test_a_clock_that_is_set_back_leaves_nothing_in_the_future():
 @pytest.mark.parametrize(
     ("forwarded", "latency"), [(1, (100, 1.023, 1.023)), (2, (100, 1.023, 65.535)), (100, (100, 65.535, 65.535))]
 )
-def test_a_forwarded_command_counts_once_with_the_time_that_its_client_saw(forwarded, latency):
+def test_forwarded_command_is_counted_once_with_latency_seen_by_client(forwarded, latency):
     assert latency_of(Traffic(ran={QUICK: 100}, forwarded={SLOW: forwarded})) == latency
 
 
@@ -54,19 +54,19 @@ def test_a_forwarded_command_counts_once_with_the_time_that_its_client_saw(forwa
     [(1, 1, 105, 5), (1, 1, 100, 0), (1, 1, 3, 0), (60, 555, 3, 3), (600, 1, 9999, 0)],
     ids=["more", "idle", "reset", "restarted", "long silence"],
 )
-def test_only_new_traffic_of_a_report_is_counted(after_s, started_s, reads, counted):
+def test_only_traffic_since_previous_health_report_is_counted(after_s, started_s, reads, counted):
     roster = Roster("n1", 500, lambda _name: True)
     assert roster.received("n2", msgpack.encode(Report(started_s=1, traffic=Traffic(reads=100))), 0) == NO_TRAFFIC
     report = Report(started_s=started_s, traffic=Traffic(reads=reads))
     assert roster.received("n2", msgpack.encode(report), after_s).reads == counted
 
 
-def test_the_first_report_of_a_member_that_started_with_this_node_is_counted():
+def test_traffic_in_first_report_is_counted_if_member_started_with_this_node():
     report = Report(started_s=499, traffic=Traffic(writes=181))
     assert Roster("n1", 500, lambda _name: True).received("n2", msgpack.encode(report), 0).writes == 181
 
 
-def test_a_member_that_only_the_leader_hears_is_up_until_the_leader_misses_it():
+def test_member_reachable_only_by_leader_is_shown_as_up_until_leader_loses_it():
     roster = Roster("n1", 0, lambda name: name == "n2")
     seen = []
     for now_s, lags in ((0, {"n3": 0}), (50, {"n3": 0}), (57, {})):
@@ -76,7 +76,7 @@ def test_a_member_that_only_the_leader_hears_is_up_until_the_leader_misses_it():
     assert seen == [(True, 0), (True, 0), (False, 7)]
 
 
-def test_reports_of_other_versions_are_read_or_ignored():
+def test_health_report_decoding_ignores_unknown_fields_and_rejects_malformed_input():
     assert decode_report(msgpack.encode({"term": 4, "added_later": 1})) == Report(term=4)
     assert decode_report(msgpack.encode({"term": "four"})) is None
     whole = msgpack.encode(Report(version="1", lags={"n2": 3}))

@@ -1,4 +1,4 @@
-"""The walk that finds the largest keys and the prefixes."""
+"""The keyspace survey, which finds the largest keys and the most frequent prefixes."""
 
 import asyncio
 import random
@@ -23,7 +23,7 @@ def machine():
     return machine
 
 
-def test_a_walk_finds_the_largest_keys_and_the_frequent_prefixes(machine):
+def test_keyspace_survey_finds_largest_keys_and_frequent_prefixes(machine):
     machine.databases[1].set_until(b"expired", b"x" * 99_999, 5)
     machine.clock.stamp_ms = 5
     walk = KeyWalk(machine)
@@ -37,7 +37,7 @@ def test_a_walk_finds_the_largest_keys_and_the_frequent_prefixes(machine):
 
 
 @pytest.mark.parametrize("steps", [1, 30_000])
-def test_a_walk_goes_in_slices_and_survives_a_flush(machine, monkeypatch, steps):
+def test_keyspace_survey_runs_incrementally_and_survives_flushdb(machine, monkeypatch, steps):
     monkeypatch.setattr(survey, "SLICE_SECONDS", 0)
     walk = KeyWalk(machine)
     for _ in range(steps):
@@ -49,7 +49,7 @@ def test_a_walk_goes_in_slices_and_survives_a_flush(machine, monkeypatch, steps)
     assert {key.db for key in walk.result().big} == {1}
 
 
-async def test_a_walk_pauses_when_nobody_looks_and_goes_on_at_the_next_look(machine, monkeypatch):
+async def test_keyspace_survey_pauses_when_not_polled_and_resumes_on_next_request(machine, monkeypatch):
     now_s = 0.0
     monkeypatch.setattr(survey, "monotonic", lambda: now_s)
     monkeypatch.setattr(survey, "SLICE_SECONDS", 0)

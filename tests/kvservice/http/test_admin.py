@@ -1,4 +1,4 @@
-"""The admin plane over real sockets."""
+"""The admin HTTP server (probes and metrics), tested over real sockets."""
 
 import asyncio
 import contextlib
@@ -51,12 +51,12 @@ async def client(plane: AdminPlane) -> AsyncIterator[httpx.AsyncClient]:
         yield client
 
 
-async def test_liveness_holds_while_the_data_is_loading(client: httpx.AsyncClient) -> None:
+async def test_livez_succeeds_while_data_is_loading(client: httpx.AsyncClient) -> None:
     answer = await client.get("/livez")
     assert (answer.status_code, answer.json()) == (200, {"live": True})
 
 
-async def test_startup_and_readiness_follow_the_node(client: httpx.AsyncClient, health: Health) -> None:
+async def test_startupz_and_readyz_reflect_node_state(client: httpx.AsyncClient, health: Health) -> None:
     assert (await client.get("/startupz")).status_code == 503
     answer = await client.get("/readyz")
     assert (answer.status_code, answer.json()) == (503, {"ready": False, "reasons": ["loading"]})
@@ -69,24 +69,24 @@ async def test_startup_and_readiness_follow_the_node(client: httpx.AsyncClient, 
     assert (await client.get("/startupz")).status_code == 200
 
 
-async def test_metrics_are_prometheus_text(client: httpx.AsyncClient) -> None:
+async def test_metrics_endpoint_returns_prometheus_text_format(client: httpx.AsyncClient) -> None:
     answer = await client.get("/metrics", headers={"accept": "application/openmetrics-text;version=1.0.0"})
     assert answer.headers["content-type"].startswith("text/plain; version=0.0.4")
     assert "# HELP redan_tries_total Tries.\n# TYPE redan_tries_total counter\nredan_tries_total 3.0\n" in answer.text
 
 
-async def test_a_family_that_is_rendered_in_slices_reads_as_one(client: httpx.AsyncClient) -> None:
+async def test_metric_family_rendered_in_chunks_has_one_header_and_all_samples(client: httpx.AsyncClient) -> None:
     lines = [line for line in (await client.get("/metrics")).text.splitlines() if "redan_turns_total" in line]
     assert lines[:2] == ["# HELP redan_turns_total Turns.", "# TYPE redan_turns_total counter"]
     assert lines[2:] == [f'redan_turns_total{{wheel="{wheel}"}} {wheel}.0' for wheel in range(3 * SAMPLES_A_SLICE)]
 
 
-async def test_other_paths_and_methods_are_refused(client: httpx.AsyncClient) -> None:
+async def test_admin_server_rejects_unknown_paths_and_methods(client: httpx.AsyncClient) -> None:
     assert (await client.get("/secrets")).status_code == 404
     assert (await client.post("/metrics")).status_code == 405
 
 
-async def test_garbage_closes_one_connection_and_the_others_are_served(
+async def test_non_http_bytes_on_admin_port_close_only_that_connection(
     plane: AdminPlane, client: httpx.AsyncClient
 ) -> None:
     reader, writer = await asyncio.open_connection(plane.address.host, plane.address.port)
@@ -96,13 +96,13 @@ async def test_garbage_closes_one_connection_and_the_others_are_served(
     assert (await client.get("/livez")).status_code == 200
 
 
-async def test_a_taken_port_and_a_foreign_address_are_said_by_name(plane: AdminPlane, health: Health) -> None:
+async def test_admin_server_start_error_names_unusable_address(plane: AdminPlane, health: Health) -> None:
     for address in (plane.address, HostPort("192.0.2.1", 0), HostPort("no-such-host.invalid", 1)):
         with pytest.raises(OSError, match=f"admin_addr {address} cannot be"):
             await AdminPlane(address, CollectorRegistry(), health).start()
 
 
-async def test_signals_stay_with_the_node_and_the_port_is_free_after_a_stop(health: Health) -> None:
+async def test_admin_server_installs_no_sigterm_handler_and_frees_port_on_stop(health: Health) -> None:
     before = signal.getsignal(signal.SIGTERM)
     plane = AdminPlane(HostPort("127.0.0.1", 0), CollectorRegistry(), health)
     await plane.start()
@@ -115,13 +115,13 @@ async def test_signals_stay_with_the_node_and_the_port_is_free_after_a_stop(heal
         probe.connect(plane.address[:2])
 
 
-async def test_a_plane_that_never_started_stops(health: Health) -> None:
+async def test_admin_server_can_be_stopped_without_being_started(health: Health) -> None:
     plane = AdminPlane(HostPort("127.0.0.1", 0), CollectorRegistry(), health)
     await plane.stop()
     assert plane.address.port == 0
 
 
-async def test_probes_are_answered_however_many_connections_are_idle(
+async def test_admin_server_answers_probes_despite_many_idle_connections(
     plane: AdminPlane, client: httpx.AsyncClient
 ) -> None:
     callers = [await asyncio.open_connection(*plane.address[:2]) for _ in range(2 * CONNECTIONS_MAX)]
@@ -132,7 +132,7 @@ async def test_probes_are_answered_however_many_connections_are_idle(
         writer.close()
 
 
-async def test_a_connection_that_never_ends_its_request_is_closed(
+async def test_admin_server_closes_connection_with_incomplete_request(
     plane: AdminPlane, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admin, "CALL_SECONDS", 0.0)
@@ -148,14 +148,14 @@ async def probe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, sent
     await asyncio.wait_for(reader.readuntil(b'{"live":true}'), 10)
 
 
-async def test_an_idle_connection_stays_open_for_longer_than_a_proxy_keeps_it(
+async def test_idle_admin_keep_alive_connection_stays_open_for_over_ten_minutes(
     plane: AdminPlane, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reader, writer = await asyncio.open_connection(*plane.address[:2])
     await probe(reader, writer)
     [caller] = plane._server.server_state.connections
     assert caller.timeout_keep_alive > 600
-    # As if it had been idle for ten minutes. The check that closes the silent connection has then seen it too.
+    # Simulate ten idle minutes. Once the timeout check has closed the silent connection, it has examined this one too.
     caller.since_s -= 600
     monkeypatch.setattr(admin, "CALL_SECONDS", 0.0)
     silent_reader, silent = await asyncio.open_connection(*plane.address[:2])
@@ -171,7 +171,7 @@ async def test_an_idle_connection_stays_open_for_longer_than_a_proxy_keeps_it(
     silent.close()
 
 
-async def test_idle_connections_are_evicted_before_one_with_a_request(plane: AdminPlane) -> None:
+async def test_admin_server_evicts_idle_connections_before_active_ones(plane: AdminPlane) -> None:
     callers = [await asyncio.open_connection(*plane.address[:2])]
     callers[0][1].write(b"GET")
     for _ in range(CONNECTIONS_MAX + admin.SPARE_CONNECTIONS + 5):
@@ -182,7 +182,7 @@ async def test_idle_connections_are_evicted_before_one_with_a_request(plane: Adm
         writer.close()
 
 
-async def test_an_unauthenticated_request_ends_with_its_connection(health: Health) -> None:
+async def test_unauthenticated_http_handler_is_cancelled_when_client_disconnects(health: Health) -> None:
     running = []
 
     async def wait_forever(*_arguments: object) -> None:

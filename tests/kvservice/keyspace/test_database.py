@@ -1,4 +1,4 @@
-"""A database keeps its books: counts, bytes, deadlines and the index of crowded slots agree with what it stores."""
+"""A database's key count, byte count, expiry count and index of large slots match the data that it stores."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.harness.inprocess import InProcess
 
 
 def check(db: Database) -> None:
-    """Raise AssertionError unless the books agree with the slots."""
+    """Raise AssertionError unless the counters and indexes match the contents of the slots."""
     values = {key: value for slot in db.values for key, value in slot.items()}
     deadlines = {key: due for slot in db.expires if slot for key, due in slot.items()}
     assert db.key_count == len(values)
@@ -49,7 +49,9 @@ LINES = (
 @given(
     st.lists(st.tuples(st.sampled_from(LINES), st.integers(0, 5), st.integers(0, 5), st.integers(0, 2)), max_size=30)
 )
-def test_the_books_agree_after_any_commands(steps: list[tuple[str, int, int, int]]) -> None:
+def test_database_key_expiry_and_byte_counters_match_contents_after_random_commands(
+    steps: list[tuple[str, int, int, int]],
+) -> None:
     ours = InProcess()
     for line, a, b, passed_ms in steps:
         ours.say(line.format(a=f"key:{a}", b=f"key:{b}"))
@@ -58,7 +60,7 @@ def test_the_books_agree_after_any_commands(steps: list[tuple[str, int, int, int
         check(db)
 
 
-def test_the_index_of_a_crowded_slot_follows_its_keys(ours: InProcess) -> None:
+def test_large_slot_index_stays_consistent_through_writes_deletes_and_swapdb(ours: InProcess) -> None:
     rng = random.Random(1)
     db = ours.databases[0]
     for number in range(LARGE_SLOT_KEYS):
@@ -79,7 +81,7 @@ def test_the_index_of_a_crowded_slot_follows_its_keys(ours: InProcess) -> None:
     check(ours.databases[5])
 
 
-def test_a_slot_that_is_crowded_no_more_but_not_sparse_keeps_its_index_whole(ours: InProcess) -> None:
+def test_large_slot_index_stays_complete_when_slot_shrinks_by_half(ours: InProcess) -> None:
     for number in range(LARGE_SLOT_KEYS + 1):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
     for number in range(LARGE_SLOT_KEYS // 2):
@@ -91,7 +93,7 @@ def test_a_slot_that_is_crowded_no_more_but_not_sparse_keeps_its_index_whole(our
     assert ours.run(b"DEL", b"{tag}7") == 1
 
 
-def test_a_loaded_slot_of_very_many_keys_is_crowded_too(ours: InProcess) -> None:
+def test_loading_snapshot_builds_index_for_slot_with_many_keys(ours: InProcess) -> None:
     for number in range(3 * LARGE_SLOT_KEYS):
         ours.databases[0].set(b"{tag}%d" % number, 1)
     walk, node = SnapshotWalk(ours.databases), InProcess()

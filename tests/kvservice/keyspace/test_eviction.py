@@ -1,4 +1,4 @@
-"""Eviction takes what its policy says, approximately, and nothing twice."""
+"""Eviction approximately follows the maxmemory policy and never selects a key twice."""
 
 from __future__ import annotations
 
@@ -48,18 +48,18 @@ def fill(ours: InProcess, evictor: Evictor, count: int, *options: bytes) -> list
     return keys
 
 
-def test_noeviction_takes_nothing(ours: InProcess) -> None:
+def test_noeviction_policy_evicts_nothing(ours: InProcess) -> None:
     ours.say("SET a 1")
     assert evictor_of(ours, "noeviction").victims(LOTS, START_MS) == []
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_an_empty_keyspace_has_no_victims(policy: str, ours: InProcess) -> None:
+def test_eviction_selects_nothing_from_empty_keyspace(policy: str, ours: InProcess) -> None:
     assert evictor_of(ours, policy).victims(LOTS, START_MS) == []
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_volatile_policies_take_only_keys_with_a_deadline(policy: str, ours: InProcess) -> None:
+def test_volatile_eviction_policies_select_only_keys_with_ttl(policy: str, ours: InProcess) -> None:
     evictor = evictor_of(ours, policy)
     for number in range(50):
         ours.run(b"SET", b"persistent:%d" % number, b"1")
@@ -75,7 +75,7 @@ def test_volatile_policies_take_only_keys_with_a_deadline(policy: str, ours: InP
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_as_much_is_taken_as_is_needed_and_no_more(policy: str, ours: InProcess) -> None:
+def test_eviction_frees_about_the_requested_number_of_bytes(policy: str, ours: InProcess) -> None:
     for number in range(100):
         ours.run(b"SET", b"key:%d" % number, bytes(10_000), b"EX", b"1000")
     before = ours.databases[0].bytes_used
@@ -86,7 +86,7 @@ def test_as_much_is_taken_as_is_needed_and_no_more(policy: str, ours: InProcess)
 
 
 @pytest.mark.parametrize("policy", ["allkeys-random", "allkeys-lru"])
-def test_one_call_is_bounded(policy: str, ours: InProcess) -> None:
+def test_eviction_limits_keys_per_call_and_does_not_reselect_pending_keys(policy: str, ours: InProcess) -> None:
     for number in range(5 * VICTIMS_MAX):
         ours.run(b"SET", b"key:%d" % number, b"1")
     evictor = evictor_of(ours, policy)
@@ -99,7 +99,7 @@ def test_one_call_is_bounded(policy: str, ours: InProcess) -> None:
     assert set(evictor.victims(LOTS, START_MS)) & set(first)
 
 
-def test_keys_of_every_database_may_go(ours: InProcess) -> None:
+def test_eviction_selects_keys_from_every_database(ours: InProcess) -> None:
     for number in range(16):
         ours.databases[number].set(b"key", b"1")
     for policy in ("allkeys-random", "allkeys-lru"):
@@ -107,7 +107,7 @@ def test_keys_of_every_database_may_go(ours: InProcess) -> None:
         assert sorted(db for db, _key in evictor.victims(LOTS, START_MS)) == list(range(16))
 
 
-def test_lru_takes_mostly_the_keys_that_were_not_used_for_longest(ours: InProcess) -> None:
+def test_lru_eviction_mostly_selects_least_recently_used_keys(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lru")
     keys = fill(ours, evictor, 2_000)
     oldest = set(keys[:1_000])
@@ -117,7 +117,7 @@ def test_lru_takes_mostly_the_keys_that_were_not_used_for_longest(ours: InProces
 
 
 @pytest.mark.parametrize("tagged", [False, True])
-def test_many_victims_at_once_are_old_too(tagged: bool, ours: InProcess) -> None:
+def test_bulk_lru_eviction_mostly_selects_least_recently_used_keys(tagged: bool, ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lru")
     keys = [b"{tag}%d" % number if tagged else b"key:%d" % number for number in range(6_000)]
     for key in keys:
@@ -129,7 +129,7 @@ def test_many_victims_at_once_are_old_too(tagged: bool, ours: InProcess) -> None
     assert len(gone & set(keys[:2_000])) > 0.95 * len(gone)
 
 
-def test_using_a_key_saves_it(ours: InProcess) -> None:
+def test_lru_eviction_spares_recently_accessed_keys(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lru")
     keys = fill(ours, evictor, 1_000)
     for key in keys[:100]:
@@ -138,7 +138,7 @@ def test_using_a_key_saves_it(ours: InProcess) -> None:
     assert len(gone & set(keys[:100])) <= 3
 
 
-def test_a_pooled_key_that_is_used_meanwhile_is_spared(ours: InProcess) -> None:
+def test_lru_eviction_spares_pooled_candidate_that_is_accessed_again(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lru", samples=64)
     keys = fill(ours, evictor, 10)
     assert evict(ours, evictor, 1) == keys[:1]
@@ -146,7 +146,7 @@ def test_a_pooled_key_that_is_used_meanwhile_is_spared(ours: InProcess) -> None:
     assert evict(ours, evictor, 1) != keys[1:2]
 
 
-def test_more_samples_come_closer_to_exact_lru() -> None:
+def test_more_eviction_samples_approximate_exact_lru_better() -> None:
     shares = []
     for samples in (1, 5, 20):
         ours = InProcess()
@@ -158,7 +158,7 @@ def test_more_samples_come_closer_to_exact_lru() -> None:
     assert shares[-1] > shares[0]
 
 
-def test_lfu_spares_what_is_used_often_even_if_not_lately(ours: InProcess) -> None:
+def test_lfu_eviction_spares_frequently_used_keys_even_if_not_recent(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lfu")
     hot = [b"hot:%d" % number for number in range(20)]
     for key in hot:
@@ -171,21 +171,21 @@ def test_lfu_spares_what_is_used_often_even_if_not_lately(ours: InProcess) -> No
     assert set(gone) <= set(cold)
 
 
-def test_volatile_ttl_takes_what_would_go_soonest(ours: InProcess) -> None:
+def test_volatile_ttl_eviction_mostly_selects_keys_that_expire_soonest(ours: InProcess) -> None:
     for number in range(1_000):
         ours.run(b"SET", b"key:%d" % number, b"1", b"EX", b"%d" % (number + 10))
     gone = evict(ours, evictor_of(ours, "volatile-ttl"), 300)
     assert sum(int(key[4:]) < 500 for key in gone) > 285
 
 
-def test_random_choice_takes_every_key_in_the_end(ours: InProcess) -> None:
+def test_random_eviction_eventually_selects_every_key(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-random")
     keys = fill(ours, evictor, 100)
     assert sorted(evict(ours, evictor, 100)) == sorted(keys)
     assert evictor.victims(1, START_MS) == []
 
 
-def test_tracking_follows_the_policy(ours: InProcess) -> None:
+def test_key_access_tracking_is_enabled_only_for_lru_and_lfu_policies(ours: InProcess) -> None:
     evictor = evictor_of(ours, "noeviction")
     ours.say("SET a 1")
     for policy, tracks, lfu in (
@@ -199,7 +199,7 @@ def test_tracking_follows_the_policy(ours: InProcess) -> None:
         assert access is None or access.lfu is lfu
 
 
-def test_what_is_known_of_use_outlives_a_change_from_allkeys_to_volatile(ours: InProcess) -> None:
+def test_key_idle_time_survives_change_from_allkeys_lru_to_volatile_lru(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lru")
     ours.say("SET a 1")
     evictor.touch(0, [b"a"], ours.clock.now_ms)
@@ -208,7 +208,7 @@ def test_what_is_known_of_use_outlives_a_change_from_allkeys_to_volatile(ours: I
     assert ours.say("OBJECT IDLETIME a") == 5
 
 
-def test_asking_for_idle_time_begins_tracking_and_an_hour_without_asking_ends_it(ours: InProcess) -> None:
+def test_object_idletime_enables_access_tracking_for_one_hour(ours: InProcess) -> None:
     evictor = evictor_of(ours, "noeviction")
     ours.say("SET a 1")
     tracking = [evictor.is_tracking]
@@ -225,7 +225,7 @@ def test_asking_for_idle_time_begins_tracking_and_an_hour_without_asking_ends_it
     assert tracking == [False, True, True, False]
 
 
-def test_object_freq_and_idletime_answer_by_policy(ours: InProcess) -> None:
+def test_object_freq_needs_lfu_policy_and_object_idletime_rejects_it(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lfu")
     ours.say("SET a 1")
     evictor.touch(0, [b"a"], ours.clock.now_ms)
@@ -237,7 +237,7 @@ def test_object_freq_and_idletime_answer_by_policy(ours: InProcess) -> None:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_choosing_among_few_keys_gives_up_soon(policy: str, ours: InProcess) -> None:
+def test_eviction_does_bounded_work_when_only_few_keys_exist(policy: str, ours: InProcess) -> None:
     for number in range(3):
         ours.run(b"SET", b"key:%d" % number, bytes(100_000), b"EX", b"1000")
     evictor = evictor_of(ours, policy)
@@ -247,14 +247,14 @@ def test_choosing_among_few_keys_gives_up_soon(policy: str, ours: InProcess) -> 
     assert len(chosen) == 3
 
 
-# -- the table of use ------------------------------------------------------------------------------------------------
+# -- the access table ------------------------------------------------------------------------------------------------
 
 
 def table(**options: object) -> AccessTable:
     return AccessTable(START_MS, **options)  # type: ignore[arg-type]
 
 
-def test_idle_time_is_at_least_the_time_since_tracking_began() -> None:
+def test_key_idle_time_counts_from_start_of_tracking_or_last_access() -> None:
     access = table()
     assert access.idle_ms(b"a", START_MS) == 0
     assert access.idle_ms(b"a", START_MS + 5_000) == 5_000
@@ -263,7 +263,7 @@ def test_idle_time_is_at_least_the_time_since_tracking_began() -> None:
     assert 1_000 <= access.idle_ms(b"a", START_MS + 6_000) < 1_064
 
 
-def test_growing_keeps_what_is_known() -> None:
+def test_growing_key_access_table_preserves_idle_times() -> None:
     access = table()
     keys = [b"key:%d" % number for number in range(100)]
     for number, key in enumerate(keys):
@@ -289,11 +289,11 @@ def lfu_counts(uses: int, log_factor: int, fraction: Callable[[], float]) -> int
         (100, 1_000, 6, 14),
     ],
 )  # fmt: skip
-def test_the_counter_grows_as_redis_documents(log_factor: int, uses: int, low: int, high: int) -> None:
+def test_lfu_counter_grows_as_documented_by_redis(log_factor: int, uses: int, low: int, high: int) -> None:
     assert low <= lfu_counts(uses, log_factor, random.Random(5).random) <= high
 
 
-def test_the_counter_decays_by_the_minute() -> None:
+def test_lfu_counter_decays_by_one_per_minute() -> None:
     access = table(lfu=True, lfu_log_factor=0)
     for _ in range(20):
         access.touch(b"key", START_MS)
@@ -304,7 +304,7 @@ def test_the_counter_decays_by_the_minute() -> None:
     assert access.frequency(b"key", START_MS + 5_000 * MINUTE_MS) == first
 
 
-def test_flushing_forgets_use(ours: InProcess) -> None:
+def test_flushdb_resets_lfu_counters(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lfu")
     ours.say("SET a 1")
     for _ in range(50):

@@ -41,14 +41,14 @@ def drain(db: Database, now_ms: int, limit: int = 1000) -> int:
 
 
 @pytest.mark.parametrize("expiry_ms", [1, START_MS, START_MS + DAY_MS, (1 << 63) - 2])
-def test_a_key_is_due_at_its_expiry_time_and_never_before(expiry_ms: int) -> None:
+def test_active_expiry_removes_key_at_its_expiry_time_and_not_before(expiry_ms: int) -> None:
     db = database({b"key": expiry_ms})
     assert db.expiry.next_expiry_ms() == expiry_ms
     assert (drain(db, expiry_ms - 1), drain(db, expiry_ms)) == (0, 1)
     assert db.expiry.next_expiry_ms() is None
 
 
-def test_a_time_that_was_postponed_or_removed_does_not_wake_the_node() -> None:
+def test_next_expiry_time_ignores_postponed_and_removed_ttls() -> None:
     db = database({b"renewed": START_MS, b"deleted": START_MS + 1, b"persisted": START_MS + 2})
     db.set_expiry(b"renewed", START_MS + DAY_MS)
     db.delete(b"deleted")
@@ -56,20 +56,20 @@ def test_a_time_that_was_postponed_or_removed_does_not_wake_the_node() -> None:
     assert db.expiry.next_expiry_ms() == START_MS + DAY_MS
 
 
-def test_what_is_due_is_counted_until_it_is_removed() -> None:
+def test_expired_keys_are_counted_until_they_are_removed() -> None:
     db = database({b"%d" % number: START_MS + number for number in range(200)})
     assert [db.expiry.count_due(START_MS + ms) for ms in (-1, 0, 99, DAY_MS)] == [0, 1, 100, 200]
     db.remove_due(START_MS + 99, 30)
     assert db.expiry.count_due(START_MS + 99) == 70
 
 
-def test_what_is_due_in_many_slots_is_estimated() -> None:
+def test_count_of_expired_keys_is_estimated_across_many_slots() -> None:
     db = database({b"{%d}%d" % divmod(number, 4): START_MS + number % 4 for number in range(8000)})
     assert db.expiry.count_due(START_MS) == 2000
 
 
 @pytest.mark.parametrize("step_ms", [7, -7])
-def test_the_index_is_bounded_however_often_a_key_is_renewed(step_ms: int) -> None:
+def test_expiry_index_size_stays_bounded_when_ttl_is_renewed_repeatedly(step_ms: int) -> None:
     db = database({b"session": START_MS, b"other": START_MS + DAY_MS})
     for number in range(2 * HEAP_MAX):
         db.set_expiry(b"session", START_MS + number * step_ms)
@@ -80,7 +80,7 @@ def test_the_index_is_bounded_however_often_a_key_is_renewed(step_ms: int) -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [b"key:%d", b"{one slot}%d"])
 @pytest.mark.parametrize("spread_ms", [1, 20_000])
-def test_the_work_of_a_slice_does_not_depend_on_the_number_of_keys(name: bytes, spread_ms: int) -> None:
+def test_work_per_active_expiry_step_is_independent_of_key_count(name: bytes, spread_ms: int) -> None:
     db = database({name % number: START_MS + number % spread_ms for number in range(20_000)})
     limit = 50
     for _ in range(5):
@@ -92,7 +92,7 @@ def test_the_work_of_a_slice_does_not_depend_on_the_number_of_keys(name: bytes, 
     assert db.key_count == 0
 
 
-def test_outdated_bounds_are_corrected_in_slices() -> None:
+def test_outdated_expiry_index_entries_are_corrected_incrementally() -> None:
     names = [b"key:%d" % number for number in range(5000)]
     db = database(dict.fromkeys(names, START_MS) | {b"due": START_MS + 1})
     for name in names:
@@ -110,7 +110,9 @@ ACTS = ["set", "set", "postpone", "persist", "delete", "pass", "shrink", "flush"
     changes=st.lists(st.tuples(st.sampled_from(ACTS), st.integers(0, 11), st.integers(1, 50)), max_size=40),
     limit=st.integers(1, 5),
 )
-def test_active_expiry_agrees_with_a_plain_dict(changes: list[tuple[str, int, int]], limit: int) -> None:
+def test_active_expiry_matches_dict_model_under_random_operations(
+    changes: list[tuple[str, int, int]], limit: int
+) -> None:
     db, plain, now_ms = database({}), dict[bytes, int](), START_MS
     for act, number, amount_ms in changes:
         key = b"{%d}%d" % divmod(number, 4)
@@ -146,7 +148,7 @@ def test_active_expiry_agrees_with_a_plain_dict(changes: list[tuple[str, int, in
     assert drain(db, now_ms + DAY_MS, limit) == len(plain)
 
 
-def test_a_slice_removes_expired_keys_only_and_says_whether_more_are_due(ours: InProcess) -> None:
+def test_active_expiry_step_removes_only_expired_keys_and_reports_if_more_remain(ours: InProcess) -> None:
     for number in range(10):
         ours.run(b"SET", b"short:%d" % number, b"1", b"PX", b"50")
         ours.run(b"SET", b"long:%d" % number, b"1", b"PX", b"900000")
@@ -158,7 +160,7 @@ def test_a_slice_removes_expired_keys_only_and_says_whether_more_are_due(ours: I
     assert ours.run(b"EXISTS", *[b"short:%d" % number for number in range(10)]) == 0
 
 
-def test_a_renewed_key_is_not_removed_at_its_first_deadline(ours: InProcess) -> None:
+def test_key_with_changed_ttl_is_not_removed_at_its_original_expiry_time(ours: InProcess) -> None:
     ours.say("SET a 1 PX 50")
     ours.say("PEXPIRE a 5000")
     ours.say("SET b 1 PX 50")
@@ -170,7 +172,7 @@ def test_a_renewed_key_is_not_removed_at_its_first_deadline(ours: InProcess) -> 
     assert ours.say("EXISTS a b c") == 3
 
 
-def test_removal_cannot_be_observed(ours: InProcess) -> None:
+def test_active_expiry_does_not_change_command_replies(ours: InProcess) -> None:
     twin = InProcess()
     lines = ["SET a 1 PX 50", "SET b 2 PX 50", "SET c 3", "INCR a", "RENAME b d", "GET a", "KEYS *", "EXISTS a b c d"]
     for node in (ours, twin):

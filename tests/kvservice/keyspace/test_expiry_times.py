@@ -31,7 +31,7 @@ def assert_same(table, plain, rng):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names", [3, 70, 300, 3000])
-def test_random_changes_agree_with_a_dict(kind, names, monkeypatch):
+def test_expiry_time_table_matches_dict_under_random_changes(kind, names, monkeypatch):
     monkeypatch.setattr(expiry_times, "SEARCHED_KEYS_MAX", 100)
     rng, table, plain = random.Random(names), kind(), {}
     for step in range(20_000):
@@ -57,7 +57,7 @@ def test_random_changes_agree_with_a_dict(kind, names, monkeypatch):
             assert original != table
 
 
-def test_a_missing_key_is_an_error(kind):
+def test_expiry_time_table_raises_for_missing_or_unhashable_key(kind):
     table = kind()
     for act in (table.__getitem__, table.pop):
         with pytest.raises(KeyError):
@@ -66,7 +66,7 @@ def test_a_missing_key_is_an_error(kind):
         table[bytearray(b"key")] = 1
 
 
-def test_a_table_keeps_the_first_key_object_and_releases_it(kind):
+def test_expiry_time_table_keeps_first_key_object_and_leaks_no_references(kind):
     key, equal = (bytes(bytearray(b"a key")) for _ in range(2))
     before = sys.getrefcount(key), sys.getrefcount(equal)
     table = kind()
@@ -80,7 +80,7 @@ def test_a_table_keeps_the_first_key_object_and_releases_it(kind):
     assert (sys.getrefcount(key), sys.getrefcount(equal)) == before
 
 
-def test_a_table_does_not_grow_while_keys_come_and_go(kind):
+def test_expiry_time_table_does_not_grow_under_key_churn(kind):
     table, sizes = kind(), []
     for number in range(40_000):
         table[b"%d" % number] = number
@@ -89,7 +89,7 @@ def test_a_table_does_not_grow_while_keys_come_and_go(kind):
     assert max(sizes[20_000:]) <= max(sizes[:20_000])
 
 
-def test_a_large_table_finds_a_due_key_without_a_search_in_python(kind):
+def test_large_expiry_time_table_finds_expired_key_without_python_loop(kind):
     table = kind()
     for number in range(10_000):
         table[b"%d" % number] = 10_000 - number
@@ -97,7 +97,7 @@ def test_a_large_table_finds_a_due_key_without_a_search_in_python(kind):
 
 
 @pytest.mark.slow
-def test_the_size_of_an_expiry_time(kind, monkeypatch):
+def test_memory_overhead_per_key_with_ttl_stays_within_limit(kind, monkeypatch):
     monkeypatch.setattr("kvservice.keyspace.database.ExpiryTimes", kind)
 
     def traced_bytes(store):

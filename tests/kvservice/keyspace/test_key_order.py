@@ -1,4 +1,4 @@
-"""The order of keys is that of ``sorted``, whatever commands do, and whether it was whole meanwhile or not."""
+"""The sorted key index matches ``sorted`` after any commands, even those that run while it is being built."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TURNS = 120
 
 
 def check(db: Database) -> None:
-    """Compare an order that is whole with what is stored, and with the objects that are there."""
+    """Check that a fully built index has exactly the stored keys, and shares their objects instead of copying them."""
     assert isinstance(db.order, KeyOrder)
     stored = [key for keys in db.values for key in keys]
     ordered = [key for block in db.order.blocks for key in block]
@@ -33,7 +33,7 @@ def check(db: Database) -> None:
 
 
 def some_commands(rng: Random) -> list[Args]:
-    """Return commands that the log may have."""
+    """Return random write commands that could appear in the Raft log."""
     if rng.random() < 0.5:
         name = rng.choice([b"SET", b"DEL"])
         keys = [b"%d" % rng.randrange(400) for _ in range(rng.randrange(1, 90))]
@@ -55,7 +55,7 @@ def some_commands(rng: Random) -> list[Args]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
-def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
+def test_sorted_key_index_matches_stored_keys_after_random_commands(seed: int) -> None:
     rng = Random(seed)
     bench = Bench()
     machine = bench.machine
@@ -66,7 +66,7 @@ def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
             elif rng.random() < 0.02:
                 db.drop_order()
         machine.begin_entry(turn, 1, START_MS + 40 * turn, b"")
-        # A node that replays runs plain SETs and DELs in compiled loops.
+        # During log replay, plain SETs and DELs run in compiled loops.
         machine.replay(encode_commands(some_commands(rng)), rng.randrange(2))
         machine.end_entry()
         if turn % 5 == 0:
@@ -81,7 +81,7 @@ def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
 
 
 @pytest.mark.parametrize("name", [b"{tag}%d", b"%d"])
-def test_keys_come_and_go_while_they_are_put_in_order(name: bytes) -> None:
+def test_sorted_key_index_includes_changes_made_while_it_is_built(name: bytes) -> None:
     db = Bench().machine.databases[0]
     rng = Random(1)
     for number in range(5_000):
@@ -99,7 +99,7 @@ def test_keys_come_and_go_while_they_are_put_in_order(name: bytes) -> None:
     check(db)
 
 
-def test_an_order_is_whole_soon_however_much_is_written() -> None:
+def test_sorted_key_index_build_finishes_despite_heavy_writes() -> None:
     db = Bench().machine.databases[0]
     for number in range(5_000):
         db.set(b"%d" % number, 1)
@@ -111,7 +111,7 @@ def test_an_order_is_whole_soon_however_much_is_written() -> None:
     check(db)
 
 
-def test_no_slice_has_to_sort_very_many_keys_however_these_are_spread() -> None:
+def test_sorted_key_index_build_keeps_partitions_small_for_skewed_keys() -> None:
     db = Bench().machine.databases[0]
     rng = Random(1)
     for number in range(20_000):
@@ -126,7 +126,9 @@ def test_no_slice_has_to_sort_very_many_keys_however_these_are_spread() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nodes_with_and_without_it_find_the_same_live_keys(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_range_lookup_finds_same_keys_with_and_without_sorted_key_index(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rng = Random(seed)
     one, other = Bench().machine.databases[0], Bench().machine.databases[0]
     for db in (one, other):
@@ -149,7 +151,7 @@ def test_nodes_with_and_without_it_find_the_same_live_keys(seed: int, monkeypatc
         assert isinstance(other.order, KeyOrderBuilder)
 
 
-def test_an_order_of_another_state_is_not_taken_over() -> None:
+def test_sorted_key_index_is_correct_after_state_machine_is_replaced() -> None:
     ours, fresh, twin = (Bench().machine for _ in range(3))
     for machine, name in ((ours, b"old"), (fresh, b"new"), (twin, b"newer")):
         machine.databases[0].set(name, 1)
@@ -162,7 +164,7 @@ def test_an_order_of_another_state_is_not_taken_over() -> None:
         assert ours.databases[0].key_count == 2
 
 
-def test_its_memory_is_counted() -> None:
+def test_sorted_key_index_is_counted_in_used_memory() -> None:
     machine = Bench().machine
     db = machine.databases[0]
     for number in range(10_000):

@@ -1,4 +1,4 @@
-"""Collections of many elements: through snapshots in pieces, freed in slices, told apart by their content."""
+"""Large collections are split into pieces in snapshots, freed incrementally, and compared by content."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def loaded(chunks: list[bytes]) -> Database:
     return db
 
 
-def test_a_snapshot_has_large_collections_in_pieces_as_they_were_when_it_began(ours: InProcess) -> None:
+def test_snapshot_saves_large_collections_in_pieces_as_of_its_start(ours: InProcess) -> None:
     db = ours.databases[0]
     fill(db)
     expected = {key: (content_of(value), db.expiry_of(key)) for key, value in db.items()}
@@ -112,7 +112,7 @@ def test_a_snapshot_has_large_collections_in_pieces_as_they_were_when_it_began(o
     assert abs(fresh.bytes_used - bytes_used) < bytes_used // 20
 
 
-def test_a_piece_is_bounded_by_bytes(ours: InProcess) -> None:
+def test_snapshot_chunks_of_large_list_are_limited_in_bytes(ours: InProcess) -> None:
     texts = List()
     texts.extend([bytes(50_000)] * 100)
     ours.databases[0].set(b"texts", texts)
@@ -121,7 +121,7 @@ def test_a_piece_is_bounded_by_bytes(ours: InProcess) -> None:
     assert loaded(chunks).get(b"texts").items() == texts.items()  # type: ignore[union-attr]
 
 
-def test_a_piece_behind_another_type_and_a_piece_that_is_none_are_damage() -> None:
+def test_snapshot_loader_rejects_malformed_or_mismatched_collection_piece() -> None:
     code = type_of(List()).code
     for others in (
         [[b"a", code, [0, [b"x"]]]],
@@ -135,7 +135,7 @@ def test_a_piece_behind_another_type_and_a_piece_that_is_none_are_damage() -> No
 
 
 @pytest.mark.parametrize("value_class", CLASSES)
-def test_what_is_removed_overwritten_expired_or_flushed_is_freed_in_slices(
+def test_deleted_overwritten_expired_or_flushed_collection_is_freed_incrementally(
     value_class: type[Collection], ours: InProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lazy_free, "BLOCKS_A_SLICE", 30)
@@ -172,7 +172,7 @@ def test_what_is_removed_overwritten_expired_or_flushed_is_freed_in_slices(
         assert not db.dropped
 
 
-def test_a_collection_that_lives_on_under_another_name_is_not_freed(ours: InProcess) -> None:
+def test_renamed_large_collection_is_not_freed(ours: InProcess) -> None:
     ours.databases[0].set(b"key", made(Hash, COUNT))
     ours.say("RENAME key other")
     while free_slice(ours.databases, 1_000):
@@ -180,7 +180,7 @@ def test_a_collection_that_lives_on_under_another_name_is_not_freed(ours: InProc
     assert ours.databases[0].get(b"other").items() == made(Hash, COUNT).items()  # type: ignore[union-attr]
 
 
-def test_the_copies_of_a_snapshot_are_freed_in_slices(ours: InProcess) -> None:
+def test_collection_copy_made_for_snapshot_is_freed_lazily(ours: InProcess) -> None:
     db = ours.databases[0]
     db.set(b"key", made(Set, COUNT))
     walk = SnapshotWalk(ours.databases)
@@ -191,7 +191,7 @@ def test_the_copies_of_a_snapshot_are_freed_in_slices(ours: InProcess) -> None:
     assert len(db.get(b"key").items()) == COUNT  # type: ignore[union-attr]
 
 
-def test_small_collections_are_freed_at_once(ours: InProcess) -> None:
+def test_small_collection_is_freed_immediately_on_delete(ours: InProcess) -> None:
     small = made(Hash, 10)
     assert small.cost < LARGE_BYTES
     ours.databases[0].set(b"key", small)
@@ -199,7 +199,7 @@ def test_small_collections_are_freed_at_once(ours: InProcess) -> None:
     assert not ours.databases[0].dropped
 
 
-def test_states_are_compared_by_what_collections_hold() -> None:
+def test_slot_comparison_detects_different_collection_content_or_encoding() -> None:
     ours, same, other = (Database(0, Clock()) for _ in range(3))
     fill(ours)
     fill(same)
@@ -212,9 +212,7 @@ def test_states_are_compared_by_what_collections_hold() -> None:
 
 
 @pytest.mark.parametrize("value_class", CLASSES)
-def test_memory_usage_and_eviction_count_what_a_collection_takes(
-    value_class: type[Collection], ours: InProcess
-) -> None:
+def test_memory_usage_and_eviction_account_for_collection_size(value_class: type[Collection], ours: InProcess) -> None:
     db, value = ours.databases[0], made(value_class, COUNT)
     db.set(b"key", value)
     assert value.cost < (key_bytes(db, b"key") or 0) < value.cost + 1000

@@ -1,4 +1,4 @@
-"""What was flushed is freed, in slices."""
+"""Flushed data is freed incrementally."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ def reap_all(databases: list[Database], budget_keys: int) -> int:
     raise AssertionError("the reaper does not finish")
 
 
-def test_nothing_to_do_is_said(ours: InProcess) -> None:
+def test_lazy_free_reports_no_work_when_nothing_is_pending(ours: InProcess) -> None:
     assert not free_slice(ours.databases, 100)
 
 
-def test_flushed_values_are_freed_and_the_new_ones_stay(ours: InProcess) -> None:
+def test_lazy_free_releases_flushed_values_and_keeps_new_keys(ours: InProcess) -> None:
     witness = Witness(b"x")
     ours.databases[0].set(b"witness", witness)
     ours.say("SET old 1 EX 100")
@@ -59,7 +59,7 @@ def test_flushed_values_are_freed_and_the_new_ones_stay(ours: InProcess) -> None
     assert not ours.databases[0].retired
 
 
-def test_a_slice_frees_about_what_it_is_asked_for(ours: InProcess) -> None:
+def test_lazy_free_step_frees_about_its_key_budget(ours: InProcess) -> None:
     for number in range(5_000):
         ours.run(b"SET", b"key:%d" % number, b"1", b"EX", b"%d" % (100 + number))
     ours.say("FLUSHALL")
@@ -68,7 +68,7 @@ def test_a_slice_frees_about_what_it_is_asked_for(ours: InProcess) -> None:
     assert 2 * 5_000 / 1_000 * 0.8 < slices < (2 * 5_000 + 3 * SLOTS / SLOTS_PER_KEY) / 1_000 + 20
 
 
-def test_a_slot_of_very_many_keys_is_freed_in_slices(ours: InProcess) -> None:
+def test_lazy_free_releases_slot_with_many_keys_incrementally(ours: InProcess) -> None:
     for number in range(50_000):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
     ours.say("FLUSHALL")
@@ -84,7 +84,7 @@ def test_a_slot_of_very_many_keys_is_freed_in_slices(ours: InProcess) -> None:
     assert max(before - after for before, after in pairwise(sizes)) <= 1_000
 
 
-def test_a_running_snapshot_keeps_what_it_has_not_saved(ours: InProcess) -> None:
+def test_lazy_free_after_flushall_keeps_data_needed_by_running_snapshot(ours: InProcess) -> None:
     for number in range(3_000):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
         ours.run(b"SET", b"key:%d" % number, b"1", b"EX", b"100")
@@ -99,7 +99,7 @@ def test_a_running_snapshot_keeps_what_it_has_not_saved(ours: InProcess) -> None
     assert node.say("TTL key:7") == 100
 
 
-def test_a_flood_of_flushes_keeps_a_bounded_number_of_dropped_keyspaces(ours: InProcess) -> None:
+def test_repeated_flushdb_keeps_bounded_number_of_keyspaces_awaiting_free(ours: InProcess) -> None:
     for _ in range(2 * RETIRED_MAX):
         ours.say("SET a 1")
         ours.say("FLUSHDB")
@@ -118,7 +118,7 @@ class Counted(bytes):
 
 
 @pytest.mark.parametrize("count", [2_000, 40_000])
-def test_flushing_frees_nothing_at_once_and_a_bounded_number_in_each_slice(count: int, ours: InProcess) -> None:
+def test_flushall_frees_nothing_immediately_and_bounded_amount_per_step(count: int, ours: InProcess) -> None:
     class Key(Counted):
         """Of this test."""
 
@@ -145,7 +145,7 @@ def test_flushing_frees_nothing_at_once_and_a_bounded_number_in_each_slice(count
     assert (Key.freed, Held.freed) == (count, count)
 
 
-def test_long_values_are_freed_in_the_order_of_their_addresses(ours: InProcess) -> None:
+def test_lazy_free_releases_large_values_in_memory_address_order(ours: InProcess) -> None:
     values = [b"%d" % number * 20_000 for number in range(100, 400)]
     for number in range(len(values)):
         ours.databases[0].set(b"key:%d" % number, values[number])

@@ -1,4 +1,4 @@
-"""What is counted agrees with what the process takes."""
+"""Memory accounting matches the memory that the process really uses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KEYS = 200_000
 @pytest.mark.timeout(330)  # Without compiled modules, beside other work.
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.slow
-def test_accounting_is_within_15_percent_of_the_growth_of_the_process(workload: str) -> None:
+def test_memory_accounting_is_within_15_percent_of_process_growth(workload: str) -> None:
     run = subprocess.run(
         [sys.executable, "-m", "tests.kvservice.keyspace.memory_probe", workload, str(KEYS)],
         cwd=ROOT,
@@ -35,7 +35,7 @@ def test_accounting_is_within_15_percent_of_the_growth_of_the_process(workload: 
     assert 0.85 < counted / grown < 1.15
 
 
-def test_used_bytes_follow_writes_at_once_and_dicts_shard_by_shard(ours: InProcess) -> None:
+def test_used_memory_counts_values_immediately_and_dict_overhead_on_refresh(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     assert meter.used_bytes == 0
     ours.run(b"SET", b"a", bytes(1000))
@@ -51,7 +51,7 @@ def test_used_bytes_follow_writes_at_once_and_dicts_shard_by_shard(ours: InProce
     assert meter.used_bytes == 0
 
 
-def test_dicts_are_measured_in_time_although_the_number_of_keys_is_the_same(ours: InProcess) -> None:
+def test_dict_overhead_is_remeasured_even_if_key_count_is_unchanged(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     for number in range(5_000):
         ours.run(b"SET", b"{few}%d" % number, b"1")
@@ -69,7 +69,7 @@ def test_dicts_are_measured_in_time_although_the_number_of_keys_is_the_same(ours
 
 
 @pytest.mark.slow
-def test_dicts_that_have_lost_most_of_their_keys_give_memory_back(ours: InProcess) -> None:
+def test_slot_dicts_shrink_after_most_keys_are_deleted(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     for number in range(100_000):
         ours.run(b"SET", b"{%d}%d" % (number % 50, number), b"1", b"EX", b"100")
@@ -85,7 +85,7 @@ def test_dicts_that_have_lost_most_of_their_keys_give_memory_back(ours: InProces
     assert ours.say("TTL {49}99999") == 100
 
 
-def test_dicts_whose_keys_come_and_go_do_not_stay_doubled(ours: InProcess) -> None:
+def test_slot_dicts_enlarged_by_key_churn_are_compacted(ours: InProcess) -> None:
     meter, db = MemoryMeter(ours.databases), ours.databases[0]
     tags = [tag for tag in range(5000) if slot_of(b"%d" % tag) < SLOTS_PER_RANGE]
     for tag, number in product(tags, range(60)):
@@ -102,7 +102,7 @@ def test_dicts_whose_keys_come_and_go_do_not_stay_doubled(ours: InProcess) -> No
     assert list(db.items()) == kept
 
 
-def test_tables_of_use_are_counted(ours: InProcess) -> None:
+def test_key_access_table_is_counted_in_used_memory(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     ours.databases[0].access = AccessTable(0)
     assert meter.used_bytes == ours.databases[0].access.bytes_used > 0

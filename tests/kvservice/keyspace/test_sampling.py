@@ -1,4 +1,4 @@
-"""Draws are fair, and what is drawn is there."""
+"""Random key sampling is uniform and returns only existing keys."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.harness.inprocess import InProcess
 DRAWS = 20_000
 
 
-def test_every_key_is_drawn_as_often_whether_its_slot_is_full_or_not(ours: InProcess) -> None:
+def test_key_sampling_is_uniform_regardless_of_slot_size(ours: InProcess) -> None:
     for number in range(300):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
         ours.run(b"SET", b"key:%d" % number, b"1")
@@ -22,7 +22,7 @@ def test_every_key_is_drawn_as_often_whether_its_slot_is_full_or_not(ours: InPro
     assert 0.47 < tagged / DRAWS < 0.53
 
 
-def test_only_keys_that_are_still_there_are_drawn(ours: InProcess) -> None:
+def test_key_sampling_returns_only_existing_keys(ours: InProcess) -> None:
     values = ours.databases[0].values
     sampler, rng = Sampler(random.Random(2).random), random.Random(3)
     assert sampler.draw(values) is None
@@ -39,7 +39,7 @@ def test_only_keys_that_are_still_there_are_drawn(ours: InProcess) -> None:
     assert draw_key(values, rng.randrange) is None
 
 
-def test_a_slot_of_very_many_keys_is_drawn_from_at_both_ends(ours: InProcess) -> None:
+def test_key_sampling_of_very_large_slot_draws_only_from_both_ends(ours: InProcess) -> None:
     count = 3 * WALK_MAX
     for number in range(count):
         ours.databases[0].set(b"{tag}%d" % number, 1)

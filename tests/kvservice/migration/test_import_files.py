@@ -1,4 +1,4 @@
-"""Files of Redis are imported, what cannot be taken is named, and redis-server loads an export."""
+"""`redan import` reads Redis files and lists what it cannot import, and redis-server can load an export."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def expected(name: str) -> dict[str, Any]:
         ("append-only-7.2-commands/appendonlydir", "append-only-7.2-commands/expected.json.gz"),
     ],
 )
-def test_a_recorded_file_is_imported_and_redis_loads_the_export(
+def test_recorded_redis_files_are_imported_and_redis_loads_the_export(
     node: Node, tmp_path: Path, path: str, answer: str
 ) -> None:
     ended = node.redan("import", RECORDED / path)
@@ -52,7 +52,7 @@ def test_a_recorded_file_is_imported_and_redis_loads_the_export(
         assert loaded.content() == expected(answer)
 
 
-def test_the_files_of_redis_8_and_valkey_9_are_imported(node: Node) -> None:
+def test_redis_8_and_valkey_9_files_are_imported(node: Node) -> None:
     def imported(name: str) -> dict[str, Any]:
         ended = node.redan("import", RECORDED / name, "--flush")
         assert ended[:2] == (0, ""), ended
@@ -68,7 +68,7 @@ def test_the_files_of_redis_8_and_valkey_9_are_imported(node: Node) -> None:
     assert len(node("FUNCTION LIST")) == 1
 
 
-def test_old_commands_find_the_fields_that_they_found_in_redis(node: Node, tmp_path: Path) -> None:
+def test_aof_import_does_not_expire_hash_fields_during_replay(node: Node, tmp_path: Path) -> None:
     later = 4_000_000_000_000
     commands = f"""MSETEX 2 one 1 two 2 NX PXAT {later}; HSETEX h FIELDS 4 a 1 b 1 c 1 d 1 PXAT 1000; HINCRBY h a 1;
         HPERSIST h FIELDS 1 a; HSETEX h FXX KEEPTTL FIELDS 1 b 5; HPEXPIREAT h {later} GT FIELDS 2 a b;
@@ -89,7 +89,7 @@ def test_old_commands_find_the_fields_that_they_found_in_redis(node: Node, tmp_p
         ("--aof", b"REDIS0010", ""),
     ],
 )
-def test_every_kind_of_export_keeps_the_deadlines_of_fields(
+def test_every_export_format_preserves_hash_field_ttls(
     node: Node, tmp_path: Path, options: str, header: bytes, said: str
 ) -> None:
     node("HSETEX small EX 9000 FIELDS 1 a 1")
@@ -104,7 +104,9 @@ def test_every_kind_of_export_keeps_the_deadlines_of_fields(
 
 
 @pytest.mark.slow
-def test_collections_larger_than_a_value_may_be_go_in_and_out(node: Node, source: Server, tmp_path: Path) -> None:
+def test_collections_larger_than_value_size_limit_are_imported_and_exported(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     fill = """for i = 1, 8000 do local text = redis.sha1hex(i)
         redis.call('RPUSH', 'list', text) redis.call('SADD', 'set', text) redis.call('HSET', 'hash', text, i)
         redis.call('ZADD', 'zset', i % 100, text) redis.call('XADD', 'stream', i, 'f', text) end"""
@@ -126,7 +128,7 @@ def test_collections_larger_than_a_value_may_be_go_in_and_out(node: Node, source
         assert loaded.content() == source.content()
 
 
-def test_what_cannot_be_taken_is_listed_and_the_rest_is_imported(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_lists_rejected_keys_and_imports_the_rest(node: Node, source: Server, tmp_path: Path) -> None:
     source("MSET fine 1 long", "v" * 300_000, "k" * 70_000, 1, 'a"\n\x1b', "theirs")
     source("SET huge", random.Random(1).randbytes(3_000_000))
     source("FUNCTION LOAD", LIBRARY)
@@ -148,7 +150,7 @@ def test_what_cannot_be_taken_is_listed_and_the_rest_is_imported(node: Node, sou
     assert node("MGET fine", 'a"\n\x1b') == ["1", "mine"]
 
 
-def test_old_commands_find_the_keys_that_they_found_in_redis(node: Node, tmp_path: Path) -> None:
+def test_aof_import_does_not_expire_keys_during_replay(node: Node, tmp_path: Path) -> None:
     later = int(time.time()) + 100_000
     base = b"REDIS0009\xfc" + (1000).to_bytes(8, "little") + b"\x00\x04base\xc0\x05\xff" + bytes(8)
     commands = f"""INCR base; PERSIST base; SET gone 1 PXAT 1000; INCR gone; RPUSH renewed a; EXPIREAT renewed 1;
@@ -163,14 +165,14 @@ def test_old_commands_find_the_keys_that_they_found_in_redis(node: Node, tmp_pat
     assert "already expired: 1" in node.redan("import", tmp_path / "dump.rdb").said
 
 
-def test_many_keys_of_one_slot_expire_when_the_replay_ends(node: Node, tmp_path: Path) -> None:
+def test_many_expired_keys_in_one_slot_are_removed_when_aof_import_ends(node: Node, tmp_path: Path) -> None:
     (tmp_path / "a.aof").write_bytes(logged(";".join(f"SET {{tag}}{number} v PXAT 5" for number in range(6000))))
     assert node.redan("import", tmp_path / "a.aof").code == 0
     assert node("KEYS *") == []
     until(lambda: node("DBSIZE") == 0)
 
 
-def test_commands_that_fail_are_listed_by_key(node: Node, tmp_path: Path) -> None:
+def test_aof_import_lists_failed_commands_by_key(node: Node, tmp_path: Path) -> None:
     commands = "INCR n; JSON.SET doc $ secret; LPUSH n x; SETRANGE wide 300000 x; CONFIG RESETSTAT; REDAN.WATCH w k"
     (tmp_path / "a.aof").write_bytes(logged(commands + "; SELECT 19; SET far 1; SELECT 0; INCR n"))
     ended = node.redan("import", tmp_path / "a.aof")
@@ -181,7 +183,7 @@ def test_commands_that_fail_are_listed_by_key(node: Node, tmp_path: Path) -> Non
     assert (node("KEYS *"), node("GET n")) == (["n"], "2")
 
 
-def test_commands_are_replayed_only_into_an_empty_cluster(node: Node, tmp_path: Path) -> None:
+def test_aof_import_requires_empty_cluster_or_flush_option(node: Node, tmp_path: Path) -> None:
     (tmp_path / "a.aof").write_bytes(logged("FLUSHALL"))
     node("SELECT 15")
     node("SET mine 1")
@@ -206,7 +208,7 @@ WRONG_FILES = {
 
 
 @pytest.mark.parametrize("cause", WRONG_FILES)
-def test_a_wrong_file_is_named_with_its_cause_and_changes_nothing(node: Node, tmp_path: Path, cause: str) -> None:
+def test_import_of_invalid_file_reports_cause_and_changes_nothing(node: Node, tmp_path: Path, cause: str) -> None:
     (tmp_path / "file").write_bytes(WRONG_FILES[cause])
     node("SET mine 1")
     ended = node.redan("import", tmp_path / "file", "--flush")
@@ -215,9 +217,7 @@ def test_a_wrong_file_is_named_with_its_cause_and_changes_nothing(node: Node, tm
 
 
 @pytest.mark.parametrize("tail", [logged("SET b 2")[:-3], logged("MULTI; SET b 2"), b"*", b"#TS:17"])
-def test_an_unfinished_write_is_left_out_only_at_the_end_of_the_last_file(
-    node: Node, tmp_path: Path, tail: bytes
-) -> None:
+def test_aof_import_tolerates_truncated_write_only_at_end_of_last_file(node: Node, tmp_path: Path, tail: bytes) -> None:
     (tmp_path / "1.aof").write_bytes(logged("SET a 1") + tail)
     (tmp_path / "2.aof").write_bytes(logged("SET c 3"))
     (tmp_path / "a.manifest").write_text("file 1.aof seq 1 type i\nfile 2.aof seq 2 type i startoffset 0\n")
@@ -228,7 +228,7 @@ def test_an_unfinished_write_is_left_out_only_at_the_end_of_the_last_file(
     assert (ended.code, "1.aof: it is truncated" in ended.said, node("KEYS *")) == (1, True, ["a"])
 
 
-def test_all_keys_that_a_failed_command_would_have_changed_are_listed(node: Node, tmp_path: Path) -> None:
+def test_aof_import_lists_every_key_affected_by_failed_command(node: Node, tmp_path: Path) -> None:
     commands = f"""ARSET array 0 x; COPY array copy REPLACE DB 2; RENAME array renamed; MOVE renamed 3; SET text 1;
         JSON.MSET one $ 1 two $ 2; MSET short 1 long {"v" * 300_000}; ZUNIONSTORE union 1 text"""
     (tmp_path / "a.aof").write_bytes(logged(commands))
@@ -250,7 +250,7 @@ def test_all_keys_that_a_failed_command_would_have_changed_are_listed(node: Node
     ],
     ids=["array", "module", "metadata", "slots"],
 )
-def test_a_record_that_redan_lacks_is_listed_and_the_next_key_is_imported(
+def test_rdb_import_lists_unsupported_record_and_continues_with_next_key(
     node: Node, tmp_path: Path, header: bytes, record: bytes, listed: str
 ) -> None:
     (tmp_path / "dump.rdb").write_bytes(header + record + b"\x00\x04last\x01v\xff" + bytes(8))
@@ -258,7 +258,7 @@ def test_a_record_that_redan_lacks_is_listed_and_the_next_key_is_imported(
     assert (ended.code, ended.listed.startswith(listed), node("KEYS *")) == (4, True, ["last"]), ended
 
 
-def test_a_manifest_may_be_edited_but_names_only_files_beside_it(node: Node, tmp_path: Path) -> None:
+def test_aof_import_accepts_edited_manifest_but_rejects_missing_or_outside_files(node: Node, tmp_path: Path) -> None:
     folder = shutil.copytree(RECORDED / "append-only-7.2/appendonlydir", tmp_path / "appendonlydir")
     manifest = folder / "appendonly.aof.manifest"
     manifest.write_text(f"# mine\n\nfile old seq 1 type h\n{manifest.read_text()}", "utf-8-sig", newline="\r\n")
@@ -269,7 +269,7 @@ def test_a_manifest_may_be_edited_but_names_only_files_beside_it(node: Node, tmp
         assert cause in node.redan("import", folder).said
 
 
-def test_a_user_needs_the_rights_for_all_that_is_written(node: Node, tmp_path: Path) -> None:
+def test_import_and_export_fail_for_user_without_required_permissions(node: Node, tmp_path: Path) -> None:
     node("ACL SETUSER some on nopass +@all ~app:*")
     node("ACL SETUSER most on nopass +@all ~* -flushall")
     (tmp_path / "a.aof").write_bytes(logged("SET a 1; FLUSHALL"))
@@ -284,7 +284,7 @@ def test_a_user_needs_the_rights_for_all_that_is_written(node: Node, tmp_path: P
     assert [path.name for path in tmp_path.iterdir()] == ["a.aof"]
 
 
-def test_a_cluster_that_is_full_or_away_ends_the_import(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_fails_if_cluster_is_out_of_memory_or_unreachable(node: Node, source: Server, tmp_path: Path) -> None:
     source("DEBUG POPULATE 50000")
     source("SAVE")
     node("CONFIG SET maxmemory", int(node("INFO memory").split("used_memory:")[1].split()[0]) + 1_000_000)
@@ -295,14 +295,14 @@ def test_a_cluster_that_is_full_or_away_ends_the_import(node: Node, source: Serv
     assert (ended.code, node.endpoint in ended.said) == (1, True)
 
 
-def test_an_export_lists_a_library_that_only_valkey_loads(node: Node, tmp_path: Path) -> None:
+def test_export_warns_about_function_library_that_only_valkey_can_load(node: Node, tmp_path: Path) -> None:
     node("FUNCTION LOAD", LIBRARY.replace("redis.", "server."))
     ended = node.redan("export", "--rdb", tmp_path / "redis.rdb")
     assert (ended.code, ended.listed.startswith('"shop": exported, but Redis refuses')) == (4, True), ended
     assert node.redan("export", "--rdb", tmp_path / "valkey.rdb", "--for", "valkey")[:2] == (0, "")
 
 
-def test_an_export_overwrites_nothing_unasked(node: Node, tmp_path: Path) -> None:
+def test_export_does_not_overwrite_file_without_force_and_rejects_invalid_paths(node: Node, tmp_path: Path) -> None:
     (tmp_path / "dump.rdb").write_text("mine")
     for name, cause in (("dump.rdb", "--force"), ("", "not a regular file"), ("no/dump.rdb", "not a directory")):
         ended = node.redan("export", "--rdb", tmp_path / name)

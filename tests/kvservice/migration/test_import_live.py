@@ -1,4 +1,4 @@
-"""A running Redis is followed until the switch, and every write arrives once."""
+"""A live import follows a running Redis until the switchover, and applies every write exactly once."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def until_more_rounds(server: Server) -> None:
     until(lambda: int(server("GET rounds") or 0) >= goal)
 
 
-def test_a_switch_under_writes_survives_a_dead_leader_and_a_cut_link(source: Server, tmp_path: Path) -> None:
+def test_live_import_under_writes_survives_leader_failure_and_source_disconnect(source: Server, tmp_path: Path) -> None:
     source("DEBUG POPULATE 20000")
     source("CONFIG SET repl-backlog-size 64mb")
     source("XGROUP CREATE stream readers 0 MKSTREAM")
@@ -84,7 +84,7 @@ def test_a_switch_under_writes_survives_a_dead_leader_and_a_cut_link(source: Ser
                 assert source.is_6 or node("PEXPIRETIME session1") == source("PEXPIRETIME session1")
 
 
-def test_a_batch_that_is_sent_twice_runs_once(
+def test_import_batch_sent_twice_is_applied_once(
     node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source("SET counter 1")
@@ -99,7 +99,9 @@ def test_a_batch_that_is_sent_twice_runs_once(
     assert node("DEBUG DIGEST") == source("DEBUG DIGEST")
 
 
-def test_wait_on_the_source_tells_that_the_cluster_has_a_write(node: Node, source: Server, tmp_path: Path) -> None:
+def test_wait_on_source_redis_confirms_that_live_import_applied_the_write(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     source("CONFIG SET repl-diskless-sync no")
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -119,7 +121,7 @@ def test_wait_on_the_source_tells_that_the_cluster_has_a_write(node: Node, sourc
     assert node("DEL copy") == 1
 
 
-def test_keys_that_go_on_expiring_do_not_delay_the_switch(node: Node, source: Server, tmp_path: Path) -> None:
+def test_expiring_keys_on_source_do_not_delay_import_switchover(node: Node, source: Server, tmp_path: Path) -> None:
     source("EVAL", "for i = 1, 20000 do redis.call('SET', i, 1, 'PX', i * 10) end", 0)
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -128,7 +130,7 @@ def test_keys_that_go_on_expiring_do_not_delay_the_switch(node: Node, source: Se
     assert "still takes writes" not in following.said
 
 
-def test_a_replica_is_followed_in_the_database_that_its_stream_is_in(
+def test_live_import_from_replica_uses_database_selected_in_replication_stream(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
     with redis_server(tmp_path / "replica", "--replicaof", "127.0.0.1", str(source.port)) as replica:
@@ -143,7 +145,7 @@ def test_a_replica_is_followed_in_the_database_that_its_stream_is_in(
             until(lambda: node("GET counter") == "2")
 
 
-def test_a_gap_in_the_stream_fails_the_import(node: Node, source: Server, tmp_path: Path) -> None:
+def test_gap_in_replication_stream_fails_live_import(node: Node, source: Server, tmp_path: Path) -> None:
     source("SET session 1 EX 9000")
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -153,13 +155,13 @@ def test_a_gap_in_the_stream_fails_the_import(node: Node, source: Server, tmp_pa
     assert 8000 < node("TTL session") <= 9000
 
 
-def test_flush_waits_until_the_whole_snapshot_has_been_read(
+def test_import_flushes_cluster_only_after_reading_whole_source_snapshot(
     node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source("MSET a 1 b 2")
     node("SET mine 1")
     with monkeypatch.context() as patch:
-        patch.setattr("kvservice.migration.rdb_reader.crc64", lambda *_: 1)  # the last check of all fails
+        patch.setattr("kvservice.migration.rdb_reader.crc64", lambda *_: 1)  # The checksum is the very last check.
         ended = node.redan("import", source.url, "--flush", "--no-follow")
     assert (ended.code, "checksum" in ended.said, "incomplete" in ended.said) == (1, True, False), ended
     assert node("KEYS *") == ["mine"]
@@ -170,7 +172,7 @@ def test_flush_waits_until_the_whole_snapshot_has_been_read(
         assert node.content() == source.content()
 
 
-def test_a_failover_of_the_source_never_waits_for_the_import(node: Node, source: Server, tmp_path: Path) -> None:
+def test_failover_of_source_redis_never_waits_for_live_import(node: Node, source: Server, tmp_path: Path) -> None:
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
         source("FAILOVER")
@@ -193,7 +195,7 @@ def test_a_failover_of_the_source_never_waits_for_the_import(node: Node, source:
         assert following.said.count("aborted it") == 1
 
 
-def test_tls_and_a_user_of_the_source_are_checked(node: Node, tmp_path: Path) -> None:
+def test_import_reports_tls_and_credential_errors_without_leaking_source_password(node: Node, tmp_path: Path) -> None:
     signer, [port] = authority(tmp_path, "ca"), free_ports(1)
     certificate(tmp_path, "own", signer)
     options = f"--tls-port {port} --tls-cert-file own.crt --tls-key-file own.key --tls-ca-cert-file ca.pem"
@@ -225,7 +227,7 @@ def test_tls_and_a_user_of_the_source_are_checked(node: Node, tmp_path: Path) ->
     assert node("GET greeting") == "hello"
 
 
-def test_an_export_under_writes_shows_one_moment(node: Node, tmp_path: Path) -> None:
+def test_export_during_writes_is_a_point_in_time_snapshot(node: Node, tmp_path: Path) -> None:
     node("DEBUG POPULATE 20000")
     counters = ["rounds", *"abcdefgh"]
     with writing(node, ";".join(["MULTI", *(f"INCR {name}" for name in counters), "EXEC"])):
@@ -238,7 +240,7 @@ def test_an_export_under_writes_shows_one_moment(node: Node, tmp_path: Path) -> 
         assert loaded("DBSIZE") == 20_009
 
 
-def test_the_walk_through_of_the_manual_prints_what_it_shows(
+def test_migration_walkthrough_in_manual_prints_documented_output(
     node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -261,7 +263,7 @@ def test_the_walk_through_of_the_manual_prints_what_it_shows(
         assert varying.sub("", printed) == varying.sub("", shown)
 
 
-def test_all_that_redis_replicates_for_the_command_scripts_is_replayed(
+def test_live_import_replays_all_writes_that_redis_replicates_for_test_scripts(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
     # Redis does not replicate a BITFIELD that only creates its key. Stored distances and cached counts differ anyway.

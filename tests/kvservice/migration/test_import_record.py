@@ -1,4 +1,4 @@
-"""While an import has a record, nothing expires and no other client writes; its last line and exit code are true."""
+"""During an import no key expires and other clients cannot write. Its last message and exit code are accurate."""
 
 from __future__ import annotations
 
@@ -53,13 +53,13 @@ def assert_is_read_only(node: Node) -> None:
     assert node("PUBLISH news 1") == 0
 
 
-def test_internal_commands_that_change_data_are_known() -> None:
+def test_internal_commands_that_change_data_are_flagged_as_such() -> None:
     names = {spec.name for spec in TABLE.internal_specs if spec.changes_data and not spec.counts_as}
     assert names == {"redan.import.keys", "redan.import.piece", "redan.import.packed"}
     assert all(TABLE.find_any(name).changes_data for name in (b"REDAN.LEASE.SET", b"REDAN.DELETERANGE"))
 
 
-def test_record_survives_a_snapshot_restart_and_a_failover_on_every_node(tmp_path: Path) -> None:
+def test_import_state_survives_snapshot_restart_and_failover_on_every_node(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes") as cluster:
         with Target([each.grpc_endpoint for each in cluster.running()]) as target:
             record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
@@ -88,7 +88,7 @@ def test_record_survives_a_snapshot_restart_and_a_failover_on_every_node(tmp_pat
                 assert node("INCR a") > 7
 
 
-def test_status_shows_the_import_and_stays_healthy(node: Node) -> None:
+def test_ctl_status_shows_running_import_without_changing_exit_code(node: Node) -> None:
     with Target([node.endpoint]) as target:
         before = node.redan("ctl", "status")
         record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
@@ -96,7 +96,7 @@ def test_status_shows_the_import_and_stays_healthy(node: Node) -> None:
     assert ("An import" in before.listed, "An import" in during.listed, during.code) == (False, True, before.code)
 
 
-def test_http_write_is_refused_during_an_import(node: Node, node_process: NodeProcess) -> None:
+def test_http_write_is_rejected_during_import(node: Node, node_process: NodeProcess) -> None:
     with Target([node.endpoint]) as target:
         record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
     url = "http://{}:{}/v1/command".format(*node_process.addresses["admin"])
@@ -104,7 +104,7 @@ def test_http_write_is_refused_during_an_import(node: Node, node_process: NodePr
     assert (response.is_client_error, "READONLY" in response.text, node("DBSIZE")) == (True, True, 0)
 
 
-def test_restored_backup_keeps_the_record_and_refuses_the_old_importer(tmp_path: Path) -> None:
+def test_restored_backup_keeps_import_state_and_rejects_old_importer(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as process, Target([endpoint_of(process)]) as target:
         record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
         replay(target, "one", "SET old 1 PXAT 5")
@@ -117,7 +117,7 @@ def test_restored_backup_keeps_the_record_and_refuses_the_old_importer(tmp_path:
         assert (node("GET old"), node("INCR new")) == (None, 1)
 
 
-def test_client_that_was_blocked_before_the_import_takes_nothing(node: Node) -> None:
+def test_client_blocked_before_import_gets_readonly_error_and_pops_nothing(node: Node) -> None:
     with redis.Redis(port=node.port) as client:
         blocked = client.connection_pool.get_connection()
         blocked.send_command("BLPOP", "jobs", 0)
@@ -130,7 +130,7 @@ def test_client_that_was_blocked_before_the_import_takes_nothing(node: Node) -> 
     assert node("LRANGE jobs 0 -1") == ["a"]
 
 
-def test_killed_import_resumes_and_a_second_one_stops_the_first(node: Node, source: Server, tmp_path: Path) -> None:
+def test_killed_import_resumes_and_second_import_stops_the_first(node: Node, source: Server, tmp_path: Path) -> None:
     source("SELECT 2")
     with Following(tmp_path, node, source.url) as killed:
         killed.until_it_says("in sync")
@@ -151,7 +151,7 @@ def test_killed_import_resumes_and_a_second_one_stops_the_first(node: Node, sour
     assert node.content() == source.content()
 
 
-def test_import_that_was_killed_in_its_first_copy_starts_over(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_killed_during_initial_copy_starts_over(node: Node, source: Server, tmp_path: Path) -> None:
     source("SET kept 1")
     with Following(tmp_path, node, source.url) as following, Target([node.endpoint]) as target:
         following.until_it_says("in sync")
@@ -179,7 +179,7 @@ def replica_of(source: Server, folder: Path) -> Iterator[Server]:
 @pytest.mark.parametrize(
     ("command", "told"), [("REPLICAOF NO ONE", "has become a primary"), ("FAILOVER", "has become a replica")]
 )
-def test_switch_from_a_deposed_source_fails_and_resumes_from_the_primary(
+def test_import_switchover_fails_after_source_failover_and_resumes_from_new_primary(
     node: Node, source: Server, tmp_path: Path, command: str, told: str
 ) -> None:
     source("CONFIG SET repl-ping-replica-period 3600")
@@ -200,7 +200,7 @@ def test_switch_from_a_deposed_source_fails_and_resumes_from_the_primary(
     assert node("GET counter") == "2"
 
 
-def test_steps_of_the_manual_switch_a_primary_under_sentinel(node: Node, source: Server, tmp_path: Path) -> None:
+def test_documented_migration_steps_work_for_primary_under_sentinel(node: Node, source: Server, tmp_path: Path) -> None:
     section = (ROOT / "docs/migrate.md").read_text().partition("### A primary under Sentinel")[2].partition("###")[0]
     start, patient, pause, remove = re.findall(r"[Rr]un `([^`]+)`", section)
     sentinel = Server(free_ports(1)[0])
@@ -230,7 +230,7 @@ def test_steps_of_the_manual_switch_a_primary_under_sentinel(node: Node, source:
 
 
 @pytest.mark.parametrize("is_file", [True, False])
-def test_evictions_are_announced_and_counted(source: Server, tmp_path: Path, is_file: bool) -> None:
+def test_import_warns_about_evictions_and_reports_their_count(source: Server, tmp_path: Path, is_file: bool) -> None:
     source("DEBUG POPULATE 40000 key 100")
     source("SAVE")
     (tmp_path / "node").mkdir()

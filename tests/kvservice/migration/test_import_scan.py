@@ -1,4 +1,4 @@
-"""A Redis that does not allow replication is scanned and followed, also where it sends no invalidation."""
+"""A Redis that forbids replication is imported by scanning, including changes for which it sends no invalidation."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def source(tmp_path: Path) -> Iterator[Server]:
 
 @contextmanager
 def followed(folder: Path, node: Node, source: Server, url: str = "") -> Iterator[Following]:
-    """Import until the block ends, switch, and check that both sides are equal."""
+    """Run a live import during the block, then switch over and check that both sides are equal."""
     with Following(folder, node, url or source.url) as following:
         following.until_it_says("in sync")
         yield following
@@ -46,13 +46,13 @@ def followed(folder: Path, node: Node, source: Server, url: str = "") -> Iterato
 
 @contextmanager
 def stopped(following: Following) -> Iterator[None]:
-    """Let the import see the commands of a block all at once."""
+    """Pause the import process during the block, so that it sees all of the block's commands at once."""
     following.send_signal(signal.SIGSTOP)
     yield
     following.send_signal(signal.SIGCONT)
 
 
-def test_changes_in_any_database_are_followed(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_follows_changes_in_all_databases(node: Node, source: Server, tmp_path: Path) -> None:
     run(source, "MSET same 0 deleted 1 moved 1 renamed 1; SET persisted 1 EX 9000; SELECT 1; MSET same 1 deleted 1")
     with followed(tmp_path, node, source) as following:
         assert "unknown command 'PSYNC'; scanning its keys instead" in following.said
@@ -65,20 +65,20 @@ def test_changes_in_any_database_are_followed(node: Node, source: Server, tmp_pa
     assert "keys: 7," in following.said
 
 
-def test_changes_of_consumer_groups_are_followed(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_follows_consumer_group_changes(node: Node, source: Server, tmp_path: Path) -> None:
     source("EVAL", "for i = 1, 3000 do redis.call('XADD', 'large', i .. '-1', 'f', redis.sha1hex(i)) end", 0)
     run(source, "XADD small 1-1 f a; XADD small 2-1 f b; XGROUP CREATE small g 0; XGROUP CREATE large g 0")
     with followed(tmp_path, node, source):
         source("XREADGROUP GROUP g ann COUNT 2 STREAMS small large > >")
         until(lambda: node("EXISTS large") and node("XINFO GROUPS large") == source("XINFO GROUPS large"))
-        # The poll that copies this library also remembers the XINFO of the large stream.
+        # Wait for further polls: the poll that copies this library also records the XINFO of the large stream.
         for name in ("first", "second"):
             source("FUNCTION LOAD REPLACE", LIBRARY.replace("price", name))
             until(lambda name=name: name in str(node("FUNCTION LIST")))  # type: ignore[misc]
         run(source, "XACK small g 2-1; XCLAIM large g bob 0 2-1; XGROUP CREATE small other $")
 
 
-def test_only_a_flushed_database_is_scanned_again(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_rescans_only_the_flushed_database(node: Node, source: Server, tmp_path: Path) -> None:
     run(source, "MSET a 1 b 2 c 3 d 4; SELECT 1; MSET a 1 b 2")
     with followed(tmp_path, node, source) as following:
         with stopped(following):
@@ -86,13 +86,13 @@ def test_only_a_flushed_database_is_scanned_again(node: Node, source: Server, tm
         following.until_it_says("flushed; scanning db1 again")
 
 
-def test_swapped_databases_are_followed_by_a_user_who_may_only_read(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_follows_swapdb_as_read_only_user(node: Node, source: Server, tmp_path: Path) -> None:
     run(source, f"{READER}; SET a 1; SELECT 1; SET b 2")
     with followed(tmp_path, node, source, source.url.replace("//", "//reader:secret@")):
         source("SWAPDB 0 1")
 
 
-def test_a_source_whose_info_counts_neither_writes_nor_commands_is_followed(
+def test_scan_based_import_works_if_source_info_lacks_write_and_command_counters(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     info, say = Pipeline.info, Display.say
@@ -116,7 +116,7 @@ def test_a_source_whose_info_counts_neither_writes_nor_commands_is_followed(
     assert node.content() == source.content()
 
 
-def test_the_switch_fails_if_a_replica_of_the_source_was_promoted(node: Node, tmp_path: Path) -> None:
+def test_scan_based_import_switchover_fails_if_source_replica_was_promoted(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path) as source:
         source(READER)
         with redis_server(tmp_path / "replica", "--replicaof", "127.0.0.1", str(source.port)) as replica:
@@ -129,7 +129,7 @@ def test_the_switch_fails_if_a_replica_of_the_source_was_promoted(node: Node, tm
                 following.ends_with(1, "has become a primary")
 
 
-def test_changes_during_a_lost_connection_are_followed(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_picks_up_changes_made_while_disconnected(node: Node, source: Server, tmp_path: Path) -> None:
     source("MSET a 1 b 2")
     with followed(tmp_path, node, source) as following:
         with stopped(following):
@@ -137,7 +137,9 @@ def test_changes_during_a_lost_connection_are_followed(node: Node, source: Serve
         following.until_it_says("connected again")
 
 
-def test_cluster_keeps_its_keys_if_the_source_restarts_empty(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_fails_and_keeps_keys_if_source_restarts_empty(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     source("SET a 1")
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -148,7 +150,7 @@ def test_cluster_keeps_its_keys_if_the_source_restarts_empty(node: Node, source:
     assert node("GET a") == "1"
 
 
-def test_a_killed_import_that_is_started_again_ends_equal(node: Node, source: Server, tmp_path: Path) -> None:
+def test_killed_scan_based_import_matches_source_after_rerun(node: Node, source: Server, tmp_path: Path) -> None:
     run(source, "MSET a 1 b 2; SET c 3 EX 9000")
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -157,7 +159,9 @@ def test_a_killed_import_that_is_started_again_ends_equal(node: Node, source: Se
         assert node.redan("import", source.url, "--verify")[:2] == (0, "")
 
 
-def test_the_switch_waits_until_the_writes_stop(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_switchover_waits_until_source_writes_stop(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
         with writing(source, "INCR counter"):
@@ -167,7 +171,9 @@ def test_the_switch_waits_until_the_writes_stop(node: Node, source: Server, tmp_
     assert node("GET counter") == source("GET counter")
 
 
-def test_a_large_key_that_changes_is_named_and_copied(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_reports_and_copies_large_key_that_changes(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     source("EVAL", "for i = 1, 30000 do redis.call('SADD', 'large', redis.sha1hex(i)) end", 0)
     with followed(tmp_path, node, source) as following:
         source("SPOP large")
@@ -175,7 +181,9 @@ def test_a_large_key_that_changes_is_named_and_copied(node: Node, source: Server
         source("SPOP large")
 
 
-def test_a_database_that_the_cluster_lacks_lists_only_its_own_keys(node: Node, source: Server, tmp_path: Path) -> None:
+def test_scan_based_import_rejects_only_keys_of_database_that_cluster_lacks(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     run(source, "SELECT 19; SET beyond 1; SELECT 0")
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -186,7 +194,9 @@ def test_a_database_that_the_cluster_lacks_lists_only_its_own_keys(node: Node, s
 
 
 @pytest.mark.parametrize("refusal", ["-psync", "-replconf", "-@admin -@dangerous +info"])
-def test_a_user_who_may_not_replicate_gets_a_scan(node: Node, tmp_path: Path, refusal: str) -> None:
+def test_import_falls_back_to_scanning_if_source_user_may_not_replicate(
+    node: Node, tmp_path: Path, refusal: str
+) -> None:
     with redis_server(tmp_path) as source:
         run(source, f"ACL SETUSER mover on >secret ~* +@all {refusal}; SET a 1 EX 9000; SELECT 2; SADD b 1")
         source("FUNCTION LOAD", LIBRARY)
@@ -196,7 +206,7 @@ def test_a_user_who_may_not_replicate_gets_a_scan(node: Node, tmp_path: Path, re
         assert node.content() == source.content()
 
 
-def test_a_source_without_tracking_can_be_copied_but_not_followed(node: Node, source: Server) -> None:
+def test_source_without_client_tracking_can_be_imported_only_with_no_follow(node: Node, source: Server) -> None:
     run(source, f"{READER} -client; SET a 1")
     node("SET mine 1")
     url = source.url.replace("//", "//reader:secret@")
@@ -207,7 +217,7 @@ def test_a_source_without_tracking_can_be_copied_but_not_followed(node: Node, so
 
 
 @pytest.mark.parametrize("command", ["REPLCONF", "PSYNC"])
-def test_a_source_that_hangs_up_on_a_replica_gets_a_scan(node: Node, tmp_path: Path, command: str) -> None:
+def test_import_falls_back_to_scanning_if_source_disconnects_replicas(node: Node, tmp_path: Path, command: str) -> None:
     with redis_server(tmp_path, "--rename-command", command, "", "--rename-command", "QUIT", command) as source:
         source("SET a 1")
         ended = node.redan("import", source.url, "--no-follow")

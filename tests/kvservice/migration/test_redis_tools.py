@@ -27,7 +27,7 @@ def save_rdb(port, path, *options):
 
 
 @pytest.mark.slow
-def test_redis_cli_gets_an_rdb_file_with_every_acknowledged_write_from_a_follower(tmp_path):
+def test_redis_cli_rdb_from_follower_contains_every_acknowledged_write(tmp_path):
     (tmp_path / "redis").mkdir()
     with ClusterProcesses(tmp_path, 3) as cluster, closing(Node(cluster.leader())) as leader:
         port = cluster.followers()[0].addresses["resp"][1]
@@ -45,13 +45,13 @@ def test_redis_cli_gets_an_rdb_file_with_every_acknowledged_write_from_a_followe
             assert loaded("STRLEN large") == 5_000_000
 
 
-def test_an_rdb_file_needs_all_permissions(node, tmp_path):
+def test_redis_cli_rdb_download_requires_full_acl_permissions(node, tmp_path):
     node("ACL SETUSER shop on nopass +@all &* ~shop:*")
     saved = save_rdb(node.port, tmp_path / "dump.rdb", "--user", "shop", "--pass", "x")
     assert (saved.returncode, "+@all ~* &*" in saved.stderr) == (1, True)
 
 
-def test_a_client_that_leaves_during_its_sync_does_not_hold_up_the_next(node, tmp_path):
+def test_client_disconnecting_during_sync_does_not_block_next_rdb_download(node, tmp_path):
     fill(node)
     with socket.create_connection(("127.0.0.1", node.port)) as leaving:
         leaving.sendall(b"REPLCONF rdb-only 1\r\nSYNC\r\n")
@@ -60,7 +60,7 @@ def test_a_client_that_leaves_during_its_sync_does_not_hold_up_the_next(node, tm
     assert b"Riga" in (tmp_path / "dump.rdb").read_bytes()
 
 
-def test_a_redis_replica_is_refused_and_keeps_its_data(node, source, tmp_path):
+def test_redis_replica_of_redan_node_is_rejected_and_keeps_its_data(node, source, tmp_path):
     source("SET own 1")
     source(f"REPLICAOF 127.0.0.1 {node.port}")
     until(lambda: "SYNC is not supported: a Redis replica cannot follow" in (tmp_path / "redis.log").read_text())
@@ -69,7 +69,7 @@ def test_a_redis_replica_is_refused_and_keeps_its_data(node, source, tmp_path):
 
 
 @pytest.mark.slow
-def test_migrate_from_a_redis_cluster_moves_its_keys(node, tmp_path):
+def test_migrate_command_moves_keys_from_redis_cluster_to_redan(node, tmp_path):
     with redis_server(tmp_path, "--cluster-enabled", "yes", "--cluster-port", str(free_ports(1)[0])) as source:
         source("CLUSTER ADDSLOTSRANGE 0 16383")
         until(lambda: "cluster_state:ok" in source("CLUSTER INFO"))
@@ -89,7 +89,7 @@ def test_migrate_from_a_redis_cluster_moves_its_keys(node, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--cluster-enabled", "never")])
-def test_a_cluster_without_a_chosen_mode_warns_at_its_start_and_in_an_import(tmp_path, source, options):
+def test_unset_cluster_enabled_causes_warning_at_startup_and_during_import(tmp_path, source, options):
     fill(source)
     source("SAVE")
     with ClusterProcesses(tmp_path, 2, *options) as cluster, closing(Node(cluster.leader())) as node:

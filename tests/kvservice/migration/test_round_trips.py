@@ -121,9 +121,7 @@ def export_for(server: oracle.Server, node: Node, folder: Path) -> None:
 
 
 @each_server
-def test_random_data_is_saved_imported_exported_and_loaded_back(
-    node: Node, tmp_path: Path, server: oracle.Server
-) -> None:
+def test_random_data_survives_rdb_import_export_and_migrate(node: Node, tmp_path: Path, server: oracle.Server) -> None:
     with redis_server(tmp_path, program=server.path) as source:
         fill(source, SEED)
         source("SAVE")
@@ -152,7 +150,7 @@ def test_random_data_is_saved_imported_exported_and_loaded_back(
 
 
 @each_server
-def test_random_commands_are_followed_and_read_from_an_append_only_directory(
+def test_live_and_aof_import_of_random_commands_match_real_redis_replica(
     node: Node, tmp_path: Path, server: oracle.Server
 ) -> None:
     """Replication leaves out some state of consumer groups, so a real replica has what the node should have."""
@@ -194,7 +192,7 @@ def test_random_commands_are_followed_and_read_from_an_append_only_directory(
 
 
 @each_server
-def test_random_commands_are_followed_by_scanning(node: Node, tmp_path: Path, server: oracle.Server) -> None:
+def test_scan_based_import_of_random_commands_matches_source(node: Node, tmp_path: Path, server: oracle.Server) -> None:
     """A command that changes a key without an invalidation would leave an outdated copy."""
     with redis_server(tmp_path, *WITHOUT_REPLICATION, program=server.path) as source:
         fill(source, SEED + 1)
@@ -214,7 +212,9 @@ end"""
 
 
 @pytest.mark.parametrize("server", [REDIS_8_8, VALKEY_9_1], ids=lambda server: server.name)
-def test_deadlines_go_from_one_server_to_both(node: Node, tmp_path: Path, server: oracle.Server) -> None:
+def test_hash_field_ttls_survive_import_and_export_between_redis_and_valkey(
+    node: Node, tmp_path: Path, server: oracle.Server
+) -> None:
     with redis_server(tmp_path, program=server.path) as source:
         source("EVAL", LARGE_HASH, 0)
         source("HSETEX small EX 9000 FIELDS 1 a 1")
@@ -244,7 +244,7 @@ def test_deadlines_go_from_one_server_to_both(node: Node, tmp_path: Path, server
             assert loaded.content() == wanted
 
 
-def test_deadlines_of_fields_stay_held_through_a_restart_and_the_death_of_the_leader(tmp_path: Path) -> None:
+def test_live_import_of_hash_field_ttls_survives_leader_kill_and_restart(tmp_path: Path) -> None:
     with (
         redis_server(tmp_path / "source", program=REDIS_8_8.path) as source,
         ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes") as cluster,
@@ -271,7 +271,7 @@ def test_deadlines_of_fields_stay_held_through_a_restart_and_the_death_of_the_le
         assert len(digests) == 1
 
 
-def test_arrays_and_vector_sets_are_listed_and_refused_by_name(node: Node, tmp_path: Path) -> None:
+def test_import_and_restore_reject_redis_arrays_and_vector_sets(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path, program=REDIS_8_8.path) as source:
         source("ARSET array 0 x 1 2.5", "long" * 20)
         source("ARINSERT inserted x")
@@ -285,7 +285,7 @@ def test_arrays_and_vector_sets_are_listed_and_refused_by_name(node: Node, tmp_p
                 node("RESTORE k 0", source("DUMP", key))
 
 
-def test_a_stream_of_redis_8_is_exported_for_both_servers_and_listed(node: Node, tmp_path: Path) -> None:
+def test_export_drops_redis_8_stream_features_with_warning_and_stays_loadable(node: Node, tmp_path: Path) -> None:
     node("XADD s IDMP producer message * f v")
     node("XGROUP CREATE s g 0")
     [[_, [[entry, _]]]] = node("XREADGROUP GROUP g c STREAMS s >")

@@ -52,7 +52,7 @@ def moved(caller, slot):
 
 
 @pytest.mark.parametrize(("is_tls", "port"), [(False, 6390), (True, 6391)])
-def test_the_map_and_redirections_name_the_cluster_ports_of_the_leaders(is_tls, port):
+def test_cluster_slots_and_moved_name_cluster_port_of_each_shard_leader(is_tls, port):
     caller = caller_of_shard_0()
     caller.session.is_tls = is_tls
     report(caller, 1)
@@ -60,13 +60,13 @@ def test_the_map_and_redirections_name_the_cluster_ports_of_the_leaders(is_tls, 
     assert moved(caller, HALF) == f"MOVED {HALF} s1-2:{port}"
 
 
-def test_a_member_without_a_cluster_port_is_named_by_its_plain_port():
+def test_moved_uses_plain_port_of_member_without_cluster_port():
     caller = caller_of_shard_0()
     report(caller, 1, MemberView("n2", True, "[::1]:6379", "[::1]:7401"))
     assert moved(caller, HALF) == f"MOVED {HALF} ::1:6379"
 
 
-def test_nodes_and_shards_list_an_empty_shard_but_no_retired_one():
+def test_cluster_nodes_and_shards_list_empty_shard_but_not_retired_shard():
     caller = caller_of_shard_0(ShardState.REGISTERED, ShardState.RETIRED)
     for number in (1, 2, 3):
         report(caller, number)
@@ -87,13 +87,13 @@ def test_nodes_and_shards_list_an_empty_shard_but_no_retired_one():
     assert {"cluster_known_nodes:5", "cluster_size:2"} <= set(caller.text("CLUSTER INFO").split())
 
 
-def test_a_shard_that_was_never_heard_leaves_no_gap_and_gets_no_redirection():
+def test_slots_of_never_contacted_shard_are_listed_as_local_and_return_clusterdown():
     caller = caller_of_shard_0()
     assert masters(caller) == [(0, SLOTS - 1, b"s0", 6390)]
     assert moved(caller, HALF).startswith("CLUSTERDOWN ")
 
 
-def test_the_state_stays_ok_while_another_shard_has_no_leader():
+def test_cluster_state_stays_ok_while_another_shard_has_no_leader():
     caller = caller_of_shard_0()
     report(caller, 1, leader="")
     assert {"cluster_state:ok", f"cluster_slots_fail:{HALF}"} <= set(caller.text("CLUSTER INFO").split())
@@ -101,7 +101,7 @@ def test_the_state_stays_ok_while_another_shard_has_no_leader():
 
 
 @pytest.mark.parametrize(("goal", "error"), [(0, "TRYAGAIN "), (1, f"MOVED {HALF} s1-2:6390")])
-def test_no_redirection_names_the_own_shard(goal, error):
+def test_moved_never_redirects_to_own_shard(goal, error):
     caller = caller_of_shard_0(goal=bytes(HALF) + bytes([goal]) * HALF)
     report(caller, 1)
     caller.node.shard_map.claimed(1, [Claim(HALF, HALF, 0, EPOCH + 2)])
@@ -109,7 +109,7 @@ def test_no_redirection_names_the_own_shard(goal, error):
 
 
 @pytest.mark.parametrize(("routing", "is_cluster"), [(Routing.RELAYED, False), (Routing.REDIRECTED, True)])
-def test_with_never_only_the_cluster_port_is_a_cluster(routing, is_cluster):
+def test_cluster_enabled_never_reports_cluster_mode_only_on_cluster_port(routing, is_cluster):
     caller = caller_of_shard_0(cluster_enabled="never")
     caller.session.routing = routing
     assert caller.map("HELLO")[b"mode"] == (b"cluster" if is_cluster else b"standalone")

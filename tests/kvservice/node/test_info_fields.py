@@ -1,4 +1,4 @@
-"""The table of figures: one row says what INFO and /metrics print, and all of it can be read."""
+"""The table of statistics, in which one row defines both an INFO field and its metric."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from tests.harness.server_plane import FakeNode
 MB = 1024 * 1024
 
 
-def test_no_name_stands_for_two_figures() -> None:
+def test_info_field_names_and_metric_names_are_unique() -> None:
     fields = [row.field for rows in FIGURES.values() for row in rows if row.field]
     names = [name for name, _help in metrics()]
     assert len(fields) == len(set(fields))
     assert len(names) == len(set(names))
 
 
-def test_a_figure_that_both_print_has_one_value() -> None:
+def test_info_and_prometheus_metrics_report_same_values() -> None:
     node = FakeNode(Config(maxmemory=7))
     node.stats.connections_received, node.stats.evicted_keys = 5, 6
     registry = node_registry(node, LoopLag())
@@ -52,7 +52,7 @@ def test_a_figure_that_both_print_has_one_value() -> None:
     [(77 * MB, 0, "1.10"), (231 * MB, 140 * MB, "1.10"), (210 * MB, 0, "3.00")],
     ids=["without data", "with data", "after the data has gone and its memory has not"],
 )
-def test_fragmentation_is_measured_by_what_the_process_needs(
+def test_memory_fragmentation_ratio_accounts_for_startup_memory(
     monkeypatch: pytest.MonkeyPatch, resident: int, used: int, ratio: str
 ) -> None:
     monkeypatch.setattr(info_sample, "resident_bytes", lambda: resident)
@@ -63,7 +63,7 @@ def test_fragmentation_is_measured_by_what_the_process_needs(
     assert fields["mem_fragmentation_bytes"] == resident - used - 70 * MB
 
 
-def test_figures_can_be_told_in_other_forms_too() -> None:
+def test_info_fields_can_be_serialized_as_typed_json() -> None:
     now = info_sample.Reading(FakeNode())
     sections = json.loads(json.dumps({section: dict(section_fields(section, now)) for section in FIGURES}))
     assert sections["Raft"]["raft_term"] == 3

@@ -51,7 +51,7 @@ def scraped() -> Scraped:
     return Scraped()
 
 
-def test_commands_are_counted_by_name_and_outcome(scraped: Scraped) -> None:
+def test_metrics_count_commands_by_name_and_outcome(scraped: Scraped) -> None:
     stats = scraped.node.stats
     stats.ran(spec(b"GET"), 5, 2_000_000, 100)
     stats.failed(spec(b"GET"), WrongType())
@@ -70,7 +70,7 @@ def test_commands_are_counted_by_name_and_outcome(scraped: Scraped) -> None:
     assert ("redan_command_duration_seconds_count", "set") not in samples
 
 
-def test_a_bucket_counts_exactly_the_latencies_below_its_bound(scraped: Scraped) -> None:
+def test_metrics_histogram_bucket_counts_exactly_the_latencies_below_its_bound(scraped: Scraped) -> None:
     rng = random.Random(7)
     latencies = [int(rng.lognormvariate(7, 3)) for _ in range(5000)] + [0, 15, 16, 17, 2**26 - 1, 2**26, 2**40]
     for latency in latencies:
@@ -82,7 +82,7 @@ def test_a_bucket_counts_exactly_the_latencies_below_its_bound(scraped: Scraped)
         assert sample.value == sum(latency < bound * 1e6 for latency in latencies), bound
 
 
-def test_syncs_of_the_log_become_a_histogram(scraped: Scraped) -> None:
+def test_metrics_report_wal_fsync_durations_as_histogram(scraped: Scraped) -> None:
     for seconds in (100e-6, 100e-6, 0.004, 100.0):
         scraped.wal.count_sync(seconds)
     scraped.wal.appended_bytes, scraped.wal.frames, scraped.wal.last_error = 1000, 4, "fdatasync failed"
@@ -96,7 +96,7 @@ def test_syncs_of_the_log_become_a_histogram(scraped: Scraped) -> None:
     assert (samples["redan_wal_appended_bytes_total",], samples["redan_wal_failed",]) == (1000, 1)
 
 
-def test_keyspace_memory_and_consensus_are_told(scraped: Scraped) -> None:
+def test_metrics_report_keyspace_memory_and_raft_state(scraped: Scraped) -> None:
     node = scraped.node
     node.machine.databases[3].set(b"a", b"1")
     node.machine.databases[3].set_expiry(b"a", 99)
@@ -117,7 +117,7 @@ def test_keyspace_memory_and_consensus_are_told(scraped: Scraped) -> None:
     assert samples["redan_snapshot_slice_seconds_max",] == 0.002
 
 
-def test_a_scrape_works_before_log_and_consensus_exist() -> None:
+def test_metrics_can_be_scraped_before_wal_and_raft_are_started() -> None:
     node = FakeNode()
     del node.consensus, node.snapshots
     text = generate_latest(node_registry(node, LoopLag())).decode()
@@ -125,7 +125,7 @@ def test_a_scrape_works_before_log_and_consensus_exist() -> None:
     assert "redan_raft_term" not in text
 
 
-def test_names_follow_the_rules_of_promtool(scraped: Scraped) -> None:
+def test_metric_names_follow_promtool_rules(scraped: Scraped) -> None:
     scraped.node.stats.ran(spec(b"GET"), 1, 0, 100)
     families = [family for name, family in scraped.families().items() if name.startswith("redan_")]
     assert len(families) > 40
@@ -143,7 +143,7 @@ def test_names_follow_the_rules_of_promtool(scraped: Scraped) -> None:
             assert not any(name.endswith(("_count", "_sum", "_bucket")) for name in names), family.name
 
 
-def test_percentiles_can_be_derived_within_one_doubling(scraped: Scraped) -> None:
+def test_command_duration_histogram_gives_percentiles_within_factor_of_two(scraped: Scraped) -> None:
     for latency in range(1, 10_001):
         scraped.node.stats.ran(spec(b"GET"), 1, 0, latency)
     family = scraped.families()["redan_command_duration_seconds"]
@@ -153,20 +153,20 @@ def test_percentiles_can_be_derived_within_one_doubling(scraped: Scraped) -> Non
         assert bound / 2 <= percentile * 0.01 <= bound
 
 
-def test_a_command_costs_thirty_lines_of_a_scrape(scraped: Scraped) -> None:
+def test_metrics_output_has_about_thirty_lines_per_command(scraped: Scraped) -> None:
     for command in TABLE.specs[:60]:
         scraped.node.stats.ran(command, 10, 1000, 1000)
     text = generate_latest(scraped.registry)
     assert 60 * 28 < text.count(b"\n") < 60 * 32 + 400
 
 
-def test_process_metrics_are_there(scraped: Scraped) -> None:
+def test_metrics_include_process_memory_cpu_and_open_files(scraped: Scraped) -> None:
     names = scraped.families().keys()
     assert {"process_resident_memory_bytes", "process_cpu_seconds", "process_open_fds"} <= names
     assert isinstance(scraped.registry, CollectorRegistry)
 
 
-def test_the_leader_tells_how_far_each_peer_is_and_whose_state_differs(scraped: Scraped) -> None:
+def test_leader_metrics_report_peer_progress_and_divergence(scraped: Scraped) -> None:
     group = scraped.node.group
     group.all_members = [MemberView(name, name != "n3", "h:1", "h:2") for name in ("n1", "n2", "n3")]
     group.all_peers = [
@@ -183,7 +183,7 @@ def test_the_leader_tells_how_far_each_peer_is_and_whose_state_differs(scraped: 
     assert (samples[("redan_raft_peer_active", "n2")], samples[("redan_raft_peer_active", "n3")]) == (1, 0)
 
 
-def test_a_follower_tells_what_it_passes_on(scraped: Scraped) -> None:
+def test_metrics_report_calls_forwarded_to_leader(scraped: Scraped) -> None:
     samples = scraped.samples()
     calls = [samples[f"redan_forwarded_calls{word}_total",] for word in ("", "_returned", "_lost")]
     assert calls == [5, 2, 1]
@@ -191,7 +191,7 @@ def test_a_follower_tells_what_it_passes_on(scraped: Scraped) -> None:
     assert (samples["redan_forwarding_pending_calls",], samples["redan_forwarding_pending_bytes",]) == (3, 4000)
 
 
-def test_a_follower_does_not_tell_how_far_others_are(scraped: Scraped) -> None:
+def test_follower_metrics_omit_peer_match_index(scraped: Scraped) -> None:
     scraped.node.group.all_members = [MemberView(name, True, "h:1", "h:2") for name in ("n1", "n2")]
     families = scraped.families()
     assert "redan_state_divergence" in families

@@ -20,7 +20,7 @@ def labels_of(node):
     return {sample.labels.get("shard") for family in families for sample in family.samples}
 
 
-def test_a_cluster_shows_no_shard_until_it_is_prepared():
+def test_info_and_metrics_show_shards_only_after_sharding_is_prepared():
     network = Network()
     assert (figures_of(network.home), labels_of(network.home)) == ({}, {None})
     network.prepare()
@@ -32,7 +32,7 @@ def test_a_cluster_shows_no_shard_until_it_is_prepared():
     }  # fmt: skip
 
 
-def test_a_shard_that_falls_silent_is_a_problem_only_while_it_is_in_use():
+def test_unreachable_shard_is_reported_as_problem_only_if_it_is_in_use():
     network = Network()
     network.prepare()
     other = network.add(1, "one", "b:1")

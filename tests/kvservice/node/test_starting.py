@@ -8,7 +8,7 @@ from kvservice.settings.config import Config
 from tests.harness.server_plane import FakeForwarder, FakeMachine
 
 
-def test_info_of_a_starting_node_says_that_it_loads() -> None:
+def test_info_on_starting_node_reports_loading() -> None:
     config = Config()
     node = ThisNode(config, TABLE, FakeMachine(config.databases), Stats(config), FakeForwarder(), lambda: 0)
     text = render(node, [b"everything"])

@@ -29,7 +29,7 @@ print(resident_bytes() - before)
     [(9_000_000, "allocator.fix_thresholds()", ""), (50_000, "", "allocator.give_back()")],
     ids=["long values", "short values"],
 )
-def test_little_stays_of_freed_values(size: int, thresholds: str, at_last: str) -> None:
+def test_allocator_returns_most_freed_memory_to_operating_system(size: int, thresholds: str, at_last: str) -> None:
     count = 60_000_000 // size
     script = HELD.format(size=size, count=count, thresholds=thresholds, at_last=at_last)
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)

@@ -15,7 +15,7 @@ from kvservice.observability import cgroups
         ("3:cpu,cpuacct:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, inf),
     ],
 )
-def test_the_lowest_processor_limit_applies(tmp_path, monkeypatch, own, files, cores):
+def test_lowest_cgroup_cpu_limit_is_detected_for_v1_and_v2(tmp_path, monkeypatch, own, files, cores):
     for name, text in (files | {"own": own}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text + "\n")

@@ -26,7 +26,7 @@ HIDDEN = """
 """
 
 
-def test_every_internal_command_is_unwrapped_or_shown_or_known_to_be_hidden():
+def test_slowlog_unwraps_shows_or_deliberately_hides_every_internal_command():
     for spec in TABLE.internal_specs:
         name = spec.name.upper().encode()
         args = [name, b"argument"]
@@ -41,7 +41,7 @@ def test_every_internal_command_is_unwrapped_or_shown_or_known_to_be_hidden():
 
 
 @pytest.mark.parametrize("wrapper", [[], [b"REDAN.ONCE", b"id"]])
-def test_a_txn_is_shown_with_its_comparisons_and_both_branches(wrapper):
+def test_monitor_shows_txn_with_its_comparisons_and_both_branches(wrapper):
     args = txn.composed([txn.Comparison(txn.EQUAL, b"k", b"v")], [], [[b"GET", b"a"]], [[b"GET", b"b"]])
     shown = [b" ".join(command) for command in client_commands(TABLE, [*wrapper, *args])]
     assert shown == [b"MULTI", b"REDAN.IF k = v", b"GET a", b"REDAN.ELSE", b"GET b", b"EXEC"]

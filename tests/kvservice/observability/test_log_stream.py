@@ -1,4 +1,4 @@
-"""The stream of the log: whoever writes to it goes on, whatever its reader does."""
+"""Writing to the log stream never blocks, whatever its reader does."""
 
 import fcntl
 import json
@@ -48,7 +48,7 @@ def lines_until(reader: int, end: bytes) -> list[bytes]:
     return text.splitlines(keepends=True)
 
 
-def test_lines_that_nobody_reads_wait_up_to_a_bound_and_the_rest_is_counted(pipe: Pipe, root_log: None) -> None:
+def test_unread_log_lines_are_buffered_up_to_limit_then_dropped_and_counted(pipe: Pipe, root_log: None) -> None:
     stream = LogStream(pipe.writer)
     configure(node="n1", level="info", form="json", stream=cast(TextIO, stream))
     count = 2 * WAITING_CHARACTERS_MAX // len(LINE)
@@ -63,7 +63,7 @@ def test_lines_that_nobody_reads_wait_up_to_a_bound_and_the_rest_is_counted(pipe
     assert stream.lines_dropped == count - len(lines)
 
 
-def test_lines_come_out_whole_and_in_order_also_through_a_pipe_that_does_not_block(pipe: Pipe) -> None:
+def test_log_lines_stay_whole_and_ordered_through_non_blocking_pipe(pipe: Pipe) -> None:
     fcntl.fcntl(pipe.writer, fcntl.F_SETFL, os.O_NONBLOCK)
     stream = LogStream(pipe.writer)
     for number in range(500):
@@ -71,7 +71,7 @@ def test_lines_come_out_whole_and_in_order_also_through_a_pipe_that_does_not_blo
     assert lines_until(pipe.reader, b"499 ") == [f"{number} {LINE}".encode() for number in range(500)]
 
 
-def test_a_disk_that_is_full_and_a_reader_that_has_gone_cost_lines_and_nothing_else(pipe: Pipe) -> None:
+def test_log_stream_drops_lines_on_full_disk_or_closed_pipe_without_failing(pipe: Pipe) -> None:
     with Path("/dev/full").open("wb") as full:
         stream = LogStream(full.fileno())
         stream.write(LINE)

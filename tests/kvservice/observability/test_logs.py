@@ -1,4 +1,4 @@
-"""The log: its form, what it hides, and that it costs and breaks nothing."""
+"""Logging: the line format, redaction, rate limits, and that a logging failure breaks nothing."""
 
 import io
 import json
@@ -36,7 +36,7 @@ def lines() -> Iterator[Lines]:
     root.setLevel(level)
 
 
-def test_a_line_carries_time_level_node_component_event_and_fields(lines: Lines) -> None:
+def test_log_line_has_time_level_node_component_event_and_fields(lines: Lines) -> None:
     log.info(Event.LISTENING, plane="resp", port=6379)
     (line,) = lines.objects()
     assert line.pop("timestamp").endswith("Z")
@@ -50,7 +50,7 @@ def test_a_line_carries_time_level_node_component_event_and_fields(lines: Lines)
     }
 
 
-def test_a_level_holds_from_the_moment_it_is_set(lines: Lines) -> None:
+def test_log_level_change_takes_effect_immediately(lines: Lines) -> None:
     log.debug(Event.LISTENING)
     set_level("debug")
     log.debug(Event.NODE_READY)
@@ -62,7 +62,7 @@ def test_a_level_holds_from_the_moment_it_is_set(lines: Lines) -> None:
         set_level("loud")
 
 
-def test_values_and_secrets_do_not_appear(lines: Lines) -> None:
+def test_logging_redacts_passwords_and_binary_values(lines: Lines) -> None:
     log.info(
         Event.SETTINGS_CHANGED, requirepass="hunter2", new_password="hunter2", key=b"hunter2", view=memoryview(b"x")
     )
@@ -71,24 +71,24 @@ def test_values_and_secrets_do_not_appear(lines: Lines) -> None:
     assert (line["requirepass"], line["key"], line["view"]) == ("[hidden]", "<7 bytes>", "<1 bytes>")
 
 
-def test_a_field_cannot_take_the_place_of_the_head(lines: Lines) -> None:
+def test_log_field_cannot_override_node_level_or_component(lines: Lines) -> None:
     log.info(Event.LISTENING, node="other", level="error", component="x")
     (line,) = lines.objects()
     assert (line["node"], line["level"], line["component"]) == ("n7", "info", "test")
 
 
-def test_a_long_field_is_cut(lines: Lines) -> None:
+def test_long_log_field_is_truncated(lines: Lines) -> None:
     log.info(Event.COMMAND_DEFECT, error="x" * 100_000)
     (line,) = lines.objects()
     assert len(line["error"]) == FIELD_CHARACTERS_MAX + 1
 
 
-def test_a_line_is_one_line_whatever_the_fields_hold(lines: Lines) -> None:
+def test_log_field_with_newline_still_yields_one_line(lines: Lines) -> None:
     log.info(Event.COMMAND_DEFECT, error="a\nb\x00\ud800", items=["x", 1])
     assert len(lines.getvalue().splitlines()) == 1
 
 
-def test_an_exception_brings_its_traceback(lines: Lines) -> None:
+def test_logged_exception_includes_traceback(lines: Lines) -> None:
     try:
         raise ValueError("broken")
     except ValueError as error:
@@ -98,7 +98,7 @@ def test_an_exception_brings_its_traceback(lines: Lines) -> None:
     assert "test_logs.py" in line["exception"]
 
 
-def test_libraries_are_logged_in_the_same_form(lines: Lines) -> None:
+def test_third_party_library_messages_use_same_log_format(lines: Lines) -> None:
     logging.getLogger("uvicorn.error").warning("port %d is odd", 3)
     logging.getLogger("uvicorn.error").info("started")  # ours says that already
     (line,) = lines.objects()
@@ -109,7 +109,7 @@ def test_libraries_are_logged_in_the_same_form(lines: Lines) -> None:
     assert lines.objects()[-1]["message"] == "detail"
 
 
-def test_a_grpc_client_that_leaves_during_a_response_is_no_error(lines: Lines) -> None:
+def test_grpc_client_disconnect_during_response_is_logged_at_debug_level(lines: Lines) -> None:
     library = logging.getLogger("grpc._cython.cygrpc")
     library.error("raised in core", exc_info=cygrpc.ExecuteBatchError("Failed"))
     library.error("raised by a servicer", exc_info=KeyError("a bug"))
@@ -119,7 +119,7 @@ def test_a_grpc_client_that_leaves_during_a_response_is_no_error(lines: Lines) -
     assert logged == [("error", "raised by a servicer"), ("debug", "raised in core")]
 
 
-def test_what_comes_too_often_is_counted_instead(lines: Lines) -> None:
+def test_repeated_log_events_are_rate_limited_and_counted(lines: Lines) -> None:
     for _ in range(LINES_MAX + 7):
         log.warning(Event.AUTHENTICATION_FAILED, address="127.0.0.9:1")
         Log("other").warning(Event.AUTHENTICATION_FAILED)
@@ -136,7 +136,7 @@ def test_what_comes_too_often_is_counted_instead(lines: Lines) -> None:
     assert again["event"] == "authentication_failed"
 
 
-def test_the_count_is_told_also_when_nothing_more_comes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_count_of_rate_limited_log_lines_is_reported_without_further_events(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_limit, "WINDOW_SECONDS", 0.5)
     told: SimpleQueue[int] = SimpleQueue()
     limit = log_limit.LogLimit(lambda _kind, count: told.put(count))
@@ -146,7 +146,7 @@ def test_the_count_is_told_also_when_nothing_more_comes(monkeypatch: pytest.Monk
     assert admitted == LINES_MAX + 1000
 
 
-def test_text_is_for_people(lines: Lines) -> None:
+def test_text_log_format_has_key_value_pairs_and_no_color_outside_terminal(lines: Lines) -> None:
     stream = io.StringIO()
     configure(node="n1", level="info", form="text", stream=stream)
     log.info(Event.LISTENING, plane="resp", key=b"abc")
@@ -158,7 +158,7 @@ def test_text_is_for_people(lines: Lines) -> None:
     assert lines.getvalue() == ""
 
 
-def test_text_does_not_act_on_the_terminal(lines: Lines) -> None:
+def test_text_log_format_escapes_terminal_control_characters(lines: Lines) -> None:
     stream = io.StringIO()
     configure(node="n1", level="info", form="text", stream=stream)
     log.warning(Event.PEER_LOST, error="\x1b[2J\nforged\u202e")
@@ -168,7 +168,7 @@ def test_text_does_not_act_on_the_terminal(lines: Lines) -> None:
     assert lines.getvalue() == ""
 
 
-def test_auto_is_json_where_nobody_looks(lines: Lines) -> None:
+def test_auto_log_format_is_json_when_output_is_not_a_terminal(lines: Lines) -> None:
     stream = Lines()
     configure(node="n1", level="info", form="auto", stream=stream)
     log.info(Event.LISTENING)
@@ -180,7 +180,7 @@ class FullDisk(io.StringIO):
         raise OSError(28, "No space left on device")
 
 
-def test_a_stream_that_takes_nothing_stops_nothing(lines: Lines) -> None:
+def test_logging_to_full_or_closed_stream_does_not_raise(lines: Lines) -> None:
     for stream in (FullDisk(), io.StringIO()):
         configure(node="n1", level="info", form="json", stream=stream)
         if not isinstance(stream, FullDisk):
@@ -189,6 +189,6 @@ def test_a_stream_that_takes_nothing_stops_nothing(lines: Lines) -> None:
     assert lines.getvalue() == ""
 
 
-def test_names_of_events_are_their_constants_in_small_letters() -> None:
+def test_log_event_values_are_lowercase_constant_names() -> None:
     assert [event for event in Event if event.value != event.name.lower()] == []
     assert logs.LEVELS.keys() == {"debug", "info", "warning", "error"}

@@ -7,7 +7,7 @@ from kvservice.observability.loop_lag import INTERVAL_SECONDS, LoopLag
 from tests.harness.async_waiting import until
 
 
-async def test_a_stall_shows_as_one_sample_of_its_length(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_event_loop_stall_is_recorded_as_one_lag_sample_of_its_duration(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 100.0
     monkeypatch.setattr("kvservice.observability.loop_lag.perf_counter", lambda: now_s)
     lag = LoopLag()
@@ -19,7 +19,7 @@ async def test_a_stall_shows_as_one_sample_of_its_length(monkeypatch: pytest.Mon
     assert sum(lag.histogram) == lag.histogram[bucket_of(250_000)] == 1
 
 
-async def test_sampling_goes_on_until_it_is_stopped() -> None:
+async def test_event_loop_lag_is_sampled_until_stopped() -> None:
     lag = LoopLag()
     lag.start()
     await until(lambda: sum(lag.histogram) >= 3)

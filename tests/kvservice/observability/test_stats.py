@@ -18,7 +18,7 @@ def spec(name: bytes) -> CommandSpec:
     return found
 
 
-def test_a_group_of_commands_counts_as_many_executions() -> None:
+def test_command_stats_count_each_command_of_a_batch() -> None:
     stats = Stats(Config())
     stats.ran(spec(b"get"), 16, 32_000, 0)
     stats.ran(spec(b"get"), 4, 8_000, 0)
@@ -27,7 +27,7 @@ def test_a_group_of_commands_counts_as_many_executions() -> None:
     assert stats.commands_processed == 21
 
 
-def test_answers_count_in_the_bucket_of_their_latency_while_tracking_is_on() -> None:
+def test_command_latency_is_recorded_only_while_latency_tracking_is_on() -> None:
     config = Config()
     stats = Stats(config)
     stats.ran(spec(b"get"), 3, 0, 100)
@@ -36,7 +36,7 @@ def test_answers_count_in_the_bucket_of_their_latency_while_tracking_is_on() -> 
     assert sum(stats.of(spec(b"get")).buckets) == 3
 
 
-def test_errors_are_counted_by_prefix_and_by_command() -> None:
+def test_error_stats_are_counted_by_prefix_and_by_command() -> None:
     stats = Stats(Config())
     stats.failed(spec(b"get"), WrongType())
     stats.failed(spec(b"get"), RequestError("syntax error"))
@@ -48,7 +48,7 @@ def test_errors_are_counted_by_prefix_and_by_command() -> None:
     assert (stats.of(spec(b"get")).failed, stats.of(spec(b"set")).rejected) == (2, 2)
 
 
-def test_kinds_of_errors_are_bounded() -> None:
+def test_number_of_error_prefixes_in_stats_is_limited() -> None:
     stats = Stats(Config())
     for number in range(ERRORS_MAX + 50):
         kind: type[RedanError] = type(f"Error{number}", (RequestError,), {"resp_prefix": f"E{number}"})
@@ -57,7 +57,7 @@ def test_kinds_of_errors_are_bounded() -> None:
     assert stats.error_replies == ERRORS_MAX + 50
 
 
-def test_a_rate_is_the_mean_of_its_last_samples() -> None:
+def test_instantaneous_rate_is_mean_of_recent_samples() -> None:
     rate = Rate()
     for tick in range(RATE_SAMPLES + 1):
         rate.sample(tick * 0.1, tick * 50)
@@ -67,21 +67,21 @@ def test_a_rate_is_the_mean_of_its_last_samples() -> None:
     assert rate.per_second == 0
 
 
-def test_a_count_that_was_reset_makes_no_negative_rate() -> None:
+def test_counter_reset_does_not_produce_negative_rate() -> None:
     rate = Rate()
     rate.sample(0.0, 1_000)
     rate.sample(0.1, 10)
     assert rate.per_second == 0
 
 
-def test_a_clock_that_stands_still_makes_no_rate() -> None:
+def test_instantaneous_rate_is_zero_if_clock_does_not_advance() -> None:
     rate = Rate()
     rate.sample(5.0, 0)
     rate.sample(5.0, 1_000)
     assert rate.per_second == 0
 
 
-def test_reset_forgets_counts_but_not_the_peak_of_memory() -> None:
+def test_stats_reset_clears_counters_but_keeps_slowlog_and_peak_memory() -> None:
     stats = Stats(Config(slowlog_log_slower_than=0))
     stats.ran(spec(b"get"), 1, 1, 0)
     stats.net_input_bytes = 5
@@ -93,7 +93,7 @@ def test_reset_forgets_counts_but_not_the_peak_of_memory() -> None:
     assert (len(stats.slowlog), stats.peak_memory_bytes) == (1, 1234)
 
 
-def test_what_others_count_is_told_since_the_last_reset_and_as_a_rate() -> None:
+def test_event_loop_and_peer_stats_are_reported_since_last_reset_and_as_rates() -> None:
     stats = Stats(Config())
     turns, peers = (10, 5_000_000), PeerTraffic(100, 200, 1, 4, 50)
     stats.loop_counts = lambda: turns
@@ -113,18 +113,18 @@ def test_what_others_count_is_told_since_the_last_reset_and_as_a_rate() -> None:
     assert (stats.loop_totals, stats.peers) == ((1, 100), PeerTraffic(1, 2, 1, 2, 0))
 
 
-def test_specs_that_stand_for_no_command_are_not_told() -> None:
+def test_command_stats_omit_internal_placeholder_commands() -> None:
     stats = Stats(Config())
     stats.ran(ANSWERED, 1, 10, 0)
     stats.ran(spec(b"get"), 1, 10, 0)
     assert [spec.name for spec, _counts in stats.public_commands()] == ["get"]
 
 
-def test_every_command_can_be_told() -> None:
+def test_every_command_and_subcommand_has_a_summary() -> None:
     assert [told.name for top in TABLE.specs for told in (top, *top.subcommands.values()) if not told.summary] == []
 
 
-def test_only_the_prefixes_that_the_program_declares_are_public_and_scripts_cannot_crowd_them_out():
+def test_custom_script_error_prefixes_count_as_other_and_never_displace_builtin_ones():
     source = "".join(path.read_text() for path in (ROOT / "kvservice").rglob("*.py"))
     declared = set(re.findall(r'resp_prefix = "(\w+)"', source))
     stats = Stats(Config())

@@ -1,4 +1,4 @@
-"""What nobody foresaw: it is logged, and a node whose consensus driver was cut short ends."""
+"""Unexpected exceptions are logged, and one that interrupts the consensus driver stops the node."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def logged() -> StringIO:
 
 
 @pytest.mark.parametrize(("defect", "is_broken"), [(two_leaders_in_one_term, True), (an_error_elsewhere, False)])
-async def test_a_defect_in_a_callback_is_logged_and_one_of_the_core_ends_the_node(
+async def test_callback_exception_is_logged_and_stops_node_only_if_raised_in_raft_core(
     logged: StringIO, defect: Callable[[], None], is_broken: bool
 ) -> None:
     loop = asyncio.get_running_loop()
@@ -49,7 +49,7 @@ async def test_a_defect_in_a_callback_is_logged_and_one_of_the_core_ends_the_nod
     assert defect.__name__ in logged.getvalue()
 
 
-async def test_a_connection_that_times_out_is_no_defect(logged: StringIO) -> None:
+async def test_connection_timeout_is_not_logged_as_a_bug(logged: StringIO) -> None:
     loop = asyncio.get_running_loop()
     watch_loop(loop, lambda: None, lambda: None)
     message = "Fatal error on transport"
@@ -58,7 +58,7 @@ async def test_a_connection_that_times_out_is_no_defect(logged: StringIO) -> Non
     assert message in logged.getvalue()
 
 
-async def test_a_defect_of_the_core_in_a_task_that_was_dropped_ends_nothing(logged: StringIO) -> None:
+async def test_raft_core_exception_in_abandoned_task_does_not_stop_node(logged: StringIO) -> None:
     broken: list[bool] = []
     loop = asyncio.get_running_loop()
     watch_loop(loop, lambda: broken.append(True), lambda: None)
@@ -73,9 +73,7 @@ async def test_a_defect_of_the_core_in_a_task_that_was_dropped_ends_nothing(logg
     assert broken == []
 
 
-async def test_a_node_whose_driver_was_cut_short_ends_with_1_as_a_kill_would_end_it(
-    tmp_path: Path, logged: StringIO
-) -> None:
+async def test_exception_in_raft_driver_exits_with_code_1_and_loses_no_data(tmp_path: Path, logged: StringIO) -> None:
     here = LocalServer(tmp_path / "data")
     reader, writer = await here.connect()
     writer.write(b"SET k v\r\n")
@@ -96,7 +94,7 @@ async def test_a_node_whose_driver_was_cut_short_ends_with_1_as_a_kill_would_end
 
 
 @pytest.mark.parametrize("place", ["a long entry", "the router", "the forwarder"])
-def test_a_defect_that_would_leave_callers_waiting_ends_the_node(place):
+def test_exception_that_would_leave_clients_waiting_is_treated_as_fatal(place):
     bench = Bench()
     peer, replica = bench.peer(), bench.replica
 

@@ -1,4 +1,4 @@
-"""What calls of grpc.aio leave behind is collected before there is much of it."""
+"""The reference cycles that grpc.aio calls leave behind are collected before many accumulate."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def settled() -> Iterator[None]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("running", [0, 50, 1000])
-def test_what_calls_leave_is_collected_some_thousand_at_a_time(running: int) -> None:
+def test_gc_policy_keeps_uncollected_reference_cycles_bounded(running: int) -> None:
     calls: deque[Call] = deque(maxlen=running)
     most = 0
     for _ in range(100_000):
@@ -50,7 +50,7 @@ def test_what_calls_leave_is_collected_some_thousand_at_a_time(running: int) -> 
     assert most <= 1.1 * gc_policy.YOUNG_THRESHOLD + running * (gc_policy.MIDDLE_THRESHOLD + 3)
 
 
-def test_nothing_is_collected_while_a_data_set_is_loaded() -> None:
+def test_suspended_gc_policy_collects_nothing() -> None:
     gc_policy.suspend()
     for _ in range(50_000):
         Call()

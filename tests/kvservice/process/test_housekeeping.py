@@ -1,4 +1,4 @@
-"""What a tick does: time that has to move, keys that are due, work of others, idle connections."""
+"""The housekeeping tick: advancing the log's time, expiring keys, running hooks and closing idle connections."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def ticker(monkeypatch: pytest.MonkeyPatch) -> Ticker:
     return Ticker(monkeypatch)
 
 
-def test_a_deadline_that_passes_moves_time_through_the_log_and_the_key_goes(ticker: Ticker) -> None:
+def test_expired_key_is_removed_after_noop_entry_advances_log_time(ticker: Ticker) -> None:
     bench = ticker.bench
     bench.run(bench.peer(), "SET k v PX 250", "SET j v")
     ticker.tick()
@@ -113,7 +113,7 @@ def test_a_deadline_that_passes_moves_time_through_the_log_and_the_key_goes(tick
     assert len(bench.node.log) == entries, "a node with nothing to expire is quiet"
 
 
-def test_without_the_log_no_key_goes_whatever_the_wall_clock_says(ticker: Ticker) -> None:
+def test_key_does_not_expire_by_wall_clock_until_log_entry_is_committed(ticker: Ticker) -> None:
     bench = ticker.bench
     bench.run(bench.peer(), "SET k v PX 250")
     for _ in range(20):
@@ -123,7 +123,7 @@ def test_without_the_log_no_key_goes_whatever_the_wall_clock_says(ticker: Ticker
     assert bench.stats.expired_keys == 0
 
 
-def test_many_keys_that_are_due_at_once_go_in_slices(ticker: Ticker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_keys_expiring_at_once_are_removed_incrementally(ticker: Ticker, monkeypatch: pytest.MonkeyPatch) -> None:
     bench = ticker.bench
     count = 5 * EXPIRE_KEYS
     bench.run(bench.peer(), *(f"SET k{number} v PX 100" for number in range(count)))
@@ -147,7 +147,7 @@ def test_many_keys_that_are_due_at_once_go_in_slices(ticker: Ticker, monkeypatch
 
 
 @pytest.mark.parametrize("reason", ["pause", "debug", "loading"])
-def test_nothing_expires_while_something_forbids_it(ticker: Ticker, reason: str) -> None:
+def test_active_expiry_stops_while_node_is_paused_draining_or_disabled_by_debug(ticker: Ticker, reason: str) -> None:
     bench = ticker.bench
     bench.run(bench.peer(), "SET k v PX 100")
     if reason == "pause":
@@ -163,7 +163,7 @@ def test_nothing_expires_while_something_forbids_it(ticker: Ticker, reason: str)
     assert bench.machine.databases[0].key_count == 1
 
 
-def test_expiry_that_continues_in_a_later_turn_removes_no_key_of_a_paused_entry(ticker: Ticker, monkeypatch) -> None:
+def test_active_expiry_removes_no_keys_while_log_entry_is_partially_applied(ticker: Ticker, monkeypatch) -> None:
     bench, db = ticker.bench, ticker.bench.machine.databases[0]
     bench.run(bench.peer(), *(f"SET k{number} v PX 100" for number in range(5 * EXPIRE_KEYS)))
     monkeypatch.setattr("kvservice.dispatch.key_upkeep.EXPIRE_SECONDS", 0.0)
@@ -184,7 +184,7 @@ def test_expiry_that_continues_in_a_later_turn_removes_no_key_of_a_paused_entry(
     assert db.key_count == 0
 
 
-def test_nothing_happens_by_itself_while_debug_has_paused_it(ticker: Ticker) -> None:
+def test_debug_pause_cron_suspends_all_housekeeping(ticker: Ticker) -> None:
     bench = ticker.bench
     calls: list[str] = []
     ticker.housekeeping.each_tick.append(lambda: calls.append("a"))
@@ -202,7 +202,7 @@ def test_nothing_happens_by_itself_while_debug_has_paused_it(ticker: Ticker) -> 
     assert bench.machine.databases[0].key_count == 0
 
 
-def test_others_are_called_each_tick_and_idle_connections_looked_for_each_tenth(ticker: Ticker) -> None:
+def test_housekeeping_runs_hooks_every_tick_and_idle_check_every_tenth(ticker: Ticker) -> None:
     calls: list[str] = []
     ticker.housekeeping.each_tick += [lambda: calls.append("a"), lambda: calls.append("b")]
     for _ in range(20):
@@ -211,7 +211,7 @@ def test_others_are_called_each_tick_and_idle_connections_looked_for_each_tenth(
     assert ticker.listener.looks == 2
 
 
-def test_the_longest_sync_since_the_last_tick_is_noted_for_latency(ticker: Ticker) -> None:
+def test_housekeeping_reports_longest_fsync_since_last_tick_to_latency_monitor(ticker: Ticker) -> None:
     bench = ticker.bench
     wal = WalStats()
     bench.replica.this_node.wal_stats = wal
@@ -223,19 +223,19 @@ def test_the_longest_sync_since_the_last_tick_is_noted_for_latency(ticker: Ticke
     assert [sample.milliseconds for sample in bench.stats.latency.events["aof-fsync-always"].samples] == [300]
 
 
-def test_after_stop_no_tick_is_due(ticker: Ticker) -> None:
+def test_stopping_housekeeping_cancels_its_timer(ticker: Ticker) -> None:
     ticker.tick()
     ticker.housekeeping.stop()
     assert [timer.is_cancelled for timer in ticker.loop.timers] == [True]
 
 
-def test_stop_before_start_is_harmless() -> None:
+def test_housekeeping_can_be_stopped_before_start() -> None:
     bench = Bench()
     loop = cast(asyncio.AbstractEventLoop, FakeLoop(bench))
     Housekeeping(bench.connections, cast(Listener, FakeListener()), loop).stop()
 
 
-def test_a_key_that_is_due_is_saved_for_a_running_snapshot_before_it_goes(ticker: Ticker) -> None:
+def test_expiring_key_is_saved_for_running_snapshot_before_removal(ticker: Ticker) -> None:
     bench = ticker.bench
     bench.run(bench.peer(), "SET k v PX 100")
     saved: list[int] = []
@@ -253,14 +253,14 @@ def test_a_key_that_is_due_is_saved_for_a_running_snapshot_before_it_goes(ticker
 
 
 def rest(ticker: Ticker) -> float:
-    """Leave a node alone until it rests; return for how long it does."""
+    """Leave the node idle until it lengthens its tick interval, and return that interval."""
     for _ in range(2 * SETTLED_TICKS):
         ticker.tick()
         ticker.settle()
     return ticker.loop.timers[-1].seconds
 
 
-def test_a_node_without_work_rests_and_the_next_command_wakes_it_before_it_is_run(ticker: Ticker) -> None:
+def test_idle_node_slows_housekeeping_and_next_command_restores_normal_interval(ticker: Ticker) -> None:
     bench = ticker.bench
     late: list[float] = []
     ticker.housekeeping.late = late.append
@@ -278,7 +278,7 @@ def test_a_node_without_work_rests_and_the_next_command_wakes_it_before_it_is_ru
     assert bench.machine.databases[0].key_count == 0
 
 
-def test_a_resting_node_looks_when_the_next_deadline_passes(ticker: Ticker) -> None:
+def test_idle_node_schedules_housekeeping_for_next_key_expiry(ticker: Ticker) -> None:
     bench = ticker.bench
     bench.run(bench.peer(), "SET k v PX 60000")
     assert rest(ticker) == REST_SECONDS
@@ -288,7 +288,7 @@ def test_a_resting_node_looks_when_the_next_deadline_passes(ticker: Ticker) -> N
 
 
 @pytest.mark.parametrize("reason", ["entries", "memory", "debug", "announcement"])
-def test_a_node_does_not_rest_while_something_goes_on(ticker: Ticker, reason: str) -> None:
+def test_housekeeping_keeps_normal_interval_while_node_has_work(ticker: Ticker, reason: str) -> None:
     bench = ticker.bench
     assert rest(ticker) == REST_SECONDS
     if reason == "entries":
@@ -302,7 +302,7 @@ def test_a_node_does_not_rest_while_something_goes_on(ticker: Ticker, reason: st
     assert rest(ticker) == TICK_SECONDS
 
 
-def test_memory_is_measured_as_often_as_ever_until_every_shard_is_known(ticker: Ticker) -> None:
+def test_idle_node_keeps_measuring_memory_until_all_slot_ranges_are_covered(ticker: Ticker) -> None:
     measured: list[int] = []
     ticker.bench.machine.memory.refresh_range = lambda: measured.append(1)  # type: ignore[method-assign]
     for _ in range(SETTLED_TICKS):
@@ -314,7 +314,9 @@ def test_memory_is_measured_as_often_as_ever_until_every_shard_is_known(ticker: 
     assert len(measured) == SLOT_RANGES * ROUNDS_UNSEEN
 
 
-def test_keys_that_take_long_to_remove_go_fewer_at_a_time(ticker: Ticker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(
+    ticker: Ticker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     limits: list[int] = []
     clock = count(step=10_000_000)
 
@@ -332,7 +334,7 @@ def test_keys_that_take_long_to_remove_go_fewer_at_a_time(ticker: Ticker, monkey
 
 
 @pytest.mark.slow
-def test_the_removal_of_keys_keeps_up_with_a_client_that_writes_more_in_each_turn(ticker: Ticker) -> None:
+def test_active_expiry_keeps_up_with_fast_writer_of_short_lived_keys(ticker: Ticker) -> None:
     bench, backlogs = ticker.bench, []
     upkeep, peer, turns = KeyUpkeep(bench.replica), bench.peer(), []
     # Each slice seems to take half a millisecond, so the usual time is enough for a thousand keys.

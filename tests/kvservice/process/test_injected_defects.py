@@ -141,7 +141,7 @@ def functions_that_leave_a_client_waiting(folder, use, is_chosen):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("use", [use_resp, use_grpc, use_http])
-def test_a_defect_in_the_delivery_of_replies_leaves_no_client_waiting(tmp_path, use):
+def test_exception_injected_into_reply_delivery_leaves_no_client_waiting(tmp_path, use):
     names = (
         "LongReplies.",
         "Connections.submit",
@@ -157,5 +157,5 @@ def test_a_defect_in_the_delivery_of_replies_leaves_no_client_waiting(tmp_path, 
 @pytest.mark.skipif(not is_built(), reason="asyncio keeps a socket open if setting up its connection fails")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("use", [use_resp, use_grpc, use_http])
-def test_a_defect_in_any_function_leaves_no_client_waiting(tmp_path, use):
+def test_exception_injected_into_any_request_function_leaves_no_client_waiting(tmp_path, use):
     assert functions_that_leave_a_client_waiting(tmp_path, use, lambda name: name not in NOT_INJECTED) == []

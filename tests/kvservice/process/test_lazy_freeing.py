@@ -5,7 +5,7 @@ from kvservice.process import lazy_freeing
 from tests.kvservice.fake_node import Bench
 
 
-def test_values_deleted_during_a_snapshot_are_given_back_after_it(monkeypatch):
+def test_memory_of_values_deleted_during_snapshot_is_returned_to_os_afterwards(monkeypatch):
     calls = []
     monkeypatch.setattr(allocator, "give_back", lambda: calls.append(None))
     monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)

@@ -22,14 +22,16 @@ from tests.kvservice.fake_node import Bench
         (GB, {"maxmemory": 2 * GB, "value_bytes_max": 64 * MB}, (4, 32, 65)),
     ],
 )
-def test_the_shares_follow_the_limit_and_maxmemory(monkeypatch, system_bytes, settings, queued_log_buffer_mb):
+def test_memory_budget_is_derived_from_process_limit_and_maxmemory(
+    monkeypatch, system_bytes, settings, queued_log_buffer_mb
+):
     monkeypatch.setattr(memory_budget, "process_memory_bytes", lambda: system_bytes)
     budget = MemoryBudget(Config(**settings))
     shares = budget.queued_bytes_max, budget.log_bytes_max, budget.buffer_bytes_max
     assert tuple(share // MB for share in shares) == queued_log_buffer_mb
 
 
-def test_the_budget_lowers_a_default_but_not_a_setting():
+def test_memory_budget_lowers_default_limit_but_not_explicit_setting():
     assert MemoryBudget(Config(process_memory_max=GB)).bounded("script_memory_max") // MB == 69
     assert MemoryBudget(Config(process_memory_max=GB, script_memory_max=GB)).bounded("script_memory_max") == GB
 
@@ -59,7 +61,7 @@ class Saving(Bench):
 
 
 @pytest.mark.parametrize("is_disk_stuck", [False, True])
-def test_an_entry_and_later_reads_wait_for_the_snapshot_while_short_memory_grows(is_disk_stuck):
+def test_writes_and_reads_wait_for_snapshot_while_memory_grows_near_limit(is_disk_stuck):
     node = Saving(900)
     reader = node.peer()
     node.resident_bytes += 1000
@@ -75,7 +77,7 @@ def test_an_entry_and_later_reads_wait_for_the_snapshot_while_short_memory_grows
 
 
 @pytest.mark.parametrize(("before_mb", "after_mb"), [(600, 800), (1000, 1000)])
-def test_nothing_waits_while_memory_is_ample_or_does_not_grow(before_mb, after_mb):
+def test_writes_do_not_wait_for_snapshot_if_memory_is_ample_or_stable(before_mb, after_mb):
     node = Saving(before_mb)
     node.resident_bytes = after_mb * MB
     assert node.write_all() == [OK] * 500
@@ -83,7 +85,7 @@ def test_nothing_waits_while_memory_is_ample_or_does_not_grow(before_mb, after_m
 
 
 @pytest.mark.parametrize("readings_mb", [[1000], [700, 1000]], ids=["between entries", "within an entry"])
-def test_a_snapshot_is_given_up_near_the_limit(readings_mb):
+def test_snapshot_is_aborted_when_memory_nears_process_limit(readings_mb):
     node, readings = Saving(700), iter(readings_mb)
     node.replica.this_node.budget.read_resident_bytes = lambda: next(readings, 1000) * MB
     assert node.write_all() == [OK] * 500
@@ -91,7 +93,7 @@ def test_a_snapshot_is_given_up_near_the_limit(readings_mb):
         node.walk.next_slice(1)
 
 
-def test_writes_go_on_during_a_snapshot_when_no_file_descriptor_is_free_to_measure_the_memory():
+def test_writes_continue_during_snapshot_if_memory_measurement_fails_with_emfile():
     def fail():
         raise OSError(errno.EMFILE, "Too many open files")
 

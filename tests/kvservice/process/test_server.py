@@ -63,7 +63,7 @@ async def said(node: LocalServer, *lines: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
-async def test_a_wall_clock_that_steps_back_over_a_restart_brings_nothing_back_and_holds_up_nothing(
+async def test_clock_set_back_across_restart_neither_revives_keys_nor_stalls_expiry(
     tmp_path: Path, clocks: Clocks, how: str
 ) -> None:
     node = LocalServer(tmp_path / "data")
@@ -85,9 +85,7 @@ async def test_a_wall_clock_that_steps_back_over_a_restart_brings_nothing_back_a
     assert await again.stopped() == 0
 
 
-async def test_a_clock_that_is_set_ahead_expires_what_is_due_and_no_more_once_it_is_believed(
-    tmp_path: Path, clocks: Clocks
-) -> None:
+async def test_forward_clock_jump_expires_keys_only_after_confirmation_period(tmp_path: Path, clocks: Clocks) -> None:
     node = LocalServer(tmp_path / "data")
     await said(node, "SET soon v EX 1000", "SET late v EX 10000")
     clocks.wall_ms += HOUR_MS
@@ -99,7 +97,7 @@ async def test_a_clock_that_is_set_ahead_expires_what_is_due_and_no_more_once_it
     assert await node.stopped() == 0
 
 
-async def test_readiness_says_why_not(tmp_path: Path) -> None:
+async def test_readiness_reports_loading_and_draining_as_reasons(tmp_path: Path) -> None:
     node = LocalServer(tmp_path / "data")
     await until(lambda: hasattr(node.server, "planes") or node.server.is_started)
     seen = {tuple(node.server.reasons_not_ready())}
@@ -113,7 +111,7 @@ async def test_readiness_says_why_not(tmp_path: Path) -> None:
     assert () in seen
 
 
-async def test_a_snapshot_that_comes_during_the_replay_keeps_clients_out_until_it_is_loaded(
+async def test_snapshot_received_during_log_replay_gives_loading_errors_until_loaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     other = LocalServer(tmp_path / "other")
@@ -151,7 +149,7 @@ async def test_a_snapshot_that_comes_during_the_replay_keeps_clients_out_until_i
     assert await again.stopped() == 0
 
 
-async def test_writes_under_way_are_answered_before_the_connection_ends(tmp_path: Path) -> None:
+async def test_graceful_stop_answers_every_applied_write_before_closing_connection(tmp_path: Path) -> None:
     node = LocalServer(tmp_path / "data")
     reader, writer = await node.connect()
     writer.write(b"INCR n\r\n" * 100)
@@ -167,7 +165,7 @@ async def test_writes_under_way_are_answered_before_the_connection_ends(tmp_path
     assert await again.stopped() == 0
 
 
-async def test_a_signal_stops_the_node(tmp_path: Path) -> None:
+async def test_sigterm_stops_node_with_exit_code_0(tmp_path: Path) -> None:
     node = LocalServer(tmp_path / "data")
     _reader, writer = await node.connect()
     signal.raise_signal(signal.SIGTERM)
@@ -175,14 +173,16 @@ async def test_a_signal_stops_the_node(tmp_path: Path) -> None:
     writer.close()
 
 
-def test_a_directory_that_cannot_be_made_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_node_exits_with_code_3_if_data_directory_cannot_be_created(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "file").write_bytes(b"")
     assert run(Config(data_dir=tmp_path / "file" / "data", log_format="json")) == 3
     captured = capsys.readouterr()
     assert "data_directory_refused" in captured.out + captured.err
 
 
-def test_a_crash_point_strikes_at_its_count_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crash_point_kills_process_only_on_configured_occurrence(monkeypatch: pytest.MonkeyPatch) -> None:
     killed: list[tuple[int, int]] = []
     monkeypatch.setattr("kvservice.process.server.os.kill", lambda pid, number: killed.append((pid, number)))
     monkeypatch.delenv("REDAN_CRASH_POINT", raising=False)
@@ -196,13 +196,13 @@ def test_a_crash_point_strikes_at_its_count_only(monkeypatch: pytest.MonkeyPatch
     assert [number for _pid, number in killed] == [signal.SIGKILL]
 
 
-def test_a_server_begins_not_started() -> None:
+def test_server_reports_loading_before_it_is_started() -> None:
     server = Server(Config())
     assert server.reasons_not_ready() == ["loading"]
 
 
 @pytest.mark.parametrize(("option", "snapshots"), [(b"", 0), (b"SAVE", 1)])
-async def test_only_shutdown_save_waits_for_its_snapshot_without_a_limit(
+async def test_only_shutdown_save_waits_for_final_snapshot_without_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: bytes, snapshots: int
 ) -> None:
     monkeypatch.setattr("kvservice.process.server.STOP_SNAPSHOT_SECONDS", 0)

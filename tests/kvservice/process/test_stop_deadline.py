@@ -31,7 +31,7 @@ HANGS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", HANGS)
-def test_a_stop_that_hangs_ends_the_process_with_code_3(tmp_path: Path, place: str) -> None:
+def test_hanging_shutdown_exits_with_code_3(tmp_path: Path, place: str) -> None:
     options = [f"--{plane}-addr=127.0.0.1:0" for plane in PLANES] + ["--shutdown-timeout-seconds=0"]
     command = [sys.executable, "-c", NODE.format(HANGS[place]), "serve", f"--data-dir={tmp_path}", *options]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)

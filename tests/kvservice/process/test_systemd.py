@@ -1,4 +1,4 @@
-"""What a real node tells systemd, and what systemd says of the unit."""
+"""The notifications that a real node sends to systemd, and checks of the unit files."""
 
 import json
 import os
@@ -28,7 +28,7 @@ def wait_for(listener: socket.socket, wanted: bytes) -> None:
         assert message == b"WATCHDOG=1"
 
 
-def test_a_node_says_that_it_is_ready_alive_and_stopping(tmp_path: Path) -> None:
+def test_node_sends_ready_watchdog_and_stopping_notifications_to_systemd(tmp_path: Path) -> None:
     name = uuid.uuid4().hex
     node = NodeProcess(tmp_path)
     node.environment = {"NOTIFY_SOCKET": f"@{name}", "WATCHDOG_USEC": "3000000"}
@@ -46,7 +46,9 @@ def test_a_node_says_that_it_is_ready_alive_and_stopping(tmp_path: Path) -> None
             node.kill()
 
 
-def test_a_missing_socket_costs_only_the_message(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_systemd_notification_to_missing_socket_is_dropped_without_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("NOTIFY_SOCKET", "notify")
     systemd.notify("READY=1")
@@ -56,7 +58,7 @@ def test_a_missing_socket_costs_only_the_message(tmp_path: Path, monkeypatch: py
         assert listener.recv(100, socket.MSG_DONTWAIT) == b"STOPPING=1"
 
 
-def test_the_template_for_shards_differs_from_the_unit_only_where_it_names_the_shard() -> None:
+def test_systemd_shard_template_differs_from_unit_only_in_instance_specific_lines() -> None:
     unit, template = (path.read_text().partition("[Unit]")[2].splitlines() for path in (UNIT, TEMPLATE))
     template = [line for line in template if "CORES=" not in line and "A core that" not in line]
     own = [(ours, line) for ours, line in zip(template, unit, strict=True) if ours != line]
@@ -86,7 +88,7 @@ def start_instance(stack: ExitStack, root: Path, number: int, core: int) -> subp
 
 
 @pytest.mark.slow
-def test_two_instances_with_the_files_of_the_manual_share_the_slots_on_a_core_each(tmp_path: Path) -> None:
+def test_two_systemd_shard_instances_from_manual_split_slots_and_use_one_core_each(tmp_path: Path) -> None:
     files = re.findall(
         r"^# /etc/redan/(shard-\d.toml)\n(.*?)^```", (ROOT / "docs/run.md").read_text(), re.MULTILINE | re.DOTALL
     )
@@ -121,7 +123,9 @@ def test_two_instances_with_the_files_of_the_manual_share_the_slots_on_a_core_ea
 @pytest.mark.tools
 @pytest.mark.parametrize(("source", "name"), [(UNIT, UNIT.name), (TEMPLATE, "redan@1.service")], ids=["unit", "shard"])
 @pytest.mark.parametrize("check", [["verify"], ["security", "--offline=yes", "--threshold=20"]], ids=lambda c: c[0])
-def test_systemd_finds_the_unit_valid_and_hardened(source: Path, name: str, check: list[str], tmp_path: Path) -> None:
+def test_systemd_analyze_finds_unit_valid_and_hardened(
+    source: Path, name: str, check: list[str], tmp_path: Path
+) -> None:
     unit = tmp_path / name
     unit.write_text(source.read_text().replace("/opt/redan/bin", str(Path(sys.executable).parent)))
     command = [program("systemd-analyze"), *check, unit]

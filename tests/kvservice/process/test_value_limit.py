@@ -12,7 +12,7 @@ EVENT = "value_limit_not_carried"
 HELD_WITH_A_HIGH_LIMIT = ("--value-bytes-max", "512mb", "--feature-level-max", "4")
 
 
-def test_a_cluster_below_level_5_warns_and_refuses_a_large_value(tmp_path: Path) -> None:
+def test_cluster_below_feature_level_5_warns_and_rejects_value_over_32mb(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, *HELD_WITH_A_HIGH_LIMIT) as cluster:
         node = cluster.followers()[0]
         [warning] = node.wait_for_events(EVENT)
@@ -25,6 +25,6 @@ def test_a_cluster_below_level_5_warns_and_refuses_a_large_value(tmp_path: Path)
             node.client().set("key", bytes(34 << 20))
 
 
-def test_a_single_node_does_not_warn(tmp_path: Path) -> None:
+def test_single_node_does_not_warn_about_high_value_size_limit(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, *HELD_WITH_A_HIGH_LIMIT) as node:
         assert EVENT not in [line["event"] for line in node.events()]

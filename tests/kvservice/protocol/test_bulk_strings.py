@@ -31,7 +31,7 @@ EDGES = [[0, 9, 10, (1 << 63) - 1], [1 << 63], [[1 << 64]], [[-1]], [[True]], [M
 
 @given(REPLIES)
 @example(EDGES)
-def test_replies_are_encoded_alike(values) -> None:
+def test_compiled_and_python_reply_encoders_give_same_bytes(values) -> None:
     for some in (values, *([value] for value in values)):
         found = encode_resp2(some), encode_resp3(some), encode_replies(some)
         with patch.object(encoding, "compiled", None), patch.object(reply_codec, "_is_native", lambda _replies: False):
@@ -41,7 +41,7 @@ def test_replies_are_encoded_alike(values) -> None:
 
 
 @given(st.lists(st.binary(max_size=12) | st.sampled_from(FRAGMENTS), min_size=1, max_size=30))
-def test_one_command_is_read_only_when_it_is_whole_and_alone(args: list[bytes]) -> None:
+def test_compiled_parser_accepts_chunk_only_if_it_is_exactly_one_command(args: list[bytes]) -> None:
     chunk = plain_encoding(args)
     assert compiled.one_command(chunk) == args
     assert compiled.one_command(chunk + chunk) is None
@@ -50,7 +50,7 @@ def test_one_command_is_read_only_when_it_is_whole_and_alone(args: list[bytes]) 
         assert decode_commands(chunk) == [args]
 
 
-def test_a_changed_command_is_read_only_if_it_is_still_canonical() -> None:
+def test_compiled_parser_accepts_mutated_command_only_if_it_is_canonical_resp() -> None:
     chunk = plain_encoding([b"SET", b"", b"0123456789\r\n"])
     for place in range(len(chunk) + 1):
         for text in (b"", b"9" * 20, *(bytes([code]) for code in range(256))):
@@ -62,7 +62,7 @@ def test_a_changed_command_is_read_only_if_it_is_still_canonical() -> None:
 
 
 @pytest.mark.parametrize("count", [2, 2000])
-def test_an_integer_is_no_argument_of_a_command(count: int) -> None:
+def test_command_encoder_accepts_tuples_and_rejects_integer_arguments(count: int) -> None:
     args = (b"a",) * count
     assert encode_commands((args, args)) == 2 * plain_encoding(list(args))
     with pytest.raises(TypeError):

@@ -87,13 +87,13 @@ from tests.harness.resp2 import encode_command as plain_encoding
         (ErrorReply(RequestError("got '\udcff'")), b"-ERR got '\xff'\r\n", b"-ERR got '\xff'\r\n"),
     ],
 )
-def test_a_reply_is_encoded_in_both_versions(reply: Reply, resp2: bytes, resp3: bytes) -> None:
+def test_each_reply_type_is_encoded_correctly_in_resp2_and_resp3(reply: Reply, resp2: bytes, resp3: bytes) -> None:
     assert encode_resp2([reply]) == resp2
     assert encode_resp3([reply]) == resp3
     assert encode_resp2([b"x", reply, 1]) == b"$1\r\nx\r\n" + resp2 + b":1\r\n"
 
 
-def test_what_is_no_reply_is_not_sent() -> None:
+def test_resp_encoder_raises_type_error_for_bytearray() -> None:
     with pytest.raises(TypeError, match="bytearray is not a reply type"):
         encode_resp2([bytearray(b"x")])  # type: ignore[list-item]
 
@@ -110,7 +110,7 @@ PLAIN_REPLIES = strategies.recursive(
 
 
 @given(strategies.lists(PLAIN_REPLIES, max_size=5))
-def test_resp3_clients_read_back_what_was_answered(replies: list[Reply]) -> None:
+def test_resp3_replies_round_trip_through_hiredis(replies: list[Reply]) -> None:
     reader = hiredis.Reader()
     reader.feed(encode_resp3(replies))
     assert [reader.gets() for _ in replies] == replies
@@ -118,7 +118,7 @@ def test_resp3_clients_read_back_what_was_answered(replies: list[Reply]) -> None
 
 
 @given(strategies.floats(allow_nan=False))
-def test_a_double_reads_back_the_same(value: float) -> None:
+def test_formatted_double_parses_back_to_same_value(value: float) -> None:
     assert float(format_double(value)) == value
 
 
@@ -146,7 +146,7 @@ def test_a_double_reads_back_the_same(value: float) -> None:
         (float("nan"), b"nan"),
     ],
 )
-def test_a_double_prints_as_redis_prints_it(value: float, text: bytes) -> None:
+def test_double_is_formatted_like_redis(value: float, text: bytes) -> None:
     assert format_double(value) == text
 
 
@@ -155,14 +155,14 @@ PIECES = strategies.sampled_from([1, 7, payload.PIECE_BYTES])
 
 @pytest.mark.slow
 @given(COMMANDS, PIECES)
-def test_commands_are_encoded_canonically_and_read_back(commands: list[list[bytes]], piece_bytes: int) -> None:
+def test_commands_are_encoded_as_canonical_resp_and_decode_back(commands: list[list[bytes]], piece_bytes: int) -> None:
     encoded = encode_commands(commands)
     assert encoded == b"".join(map(plain_encoding, commands))
     with patch.object(payload, "PIECE_BYTES", piece_bytes):
         assert decode_commands(encoded) == commands
 
 
-def test_long_commands_are_encoded_as_short_ones_are() -> None:
+def test_long_commands_are_encoded_as_canonical_resp() -> None:
     for command in ([b"x" * 1024], [b"x" * 1025], [b"x"] * 1024, [b"x"] * 1025, [b"x" * 100_000, b""]):
         assert encode_command(command) == plain_encoding(command)
     assert encode_commands([]) == b""
@@ -171,7 +171,7 @@ def test_long_commands_are_encoded_as_short_ones_are() -> None:
 
 @pytest.mark.slow
 @given(COMMANDS, PIECES, strategies.data())
-def test_stored_commands_that_were_cut_do_not_read_back(
+def test_decoding_truncated_stored_commands_raises_error(
     commands: list[list[bytes]], piece_bytes: int, data: strategies.DataObject
 ) -> None:
     encoded = encode_commands(commands)
@@ -183,14 +183,16 @@ def test_stored_commands_that_were_cut_do_not_read_back(
 
 @pytest.mark.parametrize("stray", [b":0\r\n", b":7\r\n", b"#f\r\n", b"+OK\r\n"])
 @pytest.mark.parametrize("piece_bytes", [4, payload.PIECE_BYTES])
-def test_what_is_no_command_is_not_passed_over(stray: bytes, piece_bytes: int) -> None:
+def test_decoding_stored_commands_rejects_stray_non_command_value(stray: bytes, piece_bytes: int) -> None:
     command = encode_command([b"GET", b"k"])
     with patch.object(payload, "PIECE_BYTES", piece_bytes), pytest.raises(ValueError, match="stored commands"):
         decode_commands(command + stray + command)
 
 
 @pytest.mark.parametrize("encode", [encode_resp2, encode_resp3])
-def test_many_texts_encode_as_each_of_them_does(encode: Callable[[Sequence[Reply]], bytes]) -> None:
+def test_encoding_many_bulk_strings_together_matches_encoding_each_alone(
+    encode: Callable[[Sequence[Reply]], bytes],
+) -> None:
     texts: list[Reply] = [b"x" * size for size in (0, 1, 9, 10, 99, 100, 999, 1000, 1025, 70_000)]
     for replies in (texts, [*texts, None, b""], [*texts, 7, [b"a"] * 20]):
         alone = b"".join([encode([reply]) for reply in replies])
@@ -207,14 +209,14 @@ NESTED = strategies.recursive(
 
 @pytest.mark.slow
 @given(strategies.lists(NESTED, min_size=8, max_size=12))
-def test_many_texts_and_arrays_of_them_are_encoded_as_one_by_one(replies: list[Reply]) -> None:
+def test_encoding_nested_arrays_together_matches_encoding_each_alone(replies: list[Reply]) -> None:
     head = b"*%d\r\n" % len(replies)
     for encode in (encode_resp2, encode_resp3):
         assert encode([replies]) == head + b"".join([encode([reply]) for reply in replies])
         assert encode([[*replies, 1]]) == b"*%d\r\n" % (len(replies) + 1) + encode(replies) + b":1\r\n"
 
 
-def test_arrays_in_each_other_end_somewhere() -> None:
+def test_array_nested_50_levels_deep_is_encoded_correctly() -> None:
     reply: Reply = b"text"
     for _ in range(50):
         reply = [reply] * 1 + [None] * 8

@@ -1,4 +1,4 @@
-"""Patterns match what Redis matches, at once, whatever they are."""
+"""Glob patterns match the same names as in Redis, and no pattern makes matching slow."""
 
 from __future__ import annotations
 
@@ -33,45 +33,45 @@ ALPHABET = b"ab-]^\\\n"
         (b"*ab*", b"\nab\n", b"a-b"),
     ],
 )
-def test_a_pattern_matches_as_documented(pattern: bytes, matching: bytes, other: bytes) -> None:
+def test_glob_pattern_syntax_matches_as_documented(pattern: bytes, matching: bytes, other: bytes) -> None:
     matches = matcher(pattern)
     assert matches(matching)
     assert not matches(other)
 
 
-def test_case_is_ignored_on_request() -> None:
+def test_glob_ignores_case_only_when_requested() -> None:
     assert matcher(b"max*", ignore_case=True)(b"MAXmemory")
     assert matcher(b"maxmemory", ignore_case=True)(b"MaxMemory")
     assert not matcher(b"maxmemory")(b"MaxMemory")
 
 
-def test_a_pattern_of_many_stars_never_goes_back() -> None:
+def test_glob_with_many_stars_does_not_backtrack_exponentially() -> None:
     """A matcher that went back would try more places for the stars than can be tried in a lifetime."""
     assert not matcher(b"*a" * 200 + b"b")(b"a" * 10_000)
 
 
 @pytest.mark.parametrize("part", [b"*?", b"?", b"[ab]", b"\\a"])
-def test_a_long_pattern_is_not_compiled_for_a_name_that_is_too_short(part: bytes) -> None:
+def test_long_glob_pattern_is_not_compiled_for_too_short_name(part: bytes) -> None:
     assert steps_of(lambda: matcher(part * 20_000)(b"a key")) < 200
 
 
-def test_a_long_pattern_matches_a_long_name_after_a_short_one() -> None:
+def test_long_glob_pattern_matches_long_name_after_rejecting_short_one() -> None:
     matches = matcher(b"a?[a-c]*" * 100)
     assert [matches(name) for name in (b"abc", b"abc" * 100, b"abd" * 100, b"abc" * 99)] == [False, True, False, False]
 
 
-def test_a_long_class_is_compiled_as_a_short_one() -> None:
+def test_glob_character_class_with_repeats_is_deduplicated() -> None:
     assert glob.translated(b"[" + b"cab" * 20_000 + b"]") == glob.translated(b"[a-c]")
 
 
-def test_a_pattern_with_more_than_a_thousand_stars_matches_nothing() -> None:
+def test_glob_with_more_than_1000_stars_matches_nothing() -> None:
     name = b"a" * 50_000
     assert matcher(b"**?" * 1000 + b"*")(name)
     assert not matcher(b"*?" * 1001)(name)
     assert steps_of(lambda: matcher(b"*?" * 50_000)(name)) < 30_000
 
 
-def test_a_subscription_may_have_any_number_of_stars_as_in_released_versions() -> None:
+def test_subscription_pattern_may_have_more_than_1000_stars() -> None:
     index: PatternIndex[int] = PatternIndex()
     index[b"*?" * 1001] = 1
     assert index.matching(b"a" * 1001)
@@ -85,7 +85,9 @@ def test_a_subscription_may_have_any_number_of_stars_as_in_released_versions() -
         st.lists(st.sampled_from(list(ALPHABET)), max_size=5).map(bytes), min_size=1, max_size=20, unique=True
     ),
 )
-def test_any_pattern_matches_as_in_redis(pattern: list[bytes], names: list[bytes], oracle: Oracle) -> None:
+def test_random_glob_patterns_match_same_keys_as_redis(
+    pattern: list[bytes], names: list[bytes], oracle: Oracle
+) -> None:
     text = b"".join(pattern)
     *_, reply = oracle.send([[b"FLUSHALL"], *[[b"SET", name, b""] for name in names], [b"KEYS", text]])
     matches = matcher(text)

@@ -28,7 +28,7 @@ def toggled(index, names):
 
 
 @given(st.lists(texts(b"ab", 3), max_size=30), texts(b"ab", 4))
-def test_the_prefixes_of_a_name_are_found(prefixes, name):
+def test_prefix_index_finds_all_stored_prefixes_of_a_name(prefixes, name):
     index = PrefixIndex()
     plain = toggled(index, prefixes)
     assert index.prefixes_of(name) == sorted(filter(name.startswith, plain))
@@ -40,7 +40,7 @@ def test_the_prefixes_of_a_name_are_found(prefixes, name):
 @given(
     st.lists(texts(b"aab**?[]^-\\", 6) | texts(b"a*", 2), max_size=30), st.lists(texts(b"aaabb*]\\", 4), max_size=10)
 )
-def test_the_patterns_of_a_name_are_found_in_the_order_of_their_insertion(patterns, names):
+def test_pattern_index_returns_matching_patterns_in_insertion_order(patterns, names):
     index = PatternIndex()
     plain = toggled(index, patterns)
     for name in names:

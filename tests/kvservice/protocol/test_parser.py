@@ -52,7 +52,7 @@ def parsed(pieces: list[bytes], limits: Limits = LIMITS) -> tuple[list[list[byte
 @example(b"PING\r\n" + b"a" * 65_537 + b"\r\n", [])
 @example(b"PING\na\vb\nPOST\n", [])
 @example(b"*1\r\n$14\r\n*1\r\n$4\r\nPING\r\n\r\n", [])
-def test_any_bytes_in_any_cut_read_as_the_walker_reads_them(stream: bytes, offsets: list[int]) -> None:
+def test_fast_resp_parser_matches_strict_parser_on_any_input_and_split(stream: bytes, offsets: list[int]) -> None:
     expected = walked([stream])
     assert parsed([stream]) == expected
     assert parsed(cut(stream, offsets)) == expected
@@ -61,7 +61,7 @@ def test_any_bytes_in_any_cut_read_as_the_walker_reads_them(stream: bytes, offse
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fragment", FRAGMENTS)
-def test_a_fragment_anywhere_reads_as_the_walker_reads_it(fragment: bytes) -> None:
+def test_fast_resp_parser_matches_strict_parser_on_malformed_fragments(fragment: bytes) -> None:
     for before in (b"", GET, GET + b"*2\r\n", GET + b"*2\r\n$3\r\nGETxx"):
         for behind in (b"", GET, GET[:9], b"$1\r\nk\r\n" + GET):
             stream = before + fragment + behind
@@ -73,7 +73,7 @@ def test_a_fragment_anywhere_reads_as_the_walker_reads_it(fragment: bytes) -> No
 @pytest.mark.parametrize(
     "text", [b"1\r\n", b"3\r\nabc\r\n", b"7\r\ntxt:abc\r\n", b"1\r\n$1\r\na\r\n$1\r\nb\r\n", b"\r\n", b"t\r\n"]
 )
-def test_no_type_that_hiredis_knows_passes_for_a_bulk_string(text: bytes) -> None:
+def test_fast_resp_parser_does_not_accept_other_resp_types_as_bulk_strings(text: bytes) -> None:
     for code in range(256):
         typed = bytes([code]) + text
         for stream in (typed, GET + typed + GET, b"*1\r\n" + typed, b"*2\r\n$3\r\nabcXX" + typed):
@@ -81,13 +81,13 @@ def test_no_type_that_hiredis_knows_passes_for_a_bulk_string(text: bytes) -> Non
 
 
 @given(COMMANDS)
-def test_whole_commands_come_with_bytes_for_the_log(commands: list[list[bytes]]) -> None:
+def test_resp_parser_returns_raw_bytes_along_with_complete_commands(commands: list[list[bytes]]) -> None:
     encoded = encode_commands(commands)
     result = Parser(Limits()).feed(encoded)
     assert (list(map(list, result.commands)), result.raw, result.error) == (commands, encoded, None)
 
 
-def test_a_long_command_is_read_at_once_only_if_it_is_whole_and_within_the_limits():
+def test_long_command_fast_path_requires_one_complete_command_within_limits():
     command = [b"SET", b"k", b"*3\r\n" * 10_000]
     chunk = encode_command(command)
     result = Parser(Limits()).read_long_command(chunk)
@@ -101,7 +101,7 @@ def test_a_long_command_is_read_at_once_only_if_it_is_whole_and_within_the_limit
     assert within_a_command.read_long_command(chunk) is None
 
 
-def test_each_way_of_reading_is_taken_where_it_should_be() -> None:
+def test_resp_parser_fast_paths_handle_single_pipelined_and_partial_chunks() -> None:
     short, many, marked = GET, GET * 20, encode_command([b"SET", b"k", b"a=b"]) * 20
     parser = Parser(Limits())
     assert parser_module._read_one(short) == [b"GET", b"key"]
@@ -115,7 +115,7 @@ def test_each_way_of_reading_is_taken_where_it_should_be() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", [b"a=b", b"a=b\r\n", b"", b"\r\n+", b">" * 70])
-def test_a_changed_byte_among_commands_of_one_shape_reads_as_the_walker_reads_it(text: bytes) -> None:
+def test_fast_resp_parser_matches_strict_parser_on_corrupted_uniform_pipeline(text: bytes) -> None:
     stream = encode_commands([[b"SET", b"k=%d" % number, text] for number in range(9)])
     for place in range(len(stream)):
         assert parsed(cut(stream, [place])) == walked([stream])
@@ -125,7 +125,7 @@ def test_a_changed_byte_among_commands_of_one_shape_reads_as_the_walker_reads_it
 
 
 @pytest.mark.parametrize("first", [[b"GET", b"x"], [b"SET", b"x", b"1"], [b"SET", b"k=00", b"v" * 20]])
-def test_a_cut_command_before_some_of_one_shape_is_not_taken_for_one_of_them(first: list[bytes]) -> None:
+def test_split_command_before_uniform_pipeline_is_parsed_correctly(first: list[bytes]) -> None:
     commands = [first, *([b"APPEND", b"k=%02d" % number, b"v" * 20] for number in range(16))]
     stream = encode_commands(commands)
     for offset in range(1, 40):
@@ -143,7 +143,7 @@ def test_a_cut_command_before_some_of_one_shape_is_not_taken_for_one_of_them(fir
     ),
     strategies.lists(strategies.integers(0, 4000), max_size=4),
 )
-def test_runs_of_one_shape_in_any_cut_read_as_they_were_encoded(
+def test_pipelines_of_same_length_commands_parse_correctly_in_any_split(
     runs: list[tuple[bytes, int, int]], offsets: list[int]
 ) -> None:
     commands = [
@@ -154,14 +154,14 @@ def test_runs_of_one_shape_in_any_cut_read_as_they_were_encoded(
     assert parsed(cut(encode_commands(commands), offsets)) == (commands, None)
 
 
-def test_claims_are_weighed_against_the_chunk() -> None:
+def test_resp_parser_detects_array_lengths_too_large_for_the_chunk() -> None:
     assert not parser_module._claims_too_much([b"40000", b"60000"], 600)
     assert not parser_module._claims_too_much([b"100000", b"100000"], 600_000)
     assert parser_module._claims_too_much([b"100000", b"100000"], 599_000)
     assert parser_module._claims_too_much([b"1048577"], 1 << 40)
 
 
-def test_complete_commands_before_a_cut_one_keep_their_bytes() -> None:
+def test_resp_parser_returns_raw_bytes_of_complete_commands_before_partial_one() -> None:
     parser = Parser(Limits())
     result = parser.feed(GET * 3 + GET[:10])
     assert (result.commands, result.raw) == ([[b"GET", b"key"]] * 3, GET * 3)
@@ -171,7 +171,7 @@ def test_complete_commands_before_a_cut_one_keep_their_bytes() -> None:
     assert parser.partial_bytes == 0
 
 
-def test_a_chunk_longer_than_an_argument_may_be_is_still_checked() -> None:
+def test_resp_parser_enforces_argument_size_limit_within_large_chunk() -> None:
     long = encode_command([b"SET", b"k", b"v" * 1025])
     fine = encode_command([b"SET", b"k", b"v" * 1024])
     assert parsed([fine * 5]) == ([[b"SET", b"k", b"v" * 1024]] * 5, None)
@@ -179,7 +179,7 @@ def test_a_chunk_longer_than_an_argument_may_be_is_still_checked() -> None:
     assert parsed([fine + long]) == ([[b"SET", b"k", b"v" * 1024]], error)
 
 
-def test_a_stranger_is_read_by_the_walker_only() -> None:
+def test_resp_parser_applies_stricter_limits_to_unauthenticated_client() -> None:
     parser = Parser(Limits())
     assert parser.feed(encode_command([b"x"] * 11), authenticated=False).error is not None
     parser = Parser(Limits())
@@ -192,7 +192,7 @@ def test_a_stranger_is_read_by_the_walker_only() -> None:
     )
 
 
-def test_a_stranger_who_has_become_a_client_ends_a_large_command() -> None:
+def test_client_authenticated_mid_command_may_send_large_argument() -> None:
     parser = Parser(Limits())
     assert parser.feed(b"*2\r\n$3\r\nGET\r\n", authenticated=False).error is None
     assert parser.feed(b"$20000\r\n", authenticated=True).error is None
@@ -200,13 +200,13 @@ def test_a_stranger_who_has_become_a_client_ends_a_large_command() -> None:
     assert parser.feed(b"k" * 20_000 + b"\r\n").commands == [[b"GET", b"k" * 20_000]]
 
 
-def test_a_small_query_buffer_is_minded_in_every_way_of_reading() -> None:
+def test_both_resp_parsers_enforce_query_buffer_limit() -> None:
     limits = Limits(1 << 20, 1 << 20)
     many = encode_command([b"x"] * 30_000)
     assert walked([many], limits) == parsed([many], limits) == ([], "")
 
 
-def test_a_long_value_in_pieces_is_read_whole() -> None:
+def test_resp_parser_reassembles_large_value_from_many_chunks() -> None:
     value = bytes(range(256)) * 4096
     stream = encode_command([b"SET", b"key", value])
     assert parsed(cut(stream, range(0, len(stream), 65_536)), Limits()) == ([[b"SET", b"key", value]], None)
@@ -216,7 +216,7 @@ def test_a_long_value_in_pieces_is_read_whole() -> None:
 @pytest.mark.parametrize(
     "stream", [b"*1048576\r\n", b"*99999\r\n" * 9, b"*1000000000\r\n", b"*1\r\n$16777216\r\n", b"*9\r\n" * 2000]
 )
-def test_headers_that_lie_take_little_memory_for_long(stream: bytes) -> None:
+def test_huge_declared_resp_lengths_do_not_make_parser_hold_much_memory(stream: bytes) -> None:
     parsers = [Parser(Limits()) for _ in range(200)]
     tracemalloc.start()
     try:
@@ -249,8 +249,10 @@ def test_headers_that_lie_take_little_memory_for_long(stream: bytes) -> None:
     ],
     ids=lambda stream: repr(stream[:16]),
 )
-def test_a_full_read_of_anything_takes_little_work_and_memory(stream: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """256 KiB is what one read brings; the bounds are about twice what the dearest of these streams needs."""
+def test_resp_parser_work_and_memory_are_bounded_on_pathological_input(
+    stream: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One read brings 256 KiB. The bounds are about twice what the most expensive of these streams needs."""
     buffers: list[CountedBuffer] = []
 
     def counted_walker(limits: Limits) -> StrictParser:

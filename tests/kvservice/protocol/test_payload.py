@@ -21,18 +21,20 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 2, 3, 7, 64, 500, 1 << 14])
-def test_commands_are_the_same_in_pieces_of_any_length(piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_entry_decodes_to_same_commands_with_any_chunk_size(
+    piece_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "PIECE_BYTES", piece_bytes)
     groups = list(groups_of(encode_commands(COMMANDS)))
     assert list(chain.from_iterable(groups)) == COMMANDS
 
 
-def test_an_entry_is_read_in_several_groups() -> None:
+def test_large_log_entry_is_decoded_in_several_groups_of_commands() -> None:
     commands = [[b"SET", b"key:%d" % number, b"x" * 64] for number in range(1000)]
     groups = list(groups_of(encode_commands(commands)))
     assert list(chain.from_iterable(groups)) == commands
     assert max(map(len, groups)) < 200
 
 
-def test_nothing_holds_no_group() -> None:
+def test_empty_log_entry_payload_decodes_to_no_commands() -> None:
     assert list(groups_of(b"")) == []

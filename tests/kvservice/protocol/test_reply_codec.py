@@ -1,4 +1,4 @@
-"""Replies travel between nodes and come out as what went in: values, kinds, and errors with what a client concludes."""
+"""Replies that are sent between nodes keep their values, their types, and the error details that clients rely on."""
 
 from __future__ import annotations
 
@@ -79,14 +79,14 @@ def same(left: Reply, right: Reply) -> bool:
 
 @pytest.mark.slow
 @given(st.lists(replies, max_size=6))
-def test_every_reply_comes_back_as_it_went(values: list[Reply]) -> None:
+def test_peer_reply_codec_round_trips_any_reply(values: list[Reply]) -> None:
     got = decode_replies(encode_replies(values))
     assert len(got) == len(values)
     assert all(map(same, values, got))
 
 
 @pytest.mark.parametrize("kind", ERRORS)
-def test_an_error_of_every_class_keeps_class_text_and_reason(kind: type[RedanError]) -> None:
+def test_peer_reply_codec_preserves_class_text_and_reason_of_every_error(kind: type[RedanError]) -> None:
     for error in (kind(), kind("a text of its own\r\n\udcff")):
         [got] = decode_replies(encode_replies([ErrorReply(error)]))
         assert isinstance(got, ErrorReply)
@@ -95,7 +95,7 @@ def test_an_error_of_every_class_keeps_class_text_and_reason(kind: type[RedanErr
         assert (got.cause.reason, got.cause.grpc_status) == (kind.reason, kind.grpc_status)
 
 
-def test_every_class_of_replies_is_carried() -> None:
+def test_peer_reply_codec_covers_every_reply_class() -> None:
     classes = {
         kind
         for kind in vars(reply_module).values()
@@ -113,7 +113,7 @@ def test_every_class_of_replies_is_carried() -> None:
         encode_replies([reply_module.Pending()])  # type: ignore[list-item]  # it stands for a reply that comes later
 
 
-def test_a_class_that_the_reader_does_not_know_answers_as_the_writer_meant() -> None:
+def test_peer_reply_codec_preserves_text_and_status_of_unknown_error_class() -> None:
     class Newer(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
         resp_prefix = "NEWER"
         reason = "NEWER_REASON"
@@ -126,21 +126,21 @@ def test_a_class_that_the_reader_does_not_know_answers_as_the_writer_meant() -> 
         assert (got.cause.reason, got.cause.grpc_status) == (error.reason, error.grpc_status)
 
 
-def test_the_status_ok_stays_the_one_object_that_encoders_look_for() -> None:
+def test_peer_reply_codec_decodes_ok_as_the_shared_singleton() -> None:
     conversations: list[list[Reply]] = [[OK], [OK, b"x"], [[OK]]]
     for values in conversations:
         [first, *_] = decode_replies(encode_replies(values))
         assert (first[0] if isinstance(first, list) else first) is OK
 
 
-def test_a_double_that_is_no_number_stays_one() -> None:
+def test_peer_reply_codec_preserves_nan() -> None:
     [got] = decode_replies(encode_replies([math.nan]))
     assert isinstance(got, float)
     assert math.isnan(got)
 
 
 @given(st.binary(max_size=60))
-def test_other_bytes_are_replies_or_are_refused(encoded: bytes) -> None:
+def test_peer_reply_codec_decodes_or_cleanly_rejects_random_bytes(encoded: bytes) -> None:
     try:
         got = decode_replies(encoded)
     except RepliesDamaged:
@@ -163,7 +163,7 @@ def test_other_bytes_are_replies_or_are_refused(encoded: bytes) -> None:
         b"\x91" * 5000 + b"\x90",
     ],
 )
-def test_damage_is_named(encoded: bytes) -> None:
+def test_peer_reply_codec_rejects_malformed_input(encoded: bytes) -> None:
     with pytest.raises(RepliesDamaged):
         decode_replies(encoded)
 
@@ -179,7 +179,7 @@ def test_damage_is_named(encoded: bytes) -> None:
     ],
     ids=["array", "map", "set", "array of a map"],
 )
-def test_a_reply_is_decoded_or_becomes_an_error_however_deep_it_is(wrap, levels_max):
+def test_peer_reply_codec_turns_too_deeply_nested_reply_into_error(wrap, levels_max):
     reply = OK
     for levels in range(1, 450):
         reply = wrap(reply)

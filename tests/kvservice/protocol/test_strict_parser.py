@@ -34,17 +34,17 @@ def walked(
 
 
 @given(COMMANDS, strategies.lists(strategies.integers(0, 400)))
-def test_commands_in_any_cut_are_read_back(commands: list[list[bytes]], offsets: list[int]) -> None:
+def test_strict_resp_parser_reads_commands_split_at_any_offset(commands: list[list[bytes]], offsets: list[int]) -> None:
     assert walked(cut(encode_commands(commands), offsets)) == (commands, None)
 
 
 @given(STREAMS)
-def test_any_bytes_read_the_same_whole_and_byte_by_byte(stream: bytes) -> None:
+def test_strict_resp_parser_gives_same_result_whole_and_byte_by_byte(stream: bytes) -> None:
     assert walked([stream]) == walked(cut(stream, range(len(stream))))
 
 
 @pytest.mark.parametrize("fragment", FRAGMENTS)
-def test_a_fragment_reads_the_same_cut_at_every_offset(fragment: bytes) -> None:
+def test_strict_resp_parser_result_for_malformed_fragment_is_independent_of_split(fragment: bytes) -> None:
     stream = b"*1\r\n$4\r\nPING\r\n" + fragment + b"*2\r\n$4\r\nECHO\r\n$1\r\nx\r\n"
     whole = walked([stream])
     for offset in range(1, len(stream)):
@@ -76,17 +76,17 @@ def test_a_fragment_reads_the_same_cut_at_every_offset(fragment: bytes) -> None:
         (b"Host: here\r\n", ""),
     ],
 )
-def test_a_broken_stream_is_refused_by_name_behind_the_commands_before_it(stream: bytes, fault: str) -> None:
+def test_resp_parser_returns_earlier_commands_then_specific_protocol_error(stream: bytes, fault: str) -> None:
     assert walked([b"PING\r\n" + stream + b"\r\nPING\r\n"]) == ([[b"PING"]], fault)
 
 
 @pytest.mark.parametrize("ignored", [b"*0\r\n", b"*0\rX", b"*-1\r\n", b"*-5\r\n", b"\r\n", b"\n", b"   \r\n"])
-def test_what_holds_no_command_is_ignored(ignored: bytes) -> None:
+def test_resp_parser_ignores_empty_arrays_and_blank_lines(ignored: bytes) -> None:
     assert walked([ignored + b"PING\r\n" + ignored]) == ([[b"PING"]], None)
 
 
 @pytest.mark.slow
-def test_the_largest_sizes_allowed_are_taken() -> None:
+def test_resp_parser_accepts_input_exactly_at_size_limits() -> None:
     most = [b"x"] * MULTIBULK_LENGTH_MAX
     assert walked([encode_command(most)]) == ([most], None)
     longest = [b"y" * 1024]
@@ -94,7 +94,7 @@ def test_the_largest_sizes_allowed_are_taken() -> None:
     assert walked([b"z" * (INLINE_BYTES_MAX - 1) + b"\r\n"]) == ([[b"z" * (INLINE_BYTES_MAX - 1)]], None)
 
 
-def test_a_command_larger_than_the_query_buffer_closes_without_an_answer() -> None:
+def test_command_larger_than_query_buffer_closes_connection_without_reply() -> None:
     limits = Limits(bulk_bytes_max=1 << 20, query_buffer_bytes_max=1 << 20)
     half = b"$600000\r\n" + b"v" * 600_000 + b"\r\n"
     assert walked([b"*3\r\n$4\r\nMSET\r\n" + half], limits) == ([], None)
@@ -110,17 +110,17 @@ def test_a_command_larger_than_the_query_buffer_closes_without_an_answer() -> No
         (encode_command([b"GET", b"v" * 16_384]), None),
     ],
 )
-def test_a_stranger_may_send_little(stream: bytes, fault: str | None) -> None:
+def test_unauthenticated_client_is_limited_to_10_arguments_of_16_kib(stream: bytes, fault: str | None) -> None:
     assert walked([stream], Limits(), authenticated=False)[1] == fault
 
 
-def test_commands_pipelined_behind_credentials_have_the_usual_bounds() -> None:
+def test_commands_pipelined_after_auth_have_normal_size_limits() -> None:
     commands = [[b"auth", b"secret"], [b"MSET"] + [b"x"] * 20]
     assert walked([encode_commands(commands)], authenticated=False) == (commands, None)
     assert walked([b"HELLO 3 AUTH default secret\r\n" + encode_command(commands[1])], authenticated=False)[1] is None
 
 
-def test_a_stranger_whose_credentials_failed_cannot_go_on_with_a_large_command() -> None:
+def test_client_whose_auth_failed_cannot_continue_large_pipelined_command() -> None:
     start = b"AUTH wrong\r\n*11\r\n$3\r\nSET\r\n$1\r\nk\r\n"
     assert walked([start, b"$1\r\n"], authenticated=False)[1] == "Protocol error: unauthenticated multibulk length"
     start = b"AUTH wrong\r\n*2\r\n$20000\r\nabc"
@@ -147,21 +147,21 @@ def test_a_stranger_whose_credentials_failed_cannot_go_on_with_a_large_command()
         (b"\va", [b"a"]),
     ],
 )
-def test_an_inline_command_is_split_as_redis_splits_it(line: bytes, words: list[bytes] | None) -> None:
+def test_inline_command_is_split_like_redis(line: bytes, words: list[bytes] | None) -> None:
     assert split_inline(line) == words
 
 
 @pytest.mark.parametrize("text", [b"0", b"1", b"-1", b"9223372036854775807", b"-9223372036854775808"])
-def test_a_canonical_integer_is_read(text: bytes) -> None:
+def test_parse_integer_accepts_canonical_64_bit_integers(text: bytes) -> None:
     assert parse_integer(text) == int(text)
 
 
 @pytest.mark.parametrize("text", [b"", b"-", b"-0", b"01", b"+1", b" 1", b"1 ", b"1\n", b"9223372036854775808", b"1_0"])
-def test_any_other_spelling_of_an_integer_is_not(text: bytes) -> None:
+def test_parse_integer_rejects_non_canonical_and_out_of_range_text(text: bytes) -> None:
     assert parse_integer(text) is None
 
 
-def test_lengths_that_lie_take_no_memory() -> None:
+def test_strict_resp_parser_does_not_preallocate_declared_lengths() -> None:
     tracemalloc.start()
     try:
         strict_parsers = [StrictParser(Limits()) for _ in range(100)]
@@ -185,7 +185,7 @@ def test_lengths_that_lie_take_no_memory() -> None:
     ids=["long argument", "long line", "many arguments", "long header"],
 )
 @pytest.mark.slow
-def test_bytes_that_trickle_in_cost_the_same_each(stream: bytes) -> None:
+def test_strict_resp_parser_does_linear_work_on_byte_by_byte_input(stream: bytes) -> None:
     """A strict parser that searched again what it has searched would touch each byte thousands of times."""
     strict_parser, buffer = StrictParser(Limits()), CountedBuffer()
     strict_parser._buffer = buffer
@@ -204,7 +204,7 @@ def test_bytes_that_trickle_in_cost_the_same_each(stream: bytes) -> None:
     assert len(commands) == strict_parser.is_between_commands == stream.endswith(b"\r\n")
 
 
-def test_the_length_under_way_says_what_is_missing() -> None:
+def test_resp_parser_reports_missing_bytes_of_partial_bulk_string() -> None:
     strict_parser = StrictParser(Limits())
     for piece, missing in ((b"*2\r\n", 0), (b"$3\r\nGET\r\n$10", 0), (b"\r\n", 12), (b"0123456789", 2), (b"\r", 1)):
         strict_parser.feed(piece)
@@ -215,6 +215,6 @@ def test_the_length_under_way_says_what_is_missing() -> None:
     assert strict_parser.missing_bytes == 0
 
 
-def test_an_argument_may_not_be_bounded_below_what_short_commands_need() -> None:
+def test_bulk_string_size_limit_below_1024_is_rejected() -> None:
     with pytest.raises(ValueError, match="the minimum is 1024"):
         Limits(bulk_bytes_max=1023)

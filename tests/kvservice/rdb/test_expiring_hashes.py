@@ -76,7 +76,7 @@ def deadlines(ours: InProcess) -> Reply:
 
 
 @each_type
-def test_every_type_is_restored_imported_and_dumped_as_redis_dumps_it(version: int, body: bytes) -> None:
+def test_every_rdb_type_of_hash_with_field_ttls_is_restored_imported_and_dumped(version: int, body: bytes) -> None:
     restoring, importing = InProcess(), InProcess()
     assert restoring.run(b"RESTORE", b"h", 0, payload(version, body)) == OK
     assert imported(importing, KEYS, 0, record(version, body)) == [0, []]
@@ -91,7 +91,7 @@ def test_every_type_is_restored_imported_and_dumped_as_redis_dumps_it(version: i
 
 
 @each_type
-def test_below_level_3_every_type_gets_the_errors_of_the_last_release(version: int, body: bytes) -> None:
+def test_rdb_hash_with_field_ttls_is_rejected_below_feature_level_3(version: int, body: bytes) -> None:
     ours = InProcess(level=2)
     replies = [
         ours.run(b"RESTORE", b"h", 0, payload(version, body)),
@@ -104,7 +104,7 @@ def test_below_level_3_every_type_gets_the_errors_of_the_last_release(version: i
 
 
 @each_type
-def test_a_damaged_payload_is_restored_or_refused(version: int, body: bytes) -> None:
+def test_restore_of_corrupted_hash_with_field_ttls_succeeds_or_reports_bad_format(version: int, body: bytes) -> None:
     ours, rng = InProcess(), random.Random(1)
     for _ in range(500):
         at = rng.randrange(1, len(body))
@@ -122,11 +122,11 @@ def test_a_damaged_payload_is_restored_or_refused(version: int, body: bytes) -> 
         (12, b"\x16\x02" + b"\0\x01a\x01v" * 2),
     ],
 )
-def test_a_type_of_the_other_server_or_a_field_that_comes_twice_is_refused(version: int, body: bytes) -> None:
+def test_restore_rejects_hash_with_mismatched_rdb_version_or_duplicate_field(version: int, body: bytes) -> None:
     assert InProcess().run(b"RESTORE", b"h", 0, payload(version, body)).text == f"ERR {BAD_FORMAT}".encode()
 
 
-def test_a_large_hash_keeps_its_deadlines_and_one_without_any_is_dumped_for_every_server() -> None:
+def test_dump_keeps_field_ttls_of_large_hash_and_uses_old_rdb_version_without_them() -> None:
     ours = InProcess()
     fields = {b"%d" % number: number % 3 and DUE - number for number in range(1200)} | {b"far": 1 << 60}
     assert imported(ours, KEYS, 0, record_of(fields)) == [0, []]
@@ -138,13 +138,13 @@ def test_a_large_hash_keeps_its_deadlines_and_one_without_any_is_dumped_for_ever
     assert ours.say("DUMP small")[-10] == 10
 
 
-def test_a_hash_whose_fields_have_all_expired_is_counted_and_not_stored() -> None:
+def test_imported_hash_with_only_expired_fields_is_counted_but_not_stored() -> None:
     ours = InProcess()
     assert imported(ours, KEYS, 0, record_of({b"a": 5, b"b": START_MS})) == [1, []]
     assert ours.say("DBSIZE") == 0
 
 
-def test_expiry_between_two_pieces_does_not_lose_the_later_fields() -> None:
+def test_hash_imported_in_pieces_keeps_later_fields_if_earlier_ones_expire() -> None:
     ours = InProcess()
     like_held = FIELD_HOLD_MS + 5
     assert imported(ours, PIECE, FIRST, record_of({b"a": 5, b"b": 5})) == [0, []]
@@ -154,7 +154,7 @@ def test_expiry_between_two_pieces_does_not_lose_the_later_fields() -> None:
     assert ours.say("HPEXPIRETIME h FIELDS 1 d")[0] >= like_held
 
 
-def test_held_fields_live_until_they_are_released_in_bounded_steps() -> None:
+def test_hash_field_ttls_suspended_by_import_are_restored_in_bounded_steps() -> None:
     ours = InProcess()
     fields = {b"a": 5, b"b": DUE, b"c": 0} | {b"%d" % number: DUE + 1 for number in range(RELEASED_KEYS_MAX)}
     assert imported(ours, KEYS, HOLD, record_of(fields)) == [0, []]

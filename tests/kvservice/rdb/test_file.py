@@ -64,7 +64,7 @@ def saved(oracle: Oracle) -> bytes:
     return (Path(oracle.folder.name) / "dump.rdb").read_bytes()
 
 
-def test_every_key_of_redis_is_found_with_its_payload(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rdb_reader_finds_every_key_saved_by_redis_with_its_dump_payload(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvservice.migration.rdb_reader.PIECE_BYTES", 1 << 30)
     rng = random.Random(1)
     with Oracle() as oracle:
@@ -89,7 +89,7 @@ def test_every_key_of_redis_is_found_with_its_payload(monkeypatch: pytest.Monkey
         assert found == expected
 
 
-def test_a_file_that_is_damaged_or_cut_off_is_refused() -> None:
+def test_rdb_reader_rejects_corrupted_or_truncated_file() -> None:
     with Oracle() as oracle:
         small = [b"RPUSH a 1 x", b"SADD b x", b"HSET c x y", b"ZADD d 1.5 x", b"SET e 12 EX 100000"]
         oracle.send([line.split() for line in small] + [line.encode().split() for line in STREAM])
@@ -102,7 +102,7 @@ def test_a_file_that_is_damaged_or_cut_off_is_refused() -> None:
                 list(RdbReader(Buffer(BytesIO(damaged).read)).parts())
 
 
-def test_a_file_without_a_checksum_is_read() -> None:
+def test_rdb_reader_accepts_file_without_checksum_but_rejects_unknown_version() -> None:
     body = b"REDIS0010\xfe\x01\xfd" + (1000).to_bytes(4, "little") + b"\xf9\x07\x00\x01k\xc0\x05\xff"
     assert list(read_file(body + bytes(8))) == [Key(1, b"k", 1_000_000, b"\x00\xc0\x05")]
     for wrong in (b"REDIS0015", b"REDIS0000", b"REDISxxxx", b"VALKEY081"):
@@ -117,12 +117,12 @@ def test_a_file_without_a_checksum_is_read() -> None:
         (b"REDIS0014\xf4\x01\x01\x00\x1c\x01k\x01\x00\x00\x03\x01x", "ARSET"),
     ],
 )
-def test_a_type_that_redan_lacks_is_skipped_and_named(start: bytes, cause: str) -> None:
+def test_rdb_reader_skips_and_reports_unsupported_type(start: bytes, cause: str) -> None:
     refusal, key = read_file(start + b"\x00\x01a\x01b\xff" + bytes(8))
     assert (type(refusal), refusal.key, cause in refusal.reason, key.name) == (Refusal, b"k", True, b"a")
 
 
-def test_memory_does_not_grow_with_a_collection() -> None:
+def test_rdb_reader_memory_stays_small_for_large_collection() -> None:
     elements = (encoded_length(10_000) + bytes(10_000)) * 4000
     file = BytesIO(b"REDIS0009\x01\x01k" + encoded_length(4000) + elements + b"\xff" + bytes(8))
     tracemalloc.start()
@@ -133,7 +133,7 @@ def test_memory_does_not_grow_with_a_collection() -> None:
         tracemalloc.stop()
 
 
-def test_a_list_that_compresses_well_is_cut_by_its_real_size() -> None:
+def test_rdb_reader_splits_compressed_list_by_uncompressed_size() -> None:
     with Oracle() as oracle:
         oracle.send([[b"RPUSH", b"list", *[b"x" * 100] * 10_000]])
         content = saved(oracle)
@@ -142,7 +142,7 @@ def test_a_list_that_compresses_well_is_cut_by_its_real_size() -> None:
 
 
 @pytest.mark.slow
-def test_compiled_code_and_python_find_the_same_keys_in_any_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compiled_and_python_rdb_key_scanners_agree_on_corrupted_input(monkeypatch: pytest.MonkeyPatch) -> None:
     def outcome(records: bytes) -> object:
         try:
             return keys_in(records, 7, 3, 50)

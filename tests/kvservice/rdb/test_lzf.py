@@ -1,4 +1,4 @@
-"""Strings that LZF compressed: what Redis writes both twins read, and whatever else comes is refused."""
+"""LZF strings: the compiled decoder and the Python fallback read what Redis writes, and reject invalid input."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def compressed_of(payload: bytes) -> bytes:
 
 @TWINS
 @pytest.mark.parametrize("name", TEXTS)
-def test_what_redis_compressed_is_read(name: str, twin: Decompress, oracle: Oracle) -> None:
+def test_lzf_decoders_read_strings_compressed_by_redis(name: str, twin: Decompress, oracle: Oracle) -> None:
     text = TEXTS[name]
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"]])
     assert twin(compressed_of(bulk_of(payload)), len(text)) == text
@@ -51,7 +51,7 @@ def test_what_redis_compressed_is_read(name: str, twin: Decompress, oracle: Orac
 
 
 @TWINS
-def test_a_value_of_sixteen_megabytes_is_read(twin: Decompress, oracle: Oracle) -> None:
+def test_lzf_decoders_read_16_megabyte_value(twin: Decompress, oracle: Oracle) -> None:
     text = (b"%016d" % 7 * 15 + random.Random(8).randbytes(16)) * (1 << 16)
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"], [b"FLUSHALL"]])[:2]
     assert len(text) == 16 << 20
@@ -60,7 +60,7 @@ def test_a_value_of_sixteen_megabytes_is_read(twin: Decompress, oracle: Oracle) 
 
 @settings(max_examples=300)
 @given(text=st.text("ab", max_size=600).map(str.encode) | st.binary(max_size=100))
-def test_what_is_compressed_here_both_twins_read(text: bytes) -> None:
+def test_lzf_compression_round_trips_through_compiled_and_python_decoders(text: bytes) -> None:
     packed = compress(text)
     if packed is not None:
         assert len(packed) <= len(text) - 4
@@ -69,7 +69,7 @@ def test_what_is_compressed_here_both_twins_read(text: bytes) -> None:
 
 @settings(max_examples=500)
 @given(packed=st.binary(max_size=24), size=st.integers(1, 80))
-def test_both_twins_take_and_refuse_the_same(packed: bytes, size: int) -> None:
+def test_compiled_and_python_lzf_decoders_agree_on_random_input(packed: bytes, size: int) -> None:
     def outcome(twin: Decompress) -> bytes | None:
         try:
             return twin(packed, size)
@@ -82,14 +82,14 @@ def test_both_twins_take_and_refuse_the_same(packed: bytes, size: int) -> None:
 
 
 @TWINS
-def test_a_text_that_would_be_longer_than_wanted_is_not_made(twin: Decompress) -> None:
+def test_lzf_decoders_reject_output_longer_than_declared_size(twin: Decompress) -> None:
     endless = b"\x00a" + b"\xe0\xff\x00" * 5_000_000
     with pytest.raises(ValueError, match="a"):
         twin(endless, 1000)
 
 
 @pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
-def test_strings_are_compressed_to_the_same_bytes_as_in_redis(oracle: Oracle) -> None:
+def test_dump_compresses_strings_to_same_bytes_as_redis(oracle: Oracle) -> None:
     rng = random.Random(9)
     texts = [*TEXTS.values()]
     for _ in range(1500):
@@ -101,11 +101,11 @@ def test_strings_are_compressed_to_the_same_bytes_as_in_redis(oracle: Oracle) ->
         assert dumped(text, USUAL) == bulk_of(reply)
 
 
-def test_without_the_compiled_module_strings_are_dumped_as_they_are() -> None:
+def test_python_fallback_for_lzf_does_not_compress() -> None:
     assert no_compression(b"a" * 1000) is None
 
 
-def test_a_payload_cannot_make_a_value_that_is_longer_than_allowed(oracle: Oracle) -> None:
+def test_restore_rejects_payload_that_decompresses_beyond_value_size_limit(oracle: Oracle) -> None:
     text = TEXTS["documents"]
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"]])
     spec = TABLE.find(b"RESTORE")

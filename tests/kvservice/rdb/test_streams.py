@@ -48,13 +48,13 @@ def made_by(lines: list[str]) -> Stream:
     ],
     ids=["an empty node", "an empty node before another", "entries-added overflows", "a delivery count overflows"],
 )
-def test_what_redis_writes_is_read_with_the_same_entries(lines: list[str]) -> None:
+def test_unusual_rdb_streams_written_by_redis_load_with_same_entries(lines: list[str]) -> None:
     with Oracle() as redis:
         *_, dumped, entries = redis.send([*calls([*ENTRIES, *lines, "DUMP s"]), *RANGE])
     assert holding(bulk_of(dumped)[:-FOOTER_BYTES]).send(RANGE) == [entries]
 
 
-def test_a_stored_length_that_is_wrong_is_replaced_by_the_number_of_entries() -> None:
+def test_wrong_stream_length_in_rdb_is_replaced_by_actual_entry_count() -> None:
     *nodes, state = stream_pieces(made_by(ENTRIES))
     body = b"".join([*nodes, b"\x05", state[1:]])
     with Oracle() as redis:
@@ -63,7 +63,7 @@ def test_a_stored_length_that_is_wrong_is_replaced_by_the_number_of_entries() ->
     assert (restored, ours.send(RANGE), ours.say("XLEN s")) == (b"+OK\r\n", [entries], 3)
 
 
-def test_released_entries_and_idempotent_ids_are_kept_by_type_27() -> None:
+def test_rdb_stream_type_27_preserves_nacked_entries_and_idempotent_ids() -> None:
     stream = made_by([*NEWER, "XNACK s g FATAL IDS 2 3 1"])
     body = b"".join(stream_pieces(stream))
     assert body[0] == STREAM_8_8
@@ -76,7 +76,7 @@ def test_released_entries_and_idempotent_ids_are_kept_by_type_27() -> None:
                 continue
 
 
-def test_type_26_is_type_27_without_released_entries() -> None:
+def test_rdb_stream_type_26_loads_like_type_27_without_nacked_entries() -> None:
     stream = made_by(NEWER)
     pieces = [*stream_pieces(stream)]
     pieces.remove(b"\x00")
@@ -84,7 +84,7 @@ def test_type_26_is_type_27_without_released_entries() -> None:
     assert holding(body).databases[0].get(b"s").items() == stream.items()
 
 
-def test_a_portable_body_gives_released_entries_to_a_consumer_without_a_name() -> None:
+def test_stream_dumped_for_redis_7_keeps_nacked_entries_claimable() -> None:
     body = b"".join(stream_pieces(made_by([*NEWER, "XNACK s g FAIL IDS 1 2"]), portable=True))
     with Oracle() as redis:
         claim = calls(["XAUTOCLAIM s g other 1500000000000 0 JUSTID"])

@@ -85,27 +85,27 @@ def made_by(commands: list[list[bytes]]) -> Plain:
 
 
 @pytest.mark.parametrize("case", COLLECTIONS, ids=named)
-def test_what_redis_dumped_is_read(case: Recorded) -> None:
+def test_collections_dumped_by_redis_are_decoded_correctly(case: Recorded) -> None:
     found, made = plain_of(case.payload), made_by(case.commands)
     assert found.type_name == made.type_name
     assert found.items == made.items if made.type_name == b"list" else sorted(found.items) == sorted(made.items)
 
 
 @pytest.mark.parametrize("case", [case for case in RECORDED if case.is_stream], ids=named)
-def test_streams_are_read_elsewhere(case: Recorded) -> None:
+def test_generic_rdb_collection_reader_rejects_stream_payloads(case: Recorded) -> None:
     with pytest.raises(BadPayload):
         plain_of(case.payload)
 
 
 @settings(max_examples=300)
 @given(elements=st.lists(texts, max_size=12), numbers=st.sets(st.sampled_from(EDGES[:-5]), min_size=1))
-def test_listpacks_and_intsets_survive_the_round_trip(elements: list[bytes], numbers: set[int]) -> None:
+def test_listpack_and_intset_encodings_round_trip(elements: list[bytes], numbers: set[int]) -> None:
     assert texts_of_listpack(listpack_of(elements)) == elements
     kept = sorted(number for number in numbers if -(1 << 63) <= number < 1 << 63)
     assert not kept or numbers_of_intset(intset_of(kept)) == kept
 
 
-def test_a_listpack_of_very_many_elements_does_not_say_how_many() -> None:
+def test_listpack_with_over_65535_elements_stores_unknown_count_marker() -> None:
     elements = [b"%d" % number for number in range(70_000)]
     packed = listpack_of(elements)
     assert packed[4:6] == b"\xff\xff"
@@ -134,7 +134,7 @@ def is_read(body: bytes) -> bool:
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_a_body_that_is_cut_off_is_refused(name: str) -> None:
+def test_truncated_rdb_collection_is_rejected(name: str) -> None:
     assert is_read(BODIES[name])
     assert not any(is_read(BODIES[name][:size]) for size in range(len(BODIES[name])))
 
@@ -142,7 +142,7 @@ def test_a_body_that_is_cut_off_is_refused(name: str) -> None:
 @pytest.mark.parametrize(
     "body", [*BODIES.values(), *(case.payload[:-FOOTER_BYTES] for case in RECORDED if len(case.payload) < 400)]
 )
-def test_a_damaged_body_is_read_or_refused(body: bytes) -> None:
+def test_corrupted_rdb_collection_is_decoded_or_cleanly_rejected(body: bytes) -> None:
     for position in range(len(body)):
         for byte in {0, 1, 0x7F, 0x80, 0xC3, 0xFE, 0xFF, body[position] ^ 1, body[position] ^ 0x40}:
             is_read(body[:position] + bytes((byte,)) + body[position + 1 :])
@@ -150,7 +150,7 @@ def test_a_damaged_body_is_read_or_refused(body: bytes) -> None:
 
 @settings(max_examples=500)
 @given(kind=st.sampled_from(sorted(READERS)), rest=st.binary(max_size=40))
-def test_any_bytes_are_read_or_refused(kind: int, rest: bytes) -> None:
+def test_rdb_collection_readers_decode_or_cleanly_reject_random_bytes(kind: int, rest: bytes) -> None:
     is_read(bytes((kind,)) + rest)
     is_read(bytes((kind,)) + encoded_string(pack("<IH", len(rest) + 7, 1) + rest + b"\xff"))
 
@@ -166,7 +166,7 @@ def outcome(read: Callable[..., object], *args: object) -> object:
 @pytest.mark.slow
 @settings(max_examples=500)
 @given(elements=st.lists(texts, min_size=1, max_size=6), at=st.integers(0, 500), byte=st.integers(0, 255))
-def test_both_twins_read_and_write_the_same(elements: list[bytes], at: int, byte: int) -> None:
+def test_compiled_and_python_rdb_codecs_give_same_results(elements: list[bytes], at: int, byte: int) -> None:
     scored = [(element, len(element) / 7) for element in elements]
     assert listpack_from(elements, 0, 100, 5) == listpack_from_in_python(elements, 0, 100, 5)
     if compress is not no_compression:
@@ -207,7 +207,7 @@ def test_both_twins_read_and_write_the_same(elements: list[bytes], at: int, byte
         b"\x04\x80\xff\xff\xff\xff\x01a\x01b",
     ],
 )  # fmt: skip
-def test_what_redis_never_writes_is_refused(body: bytes) -> None:
+def test_rdb_reader_rejects_empty_and_invalid_collections(body: bytes) -> None:
     assert not is_read(body)
 
 
@@ -276,7 +276,7 @@ OLD: dict[str, tuple[bytes, list[bytes]]] = {
 
 
 @pytest.mark.parametrize("name", OLD)
-def test_what_older_versions_dumped_reads_as_in_redis(name: str, oracle: Oracle) -> None:
+def test_rdb_encodings_from_before_redis_7_are_decoded_like_redis(name: str, oracle: Oracle) -> None:
     body, question = OLD[name]
     _, restored, reply = oracle.send([[b"DEL", b"k"], [b"RESTORE", b"k", b"0", payload_of(body)], question])
     assert restored == b"+OK\r\n"

@@ -1,5 +1,7 @@
-"""What scripts answer: `answers/*.txt` are conversations that redis-server has had; ``tests/harness/scripts.py`` reads
-them, and can write them anew."""
+"""The replies of Lua scripts are compared with `answers/*.txt`, which were recorded from redis-server.
+
+``tests/harness/scripts.py`` reads those files and can record them again.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +51,7 @@ class EvalInProcess(InProcess):
 
 
 @pytest.mark.parametrize("path", sorted(ANSWERS.glob("*.txt")), ids=lambda path: path.stem)
-def test_scripts_answer_as_those_of_redis_do(engine: Engine, path: Path) -> None:
+def test_lua_script_replies_match_recorded_redis_replies(engine: Engine, path: Path) -> None:
     steps = steps_of(path.read_text())
     assert steps
     replies = replies_to(steps, EvalInProcess(engine))

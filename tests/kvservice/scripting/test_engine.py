@@ -1,4 +1,4 @@
-"""The engine's interface: commands, pausing, killing, exceptions, and its cache of compiled scripts."""
+"""The Lua engine's interface: calling commands, pausing, killing, exceptions, and the cache of compiled scripts."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ STUBBORN = (
 )
 
 
-def test_commands_arrive_as_lists_of_strings_with_the_scripts_protocol(engine):
+def test_redis_call_passes_string_arguments_and_script_resp_version(engine):
     calls = []
     source = "redis.call('SET', ARGV[1], -12, 0.1, 2^53, -0.0) redis.setresp(3) return redis.call('GET', '')"
     assert evaluate(engine, source, b"\0\xff", call=lambda *given: calls.append(given) or OK) == OK
     assert calls == [([b"SET", b"\0\xff", b"-12", b"0.1", b"9007199254740992", b"0"], 2), ([b"GET", b""], 3)]
 
 
-def test_what_a_script_logs_reaches_the_node(host):
+def test_redis_log_in_script_reaches_node_logger(host):
     lines = []
     evaluate(engine_with(host, log=lambda *line: lines.append(line)), "redis.log(redis.LOG_WARNING, 'a', 2)")
     assert lines == [(3, b"a 2")]
 
 
-def test_a_paused_script_continues_with_the_same_result(engine):
+def test_paused_lua_script_resumes_with_correct_result(engine):
     source = """
         local sum = 0
         coroutine.wrap(function() for i = 1, 1e6 do sum = sum + i end end)()
@@ -49,7 +49,7 @@ def test_a_paused_script_continues_with_the_same_result(engine):
     assert replies == [[500000500000, 90000]]
 
 
-def test_a_script_that_a_command_kills_calls_nothing_more(engine):
+def test_script_killed_during_redis_call_runs_no_further_commands(engine):
     calls = []
 
     def call(command, protocol):
@@ -61,13 +61,13 @@ def test_a_script_that_a_command_kills_calls_nothing_more(engine):
     assert evaluate(engine, "return 1") == 1
 
 
-def test_killing_an_idle_engine_does_nothing(engine):
+def test_killing_idle_lua_engine_does_not_affect_next_script(engine):
     engine.kill(KILLED)
     assert evaluate(engine, "return 1") == 1
 
 
 @pytest.mark.parametrize("kind", [ZeroDivisionError, KeyboardInterrupt, RuntimeError])
-def test_an_exception_of_a_command_cannot_be_caught_and_reaches_the_caller(engine, kind):
+def test_python_exception_in_redis_call_bypasses_pcall_and_reaches_caller(engine, kind):
     def call(command, protocol):
         raise kind(command)
 
@@ -76,14 +76,14 @@ def test_an_exception_of_a_command_cannot_be_caught_and_reaches_the_caller(engin
     assert evaluate(engine, "return 1") == 1
 
 
-def test_a_paused_script_can_be_abandoned(engine):
+def test_lua_engine_stays_usable_after_paused_script_is_abandoned(engine):
     slices = Sliced(lambda: True)
     assert slices.begin(lambda: evaluate(engine, "while true do pcall(function() while true do end end) end"))
     slices.abandon()
     assert evaluate(engine, "return 1") == 1
 
 
-def test_a_library_that_never_finishes_loading_can_be_killed(engine):
+def test_function_library_that_loops_forever_while_loading_can_be_killed(engine):
     slices = Sliced(lambda: True)
     assert slices.begin(lambda: engine.load_library(b"#!lua name=lib\nwhile true do end"))
     engine.kill(KILLED)
@@ -96,7 +96,7 @@ def test_a_library_that_never_finishes_loading_can_be_killed(engine):
         finish()
 
 
-def test_garbage_does_not_count_against_a_script_that_keeps_most_of_its_memory(engine):
+def test_lua_garbage_does_not_count_toward_script_memory_limit(engine):
     source = (
         "local kept = {} for i = 1, 1000 do kept[i] = ARGV[1] .. i end for i = 1, 5000 do local s = ARGV[1] .. i end"
     )
@@ -111,19 +111,19 @@ def test_garbage_does_not_count_against_a_script_that_keeps_most_of_its_memory(e
         "local t = {} for i = 1, 100 do t[i] = ARGV[1] end return redis.call('SET', unpack(t))",
     ],
 )
-def test_a_value_that_lua_stores_once_counts_each_time_that_it_is_passed(engine, source):
+def test_shared_lua_string_counts_toward_memory_limit_each_time_it_is_passed(engine, source):
     large = b"x" * (1 << 20)
     reply = evaluate(engine, source, large, call=lambda command, protocol: [large] * 100 if len(command) == 1 else 1)
     assert reply == NO_MEMORY
     assert is_stopped(reply)
 
 
-def test_an_ordinary_error_does_not_count_as_a_stop(engine):
+def test_lua_error_with_out_of_memory_text_is_not_treated_as_forced_stop(engine):
     assert not is_stopped(evaluate(engine, "error('not enough memory')"))
 
 
 @pytest.mark.parametrize("count", [999, 1000, 1001])
-def test_a_library_loads_however_many_scripts_were_compiled_before(engine, count):
+def test_function_library_loads_when_compiled_script_cache_is_full(engine, count):
     for number in range(count):
         engine.check(b"return %d" % number)
     assert engine.load_library(LIBRARY).name == b"lib"
@@ -131,12 +131,12 @@ def test_a_library_loads_however_many_scripts_were_compiled_before(engine, count
     assert evaluate(engine, "return 5") == 5
 
 
-def test_a_source_that_does_not_compile_is_refused_by_check(engine):
+def test_lua_syntax_check_rejects_source_that_does_not_compile(engine):
     with pytest.raises(RequestError, match=r"Error compiling script \(new function\): user_script:1: '=' expected"):
         engine.check(b"x x")
 
 
-def test_no_reference_to_a_reply_is_left_behind(engine):
+def test_lua_engine_leaks_no_references_to_replies(engine):
     text = b"a text of its own %d" % 1
     replies = [[text, Status(text), {text: 1.5}], ErrorReply(RequestError("no")), [text] * 1_000_000]
     before = [sys.getrefcount(each) for each in (text, *replies)]
@@ -146,7 +146,7 @@ def test_no_reference_to_a_reply_is_left_behind(engine):
     assert [sys.getrefcount(each) for each in (text, *replies)] == before
 
 
-def test_the_acl_category_scripting_has_every_command_that_runs_lua():
+def test_acl_category_scripting_contains_every_command_that_runs_lua():
     specs = [leaf for spec in TABLE.by_name.values() for leaf in (spec.subcommands or {b"": spec}).values()]
     running_lua = [spec for spec in specs if spec.is_script and not spec.name.startswith("redan.")]
     assert {"eval", "fcall_ro", "function|load"} <= {spec.name for spec in running_lua}

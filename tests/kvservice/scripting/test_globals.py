@@ -35,12 +35,12 @@ def answer(engine, source, call=lambda command, _protocol: len(command)):
     return reply.text.partition(b" script: ")[0] if isinstance(reply, ErrorReply) else reply
 
 
-def test_scripts_answer_as_in_the_newer_servers(engine):
+def test_lua_globals_added_after_redis_7_behave_as_in_redis_8_or_valkey_9(engine):
     assert {source: answer(engine, source) for source in ANSWERS} == ANSWERS
 
 
 @pytest.mark.parametrize(("range_", "count_max"), [("", 7999), (", 1", 7998), (", 1, #t", 7997)])
-def test_a_command_takes_as_many_unpacked_arguments_as_in_redis(engine, range_, count_max):
+def test_lua_unpack_has_same_argument_limit_as_redis(engine, range_, count_max):
     source = "local t = {} for i = 1, %d do t[i] = i end return redis.call('MGET', unpack(t" + range_ + "))"
     echo = lambda command, _protocol: command[1:]  # noqa: E731
     for count in 3999, 4000, 4001, count_max:
@@ -48,12 +48,12 @@ def test_a_command_takes_as_many_unpacked_arguments_as_in_redis(engine, range_, 
     assert answer(engine, source % (count_max + 1), echo) == TOO_MANY
 
 
-def test_the_version_follows_the_feature_level(engine):
+def test_lua_redis_version_follows_cluster_feature_level(engine):
     for level, expected in (2, [b"7.2.5", 0x070205]), (3, [b"7.4.5", 0x070405]):
         engine.set_level(level)
         assert answer(engine, "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}") == expected
 
 
-def test_a_double_keeps_the_sign_of_its_zero(engine):
+def test_lua_double_reply_preserves_negative_zero(engine):
     assert repr(answer(engine, "return {{double = 0}, {double = 1 / -math.huge}}")) == "[0.0, -0.0]"
     assert repr(answer(engine, "redis.setresp(3) return redis.call('ZSCORE')", lambda *_call: -0.0)) == "-0.0"

@@ -46,28 +46,28 @@ def run(engine: Engine, source: bytes, function: bytes, *, keys: tuple[bytes, ..
     return engine.run(Task(source, function, list(keys), [b"a"], seed=1), lambda command, protocol: call)
 
 
-def test_a_library_has_the_functions_that_it_registers(engine: Engine) -> None:
+def test_loading_function_library_returns_its_registered_functions(engine: Engine) -> None:
     flags = frozenset({"no-writes", "allow-oom"})
     functions = [FunctionDetails(b"f", b"about f", flags), FunctionDetails(b"g", None, frozenset())]
     assert engine.load_library(NAMED) == Library(b"lib", functions)
 
 
 @pytest.mark.parametrize("source", REFUSED)
-def test_a_library_that_redis_refuses_is_refused_with_the_same_text(engine: Engine, source: str) -> None:
+def test_invalid_function_library_is_rejected_with_redis_error_text(engine: Engine, source: str) -> None:
     with pytest.raises(RequestError) as refused:
         engine.load_library(source.encode())
     assert refused.value.text.startswith(REFUSED[source])
 
 
 @pytest.mark.parametrize("body", REGISTERING)
-def test_what_fails_while_functions_are_registered_fails_the_library(engine: Engine, body: str) -> None:
+def test_error_while_registering_functions_fails_library_load(engine: Engine, body: str) -> None:
     with pytest.raises(RequestError) as refused:
         engine.load_library(b"#!lua name=a\n" + body.encode())
     assert refused.value.text.startswith("Error registering functions: ERR " + REGISTERING[body])
 
 
 @pytest.mark.parametrize("name", ["math", "string", "cjson", "os", "pairs", "pcall", "_G", "redis.REPL_ALL"])
-def test_a_library_that_uses_a_global_while_it_loads_is_refused_but_runs_if_stored(engine: Engine, name: str) -> None:
+def test_library_using_globals_at_load_time_is_rejected_but_runs_if_already_stored(engine: Engine, name: str) -> None:
     source = b"#!lua name=a\nlocal x = %b redis.register_function('f', function() return x and math.floor(1.5) end)"
     source %= name.encode()
     with pytest.raises(RequestError) as refused:
@@ -80,30 +80,30 @@ def test_a_library_that_uses_a_global_while_it_loads_is_refused_but_runs_if_stor
     assert run(engine, source, b"f") == 1
 
 
-def test_a_library_may_use_the_names_of_valkey(engine: Engine) -> None:
+def test_function_library_may_use_valkey_server_global(engine: Engine) -> None:
     source = b"#!lua name=a\nserver.register_function('f', function() return server.call(string.upper('ping')) end)"
     assert engine.load_library(source, is_strict=True).name == b"a"
     assert run(engine, source, b"f", call=b"v") == b"v"
 
 
-def test_a_function_cannot_register_another_through_what_it_kept_from_loading(engine: Engine) -> None:
+def test_function_cannot_call_saved_register_function_after_load(engine: Engine) -> None:
     source = b"#!lua name=a\nlocal add = redis.register_function add('f', function() add('g', type) end)"
     reply = run(engine, source, b"f")
     assert reply.text.startswith(b"ERR redis.register_function can only be called on FUNCTION LOAD command")
 
 
-def test_a_function_gets_its_keys_and_arguments_and_may_run_commands(engine: Engine) -> None:
+def test_lua_function_receives_keys_and_arguments_and_can_call_commands(engine: Engine) -> None:
     assert run(engine, NAMED, b"g", keys=(b"k",)) == [b"k", b"a"]
     calling = b"#!lua name=lib\nredis.register_function('f', function(keys) return redis.call('GET', keys[1]) end)"
     assert run(engine, calling, b"f", keys=(b"k",), call=b"v") == b"v"
 
 
-def test_variables_of_a_library_begin_anew_with_each_call(engine: Engine) -> None:
+def test_function_library_local_variables_are_reset_for_each_call(engine: Engine) -> None:
     counting = b"#!lua name=lib\nlocal n = 0 redis.register_function('f', function() n = n + 1 return n end)"
     assert [run(engine, counting, b"f"), run(engine, counting, b"f")] == [1, 1]
 
 
-def test_errors_of_a_function_name_it_and_the_line(engine: Engine) -> None:
+def test_lua_function_error_includes_function_name_and_line(engine: Engine) -> None:
     failing = b"#!lua name=lib\nredis.register_function('f', function()\nerror('x') end)"
     reply = run(engine, failing, b"f")
     assert isinstance(reply, ErrorReply)
@@ -111,7 +111,7 @@ def test_errors_of_a_function_name_it_and_the_line(engine: Engine) -> None:
     assert run(engine, failing, b"g") == ErrorReply(RequestError("Function not found"))
 
 
-def test_a_function_registers_no_others_and_sees_no_globals_of_scripts(engine: Engine) -> None:
+def test_running_lua_function_cannot_access_register_function_or_keys_global(engine: Engine) -> None:
     source = b"#!lua name=lib\nredis.register_function('f', function() %b end)"
     for body, text in (
         (b"redis.register_function('g', print)", b"ERR user_function:2: Script attempted to access nonexistent global"),

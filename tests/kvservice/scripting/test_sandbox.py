@@ -1,4 +1,4 @@
-"""What no script may do: reach anything outside, leave anything behind, or cost others more than a wait."""
+"""A script cannot escape the Lua sandbox, leave state behind, or harm other clients beyond delaying them."""
 
 from __future__ import annotations
 
@@ -164,7 +164,7 @@ TAKE_ALL_MEMORY: Final = (
 
 
 def answer(command: list[bytes], protocol: int) -> Reply:
-    """Answer with a text of a length, and with another text each time."""
+    """Reply with the last argument, padded to 5 MB for LONG and to 50 bytes otherwise, so that replies can differ."""
     return b"%-*b" % (5_000_000 if command[0] == b"LONG" else 50, command[-1])
 
 
@@ -172,19 +172,19 @@ def run(engine: Engine, *sources: str) -> list[Reply]:
     return [evaluate(engine, source, call=answer) for source in sources]
 
 
-def test_every_way_out_of_lua_is_closed(engine: Engine) -> None:
+def test_lua_sandbox_blocks_access_to_files_processes_python_and_bytecode(engine: Engine) -> None:
     replies = run(engine, *(f"return {way}" for way in WAYS_OUT))
     assert [way for way, reply in zip(WAYS_OUT, replies, strict=True) if not isinstance(reply, ErrorReply)] == []
     assert not any(map(is_stopped, replies))
     assert run(engine, "\x1bLua")[0].text == b"ERR a script is text, not bytecode"
 
 
-def test_what_a_failed_call_leaves_in_a_scripts_hands_is_text_and_tables(engine: Engine) -> None:
+def test_failed_redis_call_raises_plain_lua_table_not_python_object(engine: Engine) -> None:
     kinds = "local ok, e = xpcall({}, function(e) return e end) return type(e)"
     assert run(engine, kinds.format("redis.call"), kinds.format("function() redis.call({}) end")) == [b"table"] * 2
 
 
-def test_nothing_that_a_script_does_is_there_for_the_next(engine: Engine) -> None:
+def test_lua_script_cannot_leave_state_behind_for_next_script(engine: Engine) -> None:
     alone = [run(engine, look)[0] for _, look in LEAVES_BEHIND]
     after = [run(engine, change, look)[1] for change, look in LEAVES_BEHIND]
     assert after == alone
@@ -193,12 +193,12 @@ def test_nothing_that_a_script_does_is_there_for_the_next(engine: Engine) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("source", NEVER_END, ids=itertools.count())
-def test_whatever_never_ends_pauses_and_can_be_killed(engine: Engine, source: str) -> None:
+def test_endless_lua_script_yields_and_can_be_killed(engine: Engine, source: str) -> None:
     begun, replies = [], []
     slices = Sliced(lambda: bool(begun))
     call = lambda command, protocol: begun.append(command)  # noqa: E731
     assert slices.begin(lambda: replies.append(evaluate(engine, "redis.call('BEGUN'); " + source, call=call))), replies
-    # Enough slices to get past the script's preparations.
+    # Run enough slices to get past the script's setup code.
     for _ in range(60):
         assert slices.resume(), replies
     engine.kill(KILLED)
@@ -210,27 +210,27 @@ def test_whatever_never_ends_pauses_and_can_be_killed(engine: Engine, source: st
 
 @pytest.mark.parametrize("source", TAKE_ALL_MEMORY, ids=itertools.count())
 @pytest.mark.slow
-def test_whatever_takes_all_memory_is_stopped_and_costs_no_other_script(engine: Engine, source: str) -> None:
+def test_lua_script_exceeding_memory_limit_is_stopped_and_next_script_runs(engine: Engine, source: str) -> None:
     reply, following = run(engine, source, "return 2")
     assert is_stopped(reply), reply
     assert (reply.text, following) == (b"ERR not enough memory", 2)
 
 
 @pytest.mark.parametrize("source", TOO_DEEP, ids=itertools.count())
-def test_what_would_overflow_is_an_error(engine: Engine, source: str) -> None:
+def test_lua_stack_or_integer_overflow_is_an_ordinary_script_error(engine: Engine, source: str) -> None:
     reply, following = run(engine, source, "return 2")
     assert isinstance(reply, ErrorReply)
     assert following == 2
 
 
-def test_a_reply_that_is_nested_too_deeply_ends_with_an_error(engine: Engine) -> None:
+def test_too_deeply_nested_lua_reply_is_cut_off_with_stack_limit_error(engine: Engine) -> None:
     [reply] = run(engine, "local t = {} t[1] = t return t")
     for _ in range(350):
         [reply] = reply
     assert reply.text == b"ERR reached lua stack limit"
 
 
-def test_a_chunk_keeps_its_name_while_the_collector_runs(engine: Engine) -> None:
+def test_loadstring_chunk_name_survives_lua_garbage_collection(engine: Engine) -> None:
     source = """
         for i = 1, 300 do
           local _, problem = loadstring(('local a = "' .. i .. '" '):rep(150) .. 'x x', '=name' .. i .. '\\0rest')

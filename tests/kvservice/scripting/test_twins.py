@@ -1,4 +1,4 @@
-"""The compiled host and the Lua code for lupa give the same answers; where Lua has its own function, so does that."""
+"""The compiled Lua host and the lupa fallback give the same results, which match stock Lua's own functions."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ return table.concat({
 
 
 @pytest.mark.slow
-def test_patterns_match_as_those_of_lua_do(engines, monkeypatch):
+def test_lua_string_pattern_functions_match_stock_lua(engines, monkeypatch):
     sources = dict(engine_module._sources())
     assert b"STEPS_MAX = 1e6" in sources[b"lupa_patterns"]
     sources[b"lupa_patterns"] = sources[b"lupa_patterns"].replace(b"STEPS_MAX = 1e6", b"STEPS_MAX = -1")
@@ -129,7 +129,7 @@ LIBRARY_CALLS = [
 ]  # fmt: skip
 
 
-def test_replaced_library_functions_answer_as_those_of_lua_do(engine):
+def test_sandboxed_lua_library_functions_match_stock_lua(engine):
     different = []
     for call in LIBRARY_CALLS:
         source = f"{SHOW} local t = {{3, 1, 2}} return try(function() return (all({call})) end) .. show(t)"
@@ -196,7 +196,7 @@ return {all(ok, value), try(function() return (cjson.encode(value)) end), cmsgpa
 
 
 @pytest.mark.slow
-def test_compiled_codecs_agree_with_those_in_lua(engines):
+def test_compiled_cjson_and_cmsgpack_match_lua_fallback_on_random_input(engines):
     rng = random.Random(2)
     decoded = 0
     for _ in range(400):
@@ -225,7 +225,7 @@ def test_compiled_codecs_agree_with_those_in_lua(engines):
         "cjson.encode_max_depth(2) and nested(3)", "setmetatable({1}, {__index = type})",
     ],
 )  # fmt: skip
-def test_compiled_codecs_agree_on_unusual_values(engines, value):
+def test_compiled_cjson_and_cmsgpack_match_lua_fallback_on_unusual_values(engines, value):
     source = f"""{SHOW}
         local function nested(depth) return depth == 0 and 1 or {{nested(depth - 1)}} end
         local function long(length) local t = {{}} for i = 1, length do t[i] = i % 7 end return t end
@@ -261,7 +261,7 @@ def exactly(reply):
     return type(reply), reply.text if isinstance(reply, Verbatim) else repr(reply)
 
 
-def test_replies_are_converted_alike_in_both_directions(engines):
+def test_compiled_lua_host_and_lupa_fallback_convert_replies_identically(engines):
     rng = random.Random(3)
     source = SHOW + "redis.setresp(ARGV[1] + 0) local reply = redis.pcall('X') return {show(reply), reply}"
     for _ in range(1500):
@@ -276,7 +276,7 @@ OPERANDS = ["0", "1", "-1", "7", "31", "32", "-33", "2.5", "-3.5", "255", "2^31"
 OPERANDS += ["2^63", "1e30", "1e300", "1/0", "0x12345678", "1e-42", "'12'"]
 
 
-def test_bit_operations_agree(engines):
+def test_compiled_lua_bit_library_matches_lua_fallback(engines):
     rng = random.Random(4)
     for name in ("band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror", "tobit", "bnot", "bswap", "tohex"):
         calls = [f"bit.{name}({', '.join(rng.choices(OPERANDS, k=rng.choice([2, 2, 3])))})" for _ in range(150)]
@@ -286,7 +286,7 @@ def test_bit_operations_agree(engines):
 
 
 @pytest.mark.slow
-def test_structures_agree(engines):
+def test_compiled_lua_struct_library_matches_lua_fallback(engines):
     rng, packed_count = random.Random(5), 0
     options = [*"bBhHiIlLTfdxs<> ", "i3", "I7", "i8", "I1", "c", "c2", "Bc0", "c0", *"bd" * 3]
     options += ["i9", "i0", "!4", "?"]
@@ -308,7 +308,7 @@ def test_structures_agree(engines):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 3000])
-def test_long_strings_that_differ_in_a_few_bytes_have_different_hashes(size):
+def test_similar_long_lua_strings_get_different_hashes_in_compiled_host(size):
     """`pairs` lists keys that share a hash in the reverse of the order in which they were added."""
     if "-DREDAN_STATIC_LUA" not in make_plan().flags.get("kvservice.scripting.host_compiled", []):
         pytest.skip("needs the static library of Lua 5.1.5")
@@ -322,7 +322,7 @@ def test_long_strings_that_differ_in_a_few_bytes_have_different_hashes(size):
 
 
 @pytest.mark.slow
-def test_long_strings_stay_unique_while_garbage_is_collected():
+def test_long_lua_strings_stay_interned_across_garbage_collection():
     source = """
         local kept, padding = {}, ('x'):rep(ARGV[1])
         for step = 1, 60000 do

@@ -8,7 +8,7 @@ from kvservice.node.acl.rules import digest_of
 from kvservice.security.admin_reset import PREFIX, read_requests, write_request
 
 
-def test_links_pipes_and_unfinished_files_are_not_requests(tmp_path):
+def test_admin_reset_ignores_links_pipes_and_incomplete_files(tmp_path):
     (tmp_path / "META").touch()
     request = write_request(tmp_path, b"admin", b"secret")
     for name, link in (("symbolic", os.symlink), ("hard", os.link)):
@@ -21,14 +21,14 @@ def test_links_pipes_and_unfinished_files_are_not_requests(tmp_path):
 
 
 @pytest.mark.parametrize("name", [b"", b"two words", b"line\nbreak", b"x" * 1025], ids=len)
-def test_an_invalid_name_is_refused(tmp_path, name):
+def test_admin_reset_rejects_invalid_user_name(tmp_path, name):
     with pytest.raises(ValueError, match="name of a user"):
         write_request(tmp_path, name, b"secret")
 
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner needs root")
-def test_a_request_of_root_counts_and_one_of_another_user_does_not(tmp_path):
+def test_admin_reset_accepts_file_written_by_root_but_not_by_other_user(tmp_path):
     (tmp_path / "META").touch()
     os.chown(tmp_path / "META", 10001, -1)
     request = write_request(tmp_path, b"admin", b"secret")

@@ -13,7 +13,7 @@ from tests.harness.async_waiting import until
 
 
 @pytest.mark.parametrize(("room", "started_max"), [(3, 100), (100, 3)])
-async def test_the_handshakes_of_one_host_do_not_displace_that_of_another(monkeypatch, room, started_max):
+async def test_pending_tls_handshakes_of_one_host_do_not_evict_those_of_another(monkeypatch, room, started_max):
     monkeypatch.setattr(handshakes, "STARTED_MAX", started_max)
     monkeypatch.setattr(handshakes, "BURST_SECONDS", 0)
     started = asyncio.Queue()
@@ -61,11 +61,11 @@ async def started_by_turn(monkeypatch, turn_seconds, staying, leaving=0):
     return list(started.values())
 
 
-async def test_long_turns_start_more_handshakes_than_short_ones(monkeypatch):
+async def test_more_tls_handshakes_start_per_event_loop_iteration_when_iterations_are_slow(monkeypatch):
     assert await started_by_turn(monkeypatch, 0.0001, 10) == [1] * 10
     assert await started_by_turn(monkeypatch, 1.0, 65) == [1, 32, 32]
 
 
 @pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close behind unread input")
-async def test_no_handshake_starts_for_a_client_that_has_gone(monkeypatch):
+async def test_no_tls_handshake_starts_for_disconnected_client(monkeypatch):
     assert await started_by_turn(monkeypatch, 0.0001, staying=1, leaving=20) == [1]

@@ -1,4 +1,4 @@
-"""Protected mode: who is on the loopback interface, and what becomes of others on each plane."""
+"""Protected mode: which addresses count as loopback, and how callers from other addresses are treated."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OUTSIDE = "10.1.2.3:40000"
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", "127.9.8.7:65535", "[::1]:1", "[::ffff:127.0.0.1]:1"])
-def test_every_address_of_the_loopback_interface_is_loopback(address: str) -> None:
+def test_protected_mode_recognizes_ipv4_and_ipv6_loopback_addresses(address: str) -> None:
     assert is_loopback(address)
 
 
@@ -40,7 +40,7 @@ def test_every_address_of_the_loopback_interface_is_loopback(address: str) -> No
         "x:1",
     ],
 )
-def test_other_addresses_and_what_is_none_are_not_loopback(address: str) -> None:
+def test_protected_mode_treats_remote_and_malformed_addresses_as_non_loopback(address: str) -> None:
     assert not is_loopback(address)
 
 
@@ -48,7 +48,7 @@ def test_other_addresses_and_what_is_none_are_not_loopback(address: str) -> None
     ("settings", "is_denied"),
     [({}, True), ({"protected_mode": False}, False), ({"requirepass": "secret"}, False)],
 )
-def test_callers_from_outside_are_denied_while_there_is_neither_password_nor_permission(
+def test_protected_mode_denies_remote_clients_unless_disabled_or_password_is_set(
     settings: dict[str, object], is_denied: bool
 ) -> None:
     config = Config.model_validate(settings)
@@ -68,7 +68,7 @@ def gate(**settings: Any) -> Gate:
     return Gate(config, node.rights, Pending, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
 
 
-def test_a_call_from_outside_is_refused_and_told_both_ways_out() -> None:
+def test_protected_mode_rejects_remote_grpc_call_and_suggests_both_remedies() -> None:
     with pytest.raises(ProtectedMode) as refused:
         asyncio.run(gate().admit(called_from("ipv4:10.1.2.3:40000")))
     assert (refused.value.grpc_status, refused.value.reason) == ("PERMISSION_DENIED", "PROTECTED_MODE")
@@ -79,12 +79,12 @@ def test_a_call_from_outside_is_refused_and_told_both_ways_out() -> None:
         asyncio.run(gate().admit(called_from("ipv6:%5Bfd00::2%5D:40000")))
 
 
-def test_a_call_from_this_machine_is_served() -> None:
+def test_grpc_call_is_admitted_from_loopback_or_with_protected_mode_off() -> None:
     for peer in ("ipv4:127.0.0.1:40000", "ipv6:%5B::1%5D:40000"):
         asyncio.run(gate().admit(called_from(peer)))
     asyncio.run(gate(protected_mode=False).admit(called_from("ipv4:10.1.2.3:40000")))
 
 
-def test_with_a_password_a_call_from_outside_is_asked_for_it() -> None:
+def test_remote_grpc_call_must_authenticate_when_password_is_set() -> None:
     with pytest.raises(NoAuthentication):
         asyncio.run(gate(requirepass="secret").admit(called_from("ipv4:10.1.2.3:40000")))

@@ -36,23 +36,23 @@ def refused(
     ("text", "size"),
     [("0", 0), ("1048576", 1048576), ("1k", 1000), ("1kb", 1024), ("64MB", 64 << 20), ("2g", 2 * 10**9), ("7b", 7)],
 )
-def test_sizes_read_as_redis_reads_them(text: str, size: int) -> None:
+def test_size_settings_parse_units_like_redis(text: str, size: int) -> None:
     assert parse_size(text) == size
 
 
 @pytest.mark.parametrize("text", ["", "kb", "-1", "1.5gb", "1tb", "1 kb x", "１", "9" * 20, True, 1.0, None])
-def test_what_is_no_size_is_refused(text: object) -> None:
+def test_malformed_size_setting_is_rejected(text: object) -> None:
     with pytest.raises(ValueError, match="not a size"):
         parse_size(text)
 
 
 @given(st.integers(0, 1 << 50))
-def test_a_printed_size_reads_back_as_itself(size: int) -> None:
+def test_formatted_size_parses_back_to_same_value(size: int) -> None:
     assert parse_size(format_size(size)) == size
 
 
 @pytest.mark.parametrize("text", ["127.0.0.1:0", "[::1]:6379", "node-1.redan.svc:7400", "localhost:65535"])
-def test_an_address_prints_as_it_was_read(text: str) -> None:
+def test_parsed_address_formats_back_to_same_text(text: str) -> None:
     assert str(parse_address(text)) == text
 
 
@@ -73,12 +73,12 @@ def test_an_address_prints_as_it_was_read(text: str) -> None:
         6379,
     ],
 )
-def test_what_is_no_address_is_refused(text: object) -> None:
+def test_malformed_address_setting_is_rejected(text: object) -> None:
     with pytest.raises(ValueError, match="address"):
         parse_address(text)
 
 
-def test_members_are_names_with_addresses_each_once() -> None:
+def test_member_list_requires_unique_names_and_unique_connectable_addresses() -> None:
     assert [str(member) for member in parse_members("n1=a:1, n2=b:2")] == ["n1=a:1", "n2=b:2"]
     with pytest.raises(ValueError, match="twice"):
         parse_members("n1=a:1,n1=b:2")
@@ -91,7 +91,7 @@ def test_members_are_names_with_addresses_each_once() -> None:
         parse_members("a:1")
 
 
-def test_a_cluster_has_no_more_first_members_than_the_core_admits() -> None:
+def test_initial_cluster_is_limited_to_64_members() -> None:
     assert CLUSTER_MEMBERS_MAX == MEMBERS_MAX
     members = [f"n{number}=127.0.0.1:{1000 + number}" for number in range(1, MEMBERS_MAX + 2)]
     assert len(Config(initial_cluster=parse_members(",".join(members[:-1]))).initial_cluster) == MEMBERS_MAX
@@ -100,13 +100,13 @@ def test_a_cluster_has_no_more_first_members_than_the_core_admits() -> None:
 
 
 @pytest.mark.parametrize("setting", ["join", "advertise_peer_addr", "advertise_resp_addr", "advertise_grpc_addr"])
-def test_an_address_that_others_connect_to_has_a_host_and_a_port(setting: str) -> None:
+def test_join_and_advertise_addresses_reject_wildcard_host_and_port_zero(setting: str) -> None:
     for unreachable in ("127.0.0.1:0", "0.0.0.0:7400"):
         with pytest.raises(ValueError, match="an address that others cannot connect to"):
             Config.model_validate({setting: unreachable})
 
 
-def test_aliases_need_a_domain_and_a_host_name_with_a_domain() -> None:
+def test_peer_alias_domain_requires_valid_domain_and_qualified_advertise_host() -> None:
     named = {"advertise_peer_addr": "n1.pods.test:7401"}
     config = Config.model_validate({**named, "peer_alias_domain": "services.test."})
     assert (config.peer_domain, config.peer_alias_domain) == ("pods.test", "services.test.")
@@ -118,14 +118,14 @@ def test_aliases_need_a_domain_and_a_host_name_with_a_domain() -> None:
             Config.model_validate({"advertise_peer_addr": address, "peer_alias_domain": "services.test"})
 
 
-def test_a_node_that_joins_says_where_it_is_reached() -> None:
+def test_joining_node_with_wildcard_peer_address_needs_advertise_peer_addr() -> None:
     joining = {"join": "127.0.0.1:7401", "peer_addr": "0.0.0.0:7401"}
     with pytest.raises(ValueError, match=r"this node is at 0\.0\.0\.0:7401; set advertise_peer_addr"):
         Config.model_validate(joining)
     assert Config.model_validate({**joining, "advertise_peer_addr": "n4:7401"}).advertise_peer_addr is not None
 
 
-def test_a_flag_wins_over_the_environment_over_the_file_over_the_default(tmp_path: Path) -> None:
+def test_setting_precedence_is_flag_then_environment_then_file_then_default(tmp_path: Path) -> None:
     file = tmp_path / "redan.toml"
     file.write_text('maxclients = 1\nmaxmemory = "1mb"\ntimeout = 1\n')
     loaded = load_config(
@@ -139,7 +139,7 @@ def test_a_flag_wins_over_the_environment_over_the_file_over_the_default(tmp_pat
     assert loaded.origins["databases"] == "default"
 
 
-def test_every_unknown_name_is_refused_with_the_nearest_setting(tmp_path: Path) -> None:
+def test_unknown_setting_is_rejected_with_closest_name_suggested(tmp_path: Path) -> None:
     file = tmp_path / "redan.toml"
     file.write_text("fsink = 'always'\n[disk]\nfsync = 'os'\n")
     problems = refused({"maxmemroy": "1"}, {"REDAN_MAXCLIENT": "5", "OTHER": "x"}, file)
@@ -151,7 +151,7 @@ def test_every_unknown_name_is_refused_with_the_nearest_setting(tmp_path: Path) 
     )
 
 
-def test_a_refused_value_is_named_with_its_source_and_what_is_allowed() -> None:
+def test_invalid_setting_error_names_its_source_and_allowed_values() -> None:
     problems = refused({"maxmemory_samples": "100", "fsync": "never"}, {"REDAN_TIMEOUT": "-1"})
     assert set(problems) == {
         "--maxmemory-samples: '100' is refused; maxmemory_samples takes a whole number from 1 to 64",
@@ -160,7 +160,7 @@ def test_a_refused_value_is_named_with_its_source_and_what_is_allowed() -> None:
     }
 
 
-def test_service_links_of_kubernetes_are_not_taken_for_settings() -> None:
+def test_kubernetes_service_link_variables_are_not_treated_as_settings() -> None:
     links = {
         "REDAN_SERVICE_HOST": "10.0.0.1",
         "REDAN_SERVICE_PORT": "6379",
@@ -173,7 +173,7 @@ def test_service_links_of_kubernetes_are_not_taken_for_settings() -> None:
     assert load_config({}, links).config == Config()
 
 
-def test_a_secret_comes_from_a_file_without_its_line_end(tmp_path: Path) -> None:
+def test_secret_is_read_from_file_without_trailing_newline(tmp_path: Path) -> None:
     secret = tmp_path / "password"
     secret.write_text("open sesame\n")
     assert load_config({}, {"REDAN_REQUIREPASS_FILE": str(secret)}).config.requirepass == "open sesame"
@@ -182,7 +182,7 @@ def test_a_secret_comes_from_a_file_without_its_line_end(tmp_path: Path) -> None
     assert "longer than" in refused({"requirepass_file": "/dev/zero"})[0]
 
 
-def test_what_an_editor_leaves_around_a_text_makes_no_difference(tmp_path: Path) -> None:
+def test_settings_ignore_byte_order_mark_and_trailing_whitespace(tmp_path: Path) -> None:
     plain = {"requirepass": "open sesame", "data_dir": "kept here", "name": "n7", "maxmemory": "1gb"}
     expected = load_config(plain, {}).config
     toml = "".join(f'{name} = "{value}"\n' for name, value in plain.items() if name != "requirepass")
@@ -198,7 +198,7 @@ def test_what_an_editor_leaves_around_a_text_makes_no_difference(tmp_path: Path)
             assert load_config({name: value + end for name, value in plain.items()}, {}).config == expected
 
 
-def test_a_secret_of_several_lines_is_the_same_with_the_line_ends_of_every_system(tmp_path: Path) -> None:
+def test_multiline_secret_is_same_with_lf_and_crlf_line_endings(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     for end in ("\n", "\r\n"):
         secret.write_bytes(f"first half of it{end}second half{end}".encode())
@@ -216,7 +216,9 @@ def test_a_secret_of_several_lines_is_the_same_with_the_line_ends_of_every_syste
         ("latin-1", "line 2 is not UTF-8"),
     ],
 )
-def test_another_encoding_is_named_for_every_kind_of_file(tmp_path: Path, encoding: str, reason: str) -> None:
+def test_non_utf8_config_or_secret_file_is_rejected_with_encoding_error(
+    tmp_path: Path, encoding: str, reason: str
+) -> None:
     file = tmp_path / "written"
     file.write_bytes('name = "n1"\ndata_dir = "Börse"\n'.encode(encoding))
     for problems in (refused(file=file), refused({"requirepass_file": str(file)})):
@@ -227,20 +229,20 @@ def test_another_encoding_is_named_for_every_kind_of_file(tmp_path: Path, encodi
 
 @pytest.mark.parametrize("name", ["requirepass", "cluster_secret"])
 @pytest.mark.parametrize("content", ["", "\n", "\r\n", "\ufeff \n"])
-def test_a_file_without_a_secret_does_not_mean_that_there_is_none(tmp_path: Path, name: str, content: str) -> None:
+def test_empty_secret_file_is_rejected(tmp_path: Path, name: str, content: str) -> None:
     file = tmp_path / "empty"
     file.write_text(content, encoding="utf-8")
     assert f"{file} does not hold a secret: it is empty" in refused({f"{name}_file": str(file)})[0]
 
 
-def test_a_cluster_secret_that_is_too_short_is_refused_without_being_shown() -> None:
+def test_too_short_cluster_secret_is_rejected_without_being_shown() -> None:
     (problem,) = refused({"cluster_secret": "hunter2-hunter2"})
     assert problem.endswith("cluster_secret has 15 characters, but needs at least 16")
     assert "hunter2" not in problem
     assert load_config({"cluster_secret": "hunter2-hunter2-"}, {}).config.cluster_secret == "hunter2-hunter2-"
 
 
-def test_a_secret_never_shows(tmp_path: Path) -> None:
+def test_password_is_hidden_in_config_errors_and_printed_config(tmp_path: Path) -> None:
     assert "hunter2" not in refused({"requirepass": "hunter2" * 100})[0]
     loaded = load_config({"requirepass": "hunter2"}, {})
     for text in (print_toml(loaded, with_origin=True), print_json(loaded, with_origin=False)):
@@ -249,7 +251,7 @@ def test_a_secret_never_shows(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["maxclients = ", "= 1", "\xff", "maxclients = 1\nmaxclients = 2\n"])
-def test_a_file_that_is_no_toml_is_refused_in_one_line(text: str, tmp_path: Path) -> None:
+def test_invalid_toml_config_file_is_rejected_with_one_line_error(text: str, tmp_path: Path) -> None:
     file = tmp_path / "redan.toml"
     file.write_bytes(text.encode("latin-1"))
     (problem,) = refused(file=file)
@@ -257,13 +259,13 @@ def test_a_file_that_is_no_toml_is_refused_in_one_line(text: str, tmp_path: Path
     assert "\n" not in problem
 
 
-def test_a_missing_file_is_refused(tmp_path: Path) -> None:
+def test_missing_config_file_is_rejected(tmp_path: Path) -> None:
     assert refused(file=tmp_path / "absent.toml") == (
         f"{tmp_path}/absent.toml: cannot be read: No such file or directory",
     )
 
 
-def test_the_members_of_a_new_cluster_are_those_named_or_this_node_alone() -> None:
+def test_initial_members_come_from_initial_cluster_or_default_to_this_node() -> None:
     members = load_config({"name": "n2", "initial_cluster": "n1=a:1,n2=b:2,n3=c:3"}, {}).config.members
     assert [str(member) for member in members] == ["n1=a:1", "n2=b:2", "n3=c:3"]
     (problem,) = refused({"initial_cluster": "n2=a:1"})
@@ -282,22 +284,22 @@ def test_the_members_of_a_new_cluster_are_those_named_or_this_node_alone() -> No
         ({"peer_tls_cert": "node.pem"}, "must be set together"),
     ],
 )
-def test_settings_of_a_cluster_that_cannot_hold_together_are_refused(flags: dict[str, str], text: str) -> None:
+def test_conflicting_cluster_settings_are_rejected(flags: dict[str, str], text: str) -> None:
     (problem,) = refused(flags)
     assert text in problem
 
 
-def test_a_list_of_addresses_to_join_counts_each_once() -> None:
+def test_join_address_list_is_deduplicated() -> None:
     assert load_config({"join": "a:1, b:2,a:1"}, {}).config.join == (HostPort("a", 1), HostPort("b", 2))
     assert "write host:port" in refused({"join": "a"})[0]
 
 
-def test_settings_that_cannot_hold_together_are_refused() -> None:
+def test_conflicting_size_limit_settings_are_rejected() -> None:
     assert "the longest value would not fit" in refused({"value_bytes_max": "2mb", "output_buffer_bytes_max": "1mb"})[0]
     assert "bounds every argument" in refused({"value_bytes_max": "1kb"})[0]
 
 
-def test_every_setting_is_documented_and_its_default_is_lawful() -> None:
+def test_every_setting_is_documented_and_has_valid_default() -> None:
     for setting in SETTINGS.values():
         assert setting.doc.endswith("."), setting.field
         assert setting.allowed, setting.field
@@ -308,7 +310,7 @@ def test_every_setting_is_documented_and_its_default_is_lawful() -> None:
 @pytest.mark.slow
 @example({"initial_cluster": "0\n0"})
 @given(st.dictionaries(st.sampled_from(sorted(SETTINGS)), texts(20)))
-def test_any_text_as_a_value_loads_or_raises_config_error_and_nothing_else(flags: dict[str, str]) -> None:
+def test_arbitrary_setting_values_either_load_or_raise_config_error(flags: dict[str, str]) -> None:
     try:
         loaded = load_config(flags, {})
     except ConfigError as error:
@@ -319,7 +321,7 @@ def test_any_text_as_a_value_loads_or_raises_config_error_and_nothing_else(flags
     assert not any("\n" in problem for problem in problems)
 
 
-def test_a_change_reaches_all_fields_or_none() -> None:
+def test_runtime_config_change_is_atomic() -> None:
     config = Config()
     config.change({"maxmemory": "1gb", "timeout": 5})
     assert (config.maxmemory, config.timeout) == (1 << 30, 5)
@@ -330,12 +332,12 @@ def test_a_change_reaches_all_fields_or_none() -> None:
         config.timeout = 1
 
 
-def test_the_generated_files_are_fresh() -> None:
+def test_generated_example_config_files_are_up_to_date() -> None:
     assert (ROOT / ".env.example").read_text() == example_environment()
     assert (ROOT / "redan.toml").read_text() == example_toml()
 
 
-def test_the_examples_uncommented_say_the_defaults() -> None:
+def test_uncommented_example_config_files_equal_the_defaults() -> None:
     toml = "\n".join(line.removeprefix("#") for line in example_toml().splitlines() if not line.startswith("# "))
     table = {name: value for name, value in tomllib.loads(toml).items() if not name.endswith("_file")}
     assert table.keys() == SETTINGS.keys()
@@ -346,7 +348,7 @@ def test_the_examples_uncommented_say_the_defaults() -> None:
     assert load_config({}, environ).config == Config()
 
 
-def test_printed_settings_load_as_the_same_settings(tmp_path: Path) -> None:
+def test_printed_config_loads_back_to_same_settings(tmp_path: Path) -> None:
     loaded = load_config({"maxmemory": "123456", "data_dir": 'a "b"\\c', "initial_cluster": "n1=[::1]:1"}, {})
     file = tmp_path / "printed.toml"
     for with_origin in (False, True):
@@ -354,7 +356,7 @@ def test_printed_settings_load_as_the_same_settings(tmp_path: Path) -> None:
         assert load_config({}, {}, file).config == loaded.config
 
 
-def test_config_get_prints_as_redis_prints() -> None:
+def test_config_get_formats_values_like_redis() -> None:
     shown = redis_settings(load_config({"maxmemory": "100mb", "resp_addr": "127.0.0.2:7000"}, {}).config)
     assert shown["maxmemory"] == "104857600"
     assert shown["latency-tracking"] == "yes"
@@ -364,7 +366,7 @@ def test_config_get_prints_as_redis_prints() -> None:
     assert shown.keys() == REDIS_SETTINGS.keys()
 
 
-def test_config_set_changes_and_says_what_has_changed() -> None:
+def test_config_set_applies_values_and_returns_changed_fields() -> None:
     config = Config()
     changed = change_redis_settings(config, [("MaxMemory", "10mb"), ("loglevel", "warning"), ("timeout", "0")])
     assert changed == {"maxmemory", "log_level"}
@@ -394,7 +396,9 @@ FAILED = "CONFIG SET failed (possibly related to argument '{}') - {}"
         ([("maxclients", "7"), ("nosuch", "1")], "Unknown option or number of arguments for CONFIG SET - 'nosuch'"),
     ],
 )
-def test_config_set_refuses_with_the_text_of_redis_and_changes_nothing(pairs: list[tuple[str, str]], text: str) -> None:
+def test_invalid_config_set_returns_redis_error_text_and_changes_nothing(
+    pairs: list[tuple[str, str]], text: str
+) -> None:
     config = Config()
     with pytest.raises(ConfigSetError) as caught:
         change_redis_settings(config, pairs)

@@ -18,17 +18,17 @@ from kvservice.settings.sources import ConfigError, Loaded, load_config
         (b"requirepass = 123456", "the value is refused: not a text; put it in quotes"),
     ],
 )
-def test_a_refusal_names_the_cause(tmp_path: Path, text: bytes, cause: str) -> None:
+def test_config_file_error_explains_common_syntax_mistakes(tmp_path: Path, text: bytes, cause: str) -> None:
     (tmp_path / "redan.toml").write_bytes(text)
     with pytest.raises(ConfigError, match=cause):
         load_config({}, {}, tmp_path / "redan.toml")
 
 
-def test_an_empty_variable_of_a_windows_file_names_no_config_file() -> None:
+def test_config_path_variable_with_only_carriage_return_is_treated_as_unset() -> None:
     assert load_config({}, {"REDAN_CONFIG": "\r"}).places == {}
 
 
-def test_a_variable_in_another_encoding_is_refused_for_that() -> None:
+def test_non_utf8_environment_variable_is_rejected_with_encoding_error() -> None:
     password = "sécret".encode("cp1252").decode(errors="surrogateescape")
     with pytest.raises(ConfigError, match="the value is refused: it is not UTF-8"):
         load_config({}, {"REDAN_REQUIREPASS": password})
@@ -49,7 +49,7 @@ def from_file(name: str, text: str) -> Loaded:
 
 
 @pytest.mark.parametrize("written", ["~/data", '"~/data"', "'~/data'\r", "\u201c~/data\u201d"])
-def test_a_tilde_and_quotes_in_a_path_mean_what_they_mean_in_a_shell(home: Path, written: str) -> None:
+def test_path_settings_expand_tilde_and_strip_quotes(home: Path, written: str) -> None:
     (home / "data").write_text("secret")
     (home / "data.toml").write_text("databases = 3")
     variables = dict.fromkeys(("REDAN_DATA_DIR", "REDAN_ACLFILE", "REDAN_REQUIREPASS_FILE"), written)
@@ -60,7 +60,7 @@ def test_a_tilde_and_quotes_in_a_path_mean_what_they_mean_in_a_shell(home: Path,
 
 
 @pytest.mark.parametrize("written", ["~/data", '"data"', "data\r", "C:\temp\new", "$HOME/data"])
-def test_a_data_directory_under_a_literal_name_is_found_and_named(home: Path, written: str) -> None:
+def test_existing_data_dir_with_literal_unexpanded_name_is_used_with_warning(home: Path, written: str) -> None:
     Path(written).mkdir(parents=True)
     loaded = load_config({}, {"REDAN_DATA_DIR": written})
     assert loaded.config.data_dir == Path(written)
@@ -87,7 +87,7 @@ def test_a_data_directory_under_a_literal_name_is_found_and_named(home: Path, wr
         ("requirepass = 'secret\u2019\ndatabases = 3", "typographic quote"),
     ],
 )
-def test_a_mistake_that_an_editor_does_not_show_is_named(home: Path, line: str, cause: str) -> None:
+def test_config_error_names_invisible_characters_and_path_mistakes(home: Path, line: str, cause: str) -> None:
     with pytest.raises(ConfigError) as refusal:
         from_file("redan.toml", line)
     [problem] = refusal.value.problems
@@ -95,14 +95,14 @@ def test_a_mistake_that_an_editor_does_not_show_is_named(home: Path, line: str, 
     assert "secret" not in problem
 
 
-def test_quotes_are_taken_off_every_value_but_a_secret() -> None:
+def test_quotes_are_stripped_from_environment_values_except_secrets() -> None:
     loaded = load_config({}, {"REDAN_MAXMEMORY": '"1kb"', "REDAN_ACLFILE": '""', "REDAN_REQUIREPASS": '"word"'})
     assert (loaded.config.maxmemory, loaded.config.aclfile, loaded.config.requirepass) == (1024, None, '"word"')
     assert loaded.notes == ("REDAN_REQUIREPASS: the quotes around the value are a part of the secret",)
 
 
 @pytest.mark.parametrize("variable", ["REDAN_REQUIREPASS", "REDAN_CLUSTER_SECRET"])
-def test_a_secret_that_was_not_filled_in_gets_a_warning(home: Path, variable: str) -> None:
+def test_empty_secret_variable_produces_warning(home: Path, variable: str) -> None:
     (home / ".env").write_text(f"{variable}=\n")
     for loaded in (load_config({}, {variable: " "}), load_config({}, {}, home / ".env")):
         [note] = loaded.notes
@@ -122,7 +122,7 @@ REDAN_CLUSTER_SECRET= # none
 
 @pytest.mark.parametrize("mark", ["", "\ufeff"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-def test_a_file_of_variables_is_the_same_from_every_editor(home: Path, mark: str, line_end: str) -> None:
+def test_env_file_parses_the_same_with_any_line_ending_or_byte_order_mark(home: Path, mark: str, line_end: str) -> None:
     config = from_file(".env", mark + VARIABLES.replace("\n", line_end)).config
     assert (config.requirepass, config.data_dir) == ("pa$$ #word", home / "my data")
     assert (config.maxmemory, config.cluster_name, config.cluster_secret) == (1024, "shop#1", "")
@@ -139,7 +139,7 @@ def test_a_file_of_variables_is_the_same_from_every_editor(home: Path, mark: str
         ("REDAN_COMPILED=no", "set it in the environment"),
     ],
 )
-def test_a_line_of_variables_that_is_not_clear_is_refused(home: Path, line: str, cause: str) -> None:
+def test_malformed_or_ambiguous_env_file_line_is_rejected(home: Path, line: str, cause: str) -> None:
     with pytest.raises(ConfigError) as refusal:
         from_file("redan.env", line)
     assert cause in str(refusal.value)
@@ -162,7 +162,7 @@ def printed_after_sourcing(text: str) -> int:
         ("REDAN_REQUIREPASS=secret\rREDAN_NAME=a\r", 2, "REDAN_REQUIREPASS: it holds further lines"),
     ],
 )
-def test_what_a_shell_loses_of_a_file_is_named(
+def test_config_print_reports_env_file_variables_lost_by_shell_sourcing(
     home: Path, capsys: pytest.CaptureFixture[str], text: str, code: int, said: str
 ) -> None:
     assert printed_after_sourcing(text) == code
@@ -174,6 +174,8 @@ def test_what_a_shell_loses_of_a_file_is_named(
     assert ('requirepass = "[hidden]"' in printed.out, printed.err) == (True, "")
 
 
-def test_nothing_is_said_of_a_file_that_a_shell_has_read_whole(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_print_gives_no_warning_if_shell_sourced_whole_env_file(
+    home: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert printed_after_sourcing("\ufeff# Ours\r\nREDAN_REQUIREPASS=secret\r\n") == 0
     assert capsys.readouterr().err == ""

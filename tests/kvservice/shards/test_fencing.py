@@ -1,4 +1,4 @@
-"""A shard stops serving when it learns that another has been adopted in its place, and only then."""
+"""A shard stops serving if, and only if, it learns that another cluster has been adopted as its replacement."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.kvservice.shards.fake_shards import Network, Node
 
 @pytest.fixture
 def network(request: pytest.FixtureRequest) -> Network:
-    """Shard 1 has the slot of the key k."""
+    """Return two shards, of which shard 1 owns the slot of the key k."""
     network = Network()
     network.prepare()
     network.add(1, "one", "b:1", **getattr(request, "param", {}))
@@ -43,7 +43,7 @@ def restart(node: Node) -> None:
     node.shards.start()
 
 
-def test_a_shard_that_was_cut_off_stops_once_it_reaches_another_and_keeps_that_in_its_log(network: Network) -> None:
+def test_partitioned_shard_stops_serving_and_persists_plan_on_learning_it_was_replaced(network: Network) -> None:
     old = network.nodes["b:1"]
     network.silent.add("a:1")
     adopt(network.home, plan := naming(old.table.plan, "new", 1))
@@ -52,13 +52,13 @@ def test_a_shard_that_was_cut_off_stops_once_it_reaches_another_and_keeps_that_i
     network.run(5)
     assert "was replaced" in texts(old.say("SET k 3", 0.1))[0]
     assert old.table.plan == plan
-    # The operator may still choose the old shard after all.
+    # The operator can still adopt the old shard again.
     for node in (network.home, old):
         adopt(node, naming(plan, "one", 1))
     assert old.say("GET k", 0.1) == [b"2"]
 
 
-def test_a_follower_stops_before_its_leader_has_written_the_plan(network: Network) -> None:
+def test_follower_of_replaced_shard_stops_serving_before_new_plan_is_committed(network: Network) -> None:
     old = network.nodes["b:1"]
     before, old.node.is_leader = old.table.plan, False
     adopt(network.home, naming(before, "new", 1))
@@ -66,7 +66,7 @@ def test_a_follower_stops_before_its_leader_has_written_the_plan(network: Networ
     assert ("was replaced" in old.replica.status.refusal.text, old.table.plan) == (True, before)
 
 
-def test_an_older_plan_does_not_stop_the_shard_that_was_adopted(network: Network) -> None:
+def test_outdated_shard_plan_does_not_stop_more_recently_adopted_shard(network: Network) -> None:
     one = network.nodes["b:1"]
     plan = one.table.plan
     adopt(one, naming(plan, "one", 2))
@@ -74,7 +74,7 @@ def test_an_older_plan_does_not_stop_the_shard_that_was_adopted(network: Network
     assert one.say("SET k 2", 3) == one.say("SET k 3", 0.1) == [OK]
 
 
-def test_a_node_that_starts_serves_once_another_shard_has_answered(network: Network) -> None:
+def test_restarted_shard_node_serves_only_after_another_shard_responds(network: Network) -> None:
     one = network.nodes["b:1"]
     restart(one)
     assert "has just started" in one.replica.status.refusal.text
@@ -83,7 +83,7 @@ def test_a_node_that_starts_serves_once_another_shard_has_answered(network: Netw
 
 
 def restart_alone(network: Network, other: str = "is down") -> Node:
-    """Restart shard 1 while shard 0 is out of reach, and let it try that shard."""
+    """Restart shard 1 while shard 0 is unreachable, and give it time to try to connect."""
     if other == "is silent":
         network.silent |= {"a:1", "b:1"}
     else:
@@ -102,7 +102,7 @@ def bring_back_home(network: Network) -> None:
 
 
 @pytest.mark.parametrize("other", ["is silent", "is down"])
-def test_a_shard_that_starts_and_reaches_no_other_takes_no_write_until_it_does(network: Network, other: str) -> None:
+def test_restarted_shard_rejects_writes_until_it_reaches_another_shard(network: Network, other: str) -> None:
     one = restart_alone(network, other)
     [refusal] = texts(one.say("SET k 2", 5))
     assert refusal.startswith("CLUSTERDOWN")
@@ -112,7 +112,7 @@ def test_a_shard_that_starts_and_reaches_no_other_takes_no_write_until_it_does(n
     assert one.say("SET k 3", 0.1) == [OK]
 
 
-def test_a_replaced_shard_that_starts_alone_never_takes_a_write(network: Network) -> None:
+def test_replaced_shard_restarted_in_isolation_never_accepts_writes(network: Network) -> None:
     old = network.nodes["b:1"]
     network.silent.add("a:1")
     adopt(network.home, naming(old.table.plan, "new", 1))
@@ -124,23 +124,23 @@ def test_a_replaced_shard_that_starts_alone_never_takes_a_write(network: Network
         old.replica.this_node.confirm_shard()
 
 
-def test_an_operator_lets_a_shard_serve_alone(network: Network) -> None:
+def test_operator_confirmation_lets_isolated_shard_serve(network: Network) -> None:
     one = restart_alone(network)
     one.replica.this_node.confirm_shard()
     assert one.say("SET k 2", 0.1) == [OK]
 
 
-def test_a_node_that_restarts_into_a_serving_shard_needs_no_other_shard(network: Network) -> None:
+def test_node_rejoining_a_serving_shard_serves_without_reaching_other_shards(network: Network) -> None:
     network.nodes["b:1"].replica.this_node.has_serving_member = lambda: True
     assert restart_alone(network).say("SET k 2", 0.1) == [OK]
 
 
 @pytest.mark.parametrize("network", [{"shard_waits_at_start": False}], indirect=True)
-def test_a_setting_lets_a_shard_serve_once_it_has_tried_the_others(network: Network) -> None:
+def test_isolated_shard_serves_after_restart_if_shard_waits_at_start_is_off(network: Network) -> None:
     assert restart_alone(network).say("SET k 2", 0.1) == [OK]
 
 
-def test_a_sole_shard_does_not_wait() -> None:
+def test_only_active_shard_serves_immediately_after_restart() -> None:
     network = Network()
     network.prepare()
     network.add(1, "one", "b:1")
@@ -150,7 +150,7 @@ def test_a_sole_shard_does_not_wait() -> None:
     assert network.home.say("SET k 1") == [OK]
 
 
-def test_a_node_of_a_new_shard_serves_though_no_other_shard_dials_it() -> None:
+def test_new_shard_node_serves_without_inbound_links_from_other_shards() -> None:
     network = Network()
     network.prepare()
     network.silent.add("b:1")

@@ -20,7 +20,7 @@ def plan_of(goal=ALL_AT_HOME, registered=8):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_any_series_of_changes_gives_even_shares_with_the_fewest_moves(seed):
+def test_rebalancing_distributes_slots_evenly_with_fewest_moves(seed):
     random, owners = Random(seed), ALL_AT_HOME
     for _ in range(8):
         active = {0, *random.sample(range(8), random.randint(0, 7))}
@@ -34,11 +34,11 @@ def test_any_series_of_changes_gives_even_shares_with_the_fewest_moves(seed):
         owners = goal
 
 
-def test_three_shards_get_a_few_long_ranges():
+def test_rebalancing_to_three_shards_yields_few_contiguous_slot_ranges():
     assert len([*runs_of(even_goal(plan_of(), ALL_AT_HOME, [0, 1, 2], ()).by_slot)]) <= 5
 
 
-def test_pinned_slots_stay_and_the_others_are_shared_evenly():
+def test_rebalancing_keeps_pinned_slots_and_spreads_the_rest_evenly():
     assert Counter(even_goal(plan_of(), ALL_AT_HOME, [0, 1], [SLOTS - 1]).by_slot) == {0: 8192, 1: 8192}
     pinned = {HOME_SLOT, *range(SLOTS - 9_999, SLOTS)}
     goal = even_goal(plan_of(), ALL_AT_HOME, [0, 1, 2], pinned).by_slot
@@ -50,18 +50,18 @@ def test_pinned_slots_stay_and_the_others_are_shared_evenly():
     ("active", "pinned", "cause"),
     [([1], (), "shard 0 .* cannot be removed"), ([0, 9], (), "shard 9 has not registered"), ([0], [7], "slot 7")],
 )
-def test_an_impossible_goal_is_refused_with_its_cause(active, pinned, cause):
+def test_impossible_rebalancing_goal_is_rejected_with_reason(active, pinned, cause):
     owners = bytes(7) + b"\1" + bytes(SLOTS - 8)
     with pytest.raises(PlanRefused, match=cause):
         even_goal(plan_of(owners), owners, active, pinned)
 
 
-def test_a_move_activates_its_target_and_skips_the_slots_that_stay():
+def test_slot_move_activates_target_shard_and_skips_pinned_slots():
     goal = goal_with_move(plan_of(), range(SLOTS), 2, [5])
     assert [slot for slot in range(SLOTS) if goal.by_slot[slot] == 0] == [5, HOME_SLOT]
     assert goal.active == {0, 2}
 
 
-def test_a_stop_keeps_a_leaving_shard_that_still_has_slots():
+def test_stopping_rebalance_keeps_leaving_shard_active_if_it_still_owns_slots():
     owners = b"\3" + bytes(SLOTS - 1)
     assert goal_of_stop(plan_of(), owners) == (owners, {0, 3})

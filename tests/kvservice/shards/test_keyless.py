@@ -1,4 +1,4 @@
-"""On the plain port, a command without keys means the whole cluster, or is refused."""
+"""On the plain port, a command without keys either covers all shards or is rejected."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def ask(client, *args, seconds=0.0):
     return reply
 
 
-def test_reads_cover_all_shards_on_the_plain_port_and_one_on_the_cluster_port(cluster):
+def test_dbsize_and_keys_cover_all_shards_on_plain_port_but_one_on_cluster_port(cluster):
     client = cluster.client(1)
     size, keys, some = client("DBSIZE", "KEYS *", "KEYS {c}*")
     assert (size, sorted(keys), some) == (4, [b"a", b"b", b"c", b"{c}2"], [b"{c}2"])
@@ -46,11 +46,11 @@ def test_reads_cover_all_shards_on_the_plain_port_and_one_on_the_cluster_port(cl
 
 
 @pytest.mark.parametrize("name", ["FLUSHDB", "FLUSHALL"])
-def test_a_flush_empties_all_shards(cluster, name):
+def test_flushdb_and_flushall_empty_all_shards(cluster, name):
     assert cluster.client(2)(f"{name} NOW", "SET b 5", name, "DBSIZE") == ["ERR", OK, OK, 0]
 
 
-def test_a_flush_with_a_request_id_runs_once_on_each_shard(cluster):
+def test_flushdb_with_request_id_runs_once_on_each_shard(cluster):
     client, flush = cluster.client(), wrapped(TABLE, b"id", [b"FLUSHDB"])
     client.session.is_trusted = True
     assert ask(client, *flush) == OK
@@ -58,14 +58,14 @@ def test_a_flush_with_a_request_id_runs_once_on_each_shard(cluster):
     assert (ask(client, *flush), client("DBSIZE")) == (OK, [1])
 
 
-def test_what_would_miss_a_parcel_is_refused_while_slots_move(cluster):
+def test_keys_flushall_and_function_flush_are_rejected_while_slots_move(cluster):
     cluster.silent.add("c:1")
     cluster.plan(a=2)
     for line in "KEYS *", "FLUSHALL", "FUNCTION FLUSH":
         assert isinstance(ask(cluster.client(), *line.encode().split()).cause, NotWithShards)
 
 
-def test_a_scan_finds_every_key_once_although_slots_move_under_it(cluster):
+def test_scan_across_shards_returns_every_key_once_while_slots_move(cluster):
     client, keys = cluster.client(1), [f"k{number}" for number in range(30)]
     client(*[f"SET {key} 1" for key in keys])
     found, cursor, calls = [], b"0", 0
@@ -79,18 +79,18 @@ def test_a_scan_finds_every_key_once_although_slots_move_under_it(cluster):
     assert client("SCAN x", f"SCAN {SLOTS << 32}", "SCAN 0 COUNT 0") == ["ERR", [b"0", []], "ERR"]
 
 
-def test_every_slot_has_a_key():
+def test_key_in_slot_returns_a_key_that_hashes_to_each_slot():
     assert [slot_of(key_in_slot(slot)) for slot in range(SLOTS)] == [*range(SLOTS)]
 
 
-def test_a_user_needs_the_right_to_the_command_on_every_shard(cluster):
+def test_acl_permissions_apply_to_commands_that_span_all_shards(cluster):
     admin, client = cluster.client(), cluster.client()
     assert admin("ACL SETUSER u on nopass ~* +scan +dbsize", seconds=0.5) == [OK]
     size, (_cursor, _keys), refused = client("AUTH u x", "DBSIZE", "SCAN 0", "FLUSHALL")[1:]
     assert (size, refused) == (4, "NOPERM")
 
 
-def test_scripts_and_functions_are_loaded_on_all_shards(cluster):
+def test_script_and_function_commands_apply_to_all_shards(cluster):
     client, loaded, cached = (
         cluster.client(1),
         script_digest(b"return(1)").decode(),
@@ -106,13 +106,13 @@ def test_scripts_and_functions_are_loaded_on_all_shards(cluster):
     assert cluster.count(Libraries) == [0, 0, 0]
 
 
-def test_a_shard_without_slots_asks_shard_0_for_the_libraries():
+def test_shard_without_slots_forwards_function_commands_to_shard_0():
     cluster = Cluster(is_sharded=False)
     assert ask(cluster.client(1), b"FUNCTION", b"LOAD", LIBRARY) == b"l"
     assert (cluster.count(Libraries), cluster.client(1)("FCALL f 0")) == ([1, 0, 0], [b"none"])
 
 
-def test_a_write_that_reaches_some_shards_only_is_unknown_and_can_be_repeated(cluster):
+def test_write_that_reaches_only_some_shards_returns_unknown_and_can_be_retried(cluster):
     client, last = cluster.client(), cluster.by_number[2]
     assert ask(client, b"FUNCTION", b"LOAD", LIBRARY) == b"l"
     del cluster.nodes["c:1"]
@@ -127,7 +127,7 @@ def test_a_write_that_reaches_some_shards_only_is_unknown_and_can_be_repeated(cl
 
 
 @pytest.mark.parametrize("is_sharded", [False, True], ids=["prepared", "sharded"])
-def test_what_covers_one_shard_only_is_refused_on_the_plain_port(is_sharded):
+def test_plain_port_rejects_tracking_keyspace_events_and_dbsize_in_multi_with_shards(is_sharded):
     cluster = Cluster(is_sharded=is_sharded)
     for line in "CLIENT TRACKING ON", "SUBSCRIBE c __keyevent@0__:expired", "PSUBSCRIBE __key*__:*":
         assert b"cluster port" in ask(cluster.client(), *line.encode().split()).text
@@ -141,7 +141,7 @@ def test_what_covers_one_shard_only_is_refused_on_the_plain_port(is_sharded):
 
 
 @pytest.mark.parametrize("line", ["DBSIZE", "FLUSHALL"])
-def test_a_transaction_that_was_queued_before_the_rules_of_shards_does_not_cover_one_shard_only(line):
+def test_transaction_with_keyless_command_queued_before_sharding_is_aborted(line):
     network = Network()
     client = Client(network.home, Routing.RELAYED)
     assert client("SET a 1", "MULTI", line) == [OK, OK, QUEUED]
@@ -149,7 +149,7 @@ def test_a_transaction_that_was_queued_before_the_rules_of_shards_does_not_cover
     assert client("EXEC", "GET a") == ["EXECABORT", b"1"]
 
 
-def test_nothing_is_refused_once_the_plan_is_done_although_a_copy_of_it_is_not(cluster):
+def test_all_shard_commands_work_once_move_is_done_even_if_plan_copies_lag(cluster):
     client, flush = cluster.client(), wrapped(TABLE, b"id", [b"FLUSHDB"])
     client.session.is_trusted = True
     cluster.by_number[1].replica.status.refusal = ShuttingDown()
@@ -165,7 +165,7 @@ def test_nothing_is_refused_once_the_plan_is_done_although_a_copy_of_it_is_not(c
     assert (client("KEYS b"), ask(client, *flush), client("DBSIZE")) == ([[b"b"]], OK, [0])
 
 
-def test_a_request_id_does_not_remember_that_slots_were_moving(cluster):
+def test_rejection_during_slot_move_is_not_cached_under_request_id(cluster):
     client = cluster.client(0, Routing.REDIRECTED)
     client.session.is_trusted = True
     commands = [[b"FLUSHDB"], [b"FUNCTION", b"LOAD", LIBRARY]]
@@ -179,7 +179,7 @@ def test_a_request_id_does_not_remember_that_slots_were_moving(cluster):
 
 
 @pytest.mark.parametrize(("line", "reply"), [("DBSIZE", 4), ("FLUSHALL", "UNKNOWN")])
-def test_keys_that_move_to_a_shard_which_has_been_asked_are_not_missed_silently(cluster, line, reply):
+def test_dbsize_and_flushall_do_not_silently_miss_keys_that_move_between_shards(cluster, line, reply):
     client, link, late = cluster.client(), cluster.home.shards.links.to(2), []
     send = link.send
     link.send = lambda *message: late.append(message) if message[0] == REQUEST else send(*message)
@@ -190,7 +190,7 @@ def test_keys_that_move_to_a_shard_which_has_been_asked_are_not_missed_silently(
     assert client() == [reply]
 
 
-def test_a_shard_that_retires_during_a_command_is_not_waited_for(cluster):
+def test_dbsize_does_not_wait_for_shard_that_retires_during_the_command(cluster):
     client, link, late = cluster.client(), cluster.home.shards.links.to(1), []
     cluster.goal[slot_of(b"c")] = 0
     cluster.by_number[2].replica.status.refusal = ShuttingDown()

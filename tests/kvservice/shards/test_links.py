@@ -38,14 +38,14 @@ def reached_by(node: Node) -> list[int]:
     return [number for number in range(4) if node.shards.links.to(number)]
 
 
-def test_a_cluster_without_a_plan_sets_no_timer_and_dials_nobody() -> None:
+def test_unsharded_cluster_starts_no_shard_timers_or_connections() -> None:
     network = Network()
     assert network.home.say("ACL SETUSER app on", 0.1) == [OK]
     assert [act for _due_s, act in network.home.timers if "shard" in repr(act).lower()] == []
     assert network.dialed == []
 
 
-def test_a_new_shard_serves_nothing_until_shard_0_is_prepared() -> None:
+def test_new_shard_rejects_commands_until_shard_0_is_prepared() -> None:
     network = Network()
     new = network.add(1, "one", "b:1")
     assert texts(new.say("SET k v", 3)) == [
@@ -60,7 +60,7 @@ def test_a_new_shard_serves_nothing_until_shard_0_is_prepared() -> None:
     assert (new.replica.status.refusal, any(new.table.owned)) == (None, False)
 
 
-def test_every_shard_reaches_every_other_and_knows_its_leader(network: Network) -> None:
+def test_every_shard_connects_to_all_others_and_knows_their_leaders(network: Network) -> None:
     assert [reached_by(node) for node in network.nodes.values()] == [[1, 2], [0, 2], [0, 1]]
     for node in network.nodes.values():
         assert node.table.plan == network.home.table.plan
@@ -69,7 +69,7 @@ def test_every_shard_reaches_every_other_and_knows_its_leader(network: Network) 
     assert network.home.table.plan.is_done
 
 
-def test_a_call_is_not_applied_without_a_link_and_unknown_if_the_link_ends(network: Network) -> None:
+def test_cross_shard_call_fails_as_unreachable_without_link_and_unknown_if_link_drops(network: Network) -> None:
     one = network.nodes["b:1"]
     assert one.ask(b"SET", b"k", b"v", shard=0) == OK
     assert isinstance(one.ask(b"PING", shard=3).cause, ShardUnreachable)
@@ -87,7 +87,7 @@ def test_a_call_is_not_applied_without_a_link_and_unknown_if_the_link_ends(netwo
 
 
 @pytest.mark.parametrize("fault", ["no leader", "no service"])
-def test_a_node_that_is_of_no_use_is_left(network: Network, fault: str) -> None:
+def test_shard_link_is_closed_if_remote_node_is_leaderless_or_draining(network: Network, fault: str) -> None:
     two, link = network.nodes["c:1"], network.home.shards.links.to(2)
     if fault == "no leader":
         two.node.leader_id = None
@@ -100,7 +100,7 @@ def test_a_node_that_is_of_no_use_is_left(network: Network, fault: str) -> None:
 
 
 @pytest.mark.parametrize(("silent", "reached"), [(set(), "c"), ({"c:1"}, "f")])
-def test_a_follower_sends_a_dialer_to_its_leader_if_that_can_be_reached(network: Network, silent, reached) -> None:
+def test_follower_redirects_incoming_shard_link_to_its_leader_if_reachable(network: Network, silent, reached) -> None:
     two, follower = network.nodes["c:1"], network.add(2, "two", "f:1")
     follower.table.take(two.table)
     follower.node.is_leader, follower.node.leader_id = False, "c"
@@ -114,7 +114,7 @@ def test_a_follower_sends_a_dialer_to_its_leader_if_that_can_be_reached(network:
     assert "f:1" in network.dialed
 
 
-def test_a_slot_in_an_outbox_is_the_target_s_on_every_map(network: Network) -> None:
+def test_slot_in_transit_is_mapped_to_target_shard_on_every_node(network: Network) -> None:
     one = network.nodes["b:1"]
     network.set_goal(bytes([1]) + ALL_AT_HOME[1:], 0, 1, 2)
     # Shard 1 answers the mover's question, and then takes no parcel.
@@ -128,14 +128,14 @@ def test_a_slot_in_an_outbox_is_the_target_s_on_every_map(network: Network) -> N
     assert not one.table.plan.is_done
 
 
-def test_the_number_of_an_active_shard_cannot_be_taken(network: Network) -> None:
+def test_new_cluster_cannot_register_with_number_of_active_shard(network: Network) -> None:
     second = network.add(1, "another", "d:1")
     network.run(2)
     assert second.table.plan is None
     assert "use another number" in second.map.problems[0]
 
 
-def test_a_replaced_shard_reaches_nobody_and_does_not_take_its_number_back(network: Network) -> None:
+def test_replaced_shard_connects_to_no_other_shard_and_cannot_reclaim_its_number(network: Network) -> None:
     network.set_goal(ALL_AT_HOME, 0, 1)
     network.run(2)
     assert network.home.table.plan.shard(2).state is ShardState.RETIRED
@@ -145,7 +145,7 @@ def test_a_replaced_shard_reaches_nobody_and_does_not_take_its_number_back(netwo
     assert (reached_by(old), reached_by(new)) == ([], [0, 1])
 
 
-def test_another_cluster_at_the_address_of_a_shard_is_not_reached(network: Network) -> None:
+def test_shard_link_to_different_cluster_at_same_address_is_rejected(network: Network) -> None:
     network.nodes["c:1"].shards.stop()
     network.add(2, "impostor", "c:1")
     network.run(3)
@@ -153,7 +153,7 @@ def test_another_cluster_at_the_address_of_a_shard_is_not_reached(network: Netwo
     assert "the cluster impostor" in network.home.map.problems[2]
 
 
-def test_a_shard_that_has_moved_corrects_its_address_in_the_plan(network: Network) -> None:
+def test_shard_with_new_peer_address_updates_it_in_shard_plan(network: Network) -> None:
     two = network.nodes["e:1"] = network.nodes.pop("c:1")
     two.members = [two.members[0]._replace(peer_address="e:1")]
     for link in two.shards.links.inbound:
@@ -163,7 +163,7 @@ def test_a_shard_that_has_moved_corrects_its_address_in_the_plan(network: Networ
     assert reached_by(network.nodes["b:1"]) == [0, 2]
 
 
-def test_a_plan_is_not_done_while_a_shard_has_not_reported_that_it_is_at_this_goal(network: Network) -> None:
+def test_shard_plan_is_not_done_until_every_shard_reports_reaching_current_goal(network: Network) -> None:
     network.nodes["c:1"].node.is_leader = False
     network.set_goal(ALL_AT_HOME, 0, 1)
     network.run(2)
@@ -174,7 +174,7 @@ def test_a_plan_is_not_done_while_a_shard_has_not_reported_that_it_is_at_this_go
     assert network.home.table.plan.is_done
 
 
-def test_the_maps_follow_a_move(network: Network) -> None:
+def test_slot_maps_of_all_shards_are_updated_after_slot_move(network: Network) -> None:
     goal = bytes(0 if slot == HOME_SLOT or slot > 600 else 1 + slot % 2 for slot in range(SLOTS))
     network.set_goal(goal, 0, 1, 2)
     network.run(5)
@@ -182,7 +182,7 @@ def test_the_maps_follow_a_move(network: Network) -> None:
     assert all(node.map.owners == goal for node in network.nodes.values())
 
 
-def test_shards_are_forgotten_when_the_rules_are_turned_off() -> None:
+def test_disabling_sharding_closes_shard_links_and_clears_reports() -> None:
     network = Network()
     network.prepare()
     new = network.add(1, "one", "b:1")
@@ -192,7 +192,7 @@ def test_shards_are_forgotten_when_the_rules_are_turned_off() -> None:
     assert (reached_by(network.home), reached_by(new), network.home.map.reports) == ([], [], {})
 
 
-def test_a_node_that_is_started_with_the_data_of_another_shard_serves_nothing(network: Network) -> None:
+def test_node_started_with_data_of_another_shard_rejects_commands(network: Network) -> None:
     wrong = network.add(2, "one", "d:1")
     wrong.table.take(network.nodes["b:1"].table)
     assert "has the data of another" in texts(wrong.say("GET k", 1))[0]
@@ -200,7 +200,7 @@ def test_a_node_that_is_started_with_the_data_of_another_shard_serves_nothing(ne
 
 
 @pytest.mark.parametrize("address", ["a:1", "b:1"])
-def test_a_shard_that_was_recovered_alone_takes_no_part(network: Network, address: str) -> None:
+def test_separately_recovered_shard_has_no_links_to_other_shards(network: Network, address: str) -> None:
     old = network.nodes[address]
     old.shards.stop()
     recovered = network.add(old.config.shard, "recovered", address)
@@ -213,7 +213,7 @@ def test_a_shard_that_was_recovered_alone_takes_no_part(network: Network, addres
 
 
 @pytest.mark.parametrize(("behind_ms", "waits"), [(0, False), (500, True), (5000, False)])
-def test_the_copy_of_a_plan_waits_for_a_clock_that_is_a_little_behind(network: Network, behind_ms, waits) -> None:
+def test_shard_delays_copying_plan_only_while_its_clock_is_slightly_behind(network: Network, behind_ms, waits) -> None:
     home, one = network.home, network.nodes["b:1"]
     one.replica.runner.wall_clock_ms = lambda: home.machine.clock.stamp_ms - behind_ms
     network.set_goal(ALL_AT_HOME, 0, 1)
@@ -224,7 +224,7 @@ def test_the_copy_of_a_plan_waits_for_a_clock_that_is_a_little_behind(network: N
     assert one.table.plan.is_done
 
 
-def test_a_message_that_cannot_be_decoded_ends_only_its_link(network: Network) -> None:
+def test_invalid_message_between_shards_closes_only_that_link(network: Network) -> None:
     [link] = [link for link in network.home.shards.links.inbound if link.shard == 1]
     link.send(CLAIMS, msgpack.encode([(5, SLOTS, 0, 1)]))
     network.run(1)
@@ -232,7 +232,7 @@ def test_a_message_that_cannot_be_decoded_ends_only_its_link(network: Network) -
     assert reached_by(network.nodes["b:1"]) == [0, 2]
 
 
-def test_users_and_settings_are_on_every_shard_when_their_change_is_answered(network: Network) -> None:
+def test_acl_and_config_changes_reach_every_shard_before_reply(network: Network) -> None:
     one = network.nodes["b:1"]
     assert one.say("ACL SETUSER app on >secret +get ~*", 0.3) == [OK]
     assert one.say("CONFIG SET hash-max-listpack-entries 7 notify-keyspace-events KA", 0.3) == [OK]
@@ -246,7 +246,7 @@ def test_users_and_settings_are_on_every_shard_when_their_change_is_answered(net
     assert not any(node.replica.this_node.rights.find(b"app") for node in network.nodes.values())
 
 
-def test_a_change_that_a_shard_lacks_is_unknown_and_arrives_later(network: Network) -> None:
+def test_acl_change_missing_on_one_shard_returns_unknown_and_arrives_later(network: Network) -> None:
     two = network.nodes["c:1"]
     two.node.is_leader = False
     [error] = texts(network.home.say("ACL SETUSER app on", 6))
@@ -256,7 +256,7 @@ def test_a_change_that_a_shard_lacks_is_unknown_and_arrives_later(network: Netwo
     assert two.replica.this_node.rights.find(b"app")
 
 
-def test_a_node_with_outdated_users_relays_nothing(network: Network) -> None:
+def test_node_with_outdated_acl_users_does_not_relay_commands_to_other_shards(network: Network) -> None:
     stale = network.add(3, "three", "d:1")
     network.run(1)
     assert network.home.say("ACL SETUSER app on >secret +@all ~* &*", 0.3) == [OK]
@@ -273,18 +273,18 @@ def test_a_node_with_outdated_users_relays_nothing(network: Network) -> None:
     assert network.home.ask(b"GET", b"k") == b"1"
 
 
-def test_a_stream_that_is_never_admitted_is_closed_also_without_a_plan() -> None:
+def test_unidentified_shard_connection_is_closed_even_without_shard_plan() -> None:
     network, receiver = Network(), Mock()
     network.dial("a:1", receiver)
     network.run(11)
     receiver.ended.assert_called_once()
 
 
-def test_only_shard_0_applies_a_change_of_the_settings(network: Network) -> None:
+def test_only_shard_0_accepts_cluster_setting_changes(network: Network) -> None:
     assert "shard 0" in network.nodes["b:1"].ask(CHANGE, b"maxmemory", b"1").cause.text
 
 
-def test_a_message_reaches_the_subscribers_of_other_shards_once(network: Network) -> None:
+def test_published_message_reaches_subscribers_on_other_shards_once(network: Network) -> None:
     one, two = network.nodes["b:1"], network.nodes["c:1"]
     subscriber = two.peer()
     two.send(subscriber, "SUBSCRIBE news")

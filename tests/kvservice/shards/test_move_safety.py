@@ -1,4 +1,4 @@
-"""A move repeats no write and leaves no node with another state, also with unusual commands and settings."""
+"""A slot move repeats no write and leaves no node diverged, even with unusual commands and settings."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def apply(machine, *commands, stamp_ms=START_MS):
 
 
 def shards_that_both_have_slots():
-    """A shard's first parcel brings all answers without a slot, which would hide one that lacks its slot."""
+    """A shard's first parcel carries all cached replies that have no slot, which would hide a wrongly missing slot."""
     shards = Shards()
     shards.plan({0: 1})
     shards.finish()
@@ -43,7 +43,7 @@ def shards_that_both_have_slots():
 
 
 @pytest.mark.parametrize("line", ["REDAN.DELETERANGE {a} {a~ 0", "SPUBLISH a message"])
-def test_an_answer_moves_with_the_slot_by_which_its_command_is_routed(line):
+def test_cached_request_id_reply_moves_with_slot_that_routes_its_command(line):
     shards = shards_that_both_have_slots()
     source, target = shards
     source.say("SET {a}old 1")
@@ -57,7 +57,7 @@ def test_an_answer_moves_with_the_slot_by_which_its_command_is_routed(line):
     assert target.say("GET {a}n") == [b"2"]
 
 
-def test_old_answers_of_a_parcel_do_not_push_out_recent_ones(monkeypatch):
+def test_old_request_ids_arriving_with_moved_slot_do_not_evict_recent_ones(monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 5)
     shards = shards_that_both_have_slots()
     source, target = shards
@@ -76,7 +76,7 @@ def test_old_answers_of_a_parcel_do_not_push_out_recent_ones(monkeypatch):
     ("shard", "settings", "reason"),
     [(0, ("os", 16), "need fsync = always"), (1, ("os", 16), "need fsync = always"), (1, ("always", 4), "4 databases")],
 )
-def test_a_move_waits_for_the_settings_of_the_other_members(shard, settings, reason):
+def test_slot_move_waits_if_any_member_has_unsafe_fsync_or_too_few_databases(shard, settings, reason):
     shards = Shards()
     shards[shard].replica.this_node.members_settings = lambda: [("always", 16), settings]
     shards.plan({SLOT: 1})
@@ -86,7 +86,7 @@ def test_a_move_waits_for_the_settings_of_the_other_members(shard, settings, rea
     assert reason in shards.movers[0].waiting_for
 
 
-def test_a_member_with_too_few_databases_stops_at_a_parcel_or_a_transaction():
+def test_member_with_too_few_databases_stops_on_moved_slot_or_transaction():
     shards = Shards()
     source = shards[0]
     source.say("SELECT 5", "SET a 1")
@@ -101,14 +101,14 @@ def test_a_member_with_too_few_databases_stops_at_a_parcel_or_a_transaction():
             apply(member, *commands)
 
 
-def test_a_transaction_of_level_2_in_a_missing_database_replays_as_released():
+def test_feature_level_2_transaction_on_missing_database_replays_as_in_old_release():
     member = Machine(TABLE, 4, Random)
     apply(member, raising(2))
     apply(member, encoded("REDAN.EXEC", "", 3, "SET", "a", 1, 2, "SELECT", 5, 3, "SET", "b", 1), encoded("SET", "c", 1))
     assert sorted(key for key, _value in member.databases[0].items()) == [b"a", b"c"]
 
 
-def test_a_relayed_transaction_in_a_database_that_the_owner_lacks_is_refused():
+def test_relayed_transaction_is_rejected_if_owner_shard_lacks_the_database():
     network = Network()
     network.prepare()
     other = network.add(1, "one", "b:1", databases=32)
@@ -123,7 +123,7 @@ def test_a_relayed_transaction_in_a_database_that_the_owner_lacks_is_refused():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_whatever_random_commands_have_built_arrives_unchanged(seed):
+def test_data_built_by_random_commands_is_unchanged_by_slot_move(seed):
     source, target = (Machine(TABLE, 3, Random) for _ in range(2))
 
     def content(machine):
@@ -151,7 +151,7 @@ def test_whatever_random_commands_have_built_arrives_unchanged(seed):
             check_accounting(taker)
 
 
-def test_a_node_with_outdated_users_changes_neither_users_nor_settings():
+def test_shard_node_with_outdated_acl_users_cannot_change_users_or_settings():
     network = Network()
     network.prepare()
     stale = network.add(1, "one", "b:1")
@@ -170,7 +170,7 @@ def test_a_node_with_outdated_users_changes_neither_users_nor_settings():
     assert texts(client.taken()) == ["CLUSTERDOWN this node does not have the users of shard 0 yet"] * 2
 
 
-def test_a_shard_is_not_retired_on_a_report_from_before_its_last_parcel():
+def test_shard_is_not_retired_on_report_older_than_its_last_slot_transfer():
     network = Network()
     network.prepare()
     slow, leaving = network.add(1, "one", "b:1"), network.add(2, "two", "c:1")
@@ -197,7 +197,7 @@ def test_a_shard_is_not_retired_on_a_report_from_before_its_last_parcel():
 
 
 @pytest.mark.parametrize("has_slot", [False, True])
-def test_a_new_cluster_replaces_a_lost_shard_that_is_removed_unless_a_slot_is_lost_with_it(has_slot):
+def test_removed_lost_shard_can_be_replaced_only_if_it_owned_no_slots(has_slot):
     network = Network()
     network.prepare()
     network.add(1, "one", "b:1")
@@ -216,7 +216,7 @@ def test_a_new_cluster_replaces_a_lost_shard_that_is_removed_unless_a_slot_is_lo
     assert (plan.shard(1).cluster_id, plan.shard(1).state, plan.is_done) == expected
 
 
-def test_a_lost_shard_is_not_replaced_while_another_leaving_shard_still_has_a_parcel_for_it():
+def test_lost_shard_is_not_replaced_while_slot_transfer_to_it_is_pending():
     network = Network()
     network.prepare()
     lost, slow = network.add(1, "one", "b:1"), network.add(2, "two", "c:1")

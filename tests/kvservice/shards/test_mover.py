@@ -1,4 +1,4 @@
-"""Slots move between shards with all that belongs to them, whatever is lost, repeated or late."""
+"""Slots move between shards with all their data and state, even if messages are lost, duplicated or delayed."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class Shard(Bench):
 
 
 class Shards(list):
-    """Shards of one node each, and the calls between them, which wait until the test delivers them."""
+    """Single-node shards. Calls between them are queued until the test delivers them."""
 
     def __init__(self, count=2, *, is_prepared=True, **settings_of_last):
         super().__init__([*(Shard() for _ in range(count - 1)), Shard(**settings_of_last)])
@@ -150,7 +150,7 @@ def small_chunks(monkeypatch):
     monkeypatch.setattr(parcels, "CHUNK_BYTES", 1000)
 
 
-def test_every_type_moves_with_its_expiry_time_and_database_and_comes_back():
+def test_slot_move_preserves_every_data_type_ttl_and_database_in_both_directions():
     shards = Shards()
     source, target = shards
     assert not any(str(reply).startswith(("ERR", "WRONG")) for reply in source.say("SET b stays", *EVERY_TYPE))
@@ -183,7 +183,7 @@ def test_every_type_moves_with_its_expiry_time_and_database_and_comes_back():
         assert follower.has_same_slot(shard.machine, SLOT)
 
 
-def test_nodes_that_differ_in_expired_keys_and_in_their_order_pack_the_same_parcel():
+def test_slot_transfer_data_is_identical_despite_key_order_and_expired_keys():
     parcels_given = []
     for removes in (False, True):
         shards = Shards()
@@ -197,7 +197,7 @@ def test_nodes_that_differ_in_expired_keys_and_in_their_order_pack_the_same_parc
     assert parcels_given[0] == parcels_given[1]
 
 
-def test_a_defect_while_a_parcel_is_encoded_loses_no_key_and_no_answer():
+def test_exception_while_encoding_slot_transfer_loses_no_keys_or_request_ids():
     shards = Shards()
     source, target = shards
     source.say(*EVERY_TYPE)
@@ -217,7 +217,7 @@ def test_a_defect_while_a_parcel_is_encoded_loses_no_key_and_no_answer():
     assert (target.content(), target.machine.request_ids.knows(b"id")) == (before, True)
 
 
-def test_a_large_slot_leaves_and_arrives_in_slices(monkeypatch):
+def test_large_slot_is_exported_and_imported_incrementally(monkeypatch):
     monkeypatch.setattr(parcels, "CHUNK_BYTES", 1 << 20)
     shards = Shards()
     source, target = shards
@@ -243,7 +243,7 @@ def test_a_large_slot_leaves_and_arrives_in_slices(monkeypatch):
     assert len(target.machine.databases[0].large_slots) == 1
 
 
-def test_give_is_refused_unless_the_plan_ownership_and_outbox_allow_it():
+def test_slot_handover_is_rejected_for_wrong_plan_owner_or_pending_transfer():
     shards = Shards(3)
     shards.plan({SLOT: 1, SLOT + 1: 1})
     source = shards[0]
@@ -261,7 +261,7 @@ def _parcel_for_1(epoch):
     return SimpleNamespace(target=1, epoch=epoch, slots=[SLOT], given_ms=0, checksum=b"c", chunks=[b""])
 
 
-def test_late_repeated_and_mixed_parts_change_nothing():
+def test_late_duplicate_or_mismatched_slot_transfer_chunks_change_nothing():
     shards = Shards()
     source, target = shards
     source.say("SET a " + "x" * 2500)
@@ -289,7 +289,7 @@ def test_late_repeated_and_mixed_parts_change_nothing():
     assert (target.table.has_slots, source.say("GET a")) == (False, [b"newer"])
 
 
-def test_time_never_goes_back_for_a_slot():
+def test_slot_move_never_makes_log_time_go_backwards_for_the_slot():
     shards = Shards()
     source, target = shards
     shards.plan({SLOT: 1})
@@ -311,7 +311,7 @@ def test_time_never_goes_back_for_a_slot():
     assert source.machine.clock.stamp_ms == START_MS + 1700
 
 
-def test_a_retry_after_the_move_gets_the_first_reply_also_if_it_came_before_prepare():
+def test_retry_after_slot_move_returns_original_reply_even_from_before_sharding():
     shards = Shards(is_prepared=False)
     source, target = shards
     library = ("REDAN.LIBRARY.KEEP", "#!lua name=lib", "lib", "f", "", "")
@@ -339,7 +339,7 @@ def test_a_retry_after_the_move_gets_the_first_reply_also_if_it_came_before_prep
         assert target.machine.tables.of(table).records() == source.machine.tables.of(table).records() != []
 
 
-def test_give_ends_watches_waits_subscriptions_and_caches_of_its_slots():
+def test_slot_handover_ends_watches_blocked_pops_subscriptions_and_client_caches():
     shards = Shards(is_prepared=False)
     source = shards[0]
     mover_peer, popper, subscriber, tracker = (source.peer() for _ in range(4))
@@ -365,7 +365,7 @@ def test_give_ends_watches_waits_subscriptions_and_caches_of_its_slots():
     assert events == []
 
 
-def test_pipelined_subscription_whose_slot_leaves_is_confirmed_and_then_ended():
+def test_pipelined_ssubscribe_to_departing_slot_is_confirmed_then_unsubscribed():
     shards = Shards()
     source = shards[0]
     subscriber = source.peer()
@@ -381,7 +381,7 @@ def test_pipelined_subscription_whose_slot_leaves_is_confirmed_and_then_ended():
     assert source.say("PUBSUB SHARDCHANNELS") == [[b"b"]]
 
 
-def test_an_element_is_not_put_back_into_a_list_that_has_moved():
+def test_undelivered_blpop_element_is_not_restored_on_shard_that_gave_up_the_slot():
     shards = Shards()
     source = shards[0]
     source.do("REDAN.WAIT.BLPOP", "n2/1/1", 0, "BLPOP", "a", 0)
@@ -402,7 +402,7 @@ def test_an_element_is_not_put_back_into_a_list_that_has_moved():
         ({}, -1500, "clocks"),
     ],
 )
-def test_nothing_is_given_to_a_target_that_is_not_ready(settings, skew_ms, reason):
+def test_slot_move_waits_for_target_with_bad_settings_no_memory_or_clock_skew(settings, skew_ms, reason):
     shards = Shards(**settings)
     shards[0].say("SET a 1")
     shards[skew_ms > 0].node.now_ms += abs(skew_ms)
@@ -418,7 +418,7 @@ def test_nothing_is_given_to_a_target_that_is_not_ready(settings, skew_ms, reaso
     assert shards.movers[0].waiting_for == ""
 
 
-def test_a_target_without_the_plan_or_without_an_answer_does_not_hold_up_another():
+def test_unready_target_shard_does_not_block_slot_moves_to_other_shards():
     shards = Shards(4)
     shards.plan({})
     shards.plan({1: 1, 2: 2, 3: 3}, is_copied=False)
@@ -431,7 +431,7 @@ def test_a_target_without_the_plan_or_without_an_answer_does_not_hold_up_another
     assert shards.movers[0].waiting_for == "shard 1 does not have the plan yet; shard 2 does not answer"
 
 
-def test_a_parcel_keeps_to_its_limits_unless_it_has_one_slot():
+def test_slot_transfer_respects_size_limits_unless_it_has_only_one_slot():
     shard = Shard()
     db = shard.machine.databases[0]
     everything = b"\1" * SLOTS
@@ -445,7 +445,7 @@ def test_a_parcel_keeps_to_its_limits_unless_it_has_one_slot():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_counters_survive_changing_plans_and_calls_that_are_lost_repeated_and_late(seed):
+def test_counters_stay_exact_across_slot_moves_with_lost_duplicate_and_late_calls(seed):
     rng, shards = Random(seed), Shards(3)
     keys = [f"k{number}" for number in range(6)]
     counts, old_calls = dict.fromkeys(keys, 0), []

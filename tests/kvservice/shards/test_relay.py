@@ -105,7 +105,7 @@ def cluster() -> Cluster:
     return Cluster()
 
 
-def test_a_pipeline_is_split_by_shard_and_answered_in_order(cluster: Cluster) -> None:
+def test_pipeline_is_split_across_shards_and_answered_in_order(cluster: Cluster) -> None:
     lines = ["SET a 1", "SET b 2", "NOSUCH", "INCR b", "ECHO x", "SET c 5", "MGET a b", "SELECT 3", "INCR c", "GET b"]
     assert cluster.client(1)(*lines) == [OK, OK, "ERR", 3, b"x", OK, "CROSSSLOT", OK, 1, None]
     assert [[key for key, _ in node.machine.databases[0].items()] for node in cluster.by_number] == [
@@ -119,7 +119,9 @@ def test_a_pipeline_is_split_by_shard_and_answered_in_order(cluster: Cluster) ->
 @pytest.mark.parametrize(
     "lines", ["SUBSCRIBE c{}", "SSUBSCRIBE {{a}}{}", "PUBLISH c {}", "SET a {};CLIENT ID;SELECT 0"]
 )
-def test_a_pipeline_shares_its_log_entries(cluster: Cluster, routing: Routing, lines: str) -> None:
+def test_pipeline_on_sharded_node_is_batched_into_few_log_entries(
+    cluster: Cluster, routing: Routing, lines: str
+) -> None:
     client, log = cluster.client(0, routing), cluster.home.node.log
     pipeline, before = [line for number in range(20) for line in lines.format(number).split(";")], len(log)
     replies = client(*pipeline, seconds=0.5)
@@ -128,14 +130,14 @@ def test_a_pipeline_shares_its_log_entries(cluster: Cluster, routing: Routing, l
     assert len(log) - before <= 2
 
 
-def test_later_commands_wait_for_the_round(cluster: Cluster) -> None:
+def test_commands_sent_after_cross_shard_command_wait_and_stay_in_order(cluster: Cluster) -> None:
     client = cluster.client()
     for line in ("SET b 1", "GET a", "INCR b", "ECHO x"):
         client.send(line)
     assert client() == [OK, None, 2, b"x"]
 
 
-def test_with_one_shard_nothing_is_relayed() -> None:
+def test_command_relaying_is_enabled_only_while_several_shards_are_active() -> None:
     cluster = Cluster(is_sharded=False)
     assert not cluster.home.replica.connections.has_other_shards
     cluster.move(b=1)
@@ -147,7 +149,7 @@ def test_with_one_shard_nothing_is_relayed() -> None:
 
 
 @pytest.mark.parametrize("number", range(3))
-def test_a_counter_loses_and_repeats_nothing_while_its_slot_moves(cluster: Cluster, number: int) -> None:
+def test_incr_is_applied_exactly_once_while_its_slot_moves(cluster: Cluster, number: int) -> None:
     client, replies, sent = cluster.client(number), [], 0
     for owner in (2, 0, 1):
         cluster.goal[slot_of(b"b")] = owner
@@ -164,7 +166,7 @@ def test_a_counter_loses_and_repeats_nothing_while_its_slot_moves(cluster: Clust
     assert replies == [*range(1, sent + 1)]
 
 
-def test_a_command_is_not_sent_again_behind_a_later_one_of_its_slot(cluster: Cluster) -> None:
+def test_relayed_command_is_not_retried_after_later_command_on_same_slot_ran(cluster: Cluster) -> None:
     relay, moved, answers = cluster.home.shards.relay, ErrorReply(Moved(str(slot_of(b"b")))), []
     table = cluster.home.machine.table
     relay.send = lambda _round, _shard, _commands, answered: answered([moved, OK])
@@ -174,14 +176,14 @@ def test_a_command_is_not_sent_again_behind_a_later_one_of_its_slot(cluster: Clu
     assert [answers[0].cause.resp_prefix, answers[1]] == ["TRYAGAIN", OK]
 
 
-def test_when_a_link_ends_writes_are_unknown_and_reads_are_repeated(cluster: Cluster) -> None:
+def test_shard_link_loss_makes_writes_unknown_and_retries_reads(cluster: Cluster) -> None:
     client = cluster.client()
     client.send("INCR b", "GET b", "INCR c")
     cluster.cut(1)
     assert client(seconds=1) == ["UNKNOWN", b"1", 1]
 
 
-def test_a_shard_that_cannot_be_reached_fails_only_its_own_keys(cluster: Cluster) -> None:
+def test_unreachable_shard_fails_only_commands_on_its_keys(cluster: Cluster) -> None:
     client = cluster.client()
     del cluster.nodes["b:1"]
     cluster.cut(1)
@@ -190,7 +192,7 @@ def test_a_shard_that_cannot_be_reached_fails_only_its_own_keys(cluster: Cluster
     assert client(seconds=2) == ["CLUSTERDOWN", OK]
 
 
-def test_a_transaction_waits_for_an_owner_that_does_not_serve(cluster: Cluster) -> None:
+def test_relayed_transaction_waits_until_owner_shard_serves_again(cluster: Cluster) -> None:
     client, status = cluster.client(), cluster.by_number[1].replica.status
     status.refusal = ShuttingDown()
     assert client("MULTI", "INCR b", "EXEC", seconds=0.3) == []
@@ -200,7 +202,7 @@ def test_a_transaction_waits_for_an_owner_that_does_not_serve(cluster: Cluster) 
 
 @pytest.mark.parametrize("key", "ab")
 @pytest.mark.parametrize("inside", [["INCR {key}"], [], ["SELECT 0", "INCR {key}"]], ids=["write", "empty", "mixed"])
-def test_exec_runs_only_if_the_watched_key_is_unchanged(cluster: Cluster, key: str, inside: list[str]) -> None:
+def test_exec_on_any_shard_runs_only_if_watched_key_is_unchanged(cluster: Cluster, key: str, inside: list[str]) -> None:
     client, lines = cluster.client(), ["MULTI", *(line.format(key=key) for line in inside), "EXEC"]
     assert isinstance(client(f"WATCH {key}", f"WATCH {{{key}}}2", *lines)[-1], list)
     client(f"WATCH {key}")
@@ -210,7 +212,7 @@ def test_exec_runs_only_if_the_watched_key_is_unchanged(cluster: Cluster, key: s
 
 
 @pytest.mark.parametrize("event", ["cut", "move", "move and back", "cut and watch more"])
-def test_a_watch_that_may_have_missed_a_change_is_broken(cluster: Cluster, event: str) -> None:
+def test_exec_aborts_if_shard_link_dropped_or_slot_moved_after_watch(cluster: Cluster, event: str) -> None:
     client = cluster.client()
     client("WATCH b")
     if event.startswith("cut"):
@@ -226,7 +228,7 @@ def test_a_watch_that_may_have_missed_a_change_is_broken(cluster: Cluster, event
 
 @pytest.mark.parametrize("key", "ab")
 @pytest.mark.parametrize("is_pipelined", [False, True])
-def test_an_unused_watch_is_removed(cluster: Cluster, key: str, is_pipelined: bool) -> None:
+def test_watch_on_any_shard_is_removed_on_unwatch_or_disconnect(cluster: Cluster, key: str, is_pipelined: bool) -> None:
     client = cluster.client()
     if is_pipelined:
         client(f"WATCH {key}", "UNWATCH")
@@ -239,7 +241,7 @@ def test_an_unused_watch_is_removed(cluster: Cluster, key: str, is_pipelined: bo
     assert (cluster.count(WatchTable), relay._watch_links, relay._watch_slots) == ([0, 0, 0], {}, {})
 
 
-def test_a_pipelined_watch_is_ended_once(cluster: Cluster) -> None:
+def test_pipelined_watch_and_unwatch_across_shards_leave_no_watch_behind(cluster: Cluster) -> None:
     for node in cluster.by_number:
         node.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
     client = cluster.client()
@@ -251,7 +253,7 @@ def test_a_pipelined_watch_is_ended_once(cluster: Cluster) -> None:
     assert cluster.count(WatchTable) == [0, 0, 0]
 
 
-def test_a_script_follows_its_slot_to_a_shard_that_has_slots_already(cluster: Cluster) -> None:
+def test_cached_script_moves_with_slot_to_shard_that_already_owns_slots(cluster: Cluster) -> None:
     client, source = cluster.client(), "return(redis.call('INCR',KEYS[1]))"
     assert client(f"EVAL {source} 1 b") == [1]
     cluster.move(b=2)
@@ -259,7 +261,7 @@ def test_a_script_follows_its_slot_to_a_shard_that_has_slots_already(cluster: Cl
     assert client("MULTI", f"EVALSHA {digest} 1 b", "INCR {b}2", "EXEC")[-1] == [2, 1]
 
 
-def test_the_destination_of_sort_may_be_named_like_an_option(cluster: Cluster) -> None:
+def test_shard_routing_handles_sort_destination_named_like_an_option(cluster: Cluster) -> None:
     client = cluster.client()
     assert client("RPUSH {by}l 2 1", "SORT {by}l STORE by STORE far", "EXISTS far") == [2, "CROSSSLOT", 0]
     script = "return(redis.call('SORT',KEYS[1],'STORE','store','ALPHA'))"
@@ -267,7 +269,7 @@ def test_the_destination_of_sort_may_be_named_like_an_option(cluster: Cluster) -
     assert replies == [2, 2, [b"a", b"b"]]
 
 
-def test_a_blocked_client_waits_anew_wherever_its_slot_goes() -> None:
+def test_blpop_keeps_waiting_on_new_owner_after_each_slot_move() -> None:
     cluster = Cluster(is_sharded=False)
     client = cluster.client()
     assert client("BLPOP b 0", "ECHO later") == []
@@ -279,7 +281,7 @@ def test_a_blocked_client_waits_anew_wherever_its_slot_goes() -> None:
     assert client() == [[b"b", b"x"], b"later"]
 
 
-def test_short_outages_of_the_owner_do_not_add_up_for_a_client_that_is_blocked_for_long(cluster: Cluster) -> None:
+def test_blocked_client_survives_repeated_short_outages_of_owner_shard(cluster: Cluster) -> None:
     client = cluster.client()
     assert client("BLPOP b 0") == []
     for owner in (2, 1, 2, 1):
@@ -294,7 +296,7 @@ def test_short_outages_of_the_owner_do_not_add_up_for_a_client_that_is_blocked_f
     assert client() == [[b"b", b"x"]]
 
 
-def test_xread_misses_no_entry_that_is_added_before_it_waits_anew(cluster: Cluster) -> None:
+def test_blocking_xread_misses_no_entry_added_while_shard_link_is_down(cluster: Cluster) -> None:
     reader = cluster.client()
     cluster.client(1)("XADD b 1 f old")
     reader("XREAD BLOCK 0 STREAMS b $")
@@ -309,14 +311,16 @@ def test_xread_misses_no_entry_that_is_added_before_it_waits_anew(cluster: Clust
 
 @pytest.mark.parametrize("key", "ab")
 @pytest.mark.parametrize(("how", "reply"), [("TIMEOUT", NULL_ARRAY), ("ERROR", "UNBLOCKED")])
-def test_client_unblock_ends_a_relayed_wait(cluster: Cluster, key: str, how: str, reply: object) -> None:
+def test_client_unblock_ends_blpop_relayed_to_another_shard(
+    cluster: Cluster, key: str, how: str, reply: object
+) -> None:
     client = cluster.client()
     client(f"BLPOP {key} 0")
     assert cluster.client()(f"CLIENT UNBLOCK {client.session.id} {how}") == [1]
     assert (client(), cluster.count(BlockedClientTable)) == ([reply], [0, 0, 0])
 
 
-def test_an_element_that_was_popped_before_client_unblock_is_delivered(cluster: Cluster) -> None:
+def test_element_popped_on_other_shard_before_client_unblock_is_delivered(cluster: Cluster) -> None:
     client, owner = cluster.client(), cluster.by_number[1]
     client("BLPOP b 0")
     owner.run(owner.peer(), "RPUSH b x")
@@ -325,7 +329,7 @@ def test_an_element_that_was_popped_before_client_unblock_is_delivered(cluster: 
 
 
 @pytest.mark.parametrize("event", ["disconnect", "cut"])
-def test_no_element_goes_to_a_client_that_has_gone(cluster: Cluster, event: str) -> None:
+def test_relayed_blpop_consumes_nothing_after_disconnect_or_link_loss(cluster: Cluster, event: str) -> None:
     client = cluster.client()
     client("BLPOP b 0")
     if event == "cut":
@@ -347,7 +351,7 @@ def test_no_element_goes_to_a_client_that_has_gone(cluster: Cluster, event: str)
         ("ZADD {0} 1 x 2 y", "BZMPOP 0 1 {0} MAX", "ZCARD {0}"),
     ],
 )
-def test_an_element_whose_client_leaves_before_it_arrives_is_put_back(
+def test_popped_element_is_put_back_if_client_disconnects_before_delivery(
     cluster: Cluster, key: str, add: str, pop: str, count: str
 ) -> None:
     client, owner = cluster.client(), cluster.by_number["ab".index(key)]
@@ -360,7 +364,7 @@ def test_an_element_whose_client_leaves_before_it_arrives_is_put_back(
     assert (client(), any(cluster.home.shards.relay._sent.values())) == ([], False)
 
 
-def test_what_is_popped_for_the_clients_of_a_node_that_has_fallen_silent_is_put_back(cluster: Cluster) -> None:
+def test_elements_popped_for_clients_of_unreachable_relay_node_are_put_back(cluster: Cluster) -> None:
     clients, owner = [cluster.client(), cluster.client()], cluster.client(1)
     assert [client("BLPOP b 0") for client in clients] == [[], []]
     cluster.silent.add("b:1")
@@ -369,7 +373,7 @@ def test_what_is_popped_for_the_clients_of_a_node_that_has_fallen_silent_is_put_
     assert (owner("LRANGE b 0 -1"), [client() for client in clients]) == ([[b"x", b"y", b"z"]], [["UNKNOWN"]] * 2)
 
 
-def test_an_element_that_is_put_back_follows_its_key(cluster: Cluster) -> None:
+def test_undelivered_element_is_put_back_on_new_owner_after_slot_move(cluster: Cluster) -> None:
     client, link, late = cluster.client(), cluster.home.shards.links.to(1), []
     client("BLPOP b 0")
     receive, link._on_message = link._on_message, lambda *it: late.append(it) if it[1] == REPLY else receive(*it)
@@ -383,7 +387,7 @@ def test_an_element_that_is_put_back_follows_its_key(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("line", ["BLPOP b 100", "XREAD BLOCK 100000 STREAMS b $"])
-def test_a_timeout_keeps_running_while_the_slot_moves(line: str) -> None:
+def test_blocking_command_timeout_keeps_counting_across_slot_moves(line: str) -> None:
     cluster = Cluster(is_sharded=False)
     client, since_s = cluster.client(), cluster.home.now_s
     client(line)
@@ -398,7 +402,7 @@ def test_a_timeout_keeps_running_while_the_slot_moves(line: str) -> None:
         assert 100_000 - (cluster.home.now_s - since_s) * 1000 <= left_ms <= 100_001 - waited_ms
 
 
-def test_a_write_that_is_on_its_way_to_a_shard_when_that_retires_is_sent_again(cluster: Cluster) -> None:
+def test_write_in_flight_to_retiring_shard_is_resent_to_new_owner(cluster: Cluster) -> None:
     client, links, late = cluster.client(), cluster.home.shards.links, []
     link = links.to(2)
     send, link.send = link.send, lambda *it: late.append(it) if it[0] == REQUEST else send(*it)
@@ -412,7 +416,7 @@ def test_a_write_that_is_on_its_way_to_a_shard_when_that_retires_is_sent_again(c
     assert (links.to(2), cluster.home.map.problems) == (None, {})
 
 
-def test_a_request_id_is_applied_once_through_any_node_and_a_move(cluster: Cluster) -> None:
+def test_request_id_is_applied_once_across_shard_nodes_and_slot_moves(cluster: Cluster) -> None:
     table = cluster.home.machine.table
     command = request_ids.wrapped(table, b"id", [b"INCR", b"b"])
     for number in range(3):
@@ -423,7 +427,7 @@ def test_a_request_id_is_applied_once_through_any_node_and_a_move(cluster: Clust
         cluster.move(b=number)
 
 
-def test_a_script_runs_with_the_rights_and_the_database_of_its_caller(cluster: Cluster) -> None:
+def test_relayed_script_runs_with_permissions_and_database_of_its_caller(cluster: Cluster) -> None:
     client = cluster.client(2)
     assert cluster.client()("ACL SETUSER reader on nopass ~* +@all -set", seconds=1) == [OK]
     client("AUTH reader x", "SELECT 4", "INCR b")
@@ -433,7 +437,7 @@ def test_a_script_runs_with_the_rights_and_the_database_of_its_caller(cluster: C
     assert cluster.by_number[1].machine.databases[4].get(b"b") == 1
 
 
-def test_a_blocked_client_loses_its_wait_with_its_rights(cluster: Cluster) -> None:
+def test_relayed_blpop_fails_with_noperm_when_permission_is_revoked(cluster: Cluster) -> None:
     admin, client = cluster.client(), cluster.client(2)
     admin("ACL SETUSER worker on nopass ~* +@all", seconds=1)
     assert client("AUTH worker x", "BLPOP b 0") == [OK]
@@ -450,7 +454,9 @@ def test_a_blocked_client_loses_its_wait_with_its_rights(cluster: Cluster) -> No
         (["CLIENT TRACKING ON", "GET b", "CLIENT TRACKING ON OPTIN"], True),
     ],
 )
-def test_a_client_that_may_have_cached_keys_of_one_shard_is_disconnected(lines: list[str], is_closed: bool) -> None:
+def test_client_with_tracked_keys_is_disconnected_when_cluster_becomes_sharded(
+    lines: list[str], is_closed: bool
+) -> None:
     cluster = Cluster(is_sharded=False)
     # The plain port allows tracking only until the cluster is prepared.
     client = cluster.client(routing=Routing.LOCAL)
@@ -462,7 +468,7 @@ def test_a_client_that_may_have_cached_keys_of_one_shard_is_disconnected(lines: 
     assert client.session.is_closed == is_closed
 
 
-def test_optin_is_accepted_on_the_plain_port_until_the_client_wants_to_cache(cluster: Cluster) -> None:
+def test_tracking_optin_on_sharded_plain_port_works_until_client_caching_yes(cluster: Cluster) -> None:
     client = cluster.client()
     assert client("CLIENT TRACKING ON BCAST PREFIX optin") == ["ERR"]
     assert client("CLIENT TRACKING ON OPTIN", "SET b 1", "GET b") == [OK, OK, b"1"]
@@ -470,7 +476,7 @@ def test_optin_is_accepted_on_the_plain_port_until_the_client_wants_to_cache(clu
     assert client.session.is_closed
 
 
-def test_a_stale_read_needs_no_leader_on_the_other_shard(cluster: Cluster) -> None:
+def test_relayed_stale_read_needs_no_leader_on_owner_shard(cluster: Cluster) -> None:
     client = cluster.client()
     client("SET b 1")
     cluster.by_number[1].node.reads_at_once = False
@@ -481,7 +487,9 @@ def test_a_stale_read_needs_no_leader_on_the_other_shard(cluster: Cluster) -> No
 
 
 @pytest.mark.parametrize(("stale_shard", "replies"), [(0, [b"1"]), (1, [])])
-def test_a_relayed_read_has_the_read_mode_of_the_client_s_node(cluster: Cluster, stale_shard: int, replies) -> None:
+def test_relayed_read_uses_read_mode_of_node_that_client_is_connected_to(
+    cluster: Cluster, stale_shard: int, replies
+) -> None:
     cluster.client()("SET b 1")
     node = cluster.by_number[stale_shard]
     node.replica.runner.is_stale = node.connections._is_stale = True
@@ -490,14 +498,14 @@ def test_a_relayed_read_has_the_read_mode_of_the_client_s_node(cluster: Cluster,
     assert cluster.client()("GET b") == replies
 
 
-def test_a_full_shard_refuses_only_the_writes_to_its_own_keys(cluster: Cluster) -> None:
+def test_shard_at_maxmemory_rejects_only_writes_to_its_own_keys(cluster: Cluster) -> None:
     cluster.home.replica.status.maxmemory = 1
     cluster.home.replica.status.is_room_limited = True
     cluster.home.replica.make_room = lambda *_: False
     assert cluster.client()("SET a 1", "SET b 1") == cluster.client(2)("SET a 1", "SET b 1") == ["OOM", OK]
 
 
-def test_nothing_is_sent_after_the_deadline_of_a_call(cluster: Cluster) -> None:
+def test_command_is_not_relayed_to_other_shard_after_its_deadline(cluster: Cluster) -> None:
     client, status = cluster.client(), cluster.by_number[1].replica.status
     client.session.due_s, status.refusal = cluster.home.now_s + 0.2, ShuttingDown()
     assert client("SET b 1", "SET c 1", seconds=0.5) == [DeadlinePassed.resp_prefix, OK]
@@ -505,7 +513,7 @@ def test_nothing_is_sent_after_the_deadline_of_a_call(cluster: Cluster) -> None:
     assert cluster.client()("GET b", seconds=0.5) == [None]
 
 
-def test_a_grpc_batch_that_one_shard_has_applied_is_not_submitted_again() -> None:
+def test_grpc_batch_partly_applied_by_one_shard_is_not_resubmitted() -> None:
     batch = Mock()
     CallBatch.complete(batch, None, [ErrorReply(DeadlinePassed()), OK])
     assert not batch._resubmit.called
@@ -513,12 +521,14 @@ def test_a_grpc_batch_that_one_shard_has_applied_is_not_submitted_again() -> Non
     assert batch._resubmit.called
 
 
-def test_long_messages_go_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_relayed_commands_and_replies_are_sent_in_pieces(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(relay_messages, "PIECE_BYTES", 7)
     assert cluster.client()(f"SET b {'x' * 100}", "GET b") == [OK, b"x" * 100]
 
 
-def test_replies_that_exceed_the_owners_client_memory_are_not_copied(
+def test_relayed_reply_exceeding_client_memory_of_owner_shard_returns_unknown(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ClientBuffers, "bytes_max", 5000)
@@ -529,19 +539,19 @@ def test_replies_that_exceed_the_owners_client_memory_are_not_copied(
     assert client("GET b", "INCR {b}2") == ["UNKNOWN", 2]
 
 
-def test_a_reply_that_cannot_be_encoded_fails_only_its_request(cluster: Cluster) -> None:
+def test_unencodable_relayed_reply_fails_only_its_own_request(cluster: Cluster) -> None:
     client = cluster.client()
     script = b"redis.call('INCR', KEYS[1]) local t = 1 for i = 1, 5000 do t = {map = {a = t}} end return t"
     cluster.home.connections.submit(client.session, [[b"EVAL", script, b"1", b"b"]], None)
     assert client("GET b", seconds=0.1) == ["UNKNOWN", b"1"]
 
 
-def test_a_link_with_too_much_queued_takes_no_more(cluster: Cluster) -> None:
+def test_shard_link_with_full_send_queue_returns_tryagain(cluster: Cluster) -> None:
     cluster.home.shards.links.to(1).stream.queued_bytes = relay_messages.QUEUED_BYTES_MAX + 1
     assert cluster.client()("SET b 1", "SET c 1") == ["TRYAGAIN", OK]
 
 
-def test_the_cluster_port_serves_its_own_slots_and_redirects_the_others(cluster: Cluster) -> None:
+def test_cluster_port_serves_own_slots_and_returns_moved_for_others(cluster: Cluster) -> None:
     client = cluster.client(1, Routing.REDIRECTED)
     assert client("SET b 1", "SET a 1", "GET b", "MULTI", "GET c", "EXEC") == [
         OK,
@@ -553,7 +563,7 @@ def test_the_cluster_port_serves_its_own_slots_and_redirects_the_others(cluster:
     ]
 
 
-def test_the_cluster_port_holds_a_command_for_a_slot_on_its_way(cluster: Cluster) -> None:
+def test_cluster_port_holds_command_for_slot_that_is_about_to_arrive(cluster: Cluster) -> None:
     source, client = cluster.by_number[1], cluster.client(2, Routing.REDIRECTED)
     source.replica.status.refusal = ShuttingDown()
     cluster.plan(b=2)

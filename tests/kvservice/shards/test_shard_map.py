@@ -1,4 +1,4 @@
-"""The map takes the claim with the highest epoch, has no gap, and names its own shard only with reason."""
+"""The slot map takes the claim with the highest epoch, has no gaps, and never just assumes that a slot is local."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def map_of_shard_1() -> tuple[ShardTable, ShardMap]:
     return table, shard_map
 
 
-def test_a_gap_is_filled_from_the_plan_but_not_with_this_shard() -> None:
+def test_unclaimed_slots_are_mapped_by_plan_but_never_to_local_shard() -> None:
     assert [*map_of_shard_1()[1].owners[:5]] == [0, 0, 2, 2, 0]
 
 
-def test_the_highest_epoch_wins_in_any_order() -> None:
+def test_slot_claim_with_highest_epoch_wins_in_any_arrival_order() -> None:
     news = [(0, [Claim(0, SLOTS - 1, 0, 5)]), (2, [Claim(2, 3, 2, 6)]), (0, [Claim(3, 4, 0, 7), Claim(0, 0, 1, 8)])]
     for order in permutations(news):
         _table, shard_map = map_of_shard_1()
@@ -35,7 +35,7 @@ def test_the_highest_epoch_wins_in_any_order() -> None:
         assert [*shard_map.owners[:5]] == [1, 0, 2, 0, 0]
 
 
-def test_a_late_claim_does_not_bring_back_a_slot_that_this_shard_has_given_on() -> None:
+def test_late_slot_claim_does_not_restore_slot_that_local_shard_gave_away() -> None:
     table, shard_map = map_of_shard_1()
     table.owned[2], table.epochs[2] = 1, 6
     table.changed()
@@ -46,7 +46,7 @@ def test_a_late_claim_does_not_bring_back_a_slot_that_this_shard_has_given_on() 
     assert shard_map.owner_of(2) == 2
 
 
-def test_a_claim_counts_only_while_the_plan_has_its_shards() -> None:
+def test_slot_claim_counts_only_while_its_shards_are_in_the_plan() -> None:
     table, shard_map = map_of_shard_1()
     shard_map.claimed(2, [Claim(9, 9, 3, 6), Claim(10, 10, 2, 6)])
     assert [*shard_map.owners[9:11]] == [0, 2]

@@ -1,4 +1,4 @@
-"""A node that has not applied the newest plan gives no bare MOVED, and leaves no shard out."""
+"""A node that has not applied the newest shard plan never returns MOVED without an address, and omits no shard."""
 
 from __future__ import annotations
 
@@ -81,12 +81,14 @@ class Lagging(Cluster):
     ],
     ids=["keys", "wrapped", "dbsize", "keys of all", "flush", "script"],
 )
-def test_a_follower_that_lags_serves_all_shards(known: str, lines: list[str], replies: list) -> None:
+def test_follower_with_outdated_shard_plan_serves_commands_for_all_shards(
+    known: str, lines: list[str], replies: list
+) -> None:
     cluster = Lagging()
     assert cluster.replies_to(cluster.lag_behind_an_add(known), *lines) == replies
 
 
-def test_a_scan_that_a_lagging_follower_has_forwarded_finds_every_key() -> None:
+def test_scan_through_follower_with_outdated_shard_plan_finds_every_key() -> None:
     cluster = Lagging()
     client, cursor, found = cluster.lag_behind_an_add("one shard"), b"", []
     while cursor != b"0":
@@ -96,24 +98,24 @@ def test_a_scan_that_a_lagging_follower_has_forwarded_finds_every_key() -> None:
 
 
 @pytest.mark.parametrize(("line", "error"), [("FLUSHALL", "UNKNOWN"), ("DBSIZE", "TRYAGAIN")])
-def test_a_command_for_all_shards_is_not_repeated_behind_a_later_write(line: str, error: str) -> None:
+def test_all_shard_command_is_not_retried_after_later_write_has_run(line: str, error: str) -> None:
     cluster = Lagging()
     assert cluster.replies_to(cluster.lag_behind_an_add("one shard"), line, "SET {a}2 5") == [error, OK]
     assert cluster.client()("GET {a}2") == [b"5"]
 
 
-def test_a_follower_that_never_catches_up_says_try_again() -> None:
+def test_follower_that_never_receives_shard_plan_returns_tryagain() -> None:
     client = Lagging().lag_behind_an_add("no plan")
     assert client("INCR b", "INCR a", seconds=3) == ["TRYAGAIN", 2]
 
 
-def test_replies_stay_in_order_while_those_of_another_client_are_kept() -> None:
+def test_client_waiting_for_shard_plan_does_not_disturb_replies_of_other_client() -> None:
     cluster = Lagging()
     assert cluster.lag_behind_an_add("no plan")("INCR b") == []
     assert Client(cluster.follower, Routing.RELAYED)("ECHO x", "SELECT 1") == [b"x", OK]
 
 
-def test_a_cluster_client_gets_moved_only_once_the_follower_can_name_the_owner() -> None:
+def test_lagging_follower_returns_moved_only_once_it_knows_the_slot_owner() -> None:
     cluster = Lagging()
     cluster.lag_behind_an_add("one shard")
     client = Client(cluster.follower, Routing.REDIRECTED)
@@ -125,7 +127,7 @@ def test_a_cluster_client_gets_moved_only_once_the_follower_can_name_the_owner()
     assert (type(moved.cause), value) == (Moved, b"1")
 
 
-def test_reads_whose_round_outlasts_an_add_cover_all_shards() -> None:
+def test_reads_pending_while_shard_is_added_cover_all_shards() -> None:
     cluster = Cluster(is_sharded=False)
     client, node = cluster.client(), cluster.home.node
     client("SET a 1", "SET b 2")
@@ -139,7 +141,7 @@ def test_reads_whose_round_outlasts_an_add_cover_all_shards() -> None:
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
-def test_writes_that_the_compiled_front_has_batched_follow_their_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_batched_by_compiled_resp_server_are_rerouted_after_slot_move(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster()
     monkeypatch.setattr(connection, "denies", lambda _config, _address: False)
     monkeypatch.setattr(twin_nodes, "Bench", lambda **_settings: cluster.home)

@@ -1,4 +1,4 @@
-"""DEBUG RELOAD: what serves afterwards came from the disk, and nothing is missing; a difference changes nothing."""
+"""DEBUG RELOAD replaces the data by a copy from disk and loses nothing. If the copy differs, nothing changes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class ReloadBench(Bench):
 
 
 @pytest.mark.slow
-async def test_the_keys_come_from_the_disk_and_nothing_written_meanwhile_is_missing() -> None:
+async def test_debug_reload_loads_keys_from_disk_and_keeps_concurrent_writes() -> None:
     bench = ReloadBench()
     for number in range(1500):
         bench.write(f"SET k{number} {number}", f"SETBIT b{number % 50} {number} 1", f"SET d{number} x PX 9000000")
@@ -84,7 +84,7 @@ async def test_the_keys_come_from_the_disk_and_nothing_written_meanwhile_is_miss
         pass
 
 
-async def test_expired_keys_that_one_side_has_removed_do_not_count() -> None:
+async def test_debug_reload_ignores_expired_keys_when_comparing() -> None:
     bench = ReloadBench()
     bench.write("SET gone 1 PX 1", "SET stays 1")
     for _ in range(5):
@@ -110,7 +110,7 @@ def _slot_of(machine: Machine, key: bytes) -> int:
     ],
     ids=["value", "form", "more", "fewer"],
 )
-async def test_a_difference_is_told_and_changes_nothing(line: str, damage: Any) -> None:
+async def test_debug_reload_fails_and_keeps_old_data_if_reloaded_keys_differ(line: str, damage: Any) -> None:
     bench = ReloadBench()
     bench.write(line)
     slot = bench.machine.databases[0].values[_slot_of(bench.machine, b"k")]
@@ -123,7 +123,7 @@ async def test_a_difference_is_told_and_changes_nothing(line: str, damage: Any) 
     assert not bench.runner.before_entry
 
 
-async def test_a_deadline_that_differs_is_a_difference() -> None:
+async def test_debug_reload_fails_if_reloaded_ttl_differs() -> None:
     bench = ReloadBench()
     bench.write("SET k text PX 900000")
     deadlines = bench.machine.databases[0].expires[_slot_of(bench.machine, b"k")]
@@ -134,7 +134,7 @@ async def test_a_deadline_that_differs_is_a_difference() -> None:
     assert isinstance(replies[0], ErrorReply)
 
 
-async def test_another_history_is_a_difference() -> None:
+async def test_debug_reload_fails_if_state_digests_differ() -> None:
     bench = ReloadBench()
     bench.write("SET k text")
 
@@ -149,7 +149,7 @@ async def test_another_history_is_a_difference() -> None:
     assert "digests" in str(replies[0].cause)
 
 
-async def test_a_state_that_is_replaced_meanwhile_ends_the_reload() -> None:
+async def test_debug_reload_fails_if_state_is_replaced_during_reload() -> None:
     bench = ReloadBench()
     bench.write("SET k text")
 
@@ -164,7 +164,7 @@ async def test_a_state_that_is_replaced_meanwhile_ends_the_reload() -> None:
     assert "replaced meanwhile" in str(replies[0].cause)
 
 
-async def test_more_than_is_kept_ends_the_reload(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_debug_reload_fails_if_concurrent_writes_exceed_its_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reload, "BUFFERED_BYTES_MAX", 1000)
     bench = ReloadBench()
     bench.write("SET k text")
@@ -177,7 +177,7 @@ async def test_more_than_is_kept_ends_the_reload(monkeypatch: pytest.MonkeyPatch
     assert bench.machine.databases[0].get(b"k") == b"v" * 200
 
 
-async def test_one_at_a_time_and_not_while_a_snapshot_is_written() -> None:
+async def test_debug_reload_is_rejected_during_another_reload_or_snapshot() -> None:
     bench = ReloadBench()
     bench.write("SET k text")
     replies = bench.begin()
@@ -195,7 +195,7 @@ async def test_one_at_a_time_and_not_while_a_snapshot_is_written() -> None:
     assert replies == [OK]
 
 
-async def test_a_file_that_is_damaged_meanwhile_changes_nothing() -> None:
+async def test_debug_reload_of_corrupted_snapshot_fails_and_keeps_data() -> None:
     bench = ReloadBench()
     bench.write("SET k text")
     bench.before_load = lambda: bench.disk.flip(list_snapshots(SNAPSHOTS, bench.disk)[0].path, 60)
@@ -205,7 +205,9 @@ async def test_a_file_that_is_damaged_meanwhile_changes_nothing() -> None:
     assert bench.machine.databases[0].get(b"k") == b"text"
 
 
-async def test_a_defect_is_answered_and_reported_and_leaves_room_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_internal_error_in_debug_reload_is_reported_and_next_reload_succeeds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     bench = ReloadBench()
     bench.write("SET k text")
     with monkeypatch.context() as broken:
@@ -221,7 +223,7 @@ async def test_a_defect_is_answered_and_reported_and_leaves_room_for_the_next(mo
     assert replies == [OK]
 
 
-async def test_a_snapshot_that_fails_is_the_answer() -> None:
+async def test_debug_reload_returns_error_if_snapshot_fails() -> None:
     bench = ReloadBench()
     bench.write("SET k text")
     bench.disk.fail("fsync", 1, EIO)

@@ -1,4 +1,4 @@
-"""From the disk to a machine: which snapshot is taken, what progress is told, what is refused."""
+"""Recovery from disk: which snapshot is loaded, how the log is replayed, and what is rejected."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def write_snapshot(disk: FaultyDisk, machine: Machine) -> Path:
     return snapshot_path(SNAPSHOTS, machine.index, machine.term)
 
 
-async def test_without_snapshots_the_machine_stays_empty() -> None:
+async def test_recovery_without_snapshots_leaves_state_machine_empty() -> None:
     disk = FaultyDisk()
     disk.make_dirs(SNAPSHOTS)
     machine = new_machine()
@@ -71,7 +71,7 @@ async def test_without_snapshots_the_machine_stays_empty() -> None:
     assert machine.index == 0
 
 
-async def test_the_newest_snapshot_is_loaded_and_unfinished_ones_are_removed() -> None:
+async def test_recovery_loads_newest_snapshot_and_removes_unfinished_ones() -> None:
     disk = FaultyDisk()
     write_snapshot(disk, filled(10))
     write_snapshot(disk, filled(300))
@@ -86,7 +86,7 @@ async def test_the_newest_snapshot_is_loaded_and_unfinished_ones_are_removed() -
     assert leftover not in disk.files()
 
 
-async def test_a_snapshot_brings_back_all_that_is_replicated() -> None:
+async def test_snapshot_restores_membership_request_ids_and_digest() -> None:
     disk = FaultyDisk()
     ours = filled(10)
     ours.configuration = b"members"
@@ -107,7 +107,7 @@ async def test_a_snapshot_brings_back_all_that_is_replicated() -> None:
     assert machine.digests.checkpoint() == ours.digests.checkpoint()
 
 
-async def test_a_snapshot_whose_digest_is_not_that_of_its_content_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_snapshot_with_wrong_content_digest_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = FaultyDisk()
     with monkeypatch.context() as patch:
         patch.setattr(SnapshotWalk, "digest", property(lambda _walk: 1, lambda _walk, _value: None), raising=False)
@@ -117,7 +117,7 @@ async def test_a_snapshot_whose_digest_is_not_that_of_its_content_is_refused(mon
 
 
 @pytest.mark.parametrize("place", [20, -4])
-async def test_nothing_of_a_damaged_snapshot_is_kept_when_an_older_one_stands_in(place: int) -> None:
+async def test_recovery_falls_back_to_older_snapshot_and_keeps_nothing_of_corrupt_one(place: int) -> None:
     disk = FaultyDisk()
     write_snapshot(disk, filled(10))
     newest = write_snapshot(disk, filled(300))
@@ -129,7 +129,7 @@ async def test_nothing_of_a_damaged_snapshot_is_kept_when_an_older_one_stands_in
     assert machine.databases[0].key_count == 10
 
 
-async def test_an_older_snapshot_does_not_stand_in_when_the_log_begins_behind_it() -> None:
+async def test_recovery_does_not_use_older_snapshot_if_log_leaves_a_gap() -> None:
     disk = FaultyDisk()
     write_snapshot(disk, filled(10))
     newest = write_snapshot(disk, filled(300))
@@ -138,7 +138,7 @@ async def test_an_older_snapshot_does_not_stand_in_when_the_log_begins_behind_it
         await recovery.load_snapshot(SNAPSHOTS, disk, new_machine(), 12)
 
 
-async def test_damage_without_any_way_back_but_the_whole_log_uses_the_log() -> None:
+async def test_recovery_without_intact_snapshot_succeeds_only_if_log_is_complete() -> None:
     disk = FaultyDisk()
     newest = write_snapshot(disk, filled(10))
     disk.flip(newest, len(disk.content(newest)) - 4)
@@ -149,7 +149,7 @@ async def test_damage_without_any_way_back_but_the_whole_log_uses_the_log() -> N
         await recovery.load_snapshot(SNAPSHOTS, disk, machine, 2)
 
 
-async def test_loading_gives_way_to_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_snapshot_loading_yields_to_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = FaultyDisk()
     write_snapshot(disk, filled(3000))
     monkeypatch.setattr(recovery, "SLICE_SECONDS", 0.0)
@@ -205,7 +205,9 @@ class Replaying:
             await asyncio.sleep(0)
 
 
-async def test_replay_returns_when_the_node_leads_and_everything_is_applied(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_single_node_log_replay_returns_once_it_is_leader_and_all_is_applied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(recovery, "PROGRESS_SECONDS", 0.0)
     replaying = Replaying(500)
     replaying.node.start()
@@ -219,7 +221,7 @@ async def test_replay_returns_when_the_node_leads_and_everything_is_applied(monk
     assert replaying.machine.clock.stamp_ms == 1500, "the no-op is not stamped before the entries it follows"
 
 
-async def test_replay_of_a_stopped_node_ends() -> None:
+async def test_log_replay_returns_if_node_is_stopped() -> None:
     replaying = Replaying(5)
     replaying.node.start()
     replaying.node.stop()
@@ -228,7 +230,7 @@ async def test_replay_of_a_stopped_node_ends() -> None:
     assert not replaying.node.is_replayed
 
 
-def test_the_core_begins_where_the_disk_ends() -> None:
+def test_raft_core_starts_with_term_vote_and_log_end_from_disk() -> None:
     raft = recovery.new_raft("n7", LogEnd(9, 4, HardState(5, "n7"), 0), 3)
     assert (raft.name, raft.configuration.voters, raft.term, raft.vote) == ("n7", ("n7",), 5, "n7")
     assert (raft.log.last_index, raft.log.last_term, raft.log.applied, raft.log.committed) == (9, 4, 3, 3)

@@ -97,7 +97,7 @@ def content(machine: Machine) -> list[list[tuple[bytes, object]]]:
 
 
 @pytest.mark.slow
-async def test_a_snapshot_holds_the_moment_it_was_asked_for_whatever_is_written_meanwhile() -> None:
+async def test_snapshot_captures_state_at_its_start_despite_concurrent_writes() -> None:
     bench = Bench()
     for number in range(3000):
         bench.write(f"SET k{number} {number}", f"SETBIT b{number % 50} {number} 1")
@@ -117,7 +117,7 @@ async def test_a_snapshot_holds_the_moment_it_was_asked_for_whatever_is_written_
     assert (loaded.index, loaded.clock.stamp_ms) == (3000, 1000 + 2999)
 
 
-async def test_two_snapshots_are_kept_and_the_log_goes_behind_the_older() -> None:
+async def test_two_snapshots_are_kept_and_log_is_purged_up_to_the_older() -> None:
     bench = Bench()
     for number in range(1, 6):
         for _ in range(20):
@@ -129,7 +129,7 @@ async def test_two_snapshots_are_kept_and_the_log_goes_behind_the_older() -> Non
     assert [entry.index for entry in bench.storage.entries(81, 100)] == list(range(81, 101))
 
 
-async def test_the_first_snapshot_alone_purges_nothing() -> None:
+async def test_first_snapshot_does_not_purge_log() -> None:
     bench = Bench()
     for _ in range(40):
         bench.write(f"SET k {'v' * 8000}")
@@ -137,7 +137,7 @@ async def test_the_first_snapshot_alone_purges_nothing() -> None:
     assert bench.wal.first_index == 1
 
 
-async def test_a_damaged_newest_snapshot_costs_nothing_while_the_log_reaches_back() -> None:
+async def test_corrupt_newest_snapshot_falls_back_to_previous_one() -> None:
     bench = Bench()
     for number in range(3):
         bench.write(f"SET k{number} v")
@@ -149,7 +149,7 @@ async def test_a_damaged_newest_snapshot_costs_nothing_while_the_log_reaches_bac
     assert loaded.databases[0].key_count == 2
 
 
-async def test_damage_of_all_snapshots_is_refused_once_the_log_is_purged() -> None:
+async def test_recovery_fails_if_all_snapshots_are_corrupt_and_log_is_purged() -> None:
     bench = Bench()
     for _ in range(3):
         for _ in range(20):
@@ -162,7 +162,7 @@ async def test_damage_of_all_snapshots_is_refused_once_the_log_is_purged() -> No
         await bench.loaded()
 
 
-async def test_a_snapshot_is_due_by_bytes() -> None:
+async def test_snapshot_starts_when_log_grows_by_snapshot_every_bytes() -> None:
     bench = Bench(snapshot_every_bytes=10_000, snapshot_every_seconds=0)
     bench.write("SET k v")
     bench.snapshots.start_if_due()
@@ -178,7 +178,7 @@ async def test_a_snapshot_is_due_by_bytes() -> None:
     assert not bench.is_saving()
 
 
-async def test_a_snapshot_is_due_by_time_but_not_without_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_periodic_snapshot_starts_only_if_data_changed(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(snapshot_every_bytes=0, snapshot_every_seconds=60)
     started_s = bench.loop.time()
     now_s = [started_s]
@@ -200,7 +200,7 @@ async def test_a_snapshot_is_due_by_time_but_not_without_changes(monkeypatch: py
     assert bench.indexes == [2]
 
 
-async def test_entries_without_a_write_are_no_changes_and_make_no_closing_snapshot() -> None:
+async def test_noop_entries_do_not_count_as_changes_or_cause_snapshot_at_shutdown() -> None:
     bench = Bench()
     bench.move_time()
     assert bench.snapshots.changes_since_last == 0
@@ -217,7 +217,7 @@ async def test_entries_without_a_write_are_no_changes_and_make_no_closing_snapsh
     assert (bench.snapshots.changes_since_last, bench.snapshots.key_changes_since_last) == (2, 3)
 
 
-async def test_a_log_that_grew_by_entries_without_writes_is_cut_all_the_same() -> None:
+async def test_log_growth_from_noop_entries_triggers_snapshot() -> None:
     bench = Bench(snapshot_every_bytes=10_000, snapshot_every_seconds=0)
     for _ in range(1000):
         bench.move_time()
@@ -227,7 +227,7 @@ async def test_a_log_that_grew_by_entries_without_writes_is_cut_all_the_same() -
     assert bench.indexes == [1000]
 
 
-async def test_every_slice_is_noted_and_the_longest_is_kept() -> None:
+async def test_snapshot_step_durations_are_reported_and_longest_is_tracked() -> None:
     bench = Bench()
     for number in range(3000):
         bench.write(f"SET k{number} {number}")
@@ -253,14 +253,14 @@ class Clock:
         return self._now_s[0]
 
 
-async def test_zero_switches_both_reasons_off() -> None:
+async def test_zero_snapshot_thresholds_disable_automatic_snapshots() -> None:
     bench = Bench(snapshot_every_bytes=0, snapshot_every_seconds=0)
     bench.write(f"SET k {'v' * 100_000}")
     bench.snapshots.start_if_due()
     assert not bench.is_saving()
 
 
-async def test_a_second_save_meanwhile_is_refused_in_redis_words() -> None:
+async def test_second_save_during_snapshot_is_rejected_with_redis_error() -> None:
     bench = Bench()
     bench.write("SET k v")
     first = bench.snapshots.save()
@@ -269,7 +269,7 @@ async def test_a_second_save_meanwhile_is_refused_in_redis_words() -> None:
     await until(lambda: first.is_resolved)
 
 
-async def test_one_that_was_received_meanwhile_stays_the_newest() -> None:
+async def test_snapshot_received_during_local_snapshot_remains_the_newest() -> None:
     bench = Bench()
     bench.write("SET k v")
     pending = bench.snapshots.save()
@@ -279,7 +279,7 @@ async def test_one_that_was_received_meanwhile_stays_the_newest() -> None:
     assert (bench.snapshots.taken_index, bench.snapshots.last_index) == (1, 100)
 
 
-async def test_a_stop_writes_one_snapshot_at_most() -> None:
+async def test_shutdown_writes_at_most_one_snapshot() -> None:
     bench = Bench()
     bench.write("SET k v")
     bench.snapshots.save()
@@ -292,7 +292,7 @@ async def test_a_stop_writes_one_snapshot_at_most() -> None:
     assert bench.snapshots.taken == 2, "nothing has changed since"
 
 
-async def test_a_stop_gives_up_a_snapshot_that_takes_too_long(monkeypatch) -> None:
+async def test_shutdown_aborts_snapshot_that_takes_too_long(monkeypatch) -> None:
     monkeypatch.setattr(Snapshots, "_is_finished_by_slice", lambda *_: False)
     bench, replies = Bench(), []
     bench.write("SET k v")
@@ -304,7 +304,7 @@ async def test_a_stop_gives_up_a_snapshot_that_takes_too_long(monkeypatch) -> No
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-async def test_a_node_short_of_space_deletes_the_older_snapshot_only_if_the_newer_is_intact(is_damaged: bool) -> None:
+async def test_low_disk_space_deletes_older_snapshot_only_if_newer_is_intact(is_damaged: bool) -> None:
     bench, reported = Bench(), []
     bench.snapshots.on_damaged = lambda path, _reason: reported.append(path)
     for _ in range(2):
@@ -322,7 +322,7 @@ async def test_a_node_short_of_space_deletes_the_older_snapshot_only_if_the_newe
 
 
 @pytest.mark.parametrize(("call", "errno"), [("pwrite", ENOSPC), ("fsync", EIO), ("rename", EIO), ("create", ENOSPC)])
-async def test_a_snapshot_that_fails_is_answered_and_leaves_no_file_behind(call: str, errno: int) -> None:
+async def test_snapshot_disk_error_is_reported_and_leaves_no_file(call: str, errno: int) -> None:
     bench = Bench()
     bench.write("SET k v")
     files = set(bench.disk.files())
@@ -338,7 +338,7 @@ async def test_a_snapshot_that_fails_is_answered_and_leaves_no_file_behind(call:
     assert bench.indexes == [2]
 
 
-async def test_a_bug_in_the_scan_fails_the_snapshot_and_the_next_one_succeeds(monkeypatch) -> None:
+async def test_exception_during_snapshot_fails_it_and_next_snapshot_succeeds(monkeypatch) -> None:
     bench = Bench()
     bench.write("SET k v")
     with monkeypatch.context() as patch:
@@ -347,7 +347,7 @@ async def test_a_bug_in_the_scan_fails_the_snapshot_and_the_next_one_succeeds(mo
     assert await bench.saved() == OK
 
 
-async def test_an_old_snapshot_that_cannot_be_removed_does_not_fail_the_new_one() -> None:
+async def test_failure_to_delete_old_snapshot_does_not_fail_new_snapshot() -> None:
     bench = Bench()
     for number in range(2):
         bench.write(f"SET k {number}")
@@ -361,7 +361,7 @@ async def test_an_old_snapshot_that_cannot_be_removed_does_not_fail_the_new_one(
     assert bench.indexes == [4, 3]
 
 
-async def test_no_snapshot_is_taken_of_keys_that_are_about_to_be_replaced() -> None:
+async def test_no_snapshot_is_taken_while_received_snapshot_is_being_loaded() -> None:
     bench = Bench(snapshot_every_bytes=1)
     bench.write("SET a 1")
     bench.snapshots.is_suspended = True
@@ -375,7 +375,7 @@ async def test_no_snapshot_is_taken_of_keys_that_are_about_to_be_replaced() -> N
     assert not any(database.retired for database in bench.machine.databases), "their memory is free"
 
 
-async def test_keys_are_freed_once_the_long_reads_of_them_have_ended() -> None:
+async def test_old_keyspace_is_freed_only_after_long_running_reads_finish() -> None:
     bench = Bench()
     bench.write("SET a 1")
     reader = bench.machine.begin_digest()
@@ -388,7 +388,7 @@ async def test_keys_are_freed_once_the_long_reads_of_them_have_ended() -> None:
     assert content(bench.machine)[0] == []
 
 
-async def test_slices_grow_while_the_log_outgrows_the_snapshot_and_start_short_again() -> None:
+async def test_snapshot_steps_lengthen_as_log_grows_and_reset_for_next_snapshot() -> None:
     bench, slices = Bench(snapshot_every_bytes=40_000), []
     for _ in range(2):
         pending = bench.snapshots.save()

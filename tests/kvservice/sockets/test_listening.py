@@ -32,7 +32,7 @@ def names_here(monkeypatch: pytest.MonkeyPatch, names: dict[str, list[str]]) -> 
         ("elsewhere:0", {"127.0.0.2"}),
     ],
 )
-async def test_every_address_of_a_name_that_is_here_is_open(
+async def test_listener_binds_every_local_address_of_host_name(
     monkeypatch: pytest.MonkeyPatch, text: str, addresses: set[str]
 ) -> None:
     names_here(monkeypatch, {"both": ["127.0.0.2", "127.0.0.3"], "elsewhere": ["192.0.2.1", "127.0.0.2"]})
@@ -43,7 +43,7 @@ async def test_every_address_of_a_name_that_is_here_is_open(
         one.close()
 
 
-async def test_any_address_is_that_of_every_family_that_is_here() -> None:
+async def test_wildcard_address_binds_ipv4_and_ipv6_if_available() -> None:
     sockets = await bound("resp_addr", HostPort("::", 0))
     families = {one.family for one in sockets}
     for one in sockets:
@@ -52,12 +52,12 @@ async def test_any_address_is_that_of_every_family_that_is_here() -> None:
     assert (socket.AF_INET6 in families) == socket.has_dualstack_ipv6()
 
 
-async def test_one_address_of_several_that_is_not_here_is_refused() -> None:
+async def test_listen_address_list_with_non_local_address_is_rejected() -> None:
     with pytest.raises(OSError, match=r"resp_addr 127.0.0.1:0,192.0.2.1:0 cannot be used: Cannot assign"):
         await bound("resp_addr", parse_listening("127.0.0.1:0,192.0.2.1:0"))
 
 
-def test_the_addresses_of_a_port_have_one_port() -> None:
+def test_listen_address_list_must_use_a_single_port() -> None:
     assert str(parse_listening("127.0.0.1:1,[::1]:1")) == "127.0.0.1:1,[::1]:1"
     with pytest.raises(ValueError, match="several ports"):
         parse_listening("127.0.0.1:1,[::1]:2")

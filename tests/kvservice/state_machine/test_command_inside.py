@@ -1,4 +1,4 @@
-"""A command runs inside another one as it would by itself, and what goes wrong is counted once."""
+"""A nested command, which another command calls, behaves as it does alone, and its failure is counted once."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def said(machine: Machine, line: str) -> Reply:
     return machine.context.call(line.encode().split())
 
 
-def test_it_answers_as_by_itself(machine: Machine) -> None:
+def test_nested_command_returns_same_reply_as_direct_call(machine: Machine) -> None:
     assert [said(machine, line) for line in ("SET k 5", "incr k", "GET k", "object encoding k")] == [
         OK,
         6,
@@ -39,7 +39,7 @@ def test_it_answers_as_by_itself(machine: Machine) -> None:
     ]
 
 
-def test_it_runs_in_the_database_of_the_context(machine: Machine) -> None:
+def test_nested_command_runs_in_database_of_calling_command(machine: Machine) -> None:
     machine.context.db = machine.databases[1]
     said(machine, "SET k v")
     assert (machine.databases[0].get(b"k"), machine.databases[1].get(b"k")) == (None, b"v")
@@ -55,14 +55,14 @@ def test_it_runs_in_the_database_of_the_context(machine: Machine) -> None:
         ("INCR text", "ERR value is not an integer or out of range"),
     ],
 )
-def test_an_error_is_its_reply(machine: Machine, line: str, error: str) -> None:
+def test_nested_command_returns_errors_as_replies(machine: Machine, line: str, error: str) -> None:
     said(machine, "SET text v")
     reply = said(machine, line)
     assert isinstance(reply, ErrorReply)
     assert reply.cause.line == error
 
 
-def test_a_failure_is_counted_once_and_for_the_command_that_failed(machine: Machine) -> None:
+def test_nested_command_failure_is_counted_once_for_the_inner_command(machine: Machine) -> None:
     said(machine, "SET text v")
     [incr, once] = TABLE.spec_for([b"INCR", b"text"]), TABLE.spec_for([b"REDAN.ONCE", b"id", b"INCR"])
     machine.execute(0, [once], [[b"REDAN.ONCE", b"id", b"INCR", b"text"]])
@@ -70,7 +70,7 @@ def test_a_failure_is_counted_once_and_for_the_command_that_failed(machine: Mach
     assert machine.digests.failures == 1
 
 
-def test_a_defect_is_told_and_answered() -> None:
+def test_exception_in_nested_command_is_reported_and_returned_as_internal_error() -> None:
     told: list[tuple[CommandSpec, BaseException]] = []
     spec = CommandSpec("broken", _fail, 1, flags("write"))
     machine = Machine(CommandTable([spec]), 1, random.Random)

@@ -38,5 +38,5 @@ def outcome(name: str, make: type) -> tuple[bytes, int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", EVERY_COMMAND)
-def test_a_command_does_the_same_from_the_log(name: str) -> None:
+def test_every_command_behaves_the_same_with_tuple_and_list_arguments(name: str) -> None:
     assert outcome(name, tuple) == outcome(name, list)

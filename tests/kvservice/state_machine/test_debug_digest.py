@@ -37,7 +37,9 @@ def digest_of(*chunks: list[object]) -> int:
 
 @pytest.mark.parametrize(("value_class", "items"), ITEMS, ids=lambda each: getattr(each, "__name__", ""))
 @pytest.mark.parametrize("due_ms", [None, NOW_MS + 1, NOW_MS])
-def test_pieces_count_as_the_whole(value_class: type[Collection], items: list[Any], due_ms: int | None) -> None:
+def test_debug_digest_of_collection_in_pieces_equals_digest_of_whole(
+    value_class: type[Collection], items: list[Any], due_ms: int | None
+) -> None:
     other = part(b"other", List, [b"x"])
     whole = digest_of([part(b"k", value_class, items, due_ms), other])
     first, *rest = (items[at : at + 30] for at in range(0, len(items), 30))
@@ -48,7 +50,7 @@ def test_pieces_count_as_the_whole(value_class: type[Collection], items: list[An
     assert (whole == digest_of([other])) == (due_ms == NOW_MS)
 
 
-def test_the_same_key_of_another_database_is_another_value() -> None:
+def test_debug_digest_distinguishes_same_key_in_different_databases() -> None:
     one, same = part(b"k", List, [b"x"]), part(b"k", List, [b"x"], db=1)
     assert digest_of([one, same]) == digest_of([one], [same])
     assert len({digest_of([one, same]), digest_of([one, one]), digest_of([one]), digest_of([same])}) == 4
@@ -56,9 +58,7 @@ def test_the_same_key_of_another_database_is_another_value() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("value_class", "items"), ITEMS, ids=lambda each: getattr(each, "__name__", ""))
-def test_a_walk_in_small_steps_finds_what_one_in_large_steps_finds(
-    value_class: type[Collection], items: list[Any]
-) -> None:
+def test_debug_digest_is_independent_of_scan_step_size(value_class: type[Collection], items: list[Any]) -> None:
     db = Database(3, Clock())
     for number in range(5):
         value = value_class()

@@ -1,4 +1,4 @@
-"""Nodes that applied the same entries have one digest; nodes whose states differ do not, within one rotation."""
+"""Nodes that applied the same entries have the same digest. A difference shows within one full scan of the keys."""
 
 from __future__ import annotations
 
@@ -28,20 +28,20 @@ LINES = (
 
 
 class Replica:
-    """A machine that is told entries, as a node is."""
+    """A state machine that applies log entries as a node does."""
 
     def __init__(self) -> None:
         self.machine = Machine(TABLE, DATABASES, random.Random)
 
     def apply(self, index: int, stamp_ms: int, payload: bytes) -> None:
-        """Apply an entry that came from elsewhere."""
+        """Apply an entry that another node proposed."""
         self.machine.begin_entry(index, 1, stamp_ms, payload)
         if payload:
             self.machine.replay(payload)
         self.machine.end_entry()
 
     def apply_own(self, index: int, stamp_ms: int, commands: list[list[bytes]], payload: bytes) -> None:
-        """Apply an entry that was proposed here, with reads that ride along and fail."""
+        """Apply an entry that was proposed here, with a failing local read after each write."""
         machine = self.machine
         machine.begin_entry(index, 1, stamp_ms, payload)
         db = 0
@@ -56,11 +56,11 @@ class Replica:
         machine.end_entry()
 
     def expire(self, limit: int) -> None:
-        """Remove some keys that are due."""
+        """Remove up to ``limit`` expired keys."""
         expire_slice(self.machine.databases, self.machine.clock.stamp_ms, limit)
 
     def copy(self) -> Replica:
-        """Return another one that loads what a snapshot of this one holds."""
+        """Return a new replica that is loaded from a snapshot of this one."""
         other, ours = Replica(), self.machine
         walk, loader = ours.begin_walk(), other.machine.loader()
         while (chunk := walk.next_slice(100)) is not None:
@@ -71,7 +71,7 @@ class Replica:
 
     @property
     def digest(self) -> int:
-        """The chain."""
+        """The current value of the chained digest."""
         return self.machine.digests.value
 
 
@@ -89,7 +89,7 @@ def some_commands(rng: random.Random) -> list[list[bytes]]:
 
 @pytest.fixture
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a slot of a few dozen keys be a crowded one, and a reading end within slots."""
+    """Lower the limits, so that a few dozen keys make a large slot and a step of the scan can end inside a slot."""
     monkeypatch.setattr(large_slots, "LARGE_SLOT_KEYS", 30)
     monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 30)
     monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 10)
@@ -100,7 +100,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_nodes_agree_however_they_came_by_their_state(seed: int, small_bounds: None) -> None:
+def test_state_digest_matches_on_leader_follower_and_snapshot_restored_node(seed: int, small_bounds: None) -> None:
     rng = random.Random(seed)
     proposer, follower, late = Replica(), Replica(), Replica()
     stamp_ms = START_MS
@@ -143,7 +143,7 @@ def additional(db: Database, _key: bytes) -> None:
 
 
 @pytest.mark.parametrize("change", [other_value, other_type, other_deadline, missing, additional])
-def test_a_state_that_differs_in_one_place_is_seen_within_one_rotation(
+def test_state_digest_detects_single_differing_key_within_one_full_scan(
     change: Callable[[Database, bytes], None],
 ) -> None:
     good, bad = Replica(), Replica()
@@ -161,7 +161,7 @@ def test_a_state_that_differs_in_one_place_is_seen_within_one_rotation(
     assert good.machine.digests.compare(*newest) is False
 
 
-def test_a_key_that_differs_is_seen_at_once_when_the_entry_at_a_checkpoint_names_it() -> None:
+def test_state_digest_detects_differing_key_at_once_if_checkpoint_entry_writes_it() -> None:
     good, bad = Replica(), Replica()
     for replica in (good, bad):
         replica.apply(1, START_MS, encode_commands([[b"SET", b"k", b"1"]]))
@@ -174,7 +174,7 @@ def test_a_key_that_differs_is_seen_at_once_when_the_entry_at_a_checkpoint_names
 @pytest.mark.parametrize(
     "second", [(2, START_MS, b""), (2, START_MS, b"*1\r\n$7\r\nFLUSHDB\r\n"), (2, START_MS + 1, b"")]
 )
-def test_every_entry_counts(second: tuple[int, int, bytes]) -> None:
+def test_state_digest_depends_on_every_log_entry(second: tuple[int, int, bytes]) -> None:
     one, other = Replica(), Replica()
     for replica in (one, other):
         replica.apply(1, START_MS, b"")
@@ -183,7 +183,7 @@ def test_every_entry_counts(second: tuple[int, int, bytes]) -> None:
     assert one.digest != other.digest
 
 
-def test_a_write_that_failed_on_one_node_only_counts() -> None:
+def test_state_digest_detects_write_that_failed_on_only_one_node() -> None:
     good, bad = Replica(), Replica()
     bad.machine.databases[0].set(b"k", b"no number")
     for replica in (good, bad):
@@ -195,7 +195,7 @@ def test_a_write_that_failed_on_one_node_only_counts() -> None:
 @pytest.mark.parametrize(
     "line", ["INCR k", "APPEND k 00", "GETSET k 0", "GETDEL k", "SET k 0 NX", "DEL k", "SET k 0 GET", "MSETNX k 1"]
 )
-def test_a_write_that_answered_something_else_on_one_node_counts(line: str) -> None:
+def test_state_digest_detects_write_whose_reply_differs_on_one_node(line: str) -> None:
     good, bad = Replica(), Replica()
     for replica, number in ((good, 1), (bad, 20)):
         if replica is bad or not line.startswith(("SET k 0 NX", "DEL", "MSETNX")):
@@ -205,7 +205,7 @@ def test_a_write_that_answered_something_else_on_one_node_counts(line: str) -> N
     assert good.digest != bad.digest
 
 
-def test_what_was_last_written_before_a_pause_is_a_checkpoint_too() -> None:
+def test_last_entry_before_idle_period_becomes_digest_checkpoint() -> None:
     replica = Replica()
     digests = replica.machine.digests
     digests.mark(0)
@@ -221,7 +221,7 @@ def test_what_was_last_written_before_a_pause_is_a_checkpoint_too() -> None:
     assert digests.checkpoint() == (4, replica.digest)
 
 
-def test_checkpoints_are_kept_for_some_time_and_others_are_not_judged() -> None:
+def test_digest_comparison_gives_no_verdict_for_discarded_or_future_checkpoints() -> None:
     replica = Replica()
     digests = replica.machine.digests
     assert digests.checkpoint() is None
@@ -236,7 +236,7 @@ def test_checkpoints_are_kept_for_some_time_and_others_are_not_judged() -> None:
     assert digests.compare(10_000, 0) is None, "not reached"
 
 
-def test_there_is_one_checkpoint_a_second() -> None:
+def test_digest_checkpoints_are_taken_once_per_second() -> None:
     replica = Replica()
     seen = set()
     for index in range(1, 1001):
@@ -246,7 +246,7 @@ def test_there_is_one_checkpoint_a_second() -> None:
 
 
 @pytest.mark.parametrize("chain", [None, digest.ChainState(1, 2, 3, 4, 5), digest.ChainState(1, 2, 3, 4, 5, 99)])
-def test_a_chain_that_a_snapshot_did_not_carry_or_of_another_formula_is_not_judged_nor_told(
+def test_missing_or_incompatible_snapshot_digest_is_neither_reported_nor_compared(
     chain: digest.ChainState | None,
 ) -> None:
     replica = Replica()
@@ -257,7 +257,7 @@ def test_a_chain_that_a_snapshot_did_not_carry_or_of_another_formula_is_not_judg
     assert replica.machine.digests.compare(11, replica.digest) is None
 
 
-def test_a_long_value_is_sampled_and_the_window_reaches_all_of_it() -> None:
+def test_state_digest_sampling_eventually_covers_middle_of_large_value() -> None:
     size = 5 * digest.SAMPLE_BYTES
     good, bad = Replica(), Replica()
     for replica in (good, bad):
@@ -272,7 +272,7 @@ def test_a_long_value_is_sampled_and_the_window_reaches_all_of_it() -> None:
     assert good.digest != bad.digest
 
 
-def test_reading_is_bounded_however_many_keys_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_state_digest_reads_bounded_number_of_keys_per_step(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = Replica()
     payload = encode_commands([[b"SET", b"{tag}%d" % number, b"v"] for number in range(20_000)])
     replica.apply(1, START_MS, payload)

@@ -1,4 +1,4 @@
-"""A draft leaves no trace until its entry is applied, and that has the same effect as the replay of its writes."""
+"""A draft (the uncommitted writes of scripts) is invisible until its entry is applied, and then equals a replay."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def new_machine():
 
 
 def exact_state(machine):
-    """Return all that a draft must leave alone, including expired keys and the identity of values."""
+    """Return all state that a draft must not change, including expired keys and the identity of values."""
     databases = [
         {
             "keys": {
@@ -108,13 +108,16 @@ def apply_entry(observed, stamp_ms, payload, apply):
 
 
 def run_seed(seed):
-    """Alternate ordinary entries and drafts on a leader, beside a follower; return what the drafts have covered."""
+    """Alternate ordinary entries and drafts on a leader and compare it with a follower.
+
+    Return how often each command was undone and redone.
+    """
     leader, follower = Observed(new_machine()), Observed(new_machine())
     machine, rng, covered = leader.machine, Random(seed), Counter()
     entries, draft, stamp_ms = Entries(machine, seed), Draft(machine, machine.new_context()), START_MS
     for _ in range(ROUNDS):
         stamp_ms += rng.randrange(200)
-        # Keyspace events make the leader replay. In most rounds they are off, so that the journal is redone.
+        # With keyspace events on, the leader replays the entry. Most rounds turn them off to test the journal redo.
         ordinary = entries.entry()
         if rng.random() < 0.7:
             ordinary += [words("REDAN.UNWATCHED"), [b"REDAN.SETTINGS", b"notify-keyspace-events", b""]]
@@ -163,7 +166,7 @@ BESIDE_SCRIPTS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_draft_changes_nothing_and_its_entry_has_the_effect_of_its_writes(seed):
+def test_script_writes_are_invisible_until_commit_and_then_match_follower_replay(seed):
     assert any(name.startswith("redone") for name in run_seed(seed))
 
 
@@ -183,7 +186,7 @@ def undo_and_redo(leader, follower, args):
 
 @pytest.mark.parametrize("name", sorted(name for name in LOGGED if not name.startswith("redan.")))
 @pytest.mark.slow
-def test_every_write_is_undone_exactly_and_redone_like_its_replay(name):
+def test_every_write_command_in_script_is_undone_exactly_and_redone_like_replay(name):
     leader, follower = Observed(new_machine()), Observed(new_machine())
     entries, spec, successes = Entries(leader.machine, name), LOGGED[name], 0
     for filling, calls in entries.calls_of(name):
@@ -197,7 +200,7 @@ def test_every_write_is_undone_exactly_and_redone_like_its_replay(name):
     check_expiry_index(leader.machine)
 
 
-def test_a_command_that_is_paused_half_way_is_hidden_and_can_be_dropped_or_finished():
+def test_paused_script_command_is_invisible_and_can_be_dropped_or_finished():
     for is_dropped in (True, False):
         leader = Observed(new_machine())
         machine, slices = leader.machine, Sliced(lambda: True)
@@ -222,7 +225,7 @@ def test_a_command_that_is_paused_half_way_is_hidden_and_can_be_dropped_or_finis
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_flushes_and_swaps_in_any_order_are_undone_and_put_back(seed):
+def test_uncommitted_flushdb_and_swapdb_in_script_are_undone_and_reapplied(seed):
     leader, twin, rng = Observed(new_machine()), Observed(new_machine()), Random(seed)
     for each in (leader, twin):
         each.apply(START_MS, [words(line) for line in ("RPUSH l a", "SET k 1 PX 900", "SELECT 1", "RPUSH l b")])
@@ -244,7 +247,7 @@ def test_flushes_and_swaps_in_any_order_are_undone_and_put_back(seed):
     )
 
 
-def test_a_draft_of_a_state_that_was_repaired_meanwhile_is_replayed():
+def test_script_entry_is_replayed_if_state_was_repaired_after_script_ran():
     diverged, sound = Observed(new_machine()), Observed(new_machine())
     diverged.apply(START_MS, [words("INCRBY n 100")])
     sound.apply(START_MS, [words("INCRBY n 1")])
@@ -266,7 +269,7 @@ def chunks(walk):
     return b"".join(found)
 
 
-def test_a_snapshot_that_is_being_taken_gets_nothing_of_a_draft():
+def test_running_snapshot_contains_no_uncommitted_script_writes():
     leader = Observed(new_machine())
     leader.apply(START_MS, [words("RPUSH l a"), words("SET k old")])
     machine = leader.machine
@@ -281,7 +284,7 @@ def test_a_snapshot_that_is_being_taken_gets_nothing_of_a_draft():
     assert b"uncommitted" not in saved
 
 
-def test_a_write_runs_once_on_the_leader(monkeypatch):
+def test_leader_applies_committed_script_writes_without_running_them_again(monkeypatch):
     leader = Observed(new_machine())
     machine = leader.machine
     draft = Draft(machine, machine.new_context())
@@ -294,7 +297,7 @@ def test_a_write_runs_once_on_the_leader(monkeypatch):
     assert (machine.databases[0].get(b"n"), machine.databases[0].expiry_of(b"z")) == (1, START_MS + 100)
 
 
-def test_a_key_that_was_not_saved_cannot_be_changed():
+def test_undo_journal_rejects_change_to_key_that_was_not_saved_first():
     machine = new_machine()
     db, journal = machine.databases[0], Journal(machine.databases)
     journal.enter()

@@ -1,4 +1,4 @@
-"""The compiled loops over a database and their Python twins: the same replies, state, accounts and snapshots."""
+"""The compiled database loops and their Python fallbacks give the same replies, state, counters and snapshots."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TEXTS = [b"", b"-", b"-0", b"007", b"+5", b" 5", b"5 ", b"1.0", b"\r\n", *[b"%d"
 
 
 class Saver:
-    """Notes what a snapshot would keep: each slot as it was before its first change."""
+    """Records what a snapshot would keep: each slot as it was before its first change."""
 
     def __init__(self, db: Database) -> None:
         self.db = db
@@ -73,7 +73,7 @@ def has_same_values(ours: Database, theirs: Database) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("way", ["replay", "set_all"])
-def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way: str) -> None:
+def test_compiled_sets_leave_same_state_and_counters_as_python_fallback(seed: int, way: str) -> None:
     rng = random.Random(seed)
     machine = Machine(TABLE, 1, random.Random)
     machine.begin_entry(1, 1, 1000, b"")
@@ -102,7 +102,7 @@ def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_random_deletes_leave_the_state_the_accounts_and_the_deadlines_of_the_twin(seed: int) -> None:
+def test_compiled_deletes_leave_same_state_counters_and_ttls_as_python_fallback(seed: int) -> None:
     rng = random.Random(seed)
     clock = Clock()
     clock.now_ms = clock.stamp_ms = 1000
@@ -132,7 +132,7 @@ def test_random_deletes_leave_the_state_the_accounts_and_the_deadlines_of_the_tw
 
 
 class Watch:
-    """Notes of which keys it is told."""
+    """A watcher that records the keys for which it is notified."""
 
     def __init__(self) -> None:
         self.interest = Interest(({b"{t}watched": None},), (PrefixIndex(),))
@@ -146,7 +146,7 @@ class Watch:
         self.told.add(key)
 
 
-def test_who_watches_some_keys_is_told_of_these_and_costs_the_others_no_call() -> None:
+def test_compiled_writes_notify_watcher_only_for_watched_keys_and_prefixes() -> None:
     db = Database(0, Clock())
     db.set(b"{t}first", b"v")
     db.saver = db.watches = watch = Watch()
@@ -158,7 +158,7 @@ def test_who_watches_some_keys_is_told_of_these_and_costs_the_others_no_call() -
     assert watch.told == {b"{t}watched", b"{t}under:1"}
 
 
-def test_slots_are_those_of_the_twin() -> None:
+def test_compiled_slot_hash_matches_python_fallback() -> None:
     rng = random.Random(2)
     for _ in range(2000):
         key = bytes(rng.choices(b"ab{}\0\xff", k=rng.randrange(12)))

@@ -28,7 +28,7 @@ def apply(machine: Machine, index: int, line: str) -> None:
     machine.end_entry()
 
 
-def test_everything_that_is_replicated_is_taken_over() -> None:
+def test_installing_snapshot_replaces_all_replicated_state() -> None:
     ours = machine_with("SET old 1", "SET older 2 EX 5")
     fresh = machine_with("SET a 1", "SET b 2 EX 9", "REDAN.ONCE id INCR a")
     fresh.configuration = b"members"
@@ -46,7 +46,7 @@ def test_everything_that_is_replicated_is_taken_over() -> None:
     assert ours.databases[0].get(b"a") == 2, "the request was answered before"
 
 
-def test_what_was_there_is_freed_by_the_reaper_and_use_of_keys_is_tracked_on() -> None:
+def test_installing_snapshot_frees_old_keys_lazily_and_keeps_access_tracking() -> None:
     ours = machine_with("SET old 1")
     access = ours.databases[0].access = AccessTable(START_MS)
     ours.replace_by(machine_with("SET a 1"))
@@ -58,7 +58,7 @@ def test_what_was_there_is_freed_by_the_reaper_and_use_of_keys_is_tracked_on() -
     assert ours.databases[0].key_count == 1
 
 
-def test_a_walk_that_is_under_way_keeps_the_old_state() -> None:
+def test_running_snapshot_keeps_old_state_when_state_machine_is_replaced() -> None:
     ours = machine_with("SET old 1")
     walk = ours.begin_walk()
     ours.replace_by(machine_with("SET a 1", "SET b 2"))
@@ -70,7 +70,7 @@ def test_a_walk_that_is_under_way_keeps_the_old_state() -> None:
     assert dict(other.databases[0].items()) == {b"old": 1}
 
 
-def test_a_twin_is_adopted_with_what_is_known_of_the_use_of_keys() -> None:
+def test_adopting_reloaded_state_preserves_key_idle_times_and_running_snapshot() -> None:
     lines = ["SET a 1", "SET b 2 EX 9", "SET c 3"]
     ours, twin = machine_with(*lines), machine_with(*lines)
     access = ours.databases[0].access = AccessTable(START_MS)
@@ -96,7 +96,7 @@ def test_a_twin_is_adopted_with_what_is_known_of_the_use_of_keys() -> None:
     assert ours.databases[0].key_count == 3
 
 
-def test_machines_that_differ_are_told_apart() -> None:
+def test_state_comparison_detects_different_values_ttls_encodings_and_databases() -> None:
     ours = machine_with("SET a 1", "SET b text")
     assert not ours.is_equal(machine_with("SET a 1", "SET b other"))
     assert not ours.is_equal(machine_with("SET a 1"))
@@ -108,7 +108,7 @@ def test_machines_that_differ_are_told_apart() -> None:
     assert not ours.has_same_slot(machine_with("SET a 1", "SET b text", "MOVE b 1"), slot_of(b"b"))
 
 
-def test_a_selected_database_holds_for_all_that_follows() -> None:
+def test_select_in_log_entry_applies_to_all_following_commands() -> None:
     machine = machine_with()
     alike = [[b"SET", b"k%d" % number, b"v" * 100] for number in range(500)]
     mixed = [[name, b"%b%d" % (name, number), b"v" * 100] for number in range(250) for name in (b"SET", b"APPEND")]

@@ -58,12 +58,12 @@ READERS = {
 }
 
 
-def test_every_collection_has_a_shape() -> None:
+def test_paging_cost_tests_cover_every_collection_type() -> None:
     assert {type(value_of(shape, 1)) for shape in SHAPES} == COLLECTIONS
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_four_times_the_elements_take_four_times_the_work(shape: str, monkeypatch) -> None:
+def test_snapshot_slot_move_digest_and_dump_take_linear_work_in_collection_size(shape: str, monkeypatch) -> None:
     monkeypatch.setattr(parcels, "PIECE", PAGE)
     monkeypatch.setattr(debug_digest, "PIECE", PAGE)
     # A sort counts as one step, unless its input passes through Python.
@@ -75,7 +75,7 @@ def test_four_times_the_elements_take_four_times_the_work(shape: str, monkeypatc
         assert steps_of(lambda read=read: read(large)) < 5 * steps_of(lambda read=read: read(small)), name
 
 
-def test_an_element_that_does_not_fit_into_a_piece_is_not_read_again(monkeypatch) -> None:
+def test_snapshot_encodes_each_oversized_stream_entry_only_once(monkeypatch) -> None:
     stream, encoded, encode = streams.Stream(), [], streams._id_bytes
     for entry_id in range(1, 41):
         stream.add(entry_id, [b"f", bytes(CHUNK_BYTES)])
@@ -86,7 +86,7 @@ def test_an_element_that_does_not_fit_into_a_piece_is_not_read_again(monkeypatch
     assert len(encoded) == 2 * once
 
 
-def test_a_list_is_never_read_far_from_its_head(monkeypatch) -> None:
+def test_paging_through_list_never_seeks_far_from_its_head(monkeypatch) -> None:
     """The compiled list walks over its blocks to find a position."""
     positions, items = [], fallback.List.items
     monkeypatch.setattr(paging, "List", fallback.List)
@@ -98,7 +98,7 @@ def test_a_list_is_never_read_far_from_its_head(monkeypatch) -> None:
 
 
 @pytest.mark.parametrize("order", [iter, reversed])
-def test_the_python_collections_find_a_page_from_the_one_before(order, monkeypatch) -> None:
+def test_paging_through_python_fallback_list_takes_linear_work(order, monkeypatch) -> None:
     monkeypatch.setattr(runs, "FULL", PAGE)
 
     def work(count: int) -> int:
@@ -109,7 +109,7 @@ def test_the_python_collections_find_a_page_from_the_one_before(order, monkeypat
     assert work(1600) < 5 * work(400)
 
 
-def test_freeing_a_stream_looks_at_its_small_groups_once() -> None:
+def test_freeing_stream_with_many_groups_takes_linear_work() -> None:
     def work(count: int) -> int:
         stream = value_of("groups", count)
         for entry_id in range(1, count):
@@ -119,7 +119,7 @@ def test_freeing_a_stream_looks_at_its_small_groups_once() -> None:
     assert work(400) < 5 * work(100)
 
 
-def test_a_page_of_leases_does_not_copy_them_all() -> None:
+def test_listing_one_page_of_leases_does_not_copy_all_leases() -> None:
     node = InProcess()
     table = node.context.tables.of(LeaseTable)
     numbers = [table.grant(1000, START_MS).number for _ in range(20_000)]
@@ -134,7 +134,9 @@ def test_a_page_of_leases_does_not_copy_them_all() -> None:
 
 
 @pytest.mark.parametrize(("level", "passes"), [(LEVEL_4, 6), (NEWEST_LEVEL, 1)])
-def test_held_expiry_times_of_one_slot_are_released_in_one_pass(level: int, passes: int, monkeypatch) -> None:
+def test_ttls_suspended_by_import_are_restored_in_one_pass_per_slot_at_newest_level(
+    level: int, passes: int, monkeypatch
+) -> None:
     monkeypatch.setattr(importing, "RELEASED_KEYS_MAX", 10)
     node, slot = InProcess(level=level), slot_of(b"t")
     for number in range(30):

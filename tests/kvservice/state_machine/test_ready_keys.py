@@ -46,7 +46,7 @@ def states_after(entries):
 @pytest.mark.slow
 @pytest.mark.parametrize("write", WRITES)
 @pytest.mark.parametrize(("wait", "fill"), WAITS)
-def test_a_script_that_writes_to_awaited_keys_in_any_order_leaves_equal_states(wait, fill, write):
+def test_blocked_clients_are_served_identically_with_and_without_running_snapshot(wait, fill, write):
     def on(key, template):
         return template.replace("@", f"{{t}}{key}").replace("#", str(ord(key)))
 

@@ -18,6 +18,6 @@ REPLIES = st.recursive(
 
 @pytest.mark.skipif(_compiled is None, reason="the module is not compiled, or not wanted")
 @given(REPLIES)
-def test_both_twins_find_the_same_number(reply: Reply) -> None:
+def test_compiled_reply_checksum_matches_python_fallback(reply: Reply) -> None:
     assert _compiled is not None
     assert _compiled.sum_of(reply, _sum_of) == _sum_of(reply) & MASK

@@ -1,4 +1,4 @@
-"""With shards, a command for a foreign slot, or for several, is refused on every path and changes nothing."""
+"""With shards, a command for another shard's slot or for several slots is rejected everywhere and changes nothing."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def trusted(bench):
 
 
 def prepare(bench):
-    """Turn the rules on, and let the slot of {away} be foreign."""
+    """Turn sharding on, and make the slot of {away} belong to another shard."""
     assert type(answer(bench, trusted(bench), PREPARING)) is int
     bench.machine.shards.owned[AWAY] = 0
     return bench
@@ -85,7 +85,7 @@ def calls_of(spec):
         except Exception:
             continue
     assert found, "add a call of this command to OTHERS"
-    # The leader refuses some malformed calls at admission, when it checks their size.
+    # The leader rejects some malformed calls at admission, when it checks their size.
     return found[: 1 if spec.check_growth else 4]
 
 
@@ -115,7 +115,7 @@ def assert_followers_agree(bench):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("spec", KEYED, ids=lambda spec: spec.name)
-def test_a_command_with_a_foreign_key_is_refused_on_every_path(bench, spec):
+def test_key_of_another_shard_returns_moved_on_every_execution_path(bench, spec):
     before, peer = state_of(bench.machine), trusted(bench)
     for call in calls_of(spec):
         assert answer(bench, peer, call) == MOVED
@@ -126,7 +126,7 @@ def test_a_command_with_a_foreign_key_is_refused_on_every_path(bench, spec):
         if "noscript" not in spec.flags:
             in_script = answer(bench, peer, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"here", *call])
             assert in_script.text.startswith(b"ERR Script attempted to access keys that do not hash to the same slot")
-        # In a pipeline with a script, a command runs on the draft.
+        # In a pipeline with a script, a command runs on the draft (the uncommitted changes of the scripts).
         bench.connections.submit(peer, [[b"EVAL", b"return 1", b"0"], call], None)
         for _ in range(5):
             bench.turn()
@@ -138,7 +138,7 @@ def test_a_command_with_a_foreign_key_is_refused_on_every_path(bench, spec):
 
 
 def some_input(rng, specs):
-    """Return a command or transaction that the front knows. Every argument looks like a key."""
+    """Return a command or transaction that the compiled RESP server handles. Every argument looks like a key."""
 
     def command():
         spec = rng.choice(specs[:3] if rng.random() < 0.3 else specs)
@@ -152,7 +152,7 @@ def some_input(rng, specs):
 @pytest.mark.slow
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("is_late", [False, True], ids=["at admission", "after admission"])
-def test_the_compiled_front_refuses_what_python_refuses(is_late):
+def test_compiled_resp_server_and_python_reject_same_wrong_slot_commands(is_late):
     nodes = [SteppedNode(has_front=has_front) for has_front in (True, False)]
     clients, rng = [node.connect() for node in nodes], Random(1)
     specs = nodes[0].bench.replica.runner.command_batches.specs
@@ -171,7 +171,7 @@ def test_the_compiled_front_refuses_what_python_refuses(is_late):
                 # A ReadIndex round waits a moment for more reads.
                 node.bench.fire_timers()
             replies.append(client.taken())
-        # Python refuses a second slot when it is queued, unless the whole transaction has come at once.
+        # Python rejects a command for a second slot as it is queued, unless the whole transaction arrived at once.
         assert replies[0] == replies[1] or all(b"CROSSSLOT" in reply for reply in replies), commands
     assert not any(db.values[AWAY] for db in nodes[0].bench.machine.databases)
     assert nodes[0].bench.machine.key_changes > 50
@@ -181,7 +181,7 @@ def test_the_compiled_front_refuses_what_python_refuses(is_late):
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("line", ["BLPOP {away} 0", "BLMOVE {away}a {away}b LEFT LEFT 0", "SET {away} 1"])
-def test_a_batched_command_is_refused_if_its_slot_has_left_meanwhile(line):
+def test_batched_command_returns_moved_if_its_slot_left_before_execution(line):
     node = SteppedNode(has_front=True)
     client, owned = node.connect(), prepare(node.bench).machine.shards.owned
     node.ask(client, "GET a")
@@ -195,7 +195,7 @@ def test_a_batched_command_is_refused_if_its_slot_has_left_meanwhile(line):
 
 
 @pytest.mark.parametrize("is_compiled", [True, False])
-def test_the_rules_begin_in_the_middle_of_an_entry(is_compiled):
+def test_slot_checks_take_effect_within_log_entry_that_enables_sharding(is_compiled):
     machine, mset = follower(is_compiled=is_compiled), words("MSET a 1 b 1")
     for preparing in PREPARING, composed(b"", [TABLE.spec_for(PREPARING)], [PREPARING]):
         payload = encode_commands([[b"REDAN.SHARD.UNPREPARE"], mset, preparing, words("MSET a 2 b 2")])
@@ -204,7 +204,7 @@ def test_the_rules_begin_in_the_middle_of_an_entry(is_compiled):
         assert dict(machine.databases[0].items()) == {b"a": 1, b"b": 1}
 
 
-def test_a_follower_that_learns_the_outcome_of_a_set_from_the_log_knows_that_it_was_refused():
+def test_set_forwarded_by_follower_returns_moved_even_if_link_to_leader_drops():
     cluster = cluster_led_by_n1(adds_origin_headers=True)
     leader, follower = cluster.benches["n1"], cluster.benches["n2"]
     leader.connections.submit(trusted(leader), [PREPARING], None)
@@ -229,7 +229,7 @@ def cause_of(bench, *commands):
     return type(reply.cause) if isinstance(reply, ErrorReply) else None
 
 
-def test_keys_of_two_slots_are_refused_although_the_shard_owns_both(bench):
+def test_keys_of_two_slots_return_crossslot_even_if_shard_owns_both(bench):
     assert cause_of(bench, "MSET a 1 b 2") is cause_of(bench, "EVAL return 2 a b") is CrossSlot
     assert cause_of(bench, "WATCH a", "WATCH b") is cause_of(bench, "WATCH a", "MULTI", "GET b") is CrossSlot
     assert cause_of(bench, "MULTI", "GET a", "GET b") is CrossSlot
@@ -237,13 +237,13 @@ def test_keys_of_two_slots_are_refused_although_the_shard_owns_both(bench):
     assert cause_of(bench, "MSET {a}1 1 {a}2 2") is None
 
 
-def test_a_malformed_command_does_not_hide_the_other_keys_of_its_transaction():
+def test_transaction_with_malformed_command_is_routed_by_its_other_keys():
     commands = [words("SET {away} 1"), words("LMPOP x a LEFT")]
     whole = composed(b"", map(TABLE.spec_for, commands), commands)
     assert slot_of_command(TABLE.spec_for(whole), whole) == AWAY
 
 
-def test_a_client_that_was_blocked_on_two_slots_before_the_rules_moves_nothing():
+def test_cross_slot_blmove_blocked_before_sharding_fails_and_moves_nothing():
     bench = new_bench()
     blocked = bench.peer()
     bench.run(blocked, "BLMOVE a {away} LEFT LEFT 0")
@@ -252,7 +252,7 @@ def test_a_client_that_was_blocked_on_two_slots_before_the_rules_moves_nothing()
     assert answer(bench, blocked, words("LLEN a")) == 1
 
 
-def test_a_script_uses_any_key_of_its_slot_and_no_other(bench):
+def test_sharded_script_may_access_only_keys_in_its_declared_slot(bench):
     def run(source, *keys):
         return answer(bench, bench.peer(), [b"EVAL", source.encode(), b"%d" % len(keys), *keys])
 
@@ -268,21 +268,21 @@ def test_a_script_uses_any_key_of_its_slot_and_no_other(bench):
 
 
 @pytest.mark.parametrize("line", ["SWAPDB 0 1", "SORT a BY w_*", "SORT_RO a GET o_*->f", "SORT a BY x GET * STORE a"])
-def test_a_command_that_reaches_into_other_slots_is_refused(bench, line):
+def test_swapdb_and_sort_with_key_patterns_are_rejected_with_shards(bench, line):
     assert cause_of(bench, line) is cause_of(bench, "MULTI", line) is NotWithShards
     assert cause_of(bench, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"a", *words(line)]) is not None
     assert cause_of(bench, "SORT a BY nosort GET # STORE {a}2") is None
 
 
 @pytest.mark.parametrize("line", ["FLUSHDB", "FLUSHALL", "FUNCTION FLUSH", "FUNCTION DELETE l", "FUNCTION LOAD x"])
-def test_a_command_that_would_miss_a_parcel_is_refused_until_the_plan_is_done(bench, line):
+def test_flush_and_function_changes_are_rejected_until_rebalancing_is_done(bench, line):
     assert cause_of(bench, line) is not NotWithShards
     version = b"%d" % bench.machine.shards.plan.goal_version
     assert cause_of(bench, [REGISTER, b"1", b"other", b"h:1"], [GOAL, version, bytes(SLOTS), b"0", b"1"]) is None
     assert cause_of(bench, line) is NotWithShards
 
 
-def test_leases_and_tokens_go_with_keys_of_home_only():
+def test_with_shards_leases_and_lock_tokens_work_only_with_keys_in_home_slot():
     bench = new_bench()
     lease = b"%d" % answer(bench, trusted(bench), [leases.GRANT, b"60000"])
     assert cause_of(bench, [leases.SET, lease, b"a", b"v"], PREPARING) is PlanRefused
@@ -296,7 +296,7 @@ def test_leases_and_tokens_go_with_keys_of_home_only():
         assert cause_of(bench, command) is Moved
 
 
-def test_the_leader_expires_and_evicts_keys_of_many_slots_at_once(bench):
+def test_internal_expiry_and_eviction_commands_are_exempt_from_slot_checks(bench):
     for command in (
         [notifications.EXPIRE, b"a", b"{away}"],
         words("REDAN.HEXPIRED 9 a b"),
@@ -305,7 +305,7 @@ def test_the_leader_expires_and_evicts_keys_of_many_slots_at_once(bench):
         assert slot_of_command(TABLE.spec_for(command), command) == NO_SLOT
 
 
-def test_a_range_has_a_slot_only_if_all_of_its_keys_have_it(bench):
+def test_key_range_is_routed_to_a_slot_only_if_all_its_keys_hash_to_it(bench):
     letters = [b"", b"\0", b"a", b"{", b"|", b"}", b"~"]
     keys = sorted({a + b + c + d for a in letters for b in letters for c in letters for d in letters})
     rng = Random(1)

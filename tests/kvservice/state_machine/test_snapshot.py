@@ -1,4 +1,4 @@
-"""A snapshot is the keyspace of the moment it began, whatever is written while it walks."""
+"""A snapshot holds the keyspace as of its start, whatever is written while it is being taken."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def some_keys(ours: InProcess) -> None:
         ours.say(line)
 
 
-def test_an_empty_keyspace_is_one_chunk(ours: InProcess) -> None:
+def test_snapshot_of_empty_keyspace_is_one_chunk(ours: InProcess) -> None:
     walk = SnapshotWalk(ours.databases)
     chunks = chunks_of(walk)
     assert len(chunks) == 1
@@ -84,7 +84,7 @@ def test_an_empty_keyspace_is_one_chunk(ours: InProcess) -> None:
     assert state_of(loaded(chunks, ours.clock)) == [[]] * DATABASES
 
 
-def test_loading_gives_back_values_types_deadlines_order_and_accounting(ours: InProcess) -> None:
+def test_snapshot_round_trip_preserves_values_types_ttls_order_and_counters(ours: InProcess) -> None:
     some_keys(ours)
     walk = SnapshotWalk(ours.databases)
     databases = loaded(chunks_of(walk), ours.clock)
@@ -95,7 +95,7 @@ def test_loading_gives_back_values_types_deadlines_order_and_accounting(ours: In
         assert after.bytes_used == before.bytes_used
 
 
-def test_loaded_deadlines_expire(ours: InProcess) -> None:
+def test_keys_loaded_from_snapshot_are_actively_expired(ours: InProcess) -> None:
     some_keys(ours)
     ours.databases[:] = loaded(chunks_of(SnapshotWalk(ours.databases)), ours.clock)
     ours.context.db = ours.databases[0]
@@ -104,7 +104,7 @@ def test_loaded_deadlines_expire(ours: InProcess) -> None:
     assert ours.say("EXISTS dead soon later") == 1
 
 
-def test_a_slot_of_very_many_keys_comes_in_parts_and_in_order(ours: InProcess) -> None:
+def test_snapshot_splits_large_slot_into_chunks_and_keeps_key_order(ours: InProcess) -> None:
     for number in range(10_000):
         ours.run(b"SET", b"{tag}%d" % number, b"%d" % number, b"PX", b"%d" % (1000 + number))
     chunks = chunks_of(SnapshotWalk(ours.databases), 500)
@@ -112,7 +112,7 @@ def test_a_slot_of_very_many_keys_comes_in_parts_and_in_order(ours: InProcess) -
     assert state_of(loaded(chunks, ours.clock)) == state_of(ours.databases)
 
 
-def test_a_chunk_is_bounded_by_bytes(ours: InProcess) -> None:
+def test_snapshot_chunk_size_is_limited_in_bytes(ours: InProcess) -> None:
     for number in range(200):
         ours.run(b"SET", b"{tag}%d" % number, bytes(50_000))
     chunks = chunks_of(SnapshotWalk(ours.databases), 10_000)
@@ -137,7 +137,7 @@ ROUNDS = st.lists(
 @pytest.mark.slow
 @settings(max_examples=100)
 @given(rounds=ROUNDS, seed=st.integers(0, 1_000), budget=st.integers(1, 40))
-def test_writes_between_slices_do_not_change_what_is_saved(
+def test_writes_during_snapshot_do_not_change_its_content(
     rounds: list[list[tuple[str, int, int]]], seed: int, budget: int
 ) -> None:
     ours = InProcess()
@@ -172,7 +172,7 @@ def test_writes_between_slices_do_not_change_what_is_saved(
     assert state_of(loaded(chunks, clock, 3)) == expected
 
 
-def test_a_change_in_place_after_the_slot_was_kept_is_not_seen(ours: InProcess) -> None:
+def test_in_place_string_change_during_snapshot_is_not_saved(ours: InProcess) -> None:
     ours.say("APPEND a old")
     ours.say("APPEND a !")
     walk = SnapshotWalk(ours.databases)
@@ -182,7 +182,7 @@ def test_a_change_in_place_after_the_slot_was_kept_is_not_seen(ours: InProcess) 
     assert ours.say("GET a") == b"new!"
 
 
-def test_a_loaded_value_can_be_changed_in_place_again(ours: InProcess) -> None:
+def test_string_loaded_from_snapshot_keeps_raw_encoding_and_can_be_appended_to(ours: InProcess) -> None:
     ours.say("APPEND a 12")
     ours.say("APPEND a 3")
     ours.databases[:] = loaded(chunks_of(SnapshotWalk(ours.databases)), ours.clock)
@@ -205,7 +205,7 @@ class Hash(dict[bytes, bytes]):
     cost = 100
 
 
-def test_a_new_data_type_needs_nothing_but_its_kind(ours: InProcess) -> None:
+def test_snapshot_supports_new_data_type_once_it_is_registered(ours: InProcess) -> None:
     register(Hash, ValueType(b"hash", 200, lambda _value: b"listpack", Hash, dict, Hash))
     try:
         fields = Hash({b"name": b"Ada", b"born": b"1815"})
@@ -223,7 +223,7 @@ def test_a_new_data_type_needs_nothing_but_its_kind(ours: InProcess) -> None:
         del VALUE_TYPES[Hash], VALUE_TYPES_BY_CODE[200]
 
 
-def test_damaged_chunks_are_refused(ours: InProcess) -> None:
+def test_snapshot_loader_rejects_truncated_and_malformed_chunks(ours: InProcess) -> None:
     some_keys(ours)
     chunks = chunks_of(SnapshotWalk(ours.databases), 5)
     for size in range(len(chunks[0])):
@@ -242,7 +242,7 @@ def test_damaged_chunks_are_refused(ours: InProcess) -> None:
             loaded([wrong], ours.clock)
 
 
-def test_a_database_that_this_node_does_not_have_is_named(ours: InProcess) -> None:
+def test_snapshot_loader_error_names_database_that_node_lacks(ours: InProcess) -> None:
     with pytest.raises(TooFewDatabases, match="99"):
         loaded([msgspec.msgpack.encode([[[99, 0, {}, None, None]], None])], ours.clock)
 
@@ -251,7 +251,7 @@ def some_answers(count: int) -> list[Answer]:
     return [Answer(b"id:%d" % number, b"arguments", b"reply:%d" % number) for number in range(count)]
 
 
-def test_answers_and_the_chain_come_back_behind_the_keys(ours: InProcess) -> None:
+def test_snapshot_restores_request_id_cache_and_digest_state(ours: InProcess) -> None:
     some_keys(ours)
     chain = ChainState(1, 2, 3, 4, 5)
     chunks = chunks_of(SnapshotWalk(ours.databases, some_answers(1_000), chain), 100)
@@ -266,14 +266,14 @@ def test_answers_and_the_chain_come_back_behind_the_keys(ours: InProcess) -> Non
     assert state_of(databases) == state_of(ours.databases)
 
 
-def test_answers_are_given_out_in_slices_and_in_chunks_of_bounded_size() -> None:
+def test_snapshot_writes_request_id_cache_in_bounded_chunks() -> None:
     answers = [Answer(b"%d" % number, b"", bytes(CHUNK_BYTES // 2)) for number in range(6)]
     chunks = chunks_of(SnapshotWalk([], answers), 100_000)
     assert max(map(len, chunks)) < CHUNK_BYTES + CHUNK_BYTES // 2 + 1_000
     assert max(len(msgspec.msgpack.decode(chunk)[1]) for chunk in chunks_of(SnapshotWalk([], some_answers(90)), 7)) == 7
 
 
-def test_a_snapshot_of_version_1_is_read(ours: InProcess) -> None:
+def test_snapshot_in_format_version_1_is_loaded(ours: InProcess) -> None:
     for number in range(500):
         ours.run(b"SET", b"key:%d" % number, b"1")
     some_keys(ours)
@@ -286,7 +286,7 @@ def test_a_snapshot_of_version_1_is_read(ours: InProcess) -> None:
     assert loader.chain is None
 
 
-def test_what_the_footer_says_is_compared_with_what_was_loaded(ours: InProcess) -> None:
+def test_snapshot_loader_checks_item_count_and_digest_against_footer(ours: InProcess) -> None:
     some_keys(ours)
     walk = SnapshotWalk(ours.databases)
     chunks = chunks_of(walk)
@@ -312,7 +312,7 @@ def test_what_the_footer_says_is_compared_with_what_was_loaded(ours: InProcess) 
         loader(len(chunks)).load(chunks[-1])
 
 
-def test_a_missing_chunk_is_noticed_at_the_end(ours: InProcess) -> None:
+def test_snapshot_loader_detects_missing_chunk(ours: InProcess) -> None:
     for number in range(3_000):
         ours.run(b"SET", b"key:%d" % number, b"1")
     chunks = chunks_of(SnapshotWalk(ours.databases), 1_000)
@@ -321,7 +321,7 @@ def test_a_missing_chunk_is_noticed_at_the_end(ours: InProcess) -> None:
         loaded(chunks[1:], ours.clock)
 
 
-def test_digest_depends_on_content(ours: InProcess) -> None:
+def test_snapshot_digest_changes_with_content(ours: InProcess) -> None:
     digests = set[int]()
     for line in ("SET a 1", "SET a 2", "EXPIRE a 100", "DEL a"):
         ours.say(line)
@@ -333,7 +333,7 @@ def test_digest_depends_on_content(ours: InProcess) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1_000, 100_000])
-def test_the_work_of_a_slice_does_not_depend_on_how_many_keys_there_are(count: int, ours: InProcess) -> None:
+def test_work_per_snapshot_step_is_independent_of_key_count(count: int, ours: InProcess) -> None:
     db, budget_keys = ours.databases[0], 1_000
     for number in range(count):
         db.set(b"key:%012d" % number, bytes(64))

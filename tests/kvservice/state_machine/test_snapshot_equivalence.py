@@ -116,11 +116,11 @@ def compared(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_loaded_machine_goes_on_as_the_one_that_kept_running(seed):
+def test_state_machine_loaded_from_snapshot_behaves_like_the_original(seed):
     assert compared(seed)
 
 
-def test_every_table_and_every_command_of_the_log_is_compared():
+def test_snapshot_equivalence_test_covers_every_table_and_logged_command():
     used = sum(map(compared, SEEDS), Counter())
     assert {
         form.name for table, form in TABLE_FORMATS.items() if not used[table] and table is not FeatureLevel
@@ -128,7 +128,7 @@ def test_every_table_and_every_command_of_the_log_is_compared():
     assert [name for name in LOGGED if not used[name]] == []
 
 
-def test_the_order_of_serving_does_not_depend_on_waits_that_have_ended():
+def test_blocked_clients_are_served_in_same_order_after_snapshot_restore():
     running = Observed(Machine(TABLE, 2, Random))
     lines = [
         f"REDAN.NEEDS.NEWER.VERSION {NEWEST_LEVEL}",
@@ -144,7 +144,7 @@ def test_the_order_of_serving_does_not_depend_on_waits_that_have_ended():
 
 
 @pytest.mark.parametrize(("level", "db_of_the_write"), [(NEWEST_LEVEL, 0), (2, 1)], ids=["corrected", "as released"])
-def test_a_write_stays_in_its_database_behind_an_element_that_is_put_back_in_another(level, db_of_the_write):
+def test_restoring_undelivered_pop_changes_selected_database_only_at_old_feature_level(level, db_of_the_write):
     follower = Machine(TABLE, 2, Random)
     entries = [
         [f"REDAN.NEEDS.NEWER.VERSION {level}"],

@@ -23,7 +23,7 @@ def free(value) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_shared_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
+def test_copy_on_write_shared_list_and_its_copies_behave_like_python_lists(seed: int) -> None:
     rng = Random(seed)
     versions = [(SharedList(), [])]
     for _ in range(300):
@@ -52,7 +52,7 @@ def test_shared_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_long_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
+def test_large_list_and_its_copies_behave_like_python_lists(seed: int) -> None:
     rng = Random(seed)
     texts = [b"%d" % number * rng.choice([1, 1, 1, 200]) for number in range(30_000)]
     versions = [(List(), texts.copy())]
@@ -80,7 +80,7 @@ def test_long_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_a_large_sorted_set_and_its_copies_do_what_the_fallback_does() -> None:
+def test_large_sorted_set_and_its_copies_match_python_fallback() -> None:
     rng = Random(1)
     versions = [(SortedSet(), fallback.SortedSet())]
     for each in versions[0]:
@@ -132,7 +132,7 @@ CHANGES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", CHANGES, ids=lambda kind: kind.__name__)
-def test_a_changed_copy_takes_little_memory_and_its_original_is_freed_in_one_call(kind: type) -> None:
+def test_modified_collection_copy_uses_little_memory_and_original_is_cheap_to_free(kind: type) -> None:
     value = filled(kind, 200_000)
     before = value.digest()
     tracemalloc.start()
@@ -152,7 +152,7 @@ def test_a_changed_copy_takes_little_memory_and_its_original_is_freed_in_one_cal
     assert len(copy.items()) == len(copy) >= 200_000
 
 
-def test_groups_and_consumers_of_a_copied_stream_are_its_own() -> None:
+def test_copied_stream_has_independent_groups_and_consumers() -> None:
     stream = busy_stream(1000)
     before, digest = stream.items(), stream.digest()
     copy = stream.copy()
@@ -175,7 +175,7 @@ def test_groups_and_consumers_of_a_copied_stream_are_its_own() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_the_digest_of_pending_entries_follows_their_changes(seed: int) -> None:
+def test_incremental_digest_of_pending_stream_entries_matches_full_computation(seed: int) -> None:
     rng = Random(seed)
     ours, model = DigestedIdMap(), {}
     for step in range(30_000):
@@ -198,7 +198,7 @@ def test_the_digest_of_pending_entries_follows_their_changes(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_loaded", [False, True])
-def test_the_digest_of_a_large_stream_reads_few_blocks(monkeypatch: pytest.MonkeyPatch, is_loaded: bool) -> None:
+def test_digest_of_large_stream_rehashes_only_few_blocks(monkeypatch: pytest.MonkeyPatch, is_loaded: bool) -> None:
     stream = busy_stream(40_000)
     if is_loaded:
         pieces, stream = stream.items(), Stream()
@@ -210,7 +210,7 @@ def test_the_digest_of_a_large_stream_reads_few_blocks(monkeypatch: pytest.Monke
     assert 0 < len(read) <= 2 * (UNSUMMED_MAX + 400 // 64 + 1)
 
 
-def test_the_blocks_that_the_next_digest_reads_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_count_of_unhashed_stream_blocks_bounds_work_of_next_digest(monkeypatch: pytest.MonkeyPatch) -> None:
     gc.collect()
     of_other_tests = blocks_without_digest()
     original = busy_stream(40_000)

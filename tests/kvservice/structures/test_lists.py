@@ -22,7 +22,7 @@ TEXTS = [
 
 @pytest.mark.parametrize("module", BOTH, ids=lambda module: module.__name__)
 @pytest.mark.parametrize("seed", range(6))
-def test_a_list_stays_like_a_plain_one(module: ModuleType, seed: int) -> None:
+def test_list_type_matches_python_list_under_random_operations(module: ModuleType, seed: int) -> None:
     rng = Random(seed)
     texts = TEXTS if seed % 2 else TEXTS[:4]
     ours, plain = module.List(), list[bytes]()

@@ -29,7 +29,7 @@ def some_key(rng: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_they_are_those_of_a_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_keys_match_sorted_list_under_random_operations(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "BLOCK_KEYS_MAX", 8)
     monkeypatch.setattr(sorted_keys, "BLOCK_KEYS_MIN", 2)
     rng = random.Random(seed)
@@ -52,7 +52,7 @@ def test_they_are_those_of_a_sorted_list(seed: int, monkeypatch: pytest.MonkeyPa
         check(ours, model, rng)
 
 
-def test_the_objects_are_those_that_were_given() -> None:
+def test_sorted_keys_keep_first_key_object_until_it_is_exchanged() -> None:
     ours = SortedKeys()
     old, new = bytes(bytearray(b"key")), bytes(bytearray(b"key"))
     ours.add(old)
@@ -62,7 +62,7 @@ def test_the_objects_are_those_that_were_given() -> None:
     assert ours.blocks[0][0] is new
 
 
-def test_keys_that_come_in_order_fill_their_blocks() -> None:
+def test_sorted_keys_added_in_order_fill_blocks_completely() -> None:
     ours = SortedKeys()
     for number in range(10 * sorted_keys.BLOCK_KEYS_MAX):
         ours.add(b"%09d" % number)

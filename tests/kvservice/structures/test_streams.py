@@ -15,7 +15,7 @@ from kvservice.structures.streams import ID_MAX, Delivery, Group, Stream, body_o
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_map_of_numbers_does_what_a_dict_does(seed: int) -> None:
+def test_stream_id_map_matches_dict_under_random_operations(seed: int) -> None:
     rng = Random(seed)
     ours: IdMap[int] = IdMap()
     model: dict[int, int] = {}
@@ -51,7 +51,7 @@ def test_a_map_of_numbers_does_what_a_dict_does(seed: int) -> None:
 
 @pytest.mark.parametrize("before", [0, 1, 99, 100, 150])
 @pytest.mark.parametrize("count", [1, 2, 100, 101, 250])
-def test_numbers_above_all_others_come_together(before: int, count: int) -> None:
+def test_stream_id_map_bulk_append_adds_all_ids_and_leaves_copy_unchanged(before: int, count: int) -> None:
     ours: IdMap[int] = IdMap()
     for number in range(before):
         ours.put(number, 1)
@@ -64,7 +64,7 @@ def test_numbers_above_all_others_come_together(before: int, count: int) -> None
 
 
 @pytest.mark.parametrize("count", [0, 2, 14, 16, 65_534, 65_536])
-def test_texts_are_packed_in_one_way(count: int) -> None:
+def test_stream_entry_fields_are_encoded_as_canonical_msgpack(count: int) -> None:
     for size in (0, 1, 255, 256, 65_535, 65_536) if count < 20 else (3,):
         texts = [bytes(size)] * count
         assert body_of(texts) == body_of(tuple(texts)) == msgspec.msgpack.encode(texts)
@@ -85,7 +85,7 @@ def some_stream() -> Stream:
     return stream
 
 
-def test_a_stream_comes_out_of_its_pieces_as_it_was() -> None:
+def test_stream_rebuilt_from_its_pages_equals_the_original() -> None:
     stream = some_stream()
     stream.remove(7 << 64)
     stream.drop_first(3)
@@ -100,7 +100,7 @@ def test_a_stream_comes_out_of_its_pieces_as_it_was() -> None:
     assert again.digest() != stream.digest()
 
 
-def test_an_entry_is_with_one_consumer_at_a_time() -> None:
+def test_pending_stream_entry_belongs_to_one_consumer_at_a_time() -> None:
     stream = some_stream()
     group = stream.groups[b"a"]
     before = stream.cost
@@ -116,7 +116,7 @@ def test_an_entry_is_with_one_consumer_at_a_time() -> None:
     assert len(group.consumers[b"y"].pending) == len(group.pending) == 150
 
 
-def test_what_a_stream_costs_goes_with_what_it_has() -> None:
+def test_emptied_stream_has_same_memory_cost_as_new_stream() -> None:
     stream = some_stream()
     stream.remove_group(b"a")
     stream.remove_group(b"b")
@@ -137,7 +137,7 @@ def released_digest(stream):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_compressed_nodes_hold_the_same_entries_and_are_counted(seed):
+def test_compressed_stream_nodes_preserve_entries_digest_and_memory_accounting(seed):
     rng, stream, model, copies = Random(seed), Stream(), {}, []
     for step in range(1, 9000):
         draw = rng.random()

@@ -1,4 +1,4 @@
-"""Both twins of each collection beside a plain model: random operations, and the same answers from all."""
+"""Each compiled collection and its Python fallback are compared with a simple model under random operations."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def check_table(ours: Both, model: Rows, name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 20, 140, 700])
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
-def test_tables_do_what_the_model_does_and_copies_stay_as_they_were(name: str, size: int) -> None:
+def test_hash_set_and_sorted_set_match_model_and_copies_are_independent(name: str, size: int) -> None:
     rng = Random(f"{name} {size}")
     ours, model = Both.new(name), Rows()
     copies: list[tuple[Both, list[Any], int]] = []
@@ -145,7 +145,7 @@ def test_tables_do_what_the_model_does_and_copies_stay_as_they_were(name: str, s
 
 
 @pytest.mark.parametrize("count", [5, 100])
-def test_members_of_a_command_are_read_and_changed_in_one_call(count: int) -> None:
+def test_hash_set_and_sorted_set_support_bulk_put_get_and_remove(count: int) -> None:
     texts = [b"%d" % number for number in range(count)]
     args = [b"COMMAND", b"key", *texts, *texts[:4]]
     fields, members, scored = map(Both.new, ("Hash", "Set", "SortedSet"))
@@ -168,7 +168,7 @@ def test_members_of_a_command_are_read_and_changed_in_one_call(count: int) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
-def test_tables_whose_index_is_in_parts_do_what_the_model_does(name: str) -> None:
+def test_large_hash_set_and_sorted_set_with_partitioned_index_match_model(name: str) -> None:
     rng = Random(name)
     ours, model = Both.new(name), Rows()
     for key in TEXTS:
@@ -184,7 +184,7 @@ def test_tables_whose_index_is_in_parts_do_what_the_model_does(name: str) -> Non
 
 
 @pytest.mark.parametrize("size", [3, 20, 140, 1500])
-def test_lists_do_what_the_model_does_and_copies_stay_as_they_were(size: int) -> None:
+def test_list_matches_model_and_copies_are_independent(size: int) -> None:
     rng = Random(size)
     ours, model = Both.new("List"), list[bytes]()
     copies: list[tuple[Both, list[bytes], int]] = []
@@ -218,7 +218,7 @@ def test_lists_do_what_the_model_does_and_copies_stay_as_they_were(size: int) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 40, 3000])
-def test_members_are_taken_from_a_rank_on(size: int) -> None:
+def test_sorted_set_take_removes_and_returns_rank_range(size: int) -> None:
     rng = Random(size)
     ours, model = Both.new("SortedSet"), Rows()
     for key in TEXTS[:size]:
@@ -237,7 +237,7 @@ def test_members_are_taken_from_a_rank_on(size: int) -> None:
     assert copy.range(0, ALL) == sorted(items, key=lambda row: (row[1], row[0]))
 
 
-def test_below_counts_the_members_in_front_of_a_score_and_a_text() -> None:
+def test_sorted_set_below_counts_members_before_score_and_name() -> None:
     for count in (10, 1000):
         ours = Both.new("SortedSet")
         ours.extend([(b"%04d" % number, float(number % 7)) for number in range(count)])
@@ -250,7 +250,7 @@ def test_below_counts_the_members_in_front_of_a_score_and_a_text() -> None:
 
 
 @pytest.mark.parametrize("name", ["Hash", "List", "Set", "SortedSet"])
-def test_positions_out_of_range_raise(name: str) -> None:
+def test_collection_access_out_of_range_raises_index_error(name: str) -> None:
     for module in MODULES:
         ours = getattr(module, name)()
         for size in (0, 1, 40):
@@ -261,7 +261,7 @@ def test_positions_out_of_range_raise(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["Hash", "List", "Set", "SortedSet"])
-def test_copies_keep_the_form_and_the_cost(name: str) -> None:
+def test_collection_copy_keeps_encoding_and_memory_cost(name: str) -> None:
     for module in MODULES:
         ours = getattr(module, name)()
         empty = ours.cost
@@ -274,7 +274,7 @@ def test_copies_keep_the_form_and_the_cost(name: str) -> None:
         assert ours.encoding == 1
 
 
-def test_long_texts_are_let_go_with_the_last_collection_that_has_them() -> None:
+def test_long_strings_are_released_with_last_collection_that_references_them() -> None:
     text = b"w" * 1000
     before = sys.getrefcount(text)
     for module in MODULES:
@@ -296,7 +296,7 @@ def test_long_texts_are_let_go_with_the_last_collection_that_has_them() -> None:
 
 
 @pytest.mark.parametrize("module", MODULES, ids=lambda module: module.__name__)
-def test_a_copy_outlives_the_sorted_set_that_it_was_made_of(module: ModuleType) -> None:
+def test_sorted_set_copy_stays_valid_after_original_is_freed(module: ModuleType) -> None:
     members = module.SortedSet()
     for number in range(1000):
         members.put(b"%d" % number, float(number))

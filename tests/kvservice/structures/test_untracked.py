@@ -34,7 +34,7 @@ def keys_that_the_collector_visits(root: object) -> int:
     return count
 
 
-def test_keys_in_a_tracked_container_are_counted():
+def test_gc_visit_counter_counts_only_keys_in_tracked_containers():
     assert keys_that_the_collector_visits([[b"key:1", b"key:2"], untracked([b"key:3"])]) == 2
 
 
@@ -49,7 +49,7 @@ def test_keys_in_a_tracked_container_are_counted():
         pytest.param("HSETEX key:{} EX 100 FIELDS 1 field value", marks=NEEDS_COMPILED),
     ],
 )
-def test_the_collector_visits_few_keys_of_a_database_or_of_its_snapshot(ours: InProcess, command):
+def test_garbage_collector_visits_few_keys_of_database_or_snapshot(ours: InProcess, command):
     for number in range(KEYS):
         ours.say(command.format(number))
     db = ours.databases[0]
@@ -69,7 +69,7 @@ def test_the_collector_visits_few_keys_of_a_database_or_of_its_snapshot(ours: In
     assert keys_that_the_collector_visits(loaded.databases[0]) < KEYS // 50
 
 
-def test_an_untracked_container_frees_its_items():
+def test_gc_untracked_container_still_frees_its_items():
     items = untracked({"key": set()})
     item = weakref.ref(items["key"])
     del items

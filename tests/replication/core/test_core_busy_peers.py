@@ -1,4 +1,4 @@
-"""A peer that is known to be busy is waited for, up to a bound."""
+"""Timeouts are extended, up to a limit, for a peer that is known to be busy."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def ticks_with_a_leader(raft: Raft, busy: str, at_most: int = 10 * PATIENCE) -> 
     return at_most
 
 
-def test_a_busy_leader_is_waited_for_anew_after_each_of_its_messages() -> None:
+def test_follower_restarts_grace_period_for_busy_leader_on_each_message() -> None:
     raft = follower()
     assert ticks_with_a_leader(raft, "n2", PATIENCE) == PATIENCE
     raft.step("n2", Heartbeat(1, 0, 0))
@@ -36,19 +36,19 @@ def test_a_busy_leader_is_waited_for_anew_after_each_of_its_messages() -> None:
 
 
 @pytest.mark.parametrize("message", [HeartbeatReply(1, 0), AppendReply(1, True, 1, 0, 0, 0)])
-def test_a_busy_follower_is_waited_for_anew_after_each_of_its_messages(message: Message) -> None:
+def test_leader_restarts_grace_period_for_busy_follower_on_each_message(message: Message) -> None:
     raft = established(node(settings=SETTINGS))
     assert ticks_with_a_leader(raft, "n2", PATIENCE) == PATIENCE
     raft.step("n2", message)
     assert ticks_with_a_leader(raft, "n2") == PATIENCE + 2 * TIMEOUT
 
 
-def test_another_busy_node_delays_nothing() -> None:
+def test_busy_report_about_unrelated_node_does_not_extend_election_timeout() -> None:
     assert ticks_with_a_leader(follower(), "n3") == TIMEOUT
     assert ticks_with_a_leader(established(node(settings=SETTINGS)), "stranger") == 2 * TIMEOUT
 
 
-def test_a_leader_is_overdue_after_one_and_a_half_heartbeats() -> None:
+def test_follower_reports_leader_overdue_after_one_and_a_half_heartbeat_intervals() -> None:
     raft = follower()
     raft.count_ticks(15)
     assert raft.overdue_peers() == []
@@ -56,7 +56,7 @@ def test_a_leader_is_overdue_after_one_and_a_half_heartbeats() -> None:
     assert raft.overdue_peers() == ["n2"]
 
 
-def test_a_silent_follower_is_overdue_until_it_is_given_up() -> None:
+def test_leader_reports_silent_follower_overdue_only_until_election_timeout() -> None:
     raft = established(node(settings=SETTINGS))
     overdue = []
     for _ in range(4 * TIMEOUT):

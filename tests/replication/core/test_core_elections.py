@@ -1,4 +1,4 @@
-"""When a node asks for votes: elections in a hurry, for those who know that their leader is gone, and who gives way."""
+"""When a node asks for votes: short election timeouts after the leader is lost, and when a node defers to others."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def asking(raft: Raft, ticks: int) -> list[int]:
     return waits
 
 
-def test_a_lost_leader_is_replaced_soon_and_a_bounded_number_of_elections_is_hurried() -> None:
+def test_unreachable_leader_triggers_limited_number_of_short_election_timeouts() -> None:
     raft = node(term=1, random_below=lambda count: count - 1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n3")
@@ -31,7 +31,7 @@ def test_a_lost_leader_is_replaced_soon_and_a_bounded_number_of_elections_is_hur
     assert asking(raft, 6 + 9 * 15 + 2 * 60) == [6] + [15] * 9 + [60, 60]
 
 
-def test_a_leader_that_is_silent_is_replaced_as_one_that_is_lost() -> None:
+def test_silent_leader_triggers_short_election_timeouts_after_first_normal_one() -> None:
     raft = node(term=1, random_below=lambda count: count - 1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     assert asking(raft, 60 + 10 * 15 + 60) == [60] + [15] * 10 + [60]
@@ -39,7 +39,7 @@ def test_a_leader_that_is_silent_is_replaced_as_one_that_is_lost() -> None:
     assert asking(raft, 60 + 15) == [60, 15]
 
 
-def test_votes_have_their_time_until_all_have_answered_but_the_leader_that_is_gone() -> None:
+def test_candidate_keeps_full_timeout_until_all_voters_except_lost_leader_reply() -> None:
     raft = node(term=1, settings=Settings(), size=5)
     raft.step("n2", Heartbeat(1, 0, 0))
     assert asking(raft, 40) == [40]
@@ -54,7 +54,7 @@ def test_votes_have_their_time_until_all_have_answered_but_the_leader_that_is_go
     assert (raft.role, raft.election_timeout) == (Role.CANDIDATE, 4)
 
 
-def test_votes_of_a_joint_change_have_their_time_until_both_halves_have_answered() -> None:
+def test_joint_config_candidate_keeps_full_timeout_until_old_and_new_voters_reply() -> None:
     raft = node(term=1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.use_configuration(Configuration(("n1", "n4", "n5"), outgoing=("n1", "n2", "n3")))
@@ -68,7 +68,7 @@ def test_votes_of_a_joint_change_have_their_time_until_both_halves_have_answered
     assert (raft.role, raft.election_timeout) == (Role.CANDIDATE, 4)
 
 
-def test_who_is_refused_a_pre_vote_leaves_the_election_to_others_for_a_timeout() -> None:
+def test_rejected_pre_vote_restores_full_election_timeout() -> None:
     raft = node(term=1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     assert (asking(raft, 40), raft.election_timeout) == ([40], 4)
@@ -78,7 +78,7 @@ def test_who_is_refused_a_pre_vote_leaves_the_election_to_others_for_a_timeout()
     assert (raft.role, raft.election_timeout) == (Role.FOLLOWER, 40)
 
 
-def test_who_learns_of_a_later_term_leaves_the_election_to_others_for_a_timeout() -> None:
+def test_reply_with_higher_term_restores_full_election_timeout() -> None:
     raft = node(term=1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n2")
@@ -87,7 +87,7 @@ def test_who_learns_of_a_later_term_leaves_the_election_to_others_for_a_timeout(
     assert (raft.role, raft.term, raft.election_timeout) == (Role.FOLLOWER, 3, 40)
 
 
-def test_who_has_voted_gives_the_candidate_its_time() -> None:
+def test_granting_vote_restores_full_election_timeout() -> None:
     raft = node(term=1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n2")
@@ -100,7 +100,7 @@ def test_who_has_voted_gives_the_candidate_its_time() -> None:
     [(40, [1], True), (39, [1], False), (40, [], False)],
     ids=["longer log", "heard of the leader", "same log"],
 )
-def test_who_has_a_longer_log_than_the_node_that_asks_stands_for_election(
+def test_pre_vote_from_shorter_log_makes_follower_campaign_early_if_leader_is_silent(
     silent_ticks: int, log: list[int], is_missed: bool
 ) -> None:
     raft = node(terms=log, term=1, random_below=lambda count: count - 1, settings=Settings(check_quorum=False))
@@ -113,7 +113,7 @@ def test_who_has_a_longer_log_than_the_node_that_asks_stands_for_election(
     )
 
 
-def test_a_hurry_is_never_longer_than_a_timeout() -> None:
+def test_shortened_election_timeout_never_exceeds_configured_minimum() -> None:
     raft = node(
         term=1, random_below=lambda count: count - 1, settings=Settings(election_ticks_min=5, election_ticks_max=7)
     )
@@ -122,7 +122,7 @@ def test_a_hurry_is_never_longer_than_a_timeout() -> None:
 
 
 @pytest.mark.parametrize("members", [Configuration(("n2", "n3"), learners=("n1",)), Configuration(("n2", "n3"))])
-def test_who_may_not_stand_waits_on_whatever_its_log_is(members: Configuration) -> None:
+def test_non_voter_keeps_its_leader_after_pre_vote_from_shorter_log(members: Configuration) -> None:
     raft = node(terms=[1], term=1, settings=Settings(check_quorum=False), random_below=lambda count: count - 1)
     raft.use_configuration(members)
     raft.step("n2", Heartbeat(1, 0, 0))
@@ -132,7 +132,7 @@ def test_who_may_not_stand_waits_on_whatever_its_log_is(members: Configuration) 
     assert (raft.leader, raft.quick_elections) == ("n2", 0)
 
 
-def test_a_leader_that_is_heard_of_again_ends_the_hurry() -> None:
+def test_heartbeat_from_unreachable_leader_restores_full_election_timeout() -> None:
     raft = node(term=1)
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n2")
@@ -151,7 +151,7 @@ def test_a_learner_waits_for_a_leader_and_does_not_campaign() -> None:
     assert (raft.role, raft.term, raft.leader) == (Role.FOLLOWER, 1, None)
 
 
-def test_a_peer_that_answers_is_heard_of_also_just_after_the_leader_has_looked_for_a_majority() -> None:
+def test_responsive_peer_stays_active_right_after_leader_checks_quorum() -> None:
     raft = leader(node(settings=Settings(pre_vote=False)))
     acknowledge(raft, turn(raft))
     found: list[tuple[bool, bool]] = []

@@ -1,4 +1,4 @@
-"""The core's part in a follower's own reads and writes: read indexes without a round, and announced commits."""
+"""Raft core support for reads and writes at a follower: read indexes without a round, and announced commits."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from replication.core.messages import AppendReply, Heartbeat
 from tests.harness.lone_raft import acknowledge, established, leader, node, turn
 
 
-def test_a_leader_confirms_the_reads_of_one_voter_in_three_after_its_first_commit() -> None:
+def test_leader_of_three_confirms_follower_reads_without_round_after_first_commit() -> None:
     raft = leader(node())
     assert not raft.confirms_reads_of("n2")
     acknowledge(raft, turn(raft), ["n3"])
     assert raft.confirms_reads_of("n2")
 
 
-def test_two_of_five_voters_confirm_no_reads() -> None:
+def test_leader_of_five_cannot_confirm_follower_reads_without_heartbeat_round() -> None:
     raft = established(node())
     raft.use_configuration(Configuration(("n1", "n2", "n3", "n4", "n5")))
     assert not raft.confirms_reads_of("n2")
 
 
-def test_no_reads_are_confirmed_by_a_follower_for_a_stranger_or_for_a_peer_that_lost_data() -> None:
+def test_read_is_not_confirmed_by_follower_or_for_non_member_or_peer_with_data_loss() -> None:
     assert not node().confirms_reads_of("n2")
     raft = established(node())
     raft.step("n2", AppendReply(raft.term, False, 0, 0, 0, 0, lost=True))
     assert [raft.confirms_reads_of(peer) for peer in ("stranger", "n2", "n3")] == [False, False, True]
 
 
-def test_an_announced_entry_is_committed_only_if_the_log_has_it_with_that_term() -> None:
+def test_follower_accepts_commit_notice_only_if_its_log_has_entry_with_that_term() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 0, 0))
     assert (raft.commit_announced(1, 1), raft.log.committed) == (True, 1)
@@ -36,7 +36,7 @@ def test_an_announced_entry_is_committed_only_if_the_log_has_it_with_that_term()
     assert (raft.commit_announced(2, 2), raft.log.committed) == (False, 1)
 
 
-def test_an_announcement_of_an_earlier_term_or_in_quarantine_is_dropped() -> None:
+def test_follower_ignores_commit_notice_from_earlier_term_or_while_quarantined() -> None:
     raft = node(terms=[1, 1])
     raft.step("n3", Heartbeat(2, 0, 0))
     assert (raft.commit_announced(1, 2), raft.log.committed) == (True, 0)

@@ -1,4 +1,4 @@
-"""What a follower knows of how far its leader is: told by every message of it, and committed by none."""
+"""A follower learns its leader's commit index from every message, but that value alone commits no entry."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from replication.core.messages import AppendEntries, Heartbeat, HeartbeatReply, 
 from tests.harness.lone_raft import acknowledge, leader, node, turn
 
 
-def test_a_heartbeat_tells_every_peer_how_far_the_leader_is() -> None:
+def test_heartbeat_carries_leader_commit_index_to_every_peer() -> None:
     raft = leader(node())
     acknowledge(raft, turn(raft), ["n2"])
     raft.heartbeat_elapsed = raft.settings.heartbeat_ticks
@@ -15,7 +15,7 @@ def test_a_heartbeat_tells_every_peer_how_far_the_leader_is() -> None:
     assert told == {"n2": 1, "n3": 1}
 
 
-def test_a_peer_that_awaits_commits_is_told_without_a_tick() -> None:
+def test_leader_sends_commit_index_immediately_to_peer_that_waits_for_it() -> None:
     raft = leader(node())
     raft.awaits_commits = lambda peer: peer == "n2"
     sent = turn(raft)
@@ -23,14 +23,14 @@ def test_a_peer_that_awaits_commits_is_told_without_a_tick() -> None:
     assert [(peer, message.commit_index) for peer, message in turn(raft)] == [("n2", 1)]
 
 
-def test_how_far_the_leader_is_commits_nothing() -> None:
+def test_leader_commit_field_of_heartbeat_does_not_commit_follower_entries() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 0, 5, 9))
     assert (raft.leader_committed, raft.log.committed) == (9, 0)
     assert turn(raft) == [("n2", HeartbeatReply(1, 5))]
 
 
-def test_a_follower_remembers_the_most_that_this_terms_leader_has_committed() -> None:
+def test_follower_keeps_highest_commit_index_reported_by_current_leader() -> None:
     raft = node()
     known = [raft.leader_committed]
     messages: list[Message] = [
@@ -44,13 +44,13 @@ def test_a_follower_remembers_the_most_that_this_terms_leader_has_committed() ->
     assert known == [None, 7, 7, 8]
 
 
-def test_a_leader_that_tells_only_what_is_held_here_is_taken_at_that() -> None:
+def test_follower_uses_heartbeat_commit_index_when_leader_commit_field_is_missing() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 2, 0))
     assert raft.leader_committed == 2
 
 
-def test_a_new_term_forgets_what_the_last_leader_had_committed() -> None:
+def test_new_term_clears_commit_index_reported_by_previous_leader() -> None:
     raft = node()
     raft.step("n2", Heartbeat(1, 0, 0, 7))
     raft.step("n3", RequestVote(2, 0, 0, False, False))
@@ -59,7 +59,7 @@ def test_a_new_term_forgets_what_the_last_leader_had_committed() -> None:
     assert raft.leader_committed == 3
 
 
-def test_a_node_whose_disk_lost_entries_learns_how_far_the_leader_is_before_anything_else() -> None:
+def test_quarantined_node_learns_leader_commit_index_from_heartbeat() -> None:
     raft = node()
     raft.is_quarantined = True
     raft.step("n2", Heartbeat(1, 0, 0, 7))

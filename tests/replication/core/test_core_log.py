@@ -1,4 +1,4 @@
-"""The core's log: terms without the disk, what memory keeps, what is replaced and what is let go."""
+"""The Raft core's log: term lookups without disk access, entries kept in memory, truncation and compaction."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ def grown(*terms: int, size: int = 1) -> RaftLog:
     return log
 
 
-def test_the_term_of_every_index_from_the_base_on_is_known() -> None:
+def test_raft_log_returns_term_of_every_index_from_base_to_last() -> None:
     log = RaftLog(9, 7, 4, runs=[(4, 2), (5, 3), (8, 7)])
     assert [log.term_of(index) for index in range(3, 11)] == [None, 2, 3, 3, 3, 7, 7, None]
 
 
-def test_a_log_that_begins_at_its_first_entry_knows_the_place_before_it() -> None:
+def test_uncompacted_raft_log_has_base_index_and_term_zero() -> None:
     log = RaftLog(3, 2, 0, runs=[(1, 1), (3, 2)])
     assert (log.base_index, log.base_term) == (0, 0)
     assert [log.term_of(index) for index in range(4)] == [0, 1, 1, 2]
@@ -40,7 +40,7 @@ def test_a_log_that_begins_at_its_first_entry_knows_the_place_before_it() -> Non
         (3, 5, (3, 0)),
     ],
 )
-def test_whole_terms_are_skipped_where_logs_differ(index: int, term: int, found: tuple[int, int]) -> None:
+def test_raft_log_conflict_search_skips_whole_terms(index: int, term: int, found: tuple[int, int]) -> None:
     log = RaftLog(9, 7, 4, runs=[(4, 2), (5, 3), (8, 7)])
     assert log.last_of_term_at_most(index, term) == found
 
@@ -48,13 +48,13 @@ def test_whole_terms_are_skipped_where_logs_differ(index: int, term: int, found:
 @pytest.mark.parametrize(
     ("bytes_max", "count", "size"), [(1, 1, 10), (10, 1, 10), (19, 1, 10), (20, 2, 20), (99, 3, 30)]
 )
-def test_a_slice_has_at_least_one_entry_and_stays_under_its_bound(bytes_max: int, count: int, size: int) -> None:
+def test_raft_log_slice_respects_byte_limit_but_has_at_least_one_entry(bytes_max: int, count: int, size: int) -> None:
     log = grown(1, 1, 1, 1, size=10)
     entries, entries_bytes = log.sliced(2, bytes_max)
     assert ([entry.index for entry in entries], entries_bytes) == ([2, 3, 4][:count], size)
 
 
-def test_a_replaced_tail_takes_its_terms_its_bytes_and_its_changes_along() -> None:
+def test_raft_log_truncation_drops_terms_bytes_and_config_changes_of_tail() -> None:
     log = grown(1, 1, 2, 3)
     log.append(Entry(3, 5, EntryKind.CONFIGURATION, 0, b"members"))
     log.truncate(2)
@@ -64,7 +64,7 @@ def test_a_replaced_tail_takes_its_terms_its_bytes_and_its_changes_along() -> No
     assert [entry.term for entry in log.take_unpersisted()] == [4]
 
 
-def test_entries_of_an_earlier_run_can_be_replaced() -> None:
+def test_raft_log_can_truncate_entries_written_before_restart() -> None:
     log = RaftLog(9, 7, 4, runs=[(4, 2), (5, 3), (8, 7)])
     log.truncate(6)
     assert (log.last_index, log.last_term, log.memory_first) == (6, 3, 7)
@@ -72,14 +72,14 @@ def test_entries_of_an_earlier_run_can_be_replaced() -> None:
     assert (log.term_of(7), log.sliced(7, 9)[0][0].term) == (8, 8)
 
 
-def test_nothing_committed_is_replaced() -> None:
+def test_truncating_committed_entries_fails_assertion() -> None:
     log = grown(1, 1, 1)
     log.commit(2)
     with pytest.raises(AssertionError):
         log.truncate(1)
 
 
-def test_nothing_is_committed_or_durable_that_is_not_there() -> None:
+def test_raft_log_asserts_on_commit_or_durable_index_beyond_its_entries() -> None:
     log = grown(1)
     with pytest.raises(AssertionError):
         log.commit(2)
@@ -88,7 +88,7 @@ def test_nothing_is_committed_or_durable_that_is_not_there() -> None:
         log.became_durable(2)
 
 
-def test_what_is_applied_stays_in_memory_up_to_a_bound() -> None:
+def test_applied_entries_stay_in_memory_up_to_byte_limit() -> None:
     log = grown(*[1] * 20, size=10)
     log.retain_bytes = 80
     log.commit(8)
@@ -100,7 +100,7 @@ def test_what_is_applied_stays_in_memory_up_to_a_bound() -> None:
     assert log.term_of(1) == 1
 
 
-def test_applied_entries_without_payload_are_limited_by_their_number() -> None:
+def test_empty_applied_entries_stay_in_memory_up_to_count_limit() -> None:
     log = grown(*[1] * (RETAINED_ENTRIES_MAX + 1), size=0)
     log.retain_bytes = 80
     log.commit(RETAINED_ENTRIES_MAX)
@@ -112,7 +112,7 @@ def test_applied_entries_without_payload_are_limited_by_their_number() -> None:
     assert log.entries[0].index == log.memory_first
 
 
-def test_what_is_not_durable_stays_in_memory_though_it_is_applied() -> None:
+def test_applied_entries_stay_in_memory_until_durable() -> None:
     log = RaftLog(0, 0, 0)
     for index in (1, 2, 3):
         log.append(Entry(1, index, EntryKind.NOOP, 0, b"x"))
@@ -123,7 +123,7 @@ def test_what_is_not_durable_stays_in_memory_though_it_is_applied() -> None:
     assert (log.memory_first, len(log.entries), log.applied_bytes) == (2, 2, 2)
 
 
-def test_a_compacted_log_knows_nothing_before_its_new_base() -> None:
+def test_compacted_raft_log_has_no_terms_before_its_new_base() -> None:
     log = grown(1, 1, 2, 2, 3)
     log.commit(4)
     log.take_committed()
@@ -136,7 +136,7 @@ def test_a_compacted_log_knows_nothing_before_its_new_base() -> None:
         log.compact(5)
 
 
-def test_a_received_snapshot_is_where_the_log_begins_anew() -> None:
+def test_restoring_snapshot_restarts_raft_log_at_snapshot_index() -> None:
     log = grown(1, 1, 2)
     log.retain_bytes = 5
     log.restore(7, 4)
@@ -146,7 +146,7 @@ def test_a_received_snapshot_is_where_the_log_begins_anew() -> None:
         log.restore(7, 4)
 
 
-def test_a_change_of_members_on_disk_counts_until_it_is_replayed() -> None:
+def test_config_change_on_disk_counts_as_unapplied_until_replayed() -> None:
     log = RaftLog(9, 7, 4, committed=6, runs=[(4, 2), (5, 7)], configuration_indexes=[3, 6, 8])
     assert log.configuration_indexes == [6, 8]
     assert (log.has_unapplied_configuration, log.replay_end) == (True, 6)

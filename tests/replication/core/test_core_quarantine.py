@@ -1,4 +1,4 @@
-"""Quarantine: what a node may do whose disk lost what it had acknowledged, and what its leader counts it for."""
+"""Quarantine: the limits on a node that has lost acknowledged data, and how its leader counts it in a majority."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ MEMBERS = Configuration(("n1", "n2", "n3"))
 
 
 def ready(raft: Raft) -> Ready:
-    """Return the work there is."""
+    """Return the core's pending `Ready`, which must exist."""
     found = raft.ready()
     assert found is not None
     return found
 
 
 def quarantined() -> Raft:
-    """A member whose disk is gone."""
+    """Return a member that has lost its disk."""
     return Raft("n1", PLAIN, HardState(0, "", True), MEMBERS, RaftLog(0, 0, 0), lambda _count: 0)
 
 
@@ -53,7 +53,7 @@ def test_a_node_in_quarantine_neither_votes_nor_campaigns() -> None:
     assert [message for _, message in turn(raft)] == [VoteReply(0, False, True), VoteReply(1, False, False)]
 
 
-def test_quarantine_ends_when_the_log_is_durable_up_to_what_was_committed_when_the_loss_was_known() -> None:
+def test_quarantine_ends_when_log_is_durable_up_to_commit_index_at_time_of_loss_report() -> None:
     raft = quarantined()
     lost = AppendReply(3, False, 7, 0, 0, 1, lost=True)
     raft.step("n2", AppendEntries(3, 7, 2, 7, [], 1))
@@ -73,7 +73,7 @@ def test_quarantine_ends_when_the_log_is_durable_up_to_what_was_committed_when_t
     assert ready(raft).hard_state == HardState(3, "n2", False)
 
 
-def test_every_leader_has_to_know_of_the_loss_anew() -> None:
+def test_quarantined_node_reports_its_data_loss_to_each_new_leader() -> None:
     raft = quarantined()
     raft.step("n2", AppendEntries(3, 0, 0, 5, [], 0, lost_seen=True))
     remembered = [raft.lost_commit_index]
@@ -83,7 +83,7 @@ def test_every_leader_has_to_know_of_the_loss_anew() -> None:
     assert turn(raft) == [("n3", AppendReply(4, False, 0, 0, 0, 0, lost=True))]
 
 
-def test_a_snapshot_alone_ends_no_quarantine() -> None:
+def test_installing_snapshot_alone_does_not_end_quarantine() -> None:
     raft = quarantined()
     raft.step("n2", InstallSnapshot(3, 5, 2, MEMBERS))
     work = ready(raft)
@@ -92,7 +92,7 @@ def test_a_snapshot_alone_ends_no_quarantine() -> None:
     assert (raft.is_quarantined, work.messages_after) == (True, [])
 
 
-def test_a_peer_that_lost_its_disk_counts_for_nothing_until_an_entry_is_committed_without_it() -> None:
+def test_peer_with_lost_disk_is_excluded_from_quorum_until_entry_commits_without_it() -> None:
     raft = established(node(size=5))
     raft.step("n2", AppendReply(1, False, 1, 0, 0, 0, lost=True))
     assert (raft.progress["n2"].match, raft.lost_peers) == (0, {"n2": 2})
@@ -114,7 +114,7 @@ def test_a_peer_that_lost_its_disk_counts_for_nothing_until_an_entry_is_committe
     assert (raft.progress["n2"].match, raft.progress["n2"].lost_seen) == (2, False)
 
 
-def test_a_late_word_of_a_loss_asks_for_no_second_entry_without_the_peer() -> None:
+def test_delayed_data_loss_report_does_not_make_leader_append_second_entry() -> None:
     raft = established(node(size=5))
     late = AppendReply(1, False, 0, 0, 0, raft.reads.round, lost=True)
     raft.step("n2", AppendReply(1, False, 1, 0, 0, raft.reads.round, lost=True))
@@ -127,7 +127,7 @@ def test_a_late_word_of_a_loss_asks_for_no_second_entry_without_the_peer() -> No
     assert (raft.lost_peers, raft.log.last_index) == ({"n2": 3}, 3)
 
 
-def test_a_peer_that_loses_its_disk_again_while_it_catches_up_is_counted_from_nothing_again() -> None:
+def test_leader_resets_match_index_when_peer_loses_disk_again_during_catch_up() -> None:
     raft = established(node(size=5))
     raft.step("n2", AppendReply(1, False, 1, 0, 0, 0, lost=True))
     acknowledge(raft, turn(raft), ["n3", "n4"])

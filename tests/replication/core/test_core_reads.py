@@ -1,4 +1,4 @@
-"""Reads through the leader: which answer confirms which read, and when peers are asked (thesis, section 6.4)."""
+"""ReadIndex at the leader: which reply confirms which read, and when heartbeats are sent (Raft thesis, 6.4)."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ def reads_of(raft: Raft) -> list[ReadReady]:
 
 
 def asked(raft: Raft) -> dict[str, int]:
-    """Return the round of each heartbeat that goes out."""
+    """Return the read round of each outgoing heartbeat, by peer."""
     return {peer: message.read_round for peer, message in turn(raft) if isinstance(message, Heartbeat)}
 
 
-def test_only_a_leader_is_asked() -> None:
+def test_read_index_on_follower_raises_not_leading() -> None:
     with pytest.raises(NotLeading):
         node().read_index(1)
 
 
-def test_a_read_waits_for_a_commit_of_the_own_term() -> None:
+def test_read_index_waits_until_leader_commits_entry_of_its_term() -> None:
     raft = leader(node())
     raft.read_index(1)
     sent = turn(raft)
@@ -38,8 +38,8 @@ def test_a_read_waits_for_a_commit_of_the_own_term() -> None:
     assert reads_of(raft) == [(1, 1)]
 
 
-def test_an_answer_to_an_earlier_round_confirms_no_later_read() -> None:
-    """An answer that was on its way through a long pause says nothing of what happened in between."""
+def test_heartbeat_reply_from_earlier_round_does_not_confirm_later_read() -> None:
+    """A reply that was delayed by a long pause does not prove that the node is still the leader."""
     raft = established(node(size=5))
     raft.read_index(1)
     assert asked(raft) == {"n2": 1, "n3": 1}
@@ -58,7 +58,7 @@ def test_an_answer_to_an_earlier_round_confirms_no_later_read() -> None:
     assert reads_of(raft) == [(2, 1)]
 
 
-def test_one_round_of_heartbeats_is_under_way_at_a_time_and_the_next_takes_all_that_wait() -> None:
+def test_reads_arriving_during_read_index_round_are_batched_into_next_round() -> None:
     raft = established(node())
     raft.read_index(1)
     assert asked(raft) == {"n2": 1}
@@ -74,7 +74,7 @@ def test_one_round_of_heartbeats_is_under_way_at_a_time_and_the_next_takes_all_t
     assert reads_of(raft) == [(2, 1), (3, 1)]
 
 
-def test_reads_ride_on_the_appends_of_their_turn() -> None:
+def test_read_index_round_uses_outgoing_appends_instead_of_heartbeats() -> None:
     raft = established(node())
     raft.propose(EntryKind.COMMANDS, STAMP_MS, b"x")
     raft.read_index(1)
@@ -83,7 +83,7 @@ def test_reads_ride_on_the_appends_of_their_turn() -> None:
     assert reads_of(raft) == [(1, 1)]
 
 
-def test_appends_to_fewer_than_a_majority_are_filled_up_with_heartbeats() -> None:
+def test_read_index_round_adds_heartbeats_when_appends_do_not_reach_majority() -> None:
     raft = established(node(size=5))
     for peer in ("n3", "n4", "n5"):
         raft.progress[peer].is_awaited = True
@@ -92,7 +92,7 @@ def test_appends_to_fewer_than_a_majority_are_filled_up_with_heartbeats() -> Non
     assert asked(raft) == {"n3": 1}
 
 
-def test_a_round_whose_messages_were_lost_is_asked_again_of_everybody() -> None:
+def test_unanswered_read_index_round_is_resent_to_all_peers() -> None:
     raft = established(node())
     raft.read_index(1)
     asked(raft)
@@ -106,7 +106,7 @@ def test_a_round_whose_messages_were_lost_is_asked_again_of_everybody() -> None:
     assert asked(raft) == {"n3": 2}
 
 
-def test_who_answered_last_is_asked() -> None:
+def test_read_index_round_is_sent_to_peers_that_replied_most_recently() -> None:
     raft = established(node(size=5))
     for peer, answered in (("n2", 1), ("n3", 3), ("n4", 2), ("n5", 3)):
         raft.progress[peer].read_round = answered
@@ -115,7 +115,7 @@ def test_who_answered_last_is_asked() -> None:
     assert asked(raft) == {"n3": 4, "n5": 4}
 
 
-def test_both_majorities_of_a_joint_configuration_are_asked() -> None:
+def test_read_index_needs_both_majorities_of_joint_configuration() -> None:
     raft = established(node(size=5))
     raft.use_configuration(Configuration(("n1", "n2", "n3"), outgoing=("n1", "n4", "n5")))
     raft.read_index(1)
@@ -127,7 +127,7 @@ def test_both_majorities_of_a_joint_configuration_are_asked() -> None:
     assert reads_of(raft) == [(1, 1)]
 
 
-def test_learners_confirm_nothing() -> None:
+def test_learner_reply_does_not_confirm_read_index() -> None:
     raft = established(node())
     raft.use_configuration(Configuration(("n1", "n2"), learners=("n3",)))
     raft.read_index(1)
@@ -138,13 +138,13 @@ def test_learners_confirm_nothing() -> None:
     assert reads_of(raft) == [(1, 1)]
 
 
-def test_a_single_voter_confirms_its_reads_in_the_same_ready() -> None:
+def test_single_voter_confirms_read_index_immediately() -> None:
     raft = established(node(size=1))
     raft.read_index(7)
     assert reads_of(raft) == [(7, 1)]
 
 
-def test_a_leader_that_steps_down_says_which_reads_are_lost() -> None:
+def test_leader_that_steps_down_reports_its_pending_reads_as_lost() -> None:
     raft = established(node())
     raft.read_index(1)
     turn(raft)
@@ -155,7 +155,7 @@ def test_a_leader_that_steps_down_says_which_reads_are_lost() -> None:
     assert (ready.reads, ready.lost_reads) == ([], [1, 2])
 
 
-def test_a_lease_begins_when_its_heartbeats_go_out_and_ends_before_another_can_be_elected() -> None:
+def test_leader_lease_starts_at_heartbeat_send_and_ends_before_election_timeout() -> None:
     raft = established(node())
     raft.settings = PLAIN._replace(read_lease=True)
     held = [raft.has_lease]
@@ -172,7 +172,7 @@ def test_a_lease_begins_when_its_heartbeats_go_out_and_ends_before_another_can_b
     assert raft.leader == "n1"
 
 
-def test_there_is_no_lease_before_the_own_commit_nor_while_leadership_goes_to_another() -> None:
+def test_leader_has_no_lease_before_first_commit_or_during_leadership_transfer() -> None:
     raft = leader(node(size=1))
     held = [raft.has_lease]
     turn(raft)
@@ -185,7 +185,7 @@ def test_there_is_no_lease_before_the_own_commit_nor_while_leadership_goes_to_an
     assert held == [False, True, True, False]
 
 
-def test_who_reads_on_a_lease_forgets_no_leader_early() -> None:
+def test_follower_in_lease_mode_keeps_unreachable_leader() -> None:
     raft = node(term=1)
     raft.settings = PLAIN._replace(read_lease=True)
     raft.step("n2", Heartbeat(1, 0, 0))

@@ -1,4 +1,4 @@
-"""What no order of messages and disk reports may bring about; one core, its peers and its disk played by the test."""
+"""Safety of one Raft core under any order of messages and disk reports. The tests simulate its peers and disk."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ MEMBERS = Configuration(("n1", "n2", "n3"))
 
 
 def ready(raft: Raft) -> Ready:
-    """Return the work there is."""
+    """Return the core's pending `Ready`, which must exist."""
     found = raft.ready()
     assert found is not None
     return found
@@ -48,7 +48,7 @@ def ready(raft: Raft) -> Ready:
 # -- the disk ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_follower_acknowledges_behind_the_disk_and_refuses_ahead_of_it() -> None:
+def test_follower_acknowledges_append_after_disk_write_but_rejects_immediately() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1, 1]), 3))
     work = ready(raft)
@@ -58,7 +58,7 @@ def test_a_follower_acknowledges_behind_the_disk_and_refuses_ahead_of_it() -> No
     assert (work.messages, work.messages_after) == ([("n2", AppendReply(1, False, 5, 2, 1, 4))], [])
 
 
-def test_appends_of_one_ready_are_acknowledged_once() -> None:
+def test_follower_acknowledges_appends_processed_together_with_one_reply() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1, 1]), 1))
     raft.step("n2", AppendEntries(1, 2, 1, 0, entries([1], 3), 2))
@@ -66,21 +66,21 @@ def test_appends_of_one_ready_are_acknowledged_once() -> None:
     assert ready(raft).messages_after == [("n2", AppendReply(1, True, 3, 0, 0, 2))]
 
 
-def test_an_acknowledgement_is_not_lost_with_the_memory_of_the_leader() -> None:
+def test_follower_sends_pending_acknowledgement_after_forgetting_leader() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1]), 1))
     raft.forget_leader()
     assert ready(raft).messages_after == [("n2", AppendReply(1, True, 1, 0, 0, 1))]
 
 
-def test_nothing_is_acknowledged_to_the_leader_of_an_earlier_term() -> None:
+def test_follower_drops_pending_acknowledgement_when_term_advances() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1]), 1))
     raft.step("n3", RequestVote(2, 9, 1, False, False))
     assert ready(raft).messages_after == [("n3", VoteReply(2, True, False))]
 
 
-def test_the_report_of_a_replaced_tail_counts_for_nothing_in_its_place() -> None:
+def test_disk_completion_for_overwritten_entries_does_not_advance_durable_index() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1, 1, 1]), 0))
     raft.step("n3", RequestVote(2, 9, 1, False, False))
@@ -93,7 +93,7 @@ def test_the_report_of_a_replaced_tail_counts_for_nothing_in_its_place() -> None
     assert raft.log.durable == 3
 
 
-def test_a_report_that_names_no_entry_counts_only_while_no_tail_was_replaced() -> None:
+def test_disk_completion_without_entry_term_counts_only_if_log_was_not_truncated() -> None:
     raft = node(terms=[1, 1], term=1)
     raft.step("n2", AppendEntries(2, 1, 1, 0, entries([2], 2), 0))
     ready(raft)
@@ -105,7 +105,7 @@ def test_a_report_that_names_no_entry_counts_only_while_no_tail_was_replaced() -
     assert raft.log.durable == 3
 
 
-def test_a_report_of_an_earlier_term_counts_for_nothing() -> None:
+def test_disk_completion_from_earlier_term_does_not_advance_durable_index() -> None:
     raft = candidate(node(term=1))
     raft.step("n2", VoteReply(2, True, False))
     ready(raft)
@@ -113,7 +113,7 @@ def test_a_report_of_an_earlier_term_counts_for_nothing() -> None:
     assert raft.log.durable == 0
 
 
-def test_votes_are_asked_for_behind_the_disk() -> None:
+def test_vote_requests_are_sent_only_after_term_is_persisted() -> None:
     """A node that forgot its term could ask again in it with a shorter log, and win by votes for the longer one."""
     raft = node(terms=[1])
     raft.campaign()
@@ -122,7 +122,7 @@ def test_votes_are_asked_for_behind_the_disk() -> None:
     assert [peer for peer, _ in work.messages_after] == ["n2", "n3"]
 
 
-def test_a_pre_vote_waits_for_no_disk_and_changes_nothing() -> None:
+def test_pre_vote_is_sent_without_disk_write_or_term_change() -> None:
     raft = node(terms=[1])
     raft.settings = Settings()
     raft.campaign()
@@ -134,7 +134,7 @@ def test_a_pre_vote_waits_for_no_disk_and_changes_nothing() -> None:
     assert raft.role is Role.CANDIDATE
 
 
-def test_pre_votes_of_a_majority_lead_to_the_vote_and_refusals_of_one_to_the_end() -> None:
+def test_pre_vote_majority_starts_election_and_majority_of_rejections_ends_it() -> None:
     raft = node(terms=[1])
     raft.settings = Settings()
     raft.campaign()
@@ -147,7 +147,7 @@ def test_pre_votes_of_a_majority_lead_to_the_vote_and_refusals_of_one_to_the_end
     assert (raft.role, raft.term) == (Role.FOLLOWER, 2)
 
 
-def test_two_leaders_in_one_term_stop_the_node() -> None:
+def test_heartbeats_from_two_leaders_in_one_term_fail_assertion() -> None:
     raft = node(term=1)
     raft.step("n2", Heartbeat(1, 0, 0))
     with pytest.raises(AssertionError, match="two leaders"):
@@ -157,14 +157,14 @@ def test_two_leaders_in_one_term_stop_the_node() -> None:
 # -- terms and roles ---------------------------------------------------------------------------------------------------
 
 
-def test_messages_that_are_late_for_the_role_are_dropped() -> None:
+def test_leader_ignores_late_messages_meant_for_candidate_or_follower() -> None:
     raft = established(node())
     for message in (VoteReply(1, True, False), TimeoutNow(1), AppendEntries(1, 0, 0, 0, [], 0)):
         raft.step("n2", message)
     assert (raft.role, turn(raft)) == (Role.LEADER, [])
 
 
-def test_answers_of_strangers_count_for_nothing() -> None:
+def test_leader_ignores_replies_from_non_members() -> None:
     raft = established(node())
     raft.propose(EntryKind.COMMANDS, STAMP_MS, b"x")
     raft.step("n9", AppendReply(1, True, 2, 0, 0, 0))
@@ -176,20 +176,20 @@ def test_answers_of_strangers_count_for_nothing() -> None:
     assert "n9" not in raft.progress
 
 
-def test_an_answer_that_claims_more_than_there_is_counts_for_nothing() -> None:
+def test_leader_ignores_append_reply_with_index_beyond_its_log() -> None:
     raft = established(node())
     raft.step("n2", AppendReply(1, True, 99, 0, 0, 99))
     assert (raft.progress["n2"].match, raft.progress["n2"].read_round) == (1, 0)
 
 
-def test_a_heartbeat_commits_no_more_than_is_there() -> None:
+def test_heartbeat_does_not_commit_beyond_last_index_of_follower() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 9, 5))
     assert raft.log.committed == 2
     assert ready(raft).messages == [("n2", HeartbeatReply(1, 5))]
 
 
-def test_a_heartbeat_tells_a_peer_no_more_than_it_holds() -> None:
+def test_heartbeat_commit_index_is_capped_at_match_index_of_peer() -> None:
     raft = leader(node())
     acknowledge(raft, turn(raft), ["n2"])
     raft.heartbeat_elapsed = raft.settings.heartbeat_ticks
@@ -198,7 +198,7 @@ def test_a_heartbeat_tells_a_peer_no_more_than_it_holds() -> None:
     assert told == {"n2": 1, "n3": 0}
 
 
-def test_what_is_committed_is_told_with_the_next_tick_where_no_append_follows() -> None:
+def test_new_commit_index_is_sent_on_next_tick_if_no_append_follows() -> None:
     raft = leader(node())
     acknowledge(raft, turn(raft))
     assert turn(raft) == []
@@ -212,11 +212,11 @@ def test_what_is_committed_is_told_with_the_next_tick_where_no_append_follows() 
 
 
 def change(index: int, members: Configuration) -> Entry:
-    """An entry that changes the members."""
+    """Return an entry that changes the membership."""
     return Entry(1, index, EntryKind.CONFIGURATION, STAMP_MS, encode(members))
 
 
-def test_a_node_that_knows_of_a_change_campaigns_only_once_it_is_applied() -> None:
+def test_node_campaigns_only_after_applying_committed_membership_change() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 1, [change(1, MEMBERS), change(2, MEMBERS)], 0))
     raft.campaign()
@@ -228,7 +228,7 @@ def test_a_node_that_knows_of_a_change_campaigns_only_once_it_is_applied() -> No
     assert (raft.role, raft.term, raft.is_transfer) == (Role.CANDIDATE, 2, True)
 
 
-def test_a_leader_that_goes_on_takes_back_that_another_should_campaign() -> None:
+def test_heartbeat_cancels_deferred_timeout_now_campaign() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 1, [change(1, MEMBERS)], 0))
     raft.step("n2", TimeoutNow(1))
@@ -237,8 +237,8 @@ def test_a_leader_that_goes_on_takes_back_that_another_should_campaign() -> None
     assert raft.role is Role.FOLLOWER
 
 
-def test_a_refused_candidate_learns_which_change_was_committed() -> None:
-    """It alone is left; the two that have gone have longer logs, and it needs no vote of theirs."""
+def test_rejected_candidate_learns_committed_membership_change_from_vote_reply() -> None:
+    """The candidate is the only member left. The two removed nodes have longer logs, but it needs no vote of theirs."""
     log = node(terms=[1]).log
     log.append(change(2, Configuration(("n1",))))
     log.take_unpersisted()
@@ -254,7 +254,7 @@ def test_a_refused_candidate_learns_which_change_was_committed() -> None:
     assert raft.role is Role.LEADER
 
 
-def test_a_transfer_ends_with_the_membership_of_whom_it_goes_to() -> None:
+def test_leadership_transfer_is_cancelled_when_target_is_removed() -> None:
     raft = established(node())
     raft.propose(EntryKind.COMMANDS, STAMP_MS, b"x")
     raft.transfer("n3")
@@ -262,7 +262,7 @@ def test_a_transfer_ends_with_the_membership_of_whom_it_goes_to() -> None:
     assert raft.transferee is None
 
 
-def test_reads_are_confirmed_by_the_majority_of_the_members_that_are_left() -> None:
+def test_pending_read_is_confirmed_by_remaining_members_after_removal() -> None:
     raft = established(node())
     raft.read_index(5)
     turn(raft)
@@ -270,7 +270,7 @@ def test_reads_are_confirmed_by_the_majority_of_the_members_that_are_left() -> N
     assert [read.context for read in ready(raft).reads] == [5]
 
 
-# -- what peers are sent -----------------------------------------------------------------------------------------------
+# -- messages to peers -------------------------------------------------------------------------------------------------
 
 
 def fetching() -> Raft:
@@ -287,7 +287,7 @@ def fetching() -> Raft:
     return raft
 
 
-def test_entries_from_disk_are_sent_only_if_they_are_still_those_of_the_log() -> None:
+def test_leader_sends_entries_read_from_disk_only_if_they_still_match_its_log() -> None:
     raft = fetching()
     raft.fetched("n2", 1, entries([1, 1, 1]))
     assert appends(turn(raft)) == {}
@@ -297,13 +297,13 @@ def test_entries_from_disk_are_sent_only_if_they_are_still_those_of_the_log() ->
     assert [entry.index for entry in appends(turn(raft))["n2"].entries] == [1, 2]
 
 
-def test_what_the_disk_has_no_more_is_sent_as_a_snapshot() -> None:
+def test_leader_sends_snapshot_when_entries_are_no_longer_on_disk() -> None:
     raft = fetching()
     raft.fetched("n2", 1, [])
     assert [(peer, type(message)) for peer, message in turn(raft)] == [("n2", InstallSnapshot)]
 
 
-def test_a_lost_append_is_found_by_the_next_heartbeats_answer() -> None:
+def test_leader_detects_and_resends_lost_append_after_next_heartbeat_reply() -> None:
     raft = established(node())
     raft.propose(EntryKind.COMMANDS, STAMP_MS, b"x")
     assert sorted(appends(turn(raft))) == ["n2", "n3"]
@@ -320,7 +320,7 @@ def test_a_lost_append_is_found_by_the_next_heartbeats_answer() -> None:
     assert [entry.index for entry in appends(turn(raft))["n2"].entries] == [2]
 
 
-def test_a_late_acknowledgement_does_not_end_a_probe() -> None:
+def test_stale_append_acknowledgement_keeps_peer_in_probe_state() -> None:
     raft = established(node())
     raft.peer_unreachable("n2")
     assert raft.progress["n2"].match == 1
@@ -331,7 +331,7 @@ def test_a_late_acknowledgement_does_not_end_a_probe() -> None:
     assert states == [ProgressState.PROBE, ProgressState.REPLICATE]
 
 
-def test_a_peer_that_reaches_the_base_by_itself_needs_no_snapshot() -> None:
+def test_peer_that_catches_up_without_snapshot_returns_to_replicate_state() -> None:
     raft = established(node(terms=[1, 1, 1]))
     progress = raft.progress["n2"]
     progress.become_snapshot(4)
@@ -342,7 +342,7 @@ def test_a_peer_that_reaches_the_base_by_itself_needs_no_snapshot() -> None:
     assert (progress.state, progress.next) == (ProgressState.REPLICATE, 6)
 
 
-def test_a_hint_behind_the_end_of_the_leaders_log_is_no_place_to_go_on() -> None:
+def test_leader_does_not_follow_rejection_hint_beyond_end_of_its_log() -> None:
     raft = leader(node(terms=[1, 1]))
     turn(raft)
     raft.step("n2", AppendReply(2, False, 2, 9, 1, 0))
@@ -350,7 +350,7 @@ def test_a_hint_behind_the_end_of_the_leaders_log_is_no_place_to_go_on() -> None
 
 
 @pytest.mark.parametrize("known", [(), (2,)])
-def test_changes_that_are_replayed_take_effect(known: tuple[int, ...]) -> None:
+def test_membership_changes_take_effect_during_log_replay(known: tuple[int, ...]) -> None:
     log = RaftLog(2, 1, 0, committed=2, runs=[(1, 1)], configuration_indexes=known)
     raft = Raft("n1", PLAIN, HardState(1, ""), MEMBERS, log, lambda _count: 0)
     raft.replayed(entries([1])[0])
@@ -358,7 +358,7 @@ def test_changes_that_are_replayed_take_effect(known: tuple[int, ...]) -> None:
     assert (raft.is_sole_voter, log.configuration_indexes, log.applied) == (True, [], 2)
 
 
-def test_a_node_that_was_removed_behind_its_back_stands_for_no_election_until_a_leader_speaks_to_it() -> None:
+def test_node_marked_as_removed_does_not_campaign_until_leader_contacts_it() -> None:
     raft = node(terms=[1])
     raft.is_removed = True
     raft.campaign()
@@ -369,10 +369,10 @@ def test_a_node_that_was_removed_behind_its_back_stands_for_no_election_until_a_
     assert not raft.is_removed
 
 
-# -- handing over ------------------------------------------------------------------------------------------------------
+# -- leadership transfer -----------------------------------------------------------------------------------------------
 
 
-def test_a_successor_whose_last_append_was_lost_is_asked_what_it_lacks_at_once() -> None:
+def test_leadership_transfer_immediately_probes_target_that_missed_last_append() -> None:
     raft = established(node())
     raft.propose(EntryKind.COMMANDS, STAMP_MS, b"lost")
     turn(raft)

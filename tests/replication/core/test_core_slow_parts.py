@@ -32,7 +32,7 @@ def timed_out_candidate():
     return raft
 
 
-def test_a_vote_that_arrives_after_the_timeout_still_elects():
+def test_vote_arriving_after_election_timeout_still_elects_candidate():
     raft = timed_out_candidate()
     raft.step("n2", VoteReply(2, True, False))
     assert (raft.role, raft.term) == (Role.LEADER, 2)
@@ -75,7 +75,7 @@ def test_long_round_trips_lengthen_the_election_timeout(round_trip_ticks, timeou
     assert ticks_until_term_grows(raft) == timeout
 
 
-def test_an_unfit_node_campaigns_late_and_is_the_last_choice_as_a_successor():
+def test_unhealthy_node_campaigns_late_and_is_last_choice_for_leadership_transfer():
     raft = node(term=1)
     raft.unfit = {"n1"}
     assert ticks_until_term_grows(raft) == 240
@@ -84,7 +84,7 @@ def test_an_unfit_node_campaigns_late_and_is_the_last_choice_as_a_successor():
     assert successor(raft.configuration, raft.progress, {"n2"}, "n3".__eq__) == "n2"
 
 
-def test_pieces_keep_the_leader_but_confirm_no_read_and_renew_no_lease():
+def test_chunks_of_large_append_keep_leadership_but_confirm_no_read_or_lease():
     follower = node("n2", term=1)
     raft = established(node(settings=PLAIN._replace(check_quorum=True, read_lease=True)))
     raft.read_index(1)
@@ -97,7 +97,7 @@ def test_pieces_keep_the_leader_but_confirm_no_read_and_renew_no_lease():
 
 
 @pytest.mark.parametrize("sender", ["n2", "stranger"])
-def test_only_the_pieces_of_a_voter_count_as_progress_towards_a_commit(sender):
+def test_append_chunk_replies_count_as_commit_progress_only_from_voters(sender):
     raft = established(node())
     raft.progress["n2"].is_learner = True
     pass_ticks(raft, 5)
@@ -114,13 +114,13 @@ def test_skipped_ticks_do_not_advance_the_election_timer_while_a_vote_is_stored(
     assert raft.election_elapsed == 0
 
 
-def test_new_round_trips_do_not_delay_a_node_without_a_leader():
+def test_new_round_trip_estimate_does_not_delay_election_on_leaderless_node():
     raft = node(term=1)
     raft.set_delays(20, {})
     assert ticks_until_term_grows(raft) == 40
 
 
-def test_a_long_probe_is_repeated_without_its_entries():
+def test_large_probe_append_is_retried_without_its_entries():
     raft = leader(node())
     raft.propose(EntryKind.COMMANDS, 0, bytes(100_000))
     assert len(appends(turn(raft))["n2"].entries) == 2
@@ -128,7 +128,7 @@ def test_a_long_probe_is_repeated_without_its_entries():
     assert appends(turn(raft))["n2"].entries == []
 
 
-def test_a_transfer_waits_for_the_slow_disk_of_its_target():
+def test_leadership_transfer_timeout_is_extended_for_target_with_slow_disk():
     raft = established(node())
     raft.set_delays(0, {"n2": 200})
     raft.propose(EntryKind.COMMANDS, 0, b"x")

@@ -1,4 +1,4 @@
-"""Ticks that only count: many at once are the same as each for itself, whatever the state of the group."""
+"""Counting many idle ticks at once has the same effect as single ticks, in any state of the Raft group."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Watched(Schedule):
 
 
 def copy_of(raft: Raft) -> Raft:
-    """Copy a core, with the chance and the members that it shares with nobody who changes them."""
+    """Copy a core. Its random source and its configuration stay shared, because nothing here changes them."""
     return deepcopy(raft, {id(shared): shared for shared in (raft.random_below, raft.configuration)})
 
 
@@ -58,7 +58,7 @@ def compare(raft: Raft, idle: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_ticks_that_nothing_is_due_at_are_the_same_at_once_and_one_by_one(seed: int) -> None:
+def test_batched_idle_raft_ticks_give_same_state_as_single_ticks(seed: int) -> None:
     schedule = Watched(seed, 3, changes=seed % 2 == 1, losses=seed % 3 == 2, settings=LONG)
     schedule.seen = set()
     schedule.run(STEPS)

@@ -1,4 +1,4 @@
-"""How long commands wait, as Redis 7.2 reads it."""
+"""The timeouts of blocking commands are parsed as in Redis 7.2."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kvservice.errors import RequestError
         ("0x1p3", 8000),
     ],
 )
-def test_seconds_are_rounded_up_to_milliseconds(text: str, milliseconds: int) -> None:
+def test_blocking_timeout_is_rounded_up_to_milliseconds(text: str, milliseconds: int) -> None:
     assert timeout_ms_of(text.encode()) == milliseconds
 
 
@@ -40,7 +40,7 @@ def test_seconds_are_rounded_up_to_milliseconds(text: str, milliseconds: int) ->
         ("1e5000", "timeout is not a float or out of range"),
     ],
 )
-def test_what_is_no_time_is_refused(text: str, error: str) -> None:
+def test_invalid_blocking_timeout_is_rejected(text: str, error: str) -> None:
     with pytest.raises(RequestError) as raised:
         timeout_ms_of(text.encode())
     assert raised.value.text == error

@@ -40,7 +40,7 @@ LARGEST = LongDouble((1 << 64) - 1, 16384 - 64)
 @pytest.mark.slow
 @settings(max_examples=120, suppress_health_check=list(HealthCheck))
 @given(st.lists(st.one_of(DECIMALS, HEXADECIMALS), min_size=10, max_size=20))
-def test_sums_are_those_of_redis(oracle: Oracle, texts: list[str]) -> None:
+def test_incrbyfloat_results_match_redis(oracle: Oracle, texts: list[str]) -> None:
     commands = [[b"SET", b"f", texts[0].encode()], *([b"INCRBYFLOAT", b"f", text.encode()] for text in texts)]
     commands += [[b"DEL", b"f"], *([b"INCRBYFLOAT", b"f", text.encode()] for text in texts)]
     theirs = oracle.send([[b"FLUSHALL"], *commands])[1:]
@@ -50,7 +50,7 @@ def test_sums_are_those_of_redis(oracle: Oracle, texts: list[str]) -> None:
 
 
 @given(st.fractions())
-def test_reading_finds_the_nearest_number(fraction: Fraction) -> None:
+def test_long_double_parsing_rounds_to_nearest_value(fraction: Fraction) -> None:
     digits = f"{fraction.numerator * 10**30 // fraction.denominator}e-30"
     number = parse(digits.encode())
     assert number is not None
@@ -58,13 +58,13 @@ def test_reading_finds_the_nearest_number(fraction: Fraction) -> None:
     assert abs(number.mantissa).bit_length() <= 64
 
 
-def test_a_tie_is_rounded_to_even() -> None:
+def test_long_double_parsing_rounds_ties_to_even() -> None:
     assert exact(parse(b"18446744073709551617")) == 2**64
     assert exact(parse(b"18446744073709551619")) == 2**64 + 4
     assert exact(parse(b"18446744073709551617.00000000000000000000001")) == 2**64 + 2
 
 
-def test_the_largest_number_is_read_and_printed() -> None:
+def test_largest_long_double_round_trips_through_text() -> None:
     text = text_of_number(LARGEST)
     assert len(text) == 4933
     assert text.startswith(b"118973149535723176502126385303")
@@ -72,7 +72,7 @@ def test_the_largest_number_is_read_and_printed() -> None:
     assert exact(parse(b"-" + text)) == -exact(LARGEST)
 
 
-def test_beyond_the_largest_number_is_infinity() -> None:
+def test_long_double_overflow_is_infinite_in_addition_and_rejected_in_parsing() -> None:
     assert add(LARGEST, LARGEST) is None
     assert exact(add(LARGEST, LongDouble(1, 0))) == exact(LARGEST)
     for text in (b"1.18973149535723176509e4932", b"1e4933", b"1e999999999999999999", b"0x1p16384"):
@@ -80,7 +80,7 @@ def test_beyond_the_largest_number_is_infinity() -> None:
             parse(text)
 
 
-def test_what_is_rounded_to_zero_is_refused_and_zero_is_not() -> None:
+def test_long_double_parsing_rejects_underflow_but_accepts_zero() -> None:
     smallest = Fraction(1, 2**16445)
     assert exact(parse(b"0x1p-16445")) == exact(parse(b"3.6e-4951")) == smallest
     assert exact(parse(b"-0e-99999")) == exact(parse(b"0")) == 0
@@ -89,7 +89,7 @@ def test_what_is_rounded_to_zero_is_refused_and_zero_is_not() -> None:
             parse(text)
 
 
-def test_the_longest_texts_are_read_at_once() -> None:
+def test_long_double_parsing_accepts_text_up_to_length_limit() -> None:
     zeros = b"0" * (long_double.TEXT_BYTES_MAX - 1)
     assert exact(parse(zeros + b"7")) == 7
     assert exact(parse(b"0x" + zeros[:4000] + b"1")) == 1
@@ -99,12 +99,12 @@ def test_the_longest_texts_are_read_at_once() -> None:
 
 
 @pytest.mark.parametrize("text", [b"inf", b"-INF", b"+Infinity"])
-def test_infinity_is_read_as_none(text: bytes) -> None:
+def test_long_double_parsing_returns_none_for_infinity(text: bytes) -> None:
     assert parse(text) is None
 
 
 @given(st.binary(max_size=8) | st.text("0123456789.eE+-xXpPinfa ", max_size=12).map(str.encode))
-def test_any_text_is_read_or_refused(text: bytes) -> None:
+def test_long_double_parser_accepts_or_cleanly_rejects_any_input(text: bytes) -> None:
     try:
         number = parse(text)
     except ValueError:

@@ -32,7 +32,7 @@ def chi_square(seen: Iterable[object], kinds: Sequence[object]) -> float:
     return sum((counts[kind] - expected) ** 2 / expected for kind in kinds)
 
 
-def test_every_choice_of_members_is_as_likely_as_any_other() -> None:
+def test_random_member_subsets_are_uniformly_distributed() -> None:
     rng = random.Random(7)
     choices = list(combinations(range(6), 3))
     seen = [tuple(sorted(positions(rng, 6, 3))) for _ in range(ROUNDS)]
@@ -40,14 +40,14 @@ def test_every_choice_of_members_is_as_likely_as_any_other() -> None:
 
 
 @pytest.mark.parametrize("count", [1, -1, -5])
-def test_every_member_is_as_likely_as_any_other(count: int) -> None:
+def test_random_members_are_uniformly_distributed(count: int) -> None:
     rng, members = random.Random(7), members_of(20)
     seen = [name for _ in range(ROUNDS) for name in picked(rng, members, count)]
     assert chi_square(seen, members.items()) < 43.8
 
 
 @pytest.mark.parametrize("size", [1, 2, 17, 1000])
-def test_a_count_brings_so_many_different_members_and_a_negative_one_repeats(size: int) -> None:
+def test_random_members_are_distinct_for_positive_count_and_repeat_for_negative(size: int) -> None:
     rng, members = random.Random(7), members_of(size)
     for count in (0, 1, size // 2, size - 1, size, size + 1):
         names = picked(rng, members, count)
@@ -55,7 +55,7 @@ def test_a_count_brings_so_many_different_members_and_a_negative_one_repeats(siz
     assert len(picked(rng, members, -3 * size)) == 3 * size
 
 
-def test_more_repeated_picks_than_a_node_can_bear_are_refused(ours: InProcess) -> None:
+def test_srandmember_and_hrandfield_reject_huge_negative_count(ours: InProcess) -> None:
     ours.say("SADD s a")
     ours.say("HSET h a 1")
     for line in ("SRANDMEMBER s -9223372036854775807", "HRANDFIELD h -9223372036854775807", "SRANDMEMBER s -1048577"):
@@ -65,7 +65,7 @@ def test_more_repeated_picks_than_a_node_can_bear_are_refused(ours: InProcess) -
 
 
 @pytest.mark.parametrize("line", ["SPOP s", "SPOP s 1", "SPOP s 7", "SPOP s 39", "SPOP s 40", "SPOP s 99"])
-def test_what_spop_leaves_in_the_log_of_a_script_does_the_same_without_chance(line: str) -> None:
+def test_replicated_effect_of_spop_removes_same_members_deterministically(line: str) -> None:
     def filled() -> InProcess:
         node = InProcess()
         node.run(b"SADD", b"s", *(b"%d" % number for number in range(40)))

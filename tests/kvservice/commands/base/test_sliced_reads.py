@@ -1,4 +1,4 @@
-"""Reads of large collections answer in pieces what Redis answers, and what was there when they began."""
+"""Large collections are read in pieces. The reply matches Redis and shows the data as it was when the read began."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDER, NEWER, SIZE, filling, short
 
 
-def test_every_read_with_long_replies_is_tried() -> None:
+def test_every_incremental_read_command_has_a_test_case() -> None:
     tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER + NEWER}
     assert tried == {spec.name for spec in TABLE.specs if spec.start is not None}
     assert not any(spec.is_quick or spec.is_write for spec in TABLE.specs if spec.start), "the runner times each alone"
@@ -50,7 +50,7 @@ def redis() -> Iterator[Oracle]:
 
 
 def started(ours: InProcess, line: str) -> Any:
-    """Return what the row's ``start`` does."""
+    """Return the result of the command's ``start`` function."""
     args = line.encode().split()
     start = TABLE.spec_for(args).start
     assert start is not None
@@ -58,7 +58,7 @@ def started(ours: InProcess, line: str) -> Any:
 
 
 def texts_in(encoded: bytes) -> list[bytes]:
-    """Return the texts of a reply in RESP2, sorted; of a scan, those behind the cursor."""
+    """Return the sorted strings of a RESP2 reply. For a scan, the cursor is left out."""
     reader = hiredis.Reader()
     reader.feed(encoded)
     reply: Any = reader.gets()
@@ -66,14 +66,14 @@ def texts_in(encoded: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER, ids=short)
-def test_a_long_reply_is_that_of_redis(filled: InProcess, redis: Oracle, line: str) -> None:
+def test_incrementally_built_large_reply_matches_redis(filled: InProcess, redis: Oracle, line: str) -> None:
     reply = started(filled, line)
     assert isinstance(reply, LongReply)
     ours, [theirs] = encode_resp2([reply.whole()]), redis.send([line.encode().split()])
     assert ours == theirs if line in IN_ORDER else texts_in(ours) == texts_in(theirs)
 
 
-def test_a_long_reply_has_what_was_there_when_it_began(filled: InProcess) -> None:
+def test_large_reply_is_unaffected_by_writes_made_after_read_began(filled: InProcess) -> None:
     ours = InProcess()
     ours.send(filling())
     replies = {line: started(ours, line) for line in IN_ORDER + IN_ANY_ORDER + NEWER}
@@ -97,7 +97,7 @@ def caller(kind: str, protocol: int = 2, fd: int = -1) -> Session:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + NEWER, ids=short)
-def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled: InProcess, line: str) -> None:
+def test_large_reply_is_same_for_local_forwarded_and_internal_callers(filled: InProcess, line: str) -> None:
     def made(session: Session, reply: Reply) -> Reply:
         if not isinstance(reply, LongReply):
             return reply
@@ -120,18 +120,18 @@ def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled:
 
 
 @pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + NEWER + BY_CHANCE, ids=short)
-def test_no_piece_has_much_of_a_reply(filled: InProcess, line: str) -> None:
+def test_large_reply_is_built_in_small_pieces(filled: InProcess, line: str) -> None:
     lengths = [len(piece) for piece in started(filled, line).pieces]
     assert max(lengths) < SIZE // 2
 
 
-def test_long_texts_are_not_copied_for_a_client_that_does_not_read(filled: InProcess) -> None:
+def test_large_list_elements_are_kept_as_separate_parts_of_client_reply(filled: InProcess) -> None:
     parts: Any = at_once(made_for(caller("normal", fd=9), started(filled, "LRANGE heavy 0 -1")))
     assert parts[1:] == filled.say("LRANGE heavy 0 -1")
 
 
 @pytest.mark.parametrize("count", [-SIZE, SIZE - 100, SIZE + 1])
-def test_many_picks_are_those_that_are_picked_at_once(count: int) -> None:
+def test_incremental_random_member_selection_matches_single_step_selection(count: int) -> None:
     members = Set()
     members.extend([b"%d" % number for number in range(SIZE)])
     later = picked_later(list, random.Random(7), members, count, list)
@@ -146,12 +146,12 @@ def test_many_picks_are_those_that_are_picked_at_once(count: int) -> None:
         "GEOSEARCH geo FROMLONLAT 13.5 52.1 BYRADIUS 1 km", "GEORADIUS_RO geo 13.5 52.1 500 km COUNT 3 ANY",
     ],
 )  # fmt: skip
-def test_a_short_read_of_a_large_collection_is_answered_at_once(filled: InProcess, line: str) -> None:
+def test_small_read_of_large_collection_is_answered_in_one_step(filled: InProcess, line: str) -> None:
     assert not isinstance(started(filled, line), LongReply)
 
 
 @pytest.mark.parametrize("line", ["SORT_RO set", "SORT_RO set LIMIT 0 0"])
-def test_an_element_that_is_no_number_is_an_error_of_the_pieces(filled: InProcess, line: str) -> None:
+def test_incremental_sort_fails_on_non_numeric_element(filled: InProcess, line: str) -> None:
     reply = started(filled, line)
     with pytest.raises(RequestError, match="converted into double"):
         reply.whole()
@@ -165,13 +165,13 @@ def test_an_element_that_is_no_number_is_an_error_of_the_pieces(filled: InProces
         "SUNIONSTORE to set set2", "SINTERSTORE to set set2", "SDIFFSTORE to set2 set",
     ],
 )  # fmt: skip
-def test_what_is_stored_of_large_collections_is_that_of_redis(filled: InProcess, redis: Oracle, line: str) -> None:
+def test_store_commands_on_large_collections_match_redis(filled: InProcess, redis: Oracle, line: str) -> None:
     asked = {"Z": "ZRANGE to 0 -1 WITHSCORES", "S": "SORT_RO to ALPHA"}[line[0]]
     commands = [each.encode().split() for each in (line, "LRANGE to 0 -1" if "SORT" in line else asked, "DEL to")]
     assert filled.send(commands) == redis.send(commands)
 
 
-def test_alpha_looks_behind_a_zero_byte_only_if_it_stores(redis: Oracle) -> None:
+def test_sort_alpha_compares_past_zero_byte_only_with_store_as_in_redis(redis: Oracle) -> None:
     texts = [b"a\0c", b"b", b"a\0a", b"a", b"\0z", b"a\0b"]
     commands = [[b"RPUSH", b"zero", *texts], [b"RPUSH", b"by", b"0", b"1", b"2", b"3", b"4", b"5"]]
     commands += [[b"SET", b"w%d" % at, text] for at, text in enumerate(texts)]

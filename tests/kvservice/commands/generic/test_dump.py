@@ -1,4 +1,4 @@
-"""DUMP and RESTORE: what we write Redis reads, what Redis writes we read, and nothing else gets in."""
+"""Redis and Redan restore each other's DUMP payloads, and RESTORE rejects invalid ones."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def dump_of(ours: InProcess, text: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("text", TEXTS, ids=lambda text: f"{len(text)}-{text[:8].hex()}")
-def test_redis_and_we_restore_each_other(text: bytes, ours: InProcess, oracle: Oracle) -> None:
+def test_redis_and_redan_restore_each_others_string_dumps(text: bytes, ours: InProcess, oracle: Oracle) -> None:
     commands = [
         [b"FLUSHALL"],
         [b"RESTORE", b"a", b"0", dump_of(ours, text)],
@@ -80,24 +80,24 @@ def test_redis_and_we_restore_each_other(text: bytes, ours: InProcess, oracle: O
 
 @settings(max_examples=200)
 @given(text=st.binary(max_size=300) | st.integers().map(lambda number: b"%d" % number))
-def test_any_string_survives_the_round_trip(text: bytes) -> None:
+def test_any_string_round_trips_through_dump_and_restore(text: bytes) -> None:
     ours = InProcess()
     assert ours.run(b"RESTORE", b"copy", b"0", dump_of(ours, text)) == Status(b"OK")
     assert ours.say("GET copy") == text
 
 
-def test_a_string_changed_in_place_is_dumped_as_its_text(ours: InProcess) -> None:
+def test_dump_of_appended_string_equals_dump_of_same_plain_string(ours: InProcess) -> None:
     ours.say("APPEND a 12")
     ours.say("APPEND a 3")
     assert ours.say("DUMP a") == dump_of(ours, b"123")
 
 
-def test_a_missing_key_has_no_payload(ours: InProcess) -> None:
+def test_dump_of_missing_key_returns_nil(ours: InProcess) -> None:
     assert ours.say("DUMP nothing") is None
 
 
 @pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
-def test_a_repetitive_string_is_compressed(ours: InProcess) -> None:
+def test_dump_compresses_repetitive_string(ours: InProcess) -> None:
     assert len(dump_of(ours, b"a" * 10_000)) < 500
 
 
@@ -108,7 +108,7 @@ def refused(ours: InProcess, payload: bytes) -> str:
     return reply.text.decode()
 
 
-def test_a_damaged_payload_is_refused_at_every_byte(ours: InProcess) -> None:
+def test_restore_command_rejects_payload_corrupted_or_truncated_at_any_byte(ours: InProcess) -> None:
     payload = dump_of(ours, b"some text that is long enough, long enough, long enough")
     for position in range(len(payload)):
         damaged = bytearray(payload)
@@ -118,7 +118,7 @@ def test_a_damaged_payload_is_refused_at_every_byte(ours: InProcess) -> None:
         assert refused(ours, payload[:size]) == f"ERR {BAD_CHECKSUM}"
 
 
-def test_a_payload_with_a_right_checksum_may_still_be_nonsense(ours: InProcess) -> None:
+def test_restore_command_rejects_malformed_payload_with_valid_checksum(ours: InProcess) -> None:
     for body in (
         b"",  # no type
         b"\x00",  # no string
@@ -141,14 +141,16 @@ def test_a_payload_with_a_right_checksum_may_still_be_nonsense(ours: InProcess) 
 
 @settings(max_examples=300)
 @given(body=st.binary(max_size=40))
-def test_any_payload_is_restored_or_refused(body: bytes) -> None:
+def test_restore_command_accepts_or_cleanly_rejects_any_payload(body: bytes) -> None:
     ours = InProcess()
     reply = ours.run(b"RESTORE", b"a", b"0", closed(b"\x00" + body))
     assert reply == Status(b"OK") or (isinstance(reply, ErrorReply) and reply.text.endswith(BAD_FORMAT.encode()))
 
 
 @pytest.mark.parametrize(("level", "newer"), [(2, []), (3, [12, 13, 14, 80])])
-def test_versions_after_redis_7_2_are_read_from_feature_level_3_on(level: int, newer: list[int]) -> None:
+def test_restore_command_accepts_rdb_versions_after_redis_7_2_from_feature_level_3(
+    level: int, newer: list[int]
+) -> None:
     ours = InProcess(level=level)
     for version in range(100):
         ours.run(b"DEL", b"a")
@@ -168,7 +170,9 @@ def test_versions_after_redis_7_2_are_read_from_feature_level_3_on(level: int, n
     ],
 )  # fmt: skip
 @pytest.mark.parametrize("key", [b"there", b"new"])
-def test_options_read_as_with_redis(options: bytes, key: bytes, ours: InProcess, oracle: Oracle) -> None:
+def test_restore_command_options_behave_as_in_redis(
+    options: bytes, key: bytes, ours: InProcess, oracle: Oracle
+) -> None:
     ttl, *words = options.split()
     payload = dump_of(ours, b"value")
     commands = [
@@ -183,7 +187,7 @@ def test_options_read_as_with_redis(options: bytes, key: bytes, ours: InProcess,
     assert ours.send(commands) == oracle.send(commands)
 
 
-def test_a_restored_deadline_counts_from_the_entry(ours: InProcess) -> None:
+def test_restore_command_ttl_counts_from_log_entry_time(ours: InProcess) -> None:
     payload = dump_of(ours, b"value")
     ours.run(b"RESTORE", b"a", b"1500", payload)
     assert ours.say("PTTL a") == 1500
@@ -193,7 +197,9 @@ def test_a_restored_deadline_counts_from_the_entry(ours: InProcess) -> None:
 
 @pytest.mark.parametrize("is_tracking", [True, False])
 @pytest.mark.parametrize("idle_seconds", [7, 1000, 40_000_000])
-def test_restored_idle_time_is_what_idletime_tells(ours: InProcess, idle_seconds: int, is_tracking: bool) -> None:
+def test_object_idletime_returns_idle_time_set_by_restore(
+    ours: InProcess, idle_seconds: int, is_tracking: bool
+) -> None:
     payload = dump_of(ours, b"value")
     if is_tracking:
         ours.say("OBJECT IDLETIME key")

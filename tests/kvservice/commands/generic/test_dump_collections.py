@@ -58,7 +58,7 @@ def of_version(version: str) -> list[Recorded]:
 
 
 @pytest.mark.parametrize("case", of_version("7.2.6"), ids=named)
-def test_a_value_has_the_encoding_that_redis_7_2_gives_it(case: Recorded, ours: InProcess) -> None:
+def test_restored_collection_has_same_encoding_as_in_redis_7_2(case: Recorded, ours: InProcess) -> None:
     for each in (case, next(each for each in of_version("7.0.15") if each.name == case.name)):
         if (each.name, each.version) != (PLAIN_NODES, "7.0.15"):
             assert ours.run(b"RESTORE", b"k", b"0", each.payload, b"REPLACE") == Status(b"OK")
@@ -67,7 +67,7 @@ def test_a_value_has_the_encoding_that_redis_7_2_gives_it(case: Recorded, ours: 
 
 @COMPRESSED
 @pytest.mark.parametrize("case", of_version("7.0.15"), ids=named)
-def test_payloads_have_the_bytes_of_redis_7_0(case: Recorded) -> None:
+def test_collection_dump_payloads_are_byte_identical_to_redis_7_0(case: Recorded) -> None:
     if case.same_every_time and case.name not in (PLAIN_NODES, WITH_DELETIONS):
         changed = [words[2:] for words in case.commands if words[:2] == [b"CONFIG", b"SET"]]
         limits = EncodingLimits({name.decode(): text.decode() for name, text in reversed(changed)})
@@ -75,7 +75,7 @@ def test_payloads_have_the_bytes_of_redis_7_0(case: Recorded) -> None:
 
 
 @COMPRESSED
-def test_elements_of_every_width_have_the_bytes_of_redis(oracle: Oracle) -> None:
+def test_list_dump_matches_redis_for_elements_of_every_size(oracle: Oracle) -> None:
     elements = [b"%d" % number for number in NUMBERS] + [b"007", b"-0", b"+1"]
     elements += [random.Random(size).randbytes(size) for size in SIZES]
     for count in (1, 3, len(elements)):
@@ -93,7 +93,7 @@ def list_of(elements: list[bytes]) -> List:
 
 @COMPRESSED
 @pytest.mark.parametrize("node_size", [-9, -5, -4, -3, -2, -1, 0, 1, 7, 1000])
-def test_a_list_is_cut_into_the_nodes_of_redis(node_size: int, oracle: Oracle) -> None:
+def test_list_dump_splits_into_same_quicklist_nodes_as_redis(node_size: int, oracle: Oracle) -> None:
     rng = random.Random(node_size)
     sizes = rng.choices([1, 3, 50, 5000], [300, 100, 10, 1], k=9000)
     elements = [rng.choice([b"%d" % rng.getrandbits(20), rng.randbytes(size)]) for size in sizes]
@@ -110,7 +110,7 @@ def test_a_list_is_cut_into_the_nodes_of_redis(node_size: int, oracle: Oracle) -
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_redis_and_we_restore_each_others_collections(seed: int, ours: InProcess, permissive: Oracle) -> None:
+def test_redis_and_redan_restore_each_others_collection_dumps(seed: int, ours: InProcess, permissive: Oracle) -> None:
     commands = generated(random.Random(seed))
     *_, payload = permissive.send([[b"FLUSHALL"], *commands, [b"DUMP", b"k"]])
     assert ours.run(b"RESTORE", b"k", b"0", bulk_of(payload)) == Status(b"OK")
@@ -153,12 +153,12 @@ def refusal(ours: InProcess, payload: bytes) -> Reply:
         b"\x05\x00",
     ],
 )
-def test_a_member_that_comes_twice_and_an_empty_collection_are_refused(body: bytes, ours: InProcess) -> None:
+def test_restore_command_rejects_duplicate_members_and_empty_collections(body: bytes, ours: InProcess) -> None:
     assert refusal(ours, payload_of(body)) == f"ERR {BAD_FORMAT}"
 
 
-def test_a_stream_of_redis_5_is_read_as_redis_reads_it(ours: InProcess, oracle: Oracle) -> None:
-    """It had no counters: those of the stream and of its groups are found from the entries."""
+def test_redis_5_stream_payload_is_restored_as_in_redis(ours: InProcess, oracle: Oracle) -> None:
+    """Redis 5 stored no counters, so those of the stream and its groups are computed from the entries."""
     listpack = listpack_of([*b"2 0 1 n 0 2 0 0 1 4 2 5 0 2 4".split()])
     entries = b"\x01" + encoded_string((7 << 64).to_bytes(16, "big")) + encoded_string(listpack) + b"\x02\x0c\x00"
     consumer = b"\x03ann" + (9).to_bytes(8, "little") + b"\x01" + (7 << 64).to_bytes(16, "big")
@@ -177,8 +177,8 @@ def test_a_stream_of_redis_5_is_read_as_redis_reads_it(ours: InProcess, oracle: 
     assert ours.send(commands) == oracle.send(commands)
 
 
-def test_damaged_streams_are_refused(ours: InProcess) -> None:
-    """Each byte of a stream with groups is changed, and the rest cut off: it is a stream or bad data, and no defect."""
+def test_restore_command_handles_corrupt_stream_payloads_without_internal_error(ours: InProcess) -> None:
+    """Each byte of a stream with groups is changed or cut off. RESTORE must succeed or report bad data."""
     bodies = [case.payload[:-FOOTER_BYTES] for case in RECORDED if case.name.startswith("stream with")]
     for body in bodies:
         for at in range(1, len(body)):
@@ -193,7 +193,7 @@ def test_damaged_streams_are_refused(ours: InProcess) -> None:
                 ours.say("DEL k")
 
 
-def test_a_log_of_a_version_without_collections_means_what_it_meant(ours: InProcess) -> None:
+def test_restore_command_rejects_collections_at_feature_level_without_them(ours: InProcess) -> None:
     payload = payload_of(b"\x01\x01\x01a")
     assert level_of([b"RESTORE", b"k", b"0", payload]) == COLLECTIONS_LEVEL
     ours.context.tables = StateTables()
@@ -230,7 +230,7 @@ LARGE: list[tuple[Collection, Callable[[Any], object]]] = [
 
 
 @pytest.mark.parametrize(("value", "change"), LARGE, ids=lambda each: type(each).__name__)
-def test_a_large_collection_is_dumped_as_it_was_when_that_began(
+def test_incremental_dump_of_large_collection_ignores_concurrent_changes(
     value: Collection, change: Callable[[Any], object], ours: InProcess
 ) -> None:
     ours.context.db.set(b"k", value)
@@ -245,7 +245,7 @@ def test_a_large_collection_is_dumped_as_it_was_when_that_began(
     assert ours.context.hits == 3
 
 
-def test_a_small_value_is_dumped_at_once(ours: InProcess) -> None:
+def test_dump_of_small_value_is_not_incremental(ours: InProcess) -> None:
     ours.context.db.set(b"list", filled(List(), NAMES[:9]))
     ours.say("SET string x")
     assert [begin_dump(ours.context, [b"DUMP", key]) for key in (b"list", b"string", b"none")] == [None] * 3

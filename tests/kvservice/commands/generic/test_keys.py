@@ -8,7 +8,7 @@ from kvservice.protocol.reply import ErrorReply, Status
 from tests.harness.inprocess import InProcess
 
 
-def test_names_may_be_any_bytes(ours: InProcess) -> None:
+def test_key_names_may_contain_any_bytes(ours: InProcess) -> None:
     odd = bytes(range(256))
     assert ours.run(b"SET", odd, b"1") == Status(b"OK")
     assert ours.run(b"SET", b"", b"2") == Status(b"OK")
@@ -17,13 +17,13 @@ def test_names_may_be_any_bytes(ours: InProcess) -> None:
     assert ours.run(b"GET", b"") == b"1"
 
 
-def test_an_unknown_option_that_is_no_text_is_repeated_up_to_its_first_zero_byte(ours: InProcess) -> None:
+def test_expire_error_echoes_unknown_binary_option_up_to_first_zero_byte(ours: InProcess) -> None:
     reply = ours.run(b"EXPIRE", b"a", b"1", b"\xff\x00x")
     assert isinstance(reply, ErrorReply)
     assert reply.text == b"ERR Unsupported option \xff"
 
 
-def test_a_key_is_gone_at_its_deadline_and_not_a_millisecond_before(ours: InProcess) -> None:
+def test_key_expires_exactly_at_its_deadline(ours: InProcess) -> None:
     for command in (
         "GET a",
         "EXISTS a",
@@ -47,7 +47,7 @@ def test_a_key_is_gone_at_its_deadline_and_not_a_millisecond_before(ours: InProc
 @pytest.mark.parametrize(
     "command", ["RENAME a b", "RENAMENX a b", "COPY a b", "MOVE a 1", "PERSIST a", "EXPIRE a 9", "DEL a", "TOUCH a"]
 )
-def test_an_expired_key_counts_as_missing_for_those_that_change_it(command: str, ours: InProcess) -> None:
+def test_key_commands_treat_expired_source_key_as_missing(command: str, ours: InProcess) -> None:
     missing = ours.say(command)
     ours.say("SET a 1 PX 10")
     ours.pass_ms(10)
@@ -55,7 +55,7 @@ def test_an_expired_key_counts_as_missing_for_those_that_change_it(command: str,
     assert ours.say("EXISTS a b") == 0
 
 
-def test_an_expired_target_does_not_stand_in_the_way(ours: InProcess) -> None:
+def test_renamenx_and_copy_overwrite_expired_destination_key(ours: InProcess) -> None:
     for command in ("RENAMENX a b", "COPY a b"):
         ours.flush()
         ours.say("SET a new")
@@ -66,21 +66,21 @@ def test_an_expired_target_does_not_stand_in_the_way(ours: InProcess) -> None:
         assert ours.say("TTL b") == -1
 
 
-def test_idle_time_is_counted_from_the_last_use_once_somebody_has_asked(ours: InProcess) -> None:
+def test_object_idletime_counts_time_once_it_has_been_queried(ours: InProcess) -> None:
     ours.say("SET a 1")
     assert ours.say("OBJECT IDLETIME a") == 0
     ours.pass_ms(3_000)
     assert ours.say("OBJECT IDLETIME a") == 3
 
 
-def test_random_key_meets_every_key(ours: InProcess) -> None:
+def test_randomkey_eventually_returns_every_key(ours: InProcess) -> None:
     names = {b"key:%d" % number for number in range(20)}
     for name in names:
         ours.run(b"SET", name, b"1")
     assert {ours.say("RANDOMKEY") for _ in range(2_000)} == names
 
 
-def test_random_key_passes_over_expired_keys(ours: InProcess) -> None:
+def test_randomkey_skips_expired_keys(ours: InProcess) -> None:
     for number in range(300):
         ours.run(b"SET", b"key:%d" % number, b"1", b"PX", b"1")
     ours.say("SET live 1")
@@ -88,7 +88,7 @@ def test_random_key_passes_over_expired_keys(ours: InProcess) -> None:
     assert ours.say("RANDOMKEY") == b"live"
 
 
-def test_accounting_returns_to_zero_when_everything_is_gone(ours: InProcess) -> None:
+def test_key_and_memory_counters_return_to_zero_after_all_keys_are_deleted(ours: InProcess) -> None:
     for line in ("SET a 1 EX 9", "SET b text", "APPEND b more", "COPY a c", "RENAME b d", "MOVE c 1", "EXPIRE d 5"):
         ours.say(line)
     for database in ours.databases:

@@ -1,4 +1,4 @@
-"""SCAN's promise: what is there from beginning to end is returned."""
+"""SCAN returns every key that exists from the beginning to the end of the iteration."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def name(number: int, in_one_slot: bool) -> bytes:
 
 @pytest.mark.parametrize("in_one_slot", [False, True])
 @pytest.mark.parametrize(("count", "total"), [(1, 1_000), (7, 6_000), (10, 1_000), (1_000, 6_000), (100_000, 6_000)])
-def test_a_walk_over_a_still_keyspace_returns_every_key_once(
+def test_scan_of_unchanged_keyspace_returns_each_key_once(
     count: int, total: int, in_one_slot: bool, ours: InProcess
 ) -> None:
     names = [name(number, in_one_slot) for number in range(total)]
@@ -53,7 +53,7 @@ def test_a_walk_over_a_still_keyspace_returns_every_key_once(
     assert sorted(found) == sorted(names)
 
 
-def test_a_call_returns_about_as_many_keys_as_asked_for(ours: InProcess) -> None:
+def test_scan_returns_count_keys_per_page(ours: InProcess) -> None:
     for number in range(5_000):
         ours.run(b"SET", name(number, number % 2 == 0), b"1")
     cursor, sizes = b"0", []
@@ -72,7 +72,7 @@ def colliding_names() -> list[bytes]:
     return [b"{t}" + bytes(9), b"{t}" + difference]
 
 
-def test_keys_that_share_a_position_come_together(ours: InProcess) -> None:
+def test_scan_returns_both_keys_with_colliding_hashes(ours: InProcess) -> None:
     pair = colliding_names()
     assert len({crc32(key) for key in pair}) == len({slot_of(key) for key in pair}) == 1
     for key in pair:
@@ -80,7 +80,7 @@ def test_keys_that_share_a_position_come_together(ours: InProcess) -> None:
     assert sorted(scanned(ours, b"COUNT", b"1")) == sorted(pair)
 
 
-def test_a_pattern_and_a_type_only_filter(ours: InProcess) -> None:
+def test_scan_filters_keys_by_match_and_type(ours: InProcess) -> None:
     for number in range(300):
         ours.run(b"SET", b"key:%d" % number, b"1")
     assert sorted(scanned(ours, b"MATCH", b"key:1*")) == sorted(
@@ -90,7 +90,7 @@ def test_a_pattern_and_a_type_only_filter(ours: InProcess) -> None:
     assert scanned(ours, b"TYPE", b"list") == []
 
 
-def test_a_cursor_from_nowhere_is_answered(ours: InProcess) -> None:
+def test_scan_accepts_arbitrary_cursor(ours: InProcess) -> None:
     ours.say("SET a 1")
     for cursor in (b"1", b"99999999999", b"18446744073709551615", b"-1"):
         next_cursor, keys = page(ours.run(b"SCAN", cursor, b"COUNT", b"100"))
@@ -98,7 +98,7 @@ def test_a_cursor_from_nowhere_is_answered(ours: InProcess) -> None:
         assert keys in ([], [b"a"])
 
 
-def test_the_same_cursor_works_on_another_node() -> None:
+def test_scan_cursor_is_valid_on_another_node() -> None:
     here, there = InProcess(), InProcess()
     for number in range(500):
         here.run(b"SET", name(number, False), b"1")
@@ -114,7 +114,7 @@ def test_the_same_cursor_works_on_another_node() -> None:
     assert sorted(found) == sorted(name(number, False) for number in range(500))
 
 
-def test_a_walk_that_meets_a_key_due_by_the_wall_clock_only_waits_for_the_log(ours: InProcess) -> None:
+def test_read_of_key_expired_only_by_wall_clock_waits_for_log_timestamp(ours: InProcess) -> None:
     ours.say("SET a 1 PX 10")
     ours.clock.now_ms += 10
     for command in ("SCAN 0", "KEYS *", "GET a", "TTL a"):
@@ -124,7 +124,7 @@ def test_a_walk_that_meets_a_key_due_by_the_wall_clock_only_waits_for_the_log(ou
     assert page(ours.say("SCAN 0")) == (b"0", [])
 
 
-def test_a_walk_through_a_crowded_slot_meets_every_key_that_stays(ours: InProcess) -> None:
+def test_scan_of_large_changing_hash_slot_returns_every_persistent_key(ours: InProcess) -> None:
     rng = random.Random(1)
     stays = {name(number, True) for number in range(0, 9_000, 3)}
     for number in range(9_000):
@@ -148,7 +148,7 @@ def test_a_walk_through_a_crowded_slot_meets_every_key_that_stays(ours: InProces
 
 
 @pytest.mark.parametrize("count", [10_000, 50_000])
-def test_a_call_in_a_slot_of_very_many_keys_looks_at_few_of_them(count: int, ours: InProcess) -> None:
+def test_scan_call_in_huge_hash_slot_does_bounded_work(count: int, ours: InProcess) -> None:
     for number in range(count):
         ours.databases[0].set(b"{tag}%d" % number, b"1")
     cursor, replies = b"%d" % (slot_of(b"{tag}") << 32), list[Reply]()
@@ -175,7 +175,7 @@ EVENTS = st.lists(
     tagged=st.booleans(),
     keepers=st.sets(st.integers(100, 160), max_size=40),
 )
-def test_what_is_there_throughout_is_returned_whatever_happens_between_calls(
+def test_scan_returns_every_persistent_key_despite_changes_between_calls(
     steps: list[list[Event]], count: int, tagged: bool, keepers: set[int]
 ) -> None:
     ours = InProcess()

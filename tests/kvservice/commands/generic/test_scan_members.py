@@ -1,4 +1,4 @@
-"""The promise of HSCAN, SSCAN and ZSCAN: what is there from beginning to end is returned."""
+"""HSCAN, SSCAN and ZSCAN return every member that exists from the beginning to the end of the iteration."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def names_of(items: list[Any]) -> list[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Hash", "Set", "SortedSet"])
 @pytest.mark.parametrize("seed", range(150))
-def test_a_walk_meets_every_member_that_stays_whatever_happens_meanwhile(kind: str, seed: int) -> None:
+def test_collection_scan_returns_every_persistent_member_despite_concurrent_changes(kind: str, seed: int) -> None:
     rng = random.Random(seed)
     members = getattr(rng.choice((packed, fallback)), kind)()
     size = rng.choice((1, 3, 15, 16, 17, 18, 40, 200))
@@ -68,7 +68,7 @@ def test_a_walk_meets_every_member_that_stays_whatever_happens_meanwhile(kind: s
     assert staying <= met
 
 
-def test_a_walk_over_a_still_collection_meets_everything_once() -> None:
+def test_scan_of_unchanged_collection_returns_each_element_once() -> None:
     members = packed.Set()
     members.extend([b"%d" % number for number in range(1000)])
     cursor, met, calls = 0, [], 0
@@ -80,7 +80,7 @@ def test_a_walk_over_a_still_collection_meets_everything_once() -> None:
     assert calls == 100
 
 
-def test_a_cursor_of_another_time_does_no_harm() -> None:
+def test_collection_scan_tolerates_stale_or_out_of_range_cursor() -> None:
     members = packed.Set()
     members.extend([b"a", b"b"])
     assert paged(members, (1 << 64) - 1, 10) == (0, [b"a", b"b"])

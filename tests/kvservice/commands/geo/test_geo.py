@@ -1,4 +1,4 @@
-"""Places: distances that are the same everywhere, the same members from both twins, and what a search looks at."""
+"""Tests of geo commands: platform-independent distances, compiled and Python code, and the area of a search."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def some_shape(rng: Random) -> Shape:
     return box(*some_place(rng), *sizes) if rng.random() < 0.5 else circle(*some_place(rng), sizes[0])
 
 
-def test_exact_functions_are_nearest_to_the_true_values() -> None:
+def test_geo_trigonometric_functions_are_correctly_rounded() -> None:
     """The sine of 30 degrees' double and others, from a table that has more digits."""
     assert exact.sine(0.5) == 0.479425538604203
     assert exact.sine(-0.5) == -0.479425538604203
@@ -35,7 +35,7 @@ def test_exact_functions_are_nearest_to_the_true_values() -> None:
     assert exact.arcsine(0.0) == exact.sine(0.0) == 0.0
 
 
-def test_exact_functions_are_those_of_the_c_library_but_for_the_last_digit() -> None:
+def test_geo_trigonometric_functions_match_c_library_within_one_ulp() -> None:
     rng = Random(2)
     for _ in range(3000):
         angle = rng.uniform(-math.pi, math.pi) * rng.choice([1, 1e-3, 1e-8])
@@ -48,8 +48,8 @@ def test_exact_functions_are_those_of_the_c_library_but_for_the_last_digit() -> 
         assert abs(exact.arcsine(share) - arcsine) <= math.ulp(arcsine)
 
 
-def test_an_angle_and_its_sine_belong_together() -> None:
-    """Whatever the functions round, sine squared and cosine squared make one."""
+def test_geo_sine_and_cosine_satisfy_pythagorean_identity() -> None:
+    """The squares of sine and cosine add up to one, apart from rounding."""
     rng = Random(3)
     for _ in range(300):
         angle = rng.uniform(0, math.pi)
@@ -57,7 +57,7 @@ def test_an_angle_and_its_sine_belong_together() -> None:
         assert abs(total - 1) < Fraction(1, 1 << 51)
 
 
-def test_both_twins_find_the_same_members_at_the_same_distance() -> None:
+def test_compiled_and_python_geo_search_find_same_members_and_distances() -> None:
     python = in_python(grid)
     rng = Random(4)
     found = 0
@@ -70,14 +70,14 @@ def test_both_twins_find_the_same_members_at_the_same_distance() -> None:
     assert found > 1000
 
 
-def test_quick_and_exact_distances_differ_in_the_last_digits_only() -> None:
+def test_fast_and_exact_geo_distances_differ_only_in_last_digits() -> None:
     rng = Random(5)
     for _ in range(500):
         places = *some_place(rng), *some_place(rng)
         assert distance_m(*places, QUICK) == pytest.approx(distance_m(*places, EXACT), rel=1e-12)
 
 
-def test_a_search_looks_only_at_the_areas_around(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_geosearch_examines_only_members_of_nearby_cells(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ten thousand places all over the globe, of which a small circle's surroundings have a few."""
     looked_at = 0
 
@@ -97,8 +97,8 @@ def test_a_search_looks_only_at_the_areas_around(ours: InProcess, monkeypatch: p
 
 
 @pytest.mark.slow
-def test_a_search_finds_all_that_a_look_at_every_member_finds() -> None:
-    """Where no pole is near: there Redis leaves out some, and so do we."""
+def test_geo_search_of_nearby_cells_finds_same_members_as_full_scan() -> None:
+    """The test stays away from the poles, where Redis misses some members and Redan does too."""
     rng = Random(7)
     members = sorted((float(grid.score_of(*some_place(rng))), b"%d" % at) for at in range(5000))
     for _ in range(300):

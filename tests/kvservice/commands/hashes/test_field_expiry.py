@@ -1,4 +1,4 @@
-"""Expiring hash fields against a plain dict, through drafts, snapshots, reads by the wall clock and lazy free."""
+"""Hash field expiry is compared with a dict model, across drafts, snapshots, wall-clock reads and lazy free."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ class Model:
         return replies
 
     def moved(self, call, reply):
-        """Follow a COPY, RENAME or MOVE. It succeeds too for a stored hash whose fields have all expired."""
+        """Apply a COPY, RENAME or MOVE. It also succeeds for a stored hash whose fields have all expired."""
         name, key, target, *_ = call
         if reply == 0 or isinstance(reply, ErrorReply):
             return
@@ -163,7 +163,7 @@ def stored(db):
 
 
 def state_of(machine):
-    """Return what all nodes must agree on, after checking what each derives from it."""
+    """Check each node's derived indexes and counters, and return the state that all nodes must agree on."""
     check_accounting(machine)
     for db in machine.databases:
         earliest = {}
@@ -181,7 +181,7 @@ def state_of(machine):
 
 
 def check_reads(machine, model, rng, names_max):
-    """Read by a wall clock that may be ahead of the log: a reply must be right at both times."""
+    """Read at a wall-clock time that may be ahead of the log's time. Each reply must be correct at both times."""
     stamp_ms = machine.clock.stamp_ms
     now_ms = stamp_ms + rng.choice([0, 0, 3])
     machine.begin_read(now_ms)
@@ -226,7 +226,7 @@ def run_on_both(model, call, now_ms, reply):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "names_max", "steps"), [(0, 6, 500), (1, 40, 400), (2, 1400, 120)])
-def test_a_leader_and_a_restarting_follower_agree_with_a_dict(seed, names_max, steps):
+def test_hash_field_expiry_on_leader_and_restarting_follower_matches_model(seed, names_max, steps):
     rng, model = Random(seed), Model()
     leader, follower = new_machine(), new_machine()
     draft = Draft(leader, leader.new_context())
@@ -264,7 +264,7 @@ def many(count, prefix="f"):
     return f"FIELDS {count} " + " ".join(f"{prefix}{number} v" for number in range(count))
 
 
-def test_a_snapshot_shows_a_large_hash_as_it_was_while_its_fields_expire():
+def test_snapshot_of_large_hash_is_unaffected_by_concurrent_field_expiry():
     machine = new_machine()
     write(machine, f"HSETEX h PX 5 {many(3000)}")
     write(machine, f"HSETEX h {many(1000, 'lasting')}")
@@ -282,7 +282,7 @@ def test_a_snapshot_shows_a_large_hash_as_it_was_while_its_fields_expire():
     assert ask(machine, "HLEN", "h") == 1000
 
 
-def test_the_digests_cover_deadlines():
+def test_state_digest_includes_hash_field_ttls():
     contents = set()
     for lines in ([], ["HPEXPIRE h 5 FIELDS 1 a"], ["HPEXPIRE h 6 FIELDS 1 a"], ["HPEXPIRE h 5 FIELDS 1 b"]):
         machine = new_machine()
@@ -292,7 +292,7 @@ def test_the_digests_cover_deadlines():
     assert len(contents) == 4
 
 
-def test_debug_digest_has_the_digits_of_redis():
+def test_debug_digest_of_hash_with_field_ttl_matches_redis():
     machine = new_machine()
     write(machine, "HSETEX k EX 100 FIELDS 1 a 2.5")
     write(machine, "HSET k b 1")
@@ -302,7 +302,7 @@ def test_debug_digest_has_the_digits_of_redis():
     assert b"%040x" % digest.total() == b"75098b82710426a646d2d9212c1f27f61c0d3825"
 
 
-def test_it_makes_no_difference_whether_a_node_has_removed_an_expired_key():
+def test_hash_field_expiry_is_same_whether_or_not_expired_key_was_already_removed():
     machines = [new_machine(), new_machine()]
     for machine in machines:
         write(machine, "HSETEX h PX 5 FIELDS 1 a 1")
@@ -315,7 +315,7 @@ def test_it_makes_no_difference_whether_a_node_has_removed_an_expired_key():
     assert not len(machines[1].databases[0].expiring_hashes), "or the leader would name it for ever"
 
 
-def test_a_write_to_a_hash_whose_fields_have_all_expired_makes_a_new_key():
+def test_write_to_hash_whose_fields_all_expired_creates_new_key():
     ours = InProcess()
     ours.say("HSETEX h PX 5 FIELDS 2 a 1 b 2")
     ours.say("EXPIRE h 100")
@@ -329,7 +329,7 @@ def test_a_write_to_a_hash_whose_fields_have_all_expired_makes_a_new_key():
     assert events == [b"hexpired", b"del", b"hincrby"]
 
 
-def test_hgetex_refuses_to_repeat_a_value_into_a_huge_reply():
+def test_hgetex_rejects_huge_reply_caused_by_repeated_field():
     ours = InProcess()
     ours.run(b"HSET", b"h", b"a", bytes(1 << 20))
     assert len(ours.say("HGETEX h FIELDS 257 " + "a " * 257)) == 257
@@ -338,14 +338,14 @@ def test_hgetex_refuses_to_repeat_a_value_into_a_huge_reply():
 
 
 @pytest.mark.parametrize(("line", "changes"), [("HGETEX h PERSIST", 2), ("HPERSIST h", 1)])
-def test_removing_deadlines_counts_as_many_changes_as_in_redis(line, changes):
+def test_removing_hash_field_ttls_counts_same_changes_as_redis(line, changes):
     ours = InProcess()
     ours.say("HSETEX h PX 900 FIELDS 2 x 1 y 1")
     ours.say(f"{line} FIELDS 3 x y z")
     assert ours.databases[0].changes == 2 + changes
 
 
-def test_sort_and_long_reads_hide_expired_fields():
+def test_sort_and_large_hash_reads_hide_expired_fields():
     ours = InProcess()
     ours.say(f"HSETEX h PX 5 {many(2500)}")
     ours.say(f"HSETEX h PX 9 {many(2500, 'g')}")
@@ -363,7 +363,7 @@ def test_sort_and_long_reads_hide_expired_fields():
 
 @pytest.mark.parametrize("expired", [3, 2500])
 @pytest.mark.parametrize("option", ["", "PX 9"])
-def test_random_fields_are_live_and_equally_likely(expired, option):
+def test_hrandfield_picks_only_unexpired_fields_uniformly(expired, option):
     ours = InProcess()
     ours.say(f"HSETEX h PX 5 {many(expired)}")
     ours.say(f"HSETEX h {option} FIELDS 3 a 1 b 1 c 1")
@@ -375,7 +375,7 @@ def test_random_fields_are_live_and_equally_likely(expired, option):
         assert min(picks.values()) > count / 5
 
 
-def test_lazy_free_leaves_a_plain_hash_alone_that_is_stored_again():
+def test_lazy_free_does_not_clear_hash_still_in_use_after_hpersist():
     ours = InProcess()
     ours.say(f"HSETEX h PX 5 {many(3000)}")
     ours.say("RENAME h moved")

@@ -1,4 +1,4 @@
-"""HyperLogLogs: the strings of Redis, the same from both twins, and what PFCOUNT leaves alone."""
+"""HyperLogLogs are stored as in Redis by both the compiled and the Python code, and PFCOUNT changes nothing."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def elements_of(rng: Random, count: int) -> list[bytes]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sparse_bytes_max", [0, 18, 19, 40, 300, USUAL_BYTES_MAX, 20_000])
-def test_both_twins_write_the_same_strings(sparse_bytes_max: int) -> None:
+def test_compiled_and_python_hyperloglog_produce_same_bytes(sparse_bytes_max: int) -> None:
     python = in_python(registers)
     rng = Random(sparse_bytes_max)
     text = registers.EMPTY
@@ -43,7 +43,7 @@ def test_both_twins_write_the_same_strings(sparse_bytes_max: int) -> None:
 
 
 @pytest.mark.slow
-def test_both_twins_refuse_the_same_strings() -> None:
+def test_compiled_and_python_hyperloglog_reject_same_corrupt_strings() -> None:
     python = in_python(registers)
     rng = Random(1)
     sound = 0
@@ -62,7 +62,7 @@ def test_both_twins_refuse_the_same_strings() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_the_string_and_the_estimate_are_those_of_redis(ours: InProcess, oracle: Oracle, seed: int) -> None:
+def test_hyperloglog_bytes_and_estimate_match_redis(ours: InProcess, oracle: Oracle, seed: int) -> None:
     rng = Random(seed)
     oracle.send([[b"FLUSHALL"]])
     added = 0
@@ -83,21 +83,21 @@ def test_the_string_and_the_estimate_are_those_of_redis(ours: InProcess, oracle:
     assert mine[4] == registers.DENSE
 
 
-def test_pfcount_changes_nothing(ours: InProcess) -> None:
+def test_pfcount_does_not_modify_key(ours: InProcess) -> None:
     ours.run(b"PFADD", b"h", b"a", b"b")
     before, changes = ours.run(b"GET", b"h"), ours.context.db.changes
     assert ours.run(b"PFCOUNT", b"h") == 2
     assert (ours.run(b"GET", b"h"), ours.context.db.changes) == (before, changes)
 
 
-def test_an_estimate_that_redis_noted_is_answered(ours: InProcess) -> None:
+def test_pfcount_returns_cardinality_cached_by_redis(ours: InProcess) -> None:
     ours.run(b"SET", b"h", registers.EMPTY[:8] + (77).to_bytes(8, "little") + registers.EMPTY[16:])
     assert ours.run(b"PFCOUNT", b"h") == 77
     assert ours.run(b"PFADD", b"h", b"a") == 1
     assert ours.run(b"PFCOUNT", b"h") == 1
 
 
-def test_a_damaged_string_is_refused_and_stays(ours: InProcess) -> None:
+def test_pfadd_rejects_corrupt_hyperloglog_and_leaves_it_unchanged(ours: InProcess) -> None:
     text = registers.EMPTY[:-1] + b"\x00"
     ours.run(b"SET", b"h", text)
     # The first element has its register within what is left, and the last one has not.
@@ -107,7 +107,7 @@ def test_a_damaged_string_is_refused_and_stays(ours: InProcess) -> None:
     assert ours.run(b"GET", b"h") == text
 
 
-def test_the_test_of_itself_finds_estimates_that_are_wrong(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pfselftest_detects_wrong_estimates(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     assert ours.run(b"PFSELFTEST") == OK
     monkeypatch.setattr("kvservice.commands.hyperloglog.hyperloglog.estimated", lambda counts: counts[1])
     reply = ours.run(b"PFSELFTEST")

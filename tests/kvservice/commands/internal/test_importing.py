@@ -1,4 +1,4 @@
-"""The compiled loops of an import and of RESTORE leave the same state and give the same answers as their twins."""
+"""The compiled loops of import and RESTORE produce the same state and replies as their Python fallbacks."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def in_python() -> Iterator[None]:
 
 
 def a_body(rng: random.Random, count: int) -> bytes:
-    """Return a collection as Redis 7 writes it. Some have a member twice, or a score that is none."""
+    """Return a collection as Redis 7 serializes it. Some have a duplicate member or an invalid score."""
     members = words(rng, count)
     if rng.random() < 0.9:
         members = list(dict.fromkeys(members))
@@ -88,7 +88,7 @@ def a_body(rng: random.Random, count: int) -> bytes:
 
 
 def shown(value: Any) -> object:
-    """Return all that can be told of a value. Texts of items tell -0 from 0."""
+    """Return everything observable about a value. Items are compared as text, to distinguish -0 from 0."""
     if type(value) in COLLECTIONS:
         return type(value), repr(value.items()), value.encoding, value.cost, value.digest()
     return type(value), value
@@ -102,7 +102,7 @@ def read(body: bytes, limits: EncodingLimits) -> object:
 
 
 @pytest.mark.slow
-def test_both_make_the_same_collection_of_any_size() -> None:
+def test_compiled_and_python_rdb_decoders_build_same_collections() -> None:
     rng = random.Random(1)
     counts = [0, 1, 2, 3, 4, 17] * 200 + [128, 129, 512, 513, 1100] * 20
     cases = [(a_body(rng, count), rng.choice(LIMITS)) for count in counts]
@@ -115,14 +115,14 @@ def test_both_make_the_same_collection_of_any_size() -> None:
 
 
 @pytest.mark.parametrize("score", SCORES + RARE_SCORES)
-def test_both_read_the_same_score(score: bytes) -> None:
+def test_compiled_and_python_rdb_decoders_parse_scores_identically(score: bytes) -> None:
     body = bytes((types.SORTED_SET_LISTPACK,)) + encoded_bytes(listpack_of([b"member", score]))
     found = read(body, LIMITS[0])
     with in_python():
         assert read(body, LIMITS[0]) == found
 
 
-def test_both_make_the_same_of_damaged_bytes() -> None:
+def test_compiled_and_python_rdb_decoders_handle_corrupt_bytes_identically() -> None:
     rng = random.Random(2)
     bodies: list[bytes] = []
     for _ in range(150):
@@ -151,7 +151,7 @@ def state_of(db: Database) -> object:
 
 
 class Saver:
-    """A snapshot that notes each slot as it was before its first change."""
+    """A mock snapshot that records each slot as it was before its first change."""
 
     def __init__(self, db: Database) -> None:
         self._db = db
@@ -162,7 +162,7 @@ class Saver:
 
 
 def history(seed: int) -> list[object]:
-    """Import some batches; return each answer and each state."""
+    """Import some batches, and return the reply and the state after each."""
     rng, node = random.Random(seed), InProcess()
     db = node.context.db
     db.saver = saver = rng.choice([None, Saver(db)])
@@ -173,13 +173,13 @@ def history(seed: int) -> list[object]:
         seen += [import_keys(node.context, [KEYS, b"%d" % flags, b"20", b"200", records]), state_of(db)]
         node.pass_ms(rng.choice([0, 2]))
         db.expiry.passed(node.clock.now_ms, 100)
-    # The compiled loop also has a slot saved whose key it then leaves alone.
+    # The compiled loop may save a slot and then not store its key, so only slots with keys are compared.
     return [*seen, saver and {slot: saver.slots[slot] for slot, keys in enumerate(db.values) if keys}]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
-def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compiled_and_python_import_produce_same_database(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 8)
     monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 12)
     found = history(seed)
@@ -190,7 +190,7 @@ def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch
     assert database.NO_EXPIRY_TIMES.count(None) == len(database.NO_EXPIRY_TIMES)
 
 
-def test_new_keys_are_stored_without_a_python_call_for_each(ours: InProcess) -> None:
+def test_compiled_import_stores_new_keys_without_python_call_per_key(ours: InProcess) -> None:
     deadline = bytes((rdb_file.EXPIRY_MS,)) + (START_MS + 1000).to_bytes(8, "little")
     fields = encoded_bytes(listpack_of([b"field", b"value"]))
     records = b"".join(
@@ -203,7 +203,7 @@ def test_new_keys_are_stored_without_a_python_call_for_each(ours: InProcess) -> 
     assert (ours.say("DBSIZE"), ours.say("PTTL s99"), ours.say("HGET h99 field")) == (200, 1000, b"value")
 
 
-def test_a_key_whose_deadline_is_now_has_expired(ours: InProcess) -> None:
+def test_import_skips_key_that_expires_exactly_now(ours: InProcess) -> None:
     records = b"".join(
         bytes((rdb_file.EXPIRY_MS,)) + due_ms.to_bytes(8, "little") + b"\0\1" + name + b"\1v"
         for name, due_ms in ((b"a", START_MS + 1), (b"b", START_MS), (b"c", START_MS + 1))
@@ -213,7 +213,7 @@ def test_a_key_whose_deadline_is_now_has_expired(ours: InProcess) -> None:
 
 
 @pytest.mark.parametrize("listener", ["watches", "blocked_clients", "order"])
-def test_whoever_listens_is_told_of_every_key(ours: InProcess, listener: str) -> None:
+def test_import_notifies_watches_blocked_clients_and_key_index_of_every_key(ours: InProcess, listener: str) -> None:
     told: Counter[bytes] = Counter()
 
     class Listener(Saver):

@@ -44,7 +44,7 @@ def home():
     return node
 
 
-def test_undoing_the_preparation_leaves_no_trace():
+def test_shard_unprepare_restores_state_from_before_prepare():
     node = Node()
     before = node.machine.tables.digest
     assert "prepare" in node.run("REDAN.SHARD.REGISTER 1 c1 b:1")
@@ -55,14 +55,14 @@ def test_undoing_the_preparation_leaves_no_trace():
     assert (node.machine.tables.digest, node.run("REDAN.SHARD.READ")) == (before, None)
 
 
-def test_versions_and_epochs_rise_across_an_undo(home):
+def test_shard_plan_version_and_slot_epochs_increase_after_unprepare_and_prepare(home):
     version, epoch = home.table.plan.version, home.table.epochs[0]
     home.run("REDAN.SHARD.UNPREPARE")
     assert home.run("REDAN.SHARD.PREPARE c0 a:1") > version
     assert home.table.epochs[0] > epoch
 
 
-def test_a_shard_is_retired_only_when_the_goal_without_it_is_done(home):
+def test_shard_is_retired_only_after_rebalancing_away_from_it_completes(home):
     added = home.aim_at(SLOT_0_AWAY, 0, 1)
     removed = home.aim_at(bytes(SLOTS), 0)
     home.run("REDAN.SHARD.DONE", added)
@@ -76,7 +76,7 @@ def test_a_shard_is_retired_only_when_the_goal_without_it_is_done(home):
     assert home.states == ["active", "registered"]
 
 
-def test_a_wrong_goal_changes_nothing(home):
+def test_invalid_slot_assignment_leaves_shard_plan_unchanged(home):
     plan = home.table.plan
     assert "changed meanwhile" in home.run("REDAN.SHARD.GOAL", plan.goal_version - 1, SLOT_0_AWAY, 0, 1)
     assert "active shard" in home.aim_at(SLOT_0_AWAY, 0)
@@ -87,7 +87,7 @@ def test_a_wrong_goal_changes_nothing(home):
     assert home.table.plan is plan
 
 
-def test_another_shard_starts_empty_and_takes_only_later_plans(home):
+def test_new_shard_must_be_empty_and_accepts_only_newer_shard_plans(home):
     first, node = home.run("REDAN.SHARD.READ"), Node()
     home.aim_at(SLOT_0_AWAY, 0, 1)
     later = home.run("REDAN.SHARD.READ")
@@ -101,7 +101,7 @@ def test_another_shard_starts_empty_and_takes_only_later_plans(home):
     assert "only shard 0" in node.aim_at(bytes(SLOTS), 0)
 
 
-def test_a_registered_shard_is_retired_at_once_if_it_is_named_and_one_in_use_is_not(home):
+def test_unused_shard_is_retired_immediately_but_active_shard_first_leaves(home):
     home.run("REDAN.SHARD.REGISTER 2 c2 c:1")
     home.run("REDAN.SHARD.REGISTER 3 c3 d:1")
     home.aim_at(SLOT_0_AWAY, 0, 1)
@@ -112,7 +112,7 @@ def test_a_registered_shard_is_retired_at_once_if_it_is_named_and_one_in_use_is_
 
 
 @pytest.mark.parametrize("has_removed_it", [False, True])
-def test_an_expired_key_does_not_keep_a_new_shard_from_its_plan(home, has_removed_it):
+def test_expired_key_does_not_prevent_new_shard_from_accepting_plan(home, has_removed_it):
     node = Node()
     node.run("SET k v PX 5")
     node.run("GET other")
@@ -121,7 +121,7 @@ def test_an_expired_key_does_not_keep_a_new_shard_from_its_plan(home, has_remove
     assert node.machine.databases[0].key_count == 0
 
 
-def test_the_sizes_of_the_slots_add_up_to_the_memory_of_all_databases():
+def test_slot_sizes_add_up_to_keys_and_memory_of_all_databases():
     node = Node()
     for db in (0, 1):
         node.run("MSET", *(word for number in range(3_000) for word in (b"k%d" % number, b"value")), db=db)

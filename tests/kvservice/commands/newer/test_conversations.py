@@ -1,6 +1,6 @@
-"""Redan answers generated conversations as Redis 8.8 does, and as Valkey 9.1 does for what only Valkey has.
+"""Redan replies to generated command sequences as Redis 8.8 does, or as Valkey 9.1 does for Valkey-only commands.
 
-`make test` replays recordings. With the servers installed, they must still give these answers, and further seeds run.
+`make test` replays recordings. If the servers are installed, they must match the recordings, and more seeds are run.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ def recorded(server: Server, family: str) -> dict[int, Conversation]:
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(("server", "family"), FILES)
-def test_we_give_the_recorded_answers(server: Server, family: str, way: str) -> None:
+def test_replies_match_recordings_of_redis_8_and_valkey(server: Server, family: str, way: str) -> None:
     for seed, conversation in recorded(server, family).items():
         check(way, conversation, f"seed {seed}")
 
 
 @pytest.mark.tools
 @pytest.mark.parametrize(("server", "family"), FILES)
-def test_the_real_server_gives_the_recorded_answers(server: Server, family: str) -> None:
+def test_installed_redis_8_and_valkey_still_give_recorded_replies(server: Server, family: str) -> None:
     with RealServer(server) as real:
         for seed, conversation in recorded(server, family).items():
             real.begin()
@@ -53,15 +53,15 @@ def test_the_real_server_gives_the_recorded_answers(server: Server, family: str)
 
 @pytest.mark.tools
 @pytest.mark.parametrize(("server", "family"), FILES)
-def test_we_answer_further_conversations_as_the_real_server_does(server: Server, family: str) -> None:
+def test_replies_to_new_random_command_sequences_match_live_redis_8_and_valkey(server: Server, family: str) -> None:
     ways = [*WAYS]
     with RealServer(server) as real:
         for seed in range(SEEDS_TRIED, SEEDS_TRIED + LIVE_SEEDS):
-            # Each way gets both protocols.
+            # This makes each replay mode run with both protocols.
             check(ways[seed // 2 % len(ways)], Generator(real, family, seed).conversation(), f"seed {seed}")
 
 
-def test_every_new_command_and_option_succeeds_in_the_recordings_in_both_protocols(oracle: Oracle) -> None:
+def test_recordings_cover_every_redis_8_and_valkey_addition_in_resp2_and_resp3(oracle: Oracle) -> None:
     wanted = new_words(oracle)
     assert wanted >= {("hexpire", b""), ("hexpire", b"GT"), ("set", b"IFEQ"), ("delifeq", b""), ("xadd", b"IDMP")}
     for protocol in (2, 3):
@@ -77,7 +77,7 @@ def test_every_new_command_and_option_succeeds_in_the_recordings_in_both_protoco
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("way", WAYS)
-def test_a_planted_difference_is_found(way: str) -> None:
+def test_replay_of_redis_recording_detects_injected_difference(way: str) -> None:
     right = [
         "HSET h f v g w\t2\t0:new:h 0:hset:h\t2",
         "HPEXPIRE h 5 FIELDS 1 f\t[1]\t0:hexpire:h\t1",

@@ -1,4 +1,4 @@
-"""Sorted sets beyond what scripts show: RESP3, large ones, chance, and walks that meet changes."""
+"""Sorted set tests that the command scripts do not cover: RESP3, large sets, random members and ZSCAN with changes."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ def filled(ours: InProcess, key: bytes = b"z") -> list[tuple[float, bytes]]:
         ("ZSCAN z 0", b"*2\r\n$1\r\n0\r\n*4\r\n$1\r\na\r\n$1\r\n1\r\n$1\r\nb\r\n$1\r\n2\r\n"),
     ],
 )
-def test_resp3_has_doubles_and_pairs(ours: InProcess, line: str, resp3: bytes) -> None:
+def test_sorted_set_commands_return_doubles_and_pairs_in_resp3(ours: InProcess, line: str, resp3: bytes) -> None:
     ours.say("ZADD z 1 a 2 b")
     assert encode_resp3([ours.say(line)]).startswith(resp3)
 
 
-def test_ranges_of_a_large_one_are_those_of_a_sorted_list(ours: InProcess) -> None:
+def test_ranges_and_ranks_of_large_sorted_set_match_sorted_list(ours: InProcess) -> None:
     pairs = filled(ours)
     scores = [score for score, _member in pairs]
     members = [member for _score, member in pairs]
@@ -60,7 +60,7 @@ def test_ranges_of_a_large_one_are_those_of_a_sorted_list(ours: InProcess) -> No
 
 
 @pytest.mark.parametrize("form", ["small", "large"])
-def test_a_range_is_removed_and_nothing_else(ours: InProcess, form: str) -> None:
+def test_zremrangebyrank_removes_exactly_the_given_range(ours: InProcess, form: str) -> None:
     members = [member for _score, member in filled(ours)]
     if form == "small":
         ours.run(b"ZREMRANGEBYRANK", b"z", 12, -1)
@@ -69,7 +69,7 @@ def test_a_range_is_removed_and_nothing_else(ours: InProcess, form: str) -> None
     assert ours.run(b"ZRANGE", b"z", 0, -1) == members[:3] + members[-4:]
 
 
-def test_popping_takes_the_outermost_first(ours: InProcess) -> None:
+def test_zpopmin_and_zpopmax_return_members_in_score_order(ours: InProcess) -> None:
     pairs = filled(ours)
     lowest = [part for score, member in pairs[:300] for part in (member, score)]
     highest = [part for score, member in pairs[:-300:-1] for part in (member, score)]
@@ -78,7 +78,7 @@ def test_popping_takes_the_outermost_first(ours: InProcess) -> None:
     assert ours.run(b"ZCARD", b"z") == MEMBERS - 599
 
 
-def test_minus_zero_is_kept_by_large_ones_only(ours: InProcess) -> None:
+def test_negative_zero_score_is_preserved_only_in_large_sorted_sets(ours: InProcess) -> None:
     filled(ours, b"large")
     for key, text in ((b"large", b"-0"), (b"small", b"0")):
         ours.run(b"ZADD", key, b"-0", b"new")
@@ -94,7 +94,7 @@ def walked(ours: InProcess, cursor: bytes, count: int = 10) -> tuple[bytes, list
     return following, texts[::2]
 
 
-def test_a_walk_meets_what_stays_though_a_union_takes_the_place(ours: InProcess) -> None:
+def test_zscan_returns_all_persistent_members_when_zunionstore_replaces_key(ours: InProcess) -> None:
     members = {member for _score, member in filled(ours)}
     rng = random.Random(1)
     cursor, seen = walked(ours, b"0")
@@ -109,7 +109,7 @@ def test_a_walk_meets_what_stays_though_a_union_takes_the_place(ours: InProcess)
     assert members <= set(seen)
 
 
-def test_members_at_random_are_different_and_each_comes_up(ours: InProcess) -> None:
+def test_zrandmember_returns_distinct_members_and_can_return_every_member(ours: InProcess) -> None:
     filled(ours)
     seen: set[Reply] = set()
     for count in (1, 5, 100, 500):

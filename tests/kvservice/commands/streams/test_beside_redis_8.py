@@ -103,7 +103,9 @@ def described(reply: list) -> dict:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_busy_stream_stays_equal_and_goes_through_dump_both_ways(redis: Oracle, valkey: Oracle, seed: int) -> None:
+def test_random_stream_commands_and_dump_payloads_are_compatible_with_redis_8(
+    redis: Oracle, valkey: Oracle, seed: int
+) -> None:
     rng = Random(seed)
     for _ in range(4):
         ours, history = InProcess(), []

@@ -45,7 +45,7 @@ def described(ours: InProcess, command: str) -> dict[Reply, Reply]:
     return last
 
 
-def test_a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(ours: InProcess) -> None:
+def test_xinfo_consumers_idle_tracks_last_request_and_inactive_tracks_last_delivery(ours: InProcess) -> None:
     ours.say("XREADGROUP GROUP g ann COUNT 1 STREAMS s >")
     ours.pass_ms(1000)
     ours.say("XREADGROUP GROUP g ann STREAMS s 0")
@@ -55,7 +55,7 @@ def test_a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(ours:
     assert described(ours, "XINFO CONSUMERS s g") == {b"name": b"bob", b"pending": 0, b"idle": 0, b"inactive": -1}
 
 
-def test_idle_times_go_by_the_time_of_the_log(ours: InProcess) -> None:
+def test_pending_stream_entry_idle_time_uses_log_timestamps(ours: InProcess) -> None:
     ours.say("XREADGROUP GROUP g ann STREAMS s >")
     ours.pass_ms(100)
     assert ours.say("XPENDING s g IDLE 100 - + 1") == [[b"1-1", b"ann", 100, 1]]
@@ -68,7 +68,7 @@ def test_idle_times_go_by_the_time_of_the_log(ours: InProcess) -> None:
     assert ours.say("XAUTOCLAIM s g eve 100 - JUSTID") == [b"0-0", [b"1-2", b"1-3"], []]
 
 
-def test_claiming_looks_at_ten_times_as_many_entries_as_it_may_take(ours: InProcess) -> None:
+def test_xautoclaim_scans_at_most_ten_times_count_entries(ours: InProcess) -> None:
     for number in range(4, 31):
         ours.say(f"XADD s 1-{number} n {number}")
     ours.say("XREADGROUP GROUP g ann STREAMS s >")
@@ -76,21 +76,21 @@ def test_claiming_looks_at_ten_times_as_many_entries_as_it_may_take(ours: InProc
     assert ours.say("XAUTOCLAIM s g bob 1000 1-21 COUNT 2") == [b"0-0", [], []]
 
 
-def test_an_entry_that_is_given_out_anew_has_one_owner(ours: InProcess) -> None:
+def test_stream_entry_redelivered_after_setid_belongs_only_to_new_consumer(ours: InProcess) -> None:
     ours.say("XREADGROUP GROUP g ann STREAMS s >")
     ours.say("XGROUP SETID s g 1-1")
     ours.say("XREADGROUP GROUP g bob STREAMS s >")
     assert ours.say("XPENDING s g") == [3, b"1-1", b"1-3", [[b"ann", b"1"], [b"bob", b"2"]]]
 
 
-def test_a_stream_may_be_named_twice(ours: InProcess) -> None:
+def test_xreadgroup_accepts_same_stream_twice(ours: InProcess) -> None:
     reply = ours.say("XREADGROUP GROUP g ann COUNT 2 STREAMS s s > >")
     assert isinstance(reply, MapReply)
     assert [len(entries) for entries in reply[1::2] if isinstance(entries, list)] == [2, 1]
     assert ours.say("XREADGROUP GROUP g ann STREAMS s s > >") is NULL_ARRAY
 
 
-def test_keyspace_events_are_those_of_redis(ours: InProcess) -> None:
+def test_consumer_group_commands_emit_same_keyspace_events_as_redis(ours: InProcess) -> None:
     told: list[tuple[bytes, bytes, bytes]] = []
     ours.context.on_event = lambda *event: told.append(event)
     for line, events in {
@@ -116,7 +116,7 @@ def test_keyspace_events_are_those_of_redis(ours: InProcess) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_a_stream_takes_what_its_database_says_and_is_whole_in_pieces(seed: int) -> None:
+def test_stream_memory_accounting_is_exact_and_stream_rebuilds_from_its_items(seed: int) -> None:
     ours, rng = InProcess(), Random(seed)
     calls = [call for name in CALLS for call in pool_of(name)]
     db = ours.databases[0]
@@ -133,7 +133,7 @@ def test_a_stream_takes_what_its_database_says_and_is_whole_in_pieces(seed: int)
                 assert (again.digest(), again.cost) == (value.digest(), value.cost), f"step {step}"
 
 
-def test_a_consumer_with_many_entries_reads_them_again_and_goes_with_them() -> None:
+def test_consumer_with_many_pending_entries_rereads_them_and_delconsumer_removes_them() -> None:
     ours = InProcess()
     ours.say("XGROUP CREATE s g 0 MKSTREAM")
     for number in range(1, 6 * FULL + 1):
@@ -177,7 +177,7 @@ def usual_call(rng: Random, added: int) -> str:
 @pytest.mark.slow
 @pytest.mark.skipif(load("kvservice.commands.streams.groups_compiled") is None, reason="the module is not compiled")
 @pytest.mark.parametrize("seed", range(3))
-def test_the_compiled_commands_do_what_their_twins_do(seed: int) -> None:
+def test_compiled_xreadgroup_and_xack_match_python_fallback(seed: int) -> None:
     compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
     twins = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
     sides = [(InProcess(), compiled), (InProcess(), twins)]

@@ -42,7 +42,7 @@ def claimed(server: InProcess, options: str) -> list[tuple]:
     return [] if reply is NULL_ARRAY else [(entry, idle_ms, times) for entry, _, idle_ms, times in reply[1]]
 
 
-def test_an_idempotent_id_expires_by_the_time_of_the_log(ours: InProcess) -> None:
+def test_xadd_idempotency_id_expires_by_log_timestamp(ours: InProcess) -> None:
     ours.say("XCFGSET s IDMP-DURATION 2")
     first = ours.say("XADD s IDMP p i * n 4")
     ours.pass_ms(1999)
@@ -59,7 +59,7 @@ def test_an_idempotent_id_expires_by_the_time_of_the_log(ours: InProcess) -> Non
     assert ours.say("XADD s IDMP p i * n 4") == b"%d-0" % (START_MS + 2000)
 
 
-def test_producers_that_come_and_go_take_bounded_memory(ours: InProcess) -> None:
+def test_stream_idempotency_table_stays_bounded_with_short_lived_producers(ours: InProcess) -> None:
     for number in range(1000):
         ours.say(f"XADD s IDMP steady {number} MAXLEN 1 * n 1")
         ours.say(f"XADD s IDMP p{number} i MAXLEN 1 * n 1")
@@ -67,7 +67,7 @@ def test_producers_that_come_and_go_take_bounded_memory(ours: InProcess) -> None
     assert [len(ids) for _, ids in stream_in(ours).idempotence.producers()] == [1] * 9 + [10, 1]
 
 
-def test_a_stream_takes_its_first_settings_from_the_cluster(ours: InProcess) -> None:
+def test_stream_takes_default_idmp_maxsize_from_cluster_settings(ours: InProcess) -> None:
     ours.context.thresholds.stream_idmp_maxsize = 1
     assert len({ours.say(f"XADD s IDMP p {name} * n 1") for name in "aaba"}) == 3
 
@@ -76,11 +76,11 @@ def test_a_stream_takes_its_first_settings_from_the_cluster(ours: InProcess) -> 
     ("texts", "expected"),
     [("f v", "6e95729ee727f0814aedffba55730079"), ("g w f v", "845d09935adce8c49c7b239550de2bcd")],
 )
-def test_idmpauto_derives_the_id_that_redis_8_8_stores(texts: str, expected: str) -> None:
+def test_xadd_idmpauto_derives_same_id_as_redis_8_8(texts: str, expected: str) -> None:
     assert content_id(texts.encode().split()).hex() == expected
 
 
-def test_xinfo_has_the_fields_of_redis_8_only_for_a_stream_that_uses_them(ours: InProcess) -> None:
+def test_xinfo_shows_redis_8_fields_only_for_stream_that_uses_them(ours: InProcess) -> None:
     plain = ours.say("XINFO STREAM s FULL")
     assert b"idmp-duration" not in plain
     assert b"nacked-count" not in plain[b"groups"][0]
@@ -90,7 +90,7 @@ def test_xinfo_has_the_fields_of_redis_8_only_for_a_stream_that_uses_them(ours: 
     assert (newer[b"idmp-duration"], newer[b"groups"][0][b"nacked-count"]) == (100, 1)
 
 
-def test_claim_takes_released_entries_then_the_longest_idle_then_new_ones(ours: InProcess) -> None:
+def test_xreadgroup_claim_returns_nacked_then_longest_idle_then_new_entries(ours: InProcess) -> None:
     ours.pass_ms(50)
     ours.say("XCLAIM s g eve 0 1")
     ours.say("XADD s 4 n 4")
@@ -101,7 +101,7 @@ def test_claim_takes_released_entries_then_the_longest_idle_then_new_ones(ours: 
     assert claimed(ours, "CLAIM 1") == []
 
 
-def test_an_id_that_was_trimmed_and_is_added_again_can_be_claimed(ours: InProcess) -> None:
+def test_xreadgroup_claim_returns_pending_id_that_was_trimmed_and_added_again(ours: InProcess) -> None:
     ours.say("XTRIM s MAXLEN 0")
     assert claimed(ours, "CLAIM 0") == []
     ours.say("XSETID s 1")
@@ -121,7 +121,7 @@ def test_an_id_that_was_trimmed_and_is_added_again_can_be_claimed(ours: InProces
         ("XREAD STREAMS s +", BAD_ID),
     ],
 )
-def test_a_new_option_needs_level_3_and_is_an_unknown_word_before(ours: InProcess, line: str, as_released: bytes):
+def test_redis_8_stream_options_are_rejected_below_feature_level_3(ours: InProcess, line: str, as_released: bytes):
     args, before = line.encode().split(), stream_in(ours).digest()
     assert TABLE.spec_for(args).level_for(args) == 3
     ours.context.tables.of(FeatureLevel).value = 2
@@ -139,14 +139,14 @@ def test_a_new_option_needs_level_3_and_is_an_unknown_word_before(ours: InProces
         "XTRIM s",
     ],
 )
-def test_keys_and_values_that_look_like_new_options_need_no_new_level(line: str) -> None:
+def test_stream_arguments_resembling_redis_8_options_need_no_new_feature_level(line: str) -> None:
     args = line.encode().split()
     assert TABLE.find(args[0]).level_for(args) == 2
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) -> None:
+def test_reloaded_stream_behaves_like_original_and_copy_stays_unchanged(seed: int) -> None:
     """A loaded stream has no index for CLAIM, and a copy shares its blocks and producers."""
     rng, running, loaded = Random(seed), InProcess(), InProcess()
     for line in (f"XADD s {FUTURE_MS}-0 f 0", "XGROUP CREATE s g 0", "XGROUP CREATE s h 0"):
@@ -177,7 +177,7 @@ def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) ->
         "XACKDEL s g IDS {}", "XDELEX s DELREF IDS {}", "XNACK s g FAIL IDS {}",
     ],
 )  # fmt: skip
-def test_a_long_command_pauses(ours: InProcess, line: str) -> None:
+def test_long_running_stream_command_yields_periodically(ours: InProcess, line: str) -> None:
     count = 5000
     for number in range(4, count + 1):
         ours.run(b"XADD", b"s", number, b"n", b"1")
@@ -199,6 +199,6 @@ def test_a_long_command_pauses(ours: InProcess, line: str) -> None:
         ("XREADGROUP GROUP CLAIM CLAIM STREAMS Claim claim? > >", [b"Claim", b"claim?"]),
     ],
 )
-def test_the_digest_reads_the_keys_that_the_release_finds_in_a_command(line: str, keys: list[bytes]) -> None:
+def test_digest_at_feature_level_2_finds_same_xreadgroup_keys_as_older_release(line: str, keys: list[bytes]) -> None:
     args = line.encode().split()
     assert keys_at_level_2(TABLE.spec_for(args).keys_of, args) == keys

@@ -1,4 +1,4 @@
-"""Streams: what conversations with a few entries do not show, such as the nodes that trimming with ~ goes by."""
+"""Stream tests that need many entries, such as approximate trimming with ~, which works on whole nodes."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def conversation(rng: random.Random) -> list[list[bytes]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("limits", [(100, 4096), (10, 4096), (0, 900), (300, 0), (0, 0)])
-def test_trimming_with_a_tilde_takes_away_what_redis_takes_away(
+def test_approximate_xtrim_removes_same_entries_as_redis(
     limits: tuple[int, int], ours: InProcess, oracle: Oracle
 ) -> None:
     changed = dict(zip(USUAL, (b"%d" % limit for limit in limits), strict=True))
@@ -72,14 +72,14 @@ def test_trimming_with_a_tilde_takes_away_what_redis_takes_away(
 
 
 @COMPRESSED
-def test_a_payload_has_the_bytes_of_redis(ours: InProcess, oracle: Oracle) -> None:
+def test_stream_dump_payload_is_byte_identical_to_redis(ours: InProcess, oracle: Oracle) -> None:
     for seed in range(20):
         commands = [command for command in conversation(random.Random(seed)) if command[0] == b"XADD"]
         commands = [[b"DEL", b"k"], *commands, [b"DUMP", b"k"]]
         assert ours.send(commands)[-1] == oracle.send(commands)[-1], seed
 
 
-def test_ids_follow_the_time_of_the_log_and_never_fall(ours: InProcess) -> None:
+def test_xadd_auto_ids_follow_log_timestamp_and_never_decrease(ours: InProcess) -> None:
     now_ms = ours.clock.now_ms
     ids = [ours.say("XADD k * f 1"), ours.say("XADD k * f 1")]
     ours.pass_ms(5)
@@ -88,7 +88,7 @@ def test_ids_follow_the_time_of_the_log_and_never_fall(ours: InProcess) -> None:
     assert ids == [each.encode() for each in after]
 
 
-def test_each_change_of_a_stream_is_told(ours: InProcess) -> None:
+def test_each_stream_change_emits_keyspace_event(ours: InProcess) -> None:
     told: list[bytes] = []
     ours.context.on_event = lambda _kind, name, key: told.append(name + b" " + key)
     for command in (
@@ -99,7 +99,7 @@ def test_each_change_of_a_stream_is_told(ours: InProcess) -> None:
     assert told == [b"xadd k", b"xadd k", b"xtrim k", b"xadd k", b"xdel k", b"xtrim k", b"xsetid k"]
 
 
-def test_entries_of_every_size_are_answered_as_they_came(ours: InProcess) -> None:
+def test_xrange_returns_entries_of_every_size_unchanged(ours: InProcess) -> None:
     sizes = [0, 1, 255, 256, 65_535, 65_536]
     entries = [
         (b"%d-%d" % (number, rng), [bytes([65 + number]) * size for size in sizes[: 2 * number]])
@@ -123,8 +123,8 @@ def test_entries_of_every_size_are_answered_as_they_came(ours: InProcess) -> Non
     ],
     ids=["untrimmed", "approximate", "exact", "odd"],
 )
-def test_an_entry_is_added_in_the_same_way_whether_anybody_listens_or_not(options: list[str], ours: InProcess) -> None:
-    """Who listens for events keeps commands from the compiled way."""
+def test_xadd_behaves_same_with_and_without_keyspace_event_listener(options: list[str], ours: InProcess) -> None:
+    """A listener for keyspace events disables the compiled fast path."""
     other = InProcess()
     other.context.on_event = lambda _kind, _name, _key: None
     rng = random.Random(1)

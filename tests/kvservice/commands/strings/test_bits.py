@@ -43,7 +43,7 @@ def some_operations(rng: random.Random) -> list[bytes]:
 
 
 @pytest.mark.skipif(bitfield.bits_compiled is None, reason="the compiled modules are not built or not wanted here")
-def test_many_operations_of_bitfield_do_what_a_few_do(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compiled_bitfield_matches_python_fallback(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(3)
     for turn in range(600):
         words = some_operations(rng)
@@ -59,7 +59,7 @@ def test_many_operations_of_bitfield_do_what_a_few_do(ours: InProcess, monkeypat
         assert results[0] == results[1], words
 
 
-def test_what_bitop_reads_is_bounded() -> None:
+def test_bitop_rejects_sources_larger_than_1_gib_in_total() -> None:
     args = [b"BITOP", b"OR", b"to", *[b"k"] * 65]
     check_bitop(args[:-1], lambda _key: 1 << 24, 0)
     with pytest.raises(RequestError, match="more than 1073741824 bytes together"):
@@ -71,7 +71,7 @@ def bits_of(raw: bytes) -> list[int]:
 
 
 @given(st.binary(min_size=1, max_size=9), st.integers(0, 71), st.integers(1, 72), st.sampled_from([0, 1]))
-def test_the_first_bit_is_the_one_that_a_look_at_each_finds(raw: bytes, start: int, stop: int, bit: int) -> None:
+def test_bitpos_search_matches_bit_by_bit_search(raw: bytes, start: int, stop: int, bit: int) -> None:
     stop = min(stop, len(raw) * 8)
     start = min(start, stop - 1)
     expected = next((at for at in range(start, stop) if bits_of(raw)[at] == bit), -1)
@@ -80,7 +80,7 @@ def test_the_first_bit_is_the_one_that_a_look_at_each_finds(raw: bytes, start: i
 
 @pytest.mark.parametrize("bit", [0, 1])
 @pytest.mark.parametrize("at", EDGES)
-def test_a_single_bit_is_found_across_pieces(bit: int, at: int) -> None:
+def test_bitpos_finds_single_bit_at_chunk_boundaries(bit: int, at: int) -> None:
     raw = bytearray((b"\x00" if bit else b"\xff") * (2 * PIECE_BYTES))
     raw[at >> 3] ^= 128 >> (at & 7)
     assert first_bit(raw, bit, 0, len(raw) * 8) == at
@@ -90,7 +90,7 @@ def test_a_single_bit_is_found_across_pieces(bit: int, at: int) -> None:
 
 
 @pytest.mark.parametrize(("word", "operator"), [(b"AND", and_), (b"OR", or_), (b"XOR", xor)])
-def test_strings_are_combined_byte_by_byte_across_pieces(word: bytes, operator: object) -> None:
+def test_bitop_combines_strings_correctly_across_chunk_boundaries(word: bytes, operator: object) -> None:
     rng = random.Random(7)
     long, short = rng.randbytes(2 * PIECE_BYTES + 5), rng.randbytes(PIECE_BYTES + 3)
     padded = short.ljust(len(long), b"\x00")
@@ -100,7 +100,7 @@ def test_strings_are_combined_byte_by_byte_across_pieces(word: bytes, operator: 
     assert combined(word, [short, long], len(long)) == expected
 
 
-def test_long_strings_are_counted_and_searched_as_redis_does(oracle: Oracle, ours: InProcess) -> None:
+def test_bitcount_and_bitpos_on_long_strings_match_redis(oracle: Oracle, ours: InProcess) -> None:
     raw = b"\x00" * (PIECE_BYTES + 11) + random.Random(5).randbytes(300) + b"\xff" * (PIECE_BYTES + 3)
     commands = [[b"SET", b"k", raw]]
     for first in (0, 5, PIECE_BYTES - 1, PIECE_BYTES + 11, -PIECE_BYTES - 2, 8 * PIECE_BYTES + 77):
@@ -114,7 +114,7 @@ def test_long_strings_are_counted_and_searched_as_redis_does(oracle: Oracle, our
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.tuples(st.integers(0, 300), st.integers(0, 1)), max_size=40))
-def test_bits_that_were_set_are_read_back(ours: InProcess, changes: list[tuple[int, int]]) -> None:
+def test_getbit_returns_bits_written_by_setbit(ours: InProcess, changes: list[tuple[int, int]]) -> None:
     ours.flush()
     model: dict[int, int] = {}
     for offset, bit in changes:
@@ -126,7 +126,7 @@ def test_bits_that_were_set_are_read_back(ours: InProcess, changes: list[tuple[i
 
 
 @given(st.booleans(), st.integers(1, 64), st.integers(0, 200), st.integers(-(1 << 70), 1 << 70))
-def test_a_field_that_was_set_is_read_back_and_its_neighbours_stay(
+def test_bitfield_set_round_trips_and_leaves_neighbouring_bits_unchanged(
     signed: bool, bits: int, offset: int, number: int
 ) -> None:
     width = Width(signed, bits)
@@ -142,7 +142,7 @@ def test_a_field_that_was_set_is_read_back_and_its_neighbours_stay(
 
 
 @pytest.mark.parametrize("command", ["SETBIT k {} 1", "GETBIT k {}", "BITFIELD k SET u8 {} 1", "BITFIELD k GET u8 {}"])
-def test_an_offset_beyond_the_longest_string_is_refused_without_making_it(ours: InProcess, command: str) -> None:
+def test_bit_commands_reject_out_of_range_offset_without_creating_key(ours: InProcess, command: str) -> None:
     for offset in (STRING_BYTES_MAX * 8, 1 << 62, -1):
         reply = ours.say(command.format(offset))
         assert isinstance(reply, ErrorReply)

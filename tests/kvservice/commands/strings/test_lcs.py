@@ -39,7 +39,7 @@ def runs_by_table(first: bytes, second: bytes) -> list[Run]:
 
 
 @given(TEXTS, TEXTS)
-def test_rows_and_columns_find_the_runs_of_the_table(first: bytes, second: bytes) -> None:
+def test_bit_parallel_lcs_matches_dynamic_programming_table(first: bytes, second: bytes) -> None:
     expected = runs_by_table(first, second)
     assert runs_by_rows(first, second) == expected
     assert runs_by_columns(first, second) == expected
@@ -47,17 +47,17 @@ def test_rows_and_columns_find_the_runs_of_the_table(first: bytes, second: bytes
 
 
 @given(st.binary(max_size=40), st.binary(max_size=40))
-def test_any_bytes_may_be_compared(first: bytes, second: bytes) -> None:
+def test_lcs_handles_arbitrary_bytes(first: bytes, second: bytes) -> None:
     assert common_runs(first, second) == runs_by_table(first, second)
 
 
-def test_long_strings_are_compared_within_a_few_rows() -> None:
+def test_lcs_handles_very_long_string_against_short_one() -> None:
     pattern = b"abcdefgh" * 100_000
     assert sum(size for _, _, size in common_runs(b"hca", pattern)) == 3
     assert sum(size for _, _, size in common_runs(pattern, b"hca")) == 3
 
 
-def test_strings_whose_table_would_not_fit_are_refused(ours: InProcess) -> None:
+def test_lcs_rejects_strings_that_need_too_much_memory(ours: InProcess) -> None:
     ours.run(b"SET", b"a", b"x" * 12_000)
     ours.run(b"SET", b"b", b"x" * 12_000)
     reply = ours.say("LCS a b")

@@ -1,4 +1,4 @@
-"""What holds for every string, counter and bit command, besides its replies (those are in scripts and differential)."""
+"""Properties of every string, counter and bit command. Replies are tested in test_scripts and test_differential."""
 
 from __future__ import annotations
 
@@ -52,12 +52,12 @@ def image(ours: InProcess) -> bytes:
     return pickle.dumps((values, [(repr(db.expires), db.key_count, db.bytes_used) for db in databases]))
 
 
-def test_every_command_of_these_families_is_tried() -> None:
+def test_every_string_and_bit_command_has_a_test_case() -> None:
     assert set(CALLS) == set(ROWS) == {**STRINGS, **BITS}.keys() | (NEWER.keys() & ROWS.keys())
 
 
 @pytest.mark.parametrize("name", sorted(CALLS.keys() - IGNORE_THE_TYPE))
-def test_a_value_of_another_type_is_refused_and_left_alone(ours: InProcess, name: str) -> None:
+def test_string_command_rejects_wrong_type_and_leaves_key_unchanged(ours: InProcess, name: str) -> None:
     ours.say("HSET k field value")
     value = ours.context.db.get(b"k")
     reply = ours.say(CALLS[name])
@@ -67,14 +67,14 @@ def test_a_value_of_another_type_is_refused_and_left_alone(ours: InProcess, name
     assert ours.context.db.key_count == 1
 
 
-def test_storing_replaces_a_value_of_another_type(ours: InProcess) -> None:
+def test_set_commands_overwrite_value_of_another_type(ours: InProcess) -> None:
     for name in ("set", "setex", "psetex", "mset", "msetex"):
         ours.say("HSET k field value")
         ours.say(CALLS[name])
         assert ours.say("GET k") == b"1"
 
 
-def test_mget_answers_null_for_another_type(ours: InProcess) -> None:
+def test_mget_returns_nil_for_key_of_another_type(ours: InProcess) -> None:
     ours.say("HSET k field value")
     assert ours.say("MGET k k") == [None, None]
 
@@ -82,7 +82,7 @@ def test_mget_answers_null_for_another_type(ours: InProcess) -> None:
 @QUICK
 @pytest.mark.slow
 @given(conversations(ARGUMENTS, 5, 15))
-def test_an_error_changes_nothing(conversation: list[list[bytes]]) -> None:
+def test_failed_command_leaves_keyspace_unchanged(conversation: list[list[bytes]]) -> None:
     ours = InProcess()
     for command in conversation:
         before = image(ours)
@@ -93,7 +93,7 @@ def test_an_error_changes_nothing(conversation: list[list[bytes]]) -> None:
 @pytest.mark.slow
 @QUICK
 @given(conversations(ARGUMENTS))
-def test_the_same_commands_give_the_same_state_again(conversation: list[list[bytes]]) -> None:
+def test_same_commands_produce_same_replies_and_state(conversation: list[list[bytes]]) -> None:
     first, second = InProcess(), InProcess()
     assert first.send(conversation) == second.send(conversation)
     assert image(first) == image(second)
@@ -102,7 +102,7 @@ def test_the_same_commands_give_the_same_state_again(conversation: list[list[byt
 @pytest.mark.slow
 @QUICK
 @given(conversations(ARGUMENTS))
-def test_memory_is_accounted_for_exactly(conversation: list[list[bytes]]) -> None:
+def test_used_memory_matches_recount_after_random_commands(conversation: list[list[bytes]]) -> None:
     ours = InProcess()
     ours.send(conversation)
     for db in ours.databases:
@@ -111,7 +111,9 @@ def test_memory_is_accounted_for_exactly(conversation: list[list[bytes]]) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["set", "delex", "delifeq", "msetex", "increx"])
-def test_a_conditional_write_is_accounted_for_and_changes_nothing_if_it_fails(ours: InProcess, name: str) -> None:
+def test_conditional_write_keeps_memory_accounting_exact_and_changes_nothing_on_failure(
+    ours: InProcess, name: str
+) -> None:
     rng = Random(name)
     for _ in range(40):
         ours.run(*compare_and_set_calls.STORE(rng))
@@ -131,7 +133,7 @@ def recounted(db: Database) -> int:
 @pytest.mark.slow
 @QUICK
 @given(conversations({**STRINGS, **BITS}))
-def test_replies_share_nothing_with_the_keyspace(conversation: list[list[bytes]]) -> None:
+def test_string_replies_contain_no_mutable_buffers(conversation: list[list[bytes]]) -> None:
     ours = InProcess()
     for command in conversation:
         assert is_immutable(ours.run(*command)), command
@@ -145,7 +147,7 @@ def is_immutable(reply: Reply) -> bool:
     return not isinstance(reply, bytearray)
 
 
-def test_a_relative_deadline_counts_from_the_stamp(ours: InProcess) -> None:
+def test_relative_ttl_counts_from_log_timestamp(ours: InProcess) -> None:
     for command in ("SET k v EX 1", "SET k v PX 1000", "SETEX k 1 v", "PSETEX k 1000 v"):
         ours.say(command)
         ours.pass_ms(999)
@@ -155,7 +157,7 @@ def test_a_relative_deadline_counts_from_the_stamp(ours: InProcess) -> None:
 
 
 @pytest.mark.parametrize("command", ["APPEND k x", "INCR k", "INCRBYFLOAT k 1", "SETRANGE k 0 x", "SETBIT k 1 1"])
-def test_changing_an_expired_key_begins_a_new_one_without_deadline(ours: InProcess, command: str) -> None:
+def test_modifying_expired_string_creates_new_key_without_ttl(ours: InProcess, command: str) -> None:
     ours.say("SET k 41 PX 10")
     ours.pass_ms(10)
     ours.say(command)
@@ -164,7 +166,7 @@ def test_changing_an_expired_key_begins_a_new_one_without_deadline(ours: InProce
 
 
 @pytest.mark.parametrize("name", sorted(name for name, spec in ROWS.items() if not spec.is_write))
-def test_a_read_past_a_deadline_that_the_log_does_not_know_waits_for_a_stamp(ours: InProcess, name: str) -> None:
+def test_string_read_of_key_expired_only_by_wall_clock_waits_for_log_timestamp(ours: InProcess, name: str) -> None:
     ours.say("SET k v PX 10")
     ours.context.applying = False
     ours.clock.now_ms += 10
@@ -173,7 +175,9 @@ def test_a_read_past_a_deadline_that_the_log_does_not_know_waits_for_a_stamp(our
 
 
 @pytest.mark.parametrize("command", ["APPEND k 12345678", "SETRANGE k 3 12345678", "SETRANGE new 11 x"])
-def test_a_string_does_not_outgrow_its_bound(ours: InProcess, monkeypatch: pytest.MonkeyPatch, command: str) -> None:
+def test_append_and_setrange_reject_string_above_maximum_size(
+    ours: InProcess, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
     monkeypatch.setattr("kvservice.commands.base.arguments.STRING_BYTES_MAX", 10)
     ours.say("SET k abc")
     reply = ours.say(command)
@@ -183,7 +187,7 @@ def test_a_string_does_not_outgrow_its_bound(ours: InProcess, monkeypatch: pytes
     assert ours.say("SETRANGE k 3 1234567") == 10
 
 
-def test_hits_and_misses_are_counted_by_reads(ours: InProcess) -> None:
+def test_only_string_reads_count_keyspace_hits_and_misses(ours: InProcess) -> None:
     ours.say("SET k v")
     for command in ("GET k", "GET no", "MGET k no k", "STRLEN k", "GETRANGE no 0 1", "GETBIT k 0", "LCS k no"):
         ours.say(command)

@@ -1,4 +1,4 @@
-"""Clients that wait for keys: what scripts/several does not show, because nodes come and go."""
+"""Tests of blocked clients when nodes fail or change, which the scripts in scripts/several cannot cover."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def other_node(clients: Clients, *command: bytes, stamp_ms: int = 0) -> object:
     return reply
 
 
-def test_replicas_and_snapshots_have_the_same_clients_waiting(clients: Clients) -> None:
+def test_blocked_clients_are_same_after_log_replay_and_snapshot_load(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "a> BLPOP q r 7")
     say(clients, "b> BLMOVE q s LEFT RIGHT 0")
@@ -71,7 +71,7 @@ def test_replicas_and_snapshots_have_the_same_clients_waiting(clients: Clients) 
     assert clients.peers["e"].taken() == [[b"r", b"3"]]
 
 
-def test_nobody_waits_and_nothing_is_slower(clients: Clients) -> None:
+def test_blocking_hooks_and_memory_are_released_when_no_client_is_blocked(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
     assert clients.bench.machine.databases[0].blocked_clients is not None
     say(clients, "d> RPUSH q 1")
@@ -79,7 +79,7 @@ def test_nobody_waits_and_nothing_is_slower(clients: Clients) -> None:
     assert waits_of(clients.bench).bytes_used == 0
 
 
-def test_what_came_too_late_for_who_left_is_given_back(clients: Clients) -> None:
+def test_element_popped_for_disconnected_blocked_client_is_pushed_back(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
     peer = clients.peers["a"]
     clients.bench.send(clients.bench.peer(), "RPUSH q 1 2")
@@ -92,7 +92,9 @@ def test_what_came_too_late_for_who_left_is_given_back(clients: Clients) -> None
 @pytest.mark.parametrize(
     "command", ["BLPOP q 0", "BRPOP q 0", "BLMOVE q t LEFT RIGHT 0", "BRPOPLPUSH q t 0", "BLMPOP 0 1 q RIGHT COUNT 2"]
 )
-def test_what_was_given_to_a_node_that_is_gone_is_given_back(clients: Clients, command: str) -> None:
+def test_element_popped_for_client_of_dead_node_is_pushed_back_unless_maybe_delivered(
+    clients: Clients, command: str
+) -> None:
     name = command.split()[0].encode()
     other_node(clients, b"REDAN.WAIT." + name, b"n2/7/1", b"0", *command.encode().split())
     say(clients, "a> BLPOP q 0")
@@ -111,7 +113,7 @@ def test_what_was_given_to_a_node_that_is_gone_is_given_back(clients: Clients, c
     assert say(clients, "d> EXISTS t") == [0]
 
 
-def test_the_leader_ends_the_waits_of_a_node_that_it_misses(clients: Clients) -> None:
+def test_leader_cancels_blocked_clients_of_unreachable_node(clients: Clients) -> None:
     bench = clients.bench
     other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/1", b"0", b"BLPOP", b"q", b"0")
     say(clients, "a> BLPOP q 0")
@@ -127,8 +129,8 @@ def test_the_leader_ends_the_waits_of_a_node_that_it_misses(clients: Clients) ->
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-def test_a_command_whose_fate_is_unknown_is_looked_up_in_the_log(clients: Clients) -> None:
-    """The leader is lost with the command: one that had popped answers, one that was never there asks anew."""
+def test_blpop_with_unknown_outcome_is_resolved_from_log(clients: Clients) -> None:
+    """The leader is lost with the command. If it had popped, the client gets its reply; otherwise it is sent again."""
     bench = clients.bench
     say(clients, "d> RPUSH q 1")
     a, b = Peer(901), Peer(902)
@@ -149,7 +151,7 @@ def test_a_command_whose_fate_is_unknown_is_looked_up_in_the_log(clients: Client
     assert b.taken() == [[b"q", b"2"]]
 
 
-def test_a_follower_answers_from_its_own_log_once_it_has_caught_up(clients: Clients) -> None:
+def test_follower_serves_blocked_client_from_its_own_log_after_catching_up(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "a> BLPOP q 0")
     bench.lead("n2", 2)
@@ -162,7 +164,7 @@ def test_a_follower_answers_from_its_own_log_once_it_has_caught_up(clients: Clie
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-def test_what_the_log_has_told_is_not_lost_when_its_fate_was_asked_for_meanwhile(clients: Clients) -> None:
+def test_element_served_to_blocked_client_is_not_lost_by_concurrent_outcome_query(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "a> BLPOP q 0")
     [wait] = waits_of(bench)._waits
@@ -176,7 +178,7 @@ def test_what_the_log_has_told_is_not_lost_when_its_fate_was_asked_for_meanwhile
 
 
 @pytest.mark.parametrize(("late_ms", "waits_s"), [(10, 0), (1000, RETURNED_SECONDS)])
-def test_only_a_node_that_was_cut_off_waits_before_it_passes_on_what_it_learns_late(
+def test_follower_delays_reply_to_blocked_client_only_if_entry_arrived_late(
     clients: Clients, late_ms: int, waits_s: float
 ) -> None:
     bench = clients.bench
@@ -192,7 +194,7 @@ def test_only_a_node_that_was_cut_off_waits_before_it_passes_on_what_it_learns_l
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-def test_who_was_taken_to_be_gone_waits_anew(clients: Clients) -> None:
+def test_blocked_client_is_registered_again_after_its_node_was_presumed_dead(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "a> BLPOP q 0")
     other_node(clients, UNWAIT_NODE, bench.replica.ids.incarnation, b"0")
@@ -201,7 +203,7 @@ def test_who_was_taken_to_be_gone_waits_anew(clients: Clients) -> None:
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-def test_time_passes_for_who_waits_although_nothing_happens(clients: Clients) -> None:
+def test_blocked_clients_time_out_on_idle_node(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0.5")
     say(clients, "b> BLPOP q 0.2")
     clients.pass_ms(300)
@@ -210,13 +212,15 @@ def test_time_passes_for_who_waits_although_nothing_happens(clients: Clients) ->
     assert clients.peers["a"].taken() == [NULL_ARRAY]
 
 
-def test_those_who_wait_have_a_bound(clients: Clients, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocking_command_returns_tryagain_when_too_many_clients_are_blocked(
+    clients: Clients, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("kvservice.state_machine.tables.blocked_clients.BYTES_MAX", 1000)
     assert say(clients, "a> BLPOP q 0") == []
     assert say(clients, "b> BLPOP q 0") == ["TRYAGAIN too many clients of the cluster wait for keys"]
 
 
-def test_a_node_that_stops_sends_away_who_waits(clients: Clients) -> None:
+def test_blocked_clients_receive_error_when_node_shuts_down(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
     clients.bench.replica.drain()
     clients.settle()
@@ -224,7 +228,7 @@ def test_a_node_that_stops_sends_away_who_waits(clients: Clients) -> None:
     assert len(waits_of(clients.bench)) == 0
 
 
-def test_client_list_shows_who_waits(clients: Clients) -> None:
+def test_client_list_marks_blocked_client(clients: Clients) -> None:
     say(clients, "a> BLPOP q 5")
     [line] = say(clients, f"d> CLIENT LIST ID {clients.id_of('a')}")
     assert isinstance(line, Verbatim)
@@ -236,7 +240,7 @@ def test_client_list_shows_who_waits(clients: Clients) -> None:
 # -- streams -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_read_of_streams_goes_into_the_log_only_to_wait(clients: Clients) -> None:
+def test_xread_block_appends_to_log_only_when_it_must_wait(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "d> XADD s 1-1 f 1")
     index = bench.machine.index
@@ -246,7 +250,7 @@ def test_a_read_of_streams_goes_into_the_log_only_to_wait(clients: Clients) -> N
     assert len(waits_of(bench)) == 1
 
 
-def test_who_waits_for_new_entries_gets_the_first_one_whatever_becomes_of_nodes(clients: Clients) -> None:
+def test_xread_block_receives_first_new_entry_even_if_its_request_was_lost(clients: Clients) -> None:
     """A wait is lost with the leader, and another ended because its node was taken to be gone: both are asked anew."""
     bench = clients.bench
     say(clients, "d> XADD s 1-1 f 1")
@@ -264,7 +268,7 @@ def test_who_waits_for_new_entries_gets_the_first_one_whatever_becomes_of_nodes(
     assert b.taken() == [entry]
 
 
-def test_a_wait_for_entries_is_the_same_after_its_node_was_taken_to_be_gone(clients: Clients) -> None:
+def test_xread_block_keeps_its_position_after_its_node_was_presumed_dead(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "a> XREAD BLOCK 0 STREAMS s $")
     life = next(iter(waits_of(bench).lives))
@@ -305,7 +309,7 @@ def test_elements_popped_for_disconnected_clients_return_in_their_original_order
     assert bench.run(bench.peer(), "LRANGE q 0 -1") == [[b"%d" % number for number in range(8)]]
 
 
-def test_putting_back_is_not_retried_if_the_key_has_another_type():
+def test_pushing_back_popped_element_is_not_retried_after_key_changes_type():
     bench = Bench()
     workers = block_workers(bench, "BLPOP q 0")
     bench.send(bench.peer(), "RPUSH q job", "SET q text")

@@ -1,4 +1,4 @@
-"""Calls that wait for a lock: each is answered once, whatever becomes of it, and takes its place back."""
+"""A call that waits for a lock is answered exactly once, whatever happens, and then leaves the lock's queue."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LOST = OutcomeUnknown(1, 1, "the leader is gone")
 
 
 def settle(bench: Bench) -> None:
-    """Let everything happen that needs no more time than a retry."""
+    """Run all pending work, including retries, without advancing the clock."""
     for _ in range(5):
         bench.turn()
         while bench.node.queued:
@@ -27,7 +27,7 @@ def settle(bench: Bench) -> None:
 
 @pytest.fixture
 def holder() -> Owner:
-    """Somebody who holds a lock."""
+    """A client that holds the lock."""
     bench = Bench()
     bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     owner = Owner(bench)
@@ -43,7 +43,7 @@ def lock(owner: Owner, name: bytes = b"l") -> Reply:
 
 
 class Waiting:
-    """Somebody else who asks for it."""
+    """Another client that waits for the lock."""
 
     def __init__(self, bench: Bench, owner: Owner | None = None) -> None:
         self.bench = bench
@@ -66,11 +66,11 @@ def in_queue(bench: Bench) -> int:
     return bench.machine.tables.of(LeaseTable).locks.count_waiting(b"l")
 
 
-def test_who_waits_is_told_by_the_log_and_costs_nothing_until_then(holder: Owner) -> None:
+def test_lock_waiters_cause_no_work_until_log_entry_grants_lock(holder: Owner) -> None:
     bench = holder.bench
     waiting = [Waiting(bench) for _ in range(100)]
     settle(bench)
-    # The one timer is that of the first lease that may end.
+    # The only timer is for the earliest lease expiry.
     state = (100, len(bench.node.log), 1, 0)
     settle(bench)
     assert (in_queue(bench), len(bench.node.log), len(bench.timers), len(bench.soon)) == state
@@ -87,14 +87,14 @@ def test_who_waits_is_told_by_the_log_and_costs_nothing_until_then(holder: Owner
     assert [each.peer.taken() for each in waiting[1:]] == [[]] * 99
 
 
-def test_a_free_lock_is_given_at_once(holder: Owner) -> None:
+def test_free_lock_is_granted_immediately(holder: Owner) -> None:
     holder.run("REDAN.UNLOCK l #")
     waiting = Waiting(holder.bench)
     settle(holder.bench)
     assert waiting.peer.taken() == [lock(waiting.owner)]
 
 
-def test_who_gives_up_or_leaves_takes_his_place_back(holder: Owner) -> None:
+def test_lock_waiter_leaves_queue_when_it_gives_up_or_disconnects(holder: Owner) -> None:
     bench = holder.bench
     first, second, third = (Waiting(bench) for _ in range(3))
     settle(bench)
@@ -106,7 +106,7 @@ def test_who_gives_up_or_leaves_takes_his_place_back(holder: Owner) -> None:
     assert third.peer.taken() == [lock(third.owner)]
 
 
-def test_who_leaves_while_his_question_is_on_its_way_takes_his_place_back_too(holder: Owner) -> None:
+def test_lock_waiter_leaves_queue_when_it_disconnects_before_request_commits(holder: Owner) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     bench.turn()
@@ -116,7 +116,7 @@ def test_who_leaves_while_his_question_is_on_its_way_takes_his_place_back_too(ho
     assert in_queue(bench) == 0
 
 
-def test_who_gives_up_as_the_lock_comes_is_told_that_he_has_it(holder: Owner) -> None:
+def test_lock_waiter_that_gives_up_as_lock_is_granted_receives_token(holder: Owner) -> None:
     waiting = Waiting(holder.bench)
     settle(holder.bench)
     holder.bench.send(holder.peer, f"REDAN.UNLOCK l {holder.number}")
@@ -125,7 +125,7 @@ def test_who_gives_up_as_the_lock_comes_is_told_that_he_has_it(holder: Owner) ->
     assert waiting.peer.taken() == [lock(waiting.owner)]
 
 
-def test_a_lock_that_comes_too_late_for_a_call_stays_with_its_lease(holder: Owner) -> None:
+def test_lock_granted_to_disconnected_waiter_stays_with_its_lease(holder: Owner) -> None:
     waiting = Waiting(holder.bench)
     settle(holder.bench)
     holder.bench.send(holder.peer, f"REDAN.UNLOCK l {holder.number}")
@@ -136,7 +136,7 @@ def test_a_lock_that_comes_too_late_for_a_call_stays_with_its_lease(holder: Owne
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-def test_a_question_whose_fate_is_unknown_is_asked_again(holder: Owner, is_applied: bool) -> None:
+def test_lock_request_with_unknown_outcome_is_retried(holder: Owner, is_applied: bool) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     bench.turn()
@@ -152,7 +152,7 @@ def test_a_question_whose_fate_is_unknown_is_asked_again(holder: Owner, is_appli
     assert waiting.peer.taken() == [lock(waiting.owner)]
 
 
-def test_who_may_have_got_a_place_takes_it_back_although_his_next_question_was_not_taken(holder: Owner) -> None:
+def test_lock_waiter_with_unknown_outcome_leaves_queue_even_if_its_retry_was_rejected(holder: Owner) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     bench.turn()
@@ -175,7 +175,7 @@ def test_who_may_have_got_a_place_takes_it_back_although_his_next_question_was_n
     assert in_queue(bench) == 0
 
 
-def test_a_place_is_taken_back_although_the_leader_changes_meanwhile(holder: Owner) -> None:
+def test_removal_from_lock_queue_is_retried_after_leader_loss(holder: Owner) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     settle(bench)
@@ -187,7 +187,7 @@ def test_a_place_is_taken_back_although_the_leader_changes_meanwhile(holder: Own
     assert in_queue(bench) == 0
 
 
-def test_who_waits_with_a_lease_that_ends_is_told_so(holder: Owner) -> None:
+def test_lock_waiter_receives_lease_not_found_when_its_lease_is_revoked(holder: Owner) -> None:
     waiting = Waiting(holder.bench)
     settle(holder.bench)
     waiting.owner.run("REDAN.LEASE.REVOKE #")
@@ -198,7 +198,7 @@ def test_who_waits_with_a_lease_that_ends_is_told_so(holder: Owner) -> None:
     assert late.peer.taken() == [ErrorReply(LeaseNotFound())]
 
 
-def test_a_node_that_stops_sends_away_who_waits(holder: Owner) -> None:
+def test_lock_waiters_receive_error_when_node_shuts_down(holder: Owner) -> None:
     waiting = Waiting(holder.bench)
     settle(holder.bench)
     holder.bench.replica.drain()
@@ -207,7 +207,7 @@ def test_a_node_that_stops_sends_away_who_waits(holder: Owner) -> None:
     assert in_queue(holder.bench) == 0
 
 
-def test_a_node_that_stops_without_a_leader_asks_no_more(holder: Owner) -> None:
+def test_node_shutting_down_without_leader_fails_lock_waiter_and_stops_retrying(holder: Owner) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     settle(bench)
@@ -223,7 +223,7 @@ def test_a_node_that_stops_without_a_leader_asks_no_more(holder: Owner) -> None:
 
 
 @pytest.mark.parametrize("has_lock", [True, False])
-def test_a_node_whose_state_is_replaced_finds_what_became_of_who_waits(holder: Owner, has_lock: bool) -> None:
+def test_lock_waiter_is_resolved_correctly_after_snapshot_install(holder: Owner, has_lock: bool) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     settle(bench)
@@ -239,7 +239,7 @@ def test_a_node_whose_state_is_replaced_finds_what_became_of_who_waits(holder: O
     assert waiting.peer.taken() == [lock(waiting.owner)]
 
 
-def test_what_was_certainly_not_applied_is_answered_so(holder: Owner) -> None:
+def test_lock_request_that_was_not_applied_returns_unavailable(holder: Owner) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     bench.turn()
@@ -253,7 +253,7 @@ def test_what_was_certainly_not_applied_is_answered_so(holder: Owner) -> None:
     assert reply.cause.grpc_status == "UNAVAILABLE"
 
 
-def test_nothing_is_asked_for_who_has_left_before_there_was_a_leader(holder: Owner) -> None:
+def test_lock_request_of_client_that_disconnected_before_election_is_not_proposed(holder: Owner) -> None:
     bench = holder.bench
     holder.run("REDAN.UNLOCK l #")
     bench.lead(None, 2)

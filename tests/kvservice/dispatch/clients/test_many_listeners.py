@@ -35,7 +35,7 @@ def client(bench, *lines):
 
 
 @pytest.mark.parametrize("pattern", ["room:{}:*", "room:{}:[a-z]?*", "room:{}:news"])
-def test_publish_tries_only_the_patterns_that_start_like_its_channel(pattern):
+def test_publish_checks_only_patterns_whose_prefix_matches_channel(pattern):
     def work(count):
         bench = Bench()
         subscriber = client(bench, "PSUBSCRIBE " + " ".join(map(pattern.format, range(count))))
@@ -47,7 +47,7 @@ def test_publish_tries_only_the_patterns_that_start_like_its_channel(pattern):
 
 
 @pytest.mark.parametrize(("pattern", "compiled_max"), [("*:{}:news", 2), ("[r]oom:{}:*", 2 * MANY)])
-def test_a_pattern_is_compiled_only_once_and_only_if_it_may_match(pattern, compiled_max, monkeypatch):
+def test_psubscribe_pattern_is_compiled_once_and_only_if_it_may_match(pattern, compiled_max, monkeypatch):
     compiled, translated = [], glob.translated
     monkeypatch.setattr(glob, "translated", lambda text: compiled.append(text) or translated(text))
     bench = Bench()
@@ -56,7 +56,7 @@ def test_a_pattern_is_compiled_only_once_and_only_if_it_may_match(pattern, compi
     assert len(compiled) <= compiled_max
 
 
-def test_a_disconnect_does_not_search_the_subscriptions_that_wait_for_the_log():
+def test_disconnect_cost_does_not_grow_with_pending_subscriptions():
     def work(count):
         bench = Bench()
         peers = [bench.peer() for _ in range(count)]
@@ -78,7 +78,7 @@ def test_a_disconnect_does_not_search_the_subscriptions_that_wait_for_the_log():
     ],
     ids=lambda lines: lines[0],
 )
-def test_a_command_does_not_walk_the_tracked_prefixes(lines):
+def test_command_cost_does_not_grow_with_client_tracking_prefixes(lines):
     def work(count):
         bench = Bench()
         peers = [client(bench, f"CLIENT TRACKING ON BCAST PREFIX p{number}:") for number in range(count)]
@@ -89,7 +89,7 @@ def test_a_command_does_not_walk_the_tracked_prefixes(lines):
     assert_flat(work)
 
 
-def test_the_prefixes_of_one_client_are_not_compared_in_pairs():
+def test_client_tracking_prefix_overlap_check_is_not_quadratic():
     def tracked(numbers):
         return "CLIENT TRACKING ON BCAST " + " ".join(f"PREFIX p{number}:" for number in numbers)
 
@@ -103,7 +103,7 @@ def test_the_prefixes_of_one_client_are_not_compared_in_pairs():
 
 
 @pytest.mark.parametrize("pending", [0, 1])
-def test_a_full_tracking_table_is_not_searched_for_each_read(pending, monkeypatch):
+def test_full_tracking_table_is_not_scanned_on_every_read(pending, monkeypatch):
     monkeypatch.setattr(tracking, "EVICTED_SHARE", 10)
     searches, islice = [], tracking.islice
     monkeypatch.setattr(tracking, "islice", lambda *args: searches.append(args) or islice(*args))
@@ -117,7 +117,7 @@ def test_a_full_tracking_table_is_not_searched_for_each_read(pending, monkeypatc
     assert len(searches) <= 5
 
 
-def test_the_pairs_of_key_and_client_are_counted():
+def test_tracking_table_counts_keys_and_key_client_pairs():
     bench = Bench()
     counts = bench.connections.tracking.counts
     first = client(bench, "CLIENT TRACKING ON", "MGET a b a")

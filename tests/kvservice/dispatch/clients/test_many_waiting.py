@@ -42,5 +42,5 @@ def lines_run_beside(waiting: int) -> int:
 
 
 @pytest.mark.slow
-def test_ten_thousand_clients_that_wait_add_no_work() -> None:
+def test_ten_thousand_blocked_clients_do_not_slow_down_other_commands() -> None:
     assert lines_run_beside(10_000) < 2 * lines_run_beside(10)

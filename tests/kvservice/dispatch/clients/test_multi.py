@@ -1,4 +1,4 @@
-"""Transactions as their callers see them, and what of them is in the log."""
+"""Tests of MULTI/EXEC transactions: the replies that clients receive, and what is written to the log."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def peer(bench: Bench) -> Peer:
 
 
 class Talk:
-    """A conversation with the node of a bench."""
+    """A client session with the fake node."""
 
     def __init__(self) -> None:
         self.bench = Bench()
@@ -56,14 +56,14 @@ class Talk:
 
 
 @pytest.mark.parametrize("path", scripts_in(SESSIONS))
-def test_a_session_follows_the_script(path: Path) -> None:
+def test_session_commands_return_replies_expected_by_transcript(path: Path) -> None:
     steps = possible(steps_of(path.read_text()), TABLE)
     for step, reply in zip(steps, replies_to(steps, Talk()), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
 
 @pytest.mark.parametrize("path", scripts_in(SESSIONS, for_their_servers=True))
-def test_a_session_of_a_real_redis_server_follows_the_script(path: Path) -> None:
+def test_real_redis_returns_replies_expected_by_session_transcript(path: Path) -> None:
     steps = steps_of(path.read_text())
     with Oracle(server=server_of(path)) as oracle:
         for step, reply in zip(steps, replies_to(steps, oracle), strict=True):
@@ -77,7 +77,7 @@ def exec_of(bench: Bench, peer: Peer, *lines: str) -> Reply:
     return reply
 
 
-def test_a_transaction_is_one_command_of_the_log(bench: Bench, peer: Peer) -> None:
+def test_transaction_is_logged_as_one_command(bench: Bench, peer: Peer) -> None:
     assert texts(bench.run(peer, "MULTI", "SET k 1", "INCR k", "GET k", "EXEC")) == [
         "OK", QUEUED, QUEUED, QUEUED, [OK, 2, b"2"],
     ]  # fmt: skip
@@ -101,7 +101,7 @@ def test_a_transaction_is_one_command_of_the_log(bench: Bench, peer: Peer) -> No
         ["MSET k 1 j 2", "MSET k 2"],
     ],
 )
-def test_one_that_comes_in_one_piece_is_answered_and_stored_as_one_that_does_not(lines: list[str]) -> None:
+def test_transaction_has_same_replies_and_log_entry_whether_pipelined_or_not(lines: list[str]) -> None:
     commands = [line.encode().split(b" ") for line in ("MULTI", *lines, "EXEC")]
     benches = Bench(), Bench()
     replies = []
@@ -123,7 +123,7 @@ def settle(bench: Bench) -> None:
         bench.commit()
 
 
-def test_it_may_come_command_by_command(bench: Bench, peer: Peer) -> None:
+def test_transaction_sent_command_by_command_runs_only_at_exec(bench: Bench, peer: Peer) -> None:
     for line, reply in (("MULTI", "OK"), ("SET k 1", QUEUED), ("GET k", QUEUED)):
         assert texts(bench.run(peer, line)) == [reply]
     other = bench.peer()
@@ -131,7 +131,7 @@ def test_it_may_come_command_by_command(bench: Bench, peer: Peer) -> None:
     assert bench.run(peer, "EXEC") == [[OK, b"1"]]
 
 
-def test_transactions_follow_each_other_without_waiting(bench: Bench, peer: Peer) -> None:
+def test_pipelined_transactions_share_one_log_entry(bench: Bench, peer: Peer) -> None:
     bench.send(peer, "SET k 1", "MULTI", "INCR k", "EXEC", "INCR k", "MULTI", "INCR k", "EXEC", "GET k")
     bench.turn()
     assert len(bench.node.log) == 1
@@ -139,14 +139,14 @@ def test_transactions_follow_each_other_without_waiting(bench: Bench, peer: Peer
     assert texts(peer.taken()) == ["OK", "OK", QUEUED, [2], 3, "OK", QUEUED, [4], b"4"]
 
 
-def test_one_that_only_reads_is_not_in_the_log(bench: Bench, peer: Peer) -> None:
+def test_read_only_transaction_is_not_written_to_log(bench: Bench, peer: Peer) -> None:
     bench.run(peer, "MSET a 1 b 2")
     before = len(bench.node.log)
     assert exec_of(bench, peer, "GET a", "GET b", "PING", "KEYS *") == [b"1", b"2", PONG, [b"b", b"a"]]
     assert len(bench.node.log) == before
 
 
-def test_an_error_when_it_runs_stays_in_its_place(bench: Bench, peer: Peer) -> None:
+def test_runtime_error_in_transaction_affects_only_its_own_command(bench: Bench, peer: Peer) -> None:
     reply = exec_of(bench, peer, "SET k text", "INCR k", "SETBIT k x 1", "SET j 1")
     assert isinstance(reply, list)
     assert texts(reply) == [
@@ -158,7 +158,7 @@ def test_an_error_when_it_runs_stays_in_its_place(bench: Bench, peer: Peer) -> N
     "line",
     ["NOSUCH a", "SET k", "OBJECT NOSUCH k", "SAVE", "SHUTDOWN", "SET " + "k" * 300 + " v"],
 )
-def test_what_cannot_be_queued_spoils_the_whole(line: str) -> None:
+def test_command_rejected_while_queueing_aborts_transaction(line: str) -> None:
     bench = Bench(key_bytes_max=256)
     peer = bench.peer()
     replies = texts(bench.run(peer, "MULTI", "SET k 1", line, "SET k 2", "EXEC", "EXISTS k"))
@@ -166,7 +166,7 @@ def test_what_cannot_be_queued_spoils_the_whole(line: str) -> None:
     assert [replies[1], *replies[3:]] == [QUEUED, QUEUED, ABORTED, 0]
 
 
-def test_mistakes_about_the_transaction_itself_spoil_nothing(bench: Bench, peer: Peer) -> None:
+def test_misplaced_multi_exec_or_discard_does_not_abort_transaction(bench: Bench, peer: Peer) -> None:
     assert texts(bench.run(peer, "EXEC", "DISCARD", "MULTI", "MULTI", "SET k 1", "EXEC")) == [
         "ERR EXEC without MULTI", "ERR DISCARD without MULTI", "OK", "ERR MULTI calls can not be nested", QUEUED,
         [OK],
@@ -174,12 +174,12 @@ def test_mistakes_about_the_transaction_itself_spoil_nothing(bench: Bench, peer:
 
 
 @pytest.mark.parametrize("end", ["DISCARD", "RESET"])
-def test_what_was_queued_can_be_dropped(bench: Bench, peer: Peer, end: str) -> None:
+def test_discard_and_reset_drop_queued_commands(bench: Bench, peer: Peer, end: str) -> None:
     bench.run(peer, "MULTI", "SET k 1", end)
     assert bench.run(peer, "EXISTS k") == [0]
 
 
-def test_memory_that_is_short_is_told_when_queueing_and_when_running(bench: Bench, peer: Peer) -> None:
+def test_transaction_reports_oom_both_when_queueing_and_at_exec(bench: Bench, peer: Peer) -> None:
     short = "OOM command not allowed when used memory > 'maxmemory'."
     bench.run(peer, "SET j 1", "MULTI", "SET k 1")
     bench.run(bench.peer(), "CONFIG SET maxmemory 1")
@@ -188,7 +188,7 @@ def test_memory_that_is_short_is_told_when_queueing_and_when_running(bench: Benc
     assert exec_of(bench, peer, "DEL k", "GET k") == [0, None]
 
 
-def test_together_commands_make_no_value_longer_than_one_may() -> None:
+def test_transaction_is_aborted_if_its_commands_together_exceed_value_size_limit() -> None:
     bench = Bench(value_bytes_max=1024, key_bytes_max=256)
     peer = bench.peer()
     long = "x" * 600
@@ -199,7 +199,7 @@ def test_together_commands_make_no_value_longer_than_one_may() -> None:
     assert exec_of(bench, peer, "SETRANGE k 500 x", "APPEND k " + "x" * 400) == [501, 901]
 
 
-def test_one_that_cannot_travel_is_refused_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transaction_too_large_to_replicate_is_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("entry_sizes", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     monkeypatch.setattr("kvservice.dispatch.entry_sizes.COMMAND_OVERHEAD_BYTES", 0)
@@ -218,7 +218,7 @@ def test_one_that_cannot_travel_is_refused_as_a_whole(monkeypatch: pytest.Monkey
     assert bench.payloads() == []
 
 
-def test_commands_about_the_node_answer_in_their_places(bench: Bench, peer: Peer) -> None:
+def test_connection_commands_in_transaction_reply_in_order(bench: Bench, peer: Peer) -> None:
     reply = exec_of(bench, peer, "SET k 0", "CLIENT SETNAME me", "SELECT 3", "SET k 3", "CLIENT GETNAME", "SELECT 99")
     assert isinstance(reply, list)
     assert texts(reply) == ["OK", "OK", "OK", "OK", b"me", "ERR DB index is out of range"]
@@ -226,21 +226,21 @@ def test_commands_about_the_node_answer_in_their_places(bench: Bench, peer: Peer
     assert bench.run(peer, "GET k", "SELECT 0", "GET k") == [b"3", OK, b"0"]
 
 
-def test_commands_about_the_node_alone_need_no_log(bench: Bench, peer: Peer) -> None:
+def test_transaction_of_only_node_local_commands_is_not_written_to_log(bench: Bench, peer: Peer) -> None:
     assert texts(bench.run(peer, "MULTI", "CLIENT GETNAME", "EXEC", "MULTI", "EXEC")) == [
         "OK", QUEUED, [None], "OK", [],
     ]  # fmt: skip
     assert bench.node.log == []
 
 
-def test_hello_answers_in_its_place_too(bench: Bench, peer: Peer) -> None:
+def test_hello_in_transaction_replies_in_order_and_switches_protocol(bench: Bench, peer: Peer) -> None:
     reply = exec_of(bench, peer, "GET k", "HELLO 3")
     assert isinstance(reply, list)
     assert isinstance(reply[1], dict)
     assert peer.protocol == 3
 
 
-def test_an_outcome_that_is_unknown_is_said_once_for_all(bench: Bench, peer: Peer) -> None:
+def test_transaction_with_unknown_outcome_returns_single_error_for_exec(bench: Bench, peer: Peer) -> None:
     bench.send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
     bench.turn()
     bench.refuse(OutcomeUnknown(1, 1, "lost"))
@@ -251,7 +251,7 @@ def test_an_outcome_that_is_unknown_is_said_once_for_all(bench: Bench, peer: Pee
     assert len(replies) == 4
 
 
-def test_a_pause_of_writes_holds_exec_and_not_what_is_queued(bench: Bench, peer: Peer) -> None:
+def test_client_pause_write_delays_exec_but_not_queueing(bench: Bench, peer: Peer) -> None:
     bench.run(peer, "CLIENT PAUSE 100000 WRITE")
     assert texts(bench.run(peer, "MULTI", "INCR k")) == ["OK", QUEUED]
     assert bench.run(peer, "EXEC", "INCR k") == []
@@ -261,7 +261,7 @@ def test_a_pause_of_writes_holds_exec_and_not_what_is_queued(bench: Bench, peer:
     assert peer.taken() == [[1], 2]
 
 
-def test_a_replica_that_replays_has_the_same_state(bench: Bench, peer: Peer) -> None:
+def test_replica_replaying_transactions_reaches_same_state(bench: Bench, peer: Peer) -> None:
     exec_of(bench, peer, "SET k text", "INCR k", "DBSIZE", "RANDOMKEY", "SET j 1", "SET i 2")
     exec_of(bench, peer, "SET a 1", "SET b 2")
     twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
@@ -273,13 +273,13 @@ def test_a_replica_that_replays_has_the_same_state(bench: Bench, peer: Peer) -> 
     assert [dict(one.items()) for one in twin.databases] == [dict(one.items()) for one in bench.machine.databases]
 
 
-def test_every_command_is_counted_as_redis_does(bench: Bench, peer: Peer) -> None:
+def test_commandstats_count_each_command_of_transaction(bench: Bench, peer: Peer) -> None:
     exec_of(bench, peer, "SET a 1", "SET b 1", "INCR b", "LCS a b LEN")
     counts = {spec.name: stats.calls for spec, stats in bench.stats.public_commands()}
     assert counts == {"multi": 1, "exec": 1, "set": 2, "incr": 1, "lcs": 1}
 
 
-def test_a_queue_is_seen_in_client_list(bench: Bench, peer: Peer) -> None:
+def test_client_list_shows_queued_transaction_commands(bench: Bench, peer: Peer) -> None:
     bench.run(peer, "MULTI", "SET k 1", "GET k")
     [listed] = bench.run(bench.peer(), "CLIENT LIST")
     assert isinstance(listed, Verbatim)
@@ -289,7 +289,7 @@ def test_a_queue_is_seen_in_client_list(bench: Bench, peer: Peer) -> None:
     assert b" flags=x " in line
 
 
-def test_a_follower_counts_the_errors_inside_a_transaction_that_it_forwards() -> None:
+def test_follower_counts_errors_inside_forwarded_transaction() -> None:
     cluster = cluster_led_by_n1()
     follower = cluster.benches["n2"]
     follower.send(follower.peer(), "MULTI", "APPEND k text", "INCR k", "EXEC")

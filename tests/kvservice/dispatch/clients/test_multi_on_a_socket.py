@@ -33,15 +33,17 @@ def sent_for(bench: Bench, loop: asyncio.AbstractEventLoop, *chunks: bytes) -> b
     return wire.sent
 
 
-def test_each_command_gets_its_reply_also_when_the_same_shape_comes_again(loop: asyncio.AbstractEventLoop) -> None:
+def test_repeated_pipelined_transaction_returns_reply_for_each_command(loop: asyncio.AbstractEventLoop) -> None:
     assert sent_for(Bench(), loop, resp(*WHOLE), resp(*WHOLE)) == (b"+OK\r\n" + QUEUED + DONE) * 2
 
 
-def test_client_reply_skip_drops_the_reply_to_multi_alone(loop: asyncio.AbstractEventLoop) -> None:
+def test_client_reply_skip_suppresses_only_multi_reply_of_pipelined_transaction(
+    loop: asyncio.AbstractEventLoop,
+) -> None:
     assert sent_for(Bench(), loop, resp("CLIENT REPLY SKIP"), resp(*WHOLE)) == QUEUED + DONE
 
 
-def test_a_shape_that_is_known_is_refused_when_memory_is_short(loop: asyncio.AbstractEventLoop) -> None:
+def test_previously_seen_pipelined_transaction_is_rejected_when_out_of_memory(loop: asyncio.AbstractEventLoop) -> None:
     bench = Bench(maxmemory=1 << 30)
     assert sent_for(bench, loop, resp(*WHOLE)).endswith(DONE)
     assert bench.run(bench.peer(), "CONFIG SET maxmemory 1") != []

@@ -1,4 +1,4 @@
-"""Who waits in a group of a stream learns that the stream has expired."""
+"""A consumer that is blocked in XREADGROUP learns that its stream has expired."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 
 @pytest.mark.parametrize("letters", ["", "Ex"], ids=["nobody listens", "somebody listens"])
-def test_a_consumer_that_waits_is_told_soon_after_its_stream_has_expired(
+def test_blocked_xreadgroup_receives_nogroup_soon_after_stream_expires(
     monkeypatch: pytest.MonkeyPatch, letters: str
 ) -> None:
     ticker = Ticker(monkeypatch)
@@ -41,7 +41,7 @@ def test_a_consumer_that_waits_is_told_soon_after_its_stream_has_expired(
     assert len(bench.node.log) == entries, "the log is told once"
 
 
-def test_a_set_over_an_expired_stream_does_the_same_whether_or_not_the_node_has_removed_it() -> None:
+def test_set_over_expired_stream_affects_blocked_clients_same_whether_or_not_it_was_removed() -> None:
     bench = Bench()
     bench.run(bench.peer(), "XGROUP CREATE s g $ MKSTREAM", "PEXPIRE s 100")
     assert bench.run(bench.peer(), "XREADGROUP GROUP g ann BLOCK 0 STREAMS s >") == []

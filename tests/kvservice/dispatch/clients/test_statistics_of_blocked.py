@@ -33,7 +33,7 @@ def test_info_counts_the_keys_that_clients_are_blocked_on():
     ("command", "serving"),
     [("BLPOP l 0", "LPUSH l 1"), ("XREAD BLOCK 0 STREAMS s $", "XADD s 1 f v")],
 )
-def test_a_blocked_command_counts_once_and_is_in_the_slow_log_when_it_is_served(command, serving):
+def test_blocked_command_is_counted_once_and_enters_slowlog_when_served(command, serving):
     bench = Bench(slowlog_log_slower_than=0)
     bench.run(bench.peer(), command)
     assert not len(bench.stats.slowlog)
@@ -42,7 +42,7 @@ def test_a_blocked_command_counts_once_and_is_in_the_slow_log_when_it_is_served(
     assert bench.stats.of(TABLE.spec_for(command.encode().split())).calls == 1
 
 
-def test_a_blocking_command_that_is_slow_is_logged_as_its_client_sent_it():
+def test_slowlog_shows_blocking_command_as_client_sent_it():
     bench = Bench(slowlog_log_slower_than=1)
     peer = bench.peer()
     bench.run(peer, "XGROUP CREATE s g $ MKSTREAM", "XADD s 1 f v", READ_GROUP)
@@ -60,7 +60,7 @@ def test_a_blocking_command_that_is_slow_is_logged_as_its_client_sent_it():
         ("BLMOVE l s LEFT LEFT 0", "LPUSH l 1", "WRONGTYPE"),
     ],
 )
-def test_the_error_of_a_blocked_client_is_counted_on_its_node_only(command, ending, prefix, blocked_on, ended_on):
+def test_error_of_blocked_client_is_counted_only_on_its_own_node(command, ending, prefix, blocked_on, ended_on):
     cluster = cluster_led_by_n1(adds_origin_headers=True)
     cluster.settle()
     blocked, other = cluster.benches[blocked_on].peer(), cluster.benches[ended_on].peer()

@@ -1,4 +1,4 @@
-"""Clients that cache what they read, while answers are on their way; scripts/several has what they are told."""
+"""Tests of client-side caching while replies are pending. scripts/several covers the invalidation messages."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def reader(bench: Bench, keys: int) -> Peer:
     return peer
 
 
-def test_a_full_table_makes_room_once_nobody_waits_for_the_answers() -> None:
+def test_full_tracking_table_evicts_keys_only_after_pending_replies_are_sent() -> None:
     bench = Bench(tracking_table_max_keys=3)
     peer = reader(bench, 9)
     assert bench.connections.tracking.counts()[0] == 9
@@ -40,7 +40,7 @@ def test_a_full_table_makes_room_once_nobody_waits_for_the_answers() -> None:
     assert bench.connections.tracking.counts()[0] == 3
 
 
-def test_keys_are_remembered_when_all_are_flushed_before_the_answer(bench: Bench) -> None:
+def test_flush_keeps_tracked_keys_whose_replies_are_still_pending(bench: Bench) -> None:
     peer = reader(bench, 5)
     bench.connections.tracking.forget_all()
     assert bench.connections.tracking.counts()[0] == 5
@@ -50,7 +50,7 @@ def test_keys_are_remembered_when_all_are_flushed_before_the_answer(bench: Bench
 
 
 @pytest.mark.parametrize("is_broadcast", [False, True])
-def test_a_change_is_told_behind_a_reply_that_is_older(bench: Bench, is_broadcast: bool) -> None:
+def test_invalidation_is_sent_after_earlier_pending_reply(bench: Bench, is_broadcast: bool) -> None:
     """The other way round, the client would cache the old value until the next change."""
     writer, peer = bench.peer(), bench.peer()
     bench.run(writer, "RPUSH list" + " old" * 3000)
@@ -79,7 +79,7 @@ def invalidation(key: str) -> bytes:
     return encode_resp3([PushReply([b"invalidate", [key.encode()]])])
 
 
-def test_a_lower_limit_invalidates_the_oldest_keys_a_few_at_a_time(
+def test_lowering_tracking_table_limit_invalidates_oldest_keys_gradually(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tracking, "EVICTED_KEYS_MAX", 5)
@@ -94,7 +94,7 @@ def test_a_lower_limit_invalidates_the_oldest_keys_a_few_at_a_time(
 
 
 @pytest.mark.parametrize(("command", "reply"), [("GETBIT big 0", 0), ("DEL other", 0)])
-def test_a_key_that_a_write_has_displaced_is_invalidated_before_the_next_reply(command: str, reply: int) -> None:
+def test_evicted_key_is_invalidated_before_next_reply(command: str, reply: int) -> None:
     bench = Bench(maxmemory=500_000, maxmemory_policy="volatile-random")
     peer = tracking_client(bench)
     bench.run(peer, "SET v x EXAT 4000000000")
@@ -112,7 +112,7 @@ def test_a_key_that_a_write_has_displaced_is_invalidated_before_the_next_reply(c
         ("NOLOOP", ["MULTI", "SET k 1", "GET k", "CLIENT ID", "EXEC"]),
     ],
 )
-def test_what_a_transaction_has_read_is_tracked(bench: Bench, options: str, commands: list[str]) -> None:
+def test_client_tracking_includes_keys_read_in_transaction(bench: Bench, options: str, commands: list[str]) -> None:
     peer = tracking_client(bench, options)
     for command in commands:
         assert invalidation("k") not in bench.run(peer, command)
@@ -120,12 +120,12 @@ def test_what_a_transaction_has_read_is_tracked(bench: Bench, options: str, comm
     assert peer.taken() == [invalidation("k")]
 
 
-def test_noloop_does_not_hide_the_pop_of_a_client_that_the_own_push_has_served(bench: Bench) -> None:
+def test_tracking_noloop_still_reports_pop_by_blocked_client_that_own_push_served(bench: Bench) -> None:
     bench.run(bench.peer(), "BLPOP list 0")
     assert bench.run(tracking_client(bench, "BCAST NOLOOP"), "RPUSH list 1") == [1, invalidation("list")]
 
 
-def test_noloop_does_not_hide_an_expiry_that_follows_an_own_read(bench: Bench) -> None:
+def test_tracking_noloop_still_reports_expiry_after_own_read(bench: Bench) -> None:
     bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     peer = tracking_client(bench, "NOLOOP")
     bench.run(bench.peer(), "SET k 1 PX 10")
@@ -138,7 +138,7 @@ def test_noloop_does_not_hide_an_expiry_that_follows_an_own_read(bench: Bench) -
     assert peer.taken() == [invalidation("k")]
 
 
-def test_a_key_is_invalidated_when_a_write_finds_it_expired(bench: Bench) -> None:
+def test_tracked_key_is_invalidated_when_write_finds_it_expired(bench: Bench) -> None:
     bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     peer = tracking_client(bench)
     bench.run(bench.peer(), "SET k 1 PX 10")

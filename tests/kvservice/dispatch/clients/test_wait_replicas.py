@@ -1,4 +1,4 @@
-"""Waiting for copies on a node that leads and on one that asks the leader."""
+"""Tests of WAIT and WAITAOF on the leader, and on a follower that asks the leader."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def asked(cluster: FakeCluster, name: str, line: str) -> Peer:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_what_a_majority_has_is_known_at_once(name: str) -> None:
+def test_wait_returns_immediately_when_majority_is_enough(name: str) -> None:
     cluster, _ = three_nodes(APPLIED - 1, APPLIED - 1)
     peer = cluster.benches[name].peer()
     cluster.benches[name].send(peer, "WAIT 1 0")
@@ -54,7 +54,7 @@ def test_what_a_majority_has_is_known_at_once(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_nothing_is_waited_for_within_a_transaction(name: str) -> None:
+def test_wait_does_not_block_inside_transaction(name: str) -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     peer = cluster.benches[name].peer()
     cluster.benches[name].send(peer, "MULTI", "WAIT 5 0", "EXEC")
@@ -63,7 +63,7 @@ def test_nothing_is_waited_for_within_a_transaction(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_more_is_waited_for_until_they_have_it(name: str) -> None:
+def test_wait_for_more_than_majority_blocks_until_replicas_catch_up(name: str) -> None:
     cluster, group = three_nodes(APPLIED, APPLIED - 1)
     peer = asked(cluster, name, "WAIT 2 0")
     node = cluster.benches[name].replica.this_node
@@ -75,7 +75,7 @@ def test_more_is_waited_for_until_they_have_it(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize(("line", "reply"), [("WAIT 5 900", 2), ("WAITAOF 1 5 900", [1, 2])])
-def test_when_the_time_is_over_all_that_the_leader_knows_is_told(name: str, line: str, reply: object) -> None:
+def test_wait_returns_replica_count_known_to_leader_on_timeout(name: str, line: str, reply: object) -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     peer = asked(cluster, name, line)
     cluster.pass_time(0.45)
@@ -88,7 +88,7 @@ def test_when_the_time_is_over_all_that_the_leader_knows_is_told(name: str, line
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize(("line", "none", "enough"), [("WAIT 2 0", 0, 2), ("WAITAOF 1 2 0", [0, 0], [1, 2])])
-def test_no_copy_of_a_write_of_unknown_outcome_is_certain(name: str, line: str, none: object, enough: object) -> None:
+def test_wait_returns_zero_after_write_with_unknown_outcome(name: str, line: str, none: object, enough: object) -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     bench = cluster.benches[name]
     peer = bench.peer()
@@ -112,7 +112,7 @@ def test_no_copy_of_a_write_of_unknown_outcome_is_certain(name: str, line: str, 
     assert peer.taken() == [OK, enough]
 
 
-def test_a_member_that_nobody_can_tell_about_is_not_counted() -> None:
+def test_wait_without_leader_counts_only_guaranteed_majority() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     for bench in cluster.benches.values():
         bench.lead(None, 2)
@@ -122,7 +122,7 @@ def test_a_member_that_nobody_can_tell_about_is_not_counted() -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_the_leaders_own_disk_is_waited_for_where_it_is_asked_for(name: str) -> None:
+def test_waitaof_blocks_until_leader_has_synced_its_own_disk(name: str) -> None:
     cluster, group = three_nodes(APPLIED, APPLIED)
     group.durable_index = APPLIED - 1
     peer = asked(cluster, name, "WAITAOF 1 2 0")
@@ -132,7 +132,7 @@ def test_the_leaders_own_disk_is_waited_for_where_it_is_asked_for(name: str) -> 
     assert peer.taken() == [[1, 2]]
 
 
-def test_a_question_that_waited_for_a_leader_is_answered_here_by_who_becomes_it() -> None:
+def test_pending_wait_is_answered_locally_when_node_becomes_leader() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     n2 = cluster.benches["n2"]
     n2.lead(None, 1)
@@ -145,7 +145,7 @@ def test_a_question_that_waited_for_a_leader_is_answered_here_by_who_becomes_it(
     assert peer.taken() == [2]
 
 
-def test_who_led_for_a_moment_tells_what_is_certain() -> None:
+def test_wait_counts_only_guaranteed_majority_after_node_loses_leadership() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     n2 = cluster.benches["n2"]
     n2.lead(None, 1)
@@ -158,7 +158,7 @@ def test_who_led_for_a_moment_tells_what_is_certain() -> None:
     assert peer.taken() == [1]
 
 
-def test_nobody_is_asked_for_a_caller_that_has_gone() -> None:
+def test_follower_stops_forwarding_wait_after_client_disconnects() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED - 1)
     peer = asked(cluster, "n2", "WAIT 2 0")
     forwarder = cluster.benches["n2"].replica.forwarder

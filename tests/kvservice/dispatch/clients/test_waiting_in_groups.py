@@ -1,4 +1,4 @@
-"""Clients that wait in a group of a stream: what becomes of entries when clients and nodes go, alike on every node."""
+"""Tests of what happens to the entries of blocked XREADGROUP clients when clients or nodes go away."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def clients() -> Clients:
     return clients
 
 
-def test_what_came_too_late_for_who_left_stays_pending_for_its_consumer(clients: Clients) -> None:
+def test_entry_delivered_to_disconnected_xreadgroup_client_stays_pending(clients: Clients) -> None:
     say(clients, "a> " + READ.format("ann"))
     peer = clients.peers["a"]
     clients.bench.send(clients.bench.peer(), "XADD s 1-1 n 1")
@@ -38,7 +38,7 @@ def test_what_came_too_late_for_who_left_stays_pending_for_its_consumer(clients:
     assert say(clients, "b> XAUTOCLAIM s g bob 0 0 JUSTID") == [[b"0-0", [b"1-1", b"1-2"], []]]
 
 
-def test_what_a_node_got_that_is_gone_stays_pending_and_is_not_given_out_again(clients: Clients) -> None:
+def test_entry_delivered_to_consumer_on_dead_node_stays_pending_and_is_not_redelivered(clients: Clients) -> None:
     index = clients.bench.machine.index
     other_node(clients, b"REDAN.WAIT.XREADGROUP", b"n2/7/1", b"0", *READ.format("ann").encode().split())
     say(clients, "b> " + READ.format("bob"))
@@ -49,7 +49,7 @@ def test_what_a_node_got_that_is_gone_stays_pending_and_is_not_given_out_again(c
     assert b"n2/7/" not in waits_of(clients.bench).lives
 
 
-def test_replicas_agree_on_who_lost_the_stream_and_who_got_entries(clients: Clients) -> None:
+def test_replicas_agree_on_outcomes_of_blocked_xreadgroup_clients(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "a> " + READ.format("ann"))
     say(clients, "b> XREADGROUP GROUP g bob COUNT 1 BLOCK 0 STREAMS s >")

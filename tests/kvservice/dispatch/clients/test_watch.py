@@ -1,4 +1,4 @@
-"""Watched keys: whose change lets EXEC do nothing, and what becomes of watches that nobody ends."""
+"""Tests of WATCH: which changes abort EXEC, and how abandoned watches are removed."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from tests.kvservice.fake_node import Bench, texts
 
 CONVERSATIONS = 60
 OF_TIME = {"tracking": ("PX 500",), "keyspace_events": ("PX 300", "events Em", "maxmemory 1")}
-"""Scenarios in which a node does something by itself: real nodes play them (tests/system)."""
+"""Scenarios in which a node acts without a command. They run on real nodes in tests/system."""
 
 
 @pytest.mark.parametrize("path", sorted(SEVERAL.glob("*.txt")), ids=lambda path: path.stem)
-def test_several_clients_follow_the_script(path: Path) -> None:
+def test_multi_client_scenarios_return_replies_expected_by_transcript(path: Path) -> None:
     play(path, Clients(), without=OF_TIME.get(path.stem, ()))
 
 
@@ -36,8 +36,8 @@ ABOUT_TRANSACTIONS = (b"MULTI", b"MULTI", b"EXEC", b"EXEC", b"DISCARD", b"UNWATC
 
 
 def conversation_of(rng: Random) -> list[tuple[str, list[bytes]]]:
-    """Return what three clients say in turn."""
-    # Redis 7.0 answers some commands on collections otherwise than 7.2 (tests/kvservice/commands/comparison).
+    """Return a random sequence of commands from three clients, as pairs of client and command."""
+    # Redis 7.0 and 7.2 reply differently to some commands on collections (tests/kvservice/commands/comparison).
     names = {name for name in set(ARGUMENTS) - TELLS_MORE if TABLE.by_name[name.upper().encode()].group in GROUPS}
     calls = [call for name in sorted(names) for call in pool_of(name)[::7]]
     said: list[tuple[str, list[bytes]]] = []
@@ -50,7 +50,7 @@ def conversation_of(rng: Random) -> list[tuple[str, list[bytes]]]:
 
 
 @pytest.mark.slow
-def test_generated_clients_are_answered_as_by_redis() -> None:
+def test_random_watch_and_multi_commands_from_three_clients_match_redis() -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
     rng = Random(7)
@@ -91,7 +91,7 @@ def settle(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("end", ["EXEC", "DISCARD", "RESET", "UNWATCH", "a spoilt EXEC", "a closed connection"])
-def test_a_watch_ends(bench: Bench, end: str) -> None:
+def test_watch_is_released_by_exec_discard_reset_unwatch_and_disconnect(bench: Bench, end: str) -> None:
     peer = bench.peer()
     bench.run(peer, "WATCH a b")
     assert len(table_of(bench)) == 1
@@ -108,7 +108,7 @@ def test_a_watch_ends(bench: Bench, end: str) -> None:
     assert bench.machine.tables.digest == 0
 
 
-def test_what_could_not_be_forgotten_is_tried_again(bench: Bench) -> None:
+def test_failed_watch_removal_is_retried(bench: Bench) -> None:
     peer = bench.peer()
     bench.run(peer, "WATCH a")
     bench.lead("n2", 2)
@@ -125,7 +125,7 @@ def test_what_could_not_be_forgotten_is_tried_again(bench: Bench) -> None:
     assert len(table_of(bench)) == 0
 
 
-def test_a_node_forgets_what_it_watched_before_its_start(bench: Bench) -> None:
+def test_restarted_node_removes_watches_from_before_restart(bench: Bench) -> None:
     bench.replica.begin_incarnation("n1", 1)
     bench.run(bench.peer(), "WATCH a")
     bench.replica.begin_incarnation("n1", 2)
@@ -138,7 +138,7 @@ def test_a_node_forgets_what_it_watched_before_its_start(bench: Bench) -> None:
     assert bench.run(peer, "MULTI", "PING", "EXEC")[-1] != NULL_ARRAY
 
 
-def test_the_leader_forgets_the_watches_of_a_node_that_stays_away(bench: Bench) -> None:
+def test_leader_removes_watches_of_node_that_stays_down(bench: Bench) -> None:
     machine = bench.machine
     machine.begin_entry(1, 1, 1, b"")
     machine.context.call([b"REDAN.WATCH", b"gone/7/1", b"a"])
@@ -150,14 +150,14 @@ def test_the_leader_forgets_the_watches_of_a_node_that_stays_away(bench: Bench) 
         assert len(table_of(bench)) == left
 
 
-def test_a_watch_that_is_not_known_is_broken(bench: Bench) -> None:
+def test_exec_aborts_when_its_watch_is_missing_from_replicated_state(bench: Bench) -> None:
     peer = bench.peer()
     bench.run(peer, "WATCH a")
     table_of(bench).forget([peer.watch])
     assert bench.run(peer, "MULTI", "SET a 1", "EXEC", "EXISTS a")[-2:] == [NULL_ARRAY, 0]
 
 
-def test_client_list_says_how_many_keys_are_watched(bench: Bench) -> None:
+def test_watched_key_count_grows_with_watch_and_resets_at_exec(bench: Bench) -> None:
     peer = bench.peer()
     bench.run(peer, "WATCH a b", "WATCH c")
     assert peer.keys_watched == 3
@@ -165,7 +165,7 @@ def test_client_list_says_how_many_keys_are_watched(bench: Bench) -> None:
     assert peer.keys_watched == 0
 
 
-def test_keys_that_all_watch_have_a_bound(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_returns_tryagain_when_too_many_keys_are_watched(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvservice.state_machine.tables.watched_keys.BYTES_MAX", 1000)
     peer = bench.peer()
     assert texts(bench.run(peer, "WATCH a", "WATCH b c d")) == [
@@ -176,7 +176,7 @@ def test_keys_that_all_watch_have_a_bound(bench: Bench, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("line", ["SET k 1", "SET k 123456789012345678901234567890", "MSET j 1 k 2", "GETDEL k"])
-def test_a_plain_write_is_noticed_by_who_proposes_and_who_replays(bench: Bench, line: str) -> None:
+def test_write_to_watched_key_aborts_exec_on_leader_and_on_replay(bench: Bench, line: str) -> None:
     peer = bench.peer()
     bench.run(peer, "MSET j 1 k 1 l 1", "WATCH k")
     bench.run(bench.peer(), "SET l 2", line, "SET m 2")
@@ -190,7 +190,7 @@ def test_a_plain_write_is_noticed_by_who_proposes_and_who_replays(bench: Bench, 
     assert twin.is_equal(bench.machine)
 
 
-def test_whether_a_node_has_removed_an_expired_key_already_makes_no_difference(bench: Bench) -> None:
+def test_watch_outcome_is_same_whether_or_not_expired_key_was_already_removed(bench: Bench) -> None:
     bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     peer, late = bench.peer(), bench.peer()
     bench.run(peer, "SET k 1 PX 100", "WATCH k")
@@ -207,7 +207,7 @@ def test_whether_a_node_has_removed_an_expired_key_already_makes_no_difference(b
     assert twin.is_equal(bench.machine)
 
 
-def test_a_snapshot_carries_watches(bench: Bench) -> None:
+def test_snapshot_preserves_watched_keys(bench: Bench) -> None:
     peer, broken = bench.peer(), bench.peer()
     bench.run(peer, "SET k 1", "WATCH k nosuch")
     bench.run(broken, "WATCH j")

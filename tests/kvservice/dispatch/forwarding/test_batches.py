@@ -34,7 +34,7 @@ def cluster() -> FakeCluster:
 
 
 def request_for(cluster: FakeCluster, peer: Peer, *lines: str) -> raft_pb2.ForwardRequest:
-    """Let a client of n2 send commands; return the request that is on the wire then."""
+    """Send commands from a client of n2, and return the request that n2 then sends to the leader."""
     cluster.benches["n2"].send(peer, *lines)
     cluster.turn()
     link = link_from(cluster, "n2")
@@ -48,7 +48,7 @@ def run(cluster: FakeCluster, peer: Peer, *lines: str, node: str = "n2") -> list
     return texts(peer.taken())
 
 
-def test_the_writes_of_all_clients_travel_as_one_batch_and_no_reply_comes_back(cluster: FakeCluster) -> None:
+def test_follower_sends_writes_of_all_clients_as_one_batch_and_computes_replies_itself(cluster: FakeCluster) -> None:
     n2, link = cluster.benches["n2"], link_from(cluster, "n2")
     one, other = n2.peer(), n2.peer()
     other.db = 3
@@ -65,7 +65,7 @@ def test_the_writes_of_all_clients_travel_as_one_batch_and_no_reply_comes_back(c
     assert (one.taken(), other.taken()) == ([1, b"1"], [5])
 
 
-def test_the_leader_announces_a_commit_before_it_applies_the_entry(cluster: FakeCluster) -> None:
+def test_leader_notifies_follower_of_commit_before_applying_entry(cluster: FakeCluster) -> None:
     n1, link = cluster.benches["n1"], link_from(cluster, "n2")
     request_for(cluster, cluster.benches["n2"].peer(), "SET k v")
     link.arrive()
@@ -78,7 +78,7 @@ def test_the_leader_announces_a_commit_before_it_applies_the_entry(cluster: Fake
     assert link.stream.next_response() is None
 
 
-def test_batches_of_two_followers_share_an_entry_with_the_calls_of_the_leader(cluster: FakeCluster) -> None:
+def test_batches_of_two_followers_share_one_log_entry_with_leaders_own_commands(cluster: FakeCluster) -> None:
     peers = {name: bench.peer() for name, bench in cluster.benches.items()}
     peers["n1"].db = 2
     for name in ("n2", "n3"):
@@ -92,13 +92,13 @@ def test_batches_of_two_followers_share_an_entry_with_the_calls_of_the_leader(cl
     assert all(len(bench.machine.databases[0].get(b"k")) == 2 for bench in cluster.benches.values())
 
 
-def test_commands_count_once_on_the_node_of_their_client(cluster: FakeCluster) -> None:
+def test_batched_commands_are_counted_only_on_node_of_their_client(cluster: FakeCluster) -> None:
     run(cluster, cluster.benches["n2"].peer(), "INCR k")
     run(cluster, cluster.benches["n2"].peer(), "GET k")
     assert [bench.stats.commands_processed for bench in cluster.benches.values()] == [0, 2, 0]
 
 
-def test_a_write_that_a_follower_answers_is_reported_to_containment(cluster: FakeCluster) -> None:
+def test_write_answered_by_follower_is_reported_to_divergence_tracking(cluster: FakeCluster) -> None:
     n2, answered = cluster.benches["n2"], []
     n2.replica.runner.on_write_answered.append(answered.append)
     run(cluster, n2.peer(), "GET k")
@@ -109,7 +109,7 @@ def test_a_write_that_a_follower_answers_is_reported_to_containment(cluster: Fak
     assert answered
 
 
-def test_a_read_waits_until_the_read_index_is_applied(cluster: FakeCluster) -> None:
+def test_follower_read_waits_until_read_index_is_applied(cluster: FakeCluster) -> None:
     n1, peer = cluster.benches["n1"], cluster.benches["n2"].peer()
     n1.send(n1.peer(), "SET k new")
     n1.turn()
@@ -121,7 +121,7 @@ def test_a_read_waits_until_the_read_index_is_applied(cluster: FakeCluster) -> N
     assert peer.taken() == [b"new"]
 
 
-def test_with_five_voters_a_read_waits_for_a_round_of_the_leader() -> None:
+def test_follower_read_with_five_voters_waits_for_leader_read_index_round() -> None:
     cluster = started(count=5)
     peer, link = cluster.benches["n2"].peer(), link_from(cluster, "n2")
     request_for(cluster, peer, "GET k")
@@ -134,7 +134,7 @@ def test_with_five_voters_a_read_waits_for_a_round_of_the_leader() -> None:
     assert peer.taken() == [None]
 
 
-def test_reads_see_the_time_of_the_leader_and_an_expired_key_needs_an_entry(cluster: FakeCluster) -> None:
+def test_follower_read_uses_leader_clock_and_needs_log_entry_for_expired_key(cluster: FakeCluster) -> None:
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     peer = n2.peer()
     n2.replica.runner.wall_clock_ms = lambda: START_MS - 60_000
@@ -150,7 +150,9 @@ def test_reads_see_the_time_of_the_leader_and_an_expired_key_needs_an_entry(clus
     "lines",
     [["APPEND k x"], ["SUNIONSTORE k a b"], ["MULTI", "INCR n", "SETRANGE k 9 x", "EXEC"], ["COPY a b"]],
 )
-def test_a_write_that_the_leader_must_check_is_forwarded(cluster: FakeCluster, lines: list[str]) -> None:
+def test_write_that_leader_must_validate_is_forwarded_instead_of_batched(
+    cluster: FakeCluster, lines: list[str]
+) -> None:
     peer = cluster.benches["n2"].peer()
     request = request_for(cluster, peer, *lines)
     assert (len(request.calls), len(request.batches)) == (1, 0)
@@ -158,7 +160,7 @@ def test_a_write_that_the_leader_must_check_is_forwarded(cluster: FakeCluster, l
     assert len(peer.taken()) == len(lines)
 
 
-def test_a_plain_transaction_joins_a_batch(cluster: FakeCluster) -> None:
+def test_simple_transaction_on_follower_is_sent_in_batch(cluster: FakeCluster) -> None:
     peer = cluster.benches["n2"].peer()
     assert not request_for(cluster, peer, "MULTI", "INCR k", "INCR k", "EXEC").calls
     cluster.settle()
@@ -166,7 +168,9 @@ def test_a_plain_transaction_joins_a_batch(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize(("attribute", "value"), [("lag_entries", LAG_ENTRIES_MAX + 1), ("is_quarantined", True)])
-def test_a_follower_that_is_behind_forwards_its_calls(cluster: FakeCluster, attribute: str, value: object) -> None:
+def test_lagging_or_quarantined_follower_forwards_commands_instead_of_batching(
+    cluster: FakeCluster, attribute: str, value: object
+) -> None:
     n2, peer = cluster.benches["n2"], cluster.benches["n2"].peer()
     assert request_for(cluster, peer, "GET k").batches
     setattr(n2.node, attribute, value)
@@ -175,7 +179,7 @@ def test_a_follower_that_is_behind_forwards_its_calls(cluster: FakeCluster, attr
     assert not request_for(cluster, n2.peer(), "INCR k").batches
 
 
-def test_a_follower_that_stalls_forwards_its_reads_until_it_applies_again(cluster: FakeCluster) -> None:
+def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster: FakeCluster) -> None:
     n1, n2, link = cluster.benches["n1"], cluster.benches["n2"], link_from(cluster, "n2")
     n1.send(n1.peer(), "SET k new")
     n1.turn()
@@ -195,13 +199,13 @@ def test_a_follower_that_stalls_forwards_its_reads_until_it_applies_again(cluste
     assert (peer.taken(), n2.replica.router.sends_batches()) == ([], True)
 
 
-def test_calls_are_forwarded_below_level_3(cluster: FakeCluster) -> None:
+def test_follower_forwards_commands_instead_of_batching_below_feature_level_3(cluster: FakeCluster) -> None:
     cluster.benches["n2"].machine.reported_level = 2
     request = request_for(cluster, cluster.benches["n2"].peer(), "GET k")
     assert (len(request.calls), len(request.batches)) == (1, 0)
 
 
-def test_the_leader_counts_the_uses_of_keys_in_the_batches_of_a_follower() -> None:
+def test_leader_updates_lfu_counters_for_keys_in_follower_batches() -> None:
     cluster = started(maxmemory_policy="allkeys-lfu", lfu_log_factor=0)
     peer, leader = cluster.benches["n2"].peer(), cluster.benches["n1"]
     request = request_for(cluster, peer, "SET hot v")
@@ -216,7 +220,7 @@ def test_the_leader_counts_the_uses_of_keys_in_the_batches_of_a_follower() -> No
     assert (hot, cold) == (5 + 21, 5)
 
 
-def test_a_full_leader_refuses_the_batch_and_then_only_the_writes_that_need_memory() -> None:
+def test_leader_out_of_memory_rejects_only_batched_writes_that_need_memory() -> None:
     cluster = started(maxmemory=1)
     one, other = cluster.benches["n2"].peer(), cluster.benches["n2"].peer()
     assert run(cluster, one, "SET first v") == ["OK"]
@@ -225,7 +229,7 @@ def test_a_full_leader_refuses_the_batch_and_then_only_the_writes_that_need_memo
     assert error_of(one) is OutOfMemory
 
 
-def test_a_busy_leader_is_busy_for_reads_and_writes_through_a_follower() -> None:
+def test_follower_returns_busy_for_reads_and_writes_when_leader_is_busy() -> None:
     for line in ("GET k", "INCR k"):
         cluster = started()
         cluster.benches["n1"].replica.status.refusal = Busy()
@@ -236,9 +240,7 @@ def test_a_busy_leader_is_busy_for_reads_and_writes_through_a_follower() -> None
 
 
 @pytest.mark.parametrize("line", ["GET k", "INCR k"])
-def test_a_command_that_was_admitted_by_older_acl_rules_is_checked_by_the_leader(
-    cluster: FakeCluster, line: str
-) -> None:
+def test_leader_rechecks_batched_command_admitted_under_outdated_acl_rules(cluster: FakeCluster, line: str) -> None:
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     admin, peer = n1.peer(), n2.peer()
     assert run(cluster, admin, "ACL SETUSER app on nopass ~k* +@all", node="n1") == ["OK"]
@@ -251,7 +253,7 @@ def test_a_command_that_was_admitted_by_older_acl_rules_is_checked_by_the_leader
     assert texts(peer.taken())[0].startswith("NOPERM")
 
 
-def test_batches_behind_a_refused_one_are_not_taken_although_the_cause_is_gone(cluster: FakeCluster) -> None:
+def test_follower_batches_sent_after_rejected_batch_do_not_overtake_it(cluster: FakeCluster) -> None:
     n1, peer, link = cluster.benches["n1"], cluster.benches["n2"].peer(), link_from(cluster, "n2")
     request_for(cluster, peer, "RPUSH k first")
     cluster.benches["n2"].send(peer, "RPUSH k second")
@@ -265,7 +267,7 @@ def test_batches_behind_a_refused_one_are_not_taken_although_the_cause_is_gone(c
     assert run(cluster, peer, "LRANGE k 0 -1") == [1, 2, [b"first", b"second"]]
 
 
-def test_a_leader_that_cannot_propose_returns_the_batch(cluster: FakeCluster) -> None:
+def test_follower_batch_is_retried_when_leader_cannot_propose_it(cluster: FakeCluster) -> None:
     n1, peer = cluster.benches["n1"], cluster.benches["n2"].peer()
     request_for(cluster, peer, "INCR k")
     link_from(cluster, "n2").arrive()
@@ -278,7 +280,9 @@ def test_a_leader_that_cannot_propose_returns_the_batch(cluster: FakeCluster) ->
 
 @pytest.mark.parametrize("surviving", [0, 1])
 @pytest.mark.parametrize("next_leader", ["n2", "n3"])
-def test_a_batch_is_applied_once_across_a_failover(cluster: FakeCluster, next_leader: str, surviving: int) -> None:
+def test_follower_batch_is_applied_exactly_once_across_failover(
+    cluster: FakeCluster, next_leader: str, surviving: int
+) -> None:
     peer, link = cluster.benches["n2"].peer(), link_from(cluster, "n2")
     request_for(cluster, peer, "INCR k", "GET k")
     link.arrive()
@@ -289,7 +293,7 @@ def test_a_batch_is_applied_once_across_a_failover(cluster: FakeCluster, next_le
     assert run(cluster, peer, "GET k") == [1, b"1", b"1"]
 
 
-def test_the_outcome_of_a_batch_is_unknown_if_a_snapshot_may_contain_it(cluster: FakeCluster) -> None:
+def test_follower_batch_has_unknown_outcome_if_installed_snapshot_may_contain_it(cluster: FakeCluster) -> None:
     n2, peer = cluster.benches["n2"], cluster.benches["n2"].peer()
     request_for(cluster, peer, "INCR k")
     n2.replica.runner.on_restore.append(lambda _snapshot: None)
@@ -299,14 +303,14 @@ def test_the_outcome_of_a_batch_is_unknown_if_a_snapshot_may_contain_it(cluster:
     assert (error_of(peer), peer.is_in_doubt, n2.replica.forwarder.calls_lost) == (LeadershipLost, True, 1)
 
 
-def test_a_leader_with_fewer_databases_takes_no_batch(cluster: FakeCluster) -> None:
+def test_leader_with_fewer_databases_returns_follower_batch_for_forwarding(cluster: FakeCluster) -> None:
     del cluster.benches["n1"].machine.databases[4:]
     peer = cluster.benches["n2"].peer()
     assert run(cluster, peer, "SET k v") == [OK.text.decode()]
     assert cluster.benches["n2"].replica.forwarder.calls_returned == 1
 
 
-def test_a_forwarded_call_keeps_its_place_between_the_batches_of_its_session(cluster: FakeCluster) -> None:
+def test_forwarded_command_keeps_its_order_among_batched_commands_of_same_client(cluster: FakeCluster) -> None:
     n2, peer = cluster.benches["n2"], cluster.benches["n2"].peer()
     for line in ("SET k 1", "APPEND k 2", "INCR k"):
         n2.send(peer, line)

@@ -1,8 +1,8 @@
-"""Random conversations through every node while leaders and connections come and go: the whole of forwarding at once.
+"""Random commands go through every node while leaders change and connections break, to test forwarding as a whole.
 
-Each caller appends tokens to its own value. What it is told, in the order in which it asked, must agree with the value
-that comes out: a token told as appended is there once and in its place, one told as not applied is not there, and no
-token is there twice.
+Each client appends tokens to its own value. Its replies, in request order, must agree with the final value: an
+acknowledged token is there once and in the right place, a token reported as not applied is absent, and no token is
+there twice.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ TOKEN_BYTES = 5
 
 
 class Caller:
-    """A caller of one node, and what it has asked."""
+    """A client of one node, and the commands that it has sent."""
 
     def __init__(self, bench: Bench, number: int) -> None:
         self.bench = bench
@@ -50,14 +50,14 @@ class Caller:
         self.bench.send(self.peer, *lines)
 
     def check(self, final: bytes) -> tuple[int, int]:
-        """Compare what was told with what came out; return how many writes were told unknown, and not applied."""
+        """Check the replies against the final value. Return the numbers of unknown and of not applied writes."""
         replies = self.peer.replies
         assert len(replies) == len(self.asked)
         tokens = [final[at : at + TOKEN_BYTES].decode() for at in range(0, len(final), TOKEN_BYTES)]
         assert len(set(tokens)) == len(tokens), "a write ran twice"
         place_of = {token: place for place, token in enumerate(tokens)}
-        # Places of the newest write that is there, and of the newest that the caller knows to be there: one that was
-        # told as unknown may come about later, though before the caller's next one.
+        # These are the positions of the newest write in the value, and of the newest one that the client knows to be
+        # there. A write reported as unknown may be applied later, but before the client's next write.
         last = seen_last = -1
         unknown = refused = 0
         name: bytes | None = None
@@ -149,7 +149,9 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches:
 
 @pytest.mark.parametrize("adds_origin_headers", [True, False])
 @pytest.mark.parametrize("first_seed", range(0, 400, 50))
-def test_random_conversations_through_every_node(first_seed: int, *, adds_origin_headers: bool) -> None:
+def test_random_forwarded_commands_apply_in_order_and_at_most_once_across_failovers(
+    first_seed: int, *, adds_origin_headers: bool
+) -> None:
     asked = unknown = 0
     for seed in range(first_seed, first_seed + 50):
         try:
@@ -164,7 +166,7 @@ def test_random_conversations_through_every_node(first_seed: int, *, adds_origin
 
 @pytest.fixture
 def appends_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let most APPENDs join batches, although the leader should check them, and resume at once after a refusal."""
+    """Batch most APPENDs although the leader should check them, and resume batching right after a refusal."""
     monkeypatch.setattr(
         router, "needs_check_by_leader", lambda call, _table: any(args[2].endswith(b"7") for args in call.writes())
     )
@@ -173,7 +175,7 @@ def appends_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("appends_in_batches")
 @pytest.mark.parametrize("first_seed", range(0, 100, 50))
-def test_random_conversations_with_batches_and_calls_mixed(first_seed: int) -> None:
+def test_mixed_batched_and_forwarded_commands_apply_in_order_and_at_most_once(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + 50):
         try:
             converse(seed, 400, adds_origin_headers=True, sends_batches=True)
@@ -191,7 +193,7 @@ def test_random_conversations_with_batches_and_calls_mixed(first_seed: int) -> N
     ],
     ids=["a batch is taken after a refusal", "a batch overtakes forwarded calls"],
 )
-def test_the_conversations_find_a_planted_bug(bug: tuple[type, str, str, str]) -> None:
+def test_random_forwarding_test_detects_injected_ordering_bug(bug: tuple[type, str, str, str]) -> None:
     def converse_often() -> None:
         for seed in range(200):
             converse(seed, 400, adds_origin_headers=True, sends_batches=True)

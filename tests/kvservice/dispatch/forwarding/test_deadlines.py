@@ -1,4 +1,4 @@
-"""Callers who give up: what was not sent on by then is not sent any more."""
+"""A command that has not been forwarded by its client's deadline is never forwarded."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from kvservice.errors import DeadlinePassed, NoLeader
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, error_of, link_from
 
 
-def test_what_waits_for_a_leader_ends_with_its_deadline_and_is_never_proposed() -> None:
+def test_command_waiting_for_leader_fails_at_deadline_and_is_never_proposed() -> None:
     cluster = cluster_led_by_n1(leader_wait_ms=10_000)
     follower = cluster.benches["n2"]
     hasty, patient = follower.peer(), follower.peer()
@@ -30,7 +30,7 @@ def test_what_waits_for_a_leader_ends_with_its_deadline_and_is_never_proposed() 
     assert hasty.pending == follower.replica.forwarder.bytes_pending == 0
 
 
-def test_what_a_busy_link_has_not_taken_is_not_sent_once_its_caller_has_left() -> None:
+def test_queued_command_is_not_forwarded_after_its_deadline() -> None:
     cluster = cluster_led_by_n1()
     follower = cluster.benches["n2"]
     gone, other = follower.peer(), follower.peer()
@@ -42,7 +42,7 @@ def test_what_a_busy_link_has_not_taken_is_not_sent_once_its_caller_has_left() -
     assert [type(reply.cause) for reply in gone.taken()] == [DeadlinePassed] * 2  # type: ignore[union-attr]
 
 
-def test_what_was_sent_keeps_its_answer_after_the_deadline() -> None:
+def test_already_forwarded_command_still_gets_its_reply_after_deadline() -> None:
     cluster = cluster_led_by_n1()
     follower = cluster.benches["n2"]
     peer = follower.peer()
@@ -56,7 +56,7 @@ def test_what_was_sent_keeps_its_answer_after_the_deadline() -> None:
 
 
 @pytest.mark.parametrize("adds_origin_headers", [False, True])
-def test_a_call_that_comes_back_from_a_lost_leader_is_sent_to_no_other_after_its_deadline(
+def test_command_lost_with_old_leader_is_not_resent_after_its_deadline(
     adds_origin_headers: bool,
 ) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=adds_origin_headers)
@@ -72,7 +72,7 @@ def test_a_call_that_comes_back_from_a_lost_leader_is_sent_to_no_other_after_its
     assert follower.machine.databases[0].get(b"k") is None
 
 
-def test_who_gives_no_deadline_waits_as_long_as_the_setting_says() -> None:
+def test_command_without_deadline_waits_for_leader_up_to_leader_wait_ms() -> None:
     cluster = cluster_led_by_n1(leader_wait_ms=1000)
     follower = cluster.benches["n2"]
     peer = follower.peer()

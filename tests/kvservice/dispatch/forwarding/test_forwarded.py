@@ -18,7 +18,7 @@ from tests.kvservice.fake_node import resp, texts
 # -- the leader's side -------------------------------------------------------------------------------------------------
 
 
-def test_a_database_that_the_leader_does_not_have_is_an_error_of_the_call() -> None:
+def test_forwarded_command_for_database_missing_on_leader_returns_error() -> None:
     cluster = cluster_led_by_n1(databases=16)
     link = link_from(cluster, "n2")
     calls = [raft_pb2.ForwardCall(call_id=7, session_id=1, db=16, commands=resp("GET k", "GET j"))]
@@ -38,7 +38,7 @@ def test_a_database_that_the_leader_does_not_have_is_an_error_of_the_call() -> N
         "REDAN.EXEC.SCRIPTED  3 SET k 1 2 SELECT 16 3 EVAL return 0",
     ],
 )
-def test_a_transaction_that_selects_a_database_which_the_leader_does_not_have_is_refused(line: str) -> None:
+def test_forwarded_transaction_selecting_database_missing_on_leader_is_rejected(line: str) -> None:
     cluster = cluster_led_by_n1(databases=16)
     link = link_from(cluster, "n2")
     call = raft_pb2.ForwardCall(call_id=7, session_id=1, commands=encode_command(line.encode().split(b" ")))
@@ -50,7 +50,7 @@ def test_a_transaction_that_selects_a_database_which_the_leader_does_not_have_is
     assert "DB index is out of range" in error
 
 
-def test_a_reply_that_no_message_can_carry_is_an_error_and_the_others_of_its_call_are_not(
+def test_oversized_forwarded_reply_becomes_error_without_affecting_other_replies(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(forwarded_module, "RESPONSE_BYTES_MAX", 1000)
@@ -67,7 +67,7 @@ def test_a_reply_that_no_message_can_carry_is_an_error_and_the_others_of_its_cal
     assert replies[:2] + replies[3:] == ["OK", b"v" * 1900, None, b"v" * 1900, 1900]
 
 
-def test_commands_about_the_node_are_not_run_for_another_one() -> None:
+def test_leader_rejects_forwarded_node_local_commands() -> None:
     """No node sends any; if one of another version did, they would act on the wrong connection."""
     cluster = cluster_led_by_n1()
     link = link_from(cluster, "n2")
@@ -85,7 +85,7 @@ def test_commands_about_the_node_are_not_run_for_another_one() -> None:
     assert cluster.benches["n1"].replica.config.maxmemory == 0
 
 
-def test_what_scripts_do_is_told_by_the_leader_on_any_node() -> None:
+def test_function_stats_and_kill_work_through_follower() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -101,7 +101,7 @@ def test_what_scripts_do_is_told_by_the_leader_on_any_node() -> None:
     ]  # fmt: skip
 
 
-def test_callers_that_left_are_forgotten() -> None:
+def test_leader_frees_sessions_of_forwarded_clients_when_done_or_stream_ends() -> None:
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     for _ in range(20):
@@ -123,7 +123,7 @@ def test_callers_that_left_are_forgotten() -> None:
     assert n1.machine.databases[0].get(b"k") == 2
 
 
-def test_a_read_that_a_leader_cannot_begin_is_sent_to_the_next_one() -> None:
+def test_read_on_deposed_leader_is_forwarded_to_new_leader() -> None:
     cluster = cluster_led_by_n1()
     n1 = cluster.benches["n1"]
     peer = n1.peer()
@@ -136,7 +136,7 @@ def test_a_read_that_a_leader_cannot_begin_is_sent_to_the_next_one() -> None:
     assert peer.taken() == [None]
 
 
-def test_what_a_stopped_node_had_taken_is_refused() -> None:
+def test_stopped_node_fails_pending_write_and_new_read_with_clusterdown() -> None:
     cluster = cluster_led_by_n1()
     n1 = cluster.benches["n1"]
     writer, reader, late = n1.peer(), n1.peer(), n1.peer()
@@ -152,7 +152,7 @@ def test_what_a_stopped_node_had_taken_is_refused() -> None:
     assert reader.taken() == []
 
 
-def test_what_a_stopped_leader_had_not_taken_of_other_nodes_is_tried_at_the_next_one() -> None:
+def test_commands_forwarded_to_stopped_leader_are_retried_on_next_leader() -> None:
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     n1.node.is_stopped = True

@@ -32,7 +32,7 @@ def is_null(reply: Reply) -> bool:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_replies_inside_keep_errors_and_nulls(cluster: FakeCluster, name: str) -> None:
+def test_transaction_reply_preserves_errors_and_nils_on_leader_and_follower(cluster: FakeCluster, name: str) -> None:
     peer = cluster.benches[name].peer()
     replies = say(cluster, name, peer, "MULTI", "SET k text", "INCR k", "GET none", "MGET k none", "EXEC", "GET k")
     assert texts(replies[:5]) == ["OK", *["QUEUED"] * 4]
@@ -44,13 +44,13 @@ def test_replies_inside_keep_errors_and_nulls(cluster: FakeCluster, name: str) -
     assert replies[6] == b"text"
 
 
-def test_commands_about_the_node_are_those_of_the_node_that_is_asked(cluster: FakeCluster) -> None:
+def test_client_id_in_forwarded_transaction_is_answered_by_clients_own_node(cluster: FakeCluster) -> None:
     peer = cluster.benches["n2"].peer()
     replies = say(cluster, "n2", peer, "MULTI", "INCR k", "CLIENT ID", "INCR k", "EXEC")
     assert replies[-1] == [1, peer.id, 2]
 
 
-def test_a_change_by_way_of_another_node_is_noticed(cluster: FakeCluster) -> None:
+def test_watch_on_follower_detects_write_made_through_another_node(cluster: FakeCluster) -> None:
     watching, other = cluster.benches["n2"].peer(), cluster.benches["n3"].peer()
     for line, is_broken in (("SET j 1", False), ("SET k 1", True)):
         assert say(cluster, "n2", watching, "WATCH k", "GET k") == [OK, None]
@@ -58,7 +58,7 @@ def test_a_change_by_way_of_another_node_is_noticed(cluster: FakeCluster) -> Non
         assert is_null(say(cluster, "n2", watching, "MULTI", "PING", "EXEC")[-1]) == is_broken
 
 
-def test_a_watch_outlives_its_leader(cluster: FakeCluster) -> None:
+def test_watch_survives_leader_change(cluster: FakeCluster) -> None:
     watching, unchanged = cluster.benches["n2"].peer(), cluster.benches["n2"].peer()
     say(cluster, "n2", watching, "WATCH k")
     say(cluster, "n2", unchanged, "WATCH j")
@@ -70,7 +70,7 @@ def test_a_watch_outlives_its_leader(cluster: FakeCluster) -> None:
     assert say(cluster, "n2", unchanged, "MULTI", "GET k", "EXEC")[-1] == [b"1"]
 
 
-def test_an_exec_whose_leader_is_gone_is_unknown_once(cluster: FakeCluster) -> None:
+def test_forwarded_exec_returns_single_unknown_error_when_leader_connection_is_lost(cluster: FakeCluster) -> None:
     peer = cluster.benches["n2"].peer()
     cluster.benches["n2"].send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
     link = link_from(cluster, "n2")
@@ -83,7 +83,7 @@ def test_an_exec_whose_leader_is_gone_is_unknown_once(cluster: FakeCluster) -> N
 
 
 @pytest.mark.parametrize("read", ["DBSIZE", "OBJECT IDLETIME c"])
-def test_a_retried_txn_with_a_read_of_one_node_gets_its_first_reply_and_the_digests_stay_equal(read: str) -> None:
+def test_retried_txn_with_node_local_read_returns_first_reply_without_divergence(read: str) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True)
     for bench in cluster.benches.values():
         bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)

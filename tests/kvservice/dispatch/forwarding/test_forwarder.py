@@ -19,7 +19,7 @@ from tests.kvservice.fake_node import resp, texts
 # -- sending -----------------------------------------------------------------------------------------------------------
 
 
-def test_all_calls_of_a_turn_are_one_request() -> None:
+def test_follower_forwards_all_commands_of_one_loop_iteration_in_one_request() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     for number in range(4):
@@ -37,7 +37,7 @@ def test_all_calls_of_a_turn_are_one_request() -> None:
     assert len({call.session_id for call in request.calls}) == 4
 
 
-def test_a_request_is_closed_when_it_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forward_request_is_split_at_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarder_module, "REQUEST_BYTES_MAX", 100)
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
@@ -51,7 +51,7 @@ def test_a_request_is_closed_when_it_is_long(monkeypatch: pytest.MonkeyPatch) ->
     assert peer.taken() == [OK] * 8
 
 
-def test_more_than_may_wait_is_refused_in_its_place() -> None:
+def test_full_forwarding_queue_returns_overloaded_errors_in_order() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     n2.replica.status.log_bytes_max = 2000
@@ -73,7 +73,7 @@ def test_more_than_may_wait_is_refused_in_its_place() -> None:
     assert n2.replica.forwarder.bytes_pending == 0
 
 
-def test_one_call_that_is_longer_than_all_that_may_wait_is_sent_alone() -> None:
+def test_command_larger_than_forwarding_queue_limit_is_sent_alone() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     n2.replica.status.log_bytes_max = 2000
@@ -89,7 +89,7 @@ def test_one_call_that_is_longer_than_all_that_may_wait_is_sent_alone() -> None:
     assert other.taken() == [5000]
 
 
-def test_forwarded_commands_are_counted_where_they_were_asked() -> None:
+def test_forwarded_commands_are_counted_on_node_that_received_them() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -103,7 +103,7 @@ def test_forwarded_commands_are_counted_where_they_were_asked() -> None:
 # -- waiting -----------------------------------------------------------------------------------------------------------
 
 
-def test_without_a_leader_commands_wait_in_order_and_none_fails() -> None:
+def test_commands_wait_for_leader_election_and_then_run_in_order() -> None:
     cluster = FakeCluster()
     bench = cluster.benches["n2"]
     bench.lead(None, 1)
@@ -119,7 +119,7 @@ def test_without_a_leader_commands_wait_in_order_and_none_fails() -> None:
     assert peer.taken() == [OK, 2, OK, b"2"]
 
 
-def test_what_waited_for_a_leader_is_run_here_if_this_node_is_elected() -> None:
+def test_commands_waiting_for_leader_run_locally_when_node_is_elected() -> None:
     cluster = FakeCluster()
     bench = cluster.benches["n2"]
     bench.lead(None, 1)
@@ -136,7 +136,7 @@ def test_what_waited_for_a_leader_is_run_here_if_this_node_is_elected() -> None:
     assert peer.taken() == [3]
 
 
-def test_who_waits_too_long_for_a_leader_is_told_so_and_others_after_it() -> None:
+def test_each_command_waiting_for_leader_times_out_separately_with_clusterdown() -> None:
     cluster = FakeCluster(leader_wait_ms=2000)
     bench = cluster.benches["n2"]
     bench.lead(None, 1)
@@ -157,7 +157,7 @@ def test_who_waits_too_long_for_a_leader_is_told_so_and_others_after_it() -> Non
     assert bench.replica.forwarder.calls_pending == 0
 
 
-def test_a_node_that_learns_of_a_leader_by_trying_sends_there() -> None:
+def test_node_that_discovers_leader_on_failed_proposal_forwards_command() -> None:
     cluster = FakeCluster()
     cluster.elect("n1")
     n2 = cluster.benches["n2"]
@@ -169,7 +169,7 @@ def test_a_node_that_learns_of_a_leader_by_trying_sends_there() -> None:
     assert peer.taken() == [OK]
 
 
-def test_a_dial_that_fails_is_tried_again() -> None:
+def test_follower_retries_failed_connection_to_leader() -> None:
     cluster = FakeCluster()
     cluster.elect("n1")
     cluster.tell_all()
@@ -185,7 +185,7 @@ def test_a_dial_that_fails_is_tried_again() -> None:
     assert peer.taken() == [OK]
 
 
-def test_an_answer_that_is_none_ends_the_link() -> None:
+def test_malformed_forward_reply_closes_connection_to_leader() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     writer = n2.peer()
@@ -203,7 +203,7 @@ def test_an_answer_that_is_none_ends_the_link() -> None:
         cluster.links[-1].open()
 
 
-def test_an_answer_to_a_call_that_is_not_there_is_dropped() -> None:
+def test_forward_reply_with_unknown_call_id_is_ignored() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     answer = raft_pb2.ForwardReply(call_id=99, replies=b"\x91\x01")

@@ -1,22 +1,30 @@
-"""A node that does not lead: what it sends, what it answers, and what it never does.
+"""Tests of what a follower forwards, what it answers itself, and what it must never do.
 
-RedisRaft had these defects when Jepsen looked at it in 2020; against each stand, here at first:
+Jepsen found the following defects in RedisRaft in 2020. These tests guard against each of them:
 
-    every failover lost all data                  test_a_killed_leader_costs_no_acknowledged_write (real processes)
-    a forwarded RPUSH ran again and again         test_forwarding_repeats_nothing_that_may_have_run
-                                                  test_a_write_with_a_request_id_runs_once_on_whatever_node_it_comes_again
-    replies went to the wrong client              test_replies_go_to_the_caller_that_asked_in_its_order
-    stale reads, as a new leader wrote no no-op   test_no_stale_read_before_the_no_op_of_a_new_leader
-                                                  test_a_read_waits_for_a_commit_of_the_own_term (core)
-    an error for a write that had committed       test_no_error_for_a_committed_write_whose_outcome_is_known
-                                                  test_a_write_whose_outcome_is_unknown_is_told_so_and_a_read_is_done_again
-    empty reads after a change of members         test_no_empty_read_from_a_node_that_has_applied_nothing_yet
-                                                  test_a_node_joins_gets_a_vote_and_another_is_removed (real processes)
-    split brain                                   test_a_leader_that_is_cut_off_acknowledges_nothing (real processes)
-    snapshot and log index disagree               test_a_received_snapshot_restarts_the_log_and_then_the_machine
-                                                  test_a_snapshot_brings_back_all_that_is_replicated
+- Every failover lost all data:
+    test_killing_leader_loses_no_acknowledged_write (real processes)
+- A forwarded RPUSH ran again and again:
+    test_follower_does_not_resend_forwarded_write_that_may_have_run
+    test_write_with_request_id_runs_once_despite_retries_on_other_nodes_and_restarts
+- Replies went to the wrong client:
+    test_forwarded_replies_reach_right_client_in_request_order
+- Stale reads, as a new leader wrote no no-op:
+    test_new_leader_serves_no_read_before_its_noop_entry_commits
+    test_read_index_waits_until_leader_commits_entry_of_its_term (core)
+- An error for a write that had committed:
+    test_write_committed_by_next_leader_returns_its_normal_reply
+    test_after_leadership_loss_write_reports_unknown_outcome_and_read_is_retried
+- Empty reads after a change of members:
+    test_follower_that_has_applied_nothing_returns_current_data
+    test_cluster_keeps_serving_after_adding_voter_and_removing_leader (real processes)
+- Split brain:
+    test_partitioned_leader_acknowledges_no_write_and_serves_no_stale_read (real processes)
+- Snapshot and log index disagree:
+    test_received_snapshot_resets_log_and_then_restores_state_machine
+    test_snapshot_restores_membership_request_ids_and_digest
 
-All of them at once, in random order: test_random_conversations_through_every_node.
+All of them at once, in random order: test_random_forwarded_commands_apply_in_order_and_at_most_once_across_failovers.
 """
 
 from __future__ import annotations
@@ -35,7 +43,7 @@ from tests.kvservice.fake_node import START_MS, resp, texts
 # -- the defects -------------------------------------------------------------------------------------------------------
 
 
-def test_forwarding_repeats_nothing_that_may_have_run() -> None:
+def test_follower_does_not_resend_forwarded_write_that_may_have_run() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -53,7 +61,7 @@ def test_forwarding_repeats_nothing_that_may_have_run() -> None:
     assert [entry.payload for entry in cluster.log if entry.payload] == [resp("APPEND k x")]
 
 
-def test_what_a_link_had_not_yet_taken_is_sent_on_the_next_one() -> None:
+def test_unsent_forwarded_command_is_sent_on_next_connection() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -65,7 +73,7 @@ def test_what_a_link_had_not_yet_taken_is_sent_on_the_next_one() -> None:
     assert peer.taken() == [1]
 
 
-def test_replies_go_to_the_caller_that_asked_in_its_order() -> None:
+def test_forwarded_replies_reach_right_client_in_request_order() -> None:
     cluster = cluster_led_by_n1()
     peers = []
     for name in ("n2", "n3", "n1"):
@@ -81,7 +89,7 @@ def test_replies_go_to_the_caller_that_asked_in_its_order() -> None:
         assert peer.taken() == [OK, b"0", OK, b"1", OK, b"2"]
 
 
-def test_no_stale_read_before_the_no_op_of_a_new_leader() -> None:
+def test_new_leader_serves_no_read_before_its_noop_entry_commits() -> None:
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     writer, local, remote = n1.peer(), n2.peer(), cluster.benches["n3"].peer()
@@ -103,7 +111,7 @@ def test_no_stale_read_before_the_no_op_of_a_new_leader() -> None:
     assert (local.taken(), remote.taken()) == ([b"new"], [b"new"])
 
 
-def test_no_empty_read_from_a_node_that_has_applied_nothing_yet() -> None:
+def test_follower_that_has_applied_nothing_returns_current_data() -> None:
     cluster = cluster_led_by_n1()
     n1, n3 = cluster.benches["n1"], cluster.benches["n3"]
     writer, reader = n1.peer(), n3.peer()
@@ -120,8 +128,8 @@ def test_no_empty_read_from_a_node_that_has_applied_nothing_yet() -> None:
     assert not n3.machine.databases[0].key_count
 
 
-def test_no_error_for_a_committed_write_whose_outcome_is_known() -> None:
-    """The leader that proposed it lost its leadership before it committed; the next one has it."""
+def test_write_committed_by_next_leader_returns_its_normal_reply() -> None:
+    """The leader that proposed the write lost its leadership before the commit, and the next leader has the entry."""
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     local, remote = n1.peer(), n2.peer()
@@ -137,7 +145,7 @@ def test_no_error_for_a_committed_write_whose_outcome_is_known() -> None:
     assert len(cluster.log) == 1
 
 
-def test_a_write_that_is_certainly_void_is_done_by_the_next_leader_and_no_error_is_told() -> None:
+def test_write_discarded_in_failover_is_retried_on_next_leader_without_error() -> None:
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     local, remote = n1.peer(), n2.peer()
@@ -151,7 +159,7 @@ def test_a_write_that_is_certainly_void_is_done_by_the_next_leader_and_no_error_
     assert (local.taken(), remote.taken()) == ([1], [1])
 
 
-def test_a_write_whose_outcome_is_unknown_is_told_so_and_a_read_is_done_again() -> None:
+def test_after_leadership_loss_write_reports_unknown_outcome_and_read_is_retried() -> None:
     cluster = cluster_led_by_n1()
     n1 = cluster.benches["n1"]
     writer, reader = n1.peer(), n1.peer()
@@ -169,10 +177,10 @@ def test_a_write_whose_outcome_is_unknown_is_told_so_and_a_read_is_done_again() 
     assert cluster.log == []
 
 
-# -- what stays here ---------------------------------------------------------------------------------------------------
+# -- commands that are not forwarded -----------------------------------------------------------------------------------
 
 
-def test_server_commands_are_answered_by_the_node_that_is_asked_behind_what_is_pending() -> None:
+def test_follower_answers_connection_commands_locally_after_pending_commands() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -183,7 +191,7 @@ def test_server_commands_are_answered_by_the_node_that_is_asked_behind_what_is_p
     assert peer.name == b"me"
 
 
-def test_a_pause_of_the_leader_holds_its_own_clients_only() -> None:
+def test_client_pause_affects_only_clients_of_that_node() -> None:
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     local, remote = n1.peer(), n2.peer()
@@ -199,7 +207,7 @@ def test_a_pause_of_the_leader_holds_its_own_clients_only() -> None:
     assert remote.holds
 
 
-def test_a_node_that_drains_sends_nothing_on() -> None:
+def test_follower_that_is_shutting_down_rejects_commands_instead_of_forwarding() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     n2.replica.drain()
@@ -209,7 +217,7 @@ def test_a_node_that_drains_sends_nothing_on() -> None:
     assert texts(peer.taken()) == ["CLUSTERDOWN The node is shutting down"]
 
 
-def test_refusals_keep_their_place_among_forwarded_commands() -> None:
+def test_errors_of_rejected_commands_keep_their_order_among_forwarded_commands() -> None:
     cluster = cluster_led_by_n1(key_bytes_max=16)
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -227,7 +235,7 @@ def test_refusals_keep_their_place_among_forwarded_commands() -> None:
     ]  # fmt: skip
 
 
-def test_the_leader_alone_decides_about_memory() -> None:
+def test_only_leader_enforces_maxmemory_for_forwarded_writes() -> None:
     cluster = cluster_led_by_n1(maxmemory=1)
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -246,7 +254,7 @@ def test_the_leader_alone_decides_about_memory() -> None:
     assert peer.taken() == [OK], "the limit of a follower is not in force"
 
 
-def test_a_limit_that_a_follower_is_told_counts_everywhere_and_the_leader_alone_evicts() -> None:
+def test_maxmemory_set_on_follower_applies_everywhere_and_only_leader_evicts() -> None:
     cluster = cluster_led_by_n1(maxmemory_policy="allkeys-lru")
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -261,7 +269,7 @@ def test_a_limit_that_a_follower_is_told_counts_everywhere_and_the_leader_alone_
     assert not n2.machine.databases[0].key_count
 
 
-def test_only_the_leader_moves_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_leader_proposes_entries_that_advance_log_time(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = cluster_led_by_n1()
     for bench in cluster.benches.values():
         bench.replica.router.move_time()
@@ -278,7 +286,7 @@ def test_only_the_leader_moves_time(monkeypatch: pytest.MonkeyPatch) -> None:
     assert peer.taken() == [OK, OK, b"w", None, b"w"]
 
 
-def test_what_needs_no_state_is_answered_by_any_node_also_while_nobody_leads() -> None:
+def test_ping_echo_and_time_are_answered_locally_even_without_leader() -> None:
     cluster = cluster_led_by_n1()
     for name, bench in cluster.benches.items():
         peer = bench.peer()
@@ -292,7 +300,7 @@ def test_what_needs_no_state_is_answered_by_any_node_also_while_nobody_leads() -
         assert bench.replica.forwarder.calls_pending == 0
 
 
-def test_what_needs_no_state_stays_behind_what_its_caller_waits_for() -> None:
+def test_ping_reply_waits_for_earlier_commands_of_same_client() -> None:
     cluster = cluster_led_by_n1()
     for bench in cluster.benches.values():
         peer = bench.peer()
@@ -303,7 +311,7 @@ def test_what_needs_no_state_stays_behind_what_its_caller_waits_for() -> None:
         assert texts(peer.taken()) == ["OK", "PONG"]
 
 
-def test_a_read_that_is_passed_on_waits_for_a_round_though_the_leader_reads_stale_by_default() -> None:
+def test_forwarded_linearizable_read_waits_for_read_index_despite_stale_default() -> None:
     cluster = cluster_led_by_n1(read_mode="stale")
     leader, follower = cluster.benches["n1"], cluster.benches["n2"]
     careful, usual = follower.peer(), follower.peer()

@@ -1,4 +1,4 @@
-"""A node acts on what it knew earlier: it was deposed, cut off, or skipped entries. Its answers are still right."""
+"""Replies stay correct when a node's knowledge is outdated because it was deposed, partitioned or skipped entries."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def install_snapshot(cluster: FakeCluster, name):
 
 
 @pytest.mark.parametrize("reads", [["GET k"], ["MGET k"], ["MULTI", "GET k", "EXEC"]])
-def test_a_read_behind_a_late_write_on_a_deposed_leader_sees_the_new_value(cluster, reads):
+def test_read_after_delayed_write_on_deposed_leader_sees_new_value(cluster, reads):
     old = cluster.benches["n1"]
     assert run(cluster, "n1", "SET k old") == [OK]
     peer = old.peer()
@@ -65,7 +65,7 @@ def test_a_read_behind_a_late_write_on_a_deposed_leader_sees_the_new_value(clust
     assert last in (b"new", [b"new"])
 
 
-def test_a_second_watch_does_not_revive_a_watch_that_the_leader_forgot(cluster):
+def test_second_watch_does_not_revive_watch_that_leader_removed(cluster):
     follower = cluster.benches["n2"]
     peer = follower.peer()
     follower.send(peer, "WATCH a")
@@ -78,7 +78,7 @@ def test_a_second_watch_does_not_revive_a_watch_that_the_leader_forgot(cluster):
     assert run(cluster, "n1", "GET a") == [b"other"]
 
 
-def test_a_second_watch_adds_its_keys(cluster):
+def test_second_watch_on_follower_adds_to_watched_keys(cluster):
     follower = cluster.benches["n2"]
     peer = follower.peer()
     for changed, reply in (("c", [OK]), ("a", NULL_ARRAY), ("b", NULL_ARRAY)):
@@ -105,7 +105,7 @@ def forward_and_apply_on_leader(cluster, *lines):
     ("fill", "pop", "length"),
     [("RPUSH q first second", "BLPOP q 0", "LLEN q"), ("ZADD q 1 first 2 second", "BZPOPMIN q 0", "ZCARD q")],
 )
-def test_a_blocking_pop_whose_entry_was_skipped_is_not_sent_again(cluster, fill, pop, length):
+def test_blocking_pop_whose_entry_was_skipped_by_snapshot_is_not_resent(cluster, fill, pop, length):
     run(cluster, "n1", fill)
     peer, link = forward_and_apply_on_leader(cluster, pop)
     link.cut()
@@ -116,7 +116,7 @@ def test_a_blocking_pop_whose_entry_was_skipped_is_not_sent_again(cluster, fill,
 
 
 @pytest.mark.parametrize("is_cut", [True, False])
-def test_a_client_gets_what_it_was_served_in_skipped_entries(cluster, is_cut):
+def test_blocked_client_receives_element_served_in_entries_skipped_by_snapshot(cluster, is_cut):
     peer, link = forward_and_apply_on_leader(cluster, "BLPOP q 0")
     assert run_on_leader(cluster, "RPUSH q first second") == [2]
     if is_cut:
@@ -127,7 +127,7 @@ def test_a_client_gets_what_it_was_served_in_skipped_entries(cluster, is_cut):
     assert run(cluster, "n1", "LRANGE q 0 -1") == [[b"second"]]
 
 
-def test_a_client_that_still_waits_after_skipped_entries_is_served_later(cluster):
+def test_client_still_blocked_after_snapshot_install_is_served_later(cluster):
     peer, _link = forward_and_apply_on_leader(cluster, "BLPOP q 0")
     install_snapshot(cluster, "n2")
     cluster.settle()
@@ -136,7 +136,7 @@ def test_a_client_that_still_waits_after_skipped_entries_is_served_later(cluster
     assert peer.taken() == [[b"q", b"first"]]
 
 
-def test_a_call_gets_the_lock_that_it_was_given_in_skipped_entries(cluster):
+def test_lock_waiter_receives_lock_granted_in_entries_skipped_by_snapshot(cluster):
     def ask(*command):
         replies = []
         cluster.benches["n1"].replica.client.ask(0, [command], replies.extend)
@@ -160,7 +160,7 @@ def test_a_call_gets_the_lock_that_it_was_given_in_skipped_entries(cluster):
 
 
 @pytest.mark.parametrize("cause", ["rules of the user", "length of keys"])
-def test_a_follower_does_not_answer_ok_for_sets_that_the_leader_refused(cluster, cause):
+def test_follower_does_not_return_ok_for_set_that_leader_rejected(cluster, cause):
     leader, follower = cluster.benches["n1"], cluster.benches["n2"]
     peer = follower.peer()
     if cause == "rules of the user":
@@ -196,7 +196,7 @@ def full_node(policy):
 
 @pytest.mark.parametrize("policy", ["volatile-ttl", "volatile-lru", "volatile-random"])
 @pytest.mark.parametrize("keeping", ["PERSIST order", "GETEX order PERSIST"])
-def test_a_key_that_loses_its_deadline_before_its_eviction_is_applied_stays(policy, keeping):
+def test_key_persisted_just_before_volatile_eviction_is_not_evicted(policy, keeping):
     bench, peer = full_node(policy)
     bench.send(peer, keeping)
     bench.limit.tick()
@@ -204,7 +204,7 @@ def test_a_key_that_loses_its_deadline_before_its_eviction_is_applied_stays(poli
     assert bench.stats.evicted_keys == 0
 
 
-def test_no_key_is_evicted_behind_the_entry_that_forbids_it():
+def test_no_key_is_evicted_after_entry_that_sets_noeviction():
     bench, peer = full_node("allkeys-random")
     bench.send(peer, "CONFIG SET maxmemory-policy noeviction")
     bench.limit.tick()

@@ -1,4 +1,4 @@
-"""A follower learns from its own log what became of the calls that it sent, though their leader is gone."""
+"""A follower learns the outcome of its forwarded calls from its own log, even if their leader is gone."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def cluster() -> FakeCluster:
 
 
 def sent_and_cut(cluster: FakeCluster, peer: Peer, *chunks: str) -> None:
-    """Let the leader propose what a caller of n2 sends, one chunk after the other, and be cut off then."""
+    """Have the leader propose each chunk that a client of n2 sends, and then cut the link between the two nodes."""
     for chunk in chunks:
         cluster.benches["n2"].send(peer, *chunk.split("; "))
     link = link_from(cluster, "n2")
@@ -41,7 +41,7 @@ def sent_and_cut(cluster: FakeCluster, peer: Peer, *chunks: str) -> None:
     link.cut()
 
 
-def test_a_write_that_the_next_leader_has_is_answered_with_its_reply(cluster: FakeCluster) -> None:
+def test_forwarded_write_that_survives_failover_returns_its_reply(cluster: FakeCluster) -> None:
     other, peer = cluster.benches["n3"].peer(), cluster.benches["n2"].peer()
     cluster.benches["n3"].send(other, "INCRBY k 11")
     link_from(cluster, "n3").carry()
@@ -53,7 +53,7 @@ def test_a_write_that_the_next_leader_has_is_answered_with_its_reply(cluster: Fa
     assert not peer.is_in_doubt
 
 
-def test_a_write_that_the_next_leader_does_not_have_is_done_by_it_once(cluster: FakeCluster) -> None:
+def test_forwarded_write_lost_in_failover_is_applied_once_by_next_leader(cluster: FakeCluster) -> None:
     peer = cluster.benches["n2"].peer()
     sent_and_cut(cluster, peer, "INCR k", "INCR k")
     cluster.elect("n3", surviving=0)
@@ -62,7 +62,7 @@ def test_a_write_that_the_next_leader_does_not_have_is_done_by_it_once(cluster: 
     assert cluster.benches["n1"].machine.databases[0].get(b"k") == 2
 
 
-def test_reads_around_a_write_see_what_they_would_have_seen(cluster: FakeCluster) -> None:
+def test_forwarded_reads_between_writes_return_correct_values_after_failover(cluster: FakeCluster) -> None:
     peer = cluster.benches["n2"].peer()
     sent_and_cut(cluster, peer, "SET k 1; GET k", "GET k", "SELECT 3", "INCR k; GET k; INCR k", "GET k")
     cluster.elect("n3")
@@ -70,7 +70,7 @@ def test_reads_around_a_write_see_what_they_would_have_seen(cluster: FakeCluster
     assert peer.taken() == [OK, b"1", b"1", OK, 1, b"1", 2, b"2"]
 
 
-def test_a_read_and_a_write_that_arrived_together_and_became_two_calls_keep_their_order(cluster: FakeCluster) -> None:
+def test_pipelined_read_and_write_split_by_leader_keep_their_order(cluster: FakeCluster) -> None:
     peer = cluster.benches["n2"].peer()
     cluster.benches["n2"].send(peer, "SET a text")
     cluster.settle()
@@ -78,7 +78,7 @@ def test_a_read_and_a_write_that_arrived_together_and_became_two_calls_keep_thei
     link = link_from(cluster, "n2")
     link.send()
     link.arrive()
-    # The leader takes the write when the read is answered; the follower sees its entry before either answer.
+    # The leader accepts the write once the read is answered. The follower applies the entry before either reply comes.
     cluster.turn()
     cluster.end_rounds()
     cluster.turn()
@@ -89,7 +89,7 @@ def test_a_read_and_a_write_that_arrived_together_and_became_two_calls_keep_thei
     assert peer.taken() == [OK, b"text", 1]
 
 
-def test_commands_of_others_in_the_same_entry_change_the_same_everywhere(cluster: FakeCluster) -> None:
+def test_entry_with_commands_from_several_nodes_applies_identically_after_failover(cluster: FakeCluster) -> None:
     callers = [cluster.benches[name].peer() for name in ("n1", "n2", "n3", "n2")]
     for number, peer in enumerate(callers):
         peer.db = number % 2
@@ -106,7 +106,7 @@ def test_commands_of_others_in_the_same_entry_change_the_same_everywhere(cluster
     assert [callers[1].taken(), callers[3].taken()] == [[1, 2, OK], [3, 4, OK]]
 
 
-def test_the_reply_of_a_script_is_in_the_log(cluster: FakeCluster) -> None:
+def test_follower_recovers_forwarded_script_reply_from_log_after_failover(cluster: FakeCluster) -> None:
     n2 = cluster.benches["n2"]
     peer = n2.peer()
     n2.connections.submit(peer, [[b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"k"]], None)
@@ -116,7 +116,7 @@ def test_the_reply_of_a_script_is_in_the_log(cluster: FakeCluster) -> None:
     assert peer.taken() == [1]
 
 
-def test_a_script_whose_reply_is_too_long_for_the_log_ends_as_unknown(
+def test_forwarded_script_with_reply_too_large_for_log_is_unknown_after_failover(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvservice.dispatch.batch.ANSWER_BYTES_MAX", 10)
@@ -129,7 +129,7 @@ def test_a_script_whose_reply_is_too_long_for_the_log_ends_as_unknown(
     assert error_of(peer) is LeadershipLost
 
 
-def test_a_call_of_which_the_leader_refused_a_part_is_not_run_as_a_whole() -> None:
+def test_forwarded_pipeline_partly_rejected_by_leader_is_unknown_after_failover() -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=1024)
     cluster.settle()
     peer = cluster.benches["n2"].peer()
@@ -140,7 +140,7 @@ def test_a_call_of_which_the_leader_refused_a_part_is_not_run_as_a_whole() -> No
     assert [str(reply).split(" ")[0] for reply in replies] == ["UNKNOWN", "UNKNOWN", "2"]
 
 
-def test_what_a_snapshot_may_have_skipped_ends_as_unknown(cluster: FakeCluster) -> None:
+def test_forwarded_write_that_snapshot_may_contain_has_unknown_outcome(cluster: FakeCluster) -> None:
     n2 = cluster.benches["n2"]
     peer = n2.peer()
     sent_and_cut(cluster, peer, "INCR k")
@@ -150,7 +150,7 @@ def test_what_a_snapshot_may_have_skipped_ends_as_unknown(cluster: FakeCluster) 
     assert error_of(peer) is LeadershipLost
 
 
-def test_a_leader_takes_what_it_holds_back_into_no_later_term(cluster: FakeCluster) -> None:
+def test_leader_does_not_propose_queued_forwarded_write_in_later_term(cluster: FakeCluster) -> None:
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     peer = n2.peer()
     n2.send(peer, "GET k")
@@ -167,7 +167,7 @@ def test_a_leader_takes_what_it_holds_back_into_no_later_term(cluster: FakeClust
     assert resp("INCR k") not in b"".join(n1.payloads())
 
 
-def test_the_log_names_no_calls_while_a_member_could_not_read_it() -> None:
+def test_log_entries_omit_origin_header_at_oldest_feature_level() -> None:
     cluster = FakeCluster(adds_origin_headers=True)
     for bench in cluster.benches.values():
         bench.machine.reported_level = OLDEST_LEVEL
@@ -189,7 +189,7 @@ def test_the_log_names_no_calls_while_a_member_could_not_read_it() -> None:
     assert payloads[-1].endswith(resp("SET k v"))
 
 
-def test_a_reply_that_the_log_tells_first_is_given_once(cluster: FakeCluster) -> None:
+def test_forwarded_reply_is_delivered_once_when_log_arrives_before_leader_response(cluster: FakeCluster) -> None:
     n2 = cluster.benches["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k", "NOSUCH")
@@ -208,7 +208,7 @@ def test_a_reply_that_the_log_tells_first_is_given_once(cluster: FakeCluster) ->
 
 
 def log_comes_first(cluster: FakeCluster, peer: Peer, *chunks: list[list[bytes]]) -> WireLink:
-    """Let n2 apply the entries of what its caller sends, while the leader's answers are not on the wire yet."""
+    """Have n2 apply the entries for its client's commands before the leader's replies have been sent."""
     link = link_from(cluster, "n2")
     for chunk in chunks:
         cluster.benches["n2"].connections.submit(peer, chunk, None)
@@ -244,7 +244,7 @@ LONG_REPLY = b"x" * origins.ANSWER_BYTES_MAX
     ],
     ids=["long reply", "writes behind it", "scripts among writes", "many short replies"],
 )
-def test_a_reply_that_the_log_cannot_tell_comes_from_the_leader(cluster: FakeCluster, chunks, replies) -> None:
+def test_reply_that_follower_cannot_derive_from_log_comes_from_leader(cluster: FakeCluster, chunks, replies) -> None:
     peer = cluster.benches["n2"].peer()
     log_comes_first(cluster, peer, *chunks)
     cluster.settle()
@@ -252,7 +252,7 @@ def test_a_reply_that_the_log_cannot_tell_comes_from_the_leader(cluster: FakeClu
 
 
 @pytest.mark.parametrize("is_deposed", [False, True])
-def test_a_write_of_the_log_whose_answer_is_lost_is_not_sent_again(cluster: FakeCluster, is_deposed: bool) -> None:
+def test_committed_forwarded_write_is_not_resent_when_its_reply_is_lost(cluster: FakeCluster, is_deposed: bool) -> None:
     peer = cluster.benches["n2"].peer()
     link = log_comes_first(cluster, peer, [LONG_SCRIPT], [COUNT])
     assert peer.taken() == []
@@ -271,7 +271,7 @@ REFUSED_IN_PART = [COUNT, [b"SETRANGE", b"text", b"5000", b"x"]]
 @pytest.mark.parametrize("next_leader", ["n2", "n3"])
 @pytest.mark.parametrize("is_committed_by_old_leader", [False, True])
 @pytest.mark.parametrize("commands", [[LONG_SCRIPT], REFUSED_IN_PART], ids=["long reply", "refused in part"])
-def test_a_reply_that_the_log_cannot_tell_comes_from_a_leader_that_has_handed_over(
+def test_reply_not_derivable_from_log_comes_from_old_leader_after_handover(
     commands, is_committed_by_old_leader: bool, next_leader: str
 ) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=4096)
@@ -299,7 +299,7 @@ def test_a_reply_that_the_log_cannot_tell_comes_from_a_leader_that_has_handed_ov
     assert not any(str(text).startswith("UNKNOWN") for text in texts(replies))
 
 
-def test_a_reply_that_the_log_cannot_tell_is_not_awaited_long_from_a_silent_leader(cluster: FakeCluster) -> None:
+def test_follower_waits_only_briefly_for_reply_from_silent_old_leader(cluster: FakeCluster) -> None:
     peer = cluster.benches["n2"].peer()
     log_comes_first(cluster, peer, [LONG_SCRIPT])
     cluster.elect("n3")

@@ -1,4 +1,4 @@
-"""Leaders that are deposed, hand over, fall silent or say no: nothing is lost, repeated or told wrongly."""
+"""No command is lost, repeated or misreported when a leader is deposed, hands over, goes silent or rejects it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.kvservice.dispatch.forwarding.fake_cluster import (
 # -- refusals of the leader --------------------------------------------------------------------------------------------
 
 
-def test_a_leader_of_another_term_runs_nothing_and_all_is_sent_again_in_order() -> None:
+def test_commands_forwarded_in_old_term_are_returned_and_resent_in_order() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -35,7 +35,7 @@ def test_a_leader_of_another_term_runs_nothing_and_all_is_sent_again_in_order() 
     assert peer.taken() == [OK, 2]
 
 
-def test_a_leader_that_stepped_down_in_its_term_runs_nothing_and_passes_nothing_on() -> None:
+def test_leader_that_stepped_down_returns_forwarded_commands_without_running_them() -> None:
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     reader, writer = n2.peer(), n2.peer()
@@ -55,7 +55,7 @@ def test_a_leader_that_stepped_down_in_its_term_runs_nothing_and_passes_nothing_
     assert (reader.taken(), writer.taken()) == ([None], [OK])
 
 
-def test_what_follows_a_refusal_on_the_same_stream_is_refused_too() -> None:
+def test_leader_rejects_all_later_calls_on_forwarding_stream_after_rejecting_one() -> None:
     """Else a later write of a caller would run before an earlier one, which its node sends again."""
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
@@ -76,7 +76,7 @@ def test_what_follows_a_refusal_on_the_same_stream_is_refused_too() -> None:
     assert peer.taken() == [1, 2]
 
 
-def test_a_hand_over_that_is_under_way_delays_and_refuses_nothing() -> None:
+def test_leadership_transfer_delays_commands_without_failing_them() -> None:
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
     from_before, local, remote = n1.peer(), n1.peer(), n2.peer()
@@ -99,7 +99,7 @@ def test_a_hand_over_that_is_under_way_delays_and_refuses_nothing() -> None:
     assert (from_before.taken(), local.taken(), remote.taken()) == ([1, 2], [1], [1])
 
 
-def test_a_hand_over_that_failed_lets_the_old_leader_go_on() -> None:
+def test_old_leader_serves_waiting_commands_after_failed_leadership_transfer() -> None:
     cluster = cluster_led_by_n1()
     n1 = cluster.benches["n1"]
     peer = n1.peer()
@@ -114,7 +114,7 @@ def test_a_hand_over_that_failed_lets_the_old_leader_go_on() -> None:
     assert not n1.replica.router.is_forwarding
 
 
-def test_a_leader_that_goes_silent_is_asked_no_more_and_its_last_writes_end_as_unknown() -> None:
+def test_writes_forwarded_to_silent_old_leader_end_unknown_and_reads_go_to_new_leader() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     writer, reader = n2.peer(), n2.peer()
@@ -141,7 +141,7 @@ def test_a_leader_that_goes_silent_is_asked_no_more_and_its_last_writes_end_as_u
     assert writer.taken() == [None]
 
 
-def test_while_nobody_leads_the_last_leader_may_take_its_time() -> None:
+def test_follower_keeps_waiting_for_last_leaders_reply_while_no_leader_is_known() -> None:
     cluster = cluster_led_by_n1(outcome_timeout_ms=3000)
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -160,7 +160,7 @@ def test_while_nobody_leads_the_last_leader_may_take_its_time() -> None:
     assert peer.taken() == [1]
 
 
-def test_a_write_does_not_wait_for_ever_while_nobody_leads() -> None:
+def test_forwarded_write_times_out_as_unknown_while_no_leader_is_known() -> None:
     cluster = cluster_led_by_n1(outcome_timeout_ms=3000)
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -173,7 +173,7 @@ def test_a_write_does_not_wait_for_ever_while_nobody_leads() -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_what_was_sent_beside_a_write_that_is_given_up_waits_no_second_time(name: str) -> None:
+def test_read_pipelined_with_timed_out_write_fails_without_waiting_again(name: str) -> None:
     cluster = cluster_led_by_n1()
     bench = cluster.benches[name]
     peer = bench.peer()
@@ -191,7 +191,7 @@ def test_what_was_sent_beside_a_write_that_is_given_up_waits_no_second_time(name
     assert [type(reply.cause) for reply in peer.taken() if isinstance(reply, ErrorReply)] == [LeadershipLost, NoLeader]
 
 
-def test_a_write_whose_outcome_is_unknown_leaves_its_caller_in_doubt_also_where_the_rest_runs_here() -> None:
+def test_unknown_write_outcome_is_kept_when_follower_becomes_leader_and_runs_the_rest() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -205,7 +205,7 @@ def test_a_write_whose_outcome_is_unknown_leaves_its_caller_in_doubt_also_where_
     assert (type(lost.cause), read, peer.is_in_doubt) == (LeadershipLost, None, True)
 
 
-def test_a_write_that_the_leader_refused_ends_no_doubt() -> None:
+def test_only_successful_write_clears_sessions_unknown_outcome_flag() -> None:
     cluster = cluster_led_by_n1(key_bytes_max=512, value_bytes_max=1024)
     n2 = cluster.benches["n2"]
     peer = n2.peer()
@@ -222,7 +222,7 @@ def test_a_write_that_the_leader_refused_ends_no_doubt() -> None:
     assert doubts == [True, True, False]
 
 
-def test_an_old_leader_may_still_tell_what_became_of_a_write() -> None:
+def test_old_leader_can_still_deliver_reply_of_forwarded_write() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
     peer = n2.peer()

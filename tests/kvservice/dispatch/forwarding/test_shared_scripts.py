@@ -41,7 +41,7 @@ def propose(cluster):
     return link, calls
 
 
-def test_scripts_of_many_connections_travel_as_one_call(cluster):
+def test_follower_forwards_scripts_of_many_connections_as_one_call(cluster):
     first, second, third = connect(cluster, 3)
     submit(cluster, first, COUNT, [*COUNT, b"argument"])
     submit(cluster, second, [b"EVAL", b"return redis.error_reply('NO no')", b"0"])
@@ -53,7 +53,7 @@ def test_scripts_of_many_connections_travel_as_one_call(cluster):
     assert second.taken()[0].cause.resp_prefix == "NO"
 
 
-def test_other_commands_wait_for_the_scripts_of_their_connection(cluster):
+def test_commands_on_follower_wait_for_earlier_scripts_of_same_connection(cluster):
     [peer] = connect(cluster, 1)
     for args in (COUNT, [b"GET", b"k"], COUNT, [b"EVAL_RO", b"return redis.call('GET', 'k')", b"0"], [b"EVAL"], COUNT):
         submit(cluster, peer, args)
@@ -63,7 +63,7 @@ def test_other_commands_wait_for_the_scripts_of_their_connection(cluster):
     ]  # fmt: skip
 
 
-def test_no_command_overtakes_a_blocking_one_that_has_waited_for_several_scripts(cluster):
+def test_command_does_not_overtake_blpop_queued_behind_forwarded_scripts(cluster):
     peer, pusher = connect(cluster, 2)
     for args in (COUNT, COUNT, [b"BLPOP", b"list", b"0"], [b"GET", b"k"]):
         submit(cluster, peer, args)
@@ -74,7 +74,7 @@ def test_no_command_overtakes_a_blocking_one_that_has_waited_for_several_scripts
     assert peer.taken() == [[b"list", b"a"], b"2"]
 
 
-def test_each_connection_keeps_its_database_and_permissions(cluster):
+def test_scripts_forwarded_together_keep_each_connections_database_and_permissions(cluster):
     plain, selected, limited = connect(cluster, 3)
     n2 = cluster.benches["n2"]
     n2.send(plain, "ACL SETUSER ann on nopass ~* +@all -incr")
@@ -89,7 +89,7 @@ def test_each_connection_keeps_its_database_and_permissions(cluster):
     assert "no permissions to run the 'incr' command" in limited.taken()[0].cause.text
 
 
-def test_a_long_reply_leaves_only_its_own_outcome_unknown_when_the_leader_dies(cluster):
+def test_only_forwarded_script_with_large_reply_has_unknown_outcome_after_failover(cluster):
     *short, long = connect(cluster, 600)
     for peer in short:
         submit(cluster, peer, COUNT)
@@ -102,7 +102,7 @@ def test_a_long_reply_leaves_only_its_own_outcome_unknown_when_the_leader_dies(c
     assert [peer for peer in (*short, long) if peer.is_in_doubt] == [long]
 
 
-def test_a_long_reply_comes_from_the_leader_if_the_log_is_first(cluster):
+def test_large_script_reply_comes_from_leader_even_if_follower_applies_entry_first(cluster):
     short, long = connect(cluster, 2)
     submit(cluster, short, COUNT)
     submit(cluster, long, LONG)
@@ -115,7 +115,7 @@ def test_a_long_reply_comes_from_the_leader_if_the_log_is_first(cluster):
 
 
 @pytest.mark.parametrize("next_leader", ["n2", "n3"])
-def test_scripts_that_the_next_leader_lacks_run_once_and_in_order(cluster, next_leader):
+def test_forwarded_scripts_lost_in_failover_run_once_and_in_order(cluster, next_leader):
     first, second = connect(cluster, 2)
     submit(cluster, first, COUNT)
     submit(cluster, second, COUNT)
@@ -127,7 +127,7 @@ def test_scripts_that_the_next_leader_lacks_run_once_and_in_order(cluster, next_
     assert (first.taken(), second.taken()) == ([1, b"2"], [2])
 
 
-def test_a_followers_client_gets_busy_while_the_script_of_another_runs_away(cluster):
+def test_client_of_follower_receives_busy_while_another_clients_script_loops(cluster):
     leader = cluster.benches["n1"]
     leader.replica.router.scripts.is_slice_over, leader.replica.router.scripts.pause_seconds = lambda: True, 0.001
     runaway, other = connect(cluster, 2)

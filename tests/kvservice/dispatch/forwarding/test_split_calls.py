@@ -56,7 +56,7 @@ class Leader:
                     assert isinstance(reply.cause, NotAppliedError) or command in (REFUSED_SCRIPT, "GET"), self.calls
 
 
-def test_a_call_with_an_applied_script_before_a_refused_one_is_not_given_back():
+def test_partly_applied_forwarded_scripts_are_not_reported_as_not_applied():
     leader = Leader()
     leader.receive(SCRIPT)
     leader.receive(SCRIPT, REFUSED_SCRIPT, SCRIPT)
@@ -67,7 +67,7 @@ def test_a_call_with_an_applied_script_before_a_refused_one_is_not_given_back():
 
 
 @pytest.mark.parametrize("commands", [COMMANDS[:3], COMMANDS[3:], COMMANDS], ids=["scripts", "plain", "mixed"])
-def test_answers_match_what_was_applied_wherever_the_leadership_ends(commands):
+def test_forwarded_replies_match_applied_writes_whenever_leadership_ends(commands):
     for seed in range(60):
         rng, leader = random.Random(seed), Leader()
         bench = leader.bench
@@ -84,7 +84,7 @@ def test_answers_match_what_was_applied_wherever_the_leadership_ends(commands):
         leader.check_answers()
 
 
-def test_a_write_is_not_given_back_in_place_of_an_earlier_read():
+def test_applied_forwarded_write_after_failed_read_is_not_reported_as_not_applied():
     leader = Leader()
     for command in ("INCR {}", "GET {}", "INCR {}"):
         leader.receive(command)
@@ -97,7 +97,7 @@ def test_a_write_is_not_given_back_in_place_of_an_earlier_read():
     leader.check_answers()
 
 
-def test_a_bug_on_the_leader_answers_the_outstanding_calls_as_unknown(monkeypatch):
+def test_internal_error_on_leader_reports_pending_forwarded_calls_as_unknown(monkeypatch):
     leader = Leader()
     leader.receive("INCR {}")
     monkeypatch.setattr(leader.bench.replica, "dispatch", lambda *_arguments: 1 / 0)

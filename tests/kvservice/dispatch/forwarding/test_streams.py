@@ -76,7 +76,7 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
         follower.lead(None, 2)
 
 
-async def test_commands_are_run_by_the_leader_and_answered_by_the_follower(tmp_path: Path) -> None:
+async def test_commands_forwarded_over_real_stream_run_on_leader_and_return_replies(tmp_path: Path) -> None:
     async with pair(tmp_path) as nodes:
         peer = nodes.follower.peer()
         replies = await nodes.ask(peer, "SET k v", "INCR k", "GET k", "LPUSHY k", "STRLEN k")
@@ -87,7 +87,7 @@ async def test_commands_are_run_by_the_leader_and_answered_by_the_follower(tmp_p
         assert nodes.leader.machine.databases[0].key_count == 1
 
 
-async def test_many_callers_at_once_each_get_their_own_answers(tmp_path: Path) -> None:
+async def test_concurrent_clients_forwarded_over_real_stream_receive_their_own_replies(tmp_path: Path) -> None:
     async with pair(tmp_path) as nodes:
         peers = [nodes.follower.peer() for _ in range(40)]
         for number in range(5):
@@ -99,7 +99,7 @@ async def test_many_callers_at_once_each_get_their_own_answers(tmp_path: Path) -
             assert peer.taken() == [reply for number in range(5) for reply in (OK, b"%d" % number)]
 
 
-async def test_values_of_many_bytes_go_both_ways(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_values_are_forwarded_in_both_directions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarded_module, "RESPONSE_BYTES_MAX", 1 << 16)
     value = "v" * 3_000_000
     async with pair(tmp_path) as nodes:
@@ -109,7 +109,7 @@ async def test_values_of_many_bytes_go_both_ways(tmp_path: Path, monkeypatch: py
         assert replies == [value.encode(), len(value)] * 5
 
 
-async def test_the_end_of_the_leader_is_known_at_once(tmp_path: Path) -> None:
+async def test_forwarded_write_fails_promptly_when_leaders_server_stops(tmp_path: Path) -> None:
     async with pair(tmp_path) as nodes:
         peer = nodes.follower.peer()
         nodes.is_committing = False
@@ -124,7 +124,7 @@ async def test_the_end_of_the_leader_is_known_at_once(tmp_path: Path) -> None:
         assert type(reply.cause) is LeadershipLost
 
 
-async def test_a_caller_of_a_node_that_is_gone_is_answered_no_more(tmp_path: Path) -> None:
+async def test_forwarded_write_still_commits_after_follower_gives_up_on_it(tmp_path: Path) -> None:
     async with pair(tmp_path) as nodes:
         peer = nodes.follower.peer()
         nodes.is_committing = False
@@ -139,7 +139,7 @@ async def test_a_caller_of_a_node_that_is_gone_is_answered_no_more(tmp_path: Pat
         assert nodes.leader.machine.databases[0].key_count == 1, "what ran is not undone"
 
 
-async def test_a_request_that_is_no_command_ends_the_stream(tmp_path: Path) -> None:
+async def test_malformed_forwarded_command_closes_only_its_stream(tmp_path: Path) -> None:
     async with pair(tmp_path) as nodes:
         for commands in (b"*1\r\n", b"", b"junk"):
             async with await nodes.n2.forwarding("n1") as stream:
@@ -150,7 +150,7 @@ async def test_a_request_that_is_no_command_ends_the_stream(tmp_path: Path) -> N
         assert not nodes.n1.defects
 
 
-async def test_a_leader_that_cannot_be_reached_is_dialled_again(tmp_path: Path) -> None:
+async def test_follower_keeps_redialing_unreachable_leader(tmp_path: Path) -> None:
     async with pair(tmp_path) as nodes:
         attempts = 0
 
@@ -167,7 +167,7 @@ async def test_a_leader_that_cannot_be_reached_is_dialled_again(tmp_path: Path) 
         assert await nodes.ask(nodes.follower.peer(), "SET k 1") == [OK]
 
 
-async def test_a_defect_in_handling_an_answer_ends_the_link_and_nobody_waits(
+async def test_internal_error_in_handling_forward_reply_fails_pending_write_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with pair(tmp_path) as nodes:

@@ -51,7 +51,7 @@ def settle(bench):
 
 
 @each_kind
-def test_a_pipeline_gets_oom_once_its_earlier_writes_fill_the_memory(kind):
+def test_pipelined_writes_receive_oom_once_earlier_ones_fill_memory(kind):
     bench = Bench(maxmemory=LIMIT)
     peer, lines = bench.peer(), lines_of(kind)
     bench.send(peer, *lines)
@@ -63,7 +63,7 @@ def test_a_pipeline_gets_oom_once_its_earlier_writes_fill_the_memory(kind):
 
 
 @each_kind
-def test_many_clients_together_do_not_exceed_the_limit(kind):
+def test_concurrent_writes_of_many_clients_do_not_overshoot_maxmemory(kind):
     bench = Bench(maxmemory=LIMIT)
     peers = []
     for line in lines_of(kind):
@@ -74,7 +74,7 @@ def test_many_clients_together_do_not_exceed_the_limit(kind):
 
 
 @each_kind
-def test_a_cache_takes_the_whole_pipeline_and_evicts(kind):
+def test_pipeline_exceeding_maxmemory_succeeds_with_eviction_policy(kind):
     bench = Bench(maxmemory=LIMIT, maxmemory_policy="volatile-random")
     peer, (before, line) = bench.peer(), GROWING[kind]
     bench.send(peer, *before, *(each.format(number) for number in range(40) for each in (line, "EXPIRE k{} 100")))
@@ -85,7 +85,7 @@ def test_a_cache_takes_the_whole_pipeline_and_evicts(kind):
 
 
 @each_kind
-def test_a_transaction_that_would_exceed_the_limit_is_refused_as_a_whole(kind):
+def test_transaction_that_would_exceed_maxmemory_is_aborted(kind):
     bench = Bench(maxmemory=LIMIT)
     peer = bench.peer()
     bench.send(peer, "WATCH w", "MULTI", "SET done 1", *lines_of(kind), "EXEC", "EXISTS done")
@@ -96,14 +96,14 @@ def test_a_transaction_that_would_exceed_the_limit_is_refused_as_a_whole(kind):
     assert bench.machine.databases[0].watches is None
 
 
-def test_a_key_that_is_renamed_away_counts_each_time_it_is_made():
+def test_repeatedly_created_and_renamed_key_counts_toward_maxmemory_each_time():
     bench = Bench(maxmemory=LIMIT)
     peer = bench.peer()
     bench.send(peer, *(line for number in range(40) for line in (f"SETRANGE k {MB} x", f"RENAME k k{number}")))
     assert LIMIT < settle(bench) < BOUND
 
 
-def test_bits_of_a_string_that_is_there_need_no_room():
+def test_repeated_setbit_on_same_string_reserves_memory_only_once():
     bench = Bench(maxmemory=LIMIT)
     peer = bench.peer()
     lines = [f"SETBIT days {8 * MB - number} 1" for number in range(100)]
@@ -112,7 +112,7 @@ def test_bits_of_a_string_that_is_there_need_no_room():
     assert len(bench.payloads()) == 2
 
 
-def test_overwrites_near_the_limit_wait_for_each_other_and_are_not_refused():
+def test_concurrent_overwrites_near_maxmemory_are_delayed_but_not_rejected():
     bench = Bench(maxmemory=2 * MB)
     peers = [bench.peer() for _ in range(10)]
     for peer in peers:
@@ -121,14 +121,14 @@ def test_overwrites_near_the_limit_wait_for_each_other_and_are_not_refused():
     assert [peer.taken() for peer in peers] == [[OK]] * 10
 
 
-def test_plain_writes_of_many_clients_are_counted_before_they_are_applied():
+def test_uncommitted_sets_of_many_clients_count_toward_maxmemory():
     bench = Bench(maxmemory=LIMIT)
     for number in range(40):
         bench.send(bench.peer(), f"SET k{number} {'v' * MB}")
     assert LIMIT < settle(bench) < BOUND
 
 
-def test_without_maxmemory_the_memory_of_the_process_is_the_limit():
+def test_growing_writes_are_limited_by_process_memory_without_maxmemory():
     bench = Bench()
     bench.replica.admitted_writes.process_bytes = LIMIT
     peer = bench.peer()
@@ -140,7 +140,7 @@ def test_without_maxmemory_the_memory_of_the_process_is_the_limit():
 
 
 @pytest.mark.parametrize("kind", ["setbit", "bitop", "sunionstore"])
-def test_a_pipeline_through_a_follower_does_not_exceed_the_limit(kind):
+def test_pipeline_through_follower_does_not_overshoot_maxmemory(kind):
     cluster = cluster_led_by_n1(adds_origin_headers=True, maxmemory=LIMIT)
     peer, lines = cluster.benches["n2"].peer(), lines_of(kind)
     cluster.benches["n2"].send(peer, *lines)
@@ -161,14 +161,14 @@ def waiting_for_a_leader(bench, *lines):
 
 
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-random"])
-def test_a_transaction_that_waited_for_a_leader_is_answered_by_a_full_node(policy):
+def test_transaction_that_waited_for_leader_gets_reply_when_memory_is_full(policy):
     bench = Bench(maxmemory=MB, maxmemory_policy=policy)
     bench.run(bench.peer(), f"SET filler {'v' * 2 * MB}")
     last = [OK] if policy != "noeviction" else f"EXECABORT Transaction discarded because of: {OOM}"
     assert waiting_for_a_leader(bench, "MULTI", "SET a 1", "EXEC", "DEL none") == [*texts([OK, QUEUED]), last, 0]
 
 
-def test_writes_that_waited_for_a_leader_are_checked_by_it():
+def test_writes_that_waited_for_leader_are_checked_against_size_and_memory_limits():
     bench = Bench(maxmemory=LIMIT, value_bytes_max=2 * MB)
     too_long, *replies = waiting_for_a_leader(bench, f"SETRANGE long {3 * MB} x", *lines_of("setbit"))
     assert too_long.startswith("ERR string exceeds maximum allowed size")
@@ -177,7 +177,7 @@ def test_writes_that_waited_for_a_leader_are_checked_by_it():
 
 
 @pytest.mark.parametrize("has_waited", [False, True])
-def test_a_defect_in_admission_is_answered(has_waited):
+def test_internal_error_in_memory_check_returns_error_to_client(has_waited):
     bench, defects = Bench(maxmemory=LIMIT), []
     bench.machine.on_defect = lambda spec, _error: defects.append(spec.name)
     bench.replica.make_room = lambda _commands, _bytes: 1 / 0
@@ -187,7 +187,7 @@ def test_a_defect_in_admission_is_answered(has_waited):
     assert defects == ["set"]
 
 
-def test_a_call_of_another_node_is_not_given_back_when_a_part_of_it_was_applied():
+def test_forwarded_call_split_by_memory_check_is_returned_only_if_nothing_was_applied():
     bench = Bench()
     stream = ForwardedStream(bench.replica, "n2", lambda: None)
     commands = resp("INCR a", f"SETRANGE k {MB} x", "EVAL return(1) 0")
@@ -209,7 +209,7 @@ def test_a_call_of_another_node_is_not_given_back_when_a_part_of_it_was_applied(
     ],
 )
 @pytest.mark.parametrize("line", [f"SETBIT k {2**30} 1", f"EVAL return(redis.call('SETBIT','k',{2**30},1)) 0"])
-def test_a_bitmap_grows_beyond_the_default_limit_only_within_maxmemory(settings, expected, line):
+def test_bitmap_grows_beyond_default_size_limit_only_within_maxmemory(settings, expected, line):
     bench = Bench(**settings)
     peer = bench.peer()
     bench.send(peer, line)

@@ -1,4 +1,4 @@
-"""What a dead node leaves behind: elements that its waiting clients certainly did not get, and subscriber counts."""
+"""Cleanup after a dead node: elements that its blocked clients certainly did not get, and its subscriber counts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.kvservice.fake_node import Bench
         pytest.param(HardState(1, "", True), [], id="a lost disk says nothing"),
     ],
 )
-def test_an_element_that_may_have_been_delivered_is_not_given_back(hard_state, left):
+def test_restarted_node_pushes_back_popped_element_only_if_certainly_undelivered(hard_state, left):
     bench = Bench()
     replica, node = bench.replica, bench.node
     replica.begin_incarnation("n1", 1)
@@ -36,7 +36,7 @@ def test_an_element_that_may_have_been_delivered_is_not_given_back(hard_state, l
     assert bench.run(bench.peer(), "LRANGE jobs 0 -1", "DEL none")[0] == left
 
 
-def test_a_node_with_a_lost_disk_gives_back_nothing_that_it_has_yet_to_catch_up_on():
+def test_node_with_lost_disk_does_not_push_back_elements_popped_while_catching_up():
     bench = Bench()
     replica, node = bench.replica, bench.node
     replica.begin_incarnation("n1", 1)
@@ -54,7 +54,7 @@ def test_a_node_with_a_lost_disk_gives_back_nothing_that_it_has_yet_to_catch_up_
 
 
 @pytest.mark.parametrize(("cut_off_after_ms", "closed_s"), [(5000, 5), (20_000, 20), (0, 5)])
-def test_subscribers_of_a_silent_node_are_counted_until_it_would_have_closed_them(cut_off_after_ms, closed_s):
+def test_subscribers_of_silent_node_are_counted_until_it_would_have_disconnected_them(cut_off_after_ms, closed_s):
     bench = Bench(cut_off_after_ms=cut_off_after_ms)
     bench.replica.client.ask(0, [[HEAR, UniqueIds("n2").incarnation, b"1", b"clock", b"1"]], list)
     bench.node.missed["n2"] = 0
@@ -67,7 +67,7 @@ def test_subscribers_of_a_silent_node_are_counted_until_it_would_have_closed_the
     assert counts == [1, 1, 0]
 
 
-def test_subscribers_whose_counts_were_dropped_are_disconnected():
+def test_node_disconnects_subscribers_after_cluster_drops_their_subscriptions():
     bench = Bench()
     subscriber, other = bench.peer(), bench.peer()
     bench.run(subscriber, "SUBSCRIBE lock")

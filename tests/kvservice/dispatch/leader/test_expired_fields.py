@@ -1,4 +1,4 @@
-"""Hash fields expire through the log: promptly, in bounded steps, and visibly to all that follow a key."""
+"""Hash fields expire through the log promptly and in bounded steps, and every observer of the key sees it."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def stored_fields(bench):
     return sum(len(value) for db in bench.machine.databases if db.key_count for _key, value in db.items())
 
 
-def test_a_field_is_removed_at_its_deadline_with_one_event(bench):
+def test_hash_field_is_removed_at_its_deadline_with_one_keyspace_event(bench):
     run(bench, "HSETEX h PX 30 FIELDS 2 a 1 b 2", "HSETEX h PX 70 FIELDS 1 c 3", "CONFIG SET notify-keyspace-events KA")
     heard = hearing(bench.machine)
     pass_time(bench, START_MS + 29)
@@ -72,7 +72,7 @@ def test_a_field_is_removed_at_its_deadline_with_one_event(bench):
     assert "expired_subkeys:0" in info(bench)
 
 
-def test_fields_that_expire_every_millisecond_share_entries(bench):
+def test_hash_fields_expiring_close_together_share_log_entries(bench):
     run(bench, *[f"HSETEX h PX {ms} FIELDS 1 f{ms} v" for ms in range(1, 101)])
     entries = len(bench.node.log)
     pass_time(bench, START_MS + 100 + PAUSE_MS)
@@ -80,21 +80,21 @@ def test_fields_that_expire_every_millisecond_share_entries(bench):
     assert len(bench.node.log) - entries <= 100 // PAUSE_MS + 1
 
 
-def test_a_read_waits_for_an_entry_rather_than_trust_the_wall_clock(bench):
+def test_read_of_expired_hash_field_commits_log_entry_instead_of_trusting_wall_clock(bench):
     bench.stats.is_expiring_actively = False
     run(bench, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
     bench.node.now_ms += 30
     entries = len(bench.node.log)
     assert (run(bench, "HGET h b"), len(bench.node.log)) == ([b"2"], entries)
     assert (run(bench, "HGET h a"), len(bench.node.log)) == ([None], entries + 1)
-    # So a later leader whose clock is behind does not bring the field back.
+    # Because of that entry, a later leader whose clock is behind does not bring the field back.
     bench.node.now_ms -= 30
     assert run(bench, "HGET h a", "HLEN h", "HGETALL h") == [None, 1, {b"b": b"2"}]
     assert stored_fields(bench) == 2
 
 
 @pytest.mark.parametrize(("hashes", "fields"), [(1, 2400), (400, 1), (60, 40)])
-def test_no_entry_and_no_write_removes_more_than_its_limit(bench, hashes, fields):
+def test_hash_field_expiry_removes_bounded_number_of_fields_per_log_entry(bench, hashes, fields):
     run(bench, *[f"HSETEX h{number} PX 5 {many(fields)}" for number in range(hashes)])
     bench.node.now_ms += 5
     db = bench.machine.databases[0]
@@ -112,7 +112,7 @@ def test_no_entry_and_no_write_removes_more_than_its_limit(bench, hashes, fields
     assert stored_fields(bench) == 1, "a backlog is worked off without pauses"
 
 
-def test_a_huge_hash_loses_fewer_fields_in_one_entry(bench):
+def test_hash_field_expiry_removes_fewer_fields_per_entry_from_huge_hash(bench):
     run(bench, f"HSETEX h PX 5 {many(300)}", "HSET h large " + "x" * HUGE_BYTES)
     bench.node.now_ms += 5
     bench.fire_timers()
@@ -121,7 +121,7 @@ def test_a_huge_hash_loses_fewer_fields_in_one_entry(bench):
     assert stored_fields(bench) == 301 - HUGE_FIELDS_MAX
 
 
-def test_small_hashes_and_other_databases_do_not_wait_for_a_large_hash(bench):
+def test_field_expiry_of_large_hash_does_not_delay_other_hashes_or_databases(bench):
     run(bench, f"HSETEX large PX 5 {many(2000)}", "HSETEX small PX 6 FIELDS 1 a 1")
     run(bench, "SELECT 3", "HSETEX elsewhere PX 6 FIELDS 1 a 1")
     bench.node.now_ms += 6
@@ -132,7 +132,7 @@ def test_small_hashes_and_other_databases_do_not_wait_for_a_large_hash(bench):
     assert [bench.machine.databases[index].key_count for index in (0, 3)] == [1, 0]
 
 
-def test_a_follower_proposes_nothing_and_takes_over_as_leader(bench):
+def test_only_leader_proposes_hash_field_expiry(bench):
     run(bench, "HSETEX h PX 5 FIELDS 1 a 1")
     bench.node.now_ms += 5
     bench.fire_timers()
@@ -150,7 +150,7 @@ def test_a_follower_proposes_nothing_and_takes_over_as_leader(bench):
 
 @pytest.mark.parametrize("is_removed", [True, False])
 @pytest.mark.parametrize(("passed_ms", "expected"), [(29, ["OK"]), (30, None)])
-def test_an_expired_field_breaks_a_watch(bench, is_removed, passed_ms, expected):
+def test_expired_hash_field_aborts_watching_transaction(bench, is_removed, passed_ms, expected):
     bench.stats.is_expiring_actively = is_removed
     peer = bench.peer()
     bench.run(peer, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2", "WATCH h")
@@ -159,7 +159,7 @@ def test_an_expired_field_breaks_a_watch(bench, is_removed, passed_ms, expected)
     assert (texts(reply) if isinstance(reply, list) else None) == expected
 
 
-def test_an_expired_field_ends_a_version_before_it_is_removed():
+def test_expired_hash_field_invalidates_key_version_before_it_is_removed():
     machine = new_machine()
     write(machine, "HSETEX h PX 30 FIELDS 1 a 1")
     write(machine, "HSET h b 2")
@@ -176,7 +176,7 @@ def test_an_expired_field_ends_a_version_before_it_is_removed():
     assert holds(later, START_MS + 30)
 
 
-def test_the_change_feed_has_the_expiry_in_the_entry_that_removes_the_field():
+def test_change_feed_reports_field_expiry_in_entry_that_removes_field():
     machine = new_machine()
     for line in ("REDAN.WATCHED", "HSETEX h PX 30 FIELDS 1 a 1"):
         write(machine, line)
@@ -187,7 +187,7 @@ def test_the_change_feed_has_the_expiry_in_the_entry_that_removes_the_field():
     assert changes == [(3, b"hset", False), (3, b"hexpire", False), (5, b"hexpired", True), (5, b"del", True)]
 
 
-def test_an_evicted_hash_leaves_the_index():
+def test_evicted_hash_is_removed_from_field_expiry_index():
     bench = Bench(maxmemory_policy="allkeys-random")
     run(bench, *[f"HSETEX h{number} EX 1000 FIELDS 1 a {'v' * 4000}" for number in range(50)])
     db = bench.machine.databases[0]
@@ -199,7 +199,7 @@ def test_an_evicted_hash_leaves_the_index():
     check_accounting(bench.machine)
 
 
-def test_an_expired_field_invalidates_a_tracked_key(bench):
+def test_expired_hash_field_sends_tracking_invalidation(bench):
     peer = bench.peer()
     bench.run(peer, "HELLO 3", "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
     bench.run(peer, "CLIENT TRACKING ON NOLOOP", "HGET h a")
@@ -207,7 +207,7 @@ def test_an_expired_field_invalidates_a_tracked_key(bench):
     assert b"invalidate" in repr([getattr(push, "data", push) for push in peer.taken()]).encode()
 
 
-def test_a_script_sees_no_expired_field_and_its_removals_are_counted_once(bench):
+def test_script_does_not_see_expired_hash_field_and_its_expiry_is_counted_once(bench):
     bench.stats.is_expiring_actively = False
     run(bench, "HSETEX h PX 30 FIELDS 1 a 1")
     bench.node.now_ms += 30
@@ -219,7 +219,7 @@ def test_a_script_sees_no_expired_field_and_its_removals_are_counted_once(bench)
     assert bench.machine.databases[0].expiring_hashes.items() == [(b"h", START_MS + 39)]
 
 
-def test_the_commands_are_refused_below_feature_level_3():
+def test_hash_field_expiry_commands_are_rejected_below_feature_level_3():
     bench = Bench()
     bench.machine.reported_level = 2
     run(bench, "HSET h a 1")
@@ -232,7 +232,7 @@ def test_the_commands_are_refused_below_feature_level_3():
 @pytest.mark.slow
 @pytest.mark.parametrize("does_expire", [False, True])
 @pytest.mark.parametrize("line", ["HSET h {pairs}", "HDEL h {names}", "HPERSIST h FIELDS 6000 {names}"])
-def test_a_long_write_runs_speculatively_unless_a_field_expires_meanwhile(line, does_expire):
+def test_large_hash_write_uses_precomputed_result_unless_a_field_expires_meanwhile(line, does_expire):
     bench = on_the_clock_of_its_node(pausing_bench())
     bench.stats.is_expiring_actively = False
     bench.send(bench.peer(), f"HSETEX h PX 50 {many(6000)}", "HSET h lasting v")
@@ -256,7 +256,7 @@ def test_a_long_write_runs_speculatively_unless_a_field_expires_meanwhile(line, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("factor_max", [1, FACTOR_MAX])
-def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than_one_removal_takes(bench, factor_max):
+def test_hash_field_expiry_keeps_up_with_heavy_write_load(bench, factor_max):
     bench.replica.field_expiry._factor = WorkFactor(factor_max, KEYS_MAX)
     peer, backlogs = bench.peer(), []
     for number in range(40):
@@ -272,7 +272,7 @@ def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than
 
 
 @pytest.mark.slow
-def test_an_entry_with_very_long_keys_stays_small_enough_to_replicate(bench):
+def test_field_expiry_entry_with_very_long_keys_stays_within_size_limit(bench):
     bench.replica.field_expiry._factor.for_backlog = lambda _backlog, _writes: FACTOR_MAX
     run(bench, *[f"HSETEX {number:060000} PX 5 FIELDS 1 f v" for number in range(300)])
     before = len(bench.payloads())
@@ -281,7 +281,7 @@ def test_an_entry_with_very_long_keys_stays_small_enough_to_replicate(bench):
     assert max(map(len, bench.payloads()[before:])) <= NAMES_BYTES_MAX
 
 
-def test_others_are_served_while_a_random_field_is_sought_among_expired_ones():
+def test_hrandfield_among_many_expired_fields_does_not_block_other_clients():
     bench = on_the_clock_of_its_node(pausing_bench())
     bench.stats.is_expiring_actively = False
     bench.send(bench.peer(), "HSET h lasting v", f"HSETEX h PX 50 {many(6000)}")

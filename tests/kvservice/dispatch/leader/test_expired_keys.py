@@ -1,4 +1,4 @@
-"""Keys that expire while somebody listens: told soon, once, and at the same place on every node."""
+"""The expiry of a key is published promptly, once, and at the same log position on every node."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def pass_ticks(ticker: Ticker, count: int) -> None:
         ticker.settle()
 
 
-def test_a_key_that_expires_is_told_once_and_soon(ticker: Ticker) -> None:
+def test_key_expiry_publishes_one_event_promptly(ticker: Ticker) -> None:
     bench = ticker.bench
     heard = listen(ticker)
     bench.run(bench.peer(), "SET k v PX 250", "SET j v")
@@ -53,7 +53,7 @@ def test_a_key_that_expires_is_told_once_and_soon(ticker: Ticker) -> None:
     assert bench.stats.expired_keys == 1
 
 
-def test_many_keys_that_expire_together_go_some_at_a_time(ticker: Ticker) -> None:
+def test_many_keys_expiring_together_are_removed_in_several_log_entries(ticker: Ticker) -> None:
     bench = ticker.bench
     heard = listen(ticker)
     count = 3 * KEYS_MAX + 7
@@ -69,7 +69,7 @@ def test_many_keys_that_expire_together_go_some_at_a_time(ticker: Ticker) -> Non
     assert len(bench.node.log) >= entries + 4
 
 
-def test_a_write_that_meets_an_expired_key_tells_of_it_first(ticker: Ticker) -> None:
+def test_write_to_expired_key_publishes_expired_event_first(ticker: Ticker) -> None:
     bench = ticker.bench
     heard = listen(ticker, "EA")
     peer = bench.peer()
@@ -86,7 +86,7 @@ def test_a_write_that_meets_an_expired_key_tells_of_it_first(ticker: Ticker) -> 
     ]
 
 
-def test_what_had_expired_before_somebody_listened_is_told_to_nobody(ticker: Ticker) -> None:
+def test_key_that_expired_before_notifications_were_enabled_publishes_no_event(ticker: Ticker) -> None:
     bench = ticker.bench
     bench.run(bench.peer(), "SET k v PX 50")
     bench.node.now_ms += 100
@@ -96,7 +96,7 @@ def test_what_had_expired_before_somebody_listened_is_told_to_nobody(ticker: Tic
     assert bench.machine.databases[0].key_count == 0
 
 
-def test_a_node_that_got_the_state_of_another_tells_the_same(ticker: Ticker) -> None:
+def test_node_restored_from_snapshot_publishes_same_expired_events(ticker: Ticker) -> None:
     bench = ticker.bench
     heard = listen(ticker, "EA")
     peer = bench.peer()
@@ -116,7 +116,7 @@ def test_a_node_that_got_the_state_of_another_tells_the_same(ticker: Ticker) -> 
     assert sorted(key for _, key in told) == [b"a", b"b"]
 
 
-def test_a_key_that_is_evicted_is_told_as_that(ticker: Ticker) -> None:
+def test_evicted_key_publishes_evicted_event_instead_of_del(ticker: Ticker) -> None:
     bench = ticker.bench
     heard = listen(ticker, "Eeg")
     peer = bench.peer()

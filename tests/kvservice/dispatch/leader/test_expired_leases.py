@@ -1,4 +1,4 @@
-"""Leases that have passed: the leader lets the log forget them, soon and some at a time."""
+"""The leader removes expired leases through the log, promptly and a few at a time."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def pass_time(bench: Bench, until_ms: int) -> None:
     raise AssertionError(f"timers come for ever from {start_ms} on")
 
 
-def test_a_lease_that_was_not_kept_alive_is_forgotten_some_ms_later(bench: Bench) -> None:
+def test_lease_without_keep_alive_is_removed_shortly_after_expiry(bench: Bench) -> None:
     owner = Owner(bench)
     owner.attach("k")
     start_ms = bench.node.now_ms
@@ -59,14 +59,16 @@ def test_a_lease_that_was_not_kept_alive_is_forgotten_some_ms_later(bench: Bench
     assert bench.timers == []
 
 
-def test_a_shorter_lease_is_not_held_up_by_a_longer_one(bench: Bench) -> None:
+def test_short_lease_expires_on_time_after_longer_lease_was_granted(bench: Bench) -> None:
     Owner(bench, 5 * TTL_MS)
     Owner(bench, TTL_MS)
     pass_time(bench, bench.node.now_ms + TTL_MS + 20)
     assert len(table_of(bench)) == 1
 
 
-def test_many_leases_that_pass_together_go_some_at_a_time(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_leases_expiring_together_are_removed_in_several_log_entries(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(leases, "PARTS_MAX", 10)
     for number in range(50):
         Owner(bench).attach(f"k:{number}")
@@ -76,7 +78,7 @@ def test_many_leases_that_pass_together_go_some_at_a_time(bench: Bench, monkeypa
     assert len(bench.node.log) - entries >= 8
 
 
-def test_what_the_log_did_not_take_is_tried_again_and_a_new_leader_goes_on(bench: Bench) -> None:
+def test_expired_lease_is_removed_only_once_node_becomes_leader(bench: Bench) -> None:
     Owner(bench)
     bench.lead("n2", 2)
     pass_time(bench, bench.node.now_ms + 2 * TTL_MS)

@@ -1,4 +1,4 @@
-"""maxmemory: who gives way, what is refused, and that it all goes through the log."""
+"""Tests of maxmemory: which keys are evicted, which writes are rejected, and that evictions go through the log."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def unlinked(bench: Bench) -> list[bytes]:
     return [command[1] for command in commands if command[0] == EVICT_IF]
 
 
-def test_with_noeviction_a_write_that_needs_memory_is_refused_in_redis_words() -> None:
+def test_noeviction_rejects_growing_write_with_redis_oom_error() -> None:
     bench, peer = full_bench("noeviction")
     replies = [bench.run(peer, f"SET n{number} {VALUE}")[0] for number in range(40)]
     refused = [reply for reply in replies if isinstance(reply, ErrorReply)]
@@ -51,7 +51,7 @@ def test_with_noeviction_a_write_that_needs_memory_is_refused_in_redis_words() -
     assert len(bench.node.log) == entries
 
 
-def test_a_full_node_still_reads_and_deletes() -> None:
+def test_node_over_maxmemory_still_serves_reads_and_deletes() -> None:
     bench, peer = full_bench("noeviction", room_keys=0)
     bench.run(peer, f"SET over {VALUE}")
     assert isinstance(bench.run(peer, f"SET more {VALUE}")[0], ErrorReply)
@@ -59,7 +59,7 @@ def test_a_full_node_still_reads_and_deletes() -> None:
     assert bench.run(peer, f"SET more {VALUE}") == [OK]
 
 
-def test_refused_writes_in_one_chunk_keep_their_place() -> None:
+def test_oom_error_keeps_its_position_in_pipeline() -> None:
     bench, peer = full_bench("noeviction", room_keys=0)
     bench.run(peer, f"SET over {VALUE}")
     [read, refused, deleted] = bench.run(peer, "GET k0", f"SET x {VALUE}", "DEL k0")
@@ -71,7 +71,7 @@ def test_refused_writes_in_one_chunk_keep_their_place() -> None:
     "policy",
     ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"],
 )
-def test_every_policy_makes_room_through_the_log(policy: str) -> None:
+def test_every_eviction_policy_frees_memory_through_log_entries(policy: str) -> None:
     bench, peer = full_bench(policy)
     for number in range(80):
         assert bench.run(peer, f"SET n{number} {VALUE}") == [OK], number
@@ -83,7 +83,7 @@ def test_every_policy_makes_room_through_the_log(policy: str) -> None:
     assert bench.machine.databases[0].key_count == 280 - len(gone)
 
 
-def test_volatile_policies_refuse_when_only_keys_without_a_deadline_are_left() -> None:
+def test_volatile_policy_rejects_writes_when_only_keys_without_ttl_remain() -> None:
     bench, peer = full_bench("volatile-lru", room_keys=0)
     replies = [bench.run(peer, f"SET n{number} {VALUE}")[0] for number in range(130)]
     assert replies[0] == OK
@@ -92,7 +92,7 @@ def test_volatile_policies_refuse_when_only_keys_without_a_deadline_are_left() -
     assert bench.run(peer, "EXISTS k0 k2 k4") == [3]
 
 
-def test_evictions_stand_in_the_log_before_the_write_that_needs_the_room() -> None:
+def test_evictions_are_logged_before_write_that_needs_the_memory() -> None:
     bench, peer = full_bench("allkeys-random", room_keys=0)
     bench.run(peer, f"SET a {VALUE}")
     bench.send(peer, f"SET b {VALUE}")
@@ -102,7 +102,7 @@ def test_evictions_stand_in_the_log_before_the_write_that_needs_the_room() -> No
     assert names[-1] == b"SET"
 
 
-def test_a_write_may_pass_while_victims_are_on_their_way_out() -> None:
+def test_write_is_accepted_while_earlier_evictions_are_uncommitted() -> None:
     bench, peer = full_bench("allkeys-random", room_keys=0)
     bench.run(peer, f"SET a {VALUE}")
     bench.send(peer, f"SET b {VALUE}")
@@ -115,7 +115,7 @@ def test_a_write_may_pass_while_victims_are_on_their_way_out() -> None:
     assert peer.taken() == [OK, OK]
 
 
-def test_keys_of_all_databases_give_way() -> None:
+def test_eviction_takes_keys_from_all_databases() -> None:
     bench, peer = full_bench("allkeys-random", keys=60, room_keys=0)
     bench.run(peer, "SELECT 2", *(f"SET j{number} {VALUE}" for number in range(60)), "SELECT 0")
     for number in range(60):
@@ -125,7 +125,7 @@ def test_keys_of_all_databases_give_way() -> None:
     assert bench.stats.evicted_keys == len(gone)
 
 
-def test_lru_keeps_what_is_read() -> None:
+def test_lru_eviction_keeps_recently_read_keys() -> None:
     bench, peer = full_bench("allkeys-lru")
     for number in range(80):
         bench.run(peer, *(f"GET k{hot}" for hot in range(20)))
@@ -136,7 +136,7 @@ def test_lru_keeps_what_is_read() -> None:
 
 
 @pytest.mark.parametrize("declared", ["1 k{0}", "0"])
-def test_a_key_that_a_script_uses_counts_as_used(declared: str) -> None:
+def test_lfu_eviction_counts_key_accesses_by_scripts(declared: str) -> None:
     bench, peer = full_bench("allkeys-lfu")
     for number in range(150):
         bench.run(peer, *(f"EVAL return(redis.call('GET','k{hot}')) {declared.format(hot)}" for hot in range(20)))
@@ -147,7 +147,7 @@ def test_a_key_that_a_script_uses_counts_as_used(declared: str) -> None:
     assert sum(b"k%d" % hot in gone for hot in range(20)) <= 1
 
 
-def test_without_a_limit_nothing_is_counted_or_evicted() -> None:
+def test_no_key_is_evicted_without_maxmemory() -> None:
     bench = Bench()
     peer = bench.peer()
     for number in range(50):
@@ -155,14 +155,14 @@ def test_without_a_limit_nothing_is_counted_or_evicted() -> None:
     assert (bench.stats.evicted_keys, unlinked(bench)) == (0, [])
 
 
-def test_a_limit_that_is_lifted_lets_writes_through_at_once() -> None:
+def test_removing_maxmemory_allows_writes_immediately() -> None:
     bench, peer = full_bench("noeviction", room_keys=0)
     bench.run(peer, f"SET over {VALUE}")
     assert isinstance(bench.run(peer, f"SET more {VALUE}")[0], ErrorReply)
     assert bench.run(peer, "CONFIG SET maxmemory 0", f"SET more {VALUE}") == [OK, OK]
 
 
-def test_evictions_that_were_not_proposed_count_for_nothing() -> None:
+def test_evicted_keys_statistic_excludes_evictions_that_were_not_proposed() -> None:
     bench, peer = full_bench("allkeys-random", room_keys=0)
     bench.run(peer, f"SET a {VALUE}")
     evicted = bench.stats.evicted_keys
@@ -175,7 +175,7 @@ def test_evictions_that_were_not_proposed_count_for_nothing() -> None:
     assert bench.stats.evicted_keys > evicted
 
 
-def test_the_choice_of_victims_is_an_event_of_the_latency_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_latency_monitor_records_eviction_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
     bench, peer = full_bench("allkeys-random", room_keys=0)
     bench.run(peer, "CONFIG SET latency-monitor-threshold 20")
     moments = count(0.0, 0.025)
@@ -186,7 +186,7 @@ def test_the_choice_of_victims_is_an_event_of_the_latency_monitor(monkeypatch: p
     assert bench.stats.latency.events["eviction-cycle"].max_ms == 25
 
 
-def test_the_time_above_the_limit_is_counted_until_memory_is_below(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_over_maxmemory_is_counted_until_usage_falls_below_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     bench, peer = full_bench("noeviction", room_keys=0)
     stats, now_s = bench.stats, 100.0
     monkeypatch.setattr("kvservice.dispatch.leader.maxmemory.perf_counter", lambda: now_s)
@@ -205,7 +205,7 @@ def test_the_time_above_the_limit_is_counted_until_memory_is_below(monkeypatch: 
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-random", "volatile-ttl"])
-def test_memory_falls_below_a_lowered_limit_without_a_write_that_asks(policy: str) -> None:
+def test_lowering_maxmemory_evicts_keys_without_any_write(policy: str) -> None:
     bench, peer = full_bench("noeviction", keys=6 * SLICE_VICTIMS)
     limit = used_bytes(bench) - 2 * SLICE_VICTIMS * (len(VALUE) + 100)
     assert bench.run(peer, f"CONFIG SET maxmemory {limit}", f"CONFIG SET maxmemory-policy {policy}") == [OK, OK]
@@ -219,7 +219,7 @@ def test_memory_falls_below_a_lowered_limit_without_a_write_that_asks(policy: st
     assert sum(command[0] == EVICT_IF for command in entries) == bench.stats.evicted_keys > SLICE_VICTIMS
 
 
-def test_a_slice_follows_when_the_one_before_is_applied() -> None:
+def test_next_eviction_batch_starts_only_after_previous_one_is_applied() -> None:
     bench, peer = full_bench("noeviction", keys=6 * SLICE_VICTIMS)
     bench.run(peer, f"CONFIG SET maxmemory {used_bytes(bench) // 2}", "CONFIG SET maxmemory-policy allkeys-random")
     bench.limit.tick()
@@ -241,7 +241,7 @@ def far_above(keys: int = 12) -> tuple[Bench, Peer]:
     return bench, peer
 
 
-def test_writes_far_above_the_limit_wait_for_one_slice_and_for_twice_what_they_bring() -> None:
+def test_writes_far_over_maxmemory_evict_only_one_batch_plus_twice_their_size() -> None:
     bench, _peer = far_above()
     for at in range(30):
         bench.send(bench.peer(), f"SET new{at} {VALUE}")
@@ -250,7 +250,7 @@ def test_writes_far_above_the_limit_wait_for_one_slice_and_for_twice_what_they_b
     assert SLICE_VICTIMS + 30 < gone <= SLICE_VICTIMS + 30 * 4
 
 
-def test_memory_shrinks_however_much_is_written_above_the_limit() -> None:
+def test_memory_over_maxmemory_shrinks_despite_continuous_writes() -> None:
     bench, peer = far_above(24)
     used = [used_bytes(bench)]
     for turn in range(4):
@@ -260,13 +260,13 @@ def test_memory_shrinks_however_much_is_written_above_the_limit() -> None:
     assert used == sorted(used, reverse=True)
 
 
-def test_a_long_value_evicts_what_it_needs_at_once() -> None:
+def test_large_write_evicts_enough_keys_at_once() -> None:
     bench, peer = far_above()
     bench.run(peer, f"SET long {'v' * 100_000}")
     assert len(unlinked(bench)) > 2 * 100_000 // 600
 
 
-def test_a_follower_leaves_eviction_to_its_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_follower_does_not_evict_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     bench, peer = full_bench("allkeys-random")
     asked: list[object] = []
     monkeypatch.setattr(bench.limit, "make_room", lambda *commands: asked.append(commands))
@@ -280,7 +280,7 @@ def test_a_follower_leaves_eviction_to_its_leader(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("policy", ["allkeys-random", "noeviction"])
-def test_nothing_is_evicted_or_refused_by_the_keys_that_a_snapshot_is_about_to_replace(policy: str) -> None:
+def test_maxmemory_is_not_enforced_on_data_that_snapshot_is_about_to_replace(policy: str) -> None:
     bench, peer = full_bench(policy, room_keys=0)
     bench.run(peer, f"SET over {VALUE}")
     bench.lead(None, 5)
@@ -298,7 +298,7 @@ def test_nothing_is_evicted_or_refused_by_the_keys_that_a_snapshot_is_about_to_r
     assert bool(unlinked(bench)) is (policy == "allkeys-random")
 
 
-def test_a_limit_that_comes_with_its_policy_evicts_by_that_policy_at_once() -> None:
+def test_setting_maxmemory_and_policy_together_evicts_by_new_policy() -> None:
     bench, peer = full_bench("noeviction")
     half = used_bytes(bench) // 2
     assert bench.run(peer, f"CONFIG SET maxmemory {half} maxmemory-policy volatile-ttl") == [OK]

@@ -20,7 +20,7 @@ def script(source):
 
 
 def together(bench, *commands, peers=None):
-    """Send each command from a client of its own, all in one turn, and return the replies."""
+    """Send each command from a separate client in one event loop iteration, and return the replies."""
     peers = peers or [bench.peer() for _ in commands]
     for peer, command in zip(peers, commands, strict=True):
         bench.connections.submit(peer, [command], None)
@@ -32,7 +32,7 @@ def together(bench, *commands, peers=None):
 
 
 @pytest.mark.parametrize("is_first", [True, False])
-def test_a_script_that_writes_without_end_is_ended_before_it_fills_the_node(is_first):
+def test_script_exceeding_write_limit_is_aborted_and_rolled_back(is_first):
     bench = Bench(script_write_bytes_max="16mb")
     endless = script("local text = ('x'):rep(1e6) for i = 1, 5000 do redis.pcall('SET', 'k' .. i, text) end")
     if is_first:
@@ -42,13 +42,13 @@ def test_a_script_that_writes_without_end_is_ended_before_it_fills_the_node(is_f
     assert together(bench, [b"DBSIZE"], [b"GET", b"n"]) == [1, b"2"]
 
 
-def test_writes_that_fail_on_ever_new_keys_do_not_fill_the_journal():
+def test_failed_script_writes_to_distinct_keys_count_toward_write_limit():
     failing = "local name = ('k'):rep(60000) for i = 1, 1000 do redis.pcall('LSET', name .. %s, 0, 'x') end return 1"
     assert together(Bench(script_write_bytes_max="16mb"), script(failing % "i")) == [TOO_MUCH]
     assert together(Bench(script_write_bytes_max="16mb"), script(failing % "1")) == [1]
 
 
-def test_a_script_whose_short_commands_add_too_much_memory_is_refused_in_time():
+def test_script_whose_short_commands_exceed_maxmemory_fails_with_oom():
     bench = Bench(maxmemory=16 << 20)
     growing = "for i = 1, %d do redis.call('SETRANGE', 'k' .. i, 1000000, 'x') end return redis.call('DBSIZE')"
     [refusal] = texts(together(bench, script(growing % 5000)))
@@ -57,7 +57,7 @@ def test_a_script_whose_short_commands_add_too_much_memory_is_refused_in_time():
     assert together(bench, script(growing % 14)) == [14]
 
 
-def test_scripts_that_are_too_much_for_one_entry_get_several():
+def test_scripts_too_large_for_one_log_entry_are_split_across_entries():
     bench = Bench(script_write_bytes_max="16mb")
     large = script("redis.call('SET', 'k', ('x'):rep(7e6)) return redis.call('INCR', 'n')")
     assert together(bench, *[large] * 5) == [1, 2, 3, 4, 5]
@@ -74,7 +74,7 @@ def test_script_writes_keep_the_old_limit_until_every_member_is_upgraded():
     assert together(bench, large) == [1]
 
 
-def test_a_script_that_writes_a_value_above_the_limit_is_undone_even_if_it_catches_errors():
+def test_script_writing_oversized_value_is_rolled_back_even_with_pcall():
     bench = Bench(value_bytes_max="16mb")
     source = "redis.call('SET', 'before', 1) redis.pcall('SET', 'k', ('x'):rep(2^24 + 1)) return 1"
     [refusal] = texts(together(bench, script(source)))
@@ -82,28 +82,28 @@ def test_a_script_that_writes_a_value_above_the_limit_is_undone_even_if_it_catch
     assert together(bench, [b"DBSIZE"]) == [0]
 
 
-def test_a_key_that_is_too_long_fails_its_script_and_no_other():
+def test_oversized_key_fails_only_the_script_that_uses_it():
     bench = Bench()
     first, refusal, last = texts(together(bench, UP, script("redis.call('SET', ('k'):rep(70000), 1)"), UP))
     assert (first, last) == (1, 2)
     assert refusal.startswith("ERR key is 70000 bytes long, allowed are 0..65536")
 
 
-def test_a_script_that_runs_out_of_lua_memory_has_changed_nothing():
+def test_script_that_exhausts_lua_memory_is_rolled_back():
     bench = Bench(script_memory_max=16 << 20)
     hog = script("redis.call('FLUSHALL') redis.call('INCR', 'm') local t = {} while true do t[#t + 1] = {} end")
     assert texts(together(bench, UP, hog, UP)) == [1, "ERR not enough memory", 2]
     assert together(bench, [b"KEYS", b"*"]) == [[b"n"]]
 
 
-def test_loading_a_library_copies_no_other(monkeypatch):
+def test_function_load_does_not_copy_existing_libraries(monkeypatch):
     bench = Bench()
     monkeypatch.setattr(Libraries, "__copy__", None)
     source = b"#!lua name=one\nredis.register_function('f', function() return 1 end)"
     assert together(bench, [b"FUNCTION", b"LOAD", source]) == [b"one"]
 
 
-def test_the_commands_of_a_script_are_counted_once():
+def test_commandstats_count_commands_called_by_script_once():
     bench = Bench()
     source = """
         redis.call('SET', 'k', 'v') redis.call('get', 'k') redis.call('GET', 'none')
@@ -117,7 +117,7 @@ def test_the_commands_of_a_script_are_counted_once():
 
 
 @pytest.mark.parametrize(("options", "is_tracked"), [([], True), ([b"OPTIN"], False)])
-def test_a_key_that_a_script_reads_without_declaring_it_is_tracked(options, is_tracked):
+def test_client_tracking_includes_undeclared_key_read_by_script(options, is_tracked):
     bench = Bench()
     reader = bench.peer()
     reader.protocol = 3

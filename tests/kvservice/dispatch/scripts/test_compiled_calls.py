@@ -125,7 +125,7 @@ class Node:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
+def test_compiled_and_python_redis_call_have_same_effect_for_random_commands(seed, monkeypatch):
     """Seed 1 has indexes of large slots, seed 2 the sorted index, seed 3 keyspace events, and seed 4 restrictions."""
     rng, nodes = Random(seed), [Node(is_compiled=True), Node(is_compiled=False)]
     names = rng.sample(EVERY_COMMAND, 40)
@@ -161,7 +161,7 @@ def script_of(*lines):
     return False, 0, None, [*map(words, lines)]
 
 
-def test_a_snapshot_keeps_the_collection_that_a_script_changes():
+def test_running_snapshot_is_unaffected_by_script_that_modifies_collection():
     node = Node(is_compiled=True)
     node.run(START_MS, [script_of("RPUSH first old", "RPUSH second old")])
     walk = node.machine.begin_walk()
@@ -172,7 +172,7 @@ def test_a_snapshot_keeps_the_collection_that_a_script_changes():
 
 
 @pytest.mark.slow
-def test_every_command_is_refused_alike_for_each_user_and_slot():
+def test_compiled_and_python_redis_call_enforce_acl_and_slot_checks_identically():
     rng, nodes = Random(0), [Node(is_compiled=True), Node(is_compiled=False)]
     calls = [*(rng.choice(whole_pool_of(name)) for name in EVERY_COMMAND), *RARE, words("DEL {hash}0 {zset}0")]
     for args in calls:
@@ -183,7 +183,7 @@ def test_every_command_is_refused_alike_for_each_user_and_slot():
         assert compiled == plain, args
 
 
-def test_the_checks_of_a_new_batch_apply_without_a_new_script():
+def test_compiled_redis_call_applies_oom_check_of_new_batch_immediately():
     node = Node(is_compiled=True)
     node.run(START_MS, [script_of("INCR n", "INCR n")])
     node.draft.begin(START_MS, follows_watches=False)
@@ -196,7 +196,7 @@ def test_the_checks_of_a_new_batch_apply_without_a_new_script():
 @pytest.mark.parametrize(
     ("user", "slot"), [(0, None), (1, None), (4, None), (0, slot_of(b"zset")), (1, slot_of(b"zset"))]
 )
-def test_the_calls_of_limiters_locks_and_queues_run_no_python_function(user, slot):
+def test_common_script_commands_run_entirely_in_compiled_code(user, slot):
     lines = [
         "ZREMRANGEBYSCORE {zset}z 0 9", "ZCARD {zset}z", "ZADD {zset}z 1 a", "PEXPIRE {zset}z 99", "LPUSH {zset}l a",
         "SET {zset}s token PX 99", "GET {zset}s", "HSET {zset}h f v", "HGET {zset}h f", "RPOPLPUSH {zset}l {zset}m",

@@ -52,7 +52,7 @@ def contents(bench: Bench) -> list[object]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
-def test_a_command_answers_in_a_script_as_outside(spec: CommandSpec) -> None:
+def test_command_returns_same_reply_through_redis_call_as_directly(spec: CommandSpec) -> None:
     outside, inside = new_bench(), new_bench()
     there, here = outside.peer(), inside.peer()
     for store in Random(1).sample(stores_for(spec.name), STORES):

@@ -61,7 +61,7 @@ def replica_of(bench: Bench) -> Machine:
     return twin
 
 
-def test_a_function_is_called_in_any_letter_case_and_the_log_gets_what_it_wrote(bench: Bench) -> None:
+def test_fcall_is_case_insensitive_and_logs_only_its_writes(bench: Bench) -> None:
     assert ask(bench, "FUNCTION", "LOAD", ONE) == b"one"
     bench.node.log.clear()
     bench.node.applied_index = 0
@@ -69,7 +69,7 @@ def test_a_function_is_called_in_any_letter_case_and_the_log_gets_what_it_wrote(
     assert bench.payloads() == [resp("INCR n")]
 
 
-def test_every_node_and_every_snapshot_has_the_libraries(bench: Bench) -> None:
+def test_function_libraries_are_replicated_and_included_in_snapshots(bench: Bench) -> None:
     for source in (ONE, TWO):
         ask(bench, "FUNCTION", "LOAD", source)
     ask(bench, "FUNCTION", "DELETE", "one")
@@ -85,13 +85,13 @@ def test_every_node_and_every_snapshot_has_the_libraries(bench: Bench) -> None:
     assert bench.machine.tables.digest == 0
 
 
-def test_a_record_that_is_no_library_is_refused() -> None:
+def test_malformed_function_library_snapshot_record_is_rejected() -> None:
     for record in ([b"source"], "ab", [b"source", b"name", b"f", None, b""]):
         with pytest.raises(ValueError, match="a library record must have"):
             Libraries().load(record)
 
 
-def test_a_library_that_takes_the_name_of_a_function_changes_nothing(bench: Bench) -> None:
+def test_function_load_rejects_duplicate_library_or_function_name(bench: Bench) -> None:
     ask(bench, "FUNCTION", "LOAD", ONE)
     assert ask(bench, "FUNCTION", "LOAD", ONE) == "ERR Library 'one' already exists"
     assert ask(bench, "FUNCTION", "LOAD", ONE.replace(b"name=one", b"name=three")) == "ERR Function up already exists"
@@ -99,7 +99,7 @@ def test_a_library_that_takes_the_name_of_a_function_changes_nothing(bench: Benc
     assert ask(bench, "FCALL", "up", "1", "n") == "ERR Function not found"
 
 
-def test_a_function_that_may_not_write_is_called_by_fcall_ro_and_no_other(bench: Bench) -> None:
+def test_fcall_ro_and_eval_ro_reject_scripts_lacking_no_writes_flag(bench: Bench) -> None:
     ask(bench, "FUNCTION", "LOAD", TWO)
     assert ask(bench, "FCALL_RO", "get", "1", "k") is None
     refusal = "ERR Can not execute a script with write flag using *_ro command."
@@ -108,7 +108,7 @@ def test_a_function_that_may_not_write_is_called_by_fcall_ro_and_no_other(bench:
     assert ask(bench, "EVAL_RO", "#!lua flags=no-writes\nreturn 1", "0") == 1
 
 
-def test_above_maxmemory_runs_only_what_says_that_it_may(bench: Bench) -> None:
+def test_script_flags_decide_whether_script_runs_over_maxmemory(bench: Bench) -> None:
     ask(bench, "SET", "k", "v" * 100)
     ask(bench, "CONFIG", "SET", "maxmemory", "1")
     said = "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
@@ -120,14 +120,14 @@ def test_above_maxmemory_runs_only_what_says_that_it_may(bench: Bench) -> None:
     assert ask(bench, "EVAL", "#!lua flags=no-writes\nreturn redis.call('GET', 'x')", "0") == b"1"
 
 
-def test_no_cluster_refuses_a_function_where_clients_see_a_cluster() -> None:
+def test_script_with_no_cluster_flag_is_rejected_in_cluster_mode() -> None:
     bench = Bench(cluster_enabled=True)
     source = "#!lua flags=no-cluster\nreturn 1"
     assert ask(bench, "EVAL", source, "0") == "ERR Can not run script on cluster, 'no-cluster' flag is set."
     assert ask(Bench(), "EVAL", source, "0") == 1
 
 
-def test_redis_restores_our_libraries_and_we_restore_its(bench: Bench, redis: Oracle) -> None:
+def test_redis_and_redan_restore_each_others_function_dumps(bench: Bench, redis: Oracle) -> None:
     long = b"#!lua name=long\n" + b"-- a comment that repeats\n" * 100 + b"redis.register_function('l', function() end)"
     for source in (ONE, TWO, long):
         ask(bench, "FUNCTION", "LOAD", source)
@@ -147,7 +147,7 @@ def test_redis_restores_our_libraries_and_we_restore_its(bench: Bench, redis: Or
     assert ask(bench, "FCALL", "up", "1", "n") == 1
 
 
-def test_a_payload_with_anything_else_is_refused_as_a_whole(bench: Bench) -> None:
+def test_function_restore_rejects_malformed_payload(bench: Bench) -> None:
     empty = payload_of(b"")
     assert ask(bench, "FUNCTION", "RESTORE", empty) == OK
     for body in (b"\x00\x01a", bytes((OPCODE_BEFORE_7,)), b"\xf5\x09a", b"\xf5"):
@@ -168,7 +168,7 @@ def test_info_counts_scripts_and_functions(bench: Bench) -> None:
     assert int(fields["used_memory_scripts"]) == len(TWO) + len(b"return 1")
 
 
-def test_function_stats_tells_what_runs(bench: Bench) -> None:
+def test_function_stats_shows_running_function_and_function_kill_stops_it(bench: Bench) -> None:
     endless = "#!lua name=endless\nredis.register_function('spin', function() while true do end end)"
     ask(bench, "FUNCTION", "LOAD", TWO)
     ask(bench, "FUNCTION", "LOAD", endless)
@@ -192,7 +192,7 @@ def test_function_stats_tells_what_runs(bench: Bench) -> None:
 LENIENT = "#!lua name=old\nlocal floor = math.floor redis.register_function('f', function() return floor(2.5) end)"
 
 
-def test_a_library_that_an_earlier_version_loaded_runs_and_is_restored_though_load_refuses_it(bench: Bench) -> None:
+def test_library_accepted_by_older_version_still_runs_and_restores_after_upgrade(bench: Bench) -> None:
     assert ask(bench, "FUNCTION", "LOAD", LENIENT) == b"old"
     assert ask(bench, "FUNCTION", "FLUSH", "sync", "x") == "ERR FUNCTION FLUSH only supports SYNC|ASYNC option"
     bench.machine.tables.of(FeatureLevel).raise_to(3)
@@ -202,7 +202,7 @@ def test_a_library_that_an_earlier_version_loaded_runs_and_is_restored_though_lo
     assert ask(bench, "FCALL", "f", "0") == 2
 
 
-def test_a_library_that_loads_for_half_a_second_is_refused_and_other_writes_go_on(bench: Bench) -> None:
+def test_function_load_times_out_after_500_ms_and_other_writes_continue(bench: Bench) -> None:
     bench.machine.tables.of(FeatureLevel).raise_to(3)
     scheduler, loader, writer = bench.replica.router.scripts, bench.peer(), bench.peer()
     scheduler.is_slice_over, scheduler.pause_seconds = lambda: True, 0.001
@@ -223,14 +223,14 @@ def test_a_library_that_loads_for_half_a_second_is_refused_and_other_writes_go_o
     assert ask(bench, "EVAL", "return 1", "0") == 1
 
 
-def test_every_node_gets_the_same_reply_for_the_sort_of_a_script(bench: Bench) -> None:
+def test_sort_of_set_in_script_is_deterministic_across_nodes(bench: Bench) -> None:
     ask(bench, "SADD", "s", "b", "a", "aa", "c")
     assert ask(bench, "EVAL", "return redis.call('SORT', 's', 'BY', 'nosort')", "0") == [b"a", b"aa", b"b", b"c"]
     assert replica_of(bench).digests.value == bench.machine.digests.value
 
 
 @pytest.mark.parametrize("level", [2, 3])
-def test_a_script_sees_the_version_that_info_reports(bench: Bench, level: int) -> None:
+def test_script_sees_same_redis_version_as_info(bench: Bench, level: int) -> None:
     bench.machine.reported_level = level
     source = "return redis.call('INFO', 'server'):match('redis_version:([%d.]+)') == redis.REDIS_VERSION"
     assert ask(bench, "EVAL", source, "0") == 1
@@ -244,7 +244,7 @@ def test_a_script_sees_the_version_that_info_reports(bench: Bench, level: int) -
         ["FUNCTION", "LOAD", ONE.replace(b"=one", b'="one"')],
     ],
 )
-def test_a_first_line_that_an_earlier_leader_would_refuse_needs_level_3(bench: Bench, command: list[str]) -> None:
+def test_newer_script_shebang_syntax_requires_feature_level_3(bench: Bench, command: list[str]) -> None:
     assert ask(bench, "EVAL", "#!lua flags=no-writes\nreturn 'a'", "0") == b"a"
     assert "newer version" in ask(bench, *command)
     bench.machine.tables.of(FeatureLevel).raise_to(3)

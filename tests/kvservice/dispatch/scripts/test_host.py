@@ -1,4 +1,4 @@
-"""What scripts get of the node around them."""
+"""Tests of the services that a node provides to scripts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def stream() -> Iterator[io.StringIO]:
     configure(node="", level="warning", form="json")
 
 
-def test_what_a_script_logs_has_its_level_and_a_bounded_length(stream: io.StringIO) -> None:
+def test_script_log_message_keeps_its_level_and_is_truncated(stream: io.StringIO) -> None:
     for level in range(4):
         log_words(level, b"%d\xff" % level + b"x" * WORDS_MAX)
     lines = [json.loads(line) for line in stream.getvalue().splitlines()]

@@ -23,7 +23,7 @@ WRITES = {
 
 @pytest.mark.parametrize("events", [b"", b"KA"], ids=["redone", "replayed"])
 @pytest.mark.parametrize("kind", WRITES)
-def test_the_versions_that_scripts_replace_do_not_wait_for_lazy_free(kind: str, events: bytes) -> None:
+def test_collection_copies_replaced_by_scripts_are_not_queued_for_lazy_free(kind: str, events: bytes) -> None:
     bench = new_bench()
     peer, db = bench.peer(), bench.machine.databases[0]
     store, write = WRITES[kind]
@@ -41,7 +41,7 @@ def test_the_versions_that_scripts_replace_do_not_wait_for_lazy_free(kind: str, 
     [[b"RPUSH", b"string"], [b"EVALSHA", b"0" * 40, b"0"], [b"EVAL", CALL, b"0", b"RPUSH", b"string"], [b"SET"]],
     ids=["WRONGTYPE", "NOSCRIPT", "in a script", "arity"],
 )
-def test_a_failed_command_keeps_no_argument_until_the_next_garbage_collection(words: list[bytes]) -> None:
+def test_failed_command_releases_its_arguments_without_garbage_collection(words: list[bytes]) -> None:
     bench = new_bench()
     peer, value = bench.peer(), bytes(2000)
     answer(bench, peer, [b"SET", b"string", b"text"])

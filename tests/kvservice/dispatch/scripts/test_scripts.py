@@ -1,4 +1,4 @@
-"""Scripts run between two entries of the log, and the log gets what they wrote."""
+"""Scripts run between two log entries, and only their writes are logged."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ BODIES = {b"extend": extend, b"up": count_up, b"twice": count_twice, b"read": re
 
 
 class HeldEngine:
-    """Runs functions of Python in place of Lua. Each has made its calls and stays paused until the test lets it end."""
+    """Runs Python functions in place of Lua. Each makes its calls and then stays paused until the test lets it end."""
 
     def __init__(self, bench: Bench) -> None:
         self._bench = bench
@@ -83,7 +83,7 @@ class HeldEngine:
         """Do nothing: these scripts pause only after their commands."""
 
     def work(self, count=1000):
-        """Let so many scripts of the running batch end."""
+        """Let `count` scripts of the running batch finish."""
         self._may_end = count
         while self._may_end and self._scripts.is_running:
             self._bench.fire_timers()
@@ -102,7 +102,7 @@ class HeldEngine:
 
 
 class ScriptBench(Bench):
-    """A bench whose scripts are functions of Python."""
+    """A fake node whose scripts are Python functions."""
 
     def __init__(self, **settings: object) -> None:
         super().__init__(script_write_bytes_max="16mb", **settings)
@@ -114,7 +114,7 @@ class ScriptBench(Bench):
         self.node.applied_index = 0
 
     def run(self, peer: Peer, *lines: str) -> list[Reply]:
-        """Submit commands, let everything happen, and return the replies."""
+        """Submit commands, run all pending work, and return the replies."""
         self.send(peer, *lines)
         for _ in range(100):
             self.turn()
@@ -127,13 +127,13 @@ class ScriptBench(Bench):
         raise AssertionError("the service works for ever")
 
 
-def test_the_log_gets_the_writes_of_scripts_and_not_the_scripts() -> None:
+def test_log_contains_script_writes_instead_of_script() -> None:
     bench = ScriptBench()
     assert bench.run(bench.peer(), "EVAL twice 1 n") == [2]
     assert bench.payloads() == [resp("INCR n", "INCR n")]
 
 
-def test_scripts_of_one_turn_see_each_other_and_share_an_entry() -> None:
+def test_scripts_in_one_loop_iteration_see_each_others_writes_and_share_log_entry() -> None:
     bench = ScriptBench()
     peers = [bench.peer() for _ in range(3)]
     for peer in peers:
@@ -147,7 +147,7 @@ def test_scripts_of_one_turn_see_each_other_and_share_an_entry() -> None:
     assert bench.payloads() == [resp("INCR n", "INCR n", "INCR n")]
 
 
-def test_commands_of_a_pipeline_with_a_script_run_in_order_and_as_a_whole() -> None:
+def test_pipeline_with_script_runs_in_order_and_shares_log_entries() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     assert bench.run(peer, "SET n 5", "EVAL up 1 n", "GET n", "SELECT 1", "EVAL up 1 n", "SET m 1") == [
@@ -156,7 +156,7 @@ def test_commands_of_a_pipeline_with_a_script_run_in_order_and_as_a_whole() -> N
     assert bench.payloads() == [resp("SET n 5", "INCR n"), resp("SELECT 1", "INCR n", "SET m 1")]
 
 
-def test_writes_of_others_wait_for_scripts_and_reads_do_not() -> None:
+def test_running_script_delays_writes_of_other_clients_but_not_reads() -> None:
     bench = ScriptBench()
     one, another, third = bench.peer(), bench.peer(), bench.peer()
     bench.run(another, "SET n 1")
@@ -177,7 +177,7 @@ def test_writes_of_others_wait_for_scripts_and_reads_do_not() -> None:
 
 
 @pytest.mark.parametrize("script", ["up", "read"])
-def test_scripts_that_keep_coming_do_not_hold_up_a_write_for_ever(script: str) -> None:
+def test_continuous_scripts_do_not_starve_plain_write(script: str) -> None:
     bench = ScriptBench()
     writer = bench.peer()
     bench.send(bench.peer(), f"EVAL {script} 1 n")
@@ -193,13 +193,13 @@ def test_scripts_that_keep_coming_do_not_hold_up_a_write_for_ever(script: str) -
     assert writer.taken() == [OK]
 
 
-def test_a_script_that_writes_nothing_needs_no_entry() -> None:
+def test_read_only_script_creates_no_log_entry() -> None:
     bench = ScriptBench()
     assert bench.run(bench.peer(), "EVAL read 1 n") == [None]
     assert bench.payloads() == []
 
 
-def test_scripts_see_the_time_that_their_entry_has() -> None:
+def test_script_log_entry_has_timestamp_of_script_start() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.run(peer, "SET n 5 PX 1000")
@@ -214,7 +214,7 @@ def test_scripts_see_the_time_that_their_entry_has() -> None:
     assert peer.taken() == [6]
 
 
-def test_what_a_killed_script_did_is_gone_and_the_others_go_on() -> None:
+def test_killed_script_is_rolled_back_and_other_scripts_continue() -> None:
     bench = ScriptBench()
     one, another = bench.peer(), bench.peer()
     bench.send(one, "EVAL up 1 n")
@@ -225,12 +225,12 @@ def test_what_a_killed_script_did_is_gone_and_the_others_go_on() -> None:
     assert another.taken() == [1]
 
 
-def test_nothing_to_kill_is_said() -> None:
+def test_script_kill_returns_notbusy_when_no_script_runs() -> None:
     bench = ScriptBench()
     assert texts(bench.run(bench.peer(), "SCRIPT KILL")) == ["NOTBUSY No scripts in execution right now."]
 
 
-def test_a_lost_leadership_lets_scripts_run_again_somewhere() -> None:
+def test_script_interrupted_by_leadership_loss_runs_again() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -246,7 +246,7 @@ def test_a_lost_leadership_lets_scripts_run_again_somewhere() -> None:
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknown(1, 1, "gone"), NotLeading("n2")])
-def test_a_script_whose_entry_is_lost_is_unknown_or_runs_again(error: Exception) -> None:
+def test_script_whose_entry_is_lost_reports_unknown_or_reruns_if_not_applied(error: Exception) -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -265,7 +265,7 @@ def test_a_script_whose_entry_is_lost_is_unknown_or_runs_again(error: Exception)
     assert reply == 1 if isinstance(error, NotLeading) else texts([reply])[0].startswith("UNKNOWN")  # type: ignore[attr-defined]
 
 
-def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() -> None:
+def test_long_script_causes_busy_errors_and_is_killed_at_time_limit() -> None:
     bench = ScriptBench(busy_reply_threshold=1000, script_time_max=2000)
     peer, another, third = bench.peer(), bench.peer(), bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -285,7 +285,7 @@ def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() ->
     assert bench.run(third, "GET n") == [None]
 
 
-def test_a_stall_of_the_process_does_not_count_as_the_time_of_a_script() -> None:
+def test_process_stall_does_not_count_toward_script_time_limit() -> None:
     bench = ScriptBench(busy_reply_threshold=1000, script_time_max=2000)
     peer, another = bench.peer(), bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -300,7 +300,7 @@ def test_a_stall_of_the_process_does_not_count_as_the_time_of_a_script() -> None
 
 @pytest.mark.parametrize("inside", ["INCR x", "EVAL up 1 x"])
 @pytest.mark.parametrize("is_pipelined", [True, False])
-def test_a_transaction_that_waits_for_a_long_script_is_discarded_as_busy(inside: str, is_pipelined: bool) -> None:
+def test_transaction_waiting_for_long_script_is_aborted_with_busy(inside: str, is_pipelined: bool) -> None:
     bench = ScriptBench(busy_reply_threshold=1500)
     peer = bench.peer()
     bench.send(bench.peer(), "EVAL up 1 n")
@@ -317,7 +317,7 @@ def test_a_transaction_that_waits_for_a_long_script_is_discarded_as_busy(inside:
     ]
 
 
-def test_with_a_threshold_of_zero_no_script_makes_the_server_busy() -> None:
+def test_busy_reply_threshold_of_zero_disables_busy_errors() -> None:
     bench = ScriptBench(busy_reply_threshold=0)
     peer, another = bench.peer(), bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -328,7 +328,7 @@ def test_with_a_threshold_of_zero_no_script_makes_the_server_busy() -> None:
     assert (peer.taken(), another.taken()) == ([1], [2])
 
 
-def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
+def test_script_time_limit_excludes_time_of_earlier_scripts() -> None:
     bench = ScriptBench(script_time_max=3_600_000)
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n", "EVAL up 1 n")
@@ -341,7 +341,7 @@ def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
 
 
 @pytest.mark.parametrize("lines", [["EVAL up 1 n"], ["FCALL f 0"], ["MULTI", "SET n 1", "EXEC"]])
-def test_nothing_of_scripts_or_transactions_is_logged_while_a_member_could_not_read_it(lines: list[str]) -> None:
+def test_scripts_and_transactions_are_rejected_at_oldest_feature_level(lines: list[str]) -> None:
     bench = ScriptBench()
     bench.run(bench.peer(), *lines)
     logged = bench.payloads()
@@ -351,7 +351,7 @@ def test_nothing_of_scripts_or_transactions_is_logged_while_a_member_could_not_r
     assert not [payload for payload in bench.payloads()[len(logged) :] if payload != resp("SET n 1")]
 
 
-def test_unknown_digests_and_wrong_counts_are_refused_as_redis_does() -> None:
+def test_evalsha_with_unknown_sha_and_eval_with_bad_numkeys_fail_as_in_redis() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     assert bench.run(peer, f"EVALSHA {script_digest(b'up').decode().upper()} 1 n") == [1]
@@ -363,7 +363,7 @@ def test_unknown_digests_and_wrong_counts_are_refused_as_redis_does() -> None:
     ]
 
 
-def test_a_transaction_with_a_script_is_one_entry_of_all_that_was_written() -> None:
+def test_transaction_with_scripts_logs_all_its_writes_in_one_entry() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     sent = ["MULTI", "SET n 5", "EVAL twice 1 n", "SELECT 1", "EVAL up 1 n", "EVALSHA 00 0", "GET n", "EXEC"]
@@ -384,7 +384,7 @@ def replica_of(bench: ScriptBench) -> Machine:
     return twin
 
 
-def test_a_replica_has_the_state_that_the_scripts_made() -> None:
+def test_replica_replaying_script_writes_reaches_same_state() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.run(peer, "SET n 5 PX 1000", "EVAL up 1 n", "EVAL twice 1 m")
@@ -394,7 +394,7 @@ def test_a_replica_has_the_state_that_the_scripts_made() -> None:
     assert twin.tables.digest == bench.machine.tables.digest
 
 
-def test_scripts_with_one_request_id_run_once_also_in_one_turn_and_on_a_replica() -> None:
+def test_scripts_with_same_request_id_run_once_even_in_same_batch() -> None:
     bench = ScriptBench()
     script = [b"EVAL", b"up", b"1", b"n"]
     peers = [bench.peer() for _ in range(3)]
@@ -408,7 +408,7 @@ def test_scripts_with_one_request_id_run_once_also_in_one_turn_and_on_a_replica(
     assert twin.is_equal(bench.machine)
 
 
-def test_a_killed_script_with_a_request_id_runs_when_it_comes_again() -> None:
+def test_killed_script_runs_when_retried_with_same_request_id() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     peer.is_trusted = True
@@ -422,7 +422,7 @@ def test_a_killed_script_with_a_request_id_runs_when_it_comes_again() -> None:
     assert peer.taken() == [1]
 
 
-def test_a_watched_key_that_a_script_changes_breaks_a_transaction_with_a_script() -> None:
+def test_script_write_to_watched_key_aborts_transaction_containing_script() -> None:
     bench = ScriptBench()
     one, another = bench.peer(), bench.peer()
     transaction = ["MULTI", "EVAL up 1 m", "SET k 1", "EXEC"]
@@ -434,7 +434,7 @@ def test_a_watched_key_that_a_script_changes_breaks_a_transaction_with_a_script(
     assert bench.run(one, "GET m", *transaction)[::4] == [b"1", [2, OK]]
 
 
-def test_a_script_breaks_the_watch_of_a_transaction_behind_it_in_its_pipeline() -> None:
+def test_script_write_to_watched_key_aborts_later_transaction_in_same_pipeline() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.run(peer, "WATCH n")
@@ -450,7 +450,7 @@ def run_one_entry(bench: ScriptBench) -> None:
 
 
 @pytest.mark.parametrize("has_next_begun", [False, True])
-def test_a_pipeline_of_several_entries_goes_on_behind_a_failover(has_next_begun: bool) -> None:
+def test_script_pipeline_spanning_several_entries_continues_after_failover(has_next_begun: bool) -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.send(peer, *["EVAL fill 1 n"] * 3)
@@ -469,7 +469,7 @@ def test_a_pipeline_of_several_entries_goes_on_behind_a_failover(has_next_begun:
 
 
 @pytest.mark.parametrize("has_next_begun", [False, True])
-def test_a_forwarded_pipeline_that_is_partly_applied_is_not_given_back(has_next_begun: bool) -> None:
+def test_partly_applied_forwarded_script_pipeline_is_not_reported_as_not_applied(has_next_begun: bool) -> None:
     bench = ScriptBench()
     stream = ForwardedStream(bench.replica, "n2", lambda: None)
     call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp(*["EVAL fill 1 n"] * 2))
@@ -492,7 +492,7 @@ def test_a_forwarded_pipeline_that_is_partly_applied_is_not_given_back(has_next_
     assert bench.run(bench.peer(), "GET n") == [b"1"]
 
 
-def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_error_in_command_between_scripts_fails_only_that_command(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = ScriptBench()
 
     read = Draft.read
@@ -509,7 +509,7 @@ def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkey
     assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError; the command was not applied", 2]
 
 
-def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:
+def test_transaction_exceeding_script_write_limit_releases_its_watch() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.run(peer, "WATCH k")
@@ -519,7 +519,7 @@ def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:
     assert len(bench.machine.tables.of(WatchTable)) == 0
 
 
-def test_what_a_script_adds_counts_for_maxmemory_before_its_entry_is_applied() -> None:
+def test_uncommitted_script_writes_count_toward_maxmemory() -> None:
     bench = ScriptBench(maxmemory=8 << 20)
     writer = bench.peer()
     bench.send(bench.peer(), "EVAL extend 1 a")
@@ -533,7 +533,7 @@ def test_what_a_script_adds_counts_for_maxmemory_before_its_entry_is_applied() -
     assert str(refusal).startswith("OOM")
 
 
-def test_scripts_of_one_connection_join_the_next_batch_without_waiting_for_replies() -> None:
+def test_scripts_of_one_connection_join_next_batch_without_waiting_for_replies() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -549,7 +549,7 @@ def test_scripts_of_one_connection_join_the_next_batch_without_waiting_for_repli
     assert bench.payloads() == [resp("INCR n"), resp(*["INCR n"] * 3), resp("SET n 0")]
 
 
-def test_a_script_does_not_overtake_the_round_of_an_earlier_one_that_only_read() -> None:
+def test_writing_script_waits_for_read_index_of_earlier_read_only_script() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.send(peer, "EVAL read 1 n")
@@ -563,7 +563,7 @@ def test_a_script_does_not_overtake_the_round_of_an_earlier_one_that_only_read()
     assert peer.taken() == [None, 1]
 
 
-def test_scripts_behind_a_pipeline_of_several_entries_keep_their_place() -> None:
+def test_script_sent_after_multi_entry_script_pipeline_keeps_its_order() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.send(peer, *["EVAL fill 1 n"] * 2)
@@ -575,7 +575,7 @@ def test_scripts_behind_a_pipeline_of_several_entries_keep_their_place() -> None
     assert (peer.taken(), peer.pending) == ([1, 2, b"2"], 0)
 
 
-def test_busy_does_not_answer_a_script_before_the_running_one_of_its_connection() -> None:
+def test_script_queued_behind_own_connections_running_script_does_not_get_busy() -> None:
     bench = ScriptBench(busy_reply_threshold=1000)
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -588,7 +588,7 @@ def test_busy_does_not_answer_a_script_before_the_running_one_of_its_connection(
     assert peer.taken() == [1, 2]
 
 
-def test_the_log_names_each_forwarded_script_of_one_connection_with_its_own_reply() -> None:
+def test_log_entry_records_reply_of_each_forwarded_script() -> None:
     bench = ScriptBench()
     stream = ForwardedStream(bench.replica, "n2", lambda: None)
     calls = [raft_pb2.ForwardCall(call_id=number, session_id=1, commands=resp("EVAL up 1 n")) for number in (7, 8)]
@@ -598,7 +598,7 @@ def test_the_log_names_each_forwarded_script_of_one_connection_with_its_own_repl
     assert places_of(b"n2/1", payload) == [7, encode_replies([1]), 0, 8, encode_replies([2]), 0]
 
 
-def test_scripts_start_over_if_an_entry_comes_before_theirs() -> None:
+def test_script_restarts_if_another_entry_is_applied_before_its_own() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n")
@@ -612,7 +612,7 @@ def test_scripts_start_over_if_an_entry_comes_before_theirs() -> None:
 
 @pytest.mark.parametrize("call", ["call", "pcall"])
 @pytest.mark.parametrize("long_write", ["'ZUNIONSTORE','to',2,'z','z'", "'ZREMRANGEBYRANK','z',0,-2"])
-def test_a_kill_does_not_wait_for_the_end_of_a_long_command(call, long_write):
+def test_script_kill_interrupts_long_running_command(call, long_write):
     bench = Bench()
     peer, scripts = bench.peer(), bench.replica.router.scripts
     for first in range(0, 20_000, 2000):
@@ -640,7 +640,7 @@ def test_a_kill_does_not_wait_for_the_end_of_a_long_command(call, long_write):
     assert bench.machine.memory.used_bytes == used_bytes
 
 
-def test_what_a_connection_sends_while_it_is_held_shares_one_entry() -> None:
+def test_commands_queued_on_waiting_connection_share_one_log_entry_with_scripts() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     peer.is_connection = True
@@ -651,7 +651,7 @@ def test_what_a_connection_sends_while_it_is_held_shares_one_entry() -> None:
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
-def test_the_entry_of_scripts_waits_only_for_the_proposal_of_the_writes_behind_it(is_refused, monkeypatch) -> None:
+def test_script_entry_is_held_back_only_until_queued_writes_are_proposed(is_refused, monkeypatch) -> None:
     bench, waited = ScriptBench(), []
     propose = bench.node.propose
 

@@ -1,4 +1,4 @@
-"""A script that EVAL has brought stays known while it is in use, and its use seldom costs an entry."""
+"""A script cached by EVAL stays cached while it is in use, and its use rarely needs a log entry."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def others(start: int, count: int) -> list[str]:
 
 
 @pytest.mark.parametrize("use", [f"EVALSHA {DIGEST} 0", f"EVALSHA_RO {DIGEST.upper()} 0", f"EVAL {SOURCE} 0"])
-def test_a_script_in_use_stays_while_others_pass_in_the_same_pipeline(use: str) -> None:
+def test_script_in_use_stays_cached_while_many_new_scripts_are_evaluated(use: str) -> None:
     bench = bench_at(LEVEL_3)
     lines = [line for start in range(0, 650, 50) for line in (use, *others(start, 50), f"SCRIPT EXISTS {DIGEST}")]
     replies = run(bench, f"EVAL {SOURCE} 0", *lines)
@@ -48,7 +48,7 @@ def test_a_script_in_use_stays_while_others_pass_in_the_same_pipeline(use: str) 
 
 
 @pytest.mark.parametrize("before", [RECENT_MAX - 1, RECENT_MAX])
-def test_a_script_outlives_as_many_others_behind_its_last_use_as_in_redis_and_then_goes(before: int) -> None:
+def test_unused_script_stays_cached_as_long_as_in_redis_and_is_then_evicted(before: int) -> None:
     bench = bench_at(LEVEL_3)
     run(bench, f"EVAL {SOURCE} 0", *others(0, before), f"EVALSHA {DIGEST} 0", *others(1000, PASSING_MAX))
     assert run(bench, f"SCRIPT EXISTS {DIGEST}") == [[1]]
@@ -56,7 +56,7 @@ def test_a_script_outlives_as_many_others_behind_its_last_use_as_in_redis_and_th
     assert texts(run(bench, f"EVALSHA {DIGEST} 0")) == [NOSCRIPT]
 
 
-def test_scripts_in_use_need_no_entries_while_no_new_ones_come() -> None:
+def test_reusing_cached_scripts_creates_no_log_entries() -> None:
     bench = bench_at(LEVEL_3)
     many = others(0, 3 * RECENT_MAX)
     for _ in range(3):
@@ -66,13 +66,13 @@ def test_scripts_in_use_need_no_entries_while_no_new_ones_come() -> None:
     assert len(bench.node.log) == entries
 
 
-def test_the_use_of_a_script_is_logged_once_for_many_new_ones() -> None:
+def test_use_of_cached_script_is_logged_only_once_per_many_new_scripts() -> None:
     bench = bench_at(LEVEL_3)
     run(bench, f"EVAL {SOURCE} 0", *(line for new in others(0, 250) for line in (new, f"EVALSHA {DIGEST} 0")))
     assert b"".join(bench.payloads()).count(SOURCE.encode()) == 3
 
 
-def test_below_the_new_level_the_oldest_script_goes_as_it_does_on_older_members() -> None:
+def test_script_cache_evicts_oldest_script_despite_use_below_feature_level_3() -> None:
     bench = bench_at(LEVEL_3 - 1)
     keep_again = [b"REDAN.SCRIPT.KEEP", b"passing", SOURCE.encode()]
     run(bench, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")

@@ -72,7 +72,7 @@ def hears_of(client, *keys):
         ["SET other 1", script("PING"), script("GET u")],
     ],
 )
-def test_what_a_script_reads_is_tracked_and_what_it_only_declares_is_not(cluster, name, sent):
+def test_client_tracking_follows_keys_script_reads_not_keys_it_declares(cluster, name, sent):
     client = Client(cluster, name, "")
     assert len(client.ask(*sent)) == len(sent)
     assert hears_of(client, "declared", "other", "u", "u") == [invalidation("u")]
@@ -81,7 +81,7 @@ def test_what_a_script_reads_is_tracked_and_what_it_only_declares_is_not(cluster
 
 @NODES
 @pytest.mark.parametrize(("mode", "word", "tracked"), [("OPTIN", "YES", "u"), ("OPTOUT", "NO", "v")])
-def test_client_caching_applies_to_the_next_script_alone(cluster, name, mode, word, tracked):
+def test_client_caching_applies_only_to_next_script(cluster, name, mode, word, tracked):
     client = Client(cluster, name, mode)
     assert client.ask(f"CLIENT CACHING {word}", script("GET u"), script("GET v")) == [OK, b"1", None]
     assert hears_of(client, "u", "v") == [invalidation(tracked)]
@@ -89,27 +89,27 @@ def test_client_caching_applies_to_the_next_script_alone(cluster, name, mode, wo
 
 @NODES
 @pytest.mark.parametrize(("mode", "pushes"), [("", [invalidation("u")]), ("NOLOOP", [])])
-def test_a_key_that_the_script_changes_after_reading_it_is_invalidated(cluster, name, mode, pushes):
+def test_tracked_key_that_script_reads_and_then_writes_is_invalidated(cluster, name, mode, pushes):
     client = Client(cluster, name, mode)
     assert client.ask(script("GET u", "SET u 2")) == [OK, *pushes]
     assert hears_of(client, "u") == []
 
 
 @pytest.mark.parametrize("mode", ["", "NOLOOP"])
-def test_a_key_that_the_script_reads_after_changing_it_stays_tracked(cluster, mode):
+def test_key_that_script_writes_and_then_reads_stays_tracked(cluster, mode):
     client = Client(cluster, "n1", mode)
     assert client.ask(script("SET u 2", "GET u", "SETNX u 3")) == [0]
     assert hears_of(client, "u") == [invalidation("u")]
 
 
-def test_another_script_of_the_same_batch_invalidates_a_key(cluster):
+def test_tracked_key_is_invalidated_by_another_script_in_same_batch(cluster):
     client = Client(cluster, "n1", "NOLOOP")
     client.send(script("GET u"))
     Client(cluster, "n1").send(script("SET u 2"))
     assert client.ask() == [b"1", invalidation("u")]
 
 
-def test_a_write_that_is_undone_does_not_end_the_tracking_of_its_key(cluster, monkeypatch):
+def test_rolled_back_script_write_still_sends_tracking_invalidation(cluster, monkeypatch):
     monkeypatch.setattr(commands, "script_write_bytes_max", lambda _config, _level: 500)
     client = Client(cluster, "n1", "NOLOOP")
     value, refusal, *pushes = client.ask("FCALL get 0 u", script("SET u 2", "SET other " + "x" * 500))
@@ -117,7 +117,7 @@ def test_a_write_that_is_undone_does_not_end_the_tracking_of_its_key(cluster, mo
 
 
 @pytest.mark.parametrize("changes_max", [100, 1])
-def test_a_follower_that_has_applied_a_change_before_the_reply_arrives_invalidates(cluster, changes_max, monkeypatch):
+def test_follower_invalidates_key_that_changed_before_script_reply_arrived(cluster, changes_max, monkeypatch):
     monkeypatch.setattr(script_reads, "CHANGES_MAX", changes_max)
     client, link = Client(cluster, "n2", ""), link_from(cluster, "n2")
     client.send("FCALL get 0 u")
@@ -131,7 +131,7 @@ def test_a_follower_that_has_applied_a_change_before_the_reply_arrives_invalidat
     assert client.ask() == [b"1", invalidation("u") if changes_max > 1 else FLUSH]
 
 
-def test_a_client_whose_reply_comes_from_the_log_flushes_its_cache(cluster):
+def test_tracking_client_gets_full_invalidation_when_script_reply_comes_from_log(cluster):
     client, link = Client(cluster, "n2", ""), link_from(cluster, "n2")
     client.send(script("SET other 1", "GET u"))
     link.carry()
@@ -142,13 +142,13 @@ def test_a_client_whose_reply_comes_from_the_log_flushes_its_cache(cluster):
     assert client.ask() == [b"1", FLUSH]
 
 
-def test_a_client_flushes_its_cache_if_the_leader_is_too_old_to_report(cluster, monkeypatch):
+def test_tracking_client_gets_full_invalidation_when_old_leader_omits_script_reads(cluster, monkeypatch):
     monkeypatch.setattr(pending_call, "TRACKS_SCRIPTS", 0)
     assert Client(cluster, "n2", "").ask(script("GET u")) == [b"1", FLUSH]
 
 
 @NODES
-def test_a_client_whose_script_reads_too_many_keys_flushes_its_cache(cluster, name, monkeypatch):
+def test_tracking_client_gets_full_invalidation_when_script_reads_too_many_keys(cluster, name, monkeypatch):
     monkeypatch.setattr(reads, "BYTES_MAX", 250)
     assert Client(cluster, name, "").ask(script("GET a", "GET b", "GET u")) == [b"1", FLUSH]
 
@@ -166,7 +166,7 @@ def update_cache(cache, client, asked):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
-def test_no_cache_stays_stale_whatever_happens_between_the_nodes(cluster, seed):
+def test_client_cache_of_script_reads_never_stays_stale_under_random_faults(cluster, seed):
     rng = random.Random(seed)
     clients = [(Client(cluster, name, ""), {}, []) for name in cluster.benches]
     for number in range(400):

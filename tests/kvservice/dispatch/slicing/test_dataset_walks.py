@@ -1,4 +1,4 @@
-"""DEBUG DIGEST in slices: of one state, whatever is written meanwhile, and beside a snapshot."""
+"""DEBUG DIGEST runs in slices, and covers one consistent state despite concurrent writes and snapshots."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def filled(count: int = 2000) -> Bench:
     return bench
 
 
-def test_the_digest_is_that_of_the_moment_whatever_is_written_meanwhile() -> None:
+def test_debug_digest_is_unaffected_by_concurrent_writes() -> None:
     still = filled().digest()
     bench = filled()
     replies = bench.ask()
@@ -77,7 +77,7 @@ def test_the_digest_is_that_of_the_moment_whatever_is_written_meanwhile() -> Non
     assert bench.digest() != still
 
 
-def test_the_order_of_writes_does_not_matter_and_an_empty_keyspace_has_zeros() -> None:
+def test_debug_digest_ignores_write_order_and_is_zero_for_empty_keyspace() -> None:
     bench, other = Bench(), Bench()
     assert bench.digest() == ZEROS
     bench.write("SET a 1", "SET b 2")
@@ -87,7 +87,7 @@ def test_the_order_of_writes_does_not_matter_and_an_empty_keyspace_has_zeros() -
     assert other.digest() == ZEROS
 
 
-def test_the_same_key_in_another_database_or_with_a_deadline_is_other_data() -> None:
+def test_debug_digest_depends_on_key_value_ttl_and_database() -> None:
     found = set()
     for lines in (["SET a 1"], ["SET a 1 EX 100"], ["SET a 1", "MOVE a 1"], ["SET a 2"], ["SET b 1"]):
         bench = Bench()
@@ -98,7 +98,7 @@ def test_the_same_key_in_another_database_or_with_a_deadline_is_other_data() -> 
     assert len(found) == 5
 
 
-def test_who_asks_later_gets_a_later_state() -> None:
+def test_later_debug_digest_request_sees_later_writes() -> None:
     bench = filled()
     first = bench.ask()
     bench.write("SET later 1")
@@ -109,7 +109,7 @@ def test_who_asks_later_gets_a_later_state() -> None:
     assert bench.digest() == second[0]
 
 
-def test_a_snapshot_and_a_digest_walk_at_the_same_time() -> None:
+def test_snapshot_and_debug_digest_can_run_concurrently() -> None:
     still = filled().digest()
     bench = filled()
     walk = bench.machine.begin_walk()
@@ -129,7 +129,7 @@ def test_a_snapshot_and_a_digest_walk_at_the_same_time() -> None:
     assert dict(copy.databases[0].items()) == dict(filled().machine.databases[0].items())
 
 
-def test_a_walk_ends_with_the_last_of_its_callers() -> None:
+def test_debug_digest_stops_when_all_its_clients_are_gone() -> None:
     bench = filled()
     first, second = Pending(), Pending()
     bench.walks.digest(first)

@@ -1,4 +1,4 @@
-"""Reads wait until keys are in order, others do not; and an order goes when nobody uses it."""
+"""Range reads wait for the sorted key index to be built, other commands do not, and an unused index is dropped."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FIRST = [RANGE, b"", b"", b"1", KEYS, UP]
 
 @pytest.fixture
 def bench() -> Bench:
-    """A node with very many keys that has time for one step in a slice."""
+    """A fake node with many keys, whose time budget allows one step per slice."""
     made = Bench()
     made.replica.runner.scheduler.budget_ns = 0
     made.replica.runner.wall_clock_ms = lambda: made.node.now_ms
@@ -31,7 +31,7 @@ def orders_of(bench: Bench) -> KeyOrders:
 
 
 def ask(bench: Bench, *command: bytes) -> Peer:
-    """Let a new caller ask for something, as nodes may."""
+    """Send a command from a new trusted client, which may use internal commands as other nodes do."""
     peer = bench.peer()
     peer.is_trusted = True
     bench.connections.submit(peer, [[*command]], None)
@@ -42,7 +42,7 @@ def ask(bench: Bench, *command: bytes) -> Peer:
 
 
 def finish(bench: Bench) -> int:
-    """Let all timers come due until none is set; return how often that took."""
+    """Fire timers until none is left, and return the number of rounds that took."""
     for rounds in range(COUNT):
         if not bench.timers:
             return rounds
@@ -51,7 +51,7 @@ def finish(bench: Bench) -> int:
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-def test_reads_wait_for_the_order_and_others_are_served(bench: Bench, at_once: bool) -> None:
+def test_range_reads_wait_for_sorted_key_index_without_blocking_other_commands(bench: Bench, at_once: bool) -> None:
     bench.node.reads_at_once = at_once
     waiting = [ask(bench, *FIRST) for _ in range(3)]
     assert len(bench.timers) == 1, "one slice at a time, however many wait"
@@ -65,7 +65,7 @@ def test_reads_wait_for_the_order_and_others_are_served(bench: Bench, at_once: b
     assert ask(bench, *FIRST).taken() == [[b"00001", b"string", b"00001", None]]
 
 
-def test_who_has_left_is_not_answered(bench: Bench) -> None:
+def test_range_read_of_disconnected_client_is_dropped(bench: Bench) -> None:
     peer = ask(bench, *FIRST)
     peer.is_closed = True
     finish(bench)
@@ -73,7 +73,7 @@ def test_who_has_left_is_not_answered(bench: Bench) -> None:
     assert not bench.machine.has_readers
 
 
-def test_an_order_that_the_log_asks_for_is_made_and_goes_after_an_hour_without_use(bench: Bench) -> None:
+def test_sorted_key_index_is_built_on_request_and_dropped_after_an_hour_unused(bench: Bench) -> None:
     database, orders = bench.machine.databases[0], orders_of(bench)
     assert ask(bench, IN_ORDER, b"", b"").taken() == [OK]
     assert isinstance(database.order, KeyOrderBuilder)
@@ -89,7 +89,7 @@ def test_an_order_that_the_log_asks_for_is_made_and_goes_after_an_hour_without_u
     assert not bench.timers
 
 
-def test_a_database_that_is_emptied_meanwhile_has_no_keys(bench: Bench) -> None:
+def test_range_read_returns_no_keys_if_database_is_flushed_during_index_build(bench: Bench) -> None:
     peer = ask(bench, *FIRST)
     bench.fire_timers()
     assert ask(bench, b"FLUSHALL").taken() == [OK]

@@ -37,7 +37,7 @@ def replay(machine, line: str) -> None:
 
 
 @pytest.mark.parametrize("lines", WRITES + READS + BLOCKING)
-def test_a_long_array_is_neither_measured_nor_delivered_whole(lines: str, monkeypatch) -> None:
+def test_large_array_reply_is_measured_and_delivered_in_pieces(lines: str, monkeypatch) -> None:
     lengths = []
     monkeypatch.setattr(reply_budget, "size_of", lambda reply: lengths.append(longest_array(reply)) or 0)
     monkeypatch.setattr(long_replies, "AHEAD_BYTES_MAX", 0)
@@ -51,14 +51,14 @@ def test_a_long_array_is_neither_measured_nor_delivered_whole(lines: str, monkey
 
 
 @pytest.mark.parametrize("line", WRITES)
-def test_a_follower_frees_a_long_reply_in_pieces(line: str, monkeypatch) -> None:
+def test_follower_frees_large_reply_in_pieces(line: str, monkeypatch) -> None:
     machine, replies = pausing_bench().machine, []
     monkeypatch.setattr(type(machine.digests), "answered", lambda _digests, some: replies.extend(some))
     replay(machine, line)
     assert 0 < max(map(longest_array, replies)) < LONG_FROM
 
 
-def test_a_follower_keeps_the_long_reply_of_a_blocked_client() -> None:
+def test_follower_keeps_large_reply_for_blocked_client() -> None:
     machine, replies = pausing_bench().machine, {}
     machine.tables.of(BlockedClientTable).on_end = replies.__setitem__
     replay(machine, "REDAN.WAIT.XREADGROUP name 0 XREADGROUP GROUP fresh bob BLOCK 0 STREAMS stream >")
@@ -66,7 +66,7 @@ def test_a_follower_keeps_the_long_reply_of_a_blocked_client() -> None:
 
 
 @pytest.mark.parametrize("line", ["XPENDING stream busy", "XINFO STREAM stream FULL"])
-def test_a_read_of_very_many_consumers_pauses(line: str) -> None:
+def test_xpending_and_xinfo_with_many_consumers_yield_to_event_loop(line: str) -> None:
     node = pausing_bench()
     stream, client = node.machine.databases[0].get(b"stream"), node.peer()
     for number in range(SIZE):
@@ -76,7 +76,7 @@ def test_a_read_of_very_many_consumers_pauses(line: str) -> None:
     assert isinstance(client.taken()[0], (list, dict))
 
 
-def test_every_long_reply_knows_its_size() -> None:
+def test_every_incremental_reply_reports_its_size() -> None:
     """Without it, the read cannot tell that it has to pause inside a transaction."""
     sizes = {}
     for line in (*IN_ORDER, *IN_ANY_ORDER, f"SRANDMEMBER ints -{SIZE}"):

@@ -1,4 +1,4 @@
-"""Long commands run in slices: with the result that they have in one piece, and seen by nobody half done."""
+"""Long commands run in slices. The result is the same as without pauses, and no client sees a partial state."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ IN_ONE_PIECE = {
 """Commands whose cost grows, and why they have no pauses of their own."""
 
 
-def test_a_command_whose_cost_grows_has_slices_or_a_reason() -> None:
+def test_every_command_with_growing_cost_runs_incrementally_or_is_exempt() -> None:
     specs = [spec for spec in TABLE.with_subcommands() if spec.is_data and not spec.subcommands]
     growing = [spec for spec in specs if spec.complexity.split(" where ")[0] not in ("O(1)", "O(log(N))")]
     tried = {TABLE.spec_for(line.encode().split()).name for line in AHEAD + IN_THE_ENTRY + UNLIKE_REDIS} | {"restore"}
@@ -56,14 +56,14 @@ def test_a_command_whose_cost_grows_has_slices_or_a_reason() -> None:
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
-    """A leader that runs nothing ahead."""
+    """A leader that does not run long writes speculatively."""
     monkeypatch.setattr("kvservice.dispatch.slicing.speculator.Speculator.holds", lambda *_: False)
     return pausing_bench()
 
 
 @pytest.fixture(scope="module")
 def redis() -> Iterator[Oracle]:
-    """A redis-server with the keys in database 1, to be copied from there."""
+    """A redis-server that keeps the test keys in database 1, from where they are copied."""
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
     with Oracle() as own:
@@ -72,13 +72,13 @@ def redis() -> Iterator[Oracle]:
 
 
 def refill(redis: Oracle) -> None:
-    """Let database 0 have the keys again."""
+    """Reset database 0 to a copy of the test keys."""
     script = b"for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', 0) end"
     redis.send([[b"SELECT", b"0"], [b"FLUSHDB"], [b"SELECT", b"1"], [b"EVAL", script, b"0"], [b"SELECT", b"0"]])
 
 
 @pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY, ids=short)
-def test_a_command_that_pauses_does_what_redis_does(bench: Bench, redis: Oracle, line: str) -> None:
+def test_incrementally_executed_command_matches_redis(bench: Bench, redis: Oracle, line: str) -> None:
     peer = bench.peer()
     peer.fd = 9
     bench.send(peer, line)
@@ -107,7 +107,7 @@ def test_a_command_that_pauses_does_what_redis_does(bench: Bench, redis: Oracle,
 
 
 @pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY + UNLIKE_REDIS, ids=short)
-def test_pauses_change_neither_the_reply_nor_the_state(bench: Bench, line: str) -> None:
+def test_incremental_execution_changes_neither_reply_nor_state(bench: Bench, line: str) -> None:
     whole = pausing_bench()
     whole.replica.runner.long_entries.first_slice_ns = 1 << 60
     paused_peer, whole_peer = bench.peer(), whole.peer()
@@ -121,7 +121,7 @@ def test_pauses_change_neither_the_reply_nor_the_state(bench: Bench, line: str) 
 
 
 @pytest.mark.parametrize("key", ["hash", "list", "set", "zset", "stream"])
-def test_restore_pauses_whatever_the_type(bench: Bench, key: str) -> None:
+def test_restore_command_yields_to_event_loop_for_every_collection_type(bench: Bench, key: str) -> None:
     peer = bench.peer()
     payload = model().run(b"DUMP", key.encode())
     bench.connections.submit(peer, [[b"RESTORE", b"to", b"5000", payload]], None)
@@ -133,7 +133,7 @@ def test_restore_pauses_whatever_the_type(bench: Bench, key: str) -> None:
 @pytest.mark.parametrize(
     "line", ["KEYS m*", "SCAN 0 COUNT 99999", "HGETALL hash", "DUMP zset", f"MGET {NAMES}"], ids=short
 )
-def test_a_transaction_that_only_reads_pauses_too(bench: Bench, line: str) -> None:
+def test_long_read_only_transaction_yields_to_event_loop(bench: Bench, line: str) -> None:
     peer = bench.peer()
     bench.send(peer, "MULTI", line, "EXEC")
     assert finish(bench)[1] > 15
@@ -142,7 +142,7 @@ def test_a_transaction_that_only_reads_pauses_too(bench: Bench, line: str) -> No
 
 
 def begun(bench: Bench, *lines: str) -> None:
-    """Let an entry with these commands pause."""
+    """Start applying an entry with these commands, and leave it paused."""
     bench.send(bench.peer(), *lines)
     bench.turn()
     bench.commit()
@@ -151,7 +151,7 @@ def begun(bench: Bench, *lines: str) -> None:
 
 
 @pytest.mark.parametrize("lines", [[f"DEL {NAMES}"], ["MULTI", *[f"DEL {name}" for name in NAMES.split()], "EXEC"]])
-def test_nobody_sees_a_command_half_done_and_a_ping_is_answered(bench: Bench, lines: list[str]) -> None:
+def test_paused_long_write_hides_partial_state_while_ping_is_still_answered(bench: Bench, lines: list[str]) -> None:
     reader, writer, prober = bench.peer(), bench.peer(), bench.peer()
     begun(bench, *lines)
     assert bench.machine.databases[0].get(b"m60") is None
@@ -166,7 +166,7 @@ def test_nobody_sees_a_command_half_done_and_a_ping_is_answered(bench: Bench, li
     assert not bench.replica.pauses.is_paused
 
 
-def test_a_walk_that_began_before_sees_the_keys_as_they_were(bench: Bench) -> None:
+def test_keys_started_before_long_delete_returns_keys_as_they_were(bench: Bench) -> None:
     reader = bench.peer()
     bench.send(reader, "KEYS m*")
     begun(bench, f"DEL {NAMES}")
@@ -175,7 +175,7 @@ def test_a_walk_that_began_before_sees_the_keys_as_they_were(bench: Bench) -> No
     assert len(reader.taken()[0]) == SIZE
 
 
-def test_a_digest_begins_behind_the_entry(bench: Bench) -> None:
+def test_debug_digest_waits_for_paused_log_entry_to_finish(bench: Bench) -> None:
     digests = []
     begun(bench, f"DEL {NAMES}")
     for _ in range(2):
@@ -186,7 +186,7 @@ def test_a_digest_begins_behind_the_entry(bench: Bench) -> None:
     assert digests == [digests[1]] * 2
 
 
-def test_a_follower_sends_commands_on_and_holds_only_reads_of_its_own_keys(bench: Bench) -> None:
+def test_follower_applying_long_entry_keeps_forwarding_and_delays_only_stale_reads(bench: Bench) -> None:
     bench.lead("n2", 2)
     bench.node.reads_at_once = False
     entry = Entry(2, 1, EntryKind.COMMANDS, START_MS, resp("SUNIONSTORE set set set2"))
@@ -202,7 +202,7 @@ def test_a_follower_sends_commands_on_and_holds_only_reads_of_its_own_keys(bench
     assert stale.taken() == [SIZE + 200]
 
 
-def test_a_client_that_waited_is_served_however_much_it_takes(bench: Bench) -> None:
+def test_blocked_client_is_served_even_if_its_pop_is_very_large(bench: Bench) -> None:
     waiter = bench.peer()
     bench.send(waiter, "BZMPOP 0 1 to MIN COUNT 99999")
     bench.turn()
@@ -212,7 +212,7 @@ def test_a_client_that_waited_is_served_however_much_it_takes(bench: Bench) -> N
     assert len(waiter.taken()[0][1]) == SIZE
 
 
-def test_the_end_of_an_entry_does_not_release_a_client_that_has_blocked_meanwhile(bench: Bench) -> None:
+def test_end_of_long_entry_does_not_unblock_client_that_blocked_meanwhile(bench: Bench) -> None:
     peer = bench.peer()
     bench.node.reads_at_once = False
     begun(bench, f"DEL {NAMES}")
@@ -224,7 +224,7 @@ def test_the_end_of_an_entry_does_not_release_a_client_that_has_blocked_meanwhil
     assert (peer.holds, [*peer.backlog]) == ((Hold.REPLY,), [[[b"PING"]]])
 
 
-def test_a_ping_during_a_paused_entry_does_not_make_its_client_the_author_of_the_writes(bench: Bench) -> None:
+def test_noloop_client_that_pings_during_paused_entry_still_gets_invalidation(bench: Bench) -> None:
     caching = bench.peer()
     caching.protocol = 3
     bench.run(caching, "SET cached 1", "CLIENT TRACKING ON NOLOOP", "GET cached")

@@ -1,4 +1,4 @@
-"""KEYS and SCAN over very many keys leave turns to others, and answer as if nothing had changed meanwhile."""
+"""KEYS and SCAN over many keys yield to other clients, and reply as if nothing had changed meanwhile."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def ask(bench: Bench, peer: Peer, *lines: str) -> None:
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-def test_others_are_served_while_keys_are_listed(bench: Bench, at_once: bool) -> None:
+def test_keys_on_large_keyspace_does_not_block_other_clients(bench: Bench, at_once: bool) -> None:
     bench.node.reads_at_once = at_once
     one, other = bench.peer(), bench.peer()
     ask(bench, one, "KEYS key:*", "GET key:1")
@@ -67,7 +67,7 @@ def test_others_are_served_while_keys_are_listed(bench: Bench, at_once: bool) ->
     assert bench.machine.databases[0].saver is None
 
 
-def test_a_scan_with_a_large_count_meets_every_key_once_and_only_those_asked_for(bench: Bench) -> None:
+def test_scan_with_large_count_returns_each_matching_key_once(bench: Bench) -> None:
     one, other = bench.peer(), bench.peer()
     ask(bench, one, "SCAN 0 COUNT 1000000 MATCH key:*5 TYPE string")
     assert one.taken() == []
@@ -87,7 +87,7 @@ def test_a_scan_with_a_large_count_meets_every_key_once_and_only_those_asked_for
     assert len({*first, *second}) == len(first) + len(second) == COUNT  # type: ignore[arg-type, misc]
 
 
-def test_a_long_read_ends_with_its_caller(bench: Bench) -> None:
+def test_long_keys_command_stops_when_its_client_disconnects(bench: Bench) -> None:
     one = bench.peer()
     ask(bench, one, "KEYS key:*")
     one.is_closed = True
@@ -96,14 +96,14 @@ def test_a_long_read_ends_with_its_caller(bench: Bench) -> None:
     assert bench.machine.databases[0].saver is None
 
 
-def test_what_is_wrong_with_a_long_read_is_said_at_once(bench: Bench) -> None:
+def test_invalid_scan_with_large_count_is_answered_immediately(bench: Bench) -> None:
     one = bench.peer()
     assert len(bench.run(one, "SCAN x COUNT 10000", "SCAN 0 COUNT 10000 TYPE", "KEYS key:1")) == 3
     assert not bench.timers
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-def test_others_are_served_while_very_many_keys_are_read(bench: Bench, at_once: bool) -> None:
+def test_mget_exists_and_touch_of_many_keys_do_not_block_other_clients(bench: Bench, at_once: bool) -> None:
     bench.node.reads_at_once = at_once
     one, other = bench.peer(), bench.peer()
     bench.run(other, "APPEND key:6001 +", "PEXPIRE key:6002 999999999999")
@@ -127,7 +127,7 @@ def test_others_are_served_while_very_many_keys_are_read(bench: Bench, at_once: 
     assert bench.machine.databases[0].saver is None
 
 
-def test_keys_of_a_long_read_count_as_used() -> None:
+def test_keys_of_long_read_are_marked_as_accessed_for_lru() -> None:
     bench = Bench(maxmemory=1 << 30, maxmemory_policy="allkeys-lru")
     database = bench.machine.databases[0]
     used: list[bytes] = []
@@ -141,7 +141,7 @@ def test_keys_of_a_long_read_count_as_used() -> None:
     assert used == names
 
 
-def test_others_are_served_while_a_large_hash_is_dumped(bench: Bench) -> None:
+def test_dump_of_large_hash_does_not_block_other_clients(bench: Bench) -> None:
     fields = Hash()
     fields.extend([(b"%d" % number, b"v") for number in range(COUNT)])
     fields.encoding = 1

@@ -1,4 +1,4 @@
-"""A read of a large collection leaves turns to others, wherever it runs, and its caller's replies keep their order."""
+"""A read of a large collection yields to other clients wherever it runs, and its client's replies stay in order."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ALL = "LRANGE list 0 -1"
 
 @pytest.fixture
 def bench() -> Bench:
-    """A node with a long list that has time for one step in a slice."""
+    """A fake node with a long list, whose time budget allows one step per slice."""
     made = Bench()
     texts = List()
     texts.extend(TEXTS)  # type: ignore[arg-type]
@@ -25,7 +25,7 @@ def bench() -> Bench:
 
 
 def move(bench: Bench) -> None:
-    """End the turn, its round and its entry."""
+    """Finish the event loop iteration and its ReadIndex round, and commit its entry."""
     bench.turn()
     bench.end_round()
     bench.turn()
@@ -33,7 +33,7 @@ def move(bench: Bench) -> None:
 
 
 def finish(bench: Bench) -> int:
-    """Go on until no timer is set; return how many turns that took."""
+    """Run until no timer is left, and return the number of event loop iterations that took."""
     for turns in range(1000):
         move(bench)
         if not bench.timers:
@@ -52,7 +52,9 @@ def finish(bench: Bench) -> int:
         (["RPUSH list a", ALL, "RPOP list", ALL], [3001, [*TEXTS, b"a"], b"a", TEXTS]),
     ],
 )
-def test_others_are_served_meanwhile(bench: Bench, at_once: bool, lines: list[str], expected: list[Reply]) -> None:
+def test_lrange_of_large_list_does_not_block_other_clients(
+    bench: Bench, at_once: bool, lines: list[str], expected: list[Reply]
+) -> None:
     bench.node.reads_at_once = at_once
     one, other = bench.peer(), bench.peer()
     bench.send(one, *lines)
@@ -66,7 +68,7 @@ def test_others_are_served_meanwhile(bench: Bench, at_once: bool, lines: list[st
     assert bench.run(one, "SET key 1") == [OK]
 
 
-def test_a_later_call_of_the_same_round_stays_behind_and_counts_as_pending(bench: Bench) -> None:
+def test_later_read_of_same_client_stays_pending_behind_large_reply(bench: Bench) -> None:
     bench.node.reads_at_once = False
     one = bench.peer()
     bench.send(one, ALL)
@@ -77,7 +79,7 @@ def test_a_later_call_of_the_same_round_stays_behind_and_counts_as_pending(bench
     assert one.taken() == [TEXTS, 3000]
 
 
-def test_callers_take_turns_with_one_slice_in_each(bench: Bench) -> None:
+def test_large_replies_of_different_clients_are_built_in_alternation(bench: Bench) -> None:
     one, other = bench.peer(), bench.peer()
     bench.send(one, ALL, ALL, ALL)
     bench.send(other, ALL)
@@ -87,7 +89,7 @@ def test_callers_take_turns_with_one_slice_in_each(bench: Bench) -> None:
     assert len(one.replies) < 3
 
 
-def test_the_work_ends_with_its_caller(bench: Bench) -> None:
+def test_building_large_reply_stops_when_its_client_disconnects(bench: Bench) -> None:
     one = bench.peer()
     bench.send(one, ALL)
     one.is_closed = True
@@ -95,7 +97,7 @@ def test_the_work_ends_with_its_caller(bench: Bench) -> None:
     assert one.pending == 0
 
 
-def test_an_error_in_a_piece_is_the_reply_and_is_counted(bench: Bench) -> None:
+def test_error_while_building_large_reply_is_returned_and_counted(bench: Bench) -> None:
     one = bench.peer()
     bench.send(one, "SORT_RO list")
     finish(bench)
@@ -105,7 +107,7 @@ def test_an_error_in_a_piece_is_the_reply_and_is_counted(bench: Bench) -> None:
     assert (counted.calls, counted.failed) == (1, 1)
 
 
-def test_a_transaction_has_its_whole_reply_at_once(bench: Bench) -> None:
+def test_transaction_returns_large_reply_in_one_step(bench: Bench) -> None:
     assert bench.run(bench.peer(), "MULTI", ALL, "EXEC")[-1] == [TEXTS]
 
 
@@ -119,7 +121,7 @@ def without_times(described):
     ("creation", "question"),
     [("XGROUP CREATECONSUMER s g {}", "XINFO CONSUMERS s g"), ("XGROUP CREATE s {} 0", "XINFO GROUPS s")],
 )
-def test_many_consumers_or_groups_are_described_as_they_were(bench, at_once, creation, question):
+def test_xinfo_of_many_consumers_or_groups_ignores_concurrent_changes(bench, at_once, creation, question):
     one, other = bench.peer(), bench.peer()
     names = [f"n{number}" for number in range(3000)]
     bench.run(other, "XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g g COUNT 1 STREAMS s >")
@@ -140,7 +142,7 @@ def test_many_consumers_or_groups_are_described_as_they_were(bench, at_once, cre
     assert without_times(reply) == without_times(expected)
 
 
-def test_long_replies_around_a_command_that_pauses_its_entry_are_built_and_delivered(bench: Bench) -> None:
+def test_large_replies_before_and_after_paused_transaction_are_delivered(bench: Bench) -> None:
     bench.replica.runner.long_entries.first_slice_ns, bench.ends_long_entries = 0, False
     one = bench.peer()
     bench.send(one, "INCR n", ALL, "LREM list 0 missing", "MULTI", *["INCR n"] * 5000, "EXEC", ALL)

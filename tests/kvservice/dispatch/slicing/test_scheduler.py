@@ -38,7 +38,7 @@ class Loop:
         return self.now_ns - before_ns
 
 
-def test_kinds_share_the_budget_equally_however_many_tasks_each_has() -> None:
+def test_scheduler_shares_time_budget_equally_among_task_kinds() -> None:
     loop = Loop()
     for number in range(50):
         loop.scheduler.add("replies", loop.task(f"reply {number}"))
@@ -48,7 +48,7 @@ def test_kinds_share_the_budget_equally_however_many_tasks_each_has() -> None:
     assert loop.steps == {"entry": 200, "digest": 200} | {f"reply {number}": 4 for number in range(50)}
 
 
-def test_short_tasks_run_in_one_turn_until_the_budget_is_used_up() -> None:
+def test_scheduler_runs_short_tasks_in_one_iteration_until_budget_is_spent() -> None:
     loop = Loop()
     for kind in "abcdef":
         loop.scheduler.add(kind, loop.task(kind, 1))
@@ -56,7 +56,7 @@ def test_short_tasks_run_in_one_turn_until_the_budget_is_used_up() -> None:
     assert not loop.timers
 
 
-def test_first_slices_share_the_budget_too() -> None:
+def test_scheduler_charges_first_step_of_new_tasks_to_shared_budget() -> None:
     loop = Loop()
     for kind in "abc":
         loop.scheduler.start(kind, loop.task(kind))
@@ -64,7 +64,7 @@ def test_first_slices_share_the_budget_too() -> None:
     assert len(loop.timers) == 1
 
 
-def test_a_stream_of_new_tasks_does_not_starve_an_old_one() -> None:
+def test_scheduler_does_not_starve_old_task_when_new_tasks_keep_arriving() -> None:
     loop = Loop()
     loop.scheduler.add("reads", loop.task("old", 8))
     for _ in range(10):
@@ -74,7 +74,7 @@ def test_a_stream_of_new_tasks_does_not_starve_an_old_one() -> None:
     assert loop.steps["old"] == 8
 
 
-def test_a_sleeping_task_leaves_the_budget_to_others() -> None:
+def test_scheduler_gives_budget_of_sleeping_task_to_other_tasks() -> None:
     loop = Loop()
     loop.scheduler.add("sleeper", iter([0.5]))
     loop.scheduler.add("worker", loop.task("worker"))
@@ -82,7 +82,7 @@ def test_a_sleeping_task_leaves_the_budget_to_others() -> None:
     assert [seconds for seconds, _act in loop.timers] == [0.5, 0]
 
 
-def test_a_task_that_raises_does_not_stop_the_others() -> None:
+def test_scheduler_keeps_running_other_tasks_after_one_raises() -> None:
     loop = Loop()
     loop.scheduler.add("broken", (1 / 0 for _ in range(1)))
     loop.scheduler.add("worker", loop.task("worker"))
@@ -92,7 +92,7 @@ def test_a_task_that_raises_does_not_stop_the_others() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_runs_all_six_kinds_of_long_work_from_one_timer() -> None:
+def test_node_runs_all_six_kinds_of_background_work_from_one_timer() -> None:
     bench = pausing_bench()
     scheduler = bench.replica.runner.scheduler
     peers = lister, reader, ranger, writer, deleter = [bench.peer() for _ in range(5)]

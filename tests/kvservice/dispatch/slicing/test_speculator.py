@@ -1,4 +1,4 @@
-"""A leader runs a long write beside all other commands, and its entry then takes no time; unless its keys change."""
+"""A leader runs a long write speculatively, beside other commands. Its entry is then fast, unless its keys changed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def bench() -> Bench:
 
 
 def at_once(bench: Bench, *lines: str) -> list[object]:
-    """Run short commands of another client without a further slice of anything long."""
+    """Run short commands from another client, without running another slice of any long work."""
     peer = bench.peer()
     bench.send(peer, *lines)
     bench.turn()
@@ -39,13 +39,13 @@ def at_once(bench: Bench, *lines: str) -> list[object]:
 
 
 def run_ahead(bench: Bench, peer: Peer) -> None:
-    """Let the slices of a caller pass, until its command is proposed."""
+    """Run slices until the client's command has finished its speculative run and is proposed."""
     while peer.holds:
         next_slices(bench)
 
 
 @pytest.mark.parametrize("line", [*AHEAD, "ZUNIONSTORE to 2 zset zset2 AGGREGATE COUNT"], ids=short)
-def test_others_go_on_and_the_result_is_that_of_the_entry(bench: Bench, line: str) -> None:
+def test_speculative_write_does_not_block_others_and_matches_normal_execution(bench: Bench, line: str) -> None:
     peer, listener = bench.peer(), bench.peer()
     at_once(bench, "CONFIG SET notify-keyspace-events KA")
     bench.send(listener, "PSUBSCRIBE __keyspace@0__:[^o]*")
@@ -89,12 +89,14 @@ def test_others_go_on_and_the_result_is_that_of_the_entry(bench: Bench, line: st
         ("CONFIG SET set-max-listpack-entries 99999", UNITED),
     ],
 )
-def test_what_changes_its_keys_makes_it_run_again(bench: Bench, change: str, members: int, is_finished: bool) -> None:
+def test_speculative_write_runs_again_when_its_keys_change(
+    bench: Bench, change: str, members: int, is_finished: bool
+) -> None:
     peer = bench.peer()
     bench.send(peer, UNION)
     next_slices(bench)
     if is_finished:
-        # The change is proposed first, and applied when the other command has run ahead.
+        # The change is proposed first, and is applied after the other command has finished its speculative run.
         bench.send(bench.peer(), change)
         bench.turn()
         run_ahead(bench, peer)
@@ -107,7 +109,7 @@ def test_what_changes_its_keys_makes_it_run_again(bench: Bench, change: str, mem
     assert_a_follower_agrees(bench)
 
 
-def test_a_key_that_expires_before_the_entry_is_not_used(bench: Bench) -> None:
+def test_speculative_write_does_not_use_key_that_expires_before_its_entry(bench: Bench) -> None:
     peer = bench.peer()
     bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     assert at_once(bench, "PEXPIRE set2 50") == [1]
@@ -118,7 +120,7 @@ def test_a_key_that_expires_before_the_entry_is_not_used(bench: Bench) -> None:
     assert_a_follower_agrees(bench)
 
 
-def test_a_caller_finds_its_own_writes_and_still_holds_up_nobody(bench: Bench) -> None:
+def test_speculative_write_sees_clients_earlier_writes_without_pausing_its_entry(bench: Bench) -> None:
     peer = bench.peer()
     bench.send(peer, "SADD set2 new", UNION, "SCARD to")
     assert finish(bench)[1] == 0
@@ -126,7 +128,9 @@ def test_a_caller_finds_its_own_writes_and_still_holds_up_nobody(bench: Bench) -
 
 
 @pytest.mark.parametrize(("before", "members", "pauses"), [("INCR other", UNITED, False), ("DEL set2", SIZE, True)])
-def test_a_command_of_a_transaction_runs_ahead(bench: Bench, before: str, members: int, pauses: bool) -> None:
+def test_long_write_inside_transaction_runs_speculatively(
+    bench: Bench, before: str, members: int, pauses: bool
+) -> None:
     peer = bench.peer()
     bench.send(peer, "WATCH hash")
     finish(bench)
@@ -137,7 +141,7 @@ def test_a_command_of_a_transaction_runs_ahead(bench: Bench, before: str, member
     assert_a_follower_agrees(bench)
 
 
-def test_a_command_with_a_request_id_runs_ahead(bench: Bench) -> None:
+def test_long_write_with_request_id_runs_speculatively(bench: Bench) -> None:
     peer = bench.peer()
     peer.is_trusted = True
     bench.send(peer, f"{request_ids.GROWING.decode()} id {UNION}")
@@ -145,7 +149,7 @@ def test_a_command_with_a_request_id_runs_ahead(bench: Bench) -> None:
     assert peer.taken() == [UNITED]
 
 
-def test_it_breaks_the_watches_that_the_command_breaks_and_no_other(bench: Bench) -> None:
+def test_speculative_write_invalidates_watches_only_on_keys_it_changes(bench: Bench) -> None:
     of_source, of_target, of_unchanged = bench.peer(), bench.peer(), bench.peer()
     for peer, key in ((of_source, "set"), (of_target, "to"), (of_unchanged, "set2")):
         bench.send(peer, f"WATCH {key}")
@@ -158,7 +162,7 @@ def test_it_breaks_the_watches_that_the_command_breaks_and_no_other(bench: Bench
     assert_a_follower_agrees(bench)
 
 
-def test_a_snapshot_that_began_before_the_entry_has_the_collection_as_it_was(bench: Bench) -> None:
+def test_running_snapshot_keeps_collection_as_it_was_before_speculative_write(bench: Bench) -> None:
     saved = []
     peer, database = bench.peer(), bench.machine.databases[0]
 
@@ -172,7 +176,7 @@ def test_a_snapshot_that_began_before_the_entry_has_the_collection_as_it_was(ben
     assert (saved[0], len(database.get(b"set"))) == (SIZE, 50)
 
 
-def test_the_work_for_a_caller_that_has_left_ends_and_frees_nothing_that_is_in_use(bench: Bench) -> None:
+def test_speculative_write_of_disconnected_client_stops_and_leaves_data_intact(bench: Bench) -> None:
     peer = bench.peer()
     bench.send(peer, UNION)
     next_slices(bench)
@@ -186,7 +190,7 @@ def test_the_work_for_a_caller_that_has_left_ends_and_frees_nothing_that_is_in_u
     assert at_once(bench, "SISMEMBER set m7", "SISMEMBER set2 m7000") == [1, 1]
 
 
-def test_a_node_that_leads_no_more_sends_the_command_on(bench: Bench) -> None:
+def test_speculative_write_is_forwarded_after_node_loses_leadership(bench: Bench) -> None:
     peer = bench.peer()
     bench.send(peer, UNION)
     bench.lead("n2", 2)
@@ -194,7 +198,7 @@ def test_a_node_that_leads_no_more_sends_the_command_on(bench: Bench) -> None:
     assert (peer.holds, bench.replica.forwarder.calls_pending, bench.node.log) == ((), 1, [])
 
 
-def test_a_follower_sends_such_a_command_as_the_first_of_a_call(bench: Bench) -> None:
+def test_follower_starts_new_forwarded_call_at_long_write(bench: Bench) -> None:
     bench.lead("n2", 2)
     bench.send(bench.peer(), "SET a b", UNION, "SET c d")
     calls = [waiting.call for waiting in bench.replica.forwarder.waiting.values()]

@@ -1,4 +1,4 @@
-"""The route of the console's command line, with redis-cli as the oracle for quoting and output."""
+"""The HTTP route behind the console's command line, with redis-cli as the reference for quoting and output."""
 
 import subprocess
 
@@ -46,7 +46,7 @@ def line(http, text, **more):
     return http.post("/v1/line", json={"line": text, **more})
 
 
-def test_lines_are_parsed_and_replies_printed_as_by_redis_cli(node, http, resp):
+def test_console_parses_commands_and_prints_replies_like_redis_cli(node, http, resp):
     host, port = node.addresses["resp"]
     command = ["redis-cli", "-3", "--no-raw", "-h", host, "-p", str(port)]
     typed = "\n".join(LINES) + "\n"
@@ -64,20 +64,20 @@ def test_lines_are_parsed_and_replies_printed_as_by_redis_cli(node, http, resp):
 
 @pytest.mark.slow
 @given(st.binary() | st.text().map(str.encode))
-def test_a_printed_string_is_printable_and_can_be_pasted_back(value):
+def test_console_output_of_any_string_is_printable_and_parses_back_to_same_bytes(value):
     text, _ = printed(value)
     assert text.isprintable()
     assert split_inline(text.encode()) == [value]
 
 
-def test_text_stays_readable_and_what_could_mislead_is_escaped():
+def test_console_output_keeps_unicode_text_and_escapes_control_characters():
     assert printed("Rīga\u202e\u200b\x1b".encode()) == (r'"Rīga\xe2\x80\xae\xe2\x80\x8b\x1b"', False)
     assert printed(Verbatim(b"# a\r\nb\x1b\r\n")) == ("# a\nb\\x1b", False)
     assert printed(Status(b"a\xff")) == (r"a\xff", False)
     assert printed(MapReply([b"k", [1, 2]]))[0] == '1# "k" =>\n   1) (integer) 1\n   2) (integer) 2'
 
 
-def test_a_large_reply_is_truncated_and_says_by_how_much(http, resp):
+def test_console_truncates_large_reply_and_reports_omitted_amount(http, resp):
     resp.rpush("list", *range(30_000))
     answer = line(http, "LRANGE list 0 -1").json()
     assert (answer["truncated"], answer["text"].splitlines()[LINES_MAX:]) == (True, ["… (29,000 more)"])
@@ -86,7 +86,7 @@ def test_a_large_reply_is_truncated_and_says_by_how_much(http, resp):
     assert answer["text"] == '1) "' + r"\xff" * BYTES_MAX + '"… (5,000 more bytes)\n… (1 more)'
 
 
-def test_no_shape_of_reply_makes_a_long_text():
+def test_console_output_is_limited_for_deeply_nested_and_very_long_replies():
     deep = []
     for _ in range(5000):
         deep = [deep, 1]
@@ -117,7 +117,7 @@ def test_no_shape_of_reply_makes_a_long_text():
         ("REDAN.ONCE 1 SET k w", "unknown command"),
     ],
 )
-def test_what_cannot_run_here_is_refused_with_the_reason(http, resp, text, advice):
+def test_console_rejects_invalid_or_unsupported_command_with_explanation(http, resp, text, advice):
     resp.set("k", "v")
     answer = line(http, text)
     assert refusal(answer) == (400, "ERR")
@@ -125,7 +125,7 @@ def test_what_cannot_run_here_is_refused_with_the_reason(http, resp, text, advic
     assert resp.get("k") == b"v"
 
 
-def test_a_destructive_command_runs_only_when_it_is_confirmed(http, resp):
+def test_console_runs_destructive_command_only_after_confirmation(http, resp):
     assert all(TABLE.named(name.encode()).name == name for name in DESTRUCTIVE)
     resp.set("k", "v")
     for text in ("flushall", r'"FLUSH\x44B" ASYNC', "config set maxmemory 1", "SHUTDOWN"):
@@ -136,7 +136,7 @@ def test_a_destructive_command_runs_only_when_it_is_confirmed(http, resp):
     assert resp.dbsize() == 0
 
 
-def test_a_line_has_the_rights_of_its_user_and_no_others(http, resp):
+def test_console_commands_are_limited_by_acl_permissions_of_user(http, resp):
     resp.mset({"app:1": "mine", "other": "theirs"})
     resp.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+get", "+eval")
     http.auth = ("app", "pw")

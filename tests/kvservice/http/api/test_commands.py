@@ -1,4 +1,4 @@
-"""Commands and transactions over HTTP, and what their errors say about the outcome."""
+"""Commands and transactions over HTTP, and whether their errors report the write as applied."""
 
 import json
 import socket
@@ -21,16 +21,16 @@ def transaction(http, **body):
 
 
 def popping(node, http):
-    """Return a connection whose BLPOP waits."""
+    """Return a connection that is blocked in BLPOP."""
     connection = HTTPConnection(*node.addresses["admin"], timeout=TIMEOUT_S)
     connection.request("POST", "/v1/command", '{"command": ["BLPOP", "jobs", 0]}', {"content-type": "application/json"})
-    # INFO counts only waiting clients of the Redis protocol. But two later writes cannot both overtake this one.
+    # INFO counts only blocked RESP clients, so it cannot show this one. Two later writes cannot both overtake it.
     for _ in range(2):
         command(http, "INCR", "n")
     return closing(connection)
 
 
-def test_every_kind_of_reply_has_its_json(http):
+def test_http_command_encodes_every_reply_type_as_json(http):
     for args, reply in [
         (["set", "k", 2**63 - 2], "OK"),
         (["INCR", "k"], 2**63 - 1),
@@ -46,11 +46,11 @@ def test_every_kind_of_reply_has_its_json(http):
 
 
 @pytest.mark.parametrize("line", ["NOSUCH", "GET", "SUBSCRIBE c", "MULTI", "CLIENT REPLY OFF", "REDAN.ONCE 1 SET k v"])
-def test_what_a_request_cannot_run_is_refused(http, line):
+def test_http_api_rejects_unknown_internal_and_connection_commands(http, line):
     assert refusal(command(http, *line.split())) == (400, "ERR")
 
 
-def test_a_restricted_user_gets_the_usual_error_for_an_unknown_command_or_missing_arguments(http, resp):
+def test_http_error_for_unknown_command_or_wrong_arity_is_same_for_restricted_user(http, resp):
     resp.execute_command("ACL", "SETUSER", "restricted", "on", ">secret", "~app:*", "+@all")
     incomplete = [spec.name for spec in TABLE.by_name.values() if abs(spec.arity) > 1]
     for name in ("", "NOSUCH", "REDAN.ONCE", *incomplete):
@@ -58,21 +58,21 @@ def test_a_restricted_user_gets_the_usual_error_for_an_unknown_command_or_missin
         assert (answer.status_code, answer.json()) == (400, command(http, name).json()), name
 
 
-def test_arguments_are_bounded_for_the_whole_request(http):
+def test_http_argument_limit_applies_to_whole_request(http):
     longest = ["RPUSH", "k", *range(ARGUMENTS_MAX - 2)]
     assert refusal(command(http, *longest, "more")) == (413, "TOO_LARGE")
     assert refusal(transaction(http, commands=[longest], otherwise=[["GET", "k"]])) == (413, "TOO_LARGE")
     assert command(http, *longest).json() == {"reply": ARGUMENTS_MAX - 2}
 
 
-def test_errors_have_the_codes_of_redis(http, resp):
+def test_http_errors_carry_redis_error_codes(http, resp):
     resp.set("k", "v" * 2_000_000)
     assert refusal(command(http, "LPOP", "k")) == (400, "WRONGTYPE")
     resp.config_set("maxmemory", "1mb")
     assert refusal(command(http, "SET", "l", "v")) == (507, "OOM")
 
 
-def test_a_script_that_fails_after_a_write_is_not_called_void(http, resp):
+def test_http_reports_unknown_outcome_for_script_that_fails_after_writing(http, resp):
     answer = command(http, "EVAL", "redis.call('SET', 'k', 1) return redis.error_reply('MINE \\255')", 0)
     assert refusal(answer, applied="unknown") == (400, "MINE")
     assert resp.get("k") == b"1"
@@ -82,11 +82,11 @@ def test_a_script_that_fails_after_a_write_is_not_called_void(http, resp):
 
 
 @pytest.mark.parametrize("error", [CommitTimeout(), LeadershipLost()])
-def test_an_unknown_outcome_is_never_a_503(error):
+def test_http_returns_504_for_write_with_unknown_outcome(error):
     assert (status_of(error), failure_of(error).error.applied) == (504, "unknown")
 
 
-def test_a_transaction_runs_one_of_its_branches(http):
+def test_http_transaction_runs_branch_selected_by_its_comparison(http):
     body = {"compare": [{"key": "k", "exists": False}], "otherwise": [["GET", "k"]]}
     body["commands"] = [["SET", "k", "v"], ["LPOP", "k"], ["INCR", "n"]]
     first, failed, third = transaction(http, **body).json()["replies"]
@@ -95,7 +95,7 @@ def test_a_transaction_runs_one_of_its_branches(http):
 
 
 @pytest.mark.parametrize("wrong", [["NOSUCH"], ["GET"], ["CONFIG", "GET", "*"], ["SELECT", 1]])
-def test_nothing_runs_of_a_transaction_with_a_wrong_command(http, resp, wrong):
+def test_http_transaction_with_invalid_command_runs_nothing(http, resp, wrong):
     assert refusal(transaction(http, commands=[["SET", "k", "v"], wrong])) == (400, "ERR")
     assert resp.dbsize() == 0
 
@@ -110,7 +110,7 @@ def test_nothing_runs_of_a_transaction_with_a_wrong_command(http, resp, wrong):
         ("member", ["ZADD", "k", "inf", "a"], ["ZADD", "k", 2, "b"], ["SET", "k", "inf"]),
     ],
 )
-def test_the_digest_of_an_entry_holds_until_that_entry_changes(http, name, create, beside, change):
+def test_http_digest_of_collection_element_matches_until_that_element_changes(http, name, create, beside, change):
     command(http, *create)
     [entry] = http.get("/v1/key?key=k").json()["entries"]
     seen = {"key": "k", name: entry[name], "digest": entry["digest"]}
@@ -120,7 +120,7 @@ def test_the_digest_of_an_entry_holds_until_that_entry_changes(http, name, creat
     assert not transaction(http, compare=[seen], commands=[change]).json()["succeeded"]
 
 
-def test_a_write_runs_once_for_its_idempotency_key(http, resp):
+def test_http_write_is_applied_once_per_idempotency_key(http, resp):
     http.headers["idempotency-key"] = "once"
     assert [command(http, "INCR", "n").json()["reply"] for _ in range(2)] == [1, 1]
     assert refusal(command(http, "DECR", "n")) == (400, "ERR")
@@ -128,7 +128,7 @@ def test_a_write_runs_once_for_its_idempotency_key(http, resp):
     assert resp.get("n") == b"1"
 
 
-def test_a_client_that_has_left_pops_nothing(node, http, resp):
+def test_blpop_of_disconnected_http_client_consumes_nothing(node, http, resp):
     with popping(node, http) as leaving, popping(node, http) as staying:
         leaving.sock.shutdown(socket.SHUT_WR)
         assert leaving.sock.recv(1) == b""
@@ -137,13 +137,13 @@ def test_a_client_that_has_left_pops_nothing(node, http, resp):
         assert json.load(staying.getresponse()) == {"reply": ["jobs", "first"]}
 
 
-def test_a_node_that_stops_answers_those_who_wait(tmp_path):
+def test_stopping_node_answers_blocked_http_request_as_not_applied(tmp_path):
     with NodeProcess(tmp_path) as node, http_of(node) as http, popping(node, http) as waiting:
         assert node.stop() == 0
         assert json.load(waiting.getresponse())["error"]["applied"] == "no"
 
 
-def test_an_edit_may_be_repeated_after_a_failover_and_is_void_without_a_majority(tmp_path):
+def test_http_write_can_be_retried_after_failover_and_returns_503_without_majority(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, (second, third) = cluster.leader(), cluster.followers()
         with http_of(second) as before, http_of(third) as after:

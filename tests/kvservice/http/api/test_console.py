@@ -51,7 +51,7 @@ def fill(client):
         pipeline.execute()
 
 
-def test_every_page_is_accessible_and_follows_a_failing_cluster(tmp_path):
+def test_console_pages_are_accessible_and_update_as_cluster_nodes_fail(tmp_path):
     with ClusterProcesses(tmp_path, 3, "--cluster-name", "orders-eu", "--maxmemory", "64mb") as cluster:
         leader = cluster.leader()
         with leader.client() as client:
@@ -66,17 +66,17 @@ def test_every_page_is_accessible_and_follows_a_failing_cluster(tmp_path):
             play("pages", cluster.nodes)
 
 
-def test_keys_of_every_type_are_edited_without_overwriting_anybody(node):
+def test_console_edits_every_key_type_without_overwriting_concurrent_changes(node):
     not_upgraded = encode(failure_of(too_new(TABLE.find_any(b"HSETEX")))).decode()
     play("editing", {"n1": node}, NOT_UPGRADED=not_upgraded)
 
 
-def test_keys_are_searched_and_counted_groups_shown_and_commands_run(tmp_path):
+def test_console_searches_and_counts_keys_shows_groups_and_runs_commands(tmp_path):
     with NodeProcess(tmp_path) as node:
         play("operating", {"n1": node})
 
 
-def test_the_files_of_the_console_are_formatted():
+def test_console_javascript_is_formatted_with_prettier():
     run(
         MODULES / ".bin/prettier",
         "--check",

@@ -1,4 +1,4 @@
-"""The OpenAPI document and the examples in the manual, held against a running node."""
+"""The OpenAPI document and the HTTP examples in the manual are checked against a running node."""
 
 import re
 import subprocess
@@ -17,15 +17,15 @@ EXAMPLE = re.compile(r"^\$ (.*\n(?: .*\n)*)((?:[^$`\n].*\n)*)", re.MULTILINE)
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(not SCHEMATHESIS.exists(), reason="needs `make console-tools`")
-def test_schemathesis_finds_no_answer_that_the_document_lacks(node, resp, tmp_path):
+def test_http_responses_conform_to_openapi_document_under_schemathesis(node, resp, tmp_path):
     # A generated command must not stop the node or make it connect anywhere.
     rules = "on >secret ~* +@all -@dangerous -@blocking +info +slowlog +client|list +lastsave +bgsave"
     resp.execute_command("ACL", "SETUSER", "app", *rules.split())
     resp.config_set("requirepass", "another")
     for line in ("HSET 0 f v", "XADD greeting * f v", "ZADD z inf m"):
         resp.execute_command(*line.split())
-    # No schema can say which words are commands, so requests that fit it may be refused. The check of ignored
-    # credentials would wait for each wrong password; test_guards.py calls every route without one.
+    # The schema cannot list valid commands, so a request that matches it may be rejected. The ignored_auth check would
+    # wait out the delay after each wrong password; instead, test_guards.py calls every route without a password.
     options = "--checks all --exclude-checks positive_data_acceptance,ignored_auth --phases examples,coverage,fuzzing"
     options += " --auth app:secret --max-examples 20 --generation-deterministic --suppress-health-check all"
     options += f" --generation-with-security-parameters false --request-timeout {TIMEOUT_S}"
@@ -37,7 +37,7 @@ def test_schemathesis_finds_no_answer_that_the_document_lacks(node, resp, tmp_pa
 
 
 @pytest.mark.parametrize("page", ["http.md", "console.md"])
-def test_the_examples_print_what_the_manual_says(node, resp, page):
+def test_http_examples_in_manual_print_documented_output(node, resp, page):
     examples = EXAMPLE.findall((ROOT / "docs" / page).read_text())
     assert examples
     for line, expected in examples:

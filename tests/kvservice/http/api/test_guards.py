@@ -1,4 +1,4 @@
-"""Who gets through to keys and commands over HTTP, and who does not."""
+"""Access control of the HTTP API: host names, origins, request limits, passwords and ACL permissions."""
 
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -29,19 +29,19 @@ def allow(resp, rules):
 
 
 def call_all(http, **options):
-    """Yield the path of each route with its answer to a well-formed request."""
+    """Yield the path of each route and its response to a well-formed request."""
     for route in ROUTES:
         params = {"key": "k"} if route.path in ("/v1/key", "/v1/expiry") else {}
         yield route.path, http.request(route.method, route.path, params=params, json=route.example, **options)
 
 
 @pytest.mark.parametrize("host", ["localhost:1", "LOCALHOST", "[::1]:1", "192.0.2.1", "redan.example.:443"])
-def test_addresses_and_configured_names_are_served(http, host):
+def test_http_api_accepts_ip_address_or_configured_name_in_host_header(http, host):
     assert command(http, "PING", headers={"host": host}).json() == {"reply": "PONG"}
 
 
 @pytest.mark.parametrize("host", ["other.example", "127.0.0.1.example", "localhost:1@other.example", "[x]", ""])
-def test_another_host_name_gets_no_route_but_probes_and_index(http, host):
+def test_unknown_host_header_is_rejected_except_for_probes_metrics_and_index(http, host):
     assert {refusal(answer) for _, answer in call_all(http, headers={"host": host})} == {(421, "WRONG_HOST")}
     assert {http.get(path, headers={"host": host}).status_code for path in ("/", "/readyz", "/metrics")} == {200}
 
@@ -55,7 +55,7 @@ def test_another_host_name_gets_no_route_but_probes_and_index(http, host):
         {"sec-fetch-site": "same-site"},
     ],
 )
-def test_a_page_of_another_origin_gets_no_route(http, resp, headers):
+def test_http_api_rejects_cross_origin_requests(http, resp, headers):
     assert {refusal(answer) for _, answer in call_all(http, headers=headers)} == {(403, "WRONG_ORIGIN")}
     preflight = http.options("/v1/command", headers={**headers, "access-control-request-method": "POST"})
     assert refusal(preflight) == (405, "WRONG_METHOD")
@@ -63,12 +63,12 @@ def test_a_page_of_another_origin_gets_no_route(http, resp, headers):
     assert resp.dbsize() == 0
 
 
-def test_the_own_origin_is_served(http, node):
+def test_http_api_accepts_same_origin_request(http, node):
     assert command(http, "PING", headers={"origin": url_of(node)}).is_success
 
 
 @pytest.mark.parametrize("kind", ["", "text/plain", "application/x-www-form-urlencoded", "text/plain;application/json"])
-def test_what_a_form_can_send_is_refused(http, kind):
+def test_http_api_rejects_post_without_json_content_type(http, kind):
     for path in ("/v1/command", "/v1/snapshots"):
         assert refusal(http.post(path, content="{}", headers={"content-type": kind})) == (415, "NOT_JSON")
 
@@ -76,12 +76,12 @@ def test_what_a_form_can_send_is_refused(http, kind):
 BODY_BYTES_MAX = body_bytes_max(Config())
 
 
-def test_the_manual_has_the_limit_of_a_body():
+def test_manual_states_current_http_body_size_limit():
     assert f"body can have up to {BODY_BYTES_MAX // 2**20} MiB" in (ROOT / "docs" / "http.md").read_text()
 
 
 @pytest.mark.parametrize(("table", "depth_max"), [("{t}", 256), ("{map={k=t}}", 128)])
-def test_a_reply_that_is_nested_too_deeply_is_refused(http, table, depth_max):
+def test_http_api_returns_error_for_too_deeply_nested_reply(http, table, depth_max):
     def nested(depth):
         script = f"local t = 1 for _ = 1, {depth} do t = {table} end return t"
         return http.post("/v1/command", json={"command": ["EVAL", script, 0]})
@@ -91,7 +91,7 @@ def test_a_reply_that_is_nested_too_deeply_is_refused(http, table, depth_max):
         assert refusal(nested(depth), "unknown") == (400, "REPLY_TOO_LARGE")
 
 
-def test_a_body_past_the_limit_is_refused_announced_or_not(http, node):
+def test_oversized_http_body_is_rejected_with_content_length_or_chunked(http, node):
     with node.connect("admin") as connection:
         head = "POST /v1/command HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
         connection.sendall(f"{head}Content-Length: {BODY_BYTES_MAX + 1}\r\n\r\n".encode())
@@ -100,7 +100,7 @@ def test_a_body_past_the_limit_is_refused_announced_or_not(http, node):
     assert refusal(http.post("/v1/command", content=chunks, headers=JSON)) == (413, "TOO_LARGE")
 
 
-def test_with_a_password_only_the_state_of_the_cluster_is_open(http, resp):
+def test_with_requirepass_only_cluster_status_routes_need_no_password(http, resp):
     resp.config_set("requirepass", "sécret")
     for path, answer in call_all(http):
         assert answer.is_success if path in OPEN else refusal(answer) == (401, "NOAUTH"), path
@@ -108,20 +108,20 @@ def test_with_a_password_only_the_state_of_the_cluster_is_open(http, resp):
     assert command(http, "PING", auth=("default", "sécret")).is_success
 
 
-def test_a_wrong_password_is_counted_once_and_not_logged(http, resp, node):
+def test_wrong_http_password_is_counted_once_and_not_logged(http, resp, node):
     allow(resp, "+@all")
     assert refusal(command(http, "PING", auth=("app", "guessed"))) == (401, "WRONGPASS")
     assert resp.info("stats")["acl_access_denied_auth"] == 1
     assert "guessed" not in node.log_path.read_text()
 
 
-def test_a_user_without_rights_gets_no_more_than_anybody(http, resp):
+def test_http_user_without_permissions_can_use_only_public_routes_and_whoami(http, resp):
     allow(resp, "-@all")
     for path, answer in call_all(http, auth=APP, headers={"idempotency-key": "refused"}):
         assert answer.is_success if path in {*OPEN, "/v1/whoami"} else refusal(answer) == (403, "NOPERM"), path
 
 
-def test_key_patterns_hold_for_reads_lists_and_conditions(http, resp):
+def test_acl_key_patterns_apply_to_http_values_and_conditions_but_not_key_listing(http, resp):
     resp.mset({"app:1": "mine", "other": "theirs"})
     allow(resp, "+@all ~app:*")
     http.auth = APP
@@ -134,7 +134,7 @@ def test_key_patterns_hold_for_reads_lists_and_conditions(http, resp):
         assert refusal(http.post("/v1/transaction", json=body)) == (403, "NOPERM")
 
 
-def test_a_read_takes_the_right_of_its_own_command(http, resp):
+def test_http_read_requires_permission_for_equivalent_redis_command(http, resp):
     resp.set("k", "v")
     body = {"compare": [{"key": "h", "field": "f", "digest": None}], "commands": []}
     allow(resp, "+get ~*")
@@ -144,7 +144,7 @@ def test_a_read_takes_the_right_of_its_own_command(http, resp):
     assert http.post("/v1/transaction", json=body, auth=APP).json()["succeeded"]
 
 
-def test_callers_behind_a_proxy_need_a_password_even_without_protected_mode(http, resp):
+def test_proxied_http_requests_need_password_even_without_protected_mode(http, resp):
     resp.config_set("protected-mode", "no")
     http.headers["x-forwarded-for"] = "127.0.0.1"
     allow(resp, "+@all")
@@ -171,19 +171,19 @@ def replica_with(refusal=None, **settings):
     return SimpleNamespace(status=status, this_node=this_node, catch_up=catch_up)
 
 
-async def test_another_machine_is_served_only_with_a_password():
+async def test_remote_http_client_is_served_only_with_password():
     assert await user_from("::1", replica_with()) == b"default"
     with pytest.raises(HttpError, match="need a password"):
         await user_from("192.0.2.1", replica_with())
     assert await user_from("192.0.2.1", replica_with(requirepass="pw"), (b"authorization", b"Bearer pw")) == b"default"
 
 
-async def test_nobody_gets_in_before_the_users_are_loaded():
+async def test_http_authentication_fails_while_node_is_loading():
     with pytest.raises(Loading):
         await user_from("::1", replica_with(Loading()))
 
 
-async def test_wrong_passwords_are_answered_later_and_later(monkeypatch):
+async def test_repeated_wrong_http_passwords_are_increasingly_delayed(monkeypatch):
     monkeypatch.setattr(guards, "asyncio", SimpleNamespace(sleep=(sleep := AsyncMock())))
     replica = replica_with(requirepass="pw")
     for _ in range(FAILURES_FREE + 2):
@@ -194,18 +194,18 @@ async def test_wrong_passwords_are_answered_later_and_later(monkeypatch):
 
 
 @pytest.mark.parametrize("path", ["/v1/key?key=a%0d%0aplanted:1", "/v1/planted%0d%0aa:1/", "/v1/keys?planted%0a=1"])
-def test_text_of_a_request_reaches_no_header(http, path):
+def test_http_request_text_cannot_inject_response_headers(http, path):
     answer = http.get(path, headers={"idempotency-key": "planted"})
     assert answer.is_client_error
     assert "planted" not in str(answer.headers.raw)
 
 
 @pytest.mark.parametrize("path", ["/static/..%2fpages.py", "/static/", "/static/none.js", "/static/%00.js"])
-def test_only_the_files_of_the_console_are_served(http, path):
+def test_static_route_returns_404_for_paths_outside_console_files(http, path):
     assert refusal(http.get(path)) == (404, "NO_SUCH_ROUTE")
 
 
-def test_a_browser_gets_the_console_and_curl_the_index(http):
+def test_http_root_serves_console_to_browsers_and_text_index_to_other_clients(http):
     assert http.get("/").text.startswith("Redan admin plane\n")
     page = http.get("/", headers={"accept": "text/html,*/*"})
     assert page.text.startswith("<!doctype html>")

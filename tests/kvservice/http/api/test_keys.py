@@ -1,4 +1,4 @@
-"""Keys over HTTP, compared with what the Redis protocol shows of the same node."""
+"""The key routes of the HTTP API, checked against the same node over the Redis protocol."""
 
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
@@ -21,7 +21,7 @@ def pages(http, path, **params):
 
 
 @pytest.mark.parametrize("key", [b"", b"a/../b?c#d&e=f", b"a b+c%", "ключ".encode(), b"\xff\x00\r\n"])
-def test_any_bytes_are_a_key_and_a_value(http, resp, key):
+def test_http_api_supports_binary_keys_and_values(http, resp, key):
     url = f"/v1/key?key={quote(key)}"
     http.put(url, json={"value": {"base64": "/wA="}})
     assert resp.get(key) == b"\xff\x00"
@@ -30,7 +30,7 @@ def test_any_bytes_are_a_key_and_a_value(http, resp, key):
     assert refusal(http.get(url)) == (404, "NO_SUCH_KEY")
 
 
-def test_a_set_keeps_the_expiry_unless_it_is_told_otherwise(http, resp):
+def test_http_put_keeps_ttl_unless_request_sets_or_clears_it(http, resp):
     http.put(KEY, json={"value": "1", "expire_at_ms": 2**45})
     http.put(KEY, json={"value": "2"})
     assert resp.pexpiretime("k") == 2**45
@@ -41,7 +41,7 @@ def test_a_set_keeps_the_expiry_unless_it_is_told_otherwise(http, resp):
 
 
 @pytest.mark.parametrize("return_previous", [False, True])
-def test_a_set_whose_condition_fails_is_an_error(http, resp, return_previous):
+def test_http_put_returns_error_if_its_condition_fails(http, resp, return_previous):
     def put(value, only_if):
         return http.put(KEY, json={"value": value, "only_if": only_if, "return_previous": return_previous})
 
@@ -52,7 +52,7 @@ def test_a_set_whose_condition_fails_is_an_error(http, resp, return_previous):
     assert resp.get("k") == b"4"
 
 
-def test_an_expiry_is_set_under_a_condition_and_removed(http, resp):
+def test_http_expiry_route_sets_ttl_conditionally_and_removes_it(http, resp):
     def changes(**body):
         return http.put("/v1/expiry?key=k", json=body).json()["changed"]
 
@@ -65,7 +65,7 @@ def test_an_expiry_is_set_under_a_condition_and_removed(http, resp):
     assert resp.ttl("k") == -1
 
 
-def test_writers_with_a_digest_lose_no_update(http, resp):
+def test_concurrent_http_puts_conditional_on_digest_lose_no_update(http, resp):
     resp.set("k", 0)
 
     def increment(_):
@@ -79,7 +79,7 @@ def test_writers_with_a_digest_lose_no_update(http, resp):
 
 
 @pytest.mark.parametrize("length", [1, 5_000_000])
-def test_an_old_digest_neither_sets_nor_deletes(http, resp, length):
+def test_http_put_and_delete_with_stale_digest_are_rejected(http, resp, length):
     digest = http.put(KEY, json={"value": "1" * length}).json()["digest"]
     resp.append("k", "0")
     assert refusal(http.put(KEY, json={"value": "2", "digest": digest})) == (409, "CHANGED")
@@ -87,7 +87,7 @@ def test_an_old_digest_neither_sets_nor_deletes(http, resp, length):
     assert http.delete(f"{KEY}&digest={http.get(KEY).json()['digest']}").json() == {"deleted": True}
 
 
-def test_databases_are_kept_apart(http, resp):
+def test_http_db_parameter_selects_database(http, resp):
     http.put(f"{KEY}&db=3", json={"value": "v"})
     assert resp.dbsize() == 0
     assert [key["key"] for key in http.get("/v1/keys?db=3").json()["keys"]] == ["k"]
@@ -113,7 +113,7 @@ def test_databases_are_kept_apart(http, resp):
         ("key=k", "{value: 1}", "malformed"),
     ],
 )
-def test_a_wrong_request_is_told_what_is_wrong(http, resp, query, body, named):
+def test_invalid_http_put_is_rejected_with_message_naming_the_problem(http, resp, query, body, named):
     answer = http.put(f"/v1/key?{query}", content=body, headers={"content-type": "application/json"})
     assert refusal(answer) == (400, "ERR")
     assert named in answer.json()["error"]["message"].lower()
@@ -128,17 +128,17 @@ def test_a_wrong_request_is_told_what_is_wrong(http, resp, query, body, named):
         ({"commands": [], "compare": [{"key": "k", "valeu": "v"}]}, "unknown field `valeu`"),
     ],
 )
-def test_a_document_in_the_place_of_bytes_is_explained_wherever_it_is(http, body, named):
+def test_http_transaction_error_names_field_with_wrong_json_type(http, body, named):
     assert named in http.post("/v1/transaction", json=body).json()["error"]["message"]
 
 
-def test_a_body_saved_by_a_windows_editor_is_read(http, resp):
+def test_http_body_with_byte_order_mark_and_crlf_is_accepted(http, resp):
     http.put(KEY, content='\ufeff{"value": "v"}\r\n', headers={"content-type": "Application/JSON; charset=utf-8"})
     assert resp.get("k") == b"v"
 
 
 @pytest.mark.parametrize("asked", [{}, {"prefix": "[a]*"}, {"match": "{tag}*"}])
-def test_pages_of_keys_have_each_key_once(http, resp, asked):
+def test_http_key_listing_pages_contain_each_key_once(http, resp, asked):
     groups = {"prefix": [f"[a]*{n}" for n in range(300)], "match": [f"{{tag}}{n}" for n in range(300)], "": ["a1"]}
     resp.mset({key: 1 for group in groups.values() for key in group})
     found = list(pages(http, "/v1/keys", limit=70, **asked))
@@ -148,13 +148,13 @@ def test_pages_of_keys_have_each_key_once(http, resp, asked):
     assert sum(page["examined"] for page in found) == 601
 
 
-def test_a_search_without_hits_stops_at_its_budget(http, resp):
+def test_http_key_search_examines_limited_number_of_keys_per_page(http, resp):
     resp.mset(dict.fromkeys(range(EXAMINED_MAX + 10), 1))
     for path in ("/v1/keys", "/v1/count"):
         assert [page["examined"] for page in pages(http, path, prefix="none")] == [EXAMINED_MAX, 10]
 
 
-def test_the_first_page_has_the_size_of_the_database_if_the_user_may_know_it(http, resp):
+def test_first_page_of_http_key_listing_has_total_only_if_user_may_run_dbsize(http, resp):
     resp.mset({"": 1, "a": 1, "b": 1})
     found = list(pages(http, "/v1/keys", limit=2))
     assert [(len(page["keys"]), page.get("total")) for page in found] == [(2, 3), (1, None)]
@@ -162,7 +162,7 @@ def test_the_first_page_has_the_size_of_the_database_if_the_user_may_know_it(htt
     assert "total" not in http.get("/v1/keys", auth=("app", "pw")).raise_for_status().json()
 
 
-def test_keys_are_counted_and_grouped_by_the_next_part_of_their_names(http, resp):
+def test_http_count_route_counts_keys_and_groups_them_by_prefix(http, resp):
     resp.mset({f"läden:user:{n}:cart": 1 for n in range(150)} | {"läden:tax/lv": 1, "läden:open": 1, "other:a:1": 1})
     [page] = pages(http, "/v1/count", prefix="läden:")
     assert (page["keys"], page["examined"], page["has_more_prefixes"]) == (152, 153, False)
@@ -173,7 +173,7 @@ def test_keys_are_counted_and_grouped_by_the_next_part_of_their_names(http, resp
 
 
 @pytest.mark.slow
-def test_the_scans_of_the_api_are_in_no_slow_log_even_if_they_are_forwarded(tmp_path):
+def test_scans_issued_by_http_api_stay_out_of_slowlog_even_when_forwarded(tmp_path):
     with ClusterProcesses(tmp_path, 3, "--slowlog-log-slower-than", "0") as cluster:
         with cluster.leader().client() as client:
             # With keymiss notifications, a follower forwards reads too.
@@ -199,7 +199,7 @@ def test_the_scans_of_the_api_are_in_no_slow_log_even_if_they_are_forwarded(tmp_
         ("stream", "XADD k 1-{n} f v{n}", lambda n: {"id": f"1-{n}", "fields": [["f", f"v{n}"]]}),
     ],
 )
-def test_pages_of_a_collection_have_each_entry_once(http, resp, kind, adding, entry):
+def test_http_pages_of_collection_contain_each_element_once(http, resp, kind, adding, entry):
     with resp.pipeline() as pipeline:
         for n in range(600):
             pipeline.execute_command(*adding.format(n=n).split())
@@ -219,18 +219,18 @@ def test_pages_of_a_collection_have_each_entry_once(http, resp, kind, adding, en
 
 
 @pytest.mark.parametrize("cursor", ["01", "-1", "1" * 5000], ids=["leading zero", "negative", "long"])
-def test_an_invalid_cursor_of_a_list_is_rejected(http, resp, cursor):
+def test_http_read_of_list_rejects_invalid_cursor(http, resp, cursor):
     resp.rpush("k", "a", "b")
     answer = http.get("/v1/key", params={"key": "k", "cursor": cursor, "reverse": "true"})
     assert refusal(answer) == (400, "ERR")
 
 
-def test_long_entries_make_short_pages(http, resp):
+def test_http_collection_page_has_fewer_elements_when_they_are_large(http, resp):
     resp.rpush("k", *["v" * 1_500_000] * 5)
     assert [len(page["entries"]) for page in pages(http, "/v1/key", key="k", truncate=1)] == [2, 2, 1]
 
 
-def test_an_old_version_neither_sets_nor_deletes_nor_expires(http, resp):
+def test_http_put_delete_and_expire_with_stale_version_are_rejected(http, resp):
     assert http.put(KEY, json={"value": "1", "version": 0}).status_code == 200
     assert "version" not in http.get(KEY).json()
     old = http.get(f"{KEY}&with_version=true").json()["version"]
@@ -244,7 +244,7 @@ def test_an_old_version_neither_sets_nor_deletes_nor_expires(http, resp):
     assert http.put("/v1/expiry?key=k", json={"ttl_ms": 10**7, "version": new}).json() == {"changed": True}
 
 
-def test_a_collection_is_deleted_and_compared_by_its_version(http, resp):
+def test_http_transaction_and_delete_can_be_conditional_on_collection_version(http, resp):
     resp.hset("k", "f", "v")
     version = http.get(f"{KEY}&with_version=true").json()["version"]
     body = {"compare": [{"key": "k", "version": version}], "commands": [["HSET", "k", "g", "v"]]}
@@ -255,7 +255,7 @@ def test_a_collection_is_deleted_and_compared_by_its_version(http, resp):
     assert http.delete(f"{KEY}&version={version}").json() == {"deleted": True}
 
 
-def test_a_user_who_may_not_get_a_key_reads_it_without_its_version(http, resp):
+def test_http_read_omits_key_version_for_user_without_get_permission(http, resp):
     resp.hset("k", "f", "v")
     resp.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-get")
     key = http.get(f"{KEY}&with_version=true", auth=("app", "pw")).json()
@@ -263,13 +263,13 @@ def test_a_user_who_may_not_get_a_key_reads_it_without_its_version(http, resp):
     assert refusal(http.delete(f"{KEY}&version=0", auth=("app", "pw"))) == (403, "NOPERM")
 
 
-def test_truncated_text_stays_text_and_keeps_its_digest(http):
+def test_http_truncated_value_stays_valid_utf8_and_keeps_full_digest(http):
     digest = http.put(KEY, json={"value": "äöü"}).json()["digest"]
     key = http.get(f"{KEY}&truncate=3").json()
     assert (key["value"], key["truncated"], key["length"], key["digest"]) == ("ä", True, 6, digest)
 
 
-def test_a_field_that_expires_has_its_ttl_for_a_user_who_may_read_it(http, resp):
+def test_http_shows_hash_field_ttl_only_to_user_with_hpttl_permission(http, resp):
     resp.hset("k", mapping={"stays": "1", "expires": "2"})
     resp.execute_command("HPEXPIRE", "k", 9_000_000, "FIELDS", 1, "expires")
     ttls_ms = {entry["field"]: entry.get("ttl_ms") for entry in http.get(KEY).json()["entries"]}

@@ -1,4 +1,4 @@
-"""A change of a user is answered as soon as it is applied, and costs the other users and their clients nothing."""
+"""An ACL change is answered as soon as it is applied, and causes no work for other users or their clients."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ def with_users(count):
     return bench, peers
 
 
-def test_changes_are_answered_without_a_timer():
+def test_acl_changes_are_answered_without_waiting_for_timer():
     bench = Bench()
     replies = bench.run(bench.peer(), "ACL SETUSER a on", "ACL SETUSER a on", "ACL SETUSER b", "ACL DELUSER a b c")
     assert replies == [OK, OK, OK, 2]
 
 
-def test_many_unknown_users_can_be_deleted_at_once():
+def test_acl_deluser_accepts_thousands_of_unknown_users():
     bench = Bench()
     line = "ACL DELUSER known " + " ".join(f"u{number}" for number in range(2000))
     assert bench.run(bench.peer(), "ACL SETUSER known", line) == [OK, 1]
 
 
-def test_concurrent_changes_of_one_user_all_take_effect():
+def test_concurrent_acl_setuser_calls_for_one_user_all_take_effect():
     cluster = cluster_led_by_n1(adds_origin_headers=True)
     cluster.settle()
     clients = [(bench, bench.peer()) for bench in cluster.benches.values() for _ in range(2)]
@@ -54,7 +54,7 @@ def test_concurrent_changes_of_one_user_all_take_effect():
         assert not bench.replica.this_node.rights.on_revision
 
 
-def test_a_change_gives_up_if_this_node_never_gets_the_rules_of_the_log():
+def test_acl_setuser_times_out_if_local_rules_never_match_the_log():
     bench = Bench()
     peer, rights = bench.peer(), bench.replica.this_node.rights
     rights.use({b"a": b"off"}, 99)
@@ -65,7 +65,7 @@ def test_a_change_gives_up_if_this_node_never_gets_the_rules_of_the_log():
 
 
 @pytest.mark.parametrize(("line", "steps_per_client"), [("ACL SETUSER new on", 0), ("ACL SETUSER u3 +set", 1)])
-def test_a_change_does_not_parse_or_apply_the_rules_of_other_users(line, steps_per_client):
+def test_acl_setuser_does_not_reprocess_rules_of_other_users(line, steps_per_client):
     def work(count):
         bench, _peers = with_users(count)
         admin = bench.peer()
@@ -74,7 +74,7 @@ def test_a_change_does_not_parse_or_apply_the_rules_of_other_users(line, steps_p
     assert work(300) < work(10) + 100 + 300 * steps_per_client
 
 
-def test_a_change_reaches_the_clients_of_its_user():
+def test_acl_change_applies_to_connected_clients_of_that_user_only():
     bench, peers = with_users(3)
     assert bench.run(bench.peer(), "ACL SETUSER u0 +set", "ACL DELUSER u1") == [OK, 1]
     assert bench.run(peers[0], "SET u0:a 1") == [OK]
@@ -82,7 +82,7 @@ def test_a_change_reaches_the_clients_of_its_user():
     assert texts(bench.run(peers[2], "SET u2:a 1"))[0].startswith("NOPERM")
 
 
-def test_the_patterns_of_many_users_are_compiled_once(monkeypatch):
+def test_acl_key_patterns_of_many_users_are_compiled_only_once(monkeypatch):
     compiled, translated = [], glob.translated
     monkeypatch.setattr(glob, "translated", lambda text: compiled.append(text) or translated(text))
     bench, peers = with_users(300)
@@ -92,7 +92,7 @@ def test_the_patterns_of_many_users_are_compiled_once(monkeypatch):
     assert len(compiled) <= len(peers)
 
 
-def test_the_node_and_the_digest_follow_the_table():
+def test_cached_acl_rules_and_digest_stay_in_sync_with_replicated_user_table():
     bench, rng = Bench(), random.Random(1)
     table, rights = bench.machine.tables.of(UserTable), bench.replica.this_node.rights
     for _ in range(200):
@@ -126,7 +126,7 @@ def logged_objects(bench):
     return [entry[b"object"] for entry in bench.run(bench.peer(), "ACL LOG 100")[0]]
 
 
-def test_client_kill_closes_the_connections_of_any_user():
+def test_client_kill_user_closes_connections_of_that_user():
     bench = Bench()
     bob, other = logged_in(bench, "+@all"), bench.peer()
     replies = bench.run(bench.peer(), "CLIENT KILL USER u", "CLIENT KILL USER nobody")
@@ -142,13 +142,13 @@ def test_client_kill_closes_the_connections_of_any_user():
         ("+subscribe &a (+subscribe &b)", "SUBSCRIBE b c", b"c"),
     ],
 )
-def test_the_log_names_what_the_selector_that_got_furthest_denies(rules, command, denied):
+def test_acl_log_names_key_or_channel_denied_by_best_matching_selector(rules, command, denied):
     bench = Bench()
     bench.run(logged_in(bench, rules), command)
     assert logged_objects(bench) == [denied]
 
 
-def test_the_log_is_as_long_as_its_setting_says():
+def test_acl_log_is_trimmed_to_acllog_max_len():
     bench = Bench()
     replies = bench.run(bench.peer(), "CONFIG SET acllog-max-len 2", "CONFIG GET acllog-max-len")
     assert replies == [OK, {b"acllog-max-len": b"2"}]
@@ -156,14 +156,14 @@ def test_the_log_is_as_long_as_its_setting_says():
     assert logged_objects(bench) == [b"4", b"3"]
 
 
-def test_an_operand_of_sort_is_not_taken_for_an_option():
+def test_acl_check_does_not_mistake_sort_operand_for_get_option():
     bench = Bench()
     peer = logged_in(bench, "+@all ~l ~get")
     assert bench.run(peer, "SORT l STORE get", "SORT l BY get STORE get ALPHA") == [0, 0]
     assert "GET option of SORT denied" in texts(bench.run(peer, "SORT l STORE get GET *"))[0]
 
 
-def test_a_value_of_set_is_not_taken_for_the_option_get():
+def test_acl_check_does_not_mistake_set_value_for_get_option():
     bench = Bench()
     replies = bench.run(logged_in(bench, "+@all %W~w*"), "SET w1 get", "SET w1 1 GET")
     assert texts(replies) == ["OK", "NOPERM No permissions to access a key"]

@@ -27,12 +27,12 @@ def with_others(*addresses: str) -> tuple[Caller, list[FakeSession]]:
     return caller, others
 
 
-def test_a_line_has_the_fields_of_redis_in_their_order() -> None:
+def test_client_info_has_same_fields_in_same_order_as_redis() -> None:
     [described] = lines_of(Caller(), "CLIENT INFO")
     assert " ".join(described) == FIELDS
 
 
-def test_a_line_tells_what_is_known_of_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_list_reports_connection_attributes(monkeypatch: pytest.MonkeyPatch) -> None:
     caller, [other] = with_others("10.0.0.9:40000")
     now_s = time.monotonic()
     monkeypatch.setattr("kvservice.node.commands.client.time.monotonic", lambda: now_s)
@@ -56,13 +56,13 @@ def test_a_line_tells_what_is_known_of_the_connection(monkeypatch: pytest.Monkey
         (b"client", "client|list", "client|list"), (b"nonsense", "get", "get"),
     ],
 )  # fmt: skip
-def test_the_last_command_is_told_however_it_was_run(received: bytes, admitted: str, shown: str) -> None:
+def test_client_list_shows_last_command_for_fast_and_regular_path(received: bytes, admitted: str, shown: str) -> None:
     caller, [other] = with_others("10.0.0.9:40000")
     other.last_name, other.last_command = received, admitted
     assert lines_of(caller, "CLIENT LIST ID 2")[0]["cmd"] == shown
 
 
-def test_memory_is_what_the_connection_takes() -> None:
+def test_client_list_reports_memory_used_by_connection() -> None:
     caller, [other] = with_others("10.0.0.9:40000")
     other.backlog.append([[b"SET", b"key", b"value"], [b"PING"]])
     own, others = lines_of(caller, "CLIENT LIST")
@@ -71,21 +71,21 @@ def test_memory_is_what_the_connection_takes() -> None:
     assert [others[name] for name in names] == ["0", "15", str(SESSION_BYTES + 15)]
 
 
-def test_list_shows_every_connection_once() -> None:
+def test_client_list_shows_every_connection_once() -> None:
     caller, _others = with_others("10.0.0.1:1", "10.0.0.2:2")
     assert [described["id"] for described in lines_of(caller, "CLIENT LIST")] == ["1", "2", "3"]
     assert [described["id"] for described in lines_of(caller, "CLIENT LIST TYPE normal")] == ["1", "2", "3"]
     assert [described["id"] for described in lines_of(caller, "CLIENT LIST ID 3 9 1")] == ["3", "1"]
 
 
-def test_list_by_type_leaves_out_the_other_types() -> None:
+def test_client_list_type_filter_excludes_other_types() -> None:
     caller, [other] = with_others("10.0.0.1:1")
     other.kind = "pubsub"
     assert [described["id"] for described in lines_of(caller, "CLIENT LIST TYPE pubsub")] == ["2"]
 
 
 @pytest.mark.parametrize("name", [b"two words", b"line\n", b"t\xc3\xa4g", b"\x7f"])
-def test_a_name_that_would_break_the_list_is_refused(name: bytes) -> None:
+def test_client_setname_and_setinfo_reject_spaces_and_special_characters(name: bytes) -> None:
     caller = Caller()
     caller.run([b"CLIENT", b"SETNAME", b"good"])
     caller.run([b"CLIENT", b"SETNAME", name])
@@ -94,7 +94,7 @@ def test_a_name_that_would_break_the_list_is_refused(name: bytes) -> None:
     assert caller.session.lib_name == b""
 
 
-def test_setinfo_records_the_library() -> None:
+def test_client_setinfo_records_library_name_and_version() -> None:
     caller = Caller()
     assert caller.text("CLIENT SETINFO lib-name redis-py") == "OK"
     assert caller.text("CLIENT SETINFO LIB-VER 8.1") == "OK"
@@ -104,14 +104,14 @@ def test_setinfo_records_the_library() -> None:
     assert caller.session.lib_name == b""
 
 
-def test_kill_by_address_closes_that_connection_at_once() -> None:
+def test_client_kill_by_address_closes_that_connection_immediately() -> None:
     caller, [first, second] = with_others("10.0.0.1:1", "10.0.0.2:2")
     assert caller.text("CLIENT KILL 10.0.0.2:2") == "OK"
     assert second.closed_after_replies is False
     assert first.closed_after_replies is None
 
 
-def test_kill_of_the_own_address_answers_first() -> None:
+def test_client_kill_of_own_address_replies_before_closing() -> None:
     caller = Caller(address="10.0.0.5:5")
     assert caller.text("CLIENT KILL 10.0.0.5:5") == "OK"
     assert caller.ends_session
@@ -119,21 +119,21 @@ def test_kill_of_the_own_address_answers_first() -> None:
     assert caller.node.sessions[1].is_closed is False
 
 
-def test_kill_with_filters_closes_what_matches_all_of_them() -> None:
+def test_client_kill_closes_only_connections_matching_all_filters() -> None:
     caller, others = with_others("10.0.0.1:1", "10.0.0.1:1", "10.0.0.3:3")
     others[1].kind = "pubsub"
     assert caller.say("CLIENT KILL ADDR 10.0.0.1:1 TYPE normal LADDR 127.0.0.1:6379 USER default") == 1
     assert [session.is_closed for session in others] == [True, False, False]
 
 
-def test_kill_by_id_counts_one_or_none() -> None:
+def test_client_kill_by_id_returns_number_of_closed_connections() -> None:
     caller, [other] = with_others("10.0.0.1:1")
     assert caller.say("CLIENT KILL ID 2") == 1
     assert other.is_closed
     assert caller.say("CLIENT KILL ID 77") == 0
 
 
-def test_kill_spares_the_caller_unless_told_otherwise() -> None:
+def test_client_kill_skipme_controls_whether_caller_is_closed() -> None:
     caller, [other] = with_others("10.0.0.1:1")
     assert caller.say("CLIENT KILL TYPE normal SKIPME yes") == 1
     spared = caller.ends_session
@@ -142,7 +142,7 @@ def test_kill_spares_the_caller_unless_told_otherwise() -> None:
     assert other.is_closed
 
 
-def test_kill_by_age_closes_old_connections_only() -> None:
+def test_client_kill_maxage_closes_only_old_connections() -> None:
     caller, [young, old] = with_others("10.0.0.1:1", "10.0.0.2:2")
     young.created_s, old.created_s = time.monotonic() - 10, time.monotonic() - 1000
     assert caller.say("CLIENT KILL MAXAGE 500") == 1
@@ -150,13 +150,13 @@ def test_kill_by_age_closes_old_connections_only() -> None:
     assert caller.text("CLIENT KILL MAXAGE 0") == "-ERR maxage should be greater than 0"
 
 
-def test_a_filter_that_is_wrong_closes_nobody() -> None:
+def test_client_kill_with_invalid_filter_closes_no_connection() -> None:
     caller, [other] = with_others("10.0.0.1:1")
     assert caller.text("CLIENT KILL ADDR 10.0.0.1:1 TYPE nonsense") == "-ERR Unknown client type 'nonsense'"
     assert not other.is_closed
 
 
-def test_reply_modes_follow_each_other_as_in_redis() -> None:
+def test_client_reply_mode_transitions_match_redis() -> None:
     caller = Caller()
     for line, mode in [
         ("CLIENT REPLY skip", "skip-next"),
@@ -168,7 +168,7 @@ def test_reply_modes_follow_each_other_as_in_redis() -> None:
         assert caller.session.reply_mode == mode
 
 
-def test_pause_holds_until_a_time_and_unpause_ends_it() -> None:
+def test_client_pause_sets_deadline_and_mode_and_unpause_clears_them() -> None:
     caller = Caller()
     before_ms = int(time.time() * 1000)
     caller.say("CLIENT PAUSE 5000 write")
@@ -186,12 +186,12 @@ def caller_text(line: str) -> str:
     return Caller().text(line)
 
 
-def test_unknown_subcommands_leave_the_connection_alive() -> None:
+def test_unknown_client_subcommand_returns_error() -> None:
     text = caller_text("CLIENT MAINT_NOTIFICATIONS ON")
     assert text == "-ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP."
 
 
-def test_help_names_every_subcommand() -> None:
+def test_help_of_container_commands_lists_every_subcommand() -> None:
     caller = Caller()
     for container in ("client", "config", "command", "slowlog", "latency", "memory"):
         spec = caller.node.table.find(container.encode())

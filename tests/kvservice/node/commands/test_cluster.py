@@ -1,4 +1,4 @@
-"""What clients learn about the members and slots: CLUSTER, ROLE, INFO, HELLO, WAIT and WAITAOF."""
+"""The commands that report members and slots to clients: CLUSTER, ROLE, INFO, HELLO, WAIT and WAITAOF."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ UNMET = MemberView("n4", True, "", "127.0.0.1:7204")
 
 
 def leader(*members: MemberView) -> Caller:
-    """Return a caller of n1, which leads, and hears of all but n4."""
+    """Return a client of n1, which is the leader and is in contact with every member except n4."""
     caller = follower(*members)
     node = caller.node
     node.consensus.is_leader = True
@@ -32,7 +32,7 @@ def leader(*members: MemberView) -> Caller:
 
 
 def follower(*members: MemberView) -> Caller:
-    """Return a caller of n1, which follows n2, and hears of n3 but no more of n4."""
+    """Return a client of n1, a follower that sees n2 and n3 as up and n4 as down."""
     node = FakeNode()
     node.group.cluster_id = "c0ffee"
     node.group.all_members = list(members) or [LEADER, FOLLOWER, UNMET, LEARNER]
@@ -57,7 +57,7 @@ def fields_of(text: str) -> dict[str, str]:
         "MEET 127.0.0.1 1", "COUNTKEYSINSLOT 1", "GETKEYSINSLOT 1 1", "LINKS",
     ],
 )  # fmt: skip
-def test_a_node_alone_is_no_cluster(line: str) -> None:
+def test_single_node_reports_standalone_mode_and_rejects_cluster_commands(line: str) -> None:
     caller = Caller()
     assert caller.text(f"CLUSTER {line}") == "-ERR This instance has cluster support disabled"
     assert caller.text("READONLY") == "-ERR This instance has cluster support disabled"
@@ -65,7 +65,7 @@ def test_a_node_alone_is_no_cluster(line: str) -> None:
     assert fields_of(caller.text("INFO"))["cluster_enabled"] == "0"
 
 
-def test_a_node_with_others_is_a_cluster() -> None:
+def test_node_with_peers_reports_cluster_mode() -> None:
     caller = follower()
     assert caller.map("HELLO 3")[b"mode"] == b"cluster"
     told = fields_of(caller.text("INFO"))
@@ -74,7 +74,7 @@ def test_a_node_with_others_is_a_cluster() -> None:
         assert caller.text(line) == "OK"
 
 
-def test_a_node_alone_is_a_cluster_where_the_settings_say_so() -> None:
+def test_single_node_reports_cluster_mode_if_cluster_enabled_is_set() -> None:
     caller = Caller()
     caller.node.config = Config(cluster_enabled=True)
     assert caller.map("HELLO 3")[b"mode"] == b"cluster"
@@ -94,7 +94,7 @@ def test_a_node_alone_is_a_cluster_where_the_settings_say_so() -> None:
         (False, False, True),
     ],
 )
-def test_every_command_agrees_on_whether_this_is_a_cluster(setting: str, alone: bool, with_others: bool) -> None:
+def test_info_hello_config_and_cluster_info_agree_on_cluster_mode(setting: str, alone: bool, with_others: bool) -> None:
     for caller, is_cluster in ((Caller(), alone), (follower(), with_others)):
         caller.node.config = Config(cluster_enabled=setting)
         mode, word = ("cluster", "yes") if is_cluster else ("standalone", "no")
@@ -105,7 +105,7 @@ def test_every_command_agrees_on_whether_this_is_a_cluster(setting: str, alone: 
         assert (caller.text("CLUSTER INFO") == "-ERR This instance has cluster support disabled") != is_cluster
 
 
-def test_slots_name_the_leader_first_and_leave_out_who_cannot_be_reached() -> None:
+def test_cluster_slots_lists_leader_first_and_omits_unreachable_members() -> None:
     ids = {line[1].partition("@")[0]: line[0].encode() for line in node_lines(leader())}
     assert leader().array("CLUSTER SLOTS") == [
         [
@@ -118,7 +118,7 @@ def test_slots_name_the_leader_first_and_leave_out_who_cannot_be_reached() -> No
     ]
 
 
-def test_all_nodes_show_the_same_cluster_with_the_leader_as_its_master() -> None:
+def test_cluster_nodes_on_follower_shows_leader_as_master_with_stable_ids() -> None:
     caller = follower()
     caller.node.consensus.leader_id = "n2"
     lines = node_lines(caller)
@@ -134,7 +134,7 @@ def test_all_nodes_show_the_same_cluster_with_the_leader_as_its_master() -> None
     assert caller.text("CLUSTER MYSHARDID") != caller.text("CLUSTER MYID")
 
 
-def test_every_node_leaves_out_who_it_does_not_hear_of() -> None:
+def test_follower_shows_down_member_as_disconnected_and_omits_it_from_cluster_slots() -> None:
     deaf = MemberView("n4", True, "127.0.0.1:7004", "127.0.0.1:7204")
     caller = follower(LEADER, FOLLOWER, deaf, LEARNER)
     caller.node.consensus.leader_id = "n2"
@@ -144,7 +144,7 @@ def test_every_node_leaves_out_who_it_does_not_hear_of() -> None:
     assert [member[1] for member in shown[2:] if isinstance(member, list)] == [7002, 7001, 7003]
 
 
-def test_without_a_leader_the_node_shows_itself_and_says_that_the_state_fails() -> None:
+def test_node_without_leader_shows_itself_as_master_and_cluster_state_fail() -> None:
     caller = follower()
     caller.node.consensus.leader_id = None
     caller.node.group.sightings = {}
@@ -160,14 +160,14 @@ def test_without_a_leader_the_node_shows_itself_and_says_that_the_state_fails() 
     assert (told["cluster_state"], told["cluster_slots_ok"], told["cluster_slots_fail"]) == ("fail", "0", "16384")
 
 
-def test_cluster_info_says_what_is_served() -> None:
+def test_cluster_info_reports_state_slots_node_count_and_epoch() -> None:
     told = fields_of(leader().text("CLUSTER INFO"))
     assert told["cluster_state"] == "ok"
     assert (told["cluster_slots_ok"], told["cluster_size"], told["cluster_known_nodes"]) == ("16384", "1", "4")
     assert told["cluster_current_epoch"] == "3"
 
 
-def test_cluster_info_counts_messages_from_the_start() -> None:
+def test_cluster_info_message_counts_are_not_affected_by_stats_reset() -> None:
     caller = leader()
     stats = caller.node.stats
     stats.peer_traffic = lambda: PeerTraffic(received_messages=7, sent_messages=8)
@@ -177,7 +177,7 @@ def test_cluster_info_counts_messages_from_the_start() -> None:
 
 
 def shard_of(caller: Caller) -> list[tuple[Reply, ...]]:
-    """Return port, role, offset and health of each member."""
+    """Return the port, role, offset and health of each member in CLUSTER SHARDS."""
     [shard] = caller.array("CLUSTER SHARDS")
     assert isinstance(shard, dict)
     assert shard[b"slots"] == [0, 16383]
@@ -186,7 +186,7 @@ def shard_of(caller: Caller) -> list[tuple[Reply, ...]]:
     return [(m[b"port"], m[b"role"], m[b"replication-offset"], m[b"health"]) for m in members if isinstance(m, dict)]
 
 
-def test_shards_tell_what_a_follower_knows_of_each_member() -> None:
+def test_cluster_shards_on_follower_reports_role_offset_and_health_of_members() -> None:
     caller = follower()
     caller.node.consensus.leader_id = "n2"
     assert shard_of(caller) == [
@@ -197,7 +197,7 @@ def test_shards_tell_what_a_follower_knows_of_each_member() -> None:
     ]
 
 
-def test_shards_tell_what_the_leader_knows_of_each_member() -> None:
+def test_cluster_shards_on_leader_reports_role_offset_and_health_of_members() -> None:
     assert shard_of(leader()) == [
         (7001, b"master", 10, b"online"),
         (7002, b"replica", 9, b"online"),
@@ -206,7 +206,7 @@ def test_shards_tell_what_the_leader_knows_of_each_member() -> None:
     ]
 
 
-def test_replicas_are_those_of_the_master() -> None:
+def test_cluster_replicas_lists_other_members_and_rejects_non_master_id() -> None:
     caller = leader()
     master, *others = node_lines(caller)
     assert [str(line).split()[0][2:] for line in caller.array(f"CLUSTER REPLICAS {master[0]}")] == [
@@ -217,18 +217,18 @@ def test_replicas_are_those_of_the_master() -> None:
 
 
 @pytest.mark.parametrize("line", ["LINKS", "COUNT-FAILURE-REPORTS x"])
-def test_what_nodes_do_not_keep_is_refused_with_another_reason(line: str) -> None:
+def test_cluster_links_and_count_failure_reports_are_rejected_as_unsupported(line: str) -> None:
     said = leader().text(f"CLUSTER {line}")
     assert said.startswith(f"-ERR CLUSTER {line.split()[0]} is not supported: ")
     assert said.endswith(", CLUSTER NODES says who is connected")
 
 
 @pytest.mark.parametrize("line", ["MEET 127.0.0.1 7001", "FAILOVER", "ADDSLOTS 1", "FORGET x", "RESET"])
-def test_what_only_the_log_can_change_is_refused_by_name(line: str) -> None:
+def test_cluster_subcommands_that_change_topology_are_rejected_as_unsupported(line: str) -> None:
     assert leader().text(f"CLUSTER {line}").startswith(f"-ERR CLUSTER {line.split()[0]} is not supported")
 
 
-def test_the_leader_lists_those_that_follow_it() -> None:
+def test_role_and_info_on_leader_list_connected_followers_as_replicas() -> None:
     caller = leader()
     assert caller.array("ROLE") == [b"master", 10, [[b"node2.example", b"7002", b"9"], [b"::1", b"7003", b"5"]]]
     told = fields_of(caller.text("INFO replication"))
@@ -237,7 +237,7 @@ def test_the_leader_lists_those_that_follow_it() -> None:
     assert told["slave1"] == "ip=::1,port=7003,state=send_bulk,offset=5,lag=0"
 
 
-def test_a_follower_takes_writes_and_so_says_master_too() -> None:
+def test_follower_reports_master_role_because_it_accepts_writes() -> None:
     caller = follower()
     assert caller.array("ROLE") == [b"master", 10, [[b"node2.example", b"7002", b"11"], [b"::1", b"7003", b"5"]]]
     told = fields_of(caller.text("INFO replication"))
@@ -245,7 +245,7 @@ def test_a_follower_takes_writes_and_so_says_master_too() -> None:
     assert told["master_replid"] == fields_of(leader().text("INFO replication"))["master_replid"]
 
 
-def test_info_raft_has_a_line_for_each_peer() -> None:
+def test_info_raft_reports_membership_peer_progress_and_digest() -> None:
     caller = leader()
     caller.node.group.checkpoint = (8, 0xABC)
     caller.node.group.agreement = "diverged"
@@ -258,23 +258,26 @@ def test_info_raft_has_a_line_for_each_peer() -> None:
 
 
 @pytest.mark.parametrize("line", ["WAIT 1 0", "WAIT 1 100", "WAIT 0 0"])
-def test_a_node_alone_has_nobody_to_wait_for(line: str) -> None:
+def test_wait_on_single_node_returns_zero_immediately(line: str) -> None:
     assert Caller().say(line) == 0
 
 
 def waiting(caller: Caller, line: str) -> tuple[int, list[tuple[Reply, bool]]]:
-    """Return the time that a command waits for, and what it makes of copies and the leader's own disk."""
+    """Return the command's timeout, and its reply and whether that ends the wait for each replication state.
+
+    A state is the number of copies on other members, and whether the write is on the leader's own disk.
+    """
     assert isinstance(caller.say(line), Pending)
     [(timeout_ms, answer, is_enough)] = caller.service.waits
     made = [answer(copies, is_durable) for copies in (0, 1, 2) for is_durable in (False, True)]
     return timeout_ms, [(reply, is_enough(reply)) for reply in made]
 
 
-def test_wait_counts_other_members() -> None:
+def test_wait_counts_copies_on_other_members() -> None:
     assert waiting(leader(), "WAIT 1 250") == (250, [(copies, copies >= 1) for copies in (0, 0, 1, 1, 2, 2)])
 
 
-def test_waitaof_counts_the_own_disk_and_others() -> None:
+def test_waitaof_counts_local_disk_and_other_members() -> None:
     _, made = waiting(leader(), "WAITAOF 1 2 0")
     assert made == [
         ([0, 0], False), ([1, 0], False), ([0, 1], False), ([1, 1], False), ([0, 2], False), ([1, 2], True)
@@ -287,5 +290,5 @@ def test_waitaof_counts_the_own_disk_and_others() -> None:
     ("address", "endpoint"),
     [("h:1", ("h", 1)), ("[::1]:7", ("::1", 7)), ("", ("", 0)), ("host", ("", 0)), ("a:b:c", ("", 0))],
 )
-def test_addresses_are_split_into_host_and_port(address: str, endpoint: tuple[str, int]) -> None:
+def test_member_address_is_split_into_host_and_port(address: str, endpoint: tuple[str, int]) -> None:
     assert endpoint_of(address) == endpoint

@@ -68,18 +68,18 @@ def answer(caller: Caller, line: str) -> Reply:
         f"GETKEYSINSLOT {SLOT}", f"GETKEYSINSLOT {SLOT} 1 1",
     ],
 )  # fmt: skip
-def test_slots_are_told_as_a_real_server_tells_them(caller: Caller, clustered: Oracle, words: str) -> None:
+def test_countkeysinslot_and_getkeysinslot_replies_match_redis(caller: Caller, clustered: Oracle, words: str) -> None:
     line = f"CLUSTER {words}"
     theirs = clustered.send([[b"" if word == '""' else word.encode() for word in line.split()]])[0]
     ours = encode_reply(answer(caller, line))
     if theirs.startswith(b"*"):
-        # In which order is nobody's promise.
+        # The order of the keys is not specified.
         assert sorted(parts_of(ours)) == sorted(parts_of(theirs))
     else:
         assert ours == theirs
 
 
-def test_no_more_keys_are_listed_than_asked_for(caller: Caller, clustered: Oracle) -> None:
+def test_getkeysinslot_returns_at_most_the_requested_count(caller: Caller, clustered: Oracle) -> None:
     line = f"CLUSTER GETKEYSINSLOT {SLOT} 2"
     for reply in (encode_reply(answer(caller, line)), clustered.send([line.encode().split()])[0]):
         listed = {bulk_of(part).decode() for part in parts_of(reply)}
@@ -87,13 +87,13 @@ def test_no_more_keys_are_listed_than_asked_for(caller: Caller, clustered: Oracl
         assert listed < set(KEYS)
 
 
-def test_the_keys_of_a_slot_are_those_of_the_callers_database(caller: Caller) -> None:
+def test_countkeysinslot_and_getkeysinslot_use_selected_database(caller: Caller) -> None:
     caller.say("SELECT 1")
     assert answer(caller, f"CLUSTER COUNTKEYSINSLOT {SLOT}") == 0
     assert answer(caller, f"CLUSTER GETKEYSINSLOT {SLOT} 9") == []
 
 
-def test_keys_whose_time_has_come_are_not_in_their_slot(caller: Caller) -> None:
+def test_countkeysinslot_and_getkeysinslot_exclude_expired_keys(caller: Caller) -> None:
     clock = caller.node.machine.context.clock
     caller.node.machine.databases[0].set_expiry(b"foo", 2000)
     clock.now_ms = 1999

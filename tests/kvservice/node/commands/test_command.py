@@ -12,7 +12,7 @@ def texts(reply: Reply) -> list[str]:
     return [(item.text if isinstance(item, Status) else item).decode() for item in reply]  # type: ignore[union-attr]
 
 
-def test_bare_command_describes_every_command() -> None:
+def test_command_without_subcommand_describes_every_command() -> None:
     caller = Caller()
     described = caller.array("COMMAND")
     assert len(described) == caller.say("COMMAND COUNT") == len(caller.node.table.specs)
@@ -20,13 +20,13 @@ def test_bare_command_describes_every_command() -> None:
     assert caller.array("COMMAND INFO") == described
 
 
-def test_info_answers_in_the_order_asked_and_null_for_unknown_names() -> None:
+def test_command_info_keeps_request_order_and_returns_null_for_unknown_names() -> None:
     described = Caller().array("COMMAND INFO nonsense GET config|get config|nonsense get|nonsense")
     names = [details[0] if isinstance(details, list) else None for details in described]
     assert names == [None, b"get", b"config|get", None, None]
 
 
-def test_a_container_holds_its_subcommands() -> None:
+def test_command_info_of_config_lists_its_subcommands() -> None:
     [details] = Caller().array("COMMAND INFO config")
     assert isinstance(details, list)
     subcommands = details[9]
@@ -35,7 +35,7 @@ def test_a_container_holds_its_subcommands() -> None:
     assert names == {b"config|get", b"config|set", b"config|resetstat", b"config|rewrite", b"config|help"}
 
 
-def test_docs_has_what_clients_read_for_every_command() -> None:
+def test_command_docs_has_summary_since_group_and_complexity_for_every_command() -> None:
     caller = Caller()
     documented = caller.map("COMMAND DOCS")
     assert set(documented) == {spec.name.encode() for spec in caller.node.table.specs}
@@ -44,7 +44,7 @@ def test_docs_has_what_clients_read_for_every_command() -> None:
         assert all(fields[field] for field in (b"summary", b"since", b"group", b"complexity")), name
 
 
-def test_docs_of_named_commands_leave_out_unknown_ones() -> None:
+def test_command_docs_omits_unknown_names() -> None:
     documented = Caller().map("COMMAND DOCS get nonsense config|get config")
     assert list(documented) == [b"get", b"config|get", b"config"]
     container = documented[b"config"]
@@ -63,17 +63,17 @@ def test_docs_of_named_commands_leave_out_unknown_ones() -> None:
         ("COMMAND LIST FILTERBY ACLCAT nonsense", []),
     ],
 )
-def test_list_filters_by_pattern_category_or_module(line: str, names: list[str]) -> None:
+def test_command_list_filters_by_pattern_category_or_module(line: str, names: list[str]) -> None:
     assert sorted(texts(Caller().say(line))) == names  # type: ignore[arg-type]
 
 
-def test_list_by_category_names_what_has_it() -> None:
+def test_command_list_by_acl_category_returns_commands_in_that_category() -> None:
     names = texts(Caller().array("COMMAND LIST FILTERBY ACLCAT connection"))
     assert {"ping", "auth", "client|list", "command"} <= set(names)
     assert "get" not in names
 
 
-def test_list_without_a_filter_names_subcommands_too() -> None:
+def test_command_list_without_filter_includes_subcommands() -> None:
     names = texts(Caller().array("COMMAND LIST"))
     assert {"get", "client", "client|kill"} <= set(names)
     assert len(names) == len(set(names))
@@ -93,7 +93,7 @@ def test_list_without_a_filter_names_subcommands_too() -> None:
         ("msetex 2 a 1 b 2 ex 10", [b"a", b"b"]),
     ],
 )
-def test_getkeys_finds_the_keys_of_a_command(command: str, keys: list[bytes]) -> None:
+def test_command_getkeys_returns_key_arguments(command: str, keys: list[bytes]) -> None:
     assert Caller().array(f"COMMAND GETKEYS {command}") == keys
 
 
@@ -112,7 +112,7 @@ def test_getkeys_finds_the_keys_of_a_command(command: str, keys: list[bytes]) ->
         ("strlen k", ["RO"]),
     ],
 )
-def test_getkeysandflags_says_what_a_call_does_to_its_key(command: str, words: list[str]) -> None:
+def test_command_getkeysandflags_returns_access_flags_depending_on_options(command: str, words: list[str]) -> None:
     [[key, told]] = Caller().array(f"COMMAND GETKEYSANDFLAGS {command}")  # type: ignore[misc]
     assert key == b"k"
     assert texts(told) == words
@@ -128,11 +128,11 @@ def test_getkeysandflags_says_what_a_call_does_to_its_key(command: str, words: l
         ("config get maxmemory", "The command has no key arguments"),
     ],
 )
-def test_getkeys_refuses_what_has_no_keys(command: str, refusal: str) -> None:
+def test_command_getkeys_rejects_invalid_and_keyless_commands(command: str, refusal: str) -> None:
     assert Caller().text(f"COMMAND GETKEYS {command}") == f"-ERR {refusal}"
 
 
-def test_getkeys_knows_the_keys_of_migrate_although_it_is_refused() -> None:
+def test_command_getkeys_supports_migrate() -> None:
     caller = Caller()
     assert caller.say("COMMAND GETKEYS migrate h 1 k 0 1") == [b"k"]
     options = [b"AUTH2", b"keys", b"keys", b"KEYS", b"a", b"b"]

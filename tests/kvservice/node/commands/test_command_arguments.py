@@ -65,7 +65,7 @@ def flat(value: Any, name: str = "arguments") -> Any:
 
 
 @pytest.mark.parametrize("name", sorted(DESCRIBED - DIFFERENCES.keys()))
-def test_the_arguments_of_a_command_are_those_of_the_real_command_docs(oracle: Oracle, name: str) -> None:
+def test_command_docs_arguments_match_redis(oracle: Oracle, name: str) -> None:
     ours, theirs = plain(documented(ROWS[name].arguments)), []
     for description in descriptions_of(name, oracle):
         reader = hiredis.Reader(encoding="utf-8")
@@ -93,7 +93,7 @@ def words_of(arguments: tuple[Argument, ...]) -> tuple[int, float]:
 
 
 @pytest.mark.parametrize("name", sorted(DESCRIBED - OTHER_ARITY.keys()))
-def test_the_arguments_of_a_command_go_with_its_arity(name: str) -> None:
+def test_documented_arguments_of_each_command_match_its_arity(name: str) -> None:
     spec = ROWS[name]
     if spec.subcommands:
         assert ROWS[name].arguments == ()
@@ -107,7 +107,7 @@ def test_the_arguments_of_a_command_go_with_its_arity(name: str) -> None:
         assert named + most > spec.arity_min
 
 
-def test_what_is_shown_of_an_argument_is_its_name_as_in_7_2() -> None:
+def test_command_docs_display_text_is_argument_name_as_in_redis_7_2() -> None:
     [value] = documented(ROWS["echo"].arguments)
     assert value == {b"name": b"message", b"type": b"string", b"display_text": b"message"}
     group = documented(ROWS["mset"].arguments)[0]

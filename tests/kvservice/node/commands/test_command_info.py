@@ -58,12 +58,12 @@ def facts_from(reply: bytes) -> Facts:
 
 
 @pytest.mark.parametrize("name", sorted(ROWS))
-def test_a_spec_agrees_with_the_real_command_info(oracle: Oracle, name: str) -> None:
+def test_command_table_arity_flags_keys_and_categories_match_redis(oracle: Oracle, name: str) -> None:
     assert facts_of(ROWS[name]) == facts_from(descriptions_of(name, oracle)[0].info)
 
 
 @pytest.mark.parametrize("name", sorted(ROWS))
-def test_a_spec_has_its_documentation(oracle: Oracle, name: str) -> None:
+def test_command_table_has_summary_complexity_and_redis_group_and_version(oracle: Oracle, name: str) -> None:
     spec = ROWS[name]
     description = descriptions_of(name, oracle)[0]
     theirs = fields_of(description.docs)
@@ -77,12 +77,12 @@ def test_a_spec_has_its_documentation(oracle: Oracle, name: str) -> None:
     assert spec.complexity.startswith("O(") or spec.subcommands
 
 
-def test_a_command_that_redis_7_2_lacks_needs_a_feature_level_after_2(oracle: Oracle) -> None:
+def test_commands_newer_than_redis_7_2_require_feature_level_above_2(oracle: Oracle) -> None:
     newer = [name for name in ROWS if descriptions_of(name, oracle)[0].server not in (REDIS_7_0, REDIS_7_2)]
     assert [name for name in newer if ROWS[name].level <= 2] == []
 
 
 @pytest.mark.tools
-def test_the_newer_servers_describe_their_commands_as_recorded() -> None:
+def test_recorded_command_descriptions_match_newer_redis_and_valkey_servers() -> None:
     for server, contents in recordings().items():
         assert contents.splitlines() == (RECORDED / server.name / "commands.txt").read_bytes().splitlines()

@@ -31,7 +31,7 @@ lazyfree-lazy-server-del lazyfree-lazy-user-del close-on-oom hz port bind dir
 
 
 @pytest.mark.parametrize("name", NAMES_THAT_TOOLS_SET.split())
-def test_every_name_that_tools_ask_for_has_a_value(name: str) -> None:
+def test_config_get_supports_every_setting_that_common_tools_use(name: str) -> None:
     caller = Caller()
     [(key, value)] = caller.map(f"CONFIG GET {name}").items()
     assert key == name.encode()
@@ -39,7 +39,7 @@ def test_every_name_that_tools_ask_for_has_a_value(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(FIXED))
-def test_a_fixed_name_accepts_the_value_it_has_and_no_other(name: str) -> None:
+def test_config_set_of_immutable_setting_accepts_only_its_current_value(name: str) -> None:
     caller = Caller()
     assert caller.answer([b"CONFIG", b"SET", name.encode(), FIXED[name].encode()]) == caller.say("CONFIG SET timeout 0")
     reason = WHY.get(name, "can't set immutable config")
@@ -47,7 +47,7 @@ def test_a_fixed_name_accepts_the_value_it_has_and_no_other(name: str) -> None:
     assert caller.text(f"CONFIG SET {name} another-value") == refused
 
 
-def test_every_value_that_is_answered_is_accepted() -> None:
+def test_config_set_accepts_every_value_returned_by_config_get() -> None:
     caller = Caller()
     answered = caller.map("CONFIG GET *")
     assert len(answered) > 190
@@ -66,7 +66,7 @@ def test_every_value_that_is_answered_is_accepted() -> None:
         ("client-output-buffer-limit", "normal 256mb 0 0"), ("client-output-buffer-limit", "replica 1gb 512mb 60"),
     ],
 )  # fmt: skip
-def test_what_only_tunes_redis_is_accepted_and_changes_nothing(name: str, value: str) -> None:
+def test_config_set_accepts_and_ignores_redis_only_tuning_settings(name: str, value: str) -> None:
     caller = Caller()
     before = caller.map(f"CONFIG GET {name}")
     assert caller.answer([b"CONFIG", b"SET", b"timeout", b"7", name.encode(), value.encode()]) == OK
@@ -78,20 +78,20 @@ def test_what_only_tunes_redis_is_accepted_and_changes_nothing(name: str, value:
     "line",
     ["save nonsense", "save 900", "hz x", "activedefrag maybe", "port 1", "client-output-buffer-limit normal"],
 )
-def test_a_value_of_the_wrong_kind_is_refused(line: str) -> None:
+def test_config_set_rejects_invalid_values(line: str) -> None:
     assert Caller().text(f"CONFIG SET {line}").startswith("-ERR CONFIG SET failed")
 
 
 @pytest.mark.parametrize("line", ["appendonly YES", "daemonize No", "hz 10", "stream-node-max-bytes 4kb", 'save ""'])
-def test_a_fixed_name_accepts_its_value_however_it_is_spelled(line: str) -> None:
+def test_config_set_of_immutable_setting_accepts_equivalent_spelling(line: str) -> None:
     assert Caller().text(f"CONFIG SET {line}") == "OK"
 
 
-def test_what_clients_set_at_their_start_is_refused_with_the_reason() -> None:
+def test_config_set_rejects_min_replicas_to_write_with_explanation() -> None:
     assert WHY["min-replicas-to-write"] in Caller().text("CONFIG SET min-replicas-to-write 1")
 
 
-def test_a_busy_threshold_of_zero_is_refused_while_a_member_could_not_apply_it() -> None:
+def test_config_set_rejects_zero_lua_time_limit_while_a_member_is_not_upgraded() -> None:
     caller = Caller()
     assert caller.text("CONFIG SET lua-time-limit 0") == "OK"
     assert caller.map("CONFIG GET lua-time-limit") == {b"lua-time-limit": b"0"}
@@ -99,7 +99,7 @@ def test_a_busy_threshold_of_zero_is_refused_while_a_member_could_not_apply_it()
     assert "newer version" in caller.text("CONFIG SET lua-time-limit 0")
 
 
-def test_classes_of_events_are_refused_while_a_member_could_not_read_them() -> None:
+def test_config_set_rejects_keyspace_events_while_a_member_is_not_upgraded() -> None:
     caller = Caller()
     assert caller.text("CONFIG SET notify-keyspace-events KEA") == "OK"
     caller.node.machine.level = OLDEST_LEVEL
@@ -108,7 +108,7 @@ def test_classes_of_events_are_refused_while_a_member_could_not_read_them() -> N
 
 
 @pytest.mark.parametrize(("name", "value"), [("maxmemory", "2mb"), ("maxmemory-policy", "allkeys-lru")])
-def test_what_the_leader_decides_for_all_is_not_set_on_one_of_several_while_one_is_old(name: str, value: str) -> None:
+def test_config_set_rejects_maxmemory_change_while_a_member_is_not_upgraded(name: str, value: str) -> None:
     caller = Caller()
     caller.node.machine.level = OLDEST_LEVEL
     caller.node.group.all_members.append(MemberView("n2", True, "127.0.0.1:6380", "127.0.0.1:7501"))
@@ -122,12 +122,12 @@ def test_what_the_leader_decides_for_all_is_not_set_on_one_of_several_while_one_
     assert caller.text("CONFIG SET maxmemory-samples 7") == "OK"
 
 
-def test_names_stand_for_one_thing() -> None:
+def test_config_names_are_unique_across_setting_tables() -> None:
     tables = (FIXED, TUNING, THRESHOLDS, OLD_NAMES, REDIS_SETTINGS)
     assert len(set(chain.from_iterable(tables))) == sum(map(len, tables))
 
 
-def test_names_are_those_of_a_real_server(oracle: Oracle) -> None:
+def test_config_get_returns_same_setting_names_as_redis(oracle: Oracle) -> None:
     answered = [bulk_of(part).decode() for part in parts_of(oracle.send([[b"CONFIG", b"GET", b"*"]])[0])[::2]]
     ours = {name.decode() for name in Caller().map("CONFIG GET *") if isinstance(name, bytes)}
     assert set(answered) - ours == set()
@@ -135,20 +135,20 @@ def test_names_are_those_of_a_real_server(oracle: Oracle) -> None:
     assert ours - set(answered) <= {"close-on-oom", *newer}
 
 
-def test_patterns_choose_settings_and_several_add_up() -> None:
+def test_config_get_returns_union_of_several_glob_patterns() -> None:
     caller = Caller()
     chosen = caller.map("CONFIG GET maxmemory* slowlog-max-l?n tim[ae]out nonsense*")
     assert {b"maxmemory", b"maxmemory-policy", b"maxmemory-samples", b"slowlog-max-len"} <= set(chosen)
     assert len(caller.map("CONFIG GET *")) > 100
 
 
-def test_durability_is_told_as_it_is() -> None:
+def test_config_get_reports_appendonly_yes_and_appendfsync_always() -> None:
     caller = Caller()
     told = caller.map("CONFIG GET save appendonly appendfsync")
     assert told == {b"save": b"", b"appendonly": b"yes", b"appendfsync": b"always"}
 
 
-def test_set_changes_the_config_and_tells_the_service_what_changed() -> None:
+def test_config_set_applies_values_and_notifies_node_of_changed_settings() -> None:
     caller = Caller()
     assert caller.text("CONFIG SET maxmemory 2mb MAXMEMORY-POLICY allkeys-lru timeout 0") == "OK"
     config = caller.node.config
@@ -156,7 +156,7 @@ def test_set_changes_the_config_and_tells_the_service_what_changed() -> None:
     assert caller.node.changed == [frozenset({"maxmemory", "maxmemory_policy"})]
 
 
-def test_a_set_that_changes_nothing_tells_nobody() -> None:
+def test_config_set_without_effective_change_sends_no_notification() -> None:
     caller = Caller()
     caller.say("CONFIG SET timeout 0 save nonsense")
     caller.say("CONFIG SET timeout 0 hz 11")
@@ -167,7 +167,7 @@ def test_a_set_that_changes_nothing_tells_nobody() -> None:
     "refused",
     ["timeout x", "nonsense 1", "hz x", "hz 10 hz 10", "latency-tracking-info-percentiles 101", "maxmemory 3mb"],
 )
-def test_a_set_with_one_wrong_value_changes_nothing(refused: str) -> None:
+def test_config_set_with_one_invalid_value_changes_nothing(refused: str) -> None:
     caller = Caller()
     line = f"CONFIG SET maxmemory 2mb latency-tracking-info-percentiles 50 {refused}"
     assert caller.text(line).startswith("-ERR ")
@@ -176,7 +176,7 @@ def test_a_set_with_one_wrong_value_changes_nothing(refused: str) -> None:
     assert caller.node.changed == []
 
 
-def test_resetstat_sets_counts_and_hits_to_zero() -> None:
+def test_config_resetstat_zeroes_hits_and_counters() -> None:
     caller = Caller()
     caller.node.machine.context.hits = 5
     caller.node.stats.expired_keys = 3
@@ -184,11 +184,11 @@ def test_resetstat_sets_counts_and_hits_to_zero() -> None:
     assert (caller.node.machine.context.hits, caller.node.stats.expired_keys) == (0, 0)
 
 
-def test_rewrite_says_that_there_is_no_file_to_write() -> None:
+def test_config_rewrite_reports_that_there_is_no_config_file() -> None:
     assert Caller().text("CONFIG REWRITE") == "-ERR The server is running without a config file"
 
 
-def test_what_concerns_the_cluster_goes_through_the_log_in_one_entry() -> None:
+def test_config_set_replicates_cluster_wide_settings_in_one_log_entry() -> None:
     caller = Caller()
     assert (
         caller.text("CONFIG SET maxmemory 2mb timeout 7 hash-max-ziplist-entries 1kb maxmemory-policy allkeys-lru")
@@ -203,7 +203,7 @@ def test_what_concerns_the_cluster_goes_through_the_log_in_one_entry() -> None:
     assert list(told.values()) == [b"2097152", b"1024", b"1024"]
 
 
-def test_an_empty_value_lets_the_nodes_own_settings_count_again() -> None:
+def test_config_set_to_empty_value_restores_local_setting() -> None:
     caller = Caller(FakeNode(Config(maxmemory=5_000_000, maxmemory_samples=9)))
     assert caller.text("CONFIG SET maxmemory 1mb maxmemory-samples 3 set-max-intset-entries 7") == "OK"
     assert caller.text("CONFIG SET maxmemory 2mb") == "OK"
@@ -221,13 +221,13 @@ def test_an_empty_value_lets_the_nodes_own_settings_count_again() -> None:
     ["maxmemory 1 maxmemory 2", 'maxmemory 1 maxmemory ""', "hash-max-ziplist-value 1 hash-max-listpack-value 2",
      "set-max-intset-entries -1", "maxmemory 1 timeout x", "maxmemory 1 port 1"],
 )  # fmt: skip
-def test_a_wrong_pair_keeps_all_others_from_the_log(line: str) -> None:
+def test_config_set_with_one_invalid_pair_writes_nothing_to_raft_log(line: str) -> None:
     caller = Caller()
     assert caller.text(f"CONFIG SET {line}").startswith("-ERR CONFIG SET failed")
     assert caller.service.asked == []
 
 
-def test_nothing_changes_here_if_the_cluster_did_not_take_its_part(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_set_changes_nothing_locally_if_replication_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     caller = Caller()
     monkeypatch.setattr(caller.service, "ask", lambda _db, _commands, answered: answered([ErrorReply(NoLeader())]))
     assert caller.text("CONFIG SET timeout 7 maxmemory 1mb") == "-CLUSTERDOWN The cluster has no leader"

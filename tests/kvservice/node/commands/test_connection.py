@@ -22,25 +22,25 @@ def refusal(reply: object) -> type[BaseException]:
     return type(reply.cause)
 
 
-def test_auth_with_the_password_lets_the_caller_in() -> None:
+def test_auth_with_correct_password_authenticates_client() -> None:
     caller = guarded()
     assert caller.run([b"AUTH", PASSWORD.encode()]) == Status(b"OK")
     assert caller.session.authenticated
 
 
 @pytest.mark.parametrize("password", [b"", b"correct", b"correct horse ", b"\xff\xfe"])
-def test_auth_with_another_password_does_not(password: bytes) -> None:
+def test_auth_with_wrong_password_is_rejected(password: bytes) -> None:
     caller = guarded()
     assert refusal(caller.run([b"AUTH", b"default", password])) is WrongPassword
     assert not caller.session.authenticated
 
 
-def test_a_password_of_another_user_is_refused() -> None:
+def test_auth_with_default_password_and_other_user_name_is_rejected() -> None:
     caller = guarded()
     assert refusal(caller.run([b"AUTH", b"root", PASSWORD.encode()])) is WrongPassword
 
 
-def test_hello_wants_authentication_and_can_bring_it() -> None:
+def test_hello_requires_authentication_and_accepts_auth_option() -> None:
     caller = guarded()
     assert refusal(caller.run([b"HELLO", b"3"])) is NoAuthentication
     assert caller.session.protocol == 2
@@ -49,13 +49,13 @@ def test_hello_wants_authentication_and_can_bring_it() -> None:
     assert caller.session.protocol == 3
 
 
-def test_a_hello_that_fails_changes_nothing() -> None:
+def test_hello_with_wrong_password_leaves_session_unchanged() -> None:
     caller = guarded()
     caller.run([b"HELLO", b"3", b"AUTH", b"default", b"wrong", b"SETNAME", b"worker"])
     assert (caller.session.protocol, caller.session.name, caller.session.authenticated) == (2, b"", False)
 
 
-def test_hello_answers_who_serves() -> None:
+def test_hello_returns_server_name_version_mode_and_role() -> None:
     caller = Caller()
     reply = caller.map("HELLO 3 SETNAME worker")
     assert reply[b"server"] == b"redis"
@@ -72,7 +72,7 @@ def test_hello_without_a_version_keeps_the_protocol() -> None:
     assert caller.map("HELLO")[b"proto"] == 3
 
 
-def test_select_moves_the_connection_to_a_database() -> None:
+def test_select_switches_database_and_rejects_out_of_range_index() -> None:
     caller = Caller(FakeNode(Config(databases=4)))
     assert caller.text("SELECT 3") == "OK"
     assert caller.session.db == 3
@@ -80,7 +80,7 @@ def test_select_moves_the_connection_to_a_database() -> None:
     assert caller.session.db == 3
 
 
-def test_reset_makes_the_connection_as_new() -> None:
+def test_reset_command_restores_connection_defaults_and_logs_out() -> None:
     caller = guarded()
     caller.run([b"AUTH", PASSWORD.encode()])
     for line in ("HELLO 3 SETNAME worker", "SELECT 5", "CLIENT NO-EVICT on", "CLIENT NO-TOUCH on", "CLIENT REPLY off"):
@@ -93,13 +93,13 @@ def test_reset_makes_the_connection_as_new() -> None:
     assert not session.authenticated
 
 
-def test_quit_answers_before_it_closes() -> None:
+def test_quit_replies_ok_before_closing_connection() -> None:
     caller = Caller()
     assert caller.text("QUIT") == "OK"
     assert caller.ends_session
 
 
-def test_time_is_the_time_of_the_log() -> None:
+def test_time_command_returns_state_machine_clock() -> None:
     caller = Caller()
     caller.node.machine.context.clock.now_ms = 1_700_000_000_123
     assert caller.array("TIME") == [b"1700000000", b"123000"]

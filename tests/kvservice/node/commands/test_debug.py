@@ -106,7 +106,7 @@ def words_of(line: str) -> list[bytes]:
     return [word.encode() for word in line.split()]
 
 
-def test_replies_are_those_of_a_real_server(permissive: Oracle) -> None:
+def test_debug_subcommand_replies_match_redis(permissive: Oracle) -> None:
     ours = caller()
     permissive.send([[b"FLUSHALL"]])
     for line in SAME:
@@ -123,7 +123,7 @@ DATASETS = st.dictionaries(
 @pytest.mark.slow
 @settings(max_examples=150, suppress_health_check=list(HealthCheck))
 @given(dataset=DATASETS, reverse=st.booleans())
-def test_the_same_data_has_the_digest_that_redis_gives_it(
+def test_debug_digest_of_strings_matches_redis(
     permissive: Oracle, dataset: dict[tuple[int, bytes], tuple[bytes, bool]], reverse: bool
 ) -> None:
     ours = caller()
@@ -146,7 +146,7 @@ def test_the_same_data_has_the_digest_that_redis_gives_it(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
-def test_collections_have_the_digests_that_redis_gives_them(permissive: Oracle, seed: int) -> None:
+def test_debug_digest_of_collections_matches_redis(permissive: Oracle, seed: int) -> None:
     rng = random.Random(seed)
     ours = caller()
     db = ours.node.machine.databases[0]
@@ -169,7 +169,7 @@ def test_collections_have_the_digests_that_redis_gives_them(permissive: Oracle, 
     assert [Status(digest) for digest in walk.reply()] == answered(ours.run(command))  # type: ignore[union-attr,arg-type]
 
 
-def test_an_expired_key_is_in_no_digest_before_it_is_removed() -> None:
+def test_debug_digest_ignores_expired_key_that_is_not_yet_removed() -> None:
     ours = caller()
     ours.run(words_of("SET gone 1 PX 5"))
     clock = ours.node.machine.context.clock
@@ -179,7 +179,7 @@ def test_an_expired_key_is_in_no_digest_before_it_is_removed() -> None:
     assert answered(ours.say("DEBUG DIGEST-VALUE gone")) == [Status(b"0" * 40)]
 
 
-def test_a_digest_waits_until_this_node_has_what_was_committed() -> None:
+def test_debug_digest_waits_until_node_has_applied_committed_entries() -> None:
     ours = caller()
     ours.node.machine.context.index = 12
     ours.node.consensus.applied_index = 11
@@ -192,7 +192,7 @@ def test_a_digest_waits_until_this_node_has_what_was_committed() -> None:
     assert answered(pending) == Status(b"0" * 40)
 
 
-def test_a_digest_gives_up_on_a_node_that_stays_behind() -> None:
+def test_debug_digest_times_out_if_node_does_not_catch_up() -> None:
     ours = caller()
     ours.node.machine.context.index = 12
     ours.node.consensus.applied_index = 11
@@ -203,7 +203,7 @@ def test_a_digest_gives_up_on_a_node_that_stays_behind() -> None:
     assert isinstance(answered(pending), ErrorReply)
 
 
-def test_object_shows_what_redis_shows(permissive: Oracle) -> None:
+def test_debug_object_fields_match_redis(permissive: Oracle) -> None:
     ours = caller()
     for command in (b"SET short value", b"SET long %b" % (b"x" * 500), b"SET number 77", b"SET large 123456789012"):
         ours.run(command.split())
@@ -222,14 +222,14 @@ def test_object_shows_what_redis_shows(permissive: Oracle) -> None:
             assert found[field] == real[field], (key, field)
 
 
-def test_populate_cuts_the_names_that_redis_cuts(permissive: Oracle) -> None:
+def test_debug_populate_truncates_long_key_names_like_redis(permissive: Oracle) -> None:
     ours = caller()
     permissive.send([[b"FLUSHALL"]])
     for command in ([b"DEBUG", b"POPULATE", b"3", b"p" * 200, b"20"], [b"KEYS", b"*"], [b"GET", b"p" * 127]):
         assert encode_reply(answered(ours.run(command))) == permissive.send([command])[0]
 
 
-def test_populate_comes_in_entries_of_a_bounded_size() -> None:
+def test_debug_populate_splits_writes_into_log_entries_of_bounded_size() -> None:
     ours = caller()
     assert answered(ours.say("DEBUG POPULATE 1200 k")) is OK
     assert [len(commands) for commands in ours.service.asked] == [500, 500, 200]
@@ -238,7 +238,7 @@ def test_populate_comes_in_entries_of_a_bounded_size() -> None:
     assert [len(commands) for commands in ours.service.asked] == [1] * 5
 
 
-def test_populate_ends_with_the_first_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_debug_populate_stops_at_first_error(monkeypatch: pytest.MonkeyPatch) -> None:
     ours = caller()
     refused: Reply = ErrorReply(OutOfMemory())
     asked: list[int] = []
@@ -252,20 +252,20 @@ def test_populate_ends_with_the_first_refusal(monkeypatch: pytest.MonkeyPatch) -
     assert asked == [500]
 
 
-def test_populate_stops_when_its_caller_is_gone() -> None:
+def test_debug_populate_stops_when_client_disconnects() -> None:
     ours = caller()
     ours.session.is_closed = True
     answered(ours.say("DEBUG POPULATE 2000"))
     assert ours.service.asked == []
 
 
-def test_populate_knows_how_long_a_value_may_be() -> None:
+def test_debug_populate_enforces_value_size_limit() -> None:
     ours = caller(value_bytes_max=1 << 17)
     assert answered(ours.say("DEBUG POPULATE 1 k 131072")) is OK
     assert ours.text("DEBUG POPULATE 1 k 131073").startswith("-ERR value must be at most 131072 bytes long")
 
 
-def test_reload_answers_when_the_keyspace_is_exchanged() -> None:
+def test_debug_reload_replies_only_after_reload_finishes() -> None:
     ours = caller()
     pending = ours.say("DEBUG RELOAD")
     assert isinstance(pending, Pending)
@@ -275,13 +275,13 @@ def test_reload_answers_when_the_keyspace_is_exchanged() -> None:
 
 
 @pytest.mark.parametrize("option", ["NOSAVE", "noflush", "MERGE"])
-def test_reload_refuses_by_name_what_would_make_members_differ(option: str) -> None:
+def test_debug_reload_rejects_nosave_noflush_and_merge(option: str) -> None:
     ours = caller()
     assert ours.text(f"DEBUG RELOAD {option}").startswith(f"-ERR DEBUG RELOAD {option.upper()} is not supported")
     assert ours.node.reloads == []
 
 
-def test_pause_cron_is_remembered() -> None:
+def test_debug_pause_cron_sets_and_clears_flag() -> None:
     ours = caller()
     assert ours.say("DEBUG PAUSE-CRON 1") is OK
     assert ours.node.stats.is_cron_paused
@@ -292,7 +292,7 @@ def test_pause_cron_is_remembered() -> None:
 @pytest.mark.parametrize(
     "line", ["DIGEST", "POPULATE 1", "RELOAD", "OBJECT k", "DIGEST-VALUE k", "PAUSE-CRON 1", "HELP"]
 )
-def test_whoever_may_not_use_debug_is_told_so_by_every_subcommand(line: str, oracle: Oracle) -> None:
+def test_debug_subcommands_return_redis_error_when_debug_is_disabled(line: str, oracle: Oracle) -> None:
     ours = Caller(FakeNode(Config()))
     words = words_of(f"DEBUG {line}")
     refused = ours.run(words)
@@ -302,12 +302,12 @@ def test_whoever_may_not_use_debug_is_told_so_by_every_subcommand(line: str, ora
     assert ours.service.asked == []
 
 
-def test_commands_of_nodes_are_unknown_to_clients() -> None:
+def test_internal_debug_commands_are_unknown_to_clients() -> None:
     for name in ("REDAN.POSITION", "REDAN.INSPECT", "REDAN.VALUEDIGESTS"):
         assert caller().text(f"{name} k").startswith("-ERR unknown command")
 
 
-def test_help_names_every_subcommand() -> None:
+def test_debug_help_lists_every_subcommand() -> None:
     told = answered(caller().say("DEBUG HELP"))
     assert isinstance(told, list)
     lines = [line.text for line in told[1:] if isinstance(line, Status)]

@@ -49,11 +49,11 @@ def fields(caller: Caller, line: str = "INFO everything") -> dict[str, str]:
     return {name: value for section in sections(caller.text(line)).values() for name, value in section.items()}
 
 
-def test_all_fields_that_programs_read_are_there() -> None:
+def test_info_has_all_fields_that_common_tools_read() -> None:
     assert set(FIELDS_THAT_PROGRAMS_READ.split()) - set(fields(Caller())) == set()
 
 
-def test_every_field_of_a_real_server_is_in_the_same_section(oracle: Oracle) -> None:
+def test_info_has_every_redis_field_in_same_section(oracle: Oracle) -> None:
     theirs = sections(bulk_of(oracle.send([[b"INFO", b"everything"]])[0]).decode())
     ours = sections(Caller().text("INFO everything"))
     for name in ("Commandstats", "Errorstats", "Latencystats", "Keyspace"):
@@ -62,7 +62,7 @@ def test_every_field_of_a_real_server_is_in_the_same_section(oracle: Oracle) -> 
     assert {name: gone for name, gone in missing.items() if gone} == {}
 
 
-def test_sections_come_in_the_order_of_a_real_server(oracle: Oracle) -> None:
+def test_info_sections_are_in_same_order_as_redis(oracle: Oracle) -> None:
     theirs = list(sections(bulk_of(oracle.send([[b"INFO", b"everything"]])[0]).decode()))
     ours = [name for name in sections(Caller().text("INFO everything")) if name in theirs]
     assert ours == [name for name in theirs if name in ours]
@@ -82,11 +82,11 @@ def test_sections_come_in_the_order_of_a_real_server(oracle: Oracle) -> None:
         ("INFO default commandstats", set(FIGURES) - {"Latencystats"}),
     ],
 )
-def test_sections_are_chosen_by_name(line: str, shown: set[str]) -> None:
+def test_info_sections_can_be_selected_by_name(line: str, shown: set[str]) -> None:
     assert set(sections(Caller().text(line))) == shown
 
 
-def test_the_server_says_what_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_info_server_reports_version_pid_port_and_uptime(monkeypatch: pytest.MonkeyPatch) -> None:
     caller = Caller(FakeNode(Config(name="n7", resp_addr="127.0.0.1:7001")))  # type: ignore[arg-type]
     now_s = time.time()
     monkeypatch.setattr("kvservice.node.info_sample.time.time", lambda: now_s)
@@ -99,7 +99,7 @@ def test_the_server_says_what_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     assert told["uptime_in_days"] == "1"
 
 
-def test_raft_tells_where_the_log_is() -> None:
+def test_info_raft_reports_role_term_and_log_indexes() -> None:
     assert sections(Caller().text("INFO raft"))["Raft"] == {
         "raft_role": "leader",
         "raft_node": "n1",
@@ -122,7 +122,7 @@ def test_raft_tells_where_the_log_is() -> None:
 
 
 @pytest.mark.parametrize("role", ["follower", "candidate", "learner"])
-def test_a_node_says_what_it_is_and_that_it_knows_no_leader(role: str) -> None:
+def test_info_raft_reports_role_and_empty_leader_when_none_is_known(role: str) -> None:
     caller = Caller()
     caller.node.group.role = role
     caller.node.consensus.leader_id = None
@@ -136,11 +136,11 @@ eventloop_duration_cmd_sum instantaneous_eventloop_cycles_per_sec instantaneous_
 """
 
 
-def test_fields_that_came_with_7_2_are_there() -> None:
+def test_info_has_fields_added_in_redis_7_2() -> None:
     assert set(LATER_THAN_7_0.split()) - set(fields(Caller())) == set()
 
 
-def test_the_event_loop_and_the_streams_of_peers_are_told_as_they_are_counted() -> None:
+def test_info_reports_event_loop_and_peer_traffic_counters_until_resetstat() -> None:
     caller = Caller()
     counted = caller.node.stats
     counted.loop_counts = lambda: (50, 7_000_000)
@@ -156,7 +156,7 @@ def test_the_event_loop_and_the_streams_of_peers_are_told_as_they_are_counted() 
     assert (told["eventloop_cycles"], told["total_net_repl_input_bytes"]) == ("0", "0")
 
 
-def test_a_snapshot_that_is_being_written_shows_how_far_it_is() -> None:
+def test_info_reports_progress_of_running_snapshot() -> None:
     caller = Caller()
     for number in range(8):
         caller.node.machine.databases[0].set(b"%d" % number, b"value")
@@ -168,7 +168,7 @@ def test_a_snapshot_that_is_being_written_shows_how_far_it_is() -> None:
     assert told["current_fork_perc"] == "25.00"
 
 
-def test_keys_of_a_flushed_database_are_told_until_they_are_freed() -> None:
+def test_info_reports_flushed_keys_as_lazyfree_pending_until_freed() -> None:
     caller = Caller()
     databases = caller.node.machine.databases
     for number in range(50):
@@ -197,14 +197,14 @@ def test_lazyfreed_objects_counts_a_large_collection_once_and_never_decreases(re
     assert counts == sorted(counts)
 
 
-def test_what_waits_for_the_disk_is_told() -> None:
+def test_info_reports_bytes_waiting_for_disk_as_aof_buffer() -> None:
     caller = Caller()
     caller.node.consensus.bytes_pending = 77
     told = fields(caller)
     assert (told["aof_buffer_length"], told["mem_aof_buffer"]) == ("77", "77")
 
 
-def test_callers_that_wait_are_blocked_clients() -> None:
+def test_info_reports_blocked_clients() -> None:
     caller = Caller()
     caller.node.blocked_clients = 3
     caller.node.timed_clients = 2
@@ -212,7 +212,7 @@ def test_callers_that_wait_are_blocked_clients() -> None:
     assert (told["blocked_clients"], told["clients_in_timeout_table"]) == ("3", "2")
 
 
-def test_the_share_of_keys_that_are_past_their_deadline_and_not_removed_is_told() -> None:
+def test_info_expired_stale_perc_is_share_of_expired_keys_not_yet_removed() -> None:
     caller = Caller()
     assert fields(caller)["expired_stale_perc"] == "0.00"
     database = caller.node.machine.databases[0]
@@ -223,7 +223,7 @@ def test_the_share_of_keys_that_are_past_their_deadline_and_not_removed_is_told(
     assert fields(caller)["expired_stale_perc"] == "25.00"
 
 
-def test_memory_is_what_maxmemory_bounds() -> None:
+def test_info_memory_reports_used_peak_dataset_and_maxmemory() -> None:
     caller = Caller(FakeNode(Config(maxmemory=200 * 1024)))
     caller.node.machine.databases[0].set(b"key", b"x" * 1000)
     caller.node.machine.memory.used_bytes = 100 * 1024
@@ -240,11 +240,11 @@ def test_memory_is_what_maxmemory_bounds() -> None:
 @pytest.mark.parametrize(
     ("size", "text"), [(0, "0B"), (1023, "1023B"), (1024, "1.00K"), (5 << 20, "5.00M"), (3 << 40, "3.00T")]
 )
-def test_sizes_are_printed_as_redis_prints_them(size: int, text: str) -> None:
+def test_human_readable_sizes_are_formatted_like_redis(size: int, text: str) -> None:
     assert human_size(size) == text
 
 
-def test_persistence_tells_of_snapshots_and_log() -> None:
+def test_info_persistence_reports_snapshot_status_and_log_size() -> None:
     caller = Caller()
     snapshots = caller.node.snapshots
     snapshots.in_progress, snapshots.current_seconds = True, 2.5
@@ -257,14 +257,14 @@ def test_persistence_tells_of_snapshots_and_log() -> None:
     assert (told["aof_current_size"], told["aof_base_size"]) == ("4096", "1024")
 
 
-def test_a_node_that_replays_says_so() -> None:
+def test_info_reports_loading_during_log_replay() -> None:
     caller = Caller()
     caller.node.consensus.is_replayed, caller.node.consensus.replay_remaining = False, 250
     told = fields(caller)
     assert (told["loading"], told["loading_entries_remaining"]) == ("1", "250")
 
 
-def test_keyspace_counts_keys_deadlines_and_what_they_have_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_info_keyspace_reports_keys_expires_and_average_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     caller = Caller()
     now_s = int(time.time())
     now_ms = now_s * 1000
@@ -281,7 +281,7 @@ def test_keyspace_counts_keys_deadlines_and_what_they_have_left(monkeypatch: pyt
     assert set(told) == {"db0", "db3"}
 
 
-def test_the_average_looks_at_a_sample_only() -> None:
+def test_info_average_ttl_is_computed_from_bounded_sample() -> None:
     database = Caller().node.machine.databases[0]
     for number in range(5000):
         key = b"key:%d" % number
@@ -300,7 +300,7 @@ def test_the_average_looks_at_a_sample_only() -> None:
     assert TTL_SAMPLES <= touched < TTL_SAMPLES + 100
 
 
-def test_counts_of_commands_are_told_by_command() -> None:
+def test_info_reports_per_command_calls_errors_and_latency() -> None:
     caller = Caller()
     table, stats = caller.node.table, caller.node.stats
     get, config = table.find(b"get"), table.find(b"config")
@@ -317,7 +317,7 @@ def test_counts_of_commands_are_told_by_command() -> None:
     assert (told["total_commands_processed"], told["total_error_replies"]) == ("4", "2")
 
 
-def test_percentiles_follow_their_setting() -> None:
+def test_info_latency_percentiles_follow_latency_tracking_settings() -> None:
     caller = Caller()
     get = caller.node.table.find(b"get")
     assert get is not None
@@ -328,14 +328,14 @@ def test_percentiles_follow_their_setting() -> None:
     assert sections(caller.text("INFO latencystats")) == {"Latencystats": {}}
 
 
-def test_wrong_passwords_are_counted_as_denied() -> None:
+def test_info_counts_wrong_passwords_in_acl_access_denied_auth() -> None:
     caller = Caller(FakeNode(Config(requirepass="right")))
     for _ in range(2):
         assert not caller.node.rights.log_in(caller.session, b"default", b"wrong")
     assert fields(caller)["acl_access_denied_auth"] == "2"
 
 
-def test_the_time_above_maxmemory_is_that_of_ended_spans_and_of_the_present_one() -> None:
+def test_info_total_eviction_exceeded_time_includes_current_period() -> None:
     caller = Caller()
     caller.node.stats.over_limit_ms, caller.node.stats.over_limit_now_ms = 700, 200
     told = fields(caller)

@@ -20,21 +20,21 @@ def watching() -> tuple[Caller, LatencyMonitor]:
     return caller, caller.node.stats.latency
 
 
-def test_only_events_that_reach_the_threshold_are_kept(seconds: list[int]) -> None:
+def test_latency_monitor_records_only_events_at_or_above_threshold(seconds: list[int]) -> None:
     caller, monitor = watching()
     monitor.note("command", 9.9)
     monitor.note("snapshot", 10)
     assert caller.array("LATENCY LATEST") == [[b"snapshot", seconds[0], 10, 10]]
 
 
-def test_a_threshold_of_zero_keeps_nothing() -> None:
+def test_latency_monitor_is_disabled_by_zero_threshold() -> None:
     caller = Caller()
     caller.node.stats.latency.note("command", 10_000)
     assert caller.array("LATENCY LATEST") == []
     assert "latency-monitor-threshold" in caller.text("LATENCY DOCTOR")
 
 
-def test_one_second_keeps_its_worst_sample(seconds: list[int]) -> None:
+def test_latency_history_keeps_highest_sample_per_second(seconds: list[int]) -> None:
     caller, monitor = watching()
     for milliseconds in (20, 50, 30):
         monitor.note("command", milliseconds)
@@ -45,7 +45,7 @@ def test_one_second_keeps_its_worst_sample(seconds: list[int]) -> None:
     assert caller.array("LATENCY LATEST") == [[b"command", second, 15, 50]]
 
 
-def test_samples_and_events_are_bounded(seconds: list[int]) -> None:
+def test_latency_monitor_limits_number_of_samples_and_events(seconds: list[int]) -> None:
     _caller, monitor = watching()
     for number in range(SAMPLES_MAX + 40):
         seconds[0] += 1
@@ -58,7 +58,7 @@ def test_samples_and_events_are_bounded(seconds: list[int]) -> None:
 
 
 @pytest.mark.usefixtures("seconds")
-def test_reset_forgets_the_named_events_or_all() -> None:
+def test_latency_reset_clears_named_events_or_all() -> None:
     caller, monitor = watching()
     for event in ("command", "snapshot", "event-loop"):
         monitor.note(event, 20)
@@ -68,7 +68,7 @@ def test_reset_forgets_the_named_events_or_all() -> None:
     assert monitor.events == {}
 
 
-def test_a_histogram_cumulates_by_powers_of_two() -> None:
+def test_latency_histogram_has_cumulative_power_of_two_buckets() -> None:
     caller = Caller()
     spec = caller.node.table.find(b"get")
     assert spec is not None
@@ -80,7 +80,7 @@ def test_a_histogram_cumulates_by_powers_of_two() -> None:
     assert caller.map("LATENCY HISTOGRAM set nonsense") == {}
 
 
-def test_a_histogram_of_a_container_has_its_subcommands() -> None:
+def test_latency_histogram_of_config_lists_its_subcommands() -> None:
     caller = Caller()
     spec = caller.node.table.find(b"config")
     assert spec is not None
@@ -90,7 +90,7 @@ def test_a_histogram_of_a_container_has_its_subcommands() -> None:
     assert set(caller.map("LATENCY HISTOGRAM config|get")) == {b"config|get"}
 
 
-def test_a_graph_has_a_column_for_each_sample_as_high_as_its_time(seconds: list[int]) -> None:
+def test_latency_graph_draws_one_scaled_column_per_sample(seconds: list[int]) -> None:
     caller, monitor = watching()
     for milliseconds in (10, 500, 20):
         monitor.note("command", milliseconds)
@@ -102,7 +102,7 @@ def test_a_graph_has_a_column_for_each_sample_as_high_as_its_time(seconds: list[
     assert heights == [1, 4, 1]
 
 
-def test_the_doctor_names_what_took_long_and_what_to_do(seconds: list[int]) -> None:
+def test_latency_doctor_reports_slow_events_with_advice(seconds: list[int]) -> None:
     caller, monitor = watching()
     assert "No event took 10 ms" in caller.text("LATENCY DOCTOR")
     for milliseconds in (100, 300):

@@ -16,12 +16,12 @@ def lines_of(words: str) -> list[str]:
 
 
 @pytest.mark.parametrize("words", ["", "VERSION 7", "VERSION"])
-def test_the_version_is_all_that_is_answered_by_default(words: str) -> None:
+def test_lolwut_returns_only_version_by_default(words: str) -> None:
     [line] = lines_of(words)
     assert line.startswith("Redis ver. 7.4")
 
 
 @pytest.mark.parametrize("version", [5, 6])
-def test_an_earlier_version_draws_as_wide_as_it_is_asked_to(version: int) -> None:
+def test_lolwut_versions_5_and_6_draw_with_requested_width(version: int) -> None:
     *drawing, gap, line = lines_of(f"VERSION {version} 20 4")
     assert ({len(each) for each in drawing}, gap, [line]) == ({20}, "", lines_of(""))

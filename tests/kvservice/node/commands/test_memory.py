@@ -11,7 +11,7 @@ from tests.harness.server_plane import Caller, FakeNode
 MB = 1024 * 1024
 
 
-def test_usage_grows_with_the_value_and_counts_its_deadline() -> None:
+def test_memory_usage_grows_with_value_size_and_ttl() -> None:
     caller = Caller()
     database = caller.node.machine.databases[0]
     database.set(b"small", b"x")
@@ -26,7 +26,7 @@ def test_usage_grows_with_the_value_and_counts_its_deadline() -> None:
     assert with_deadline > small
 
 
-def test_usage_looks_into_the_selected_database_only() -> None:
+def test_memory_usage_looks_only_in_selected_database() -> None:
     caller = Caller()
     caller.node.machine.databases[2].set(b"key", b"value")
     assert caller.say("MEMORY USAGE key") is None
@@ -34,7 +34,7 @@ def test_usage_looks_into_the_selected_database_only() -> None:
     assert caller.say("MEMORY USAGE key") is not None
 
 
-def test_usage_of_a_key_whose_time_has_come_is_null() -> None:
+def test_memory_usage_of_expired_key_is_null() -> None:
     caller = Caller()
     database = caller.node.machine.databases[0]
     database.set(b"key", b"value")
@@ -43,7 +43,7 @@ def test_usage_of_a_key_whose_time_has_come_is_null() -> None:
     assert caller.say("MEMORY USAGE key") is None
 
 
-def test_stats_add_up() -> None:
+def test_memory_stats_fields_are_consistent_with_each_other() -> None:
     caller = Caller()
     database = caller.node.machine.databases[1]
     for number in range(100):
@@ -69,14 +69,16 @@ def test_stats_add_up() -> None:
         (100 * MB, 100 * MB, 0, 900 * MB, "The process has 900.00M"),
     ],
 )
-def test_the_doctor_finds_what_is_wrong(used: int, peak: int, limit: int, rss: int, finding: str) -> None:
+def test_memory_doctor_reports_finding_that_matches_memory_state(
+    used: int, peak: int, limit: int, rss: int, finding: str
+) -> None:
     node = FakeNode(Config(maxmemory=limit))
     node.machine.memory.used_bytes = used
     node.stats.peak_memory_bytes = peak
     assert finding in report(node, rss)
 
 
-def test_the_doctor_and_the_allocator_answer_in_words() -> None:
+def test_memory_doctor_and_malloc_stats_return_text() -> None:
     caller = Caller()
     assert caller.text("MEMORY DOCTOR").endswith("\n")
     assert caller.text("MEMORY MALLOC-STATS").startswith("pymalloc:")

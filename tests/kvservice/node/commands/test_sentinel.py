@@ -22,7 +22,7 @@ def column(described, *fields):
     return [tuple(each[field.encode()].decode() for field in fields) for each in described]
 
 
-def test_the_master_is_the_leader():
+def test_sentinel_reports_raft_leader_as_master():
     caller = of_n2()
     assert caller.say("SENTINEL get-master-addr-by-name mymaster") == [b"node2.example", b"7002"]
     master = caller.map("SENTINEL MASTER mymaster")
@@ -33,7 +33,7 @@ def test_the_master_is_the_leader():
     assert leader().say("SENTINEL get-master-addr-by-name mymaster") == [b"127.0.0.1", b"7001"]
 
 
-def test_replicas_and_sentinels_are_the_other_members_that_have_an_address():
+def test_sentinel_lists_other_members_with_address_as_replicas_and_sentinels():
     caller = of_n2()
     caller.node.group.sightings["n3"] = Sighting(False, 5)
     replicas = caller.say("SENTINEL REPLICAS mymaster")
@@ -48,7 +48,7 @@ def test_replicas_and_sentinels_are_the_other_members_that_have_an_address():
     ]
 
 
-def test_only_the_configured_name_is_known():
+def test_sentinel_knows_only_the_configured_master_name():
     caller = of_n2()
     caller.node.config = Config(sentinel_master_name="orders")
     assert column(caller.say("SENTINEL MASTERS"), "name") == [("orders",)]
@@ -58,7 +58,7 @@ def test_only_the_configured_name_is_known():
 
 
 @pytest.mark.parametrize("is_elected", [True, False])
-def test_without_a_leader_the_answer_waits_for_one(is_elected):
+def test_sentinel_get_master_addr_waits_for_leader_or_times_out(is_elected):
     caller = of_n2()
     caller.node.consensus.leader_id = None
     pending, replies, waited_s = caller.say("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), [], 0.0
@@ -78,14 +78,14 @@ def test_without_a_leader_the_answer_waits_for_one(is_elected):
         assert waited_s == pytest.approx(caller.node.config.leader_wait_ms / 1000, abs=0.02)
 
 
-def test_the_quorum_is_a_majority_of_the_voters():
+def test_sentinel_ckquorum_requires_majority_of_voters():
     caller = of_n2()
     assert caller.text("SENTINEL CKQUORUM mymaster").startswith("OK 2 usable")
     caller.node.group.sightings["n2"] = Sighting(False, 11)
     assert caller.text("SENTINEL CKQUORUM mymaster").startswith("-NOQUORUM 1 usable")
 
 
-def test_a_switch_is_published_once_with_the_addresses_that_each_kind_of_client_uses():
+def test_leader_change_publishes_switch_master_once_for_plain_and_tls_clients():
     first, second = LEADER._replace(resp_tls_address="a:1"), FOLLOWER._replace(resp_tls_address="b:2")
     node, published = follower(first, second._replace(resp_address="", resp_tls_address="")).node, []
     switches = MasterSwitches(node, lambda *message: published.append(message))

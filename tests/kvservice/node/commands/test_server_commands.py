@@ -21,7 +21,7 @@ def replies_of(pending: Reply | Pending) -> list[Reply]:
     return replies
 
 
-def test_save_answers_when_the_snapshot_is_on_disk() -> None:
+def test_save_replies_only_after_snapshot_is_on_disk() -> None:
     caller = Caller()
     replies = replies_of(caller.say("SAVE"))
     assert caller.text("BGSAVE") == "-ERR Background save already in progress"
@@ -39,13 +39,13 @@ def test_save_answers_when_the_snapshot_is_on_disk() -> None:
         ("BGREWRITEAOF", "Background append only file rewriting started"),
     ],
 )
-def test_saving_in_the_background_answers_at_once(line: str, started: str) -> None:
+def test_bgsave_and_bgrewriteaof_start_snapshot_and_reply_immediately(line: str, started: str) -> None:
     caller = Caller()
     assert caller.text(line) == started
     assert caller.node.snapshots.in_progress
 
 
-def test_a_rewrite_while_saving_is_refused() -> None:
+def test_bgrewriteaof_is_rejected_during_bgsave() -> None:
     caller = Caller()
     caller.say("BGSAVE")
     refusal = "-ERR Background append only file rewriting already in progress"
@@ -53,12 +53,12 @@ def test_a_rewrite_while_saving_is_refused() -> None:
     assert len(caller.node.saves) == 1
 
 
-def test_lastsave_is_the_time_of_the_newest_snapshot() -> None:
+def test_lastsave_returns_time_of_newest_snapshot() -> None:
     assert Caller().say("LASTSAVE") == 1_700_000_000
 
 
 @pytest.mark.parametrize("line", ["SHUTDOWN", "SHUTDOWN NOSAVE", "SHUTDOWN save now force"])
-def test_shutdown_stops_the_node_and_never_answers(line: str) -> None:
+def test_shutdown_command_stops_node_without_replying(line: str) -> None:
     caller = Caller()
     replies = replies_of(caller.say(line))
     assert caller.node.is_stopping
@@ -66,17 +66,17 @@ def test_shutdown_stops_the_node_and_never_answers(line: str) -> None:
 
 
 @pytest.mark.parametrize("line", ["SHUTDOWN ABORT", "SHUTDOWN ABORT NOW", "SHUTDOWN SAVE NOSAVE", "SHUTDOWN LATER"])
-def test_a_shutdown_that_is_wrong_stops_nothing(line: str) -> None:
+def test_shutdown_with_invalid_options_does_not_stop_node(line: str) -> None:
     caller = Caller()
     assert caller.text(line).startswith("-ERR")
     assert caller.node.is_stopping is False
 
 
-def test_role_is_master_at_the_position_of_the_log() -> None:
+def test_role_reports_master_with_log_index_as_offset() -> None:
     assert Caller().array("ROLE") == [b"master", 10, []]
 
 
-def test_a_node_that_was_removed_is_no_master() -> None:
+def test_removed_node_reports_itself_as_disconnected_replica() -> None:
     caller = Caller()
     caller.node.group.is_removed = True
     assert caller.array("ROLE") == [b"slave", b"", 0, b"connect", -1]
@@ -88,7 +88,7 @@ def test_a_node_that_was_removed_is_no_master() -> None:
 
 
 @pytest.mark.parametrize(("fsync", "local"), [("always", 1), ("interval", 0), ("os", 0)])
-def test_waitaof_counts_the_own_disk_only_where_answers_wait_for_it(fsync: str, local: int) -> None:
+def test_waitaof_counts_local_disk_only_with_fsync_always(fsync: str, local: int) -> None:
     caller = Caller(FakeNode(Config(fsync=fsync)))  # type: ignore[arg-type]
     assert caller.array("WAITAOF 1 0 100") == [local, 0]
 
@@ -104,11 +104,11 @@ def test_waitaof_counts_the_own_disk_only_where_answers_wait_for_it(fsync: str, 
         ("CLUSTER FAILOVER FORCE", "This instance has cluster support disabled"),
     ],
 )
-def test_what_this_version_does_not_do_is_refused_by_name(line: str, refusal: str) -> None:
+def test_invalid_waitaof_and_unsupported_commands_return_specific_errors(line: str, refusal: str) -> None:
     assert Caller().text(line) == f"-ERR {refusal}"
 
 
-def test_keyslot_needs_no_cluster() -> None:
+def test_cluster_keyslot_works_in_standalone_mode() -> None:
     caller = Caller()
     assert caller.say("CLUSTER KEYSLOT foo") == 12182
     assert caller.say("CLUSTER KEYSLOT {foo}bar") == 12182
@@ -125,12 +125,14 @@ def test_keyslot_needs_no_cluster() -> None:
         ("yes", "10.0.0.1:1", True),
     ],
 )
-def test_debug_is_for_those_that_the_setting_names(mode: str, address: str, allowed: bool) -> None:
+def test_enable_debug_command_setting_controls_which_clients_may_use_debug(
+    mode: str, address: str, allowed: bool
+) -> None:
     caller = debugging(mode, address)
     assert (caller.text("DEBUG SET-ACTIVE-EXPIRE 1") == "OK") is allowed
 
 
-def test_debug_sleep_holds_commands_and_answers_at_the_end() -> None:
+def test_debug_sleep_pauses_clients_and_replies_when_time_is_up() -> None:
     caller = debugging()
     before_ms = int(time.time() * 1000)
     replies = replies_of(caller.say("DEBUG SLEEP 1.5"))
@@ -147,19 +149,19 @@ def test_debug_sleep_holds_commands_and_answers_at_the_end() -> None:
 @pytest.mark.parametrize(
     ("text", "seconds"), [("0", 0.0), ("x", 0.0), (".5", 0.5), ("2s", 2.0), ("-1", 0.0), ("1e9", 1.0), (".", 0.0)]
 )
-def test_debug_sleep_reads_a_number_as_far_as_it_goes(text: str, seconds: float) -> None:
+def test_debug_sleep_parses_leading_number_of_its_argument(text: str, seconds: float) -> None:
     caller = debugging()
     caller.say(f"DEBUG SLEEP {text}")
     assert [slept for slept, _act in caller.service.timers] == [seconds]
 
 
-def test_debug_sleep_has_a_bound() -> None:
+def test_debug_sleep_is_capped_at_one_hour() -> None:
     caller = debugging()
     caller.say("DEBUG SLEEP 99999999999999999999")
     assert [seconds for seconds, _act in caller.service.timers] == [3600]
 
 
-def test_debug_error_answers_the_text_as_it_is() -> None:
+def test_debug_error_returns_given_text_without_counting_an_error() -> None:
     caller = debugging()
     reply = caller.run([b"DEBUG", b"ERROR", b"LOADING not\r\nyet"])
     assert isinstance(reply, ErrorReply)
@@ -167,7 +169,7 @@ def test_debug_error_answers_the_text_as_it_is() -> None:
     assert caller.node.stats.error_replies == 0, "Redis does not count it either"
 
 
-def test_debug_can_stop_the_removal_of_expired_keys() -> None:
+def test_debug_set_active_expire_toggles_active_expiry() -> None:
     caller = debugging()
     caller.say("DEBUG SET-ACTIVE-EXPIRE 0")
     assert caller.node.stats.is_expiring_actively is False
@@ -175,7 +177,7 @@ def test_debug_can_stop_the_removal_of_expired_keys() -> None:
     assert caller.node.stats.is_expiring_actively is True
 
 
-def test_debug_protocol_answers_every_type_it_names() -> None:
+def test_debug_protocol_supports_every_type_it_lists() -> None:
     caller = debugging()
     types = caller.text("DEBUG PROTOCOL nonsense").rpartition(": ")[2].split("|")
     assert {"string", "integer", "double", "null", "array", "set", "map", "verbatim", "true", "false"} == set(types)

@@ -201,12 +201,12 @@ def caller() -> Caller:
     return Caller()
 
 
-def test_replies_are_those_of_a_real_server(oracle: Oracle, caller: Caller) -> None:
+def test_server_command_replies_match_redis_byte_for_byte(oracle: Oracle, caller: Caller) -> None:
     # One test for the whole conversation: later lines read what earlier ones set.
     assert [line for line in SAME if not is_same(line, oracle, caller)] == []
 
 
-def test_sort_ro_has_one_key(caller: Caller) -> None:
+def test_command_getkeys_returns_one_key_for_sort_ro(caller: Caller) -> None:
     """This is the reply of Redis from 7.0.13 on, which is newer than the pinned server."""
     assert caller.answer(b"COMMAND GETKEYS sort_ro a by w_*".split()) == [b"a"]
 
@@ -229,7 +229,7 @@ def every_spec() -> list[CommandSpec]:
 
 
 @pytest.mark.parametrize("spec", every_spec(), ids=lambda spec: spec.name)
-def test_command_info_of_a_spec_is_the_one_of_a_real_server(spec: CommandSpec, oracle: Oracle, caller: Caller) -> None:
+def test_command_info_of_each_command_matches_redis(spec: CommandSpec, oracle: Oracle, caller: Caller) -> None:
     described = descriptions_of(spec.name, oracle)
     if spec.summary.startswith(declare.REFUSED) and not (described and described[0].server == REDIS_7_0):
         return
@@ -265,6 +265,6 @@ def without_notes(specifications: bytes) -> list[list[bytes]]:
     return kept
 
 
-def test_a_command_whose_access_to_a_key_varies_derives_it_from_its_options() -> None:
+def test_commands_with_variable_key_flags_compute_them_from_options() -> None:
     varying = {spec.name for spec in every_spec() if VARIABLE in " ".join(spec.key_access)}
     assert varying == {spec.name for spec in every_spec() if spec.key_access_of} >= {"set", "bitfield"}

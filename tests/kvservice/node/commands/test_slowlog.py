@@ -20,7 +20,7 @@ def note(caller: Caller, *args: bytes, microseconds: int = MINUTE_US) -> None:
     caller.node.stats.slowlog.note(list(args), microseconds, caller.session)
 
 
-def test_an_entry_tells_who_ran_what_for_how_long() -> None:
+def test_slowlog_entry_has_command_duration_and_client() -> None:
     caller = watching()
     caller.session.name = b"worker"
     note(caller, b"GET", b"k", microseconds=MINUTE_US + 345)
@@ -34,14 +34,14 @@ def test_an_entry_tells_who_ran_what_for_how_long() -> None:
 
 
 @pytest.mark.parametrize(("threshold_us", "kept"), [(10_000, [10_000]), (0, [10_000, 9_999]), (-1, [])])
-def test_the_threshold_decides_what_is_kept(threshold_us: int, kept: list[int]) -> None:
+def test_slowlog_records_only_commands_at_or_above_threshold(threshold_us: int, kept: list[int]) -> None:
     caller = watching(slowlog_log_slower_than=threshold_us)
     note(caller, b"GET", b"k", microseconds=9_999)
     note(caller, b"GET", b"k", microseconds=10_000)
     assert [entry.microseconds for entry in caller.node.stats.slowlog.newest(-1)] == kept
 
 
-def test_commands_about_the_node_are_kept_too() -> None:
+def test_slowlog_records_server_commands() -> None:
     caller = Caller(FakeNode(Config(slowlog_log_slower_than=0)))
     for line in ("CLIENT ID", "INFO server", "OBJECT HELP", "MEMORY USAGE", "CONFIG SET timeout x", "WAIT 0 0"):
         caller.say(line)
@@ -49,7 +49,7 @@ def test_commands_about_the_node_are_kept_too() -> None:
     assert kept == ["WAIT 0 0", "CONFIG SET timeout x", "OBJECT HELP", "INFO server", "CLIENT ID"]
 
 
-def test_a_command_that_answers_late_took_the_time_until_then(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slowlog_duration_of_deferred_command_lasts_until_its_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     now_ns = [0]
     monkeypatch.setattr("kvservice.node.commands.timing.perf_counter_ns", lambda: now_ns[0])
     settings = {"slowlog_log_slower_than": 0, "latency_monitor_threshold": 1, "enable_debug_command": "yes"}
@@ -63,14 +63,14 @@ def test_a_command_that_answers_late_took_the_time_until_then(monkeypatch: pytes
     assert caller.node.stats.latency.events["command"].max_ms == 50
 
 
-def test_what_the_node_asks_itself_is_not_kept() -> None:
+def test_slowlog_skips_commands_issued_by_the_node_itself() -> None:
     caller = Caller(FakeNode(Config(slowlog_log_slower_than=0)))
     caller.session.address = ""
     note(caller, b"REDAN.INSPECT", b"k")
     assert caller.node.stats.slowlog.newest(-1) == []
 
 
-def test_the_newest_entries_come_first_and_old_ones_go() -> None:
+def test_slowlog_returns_newest_entries_first_and_drops_oldest() -> None:
     caller = watching(slowlog_max_len=20)
     for number in range(30):
         note(caller, b"GET", b"%d" % number)
@@ -81,7 +81,7 @@ def test_the_newest_entries_come_first_and_old_ones_go() -> None:
     assert caller.array("SLOWLOG GET 0") == []
 
 
-def test_a_shorter_bound_holds_from_the_next_entry_on() -> None:
+def test_lowered_slowlog_max_len_takes_effect_with_next_entry() -> None:
     caller = watching()
     for _ in range(10):
         note(caller, b"PING")
@@ -90,7 +90,7 @@ def test_a_shorter_bound_holds_from_the_next_entry_on() -> None:
     assert caller.say("SLOWLOG LEN") == 3
 
 
-def test_reset_empties_the_log_and_numbers_go_on() -> None:
+def test_slowlog_reset_clears_entries_but_ids_keep_increasing() -> None:
     caller = watching()
     note(caller, b"PING")
     assert caller.text("SLOWLOG RESET") == "OK"
@@ -98,7 +98,7 @@ def test_reset_empties_the_log_and_numbers_go_on() -> None:
     assert [entry.number for entry in caller.node.stats.slowlog.newest(-1)] == [1]
 
 
-def test_long_arguments_and_long_commands_are_cut_with_what_is_left_out() -> None:
+def test_slowlog_truncates_long_arguments_and_long_argument_lists() -> None:
     long = b"x" * (ARGUMENT_BYTES_MAX + 7)
     cut = trimmed([b"MSET", long, *[b"a"] * 60])
     assert len(cut) == ARGUMENTS_MAX
@@ -122,5 +122,5 @@ def test_long_arguments_and_long_commands_are_cut_with_what_is_left_out() -> Non
         ("SET AUTH secret", "SET AUTH secret"),
     ],
 )
-def test_passwords_are_never_kept(command: str, shown: str) -> None:
+def test_slowlog_redacts_passwords(command: str, shown: str) -> None:
     assert b" ".join(redacted(command.encode().split())) == shown.encode()

@@ -21,7 +21,7 @@ def copy_of(machine: Machine) -> Machine:
     return copy
 
 
-def test_a_node_that_gets_the_state_of_another_gets_its_settings_and_gives_them_back() -> None:
+def test_installed_snapshot_replaces_cluster_settings_or_restores_local_ones() -> None:
     theirs, ours, empty = Bench(), Bench(maxmemory=5_000_000), Bench()
     line = "CONFIG SET maxmemory 9000000 maxmemory-policy allkeys-lru set-max-intset-entries 7"
     assert theirs.run(theirs.peer(), line) == [OK]

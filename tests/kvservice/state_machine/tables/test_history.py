@@ -24,7 +24,7 @@ def watched(kind: type[History] = History) -> tuple[Hearing, History]:
     return hearing, hearing.machine.notifications.history
 
 
-def test_the_oldest_changes_go_when_there_is_no_room() -> None:
+def test_change_history_drops_oldest_changes_when_full() -> None:
     hearing, kept = watched()
     kept.bytes_max = 10 * (CHANGE_BYTES + len(b"key") + 2 * len(b"text"))
     hearing.apply(*[[b"SET", b"key", b"text"]] * 3 * SPARE_MIN)
@@ -33,7 +33,7 @@ def test_the_oldest_changes_go_when_there_is_no_room() -> None:
     assert kept.since(kept.first, 1)[0].position == kept.first
 
 
-def test_what_is_dropped_takes_no_memory() -> None:
+def test_change_history_releases_values_of_dropped_changes() -> None:
     hearing, kept = watched()
     kept.bytes_max = 10 * CHANGE_BYTES
     text = b"only here %d" % CHANGE_BYTES
@@ -44,7 +44,7 @@ def test_what_is_dropped_takes_no_memory() -> None:
     assert sys.getrefcount(text) == references - 2
 
 
-def test_a_long_string_is_known_by_its_type_only() -> None:
+def test_change_history_records_only_type_of_oversized_string() -> None:
     hearing, kept = watched()
     hearing.apply([b"SET", b"k", bytes(TEXT_BYTES_MAX)], [b"SET", b"k", bytes(TEXT_BYTES_MAX + 1)])
     last = kept.since(kept.first, 2)[1]
@@ -52,7 +52,7 @@ def test_a_long_string_is_known_by_its_type_only() -> None:
 
 
 @pytest.mark.skipif(history.Recorder is history.RecorderInPython, reason="the module is not compiled, or not wanted")
-def test_the_compiled_module_keeps_what_python_keeps() -> None:
+def test_compiled_change_history_matches_python_fallback() -> None:
     both = [watched(), watched(in_python(history).History)]
     for _, kept in both:
         kept.bytes_max = 20_000
@@ -73,7 +73,7 @@ def test_the_compiled_module_keeps_what_python_keeps() -> None:
     assert both[0][1].first[0] > 100, "changes were kept and dropped"
 
 
-def test_plain_sets_are_noted_as_their_function_notes_them() -> None:
+def test_fast_path_sets_record_same_change_history_as_regular_sets() -> None:
     rng = random.Random(1)
     (plain, plain_kept), (one_by_one, kept) = watched(), watched()
     for _ in range(200):

@@ -60,7 +60,7 @@ def replayed(bench: Bench, copy: Machine, index: int) -> Machine:
     return copy
 
 
-def test_keys_live_as_long_as_their_lease_is_kept_alive(owner: Owner) -> None:
+def test_leased_keys_live_while_lease_is_renewed_and_expire_with_it(owner: Owner) -> None:
     owner.attach("a")
     owner.run("SELECT 3")
     owner.attach("b")
@@ -74,7 +74,7 @@ def test_keys_live_as_long_as_their_lease_is_kept_alive(owner: Owner) -> None:
     assert not_found(owner.run("REDAN.LEASE.KEEP #", "REDAN.LEASE.GET # 0", "REDAN.LEASE.SET # a v"))
 
 
-def test_revoking_a_lease_removes_the_keys_that_are_still_its_own(owner: Owner) -> None:
+def test_revoking_lease_deletes_only_keys_still_attached_to_it(owner: Owner) -> None:
     for key in "abc":
         owner.attach(key)
     owner.run("PERSIST b")
@@ -97,7 +97,9 @@ def test_revoking_a_lease_removes_the_keys_that_are_still_its_own(owner: Owner) 
         ("FLUSHALL", "k", -2),
     ],
 )
-def test_a_key_that_was_changed_so_has_left_its_lease(owner: Owner, line: str, key: str, left_ms: int) -> None:
+def test_overwriting_moving_or_changing_ttl_detaches_key_from_lease(
+    owner: Owner, line: str, key: str, left_ms: int
+) -> None:
     owner.attach("k")
     owner.attach("stays")
     owner.run(line)
@@ -116,7 +118,7 @@ def test_a_key_that_was_changed_so_has_left_its_lease(owner: Owner, line: str, k
 
 
 @pytest.mark.parametrize("line", ["APPEND k x", "SET k new KEEPTTL", "SETRANGE k 0 x"])
-def test_a_key_that_is_written_with_its_deadline_kept_stays_in_its_lease(owner: Owner, line: str) -> None:
+def test_write_that_keeps_ttl_leaves_key_attached_to_lease(owner: Owner, line: str) -> None:
     owner.attach("k")
     owner.run(line)
     owner.bench.node.now_ms += 5_000
@@ -124,7 +126,7 @@ def test_a_key_that_is_written_with_its_deadline_kept_stays_in_its_lease(owner: 
     assert owner.run("PTTL k") == [TTL_MS]
 
 
-def test_a_key_belongs_to_the_lease_that_it_was_set_with_last(owner: Owner) -> None:
+def test_key_belongs_to_lease_it_was_most_recently_set_with(owner: Owner) -> None:
     # Both leases are of one millisecond, and so have one deadline.
     other = Owner(owner.bench)
     owner.attach("k")
@@ -136,7 +138,7 @@ def test_a_key_belongs_to_the_lease_that_it_was_set_with_last(owner: Owner) -> N
     assert owner.run("REDAN.LEASE.REVOKE #", "EXISTS k") == [0, 1]
 
 
-def test_a_condition_that_does_not_hold_leaves_the_key_to_its_lease(owner: Owner) -> None:
+def test_failed_conditional_set_leaves_key_attached_to_its_lease(owner: Owner) -> None:
     other = Owner(owner.bench, 2 * TTL_MS)
     owner.attach("k", "old")
     assert other.run("REDAN.LEASE.SET # k v NX", "REDAN.LEASE.SET # j v XX") == [None, None]
@@ -146,7 +148,7 @@ def test_a_condition_that_does_not_hold_leaves_the_key_to_its_lease(owner: Owner
     assert (owner.attached(), other.attached()) == ([], [[0, b"k"], [0, b"j"]])
 
 
-def test_renewing_a_lease_is_no_change_of_its_keys(owner: Owner) -> None:
+def test_lease_renewal_triggers_no_keyspace_events_and_no_watch_abort(owner: Owner) -> None:
     owner.attach("k")
     heard: list[bytes] = []
     owner.run("CONFIG SET notify-keyspace-events KEA")
@@ -163,7 +165,7 @@ def test_renewing_a_lease_is_no_change_of_its_keys(owner: Owner) -> None:
     assert heard == [b"__keyspace@0__:k", b"__keyevent@0__:del"]
 
 
-def test_a_snapshot_has_the_deadlines_of_the_moment_it_began(owner: Owner) -> None:
+def test_snapshot_has_lease_expiry_times_as_of_its_start(owner: Owner) -> None:
     owner.attach("k")
     machine = owner.bench.machine
     walk, deadline_ms = machine.begin_walk(), machine.databases[0].expiry_of(b"k")
@@ -177,7 +179,7 @@ def test_a_snapshot_has_the_deadlines_of_the_moment_it_began(owner: Owner) -> No
     assert [*fresh.tables.of(leases.LeaseTable).behind(0)] == [leases.Lease(owner.number, TTL_MS, deadline_ms or 0)]
 
 
-def test_a_node_that_gets_the_state_of_another_goes_on_alike(owner: Owner) -> None:
+def test_replica_restored_from_snapshot_handles_leases_identically(owner: Owner) -> None:
     other = Owner(owner.bench, 2 * TTL_MS)
     for key in "abcd":
         owner.attach(key)
@@ -195,7 +197,7 @@ def test_a_node_that_gets_the_state_of_another_goes_on_alike(owner: Owner) -> No
     assert next(copy.tables.of(leases.LeaseTable).behind(0)).number == owner.number
 
 
-def test_the_digest_is_that_of_the_content_whatever_led_to_it(owner: Owner) -> None:
+def test_lease_table_digest_depends_only_on_its_content(owner: Owner) -> None:
     for key in "abc":
         owner.attach(key)
     owner.bench.node.now_ms += 5_000
@@ -208,7 +210,7 @@ def test_the_digest_is_that_of_the_content_whatever_led_to_it(owner: Owner) -> N
     assert (fresh.digest, fresh.bytes_used) == (table.digest, table.bytes_used)
 
 
-def test_numbers_of_leases_only_grow_and_are_listed_in_order(owner: Owner) -> None:
+def test_lease_ids_increase_and_are_listed_in_order(owner: Owner) -> None:
     numbers = [owner.number] + [Owner(owner.bench).number for _ in range(5)]
     assert numbers == sorted(set(numbers))
     assert numbers[0] >= owner.bench.node.now_ms
@@ -217,7 +219,9 @@ def test_numbers_of_leases_only_grow_and_are_listed_in_order(owner: Owner) -> No
     assert Owner(owner.bench).number > numbers[-1]
 
 
-def test_what_is_too_much_is_refused_by_name(owner: Owner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_count_key_count_and_memory_limits_return_specific_errors(
+    owner: Owner, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(leases, "KEYS_MAX", 2)
     monkeypatch.setattr(leases, "LEASES_MAX", 2)
     owner.attach("a")
@@ -234,7 +238,7 @@ def test_what_is_too_much_is_refused_by_name(owner: Owner, monkeypatch: pytest.M
     assert refusal == ErrorReply(Overloaded("there are 2 leases, and more are not allowed"))
 
 
-def test_what_is_no_record_of_a_lease_is_damage() -> None:
+def test_lease_table_rejects_malformed_snapshot_record() -> None:
     table = leases.LeaseTable()
     for record in ([1, [0, b"k"]], [1, 2], b"x", [1, 2, b"x"]):
         with pytest.raises(ValueError, match="no lease"):

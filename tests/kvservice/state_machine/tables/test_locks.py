@@ -1,4 +1,4 @@
-"""Locks: one holder, tokens that only grow, and turns that every node gives alike."""
+"""A lock has one holder and increasing fencing tokens, and every node passes it to waiters in the same order."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def token_of(owner: Owner, name: str = "l") -> int:
 
 
 def heard(machine: Machine) -> list[tuple[bytes, Reply]]:
-    """Return where a node is told of calls that wait no more."""
+    """Return a list that collects each waiting call that ends, together with its reply."""
     ended: list[tuple[bytes, Reply]] = []
     machine.tables.of(LeaseTable).locks.on_end = lambda call, reply: ended.append((call, reply))
     return ended
 
 
-def test_who_asks_again_gets_the_same_token_and_others_get_none(owners: list[Owner]) -> None:
+def test_lock_holder_gets_same_token_again_and_other_leases_get_none(owners: list[Owner]) -> None:
     first, second, *_ = owners
     token = token_of(first)
     assert token > 0
@@ -55,7 +55,7 @@ def test_who_asks_again_gets_the_same_token_and_others_get_none(owners: list[Own
     assert first.run("REDAN.LEASE.GET # 1") == [[TTL_MS, TTL_MS, [], [b"l"]]]
 
 
-def test_a_lock_goes_to_those_who_wait_in_their_order_with_growing_tokens(owners: list[Owner]) -> None:
+def test_lock_passes_to_waiters_in_order_with_increasing_tokens(owners: list[Owner]) -> None:
     ended = heard(owners[0].bench.machine)
     tokens = [token_of(owners[0])]
     assert [locked(owner, call=name) for owner, name in zip(owners[1:], "abc", strict=True)] == [[WAITS]] * 3
@@ -69,7 +69,7 @@ def test_a_lock_goes_to_those_who_wait_in_their_order_with_growing_tokens(owners
     assert owners[0].run("REDAN.LOCK.GET l", "REDAN.UNLOCK l #") == [[0, 0, 0], 0]
 
 
-def test_a_lock_passes_on_when_its_lease_ends_and_skips_those_who_have_passed_too(owners: list[Owner]) -> None:
+def test_lock_passes_on_when_holder_lease_expires_and_skips_expired_waiters(owners: list[Owner]) -> None:
     holder, late, last, _ = owners
     ended = heard(holder.bench.machine)
     token_of(holder)
@@ -88,7 +88,7 @@ def test_a_lock_passes_on_when_its_lease_ends_and_skips_those_who_have_passed_to
     assert len(holder.bench.machine.tables.of(LeaseTable)) == 2
 
 
-def test_a_lock_whose_lease_has_passed_is_held_by_nobody(owners: list[Owner]) -> None:
+def test_lock_with_expired_lease_is_free(owners: list[Owner]) -> None:
     holder, other, *_ = owners
     token = token_of(holder)
     holder.bench.node.now_ms += TTL_MS - 1
@@ -99,7 +99,7 @@ def test_a_lock_whose_lease_has_passed_is_held_by_nobody(owners: list[Owner]) ->
     assert token_of(other) > token
 
 
-def test_who_waits_at_two_nodes_keeps_his_place_as_long_as_one_of_his_calls(owners: list[Owner]) -> None:
+def test_lease_with_several_waiting_calls_stays_in_lock_queue_until_last_one_leaves(owners: list[Owner]) -> None:
     holder, twice, other, _ = owners
     ended = heard(holder.bench.machine)
     token_of(holder)
@@ -113,7 +113,7 @@ def test_who_waits_at_two_nodes_keeps_his_place_as_long_as_one_of_his_calls(owne
     assert twice.run("REDAN.LOCK.LEAVE l # c") == [ended[-1][1]], "a lock that came too late stays with its lease"
 
 
-def test_unlock_ends_the_wait_of_all_calls_of_a_lease(owners: list[Owner]) -> None:
+def test_unlock_cancels_all_waiting_calls_of_that_lease_for_the_lock(owners: list[Owner]) -> None:
     holder, other, *_ = owners
     ended = heard(holder.bench.machine)
     token = token_of(holder)
@@ -125,7 +125,7 @@ def test_unlock_ends_the_wait_of_all_calls_of_a_lease(owners: list[Owner]) -> No
     assert holder.run("REDAN.LOCK.GET l", "REDAN.LOCK.GET another")[0] == [holder.number, token, 0]
 
 
-def test_a_node_that_gets_the_state_of_another_passes_locks_on_alike(owners: list[Owner]) -> None:
+def test_replica_restored_from_snapshot_hands_over_locks_identically(owners: list[Owner]) -> None:
     machine = owners[0].bench.machine
     for name in ("l", "m"):
         token_of(owners[0], name)
@@ -149,7 +149,7 @@ def test_a_node_that_gets_the_state_of_another_passes_locks_on_alike(owners: lis
     assert machine.tables.of(LeaseTable).locks.bytes_used == 0
 
 
-def test_too_many_locks_and_too_many_who_wait_are_refused_by_name(
+def test_lock_count_waiter_count_and_memory_limits_return_specific_errors(
     owners: list[Owner], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "LOCKS_MAX", 2)
@@ -164,7 +164,7 @@ def test_too_many_locks_and_too_many_who_wait_are_refused_by_name(
     assert locked(third, "d") == [ErrorReply(Overloaded("too many locks of the cluster are held"))]
 
 
-def test_flushing_all_keys_ends_no_lease_and_no_lock(owners: list[Owner]) -> None:
+def test_flushall_does_not_end_leases_or_locks(owners: list[Owner]) -> None:
     token = token_of(owners[0])
     owners[0].attach("k")
     owners[0].run("FLUSHALL")
@@ -172,7 +172,7 @@ def test_flushing_all_keys_ends_no_lease_and_no_lock(owners: list[Owner]) -> Non
     assert owners[0].run("REDAN.LEASE.REVOKE #") == [0]
 
 
-def test_a_transaction_that_compares_a_token_runs_only_for_the_holder(owners: list[Owner]) -> None:
+def test_transaction_comparing_lock_token_runs_only_for_current_holder(owners: list[Owner]) -> None:
     first, second, *_ = owners
 
     def write(token: int) -> Reply:

@@ -1,4 +1,4 @@
-"""State beside keys is in snapshots, digests and whatever takes over the state of another machine."""
+"""Replicated tables other than keys are included in snapshots, digests and state replacement."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def copied(walk: SnapshotWalk, slice_keys: int = 100) -> Machine:
     return copy
 
 
-def test_a_walk_gives_the_tables_of_the_moment_it_began_in_slices() -> None:
+def test_snapshot_saves_state_tables_in_chunks_as_of_its_start() -> None:
     ours = machine_with("SET a 1", "REDAN.ONCE id INCR a", notes=1_000)
     digest = ours.tables.digest
     walk = ours.begin_walk()
@@ -106,7 +106,7 @@ def test_a_walk_gives_the_tables_of_the_moment_it_began_in_slices() -> None:
     assert max(len(found[3]) for found in map(msgspec.msgpack.decode, chunks) if len(found) == 4) == 100
 
 
-def test_long_records_make_chunks_of_bounded_size() -> None:
+def test_snapshot_chunks_of_large_table_records_have_bounded_size() -> None:
     ours = machine_with(notes=1)
     ours.tables.of(Notes).notes = {number: bytes(CHUNK_BYTES // 2) for number in range(9)}
     walk = ours.begin_walk()
@@ -116,7 +116,7 @@ def test_long_records_make_chunks_of_bounded_size() -> None:
     assert max(sizes) < CHUNK_BYTES + CHUNK_BYTES // 2 + 1_000
 
 
-def test_a_snapshot_without_tables_is_to_the_byte_that_of_the_released_version() -> None:
+def test_snapshot_without_state_tables_is_byte_identical_to_released_format() -> None:
     # Taken with the program of commit 7aa5e95 after the same entries.
     released = "ddc99c4f6cd4667c29c5813a8b1c10ee6c002cfd2d05d909c139dd599ef4b350"
     ours = machine_with("SET a 1", "SET b text EX 9", "SETRANGE c 5 x", "REDAN.ONCE id INCR a")
@@ -128,7 +128,7 @@ def test_a_snapshot_without_tables_is_to_the_byte_that_of_the_released_version()
     assert meta_of(machine_with(notes=1)).format_version == FORMAT_VERSION
 
 
-def test_machines_whose_tables_differ_are_told_apart_within_a_second_of_writes() -> None:
+def test_state_digest_detects_differing_state_tables() -> None:
     lines = ["SET a 1"] * 16
     ours, same = machine_with(*lines, notes=3), machine_with(*lines, notes=3)
     assert ours.digests.value == same.digests.value
@@ -141,7 +141,7 @@ def test_machines_whose_tables_differ_are_told_apart_within_a_second_of_writes()
     assert not ours.is_equal(same)
 
 
-def test_a_machine_that_takes_over_another_state_has_its_tables() -> None:
+def test_replacing_state_machine_takes_over_its_state_tables() -> None:
     ours, fresh = machine_with("SET old 1", notes=2), machine_with("SET a 1", notes=5)
     table = ours.tables.of(Notes)
     ours.replace_by(fresh)
@@ -151,7 +151,7 @@ def test_a_machine_that_takes_over_another_state_has_its_tables() -> None:
     assert copied(ours.begin_walk()).tables.digest == fresh.tables.digest
 
 
-def test_a_table_of_a_newer_version_is_refused_by_name_and_is_no_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_with_unknown_table_is_rejected_as_incompatible_not_corrupt(monkeypatch: pytest.MonkeyPatch) -> None:
     disk, directory = FaultyDisk(), Path("/snapshots")
     disk.make_dirs(directory)
     ours = machine_with("SET a 1", notes=5)
@@ -167,7 +167,7 @@ def test_a_table_of_a_newer_version_is_refused_by_name_and_is_no_damage(monkeypa
         asyncio.run(load_file(written[0], disk, Machine(TABLE, 4, random.Random)))
 
 
-def test_what_is_no_record_of_its_table_is_damage() -> None:
+def test_snapshot_with_invalid_table_record_is_reported_as_corrupt() -> None:
     loader = machine_with().loader()
     with pytest.raises(SnapshotDataDamaged, match="feature level 99"):
         loader.load(msgspec.msgpack.encode([[], [], [{}, None], [[1, 99]]]))

@@ -1,4 +1,4 @@
-"""A write with a request id runs once, however often, on whatever node and in whatever order of restarts it comes."""
+"""A write with a request id is applied once, regardless of retries, restarts and the node that receives it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ START_MS = 1_700_000_000_000
 
 
 class Replica:
-    """A machine that runs one command an entry."""
+    """A state machine that applies one command per log entry."""
 
     def __init__(self) -> None:
         self.machine = Machine(TABLE, 4, random.Random)
@@ -57,20 +57,20 @@ def replica() -> Replica:
     return Replica()
 
 
-def test_a_write_that_comes_again_gets_its_first_answer_and_changes_nothing(replica: Replica) -> None:
+def test_write_repeated_with_same_request_id_returns_first_reply_and_changes_nothing(replica: Replica) -> None:
     assert [replica.run("INCR k", "a"), replica.run("INCR k", "a"), replica.run("INCR k", "b")] == [1, 1, 2]
     assert replica.run("INCR k", "a") == 1
     assert replica.get(b"k") == 2
 
 
-def test_an_answer_of_every_shape_comes_back_as_it_was(replica: Replica) -> None:
+def test_request_id_cache_returns_replies_of_every_type_unchanged(replica: Replica) -> None:
     lines = ("SET k v", "SET k w GET", "SET k v NX", "DEL none", "GETDEL k", "BITFIELD b INCRBY u8 0 1 GET u4 0")
     first = [replica.run(line, line[:20]) for line in lines]
     assert first == [OK, b"v", None, 0, b"w", [1, 0]]
     assert [replica.run(line, line[:20]) for line in lines] == first
 
 
-def test_an_error_is_an_answer_too(replica: Replica) -> None:
+def test_request_id_cache_also_stores_error_replies(replica: Replica) -> None:
     replica.run("SET k text", "a")
     first = replica.run("INCR k", "b")
     assert isinstance(first, ErrorReply)
@@ -80,7 +80,7 @@ def test_an_error_is_an_answer_too(replica: Replica) -> None:
 
 
 @pytest.mark.parametrize(("line", "db"), [("INCR j", 0), ("INCRBY k 1", 0), ("INCR k", 1)])
-def test_an_id_that_comes_with_another_command_is_refused(replica: Replica, line: str, db: int) -> None:
+def test_request_id_reused_with_different_command_or_database_is_rejected(replica: Replica, line: str, db: int) -> None:
     replica.run("INCR k", "a")
     reply = replica.run(line, "a", db)
     assert isinstance(reply, ErrorReply)
@@ -89,7 +89,7 @@ def test_an_id_that_comes_with_another_command_is_refused(replica: Replica, line
     assert replica.get(b"k") == 1
 
 
-def test_nodes_that_replay_remember_what_the_proposer_does() -> None:
+def test_follower_builds_same_request_id_cache_as_leader() -> None:
     proposer, follower = Replica(), Replica()
     for line, request_id in (("INCR k", "a"), ("INCR k", "a"), ("APPEND k x", "b"), ("INCR k", "c"), ("INCR k", "c")):
         proposer.run(line, request_id)
@@ -99,7 +99,7 @@ def test_nodes_that_replay_remember_what_the_proposer_does() -> None:
     assert follower.run("APPEND k x", "b") == 2, "the first answer, after a failover"
 
 
-def test_a_replayed_write_goes_to_its_database() -> None:
+def test_replayed_write_with_request_id_applies_to_its_selected_database() -> None:
     proposer, follower = Replica(), Replica()
     proposer.run("SET k v", "a", 2)
     follower.replay("SET k v", "a", 2)
@@ -107,7 +107,7 @@ def test_a_replayed_write_goes_to_its_database() -> None:
     assert follower.machine.request_ids.answers() == proposer.machine.request_ids.answers()
 
 
-def test_the_oldest_answers_go_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_id_cache_evicts_oldest_entries_at_count_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 3)
     table = RequestIdTable()
     for number in range(5):
@@ -118,7 +118,7 @@ def test_the_oldest_answers_go_when_there_are_too_many(monkeypatch: pytest.Monke
     check(table)
 
 
-def test_the_oldest_answers_go_when_they_take_too_much(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_id_cache_evicts_oldest_entries_at_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "BYTES_MAX", 10_000)
     table = RequestIdTable()
     for number in range(8):
@@ -128,7 +128,7 @@ def test_the_oldest_answers_go_when_they_take_too_much(monkeypatch: pytest.Monke
     check(table)
 
 
-def test_answers_of_other_shards_go_by_their_time_also_after_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_ids_from_other_shards_are_evicted_by_age_even_after_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 12)
     rng, table = random.Random(1), RequestIdTable()
     expected: list[Answer] = []
@@ -152,12 +152,12 @@ def test_answers_of_other_shards_go_by_their_time_also_after_a_snapshot(monkeypa
 
 
 def check(table: RequestIdTable) -> None:
-    """Raise AssertionError unless the sums agree with the answers."""
+    """Raise AssertionError unless the table's byte count and digest match its cached replies."""
     assert table.bytes_used == sum(answer.cost for answer in table.answers())
     assert table.digest == sum(answer.digest for answer in table.answers())
 
 
-def test_an_answer_that_is_too_long_to_keep_is_not_given_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retry_of_write_with_oversized_reply_returns_reply_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "REPLY_BYTES_MAX", 100)
     replica = Replica()
     replica.run(f"SET k {'x' * 200}", "a")
@@ -167,7 +167,7 @@ def test_an_answer_that_is_too_long_to_keep_is_not_given_twice(monkeypatch: pyte
     assert reply.cause.reason == "REPLY_NOT_KEPT"
 
 
-def test_an_answer_is_kept_with_all_that_makes_it_different() -> None:
+def test_request_id_digests_differ_for_any_field_or_argument_boundary() -> None:
     digests = {
         Answer(*parts).digest
         for parts in ((b"a", b"b", b"c"), (b"x", b"b", b"c"), (b"a", b"x", b"c"), (b"a", b"b", b"x"))
@@ -177,13 +177,13 @@ def test_an_answer_is_kept_with_all_that_makes_it_different() -> None:
 
 
 @pytest.mark.parametrize("value_bytes", [0, 1, 1023, 1024, 5000])
-def test_the_digest_of_a_command_is_the_one_that_released_versions_stored(value_bytes) -> None:
+def test_request_id_command_digest_matches_released_versions(value_bytes) -> None:
     value = b"%" * value_bytes
     stored = blake2b(b"7:3:SET:2:k\0:%d:" % value_bytes + value, digest_size=16).digest()
     assert request_ids.digest_of(7, [b"SET", b"k\0", value]) == stored
 
 
-def test_no_client_can_name_the_commands_and_no_list_shows_them() -> None:
+def test_internal_request_id_commands_are_hidden_from_clients() -> None:
     for name in (ONCE, GROWING):
         assert TABLE.find(name) is None
         assert TABLE.find(name.lower()) is None
@@ -195,7 +195,7 @@ def test_no_client_can_name_the_commands_and_no_list_shows_them() -> None:
 
 
 @pytest.mark.parametrize(("line", "name"), [("SET k v", GROWING), ("DEL k", ONCE)])
-def test_only_what_may_need_memory_is_refused_for_lack_of_it(line: str, name: bytes) -> None:
+def test_request_id_wrapper_inherits_denyoom_flag_and_keys_of_its_command(line: str, name: bytes) -> None:
     command = line.encode().split()
     spec = TABLE.find(command[0])
     assert spec is not None
@@ -207,7 +207,7 @@ def test_only_what_may_need_memory_is_refused_for_lack_of_it(line: str, name: by
     assert list(its_spec.keys_of(args)) == [b"k"]
 
 
-def test_a_running_snapshot_saves_the_slots_that_the_command_inside_changes(replica: Replica) -> None:
+def test_write_with_request_id_lets_running_snapshot_save_its_slots_first(replica: Replica) -> None:
     saved: list[int] = []
 
     class Saver:
@@ -219,7 +219,7 @@ def test_a_running_snapshot_saves_the_slots_that_the_command_inside_changes(repl
     assert len(set(saved)) == 2
 
 
-def test_what_the_reply_was_is_raised_as_the_error_it_was() -> None:
+def test_cached_error_reply_is_raised_with_original_text_and_reason() -> None:
     table = RequestIdTable()
 
     class OddError(RedanError):

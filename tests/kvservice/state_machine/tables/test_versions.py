@@ -1,4 +1,4 @@
-"""Versions of keys: what changes them and what does not, the same on every node, and what is forgotten."""
+"""Key versions: which commands change them, that all nodes agree on them, and when they are forgotten."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ CHANGES = [
 
 
 class Reader:
-    """A caller inside the node, who may name the commands of nodes."""
+    """A trusted session inside the node, which may run internal commands."""
 
     def __init__(self) -> None:
         self.bench = Bench()
@@ -66,7 +66,7 @@ class Reader:
         return version  # type: ignore[return-value]
 
     def holds(self, version: int, key: bytes = b"k") -> bool:
-        """Tell whether a key has a version; the opposite comparison must say the opposite."""
+        """Return whether a key has the given version, and check that the negated comparison agrees."""
         lines = [b" ".join(txn(word, key, version)).decode() for word in (VERSION, OTHER_VERSION)]
         replies = self.run("; ".join(lines))
         assert replies in ([[1, []], [0, []]], [[0, []], [1, []]])
@@ -87,7 +87,7 @@ def reader() -> Reader:
     return Reader()
 
 
-def test_a_key_that_is_not_there_has_the_version_0_and_takes_no_room(reader: Reader) -> None:
+def test_missing_key_has_version_0_and_no_version_table_entry(reader: Reader) -> None:
     assert (reader.version(), reader.holds(0), reader.holds(1)) == (0, True, False)
     assert state_of(reader.bench.machine) == (0, [])
     reader.run("SET k v")
@@ -95,7 +95,7 @@ def test_a_key_that_is_not_there_has_the_version_0_and_takes_no_room(reader: Rea
 
 
 @pytest.mark.parametrize(("kind", "change"), CHANGES)
-def test_every_change_makes_the_version_greater_on_every_node(reader: Reader, kind: str, change: str) -> None:
+def test_every_key_change_increases_its_version_on_all_nodes(reader: Reader, kind: str, change: str) -> None:
     reader.run(MAKERS[kind])
     before = reader.version()
     assert reader.holds(before)
@@ -110,14 +110,14 @@ def test_every_change_makes_the_version_greater_on_every_node(reader: Reader, ki
     "lines",
     ["GET k", "SET other 1; DEL other", "SET k 2 NX", "PERSIST k", "SELECT 1; SET k 1; FLUSHDB; SWAPDB 1 2; SELECT 0"],
 )
-def test_what_does_not_change_a_key_leaves_its_version(reader: Reader, lines: str) -> None:
+def test_commands_that_do_not_change_a_key_keep_its_version(reader: Reader, lines: str) -> None:
     reader.run("SET k 1")
     before = reader.version()
     reader.run(lines)
     assert (reader.holds(before), reader.version(command="REDAN.VERSION"), reader.version()) == (True, before, before)
 
 
-def test_changes_are_heard_in_every_database_and_beside_a_watch(reader: Reader) -> None:
+def test_key_versions_track_changes_in_every_database_while_watch_is_active(reader: Reader) -> None:
     reader.run("SET k 1; REDAN.WATCH n1/1/1 watched; REDAN.VERSION.GIVE k; SELECT 1; SET second 1")
     version = reader.version("second")
     index, copy = reader.bench.machine.index, copy_of(reader.bench.machine)
@@ -127,7 +127,7 @@ def test_changes_are_heard_in_every_database_and_beside_a_watch(reader: Reader) 
     assert state_of(replayed(reader.bench, copy, index)) == state_of(reader.bench.machine)
 
 
-def test_nodes_that_remove_an_expired_key_at_different_times_have_the_same_versions(reader: Reader) -> None:
+def test_key_versions_match_on_nodes_that_remove_expired_key_at_different_times(reader: Reader) -> None:
     machine = reader.bench.machine
     reader.run("SET k 1 PX 100")
     before = reader.version()
@@ -143,7 +143,7 @@ def test_nodes_that_remove_an_expired_key_at_different_times_have_the_same_versi
     assert state_of(replayed(reader.bench, late, index)) == state_of(machine)
 
 
-def test_a_node_that_is_given_a_snapshot_hears_of_changes(reader: Reader) -> None:
+def test_node_restored_from_snapshot_invalidates_key_version_on_change(reader: Reader) -> None:
     reader.run("SET k 1")
     version = reader.version()
     other = Bench().machine
@@ -153,7 +153,7 @@ def test_a_node_that_is_given_a_snapshot_hears_of_changes(reader: Reader) -> Non
     assert not replayed(reader.bench, other, other.index).tables.of(VersionTable).keys_in(0)
 
 
-def test_a_cluster_that_begins_at_an_old_state_gives_out_no_version_again(reader: Reader) -> None:
+def test_cluster_restored_from_old_state_never_reuses_a_key_version(reader: Reader) -> None:
     given = []
     for _ in range(2_000):
         given.append(reader.table.give(0, b"k", 5_000))
@@ -162,7 +162,7 @@ def test_a_cluster_that_begins_at_an_old_state_gives_out_no_version_again(reader
     assert VersionTable().give(0, b"k", 5_002) > given[-1]
 
 
-def test_a_version_that_nobody_reads_is_forgotten_and_then_costs_writes_nothing(reader: Reader) -> None:
+def test_unread_key_version_expires_and_stops_adding_write_overhead(reader: Reader) -> None:
     database = reader.bench.machine.databases[0]
     reader.run("SET k 1; SET other 1")
     assert database.saver is None
@@ -179,12 +179,12 @@ def test_a_version_that_nobody_reads_is_forgotten_and_then_costs_writes_nothing(
     assert reader.version() > read
 
 
-def test_beyond_the_bound_the_longest_unread_goes_on_every_node(
+def test_full_version_table_evicts_least_recently_read_key_on_every_node(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(versions, "BYTES_MAX", 3 * (KEY_BYTES + 1))
     machine = reader.bench.machine
-    # The leader meets the databases in another order than a node that loads its snapshot.
+    # The leader first uses the databases in a different order than a node that loads its snapshot.
     reader.run("SELECT 1; SET a 1; REDAN.VERSION.GIVE a; SELECT 0; MSET b 1 c 1 d 1 e 1")
     given = {key: reader.version(key) for key in "bc"}
     index, copy = machine.index, copy_of(machine)
@@ -207,7 +207,7 @@ def test_beyond_the_bound_the_longest_unread_goes_on_every_node(
     ],
 )
 @pytest.mark.parametrize("once", ["", "REDAN.ONCE.SCRIPTED id "])
-def test_a_transaction_with_a_script_sees_what_a_script_before_it_on_the_fork_has_changed(
+def test_version_comparison_sees_uncommitted_changes_of_earlier_script_in_batch(
     reader: Reader, earlier: str, once: str, holds: bool
 ) -> None:
     reader.run("SET k 1")
@@ -224,7 +224,7 @@ def test_a_transaction_with_a_script_sees_what_a_script_before_it_on_the_fork_ha
 @pytest.mark.parametrize(
     "records", [[[0, b"k", 1, 1]], [5, [0, b"k", 6, 1]], [5, *[[0, b"k", 5, 1]] * 2], [5, 5], ["5"]]
 )
-def test_what_no_node_writes_is_refused_in_a_snapshot(records: list[object]) -> None:
+def test_version_table_rejects_invalid_snapshot_records(records: list[object]) -> None:
     table = VersionTable()
     for record in records[:-1]:
         table.load(record)
