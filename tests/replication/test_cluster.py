@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from replication.core.messages import Heartbeat
 from replication.errors import NotLeading, Stopped
 from replication.node import OUTCOME_TIMEOUT_MS, TICK_MS
 from tests.harness.cluster import Cluster, led
@@ -225,15 +226,17 @@ def test_deposed_isolated_leader_serves_no_stale_read() -> None:
     cluster.write("a=old")
     cluster.settle()
     cluster.isolate("n1")
-    cluster.until(lambda: cluster.leader.name != "n1")
+    # The clock of n1 stands still, as in a paused process, so it does not notice that it has lost its majority.
+    paused = cluster.members.pop("n1")
     cluster.await_leader()
     cluster.write("a=new")
     cluster.settle()
-    if cluster["n1"].node.is_leader:
-        stale = cluster.read("a", at=cluster["n1"])
-        cluster.heal()
-        cluster.tick(100)
-        assert stale.outcome == "NotLeading"
+    cluster.members["n1"] = paused
+    assert paused.node.is_leader
+    stale = cluster.read("a", at=paused)
+    cluster.heal()
+    cluster.tick(100)
+    assert stale.outcome == "NotLeading"
     fresh = cluster.read("a")
     cluster.settle()
     assert fresh.value == "new"
@@ -272,17 +275,14 @@ def test_only_sole_voter_serves_reads_without_heartbeat_round() -> None:
     assert read.outcome == "done"
 
 
-def test_cluster_has_leader_after_peer_restart_and_batch_from_its_earlier_process() -> None:
-    cluster = led()
-    cluster["n2"].node.receive("n1", 7, [])
-    term = cluster["n2"].node.term
-    late = cluster["n1"].node.raft
-    assert late.term == term
-    cluster["n2"].node.receive("n1", 6, [])
-    cluster.kill("n1")
-    cluster.restart("n1")
-    cluster.tick(100)
-    assert cluster["n2"].node.leader_id is not None
+def test_messages_from_earlier_process_of_restarted_peer_are_dropped() -> None:
+    node = led()["n2"].node
+    term = node.term
+    node.receive("n1", 7, [])
+    node.receive("n1", 6, [Heartbeat(term + 1, 0, 0)])
+    assert node.term == term
+    node.receive("n1", 7, [Heartbeat(term + 1, 0, 0)])
+    assert node.term == term + 1
 
 
 def test_acknowledged_writes_survive_random_node_crashes() -> None:

@@ -150,6 +150,10 @@ async def test_peer_server_starts_with_several_listen_addresses(tmp_path: Path, 
         try:
             async with await Dialer(QUICK._replace(is_compiled=False), pems["n2"]).channel(server.address) as channel:
                 await asyncio.wait_for(channel.channel_ready(), WAIT_SECONDS)
+            # The certificate does not name the other address, so only the connection is checked there.
+            _, writer = await asyncio.open_connection("127.0.0.2", int(server.address.rpartition(":")[2]))
+            writer.close()
+            await writer.wait_closed()
         finally:
             await server.stop()
 

@@ -84,7 +84,7 @@ def test_compiled_and_python_lzf_decoders_agree_on_random_input(packed: bytes, s
 @TWINS
 def test_lzf_decoders_reject_output_longer_than_declared_size(twin: Decompress) -> None:
     endless = b"\x00a" + b"\xe0\xff\x00" * 5_000_000
-    with pytest.raises(ValueError, match="a"):
+    with pytest.raises(ValueError, match=r"out of bounds|declared size"):
         twin(endless, 1000)
 
 

@@ -7,6 +7,7 @@ import pytest
 from kvservice.commands.generic.dump import dumped
 from kvservice.dispatch.slicing import long_reads
 from kvservice.keyspace.encoding_limits import EncodingLimits
+from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import OK
 from kvservice.structures import Hash
 from tests.kvservice.fake_node import Bench, Peer
@@ -98,7 +99,8 @@ def test_long_keys_command_stops_when_its_client_disconnects(bench: Bench) -> No
 
 def test_invalid_scan_with_large_count_is_answered_immediately(bench: Bench) -> None:
     one = bench.peer()
-    assert len(bench.run(one, "SCAN x COUNT 10000", "SCAN 0 COUNT 10000 TYPE", "KEYS key:1")) == 3
+    replies = bench.run(one, "SCAN x COUNT 10000", "SCAN 0 COUNT 10000 TYPE")
+    assert encode_resp2(replies) == b"-ERR invalid cursor\r\n-ERR syntax error\r\n"
     assert not bench.timers
 
 
