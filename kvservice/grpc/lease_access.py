@@ -80,14 +80,14 @@ async def check_attach(
         return
     table = backend.replica.table
     # With a key that it may not write, the owner could no longer revoke its lease.
-    if any(denial(owner, table, table.spec_for(args), args) for args in _commands_for(place)):
+    if any(denial(owner, table, table.spec_for(args), args) for args in commands_for(place)):
         raise NoPermission("the lease belongs to another user, who may not write this key")
     if not (lease.keys or lease.is_borrowed):
         [reply] = await session.run([[BORROW, number]])
         succeeded(reply)
 
 
-def _commands_for(place: Place, *, is_read: bool = False) -> list[Args]:
+def commands_for(place: Place, *, is_read: bool = False) -> list[Args]:
     """Return the commands by which a Redis client would write or read a key."""
     database, key = place
     command = [b"GET", key] if is_read else [b"SET", key, b""]
@@ -96,7 +96,7 @@ def _commands_for(place: Place, *, is_read: bool = False) -> list[Args]:
 
 def _check_keys(session: ApiSession, keys: list[Place], *, is_read: bool = False) -> None:
     for place in keys:
-        for args in _commands_for(place, is_read=is_read):
+        for args in commands_for(place, is_read=is_read):
             session.check(*args)
 
 

@@ -34,6 +34,8 @@ DISK_MARGIN: Final = 2
 OUTBOX_SECONDS: Final = 10
 """A move takes milliseconds, and a failover of either shard a few seconds."""
 STUCK_SECONDS: Final = 60
+REMOVAL_SECONDS: Final = 300
+"""A member that has been silent for less than this is probably restarting, so its removal is not suggested."""
 START: Final = {"systemd": "systemctl start {unit}", "kubernetes": "kubectl describe pod {name}"}
 DISABLE: Final = {"systemd": "systemctl disable --now {unit}"}
 SNAPSHOT_LOG: Final = {
@@ -241,11 +243,10 @@ def _member_down(member: MemberFacts, facts: Facts) -> Alarm:
     if facts.supervisor == "kubernetes":
         text += f"{IF_STOPPED} check why its pod is not running. It will catch up when it is back."
     else:
-        text += (
-            f"{IF_STOPPED} start it with the same settings and data on {name}'s machine, and it will catch up. "
-            "If that machine is permanently lost, remove the member and add a new one."
-        )
-        commands.append(f"redan ctl remove {name} {facts.ctl_options}")
+        text += f"{IF_STOPPED} start it with the same settings and data on {name}'s machine, and it will catch up."
+        if member.silent_s >= REMOVAL_SECONDS:
+            text += " If that machine is permanently lost, remove the member and add a new one."
+            commands.append(f"redan ctl remove {name} {facts.ctl_options}")
     alarm = _alarm("member_down", name, f"{name} is not responding", text, *commands)
     return replace(alarm, since=int(facts.now_s - member.silent_s))
 

@@ -50,6 +50,14 @@ class MemberState(Struct, frozen=True):
     disk_bytes: int | None
     lag_s: int | None
     """For how many seconds it has known of a committed entry that it has not applied."""
+    memory_bytes: int | None
+    """The memory of its data, which maxmemory limits."""
+    resident_bytes: int | None
+    """The memory of its whole process."""
+    unreachable: list[str] | None
+    """The other members to which it has no working link."""
+    console_url: str | None
+    """With TLS if the request used TLS. It stays known while the member is down."""
 
 
 class Alarm(Struct, frozen=True):
@@ -85,7 +93,7 @@ class ClusterState(Struct, frozen=True):
     state: State
     headline: str
     spare: str
-    """A sentence that says how many more nodes may fail. Others follow for shards and for a running import."""
+    """A sentence that says how many failures are tolerated. Others follow for shards and for a running import."""
     speed: str
     """A sentence that says whether commands are slow."""
     majority: int

@@ -158,6 +158,14 @@ class Facts(Struct, frozen=True):
             names.remove(ends.most_common(1)[0][0])
         return max(0, len(names) - self.majority)
 
+    def unreachable_from(self, member: MemberFacts) -> list[str] | None:
+        """Return the members to which a member has no working link, or None if it has not reported its links."""
+        if member.report is None or member.report.hears is None:
+            return None
+        broken = {link.target for link in self.broken_links if link.source == member.name}
+        reached = {member.name, *member.report.hears} - broken
+        return [other.name for other in self.members if other.name not in reached]
+
     @property
     def can_others_serve(self) -> bool:
         """Whether the other voters can commit without this node, and one of them is ready for clients."""

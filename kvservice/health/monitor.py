@@ -50,6 +50,7 @@ from kvservice.node.health import NodeHealth
 from kvservice.node.shard_summary import summary_of
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
+from kvservice.settings.values import HostPort
 from kvservice.state_machine.tables.backups import BackupTable
 from kvservice.state_machine.tables.imports import ImportTable
 from persistence.disk import Disk
@@ -107,6 +108,10 @@ class Vitals:
         self._counted = NO_TRAFFIC
         """This node's traffic counters as of the last time they were added to the samples."""
         peers.own_report, peers.on_report = self._own_report, self._report_received
+
+    def admin_listens(self, address: HostPort, tls_address: HostPort | None) -> None:
+        """Record where the admin port is bound, so that the other members' consoles can link to this one."""
+        self._reporter.admin_bound, self._reporter.admin_tls_bound = address, tls_address
 
     # -- answers ------------------------------------------------------------------------------------------------------
 
@@ -183,6 +188,10 @@ class Vitals:
             disk_free_bytes=disk.free_bytes if disk else None,
             disk_bytes=disk.total_bytes if disk else None,
             lag_s=report.progress.lag_s if report and report.hears is not None else None,
+            memory_bytes=report.memory_bytes if report else None,
+            resident_bytes=report.resident_bytes or None if report else None,
+            unreachable=facts.unreachable_from(member),
+            console_url=last.console_url(is_tls=is_tls) if last else None,
         )
 
     # -- updates ------------------------------------------------------------------------------------------------------

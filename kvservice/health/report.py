@@ -79,6 +79,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """Whether the node does not know yet that its shard was not replaced (shards/fencing)."""
     memory_bytes: int = 0
     memory_bytes_max: int = 0
+    resident_bytes: int = 0
+    """The resident memory of the process; 0 from a version that does not report it."""
     oversized_bytes: int = 0
     """The resident memory of the process if that is far more than its data explains, and otherwise 0."""
     policy: str = ""
@@ -100,8 +102,17 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """The longest recent delay of the event loop."""
     command_ms: int = 0
     """The longest recent entry of the slow log."""
+    admin_address: str = ""
+    admin_tls_address: str = ""
+    """These two are where the node serves its console; empty if the other members' machines cannot reach it there."""
     traffic: Traffic = NO_TRAFFIC
     """Cumulative since the node started, so a lost report loses no counts."""
+
+    def console_url(self, *, is_tls: bool) -> str | None:
+        """Return the URL of the node's console. A caller with TLS gets none without it: it may sign in there."""
+        if self.admin_address and not is_tls:
+            return f"http://{self.admin_address}/"
+        return f"https://{self.admin_tls_address}/" if self.admin_tls_address else None
 
 
 def decode_report(content: bytes) -> Report | None:

@@ -12,11 +12,13 @@ import shutil
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from math import inf
 from pathlib import Path
 from time import monotonic, time
 from typing import Final
 
+from kvservice.cluster.addresses import advertised
 from kvservice.cluster.members import Members
 from kvservice.health.alarms import CERTIFICATE_SECONDS, DAY_SECONDS
 from kvservice.health.progress import ProgressMeter
@@ -29,6 +31,8 @@ from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.security.client_tls import Expiry, first_expiry
+from kvservice.security.protected_mode import is_loopback
+from kvservice.settings.values import ANY_HOSTS, HostPort
 from persistence.portable import resident_bytes
 
 DATA_FACTOR: Final = 2
@@ -42,6 +46,21 @@ SLOW_ENTRIES: Final = 16
 PEER_CERTIFICATES: Final = ("peer_tls_cert", "peer_tls_ca", "peer_tls_ca_alternate")
 
 log = Log("vitals")
+
+
+@cache
+def admin_address_of(bound: HostPort | None, peer_address: str) -> str:
+    """Return the address of an admin listener for links from other members' consoles, or "" if there is none."""
+    if bound is None:
+        return ""
+    address = advertised(None, bound, peer_address)
+    # A loopback address leads to this node only if the whole cluster is on one machine.
+    is_private = _is_local(str(address)) and not _is_local(peer_address)
+    return "" if is_private or address.host in ANY_HOSTS else str(address)
+
+
+def _is_local(address: str) -> bool:
+    return is_loopback(address) or address.startswith("localhost:")
 
 
 class Peak:
@@ -68,6 +87,8 @@ class Reporter:
     ) -> None:
         self.is_peer_port_open: Callable[[], bool] = bool
         self.repair_obstacle: Callable[[], str] = str
+        self.admin_bound: HostPort | None = None
+        self.admin_tls_bound: HostPort | None = None
         self._disk: DiskSpace | None = None
         self._expiries: dict[str, Expiry] = {}
         self._node = node
@@ -117,6 +138,7 @@ class Reporter:
             script_too_large_s=stats.script_too_large_s,
             is_unconfirmed=not node.is_shard_confirmed(),
             memory_bytes=used_bytes,
+            resident_bytes=self._resident_bytes,
             oversized_bytes=self._resident_bytes if self._resident_bytes > explained_bytes else 0,
             memory_bytes_max=config.maxmemory,
             policy=config.maxmemory_policy,
@@ -130,6 +152,8 @@ class Reporter:
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
             stall_ms=self._stalls.including(now_s, self._lag.take_longest_seconds()),
             command_ms=self._longest_command_ms(),
+            admin_address=admin_address_of(self.admin_bound, self._members.own.peer),
+            admin_tls_address=admin_address_of(self.admin_tls_bound, self._members.own.peer),
             traffic=self._traffic,
         )
 

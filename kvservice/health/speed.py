@@ -43,7 +43,7 @@ def speed_in_words(facts: Facts) -> str:
         return "Latency is not measured." if facts.recent.reads or facts.recent.writes else "No recent commands."
     if latency.p99_ms > SLOW_MS and latency.commands < COMMANDS_MIN:
         return f"Few commands; the slowest took over {_below(latency.p99_ms)} ms."
-    return f"Nothing is slow: p99 latency is under {_above(latency.p99_ms)} ms."
+    return f"p99 latency is under {_above(latency.p99_ms)} ms."
 
 
 def slowness_of(facts: Facts) -> Slowness | None:

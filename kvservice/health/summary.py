@@ -1,4 +1,4 @@
-"""Summarizes the cluster in three sentences: its health, how many nodes may fail, and its latency. Does no I/O.
+"""Summarizes the cluster in three sentences: its health, the failures it tolerates, and its latency. Does no I/O.
 
 Guarantees: a missing member or leader changes the summary immediately, before an alarm is raised.
 """
@@ -12,7 +12,7 @@ from kvservice.health.answers import Alarm, State
 from kvservice.health.facts import Facts
 from kvservice.health.speed import speed_in_words
 
-_MAY_FAIL: Final = {0: "No other node", 1: "One more node", 2: "Two more nodes", 3: "Three more nodes"}
+_FAILURES: Final = {0: "no further failure", 1: "one failure", 2: "two failures", 3: "three failures"}
 
 
 class Verdict(NamedTuple):
@@ -88,4 +88,4 @@ def _import(facts: Facts) -> str:
 def _spare(facts: Facts) -> str:
     if len(facts.voters) == 1:
         return f"Single {'node' if len(facts.members) == 1 else 'voter'}: if it fails, the service is down."
-    return f"{_MAY_FAIL.get(facts.may_fail, f'{facts.may_fail} more nodes')} may fail."
+    return f"Tolerates {_FAILURES.get(facts.may_fail, f'{facts.may_fail} failures')}."

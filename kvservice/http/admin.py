@@ -72,6 +72,8 @@ class AdminPlane:
     ) -> None:
         self.address = address
         """The listen address. After `start`, it has the actual port even if port 0 was requested."""
+        self.tls_address: HostPort | None = None
+        """The listen address with TLS, after `start_tls`."""
         self._registry = registry
         self._health = health
         self._pages = pages
@@ -124,7 +126,8 @@ class AdminPlane:
             lambda host, error: _log.warning(Event.HANDSHAKE_FAILED, plane="admin_tls", address=host, error=error),
         )
         self._handshakes.listen(listeners, BACKLOG)
-        _log.info(Event.LISTENING, plane="admin_tls", address=str(address._replace(port=listeners[0].getsockname()[1])))
+        self.tls_address = address._replace(port=listeners[0].getsockname()[1])
+        _log.info(Event.LISTENING, plane="admin_tls", address=str(self.tls_address))
 
     async def stop(self) -> None:
         """Stop serving, within STOP_SECONDS; may be called twice, and without a start."""

@@ -25,6 +25,7 @@ class Planes:
         self, connections: Connections, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals
     ) -> None:
         self._connections = connections
+        self._vitals = vitals
         self.registry = node_registry(connections.this_node, lag)
         self._api = ApiServer(connections, health, members, vitals)
         self._web = WebApplication(connections, vitals, self._api.gate)
@@ -37,6 +38,7 @@ class Planes:
         tls, tls_address = self._connections.this_node.client_tls, self._connections.config.admin_tls_addr
         if tls is not None and tls_address is not None:
             await self._admin.start_tls(tls_address, tls)
+        self._vitals.admin_listens(self._admin.address, self._admin.tls_address)
         await self._api.start()
 
     @property

@@ -1,4 +1,4 @@
-"""The paginated list of keys, with the type, TTL and size of each, and the count of the keys that match a search.
+"""The paginated list of keys, with the type, TTL, size and length of each, and the count of the keys that match.
 
 Guarantees: a key that exists from the first page to the last appears on one of them. A page examines at most about
     EXAMINED_MAX keys, in slices, so it may be empty and still have a cursor. The slices are left out of the slow log:
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from binascii import crc32
 from collections import Counter
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -18,7 +18,7 @@ from kvservice.commands.generic.scan import POSITION_BITS
 from kvservice.grpc.commands import integer_of, list_of
 from kvservice.health.survey import PREFIX
 from kvservice.http.api.call import Call
-from kvservice.http.api.values import Bytes, Cursor, Database, Limit, Strict, query_bytes, to_json
+from kvservice.http.api.values import Bytes, Cursor, Database, Limit, Strict, from_json, query_bytes, to_json
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import Status
@@ -30,6 +30,7 @@ PREFIXES_MAX: Final = 100
 """Each key may have a prefix of its own, and only the common ones help to narrow a search."""
 NO_TYPE: Final = "none"
 """What TYPE answers for a key that does not exist."""
+LENGTH_COMMANDS: Final = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "zset": b"ZCARD", "stream": b"XLEN"}
 
 
 class SearchQuery(Strict):
@@ -37,6 +38,9 @@ class SearchQuery(Strict):
 
     prefix: Annotated[str, Meta(description="Only keys that begin with these bytes.")] = ""
     match: Annotated[str, Meta(description="Only keys that match this pattern, as in SCAN.")] = ""
+    type: Annotated[
+        Literal["", "string", "hash", "list", "set", "zset", "stream"], Meta(description="Only keys of this type.")
+    ] = ""
     cursor: Cursor = "0"
     db: Database = 0
 
@@ -61,6 +65,7 @@ class KeySummary(Struct):
     type: Annotated[str, Meta(description="string, hash, list, set, zset or stream.")] | UnsetType = UNSET
     ttl_ms: Annotated[int | None, Meta(description="Time to live; null if it does not expire.")] | UnsetType = UNSET
     bytes: Annotated[int, Meta(description="Memory used by the key.")] | UnsetType = UNSET
+    length: Annotated[int, Meta(description="Entries; in /v1/key also the bytes of a string.")] | UnsetType = UNSET
 
 
 class KeyPage(Struct):
@@ -98,12 +103,12 @@ async def list_keys(call: Call, query: KeysQuery) -> KeyPage:
     """
     call.select(query.db)
     call.session.skips_slow_log = True
-    count = SLICE_KEYS if query.prefix or query.match else query.limit
+    count = SLICE_KEYS if query.prefix or query.match or query.type else query.limit
     cursor, examined = query_bytes(query.cursor), 0
     found: list[bytes] = []
     for _ in range(EXAMINED_MAX // SLICE_KEYS):
-        cursor, keys = list_of(await call.run(b"SCAN", cursor, b"COUNT", b"%d" % count))
-        found += query.among(keys)
+        cursor, keys, matching = await _scan(call, query, cursor, count)
+        found += matching
         if len(found) > query.limit:
             # The page ends inside this slice. Keys with the same cursor must stay on one page.
             last = sorted(map(_cursor_at, found))[query.limit - 1]
@@ -113,6 +118,7 @@ async def list_keys(call: Call, query: KeysQuery) -> KeyPage:
         if cursor == b"0" or len(found) >= query.limit:
             break
     summaries = [summary for summary in await summarize(call, found) if summary.type != NO_TYPE]
+    await _add_lengths(call, summaries)
     total = integer_of(await call.run(b"DBSIZE")) if query.cursor == "0" and call.may(b"DBSIZE") else UNSET
     return KeyPage(summaries, examined, None if cursor == b"0" else cursor.decode(), total)
 
@@ -127,8 +133,7 @@ async def count_keys(call: Call, query: SearchQuery) -> CountPage:
     cursor, examined, count = query_bytes(query.cursor), 0, 0
     prefixes: Counter[bytes] = Counter()
     for _ in range(EXAMINED_MAX // SLICE_KEYS):
-        cursor, keys = list_of(await call.run(b"SCAN", cursor, b"COUNT", b"%d" % SLICE_KEYS))
-        found = query.among(keys)
+        cursor, keys, found = await _scan(call, query, cursor, SLICE_KEYS)
         examined += len(keys)
         count += len(found)
         prefixes.update(key[: part.end()] for key in found if (part := PREFIX.match(key, len(query.prefix))))
@@ -136,6 +141,29 @@ async def count_keys(call: Call, query: SearchQuery) -> CountPage:
             break
     common = [PrefixCount(to_json(prefix), number) for prefix, number in prefixes.most_common(PREFIXES_MAX)]
     return CountPage(count, common, len(prefixes) > PREFIXES_MAX, examined, None if cursor == b"0" else cursor.decode())
+
+
+async def _scan(call: Call, query: SearchQuery, cursor: bytes, count: int) -> tuple[bytes, list[bytes], list[bytes]]:
+    """Scan one slice. Return the next cursor, the keys that were examined, and those that match."""
+    command = (b"SCAN", cursor, b"COUNT", b"%d" % count)
+    following, examined = list_of(await call.run(*command))
+    candidates = examined
+    if query.type:
+        # With TYPE, SCAN does not reveal how many keys it has examined, so the slice is scanned both ways.
+        following, candidates = list_of(await call.run(*command, b"TYPE", query.type.encode()))
+    return following, examined, query.among(candidates)
+
+
+async def _add_lengths(call: Call, summaries: list[KeySummary]) -> None:
+    """Add the length of each collection, unless the user may not read it or the key has another type by now."""
+    wanted = [
+        (one, [LENGTH_COMMANDS[one.type], from_json(one.key)]) for one in summaries if one.type in LENGTH_COMMANDS
+    ]
+    allowed = [(summary, command) for summary, command in wanted if call.may(*command)]
+    replies = await call.session.run([command for _, command in allowed]) if allowed else []
+    for (summary, _), reply in zip(allowed, replies, strict=True):
+        if isinstance(reply, int):
+            summary.length = reply
 
 
 def _cursor_at(key: bytes) -> int:

@@ -22,7 +22,7 @@ from kvservice.grpc.status import InvalidField
 from kvservice.grpc.versions import read_version
 from kvservice.http.api.call import Call
 from kvservice.http.api.errors import no_such_key
-from kvservice.http.api.listing import KeySummary, summarize
+from kvservice.http.api.listing import LENGTH_COMMANDS, KeySummary, summarize
 from kvservice.http.api.values import (
     Binary,
     Bytes,
@@ -39,7 +39,7 @@ from kvservice.protocol.reply import Status
 from kvservice.protocol.reply_size import size_of
 from replication.feature_level import LEVEL_3
 
-LENGTH_COMMANDS: Final = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "zset": b"ZCARD", "stream": b"XLEN"}
+SCAN_COMMANDS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
 PAGE_BYTES: Final = 4 * 1024 * 1024
 """A larger page is read again with fewer entries, because hashing and encoding it blocks the event loop."""
 
@@ -49,7 +49,7 @@ class ReadQuery(KeyQuery):
 
     cursor: Cursor = "0"
     limit: Limit = 50
-    match: Annotated[str, Meta(description="Hash, set: only fields or members that match, as in HSCAN.")] = ""
+    match: Annotated[str, Meta(description="Hash, set, sorted set: only names that match, as in HSCAN.")] = ""
     reverse: Annotated[bool, Meta(description="List, sorted set, stream: read in reverse order.")] = False
     truncate: Annotated[int, Meta(ge=0, description="Truncate each value to this many bytes; 0 = no limit.")] = 0
     with_version: Annotated[bool, Meta(description="Read the version too, if the user may GET the key.")] = False
@@ -73,7 +73,6 @@ class Entry(Struct, omit_defaults=True):
 class Key(KeySummary, omit_defaults=True):
     """A string has value and digest. The other types have entries and a cursor, which is null on the last page."""
 
-    length: Annotated[int, Meta(description="Bytes of a string, entries of the other types.")] | UnsetType = UNSET
     value: Bytes | UnsetType = UNSET
     digest: str | UnsetType = UNSET
     truncated: bool = False
@@ -86,7 +85,7 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
     """Read a key of any type.
 
     A small hash or set is returned in one page regardless of the limit, as with HSCAN. With match, a page may be empty
-    and still have a cursor.
+    and still have a cursor, and the members of a sorted set are in no particular order.
     """
     call.select(query.db)
     name = query_bytes(query.key)
@@ -138,15 +137,17 @@ async def _with_ttls(call: Call, name: bytes, fields: list[bytes], entries: list
 async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[list[Any], str | None]:
     """Return the elements of a page in the format of the Redis reply, and the next cursor."""
     key, cursor = query_bytes(query.key), query_bytes(query.cursor)
-    if kind in ("hash", "set"):
+    if kind in ("hash", "set") or (kind == "zset" and query.match):
         if query.reverse:
-            raise InvalidField("reverse", f"a {kind} has no order")
+            raise InvalidField("reverse", "a search has no order" if kind == "zset" else f"a {kind} has no order")
         call.session.skips_slow_log = True  # as for the scans of http/api/listing
         options = (b"COUNT", b"%d" % limit, b"MATCH", query_bytes(query.match or "*"))
-        following, elements = list_of(await call.run(b"HSCAN" if kind == "hash" else b"SSCAN", key, cursor, *options))
+        following, elements = list_of(await call.run(SCAN_COMMANDS[kind], key, cursor, *options))
+        if kind == "zset":
+            elements = [[member, float(score)] for member, score in _pairs(elements)]
         return elements, None if following == b"0" else following.decode()
     if query.match:
-        raise InvalidField("match", f"is for hashes and sets, and this is a {kind}")
+        raise InvalidField("match", f"is for hashes, sets and sorted sets, and this is a {kind}")
     # The ordered types read one entry beyond the page, to learn whether there is a next one.
     if kind == "stream":
         backwards = (b"XREVRANGE", key, b"+" if cursor == b"0" else cursor, b"-")

@@ -13,7 +13,7 @@ from typing import Any, Final, get_type_hints
 
 from msgspec import Struct
 
-from kvservice.http.api import command_line, commands, listing, reading, status, writing
+from kvservice.http.api import command_line, commands, leases, listing, reading, status, writing
 
 
 @dataclass
@@ -58,6 +58,7 @@ ROUTES: Final = (
     Route("Keys", "DELETE", "/v1/key", writing.delete_key),
     Route("Keys", "PUT", "/v1/expiry", writing.expire_key, {"ttl_ms": 60_000}),
     Route("Keys", "GET", "/v1/survey", status.get_survey),
+    Route("Locks", "GET", "/v1/leases", leases.list_leases),
     Route("Commands", "POST", "/v1/command", commands.run_command, {"command": ["ECHO", "hello"]}),
     Route("Commands", "POST", "/v1/transaction", commands.run_transaction, _TRANSACTION),
     Route("Commands", "POST", "/v1/line", command_line.run_line, {"line": 'ECHO "hello world"'}),

@@ -1,13 +1,18 @@
-// The address of what is shown, which can be sent to a colleague: #now, #keys/SEARCH?db=1, #key/NAME?db=1.
+// The address of what is shown, which can be sent to a colleague: #now, #keys/SEARCH?db=1&type=list, #key/NAME?db=1.
 
 import { fromUrl, inUrl } from "./bytes.js";
 
+const ADDRESS = /^#(\w+)(?:\/(.*?))?(?:\?db=(\d+))?(?:[?&]type=(\w+))?$/;
+
 export function currentAddress() {
-  const [, page = "now", name = "", db = 0] = location.hash.match(/^#(\w+)(?:\/(.*?))?(?:\?db=(\d+))?$/) ?? [];
-  return { page, name: fromUrl(name), db: Number(db) };
+  const [, page = "now", name = "", db = 0, type = ""] = location.hash.match(ADDRESS) ?? [];
+  return { page, name: fromUrl(name), db: Number(db), type };
 }
 
-export const addressOf = (page, name, db) => `#${page}${name ? `/${inUrl(name)}` : ""}${db ? `?db=${db}` : ""}`;
+export function addressOf(page, name, db, type) {
+  const query = [db && `db=${db}`, type && `type=${type}`].filter(Boolean).join("&");
+  return `#${page}${name ? `/${inUrl(name)}` : ""}${query && `?${query}`}`;
+}
 
 // Unlike a link, this also loads the page again if the address is the current one.
 export function go(address) {

@@ -2,9 +2,11 @@
 
 import { isText, printable } from "./bytes.js";
 import { h, mono } from "./dom.js";
-import { duration } from "./format.js";
+import { duration, indentedJson } from "./format.js";
 
 const CELL_CHARACTERS_MAX = 200;
+const LINE_FIELDS_MAX = 20;
+const SHORT_CHARACTERS_MAX = 20; // these fit into a cell even on a phone
 
 export function shown(value) {
   if (value === "") return h("span.tag", null, "empty");
@@ -13,32 +15,38 @@ export function shown(value) {
   return [mono(start), !isText(value) && [" ", h("span.tag", null, "binary")]];
 }
 
-function expandable(value) {
-  const text = printable(value);
-  if (text.length <= CELL_CHARACTERS_MAX) return shown(value);
-  return h(
-    "details",
-    null,
-    h("summary", null, shown(value), h("span.less", null, "Show less")),
-    h("pre", { tabindex: 0 }, isText(value) ? value : text),
+// One line, which the style sheet cuts at the edge of the cell, and which opens to show everything.
+const folded = (line, whole) =>
+  h("details", null, h("summary", null, line, h("span.less", null, "Show less")), h("pre", { tabindex: 0 }, whole));
+
+const inFull = (value) => (isText(value) ? value : printable(value));
+const indented = (value) => (isText(value) && indentedJson(value)) || inFull(value);
+
+function expandable(value, whole = inFull) {
+  return printable(value).length <= SHORT_CHARACTERS_MAX ? shown(value) : folded(shown(value), whole(value));
+}
+
+function streamFields({ fields }) {
+  const line = fields
+    .slice(0, LINE_FIELDS_MAX)
+    .map(([field, value]) => [h("b", null, shown(field)), " ", shown(value), " "]);
+  return folded(
+    line,
+    fields.map(([field, value]) => [h("b", null, printable(field)), " ", indented(value), "\n"]),
   );
 }
 
 export const ENTRY_COLUMNS = {
-  field: ["Field", (entry) => expandable(entry.field)],
+  field: ["Field", (entry) => expandable(entry.field), "name"],
   index: ["Index", (entry) => entry.index],
-  member: ["Member", (entry) => expandable(entry.member)],
-  id: ["ID", (entry) => mono(entry.id)],
-  score: ["Score", (entry) => mono(entry.score)],
+  member: ["Member", (entry) => expandable(entry.member, indented), "line"],
+  id: ["ID", (entry) => mono(entry.id), "fixed"],
+  score: ["Score", (entry) => mono(entry.score), "number"],
   value: [
     "Value",
-    (entry) => [expandable(entry.value), entry.truncated && h("span.tag", null, "too long to edit")],
-    "wide",
+    (entry) => [expandable(entry.value, indented), entry.truncated && h("span.tag", null, "too long to edit")],
+    "line",
   ],
   ttl: ["Expires", (entry) => (entry.ttl_ms === undefined ? "never" : `in ${duration(entry.ttl_ms / 1000)}`), "number"],
-  fields: [
-    "Fields",
-    (entry) => entry.fields.map(([field, value]) => h("div", null, h("b", null, shown(field)), " ", expandable(value))),
-    "wide",
-  ],
+  fields: ["Fields", streamFields, "line"],
 };

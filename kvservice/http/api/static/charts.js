@@ -8,24 +8,24 @@ const SAMPLES_MIN = 15;
 const slider = byId("at");
 const isNow = () => slider.value === slider.max;
 
-export function drawCharts(history, hasKeys) {
+export function drawCharts(history, cluster) {
   const { series } = history;
-  byId("hour").hidden = !hasKeys && ![...series.reads, ...series.writes].some(Boolean);
+  byId("hour").hidden = !cluster?.keys && ![...series.reads, ...series.writes].some(Boolean);
   const wasNow = isNow();
   slider.max = series.reads.length - 1;
   // A node that started a few minutes ago would otherwise draw a sliver at the right edge.
   const firstSample = series.memory.findIndex((bytes) => bytes !== null);
   slider.min = Math.max(0, Math.min(firstSample, slider.max - SAMPLES_MIN));
   if (wasNow) slider.value = slider.max;
-  slider.oninput = () => drawCharts(history, hasKeys);
+  slider.oninput = () => drawCharts(history, cluster);
 
   const at = Number(slider.value);
   slider.ariaValueText = isNow() ? "now" : clock(history.start + at * history.step_s);
   draw("at-time", slider.ariaValueText);
-  const period = duration((slider.max - slider.min) * history.step_s);
+  const own = cluster?.members.find(({ name }) => name === cluster.node);
   draw(
     "charts",
-    [commands(series, at), latency(series, at), memory(history, at)].map((figures) => chart(figures, period)),
+    [commands(series, at), latency(series, at), memory(history, at, own)].map((figures) => chart(figures, history)),
   );
 }
 
@@ -42,23 +42,36 @@ function latency({ p99_ms: p99, p50_ms: p50 }, at) {
     value: milliseconds(p99[at]),
     detail: `median ${milliseconds(p50[at])} (grey)`,
   };
-  return { title: "Latency (p99)", format: milliseconds, lines: [p99, p50], topMin: 5, ...figures };
+  return { title: "Latency (p99)", format: milliseconds, lines: [p99, p50], topMin: 4, ...figures };
 }
 
-function memory({ series, memory_max: limit, policy }, at) {
+function memory({ series, memory_max: limit, policy }, at, own) {
   const evicted = series.evicted[at] ? `${rate(series.evicted[at])} keys evicted per second` : "nothing evicted";
+  // Only the present size of the process is known.
+  const process = isNow() && own?.resident_bytes && h("span", null, ` in a process of ${size(own.resident_bytes)}`);
   const figures = series.memory[at] !== null && {
-    value: size(series.memory[at]),
-    detail: limit ? `of ${size(limit)}, ${evicted} (${policy})` : "no limit is set",
+    value: [size(series.memory[at]), process || null],
+    detail: limit ? `limit ${size(limit)}, ${evicted} (${policy})` : "no limit is set",
   };
-  return { title: "Memory", format: size, lines: [series.memory], limit, ...figures };
+  return { title: "Memory of the data", format: size, base: 1024, lines: [series.memory], limit, ...figures };
 }
 
-function chart({ title, format, lines, value = NO_SAMPLE, detail = "", limit = 0, topMin = 1 }, period) {
-  const { min: first, max: last } = slider;
+// Returns a round number that is at least `amount`, and whose half is round too. Units differ by the factor `base`.
+function axisTop(amount, base) {
+  const unit = base ** Math.floor(Math.log(amount) / Math.log(base));
+  const power = 10 ** Math.floor(Math.log10(amount / unit));
+  const top = [1, 2, 3, 4, 6, 8, 10].map((digit) => digit * power).find((round) => round * unit >= amount) ?? base;
+  return (top < 1000 ? top : base) * unit;
+}
+
+function chart({ title, format, lines, value = NO_SAMPLE, detail = "", limit = 0, topMin = 2, base = 1000 }, history) {
+  const [first, last] = [Number(slider.min), Number(slider.max)];
+  const period = duration((last - first) * history.step_s);
+  const timeAt = (x) => clock(history.start + x * history.step_s);
+  const labels = (texts) => texts.map((text) => h("span", null, text));
   const highest = Math.max(...lines.flat());
   const peak = highest ? `peak ${format(highest)}` : "";
-  const top = Math.max(topMin, limit, highest) * 1.1;
+  const top = limit >= highest && limit > 0 ? limit : axisTop(Math.max(topMin, highest), base);
   const y = (amount) => (100 - (amount / top) * 100).toFixed(1);
   // A gap stays a gap. "h0" makes a sample between two gaps show as a dot.
   function point(amount, x, amounts) {
@@ -71,6 +84,7 @@ function chart({ title, format, lines, value = NO_SAMPLE, detail = "", limit = 0
     h("h2", null, title),
     h("p.value", null, value),
     h("p.also", null, detail),
+    h("p.y-axis", { "aria-hidden": "true" }, labels([format(top), format(top / 2), "0"])),
     h(
       "svg",
       {
@@ -79,16 +93,11 @@ function chart({ title, format, lines, value = NO_SAMPLE, detail = "", limit = 0
         role: "img",
         "aria-label": `${title}, the last ${period}. ${peak}`,
       },
+      [0, 50].map((y) => h("line.grid", { x1: first, x2: last, y1: y, y2: y })),
       limit > 0 && h("line", { x1: first, x2: last, y1: y(limit), y2: y(limit) }),
       lines.map((amounts, index) => h(index ? "path.second" : "path", { d: amounts.map(point).join("") })),
       !isNow() && h("line.at", { x1: slider.value, x2: slider.value, y1: 0, y2: 100 }),
     ),
-    h(
-      "p.axis",
-      { "aria-hidden": "true" },
-      h("span", null, `${period} ago`),
-      h("span", null, peak),
-      h("span", null, "now"),
-    ),
+    h("p.x-axis", { "aria-hidden": "true" }, labels([timeAt(first), timeAt((first + last) / 2), "now"])),
   );
 }

@@ -7,6 +7,7 @@ import { call, url } from "./api.js";
 import { printable } from "./bytes.js";
 import { ask, notice } from "./dialogs.js";
 import { byId, h, soft } from "./dom.js";
+import { complete, drawHints, loadHints } from "./hints.js";
 
 const KEPT_MAX = 100; // lines of the history, and replies on the page
 const ECHO_CHARACTERS_MAX = 1000;
@@ -30,7 +31,10 @@ export function startCommands() {
     event.preventDefault();
     submit();
   };
+  input.oninput = drawHints;
   input.onkeydown = (event) => {
+    // Tab moves the focus as usual when there is nothing to complete.
+    if (event.key === "Tab" && !event.shiftKey && !event.isComposing && complete()) event.preventDefault();
     const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
     if (!step || event.isComposing) return;
     event.preventDefault();
@@ -46,6 +50,7 @@ export function startCommands() {
 
 export function showCommands() {
   drawDatabases("line-db", () => currentAddress().db);
+  loadHints();
   if (document.activeElement !== byId("line-db")) byId("line").focus();
 }
 
@@ -54,12 +59,14 @@ function recall(step) {
   if (position === history.length) draft = input.value;
   position = Math.max(0, Math.min(history.length, position + step));
   input.value = history[position] ?? draft;
+  drawHints();
 }
 
 async function submit() {
   const line = byId("line").value;
   if (isRunning || !line.trim()) return;
   byId("line").value = "";
+  drawHints();
   if (line !== history.at(-1)) history.push(line);
   if (history.length > KEPT_MAX) history.shift();
   position = history.length;

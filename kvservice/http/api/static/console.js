@@ -10,6 +10,7 @@ import { showCommands, startCommands } from "./commands.js";
 import { byId } from "./dom.js";
 import { setNodeTime } from "./format.js";
 import { showKeys, startKeys } from "./keys.js";
+import { showLocks, startLocks } from "./locks.js";
 import { drawNow, drawSilence } from "./now.js";
 import { drawShards } from "./shards.js";
 
@@ -21,6 +22,7 @@ const SILENCE_MS = 5000;
 const PAGES = {
   now: showHistory,
   keys: showKeys,
+  locks: showLocks,
   commands: showCommands,
   activity: showActivity,
   backups: showBackups,
@@ -52,7 +54,7 @@ async function showHistory() {
   // Ignore errors: the summary already shows when the node does not respond.
   const history = await call("GET", url("history")).catch(() => null);
   await firstAnswer;
-  if (history) drawCharts(history, cluster?.keys > 0);
+  if (history) drawCharts(history, cluster);
   return true;
 }
 
@@ -82,6 +84,7 @@ for (const link of document.querySelectorAll("nav a")) {
 }
 startAccount(showPage);
 startKeys();
+startLocks();
 startCommands();
 addEventListener("hashchange", showPage);
 const firstAnswer = showCluster();

@@ -18,7 +18,7 @@ export function setNodeTime(seconds) {
 export const since = (moment) => duration(Math.max(0, Date.now() / 1000 + clockOffsetSeconds - moment));
 export const ago = (moment) => `${since(moment)} ago`;
 export const count = (number) => Math.round(number).toLocaleString("en", { useGrouping: "min2" });
-export const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+export const counted = (number, noun, plural = `${noun}s`) => `${count(number)} ${number === 1 ? noun : plural}`;
 export const rate = (number) => (number < 10 ? String(Number(number.toPrecision(2))) : count(number));
 export const milliseconds = (number) => `${rate(number)} ms`;
 

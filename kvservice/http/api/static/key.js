@@ -16,9 +16,12 @@ import { TYPES, entryName } from "./types.js";
 const VALUE_BYTES_MAX = 256 * 1024;
 const PAGE_ENTRIES = 50;
 const PAGE_ENTRIES_MAX = 1000;
+const SEARCH_ENTRIES_MIN = 10; // fewer are seen at a glance
 const REQUESTS_MAX = 20; // for one press, while a search finds nothing
 
 let opened = null;
+
+const scoreOf = ({ score }) => ({ inf: Infinity, "-inf": -Infinity })[score] ?? score;
 
 export function closeKey() {
   opened = null;
@@ -30,7 +33,7 @@ export function closeKey() {
 export function openKey({ db, name, back, onLoad }) {
   opened = { db, name, back, onLoad, view: null, filter: {}, key: null };
   byId("page-keys").classList.add("has-key");
-  drawPane(soft("Loading…"));
+  drawPane(null, soft("Loading…"));
   byId("key-pane").focus();
   load();
 }
@@ -58,6 +61,8 @@ async function load(cursor) {
     const groups = key.type === "stream" && (await readGroups(asked.db, asked.name, asked.group));
     if (asked !== opened) return;
     if (earlier && key.type === asked.key.type) key.entries = [...earlier, ...key.entries];
+    // A search returns the members of a sorted set in no particular order.
+    if (key.type === "zset" && asked.filter.match) key.entries.sort((a, b) => scoreOf(a) - scoreOf(b) || 0);
     opened.key = { ...key, db: asked.db };
     opened.groups = groups;
     opened.onLoad(asked.name, key);
@@ -66,16 +71,16 @@ async function load(cursor) {
     if (asked !== opened) return;
     if (error.code === "NO_SUCH_KEY") opened.onLoad(asked.name, null);
     opened.filter = {}; // it may not fit the type that the key has now
-    drawPane(refusal(error));
+    drawPane(null, refusal(error));
   }
 }
 
-function drawPane(...content) {
+function drawPane(length, ...content) {
   const reload = button("Reload", () => load(), { class: "quiet far" });
   draw(
     "key-pane",
     h("a.back", { href: opened.back }, "Back to the list"),
-    h("div.title", null, h("h2", null, shown(opened.name)), reload),
+    h("div.title", null, h("h2", null, shown(opened.name), length && [" ", h("span.length", null, length)]), reload),
     content,
   );
   // The button that had the focus may have gone with its entry.
@@ -104,6 +109,7 @@ function drawKey() {
   const groups = opened.groups.rows?.length && counted(opened.groups.rows.length, "consumer group");
   const facts = [TYPES[key.type].label, key.bytes && `${size(key.bytes)} in memory`, expiry, groups];
   drawPane(
+    key.entries && counted(key.length, ...TYPES[key.type].unit),
     soft(facts.filter(Boolean).join(", ")),
     h(
       "p.row",
@@ -161,24 +167,24 @@ function stringView({ value, length, truncated }) {
   ];
 }
 
-// Helps to find an entry in a large collection: a search for hashes and sets, reverse order for the other types.
+// Helps to find an entry in a large collection: a search by name, and the reverse order, as the type allows.
 function filterView(key) {
   const { match, reverse = false } = opened.filter;
   function apply(filter) {
     opened.filter = filter;
     load();
   }
-  if (!["hash", "set"].includes(key.type)) {
-    return h(
-      "p.row.views",
-      null,
-      button("Reverse order", () => apply({ reverse: !reverse }), { "aria-pressed": String(reverse) }),
-    );
-  }
+  const canSearch = ["hash", "set", "zset"].includes(key.type) && (Boolean(match) || key.length > SEARCH_ENTRIES_MIN);
+  const canReverse = !["hash", "set"].includes(key.type) && !match;
   const label = `Find a ${TYPES[key.type].parts[0]}`;
   const onchange = ({ target }) => apply({ match: target.value && `*${target.value.replace(/[\\*?[\]]/g, "\\$&")}*` });
   const input = h("input", { ...VERBATIM, "aria-label": label, placeholder: label, enterkeyhint: "search", onchange });
-  return h("div.field", { hidden: !match && key.length <= PAGE_ENTRIES }, input);
+  return h(
+    "p.row.views",
+    { hidden: !canSearch && !canReverse },
+    canSearch && input,
+    canReverse && button("Reverse order", () => apply({ reverse: !reverse }), { "aria-pressed": String(reverse) }),
+  );
 }
 
 function entriesView(key) {
@@ -193,7 +199,11 @@ function entriesView(key) {
   const parts = key.entries.some((entry) => "ttl_ms" in entry) ? [...type.parts, "ttl"] : type.parts;
   return [
     filterView(key),
-    table([...parts.map((part) => ENTRY_COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
+    h(
+      "div.entries",
+      { "data-type": key.type },
+      table([...parts.map((part) => ENTRY_COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
+    ),
     h(
       "p.row",
       null,

@@ -10,6 +10,7 @@ import { addKey } from "./editing.js";
 import { count, counted, duration, size } from "./format.js";
 import { closeKey, openKey } from "./key.js";
 import { filterOf, searchFor, shorterPrefixes } from "./search.js";
+import { TYPES } from "./types.js";
 
 const PAGE_KEYS = 50;
 const REQUESTS_MAX = 10; // for one press: each examines up to 20,000 keys
@@ -24,9 +25,12 @@ export function startKeys() {
   function submit() {
     // The box shows binary bytes as \xNN, which must not turn into these four characters.
     const typed = byId("pattern").value;
-    go(addressOf("keys", typed === printable(search.text) ? search.text : typed, Number(byId("db").value)));
+    const text = typed === printable(search.text) ? search.text : typed;
+    go(addressOf("keys", text, Number(byId("db").value), byId("type").value));
   }
-  byId("db").onchange = submit;
+  const types = Object.entries(TYPES).map(([value, { label }]) => h("option", { value }, label));
+  draw("type", h("option", { value: "" }, "All types"), types);
+  byId("db").onchange = byId("type").onchange = submit;
   byId("search").onsubmit = (event) => {
     event.preventDefault();
     submit();
@@ -35,20 +39,20 @@ export function startKeys() {
     const { db, text, filter } = search;
     const name = await addKey(db, filter.prefix);
     if (name === null) return;
-    find(db, text);
+    find(db, text, filter.type);
     go(addressOf("key", name, db));
   };
 }
 
-export function showKeys({ page, name, db }) {
+export function showKeys({ page, name, db, type }) {
   if (page === "keys") {
     closeKey();
-    find(db, name);
+    find(db, name, Object.hasOwn(TYPES, type) ? type : undefined);
     return;
   }
   if (search?.db !== db || search.error) find(db, "");
   drawList();
-  openKey({ db, name, back: addressOf("keys", search.text, db), onLoad: updateRow });
+  openKey({ db, name, back: addressOf("keys", search.text, db, search.filter.type), onLoad: updateRow });
 }
 
 export function keyLink(name, db) {
@@ -57,19 +61,21 @@ export function keyLink(name, db) {
   return h("a", { href, "aria-current": href === addressOf(open.page, open.name, open.db) && "true" }, shown(name));
 }
 
-async function find(db, text) {
-  const filter = filterOf(text);
+async function find(db, text, type) {
+  const filter = { ...filterOf(text), type };
+  const isAll = filter.prefix === "" && !type;
   // The list stops at a page of keys. The tally goes on, to count all that match and their longer prefixes.
   const tally = { keys: 0, examined: 0, cursor: "0", prefixes: new Map(), hasAllPrefixes: true };
-  const asked = (search = { db, text, filter, isAll: filter.prefix === "", keys: [], examined: 0, cursor: "0", tally });
+  const asked = (search = { db, text, filter, isAll, keys: [], examined: 0, cursor: "0", tally });
   byId("pattern").value = printable(text);
+  byId("type").value = type ?? "";
   drawDatabases("db", () => search.db);
   await loadMore(asked);
   if (asked.error || asked !== search) return;
   if (asked.isAll) loadSurvey(asked);
   // A list that is shorter than a page has examined as many keys as the tally would.
   const needsCount = asked.cursor && asked.keys.length >= PAGE_KEYS && matches(asked) === undefined;
-  const needsPrefixes = filter.prefix && !asked.cursor && asked.keys.length > 1;
+  const needsPrefixes = !filter.match && !isAll && !asked.cursor && asked.keys.length > 1;
   if (needsCount || needsPrefixes) countMore(asked);
 }
 
@@ -146,7 +152,9 @@ function summary(asked) {
   const number = matches(asked);
   if (asked.isLoading && !keys.length) return "Searching…";
   if (number === 0 && isAll) return "This database has no keys.";
-  if (number === 0) return `No key ${filter.match ? "matches this pattern" : "has this prefix"}. Case matters.`;
+  const noun = filter.type ? TYPES[filter.type].label.toLowerCase() : "key";
+  if (number === 0 && filter.prefix === "") return `This database has no ${noun}.`;
+  if (number === 0) return `No ${noun} ${filter.match ? "matches this pattern" : "has this prefix"}. Case matters.`;
   if (number !== undefined) return `${cursor ? `${count(keys.length)} of ` : ""}${counted(number, "key")}`;
   const known = Math.max(keys.length, tally.keys);
   const examined = count(Math.max(asked.examined, tally.examined));
@@ -154,13 +162,13 @@ function summary(asked) {
   return `${found}. Searched ${examined}${total ? ` of ${count(total)}` : ""}.`;
 }
 
-function drawPrefixes({ db, text, filter, survey, tally, isAll }) {
-  const link = (prefix, ...content) => h("a", { href: addressOf("keys", searchFor(prefix), db) }, content);
+function drawPrefixes({ db, text, filter, survey, tally }) {
+  const link = (prefix, ...content) => h("a", { href: addressOf("keys", searchFor(prefix), db, filter.type) }, content);
   const longer = survey?.prefixes ?? (filter.match ? [] : [...tally.prefixes.values()].filter(({ keys }) => keys > 1));
   const isExact = survey ? survey.complete : tally.isExact;
   draw(
     "prefixes",
-    !isAll &&
+    filter.prefix !== "" &&
       h(
         "p.shorter",
         null,
@@ -185,13 +193,18 @@ function drawList() {
   const columns = [
     ["Key", (key) => keyLink(key.key, db), "wide"],
     ["Type", (key) => key.type],
-    ["Expires in", (key) => key.ttl_ms && duration(key.ttl_ms / 1000)],
+    ["Length", (key) => key.type !== "string" && key.length !== undefined && count(key.length), "number"],
+    ["Expires in", (key) => key.ttl_ms && duration(key.ttl_ms / 1000), "number"],
     ["Size", (key) => key.bytes && size(key.bytes), "number"],
   ];
   const number = matches(search);
   const hasStarted = !error || search.examined > 0;
   const canCount = number === undefined && keys.length >= PAGE_KEYS && !tally.isLoading;
-  const asPrefix = h("a", { href: addressOf("keys", searchFor(text), db) }, "Find keys that begin with this text");
+  const asPrefix = h(
+    "a",
+    { href: addressOf("keys", searchFor(text), db, filter.type) },
+    "Find keys that begin with this text",
+  );
   const more =
     cursor && search.examined > 0 && button(keys.length ? "Show more" : "Keep searching", () => loadMore(search));
   drawPrefixes(search);

@@ -1,4 +1,5 @@
 // The Now page: the summary, alarms, nodes and events. The node supplies the text, as for `redan ctl status`.
+// During an outage, the other pages have the summary above them.
 
 import { copyable } from "./dialogs.js";
 import { byId, draw, h, mono, shortened, soft, table } from "./dom.js";
@@ -8,22 +9,44 @@ export function drawNow(cluster) {
   const { id, name } = cluster.cluster;
   draw("name", name === id ? `Redan ${id.slice(0, 6)}` : name);
   drawVerdict(cluster.state, cluster.headline, [cluster.spare, cluster.speed], `seen by ${cluster.node}`);
+  draw(
+    "outage",
+    cluster.state === "down" && [
+      h("p", null, h("b", null, `${cluster.headline}. `), cluster.spare),
+      h(
+        "p",
+        null,
+        cluster.may_fail < 0 && "Changes fail, and this page may be out of date. ",
+        h("a", { href: "#now" }, "See what to do"),
+      ),
+    ],
+  );
   drawQuorum(cluster);
   draw("alarms", cluster.alarms.map(alarm), cluster.keys === 0 && cluster.state === "well" && firstStep(cluster));
-  draw("members", table(MEMBER_COLUMNS, cluster.members));
+  draw("members", table(memberColumns(cluster), cluster.members));
   draw("events", shortened(h("ol", null, cluster.events.map(event)), cluster.events.length));
 }
 
 // The old figures stay on the page, in grey.
 export function drawSilence(error, lastCluster) {
   const note = lastCluster ? `no response since ${clock(lastCluster.time)}` : "";
-  const advice = [
-    lastCluster && `The figures below are from ${clock(lastCluster.time)}.`,
-    "Every other node has this console too.",
-  ];
-  if (error.code === "NO_ANSWER") drawVerdict("unknown", "This node is not responding", advice, note);
-  else drawVerdict("unknown", "This node refused the request", [error.message], note);
+  const isSilent = error.code === "NO_ANSWER";
+  const headline = isSilent ? "This node is not responding" : "This node refused the request";
+  const age = lastCluster && `The figures below are from ${clock(lastCluster.time)}.`;
+  const advice = () => (isSilent ? otherConsoles(lastCluster) : error.message);
+  drawVerdict("unknown", headline, [age, advice()], note);
+  draw("outage", h("p", null, h("b", null, `${headline}. `), advice()));
   draw("quorum");
+}
+
+// Leads to the page that is open here.
+const consoleLink = ({ name, console_url: url }) => (url ? h("a", { href: url + location.hash }, name) : name);
+
+function otherConsoles(cluster) {
+  if (!cluster) return "Every other node has this console too.";
+  const others = cluster.members.filter(({ name }) => name !== cluster.node).sort((a, b) => b.up - a.up);
+  const other = (member, index) => [index ? ", " : "", consoleLink(member), !member.up && " (was down)"];
+  return others.length > 0 && ["Open the console of another node: ", others.map(other), "."];
 }
 
 function drawVerdict(state, headline, sentences, note) {
@@ -78,13 +101,31 @@ function lag(member) {
   return member.lag !== null && count(member.lag) + (member.lag_s ? ` (${duration(member.lag_s)})` : "");
 }
 
-const MEMBER_COLUMNS = [
-  ["Node", (member) => [h("b", null, member.name), member.up && ` ${member.role}`]],
+function links({ unreachable }, members) {
+  if (!unreachable || members.length === 1) return null;
+  const working = `${members.length - 1 - unreachable.length} of ${members.length - 1}`;
+  return unreachable.length ? h("span.late", null, `${working}, not to ${unreachable.join(", ")}`) : working;
+}
+
+function disk({ disk_free_bytes: free, disk_bytes: total }) {
+  return free !== null && [size(free), h("span.soft", null, ` of ${size(total)}`)];
+}
+
+// A figure is null if the node is down, or if its version does not report it.
+const memberColumns = ({ node, members }) => [
+  [
+    "Node",
+    (member) => [h("b", null, member.name === node ? node : consoleLink(member)), member.up && ` ${member.role}`],
+    "fixed",
+  ],
   ["State", readiness],
+  ["Links", (member) => links(member, members)],
+  ["Data", (member) => member.memory_bytes !== null && size(member.memory_bytes), "number"],
+  ["Process", (member) => member.resident_bytes !== null && size(member.resident_bytes), "number"],
+  ["Disk free", disk, "number"],
   ["Lag", lag, "number"],
   ["Term", (member) => member.term, "number"],
   ["Uptime", (member) => member.uptime_s !== null && duration(member.uptime_s), "number"],
-  ["Disk free", (member) => member.disk_free_bytes !== null && size(member.disk_free_bytes), "number"],
   ["Version", (member) => member.version],
   ["Address", (member) => mono(member.address)],
 ];

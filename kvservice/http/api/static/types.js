@@ -1,4 +1,5 @@
 // What differs between the types of keys.
+//   unit     what its length counts, with the plural if that is irregular
 //   parts    what an entry has; the first one names it
 //   fields   the form for a new entry; their values are the further arguments of `add` and `isNew`
 //   isNew    the condition that adding overwrites nothing
@@ -16,6 +17,7 @@ export const TYPES = {
   },
   hash: {
     label: "Hash",
+    unit: ["field"],
     parts: ["field", "value"],
     fields: () => [bytesField("Field", "", 1), bytesField("Value")],
     isNew: (key, field) => ({ key, field, digest: null }),
@@ -25,6 +27,7 @@ export const TYPES = {
   },
   list: {
     label: "List",
+    unit: ["element"],
     parts: ["index", "value"],
     fields: () => [bytesField("Value")],
     add: (key, value) => [["RPUSH", key, value]],
@@ -40,6 +43,7 @@ export const TYPES = {
   },
   set: {
     label: "Set",
+    unit: ["member"],
     parts: ["member"],
     fields: () => [bytesField("Member", "", 1)],
     add: (key, member) => [["SADD", key, member]],
@@ -47,6 +51,7 @@ export const TYPES = {
   },
   zset: {
     label: "Sorted set",
+    unit: ["member"],
     parts: ["member", "score"],
     fields: () => [bytesField("Member", "", 1), scoreField(0)],
     isNew: (key, member) => ({ key, member, digest: null }),
@@ -56,6 +61,7 @@ export const TYPES = {
   },
   stream: {
     label: "Stream",
+    unit: ["entry", "entries"],
     parts: ["id", "fields"],
     fields: () => [pairsField()],
     add: (key, pairs) => [["XADD", key, "*", ...pairs]],
