@@ -6,7 +6,7 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from kvservice.health.alarms import DAY_SECONDS, KINDS, Alarms
+from kvservice.health.alarms import DAY_SECONDS, KINDS, REMOVAL_SECONDS, Alarms
 from kvservice.health.events import EVENTS_MAX, Events
 from kvservice.health.facts import BrokenLink, Facts, MemberFacts, supervisor_of, unit_of
 from kvservice.health.report import DiskSpace, Progress, Report
@@ -71,20 +71,20 @@ FULL = Report(memory_bytes=100 << 20, memory_bytes_max=100 << 20)
 N3_DIFFERS = {"n1": Report(differs_from=["n3"]), "n3": Report(differs_from=["n1", "n2"])}
 
 VERDICTS = [
-    ({}, "well", "Healthy", "One more node may fail."),
+    ({}, "well", "Healthy", "Tolerates one failure."),
     ({"count": 1}, "well", "Healthy", "Single node: if it fails, the service is down."),
-    ({"count": 2}, "well", "Healthy", "No other node may fail."),
-    ({"count": 4}, "well", "Healthy", "One more node may fail."),
-    ({"count": 9}, "well", "Healthy", "4 more nodes may fail."),
-    ({"n2": None, "n3": None}, "well", "Healthy", "One more node may fail."),
-    ({"count": 5, "learners": "n4 n5"}, "attention", "Serving, but needs attention", "One more node may fail."),
-    ({"count": 4, "learners": "n4", "gone": "n4"}, "attention", "Serving without n4", "One more node may fail."),
-    ({"gone": "n3"}, "attention", "Serving without n3", "No other node may fail."),
-    ({"count": 5, "gone": "n2 n3"}, "attention", "Serving without n2 and n3", "No other node may fail."),
-    ({"count": 7, "gone": "n2 n3 n4"}, "attention", "Serving without 3 nodes", "No other node may fail."),
-    ({"n3": saying("quarantined")}, "attention", "Serving without n3", "No other node may fail."),
-    ({"n3": saying("no leader")}, "attention", "Serving without n3", "No other node may fail."),
-    ({"n1": saying("draining")}, "attention", "n1 is not ready", "One more node may fail."),
+    ({"count": 2}, "well", "Healthy", "Tolerates no further failure."),
+    ({"count": 4}, "well", "Healthy", "Tolerates one failure."),
+    ({"count": 9}, "well", "Healthy", "Tolerates 4 failures."),
+    ({"n2": None, "n3": None}, "well", "Healthy", "Tolerates one failure."),
+    ({"count": 5, "learners": "n4 n5"}, "attention", "Serving, but needs attention", "Tolerates one failure."),
+    ({"count": 4, "learners": "n4", "gone": "n4"}, "attention", "Serving without n4", "Tolerates one failure."),
+    ({"gone": "n3"}, "attention", "Serving without n3", "Tolerates no further failure."),
+    ({"count": 5, "gone": "n2 n3"}, "attention", "Serving without n2 and n3", "Tolerates no further failure."),
+    ({"count": 7, "gone": "n2 n3 n4"}, "attention", "Serving without 3 nodes", "Tolerates no further failure."),
+    ({"n3": saying("quarantined")}, "attention", "Serving without n3", "Tolerates no further failure."),
+    ({"n3": saying("no leader")}, "attention", "Serving without n3", "Tolerates no further failure."),
+    ({"n1": saying("draining")}, "attention", "n1 is not ready", "Tolerates one failure."),
     ({"gone": "n2 n3", "leader": None}, "down", "Not serving", "No majority: 1 of 3 can vote, 2 are needed."),
     ({"leader": None}, "down", "Not serving", "A majority is reachable, but no leader is elected."),
     ({"n1": STALLED, "n2": HUNG, "n3": HUNG}, "down", "Writes fail", "They are waiting for the disk of n2, n3."),
@@ -96,11 +96,11 @@ VERDICTS = [
         "Writes fail",
         "They are waiting for the disk of n2 and the process or network of n3.",
     ),
-    ({"n1": SYNCING, "n2": SYNCING, "n3": SYNCING}, "well", "Healthy", "One more node may fail."),
-    ({"n1": waiting(commit_age_s=30)}, "well", "Healthy", "One more node may fail."),
-    ({"recent": taking(80)}, "attention", "Serving, but slow", "One more node may fail."),
-    ({"n1": FULL}, "attention", "Serving, but needs attention", "One more node may fail."),
-    (N3_DIFFERS, "down", "n3 has diverged", "One more node may fail."),
+    ({"n1": SYNCING, "n2": SYNCING, "n3": SYNCING}, "well", "Healthy", "Tolerates one failure."),
+    ({"n1": waiting(commit_age_s=30)}, "well", "Healthy", "Tolerates one failure."),
+    ({"recent": taking(80)}, "attention", "Serving, but slow", "Tolerates one failure."),
+    ({"n1": FULL}, "attention", "Serving, but needs attention", "Tolerates one failure."),
+    (N3_DIFFERS, "down", "n3 has diverged", "Tolerates one failure."),
     ({"n1": saying("loading")}, "attention", "Starting", "n1 is loading its data or waiting for the other nodes."),
     (
         {"n1": saying("not a member")},
@@ -222,7 +222,7 @@ def test_the_chart_has_an_alert_for_every_kind_of_alarm():
 
 def test_the_verdict_and_the_advice_name_the_shard():
     spare = verdict_of(facts(**with_shard(to_move=1200, own=1)), []).spare
-    assert spare.endswith("fail. This is shard 1, with 8,192 slots; 2 shards are active. 1,200 slots have yet to move.")
+    assert spare.endswith(". This is shard 1, with 8,192 slots; 2 shards are active. 1,200 slots have yet to move.")
     for directory, unit in {"redan": "redan", "redan-0": "redan@0", "redan-12": "redan@12"}.items():
         [down] = lasting(60, gone="n3", supervisor="systemd", unit=unit_of({"RUNTIME_DIRECTORY": f"/run/{directory}"}))
         assert down.commands[0] == f"systemctl start {unit}"
@@ -246,9 +246,15 @@ def test_every_kind_of_alarm_has_a_scene_and_a_section_of_the_manual():
     ],
 )
 def test_the_advice_for_a_stopped_node_fits_the_way_it_was_started(environment, commands):
-    [alarm] = lasting(60, gone="n3", supervisor=supervisor_of("n1", environment))
+    [alarm] = lasting(REMOVAL_SECONDS, gone="n3", supervisor=supervisor_of("n1", environment))
     assert alarm.commands == commands
     assert ("pod" if "kubectl" in commands[0] else "on n3's machine") in alarm.text
+
+
+@pytest.mark.parametrize("supervisor", ["", "systemd"])
+def test_removal_is_not_suggested_for_a_node_that_has_just_stopped(supervisor):
+    [alarm] = lasting(REMOVAL_SECONDS - 1, gone="n3", supervisor=supervisor)
+    assert "remove" not in " ".join([alarm.text, *alarm.commands])
 
 
 @pytest.mark.parametrize("supervisor", ["", "kubernetes"])
@@ -281,9 +287,9 @@ SPEEDS = [
     ({}, "No recent commands."),
     ({"leader": "n2", "n2": None}, "The leader has not reported its latency."),
     ({"recent": Traffic(reads=5)}, "Latency is not measured."),
-    ({"recent": taking(1.5)}, "Nothing is slow: p99 latency is under 2 ms."),
+    ({"recent": taking(1.5)}, "p99 latency is under 2 ms."),
     ({"recent": taking(80, 3)}, "Few commands; the slowest took over 50 ms."),
-    (SLOW | {"usual_ms": 60}, "Nothing is slow: p99 latency is under 100 ms."),
+    (SLOW | {"usual_ms": 60}, "p99 latency is under 100 ms."),
     (SLOW | {"usual_ms": 1.5}, "Slow: p99 latency is over 50 ms. Normally under 2 ms."),
     ({"recent": taking(700), "usual_ms": 700}, "Slow: p99 latency is over 500 ms."),
     (SLOW | {"n1": Report(command_ms=70, stall_ms=70)}, "Long commands are blocking n1."),

@@ -5,6 +5,7 @@ import { h, mono } from "./dom.js";
 import { duration, indentedJson } from "./format.js";
 
 const CELL_CHARACTERS_MAX = 200;
+const JSON_CHARACTERS_MAX = 16 * 1024; // a page has many values, and indentation can multiply their size
 const LINE_FIELDS_MAX = 20;
 const SHORT_CHARACTERS_MAX = 20; // these fit into a cell even on a phone
 
@@ -20,7 +21,7 @@ const folded = (line, whole) =>
   h("details", null, h("summary", null, line, h("span.less", null, "Show less")), h("pre", { tabindex: 0 }, whole));
 
 const inFull = (value) => (isText(value) ? value : printable(value));
-const indented = (value) => (isText(value) && indentedJson(value)) || inFull(value);
+const indented = (value) => (isText(value) && value.length <= JSON_CHARACTERS_MAX && indentedJson(value)) || inFull(value);
 
 function expandable(value, whole = inFull) {
   return printable(value).length <= SHORT_CHARACTERS_MAX ? shown(value) : folded(shown(value), whole(value));

@@ -14,6 +14,7 @@ from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT, NodeProcess
 from tests.kvservice.http.api.calling import url_of
+from tests.kvservice.http.api.locking import locker_of
 
 MODULES = ROOT / "build/console-tools/node_modules"
 CHROMIUM = shutil.which("chromium")
@@ -51,13 +52,31 @@ def fill(client):
         pipeline.execute()
 
 
+def fill_queues(client):
+    """Store jobs in the formats of Sidekiq and BullMQ."""
+    now_s = 1_790_000_000
+    job = {"retry": True, "queue": "default", "class": "OrderMailerJob", "created_at": now_s}
+    jobs = [json.dumps({"jid": f"{n * 7919**5:024x}", "args": [n, f"user{n}@example.com"], **job}) for n in range(1500)]
+    client.lpush("queue:default", *jobs)
+    client.zadd("retry", {job: now_s + 15.5 * n for n, job in enumerate(jobs[:300])})
+    client.lpush("bull:mail:wait", *range(1, 1501))
+    client.hset("bull:mail:1", mapping={"name": "welcome", "data": jobs[1], "timestamp": now_s * 1000, "delay": 0})
+
+
+def take_locks(locker):
+    locker.lock(b"invoices:<img src=x>\xff", locker.lease(b"worker:2", b"worker:2:status", ttl_s=7200))
+    locker.lock(b"nightly-report", locker.lease(b"worker:1"), waiting=2)
+
+
 def test_every_page_is_accessible_and_follows_a_failing_cluster(tmp_path):
     with ClusterProcesses(tmp_path, 3, "--cluster-name", "orders-eu", "--maxmemory", "64mb") as cluster:
         leader = cluster.leader()
-        with leader.client() as client:
+        with leader.client() as client, locker_of(leader) as locker:
             client.client_setname("checkout")
             cluster.until(lambda: client.hset("order:0", "state", "new") >= 0, "the first write")
             fill(client)
+            fill_queues(client)
+            take_locks(locker)
             client.config_set("slowlog-log-slower-than", 0)
             client.keys("session:*")
             client.config_set("slowlog-log-slower-than", 10**7)

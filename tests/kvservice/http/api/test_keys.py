@@ -277,3 +277,44 @@ def test_a_field_that_expires_has_its_ttl_for_a_user_who_may_read_it(http, resp)
     resp.execute_command("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-hpttl")
     entries = http.get(KEY, auth=("app", "secret")).json()["entries"]
     assert [sorted(entry) for entry in entries] == [["digest", "field", "value"]] * 2
+
+
+ONE_OF_EACH_TYPE = {
+    "string": "SET {} v",
+    "hash": "HSET {} f v g v",
+    "list": "RPUSH {} a b",
+    "set": "SADD {} a b",
+    "zset": "ZADD {} 1 a 2 b",
+    "stream": "XADD {} * f v",
+}
+
+
+def test_keys_are_filtered_by_type_and_collections_have_their_length(http, resp):
+    for kind, line in ONE_OF_EACH_TYPE.items():
+        for number in range(3):
+            resp.execute_command(*line.format(f"{kind}:{number}").split())
+    for kind in ONE_OF_EACH_TYPE:
+        found = list(pages(http, "/v1/keys", type=kind, limit=2))
+        length = {"string": None, "stream": 1}.get(kind, 2)
+        listed = sorted((key["key"], key.get("length")) for page in found for key in page["keys"])
+        assert listed == [(f"{kind}:{number}", length) for number in range(3)]
+        assert sum(page["examined"] for page in found) == resp.dbsize()
+        assert http.get(f"/v1/count?type={kind}&match=*:[01]").json()["keys"] == 2
+    assert refusal(http.get("/v1/keys?type=queue")) == (400, "ERR")
+
+
+def test_length_is_omitted_without_permission_to_read_it(http, resp):
+    for line in ("RPUSH app:list a", "RPUSH other a", "SADD app:set a"):
+        resp.execute_command(*line.split())
+    resp.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all", "-scard")
+    keys = http.get("/v1/keys", auth=("app", "pw")).json()["keys"]
+    assert {key["key"]: key.get("length") for key in keys} == {"app:list": 1, "other": None, "app:set": None}
+    assert resp.acl_log() == []
+
+
+def test_search_in_a_sorted_set_returns_the_same_entries_as_its_pages(http, resp):
+    resp.zadd("k", {f"m{n}": n / 3 for n in range(600)} | {"m-59": "-inf", "m+59": 1e300})
+    expected = [one for page in pages(http, "/v1/key", key="k") for one in page["entries"] if "59" in one["member"]]
+    found = [one for page in pages(http, "/v1/key", key="k", match="*59*") for one in page["entries"]]
+    assert sorted(found, key=lambda one: float(one["score"])) == expected
+    assert refusal(http.get(f"{KEY}&match=m*&reverse=true")) == (400, "ERR")

@@ -165,6 +165,38 @@ test("commands run, and their replies stay text", async () => {
   await run("KEYS *", "The reply is too long to show in full");
 });
 
+test("the command line shows the syntax, and Tab completes commands, subcommands and options", async () => {
+  const hints = page.locator("#hints");
+  for (const [typed, completed, syntax] of [
+    ["hgeta", "HGETALL ", "HGETALL key"],
+    ["client setn", "client SETNAME ", "CLIENT SETNAME connection-name"],
+    [
+      'zrange "a b" 0 -1 wi',
+      'zrange "a b" 0 -1 WITHSCORES ',
+      "[BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+    ],
+    ["mse", "MSET ", "MSET key value [key value ...]"],
+  ]) {
+    await line.fill(typed);
+    await hints.getByRole("button").first().waitFor();
+    await line.press("Tab");
+    assert.equal(await line.inputValue(), completed);
+    await sees(page, syntax, "#hints");
+  }
+  await line.fill("xinfo ");
+  await click("GROUPS", hints);
+  assert.equal(await line.inputValue(), "xinfo GROUPS ");
+
+  // A value is not completed, although an option begins like it, and then Tab leaves the box.
+  await line.fill('set "a b" n');
+  assert.equal(await hints.locator("mark").textContent(), "value");
+  await line.press("Tab");
+  assert.equal(await line.inputValue(), 'set "a b" n');
+  await page.locator("#line-db:focus").waitFor();
+  await line.fill("set greeting hello e");
+  await inspect(page, "hints");
+});
+
 test("the arrows go through the history, and keep what was being typed", async () => {
   await line.fill("half");
   const seen = [];

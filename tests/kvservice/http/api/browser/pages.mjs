@@ -2,16 +2,33 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { inspect, newPage, nodes, sees } from "./browser.mjs";
+import { SIZES, command, inspect, newPage, nodes, sees } from "./browser.mjs";
 
 const page = await newPage(nodes.n1);
+const row = (name) => page.getByRole("row", { name }).first();
 
 test("the first screen says how many nodes may fail", async () => {
   await page.goto("/");
-  await sees(page, "One more node may fail");
-  await sees(page, "of 64 MB");
+  await sees(page, "Tolerates one failure");
+  await sees(page, "limit 64 MB");
+  await sees(page, /^(p99 latency is under \d+ ms\.|Slow: .*|Few commands.*|No recent commands\.)$/, "#answers");
   assert.match(await page.title(), /orders-eu$/);
   await inspect(page, "now", ["phone-light", "phone-dark", "desk-dark", "desk-light"]);
+});
+
+test("each node shows its links, both figures for memory, and its disk", async () => {
+  for (const name of Object.keys(nodes)) {
+    await row(new RegExp(`^${name} .* 2 of 2 [\\d.]+ [KM]B \\d+ MB [\\d.]+ .B of [\\d.]+ .B`)).waitFor();
+  }
+  await sees(page, /in a process of \d+ MB/, "#charts");
+  assert.equal(await page.getByRole("link", { name: "n2" }).getAttribute("href"), `${nodes.n2.url}/`);
+});
+
+test("the charts have both axes", async () => {
+  const labels = (axis) => page.locator(`.chart:last-child ${axis} span`).allTextContents();
+  assert.deepEqual(await labels(".y-axis"), ["64 MB", "32 MB", "0"]);
+  assert.match((await labels(".x-axis")).join(" "), /\d\d:\d\d .*\d\d:\d\d now$/);
+  assert.equal(await page.locator(".y-axis, .x-axis").count(), 6);
 });
 
 test("the keyboard moves the charts, and the focus survives a refresh", async () => {
@@ -34,7 +51,87 @@ test("keys are found by their prefix, page by page", async () => {
   await page.getByLabel("Prefix or pattern").fill("session:1");
   await page.keyboard.press("Enter");
   await sees(page, /^11 keys/);
-  await inspect(page, "keys");
+  await inspect(page, "keys", ["desk-light", "phone-dark"]);
+  assert.ok((await page.getByLabel("Prefix or pattern").boundingBox()).width > 200);
+  await page.setViewportSize(SIZES.desk);
+});
+
+test("keys are filtered by type and listed with their lengths, and the filter is in the address", async () => {
+  await page.goto("/#keys");
+  await page.getByLabel("Filter by type").selectOption("List");
+  await sees(page, /^2 keys/);
+  await row("queue:default list 1500").waitFor();
+  await page.reload();
+  await row("bull:mail:wait list 1500").waitFor();
+  await sees(page, /^2 keys/);
+  await page.getByLabel("Prefix or pattern").fill("session:");
+  await page.keyboard.press("Enter");
+  await sees(page, "No list has this prefix");
+  await page.goBack();
+});
+
+test("a queue has its length in the heading, and each job on one line that opens", async () => {
+  await page.getByRole("link", { name: "queue:default" }).click();
+  await page.getByRole("heading", { name: "queue:default 1500 elements" }).waitFor();
+  for (const look of ["phone-dark", "desk-light"]) {
+    await inspect(page, "queue", [look]);
+    assert.ok((await page.locator(".entries tbody").boundingBox()).height < 50 * 40);
+  }
+  await page.locator(".entries summary").first().click();
+  await sees(page, /\n {4}"user1499@example.com"/, ".entries pre");
+});
+
+test("a sorted set is searched, and a member that was found is edited", async () => {
+  await page.goto("/#key/retry");
+  await page.getByLabel("Find a member").fill("user29");
+  await page.keyboard.press("Enter");
+  await sees(page, /^11 of 300/);
+  const scores = (await page.locator(".entries td.number").allTextContents()).map(Number);
+  assert.deepEqual(scores, scores.toSorted());
+  await inspect(page, "sorted-set");
+  await page.getByRole("button", { name: /^Edit .*user29@/ }).click();
+  await page.getByLabel("Score").fill("7");
+  await page.keyboard.press("Enter");
+  await sees(page, "Saved", "#notice");
+  assert.equal(await command("ZCOUNT", "retry", 7, 7), 1);
+});
+
+test("locks are listed with their holder, waiters and time left, and found by name", async () => {
+  await page.getByRole("link", { name: "Locks" }).click();
+  await row(/^nightly-report \d{13} 2 \d+ min of 60 min \d{13}$/).waitFor();
+  await row(/^invoices:<img src=x>\\xff binary \d{13} 0 2 h of 2 h/).waitFor();
+  await row(/^\d{13} worker:2 ?, worker:2:status 1 /).waitFor();
+  await sees(page, "4 leases");
+  await inspect(page, "locks");
+  for (const [name, text] of [
+    ["nightly-report", /^1 lock$/],
+    ["nightly", "Nobody holds a lock with this name"],
+  ]) {
+    await page.getByLabel("Name of a lock").fill(name);
+    await page.keyboard.press("Enter");
+    await sees(page, text);
+  }
+});
+
+test("leases are shown page by page", async () => {
+  await page.route("**/v1/leases?*", (route) =>
+    route.continue({ url: route.request().url().replace("limit=100", "limit=3") }),
+  );
+  await page.getByRole("link", { name: "Locks" }).click();
+  await sees(page, "3 leases");
+  await page.getByRole("button", { name: "Next page" }).click();
+  await sees(page, /^1 lease$/);
+  await page.getByRole("button", { name: "Previous page" }).click();
+  await sees(page, "3 leases");
+  await page.unrouteAll();
+});
+
+test("a user is told of locks that it may not see", async () => {
+  await command("ACL", "SETUSER", "default", "resetkeys", "~worker:1");
+  await page.getByRole("link", { name: "Locks" }).click();
+  await sees(page, "Not included: the locks of 1 lease");
+  assert.doesNotMatch(await page.locator("#locks-tables").textContent(), /invoices|worker:2/);
+  await command("ACL", "SETUSER", "default", "allkeys");
 });
 
 for (const [name, address, text] of [
@@ -88,19 +185,33 @@ test("an open page follows the death of the leader, of the majority, and of its 
   const [own, other] = Object.keys(nodes).filter((name) => name !== leader);
   const page = await newPage(nodes[own]);
   await page.goto("/");
-  await sees(page, "One more node may fail");
+  await sees(page, "Tolerates one failure");
 
   process.kill(nodes[leader].pid, "SIGKILL");
   await sees(page, `Serving without ${leader}`);
-  await sees(page, "No other node may fail");
+  await sees(page, "Tolerates no further failure");
+  await sees(page, `1 of 2, not to ${leader}`, "#members");
+  await sees(page, `${leader} is not responding`, "#alarms");
+  assert.doesNotMatch(await page.locator("#alarms").textContent(), /remove/);
   await inspect(page, "leader-killed");
+  const keys = await newPage(nodes[own]);
+  await keys.goto("/#keys/queue:");
+  await sees(keys, "queue:default");
+  assert.equal(await keys.locator("#outage").isVisible(), false);
 
   process.kill(nodes[other].pid, "SIGKILL");
   await sees(page, "Not serving");
   await sees(page, "No majority", "#alarms");
   await inspect(page, "no-majority");
+  await sees(keys, "No majority: 1 of 3 can vote", "#outage");
+  await inspect(keys, "keys-no-majority");
 
   process.kill(nodes[own].pid, "SIGKILL");
   await sees(page, "This node is not responding");
   await inspect(page, "no-answer");
+  for (const name of [leader, other]) {
+    const target = (within) => within.getByRole("link", { name }).getAttribute("href");
+    assert.equal(await target(page.locator("#answers")), `${nodes[name].url}/`);
+    assert.equal(await target(keys.locator("#outage")), `${nodes[name].url}/#keys/queue:`);
+  }
 });

@@ -1,0 +1,61 @@
+"""What the console shows of each member: its memory, its links and the address of its own console."""
+
+import pytest
+
+from kvservice.health.report import Report
+from kvservice.health.reporter import admin_address_of
+from kvservice.settings.values import HostPort
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.waiting import until
+from tests.kvservice.health.test_judging import cut, facts
+from tests.kvservice.http.api.calling import http_of, url_of
+from tests.kvservice.http.api.locking import locker_of
+from tests.released.programs import released_program
+
+
+@pytest.mark.parametrize(
+    ("bound", "peer", "address"),
+    [
+        ("127.0.0.1", "127.0.0.1:7401", "127.0.0.1:7402"),
+        ("127.0.0.1", "localhost:7401", "127.0.0.1:7402"),
+        ("127.0.0.1", "n2.example:7401", ""),
+        ("localhost", "192.0.2.2:7401", ""),
+        ("192.0.2.9", "192.0.2.2:7401", "192.0.2.9:7402"),
+        ("0.0.0.0", "n2.example:7401", "n2.example:7402"),
+        ("::", "[2001:db8::2]:7401", "[2001:db8::2]:7402"),
+        ("0.0.0.0", "0.0.0.0:7401", ""),
+    ],
+)
+def test_admin_address_is_reported_only_if_it_leads_to_the_node(bound, peer, address):
+    assert admin_address_of(HostPort(bound, 7402), peer) == address
+
+
+def test_console_with_tls_links_to_no_console_without_it():
+    plain, tls = {"admin_address": "h:1"}, {"admin_tls_address": "h:2"}
+    reports = [Report(), Report(**plain), Report(**tls), Report(**plain, **tls)]
+    assert [one.console_url(is_tls=True) for one in reports] == [None, None, "https://h:2/", "https://h:2/"]
+    assert [one.console_url(is_tls=False) for one in reports] == [None, "http://h:1/", "https://h:2/", "http://h:1/"]
+
+
+def test_silent_members_and_broken_links_are_unreachable():
+    seen = facts(4, gone="n4", n1=Report(hears=["n2", "n3"]), n2=Report(hears=["n1", "n3"]), **cut("n2 n3"))
+    assert [seen.unreachable_from(member) for member in seen.members] == [["n4"], ["n3", "n4"], None, None]
+
+
+@pytest.mark.slow
+def test_member_of_the_last_release_has_null_for_what_it_does_not_report(tmp_path):
+    cluster = ClusterProcesses(tmp_path, 2, "--leader-wait-ms", "20000")
+    released_program("9c89d4b").is_run_by(cluster["n2"])
+    with cluster, http_of(cluster["n1"]) as http, locker_of(cluster["n1"]) as locker:
+        cluster.until(locker.lease, "the feature level of leases")
+        locker.lock(b"report", locker.lease(b"worker"))
+        assert http.get("/v1/leases").json()["leases"][-1]["locks"][0]["name"] == "report"
+
+        def reported():
+            members = http.get("/v1/members").json()["members"]
+            return all(member["memory_bytes"] for member in members) and members
+
+        new, old = until(reported, "both members to report their data")
+        assert (new["unreachable"], new["console_url"]) == ([], f"{url_of(cluster['n1'])}/")
+        assert new["resident_bytes"] > new["memory_bytes"]
+        assert (old["unreachable"], old["console_url"], old["resident_bytes"]) == (None, None, None)
