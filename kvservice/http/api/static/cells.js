@@ -21,7 +21,8 @@ const folded = (line, whole) =>
   h("details", null, h("summary", null, line, h("span.less", null, "Show less")), h("pre", { tabindex: 0 }, whole));
 
 const inFull = (value) => (isText(value) ? value : printable(value));
-const indented = (value) => (isText(value) && value.length <= JSON_CHARACTERS_MAX && indentedJson(value)) || inFull(value);
+const indented = (value) =>
+  (isText(value) && value.length <= JSON_CHARACTERS_MAX && indentedJson(value)) || inFull(value);
 
 function expandable(value, whole = inFull) {
   return printable(value).length <= SHORT_CHARACTERS_MAX ? shown(value) : folded(shown(value), whole(value));

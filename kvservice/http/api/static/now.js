@@ -111,7 +111,9 @@ function disk({ disk_free_bytes: free, disk_bytes: total }) {
   return free !== null && [size(free), h("span.soft", null, ` of ${size(total)}`)];
 }
 
-// A figure is null if the node is down, or if its version does not report it.
+// A figure is missing if the node is down, or if its version does not report it.
+const sizeIfKnown = (bytes) => Number.isFinite(bytes) && size(bytes);
+
 const memberColumns = ({ node, members }) => [
   [
     "Node",
@@ -119,9 +121,9 @@ const memberColumns = ({ node, members }) => [
     "fixed",
   ],
   ["State", readiness],
-  ["Links", (member) => links(member, members)],
-  ["Data", (member) => member.memory_bytes !== null && size(member.memory_bytes), "number"],
-  ["Process", (member) => member.resident_bytes !== null && size(member.resident_bytes), "number"],
+  ["Links", (member) => links(member, members), "links"],
+  ["Data", (member) => sizeIfKnown(member.memory_bytes), "number"],
+  ["Process", (member) => sizeIfKnown(member.resident_bytes), "number"],
   ["Disk free", disk, "number"],
   ["Lag", lag, "number"],
   ["Term", (member) => member.term, "number"],
