@@ -12,7 +12,7 @@ export function drawNow(cluster) {
   draw(
     "outage",
     cluster.state === "down" && [
-      h("p", null, h("b", null, `${cluster.headline}. `), cluster.spare),
+      h("p", null, h("b", null, `${cluster.headline}. `), cluster.may_fail < 0 && cluster.spare),
       h(
         "p",
         null,
