@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -145,19 +146,19 @@ func TestAWatchThatIsClosedEndsALoopOverItAndOneWhoseContextEndsSaysWhy(t *testi
 
 func TestTheContextOfALeaseEndsWhenTheLeaseWasLost(t *testing.T) {
 	for name, failures := range map[string][]error{
-		"it has ended":          {nil, refusal(codes.NotFound, "LEASE_NOT_FOUND", "rejected")},
-		"nobody keeps it alive": append([]error{nil}, slices.Repeat([]error{noLeader}, 100_000)...),
+		"it was revoked":                {nil, refusal(codes.NotFound, "LEASE_NOT_FOUND", "rejected")},
+		"it was not kept alive in time": append([]error{nil}, slices.Repeat([]error{noLeader}, 100_000)...),
 	} {
 		t.Run(name, func(t *testing.T) {
 			one := serve(t)
 			one.failures = failures
-			lease, err := clientOf(t, []string{one.address}).Lease(t.Context(), time.Second)
+			lease, err := clientOf(t, []string{one.address}).Lease(t.Context(), 3*time.Second)
 			check(t, err)
 			<-lease.Context().Done()
 			if cause := context.Cause(lease.Context()); !errors.Is(cause, redan.ErrLeaseLost) {
 				t.Fatal(cause)
 			}
-			if err := lease.Close(); !errors.Is(err, redan.ErrLeaseLost) {
+			if err := lease.Close(); !errors.Is(err, redan.ErrLeaseLost) || !strings.HasSuffix(err.Error(), name) {
 				t.Fatal(err)
 			}
 		})

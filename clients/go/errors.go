@@ -44,6 +44,11 @@ const domain = "redan"
 var handshakeFailed = regexp.MustCompile(
 	`^connection error: desc = "(transport: authentication handshake failed|error reading server preface)`)
 
+// notGRPC is how gRPC describes a server that responds in another protocol.
+var notGRPC = regexp.MustCompile(`error reading server preface: .*frame too large|missing selected ALPN property`)
+
+const wrongPort = "this is not the gRPC port of a node (7400 by default); it may be its Redis port or its admin port"
+
 // Error is the error of a failed call or command.
 type Error struct {
 	// Code is the gRPC status code.
@@ -106,6 +111,9 @@ func errorOfCall(err error) *Error {
 	case codes.Unavailable:
 		if handshakeFailed.MatchString(found.Message) {
 			found.outcome = ErrNotApplied
+			if notGRPC.MatchString(found.Message) {
+				found.Message = wrongPort
+			}
 		}
 	case codes.InvalidArgument, codes.Unimplemented, codes.PermissionDenied, codes.NotFound:
 		if found.Reason == "" {

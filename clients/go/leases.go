@@ -3,6 +3,7 @@ package redan
 import (
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"time"
 
@@ -88,7 +89,7 @@ func (l *Lease) keepAlive() {
 		}
 		isRejected := errors.Is(err, ErrRejected)
 		if isRejected || !time.Now().Before(l.ends) {
-			l.err = lostLease(err)
+			l.err = l.lost(err)
 			l.lose(l.err)
 			return
 		}
@@ -102,20 +103,32 @@ func (l *Lease) keepAlive() {
 func (l *Lease) revoke() {
 	request := &kvv1.LeaseRevokeRequest{LeaseId: l.ID, RequestId: l.client.newID()}
 	_, err := write(context.WithoutCancel(l.ctx), l.client, kvv1.KVServiceClient.LeaseRevoke, request)
-	if errors.Is(err, ErrRejected) {
+	if errors.Is(err, ErrLeaseLost) {
+		l.err = l.lost(err)
+	} else if errors.Is(err, ErrRejected) {
 		l.err = err
 	}
 }
 
-// lostLease returns the error to report of a lease that was not kept alive in time.
-func lostLease(err error) error {
-	if errors.Is(err, ErrLeaseLost) {
-		return err
+// lost returns the error to report of a lease that has ended, given the error of the last call about it.
+func (l *Lease) lost(err error) error {
+	var why string
+	switch {
+	case !time.Now().Before(l.ends):
+		why = "it was not kept alive in time"
+	case errors.Is(err, ErrLeaseLost): // a lease that is gone before its time has not expired
+		why = "it was revoked"
+	default:
+		why = fmt.Sprintf("its renewal was refused: %v", err)
 	}
-	return &Error{
-		Code: codes.NotFound, Reason: "LEASE_NOT_FOUND", Message: "the lease was not kept alive in time", outcome: ErrRejected,
-		cause: err,
+	lost := &Error{
+		Code: codes.NotFound, Reason: "LEASE_NOT_FOUND", Message: fmt.Sprintf("lease %d has ended: %s", l.ID, why),
+		outcome: ErrRejected, cause: err,
 	}
+	if refusal := new(Error); errors.Is(err, ErrLeaseLost) && errors.As(err, &refusal) {
+		lost.Metadata = refusal.Metadata
+	}
+	return lost
 }
 
 // Lock acquires a lock with this lease, blocking until the lock is free or ctx is done. It returns the fencing token,

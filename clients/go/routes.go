@@ -54,10 +54,10 @@ func withPort(address string) (string, error) {
 		host, port, err = net.SplitHostPort(address + ":" + defaultPort)
 	}
 	if err != nil || host == "" || port == "" {
-		return "", fmt.Errorf("redan: %q is no address; host:port is one, [::1]:7400 too", address)
+		return "", fmt.Errorf("redan: invalid address %q: expected host:port", address)
 	}
 	if _, err := net.LookupPort("tcp", port); err != nil || port == "0" {
-		return "", fmt.Errorf("redan: %q has no port that can be called", address)
+		return "", fmt.Errorf("redan: invalid address %q: expected host:port, with a port from 1 to 65535", address)
 	}
 	return net.JoinHostPort(host, port), nil
 }

@@ -166,4 +166,4 @@ def test_cargo_takes_the_rust_client_out_of_a_git_repository(repository: Path, t
     )
     shutil.copy(repository / "clients" / "rust" / "Cargo.lock", tmp_path)
     said = run([cargo, "run", "--quiet"], tmp_path, CARGO_TARGET_DIR=str(BUILT / "rust"))
-    assert "is no address" in said
+    assert "invalid address" in said

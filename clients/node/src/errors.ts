@@ -11,6 +11,9 @@ const DOMAIN = 'redan';
 const REFUSED_BY_GRPC = new Set(['INVALID_ARGUMENT', 'UNIMPLEMENTED', 'PERMISSION_DENIED', 'NOT_FOUND']);
 /** The messages of gRPC for a call that was never sent, because there was no connection. */
 const NEVER_SENT = /^No connection established|Waiting for LB pick$/;
+/** How gRPC describes a server that responds in another protocol. */
+const NOT_GRPC = /^No connection established\. Last error: Protocol error/;
+const WRONG_PORT = 'this is not the gRPC port of a node (7400 by default); it may be its Redis port or its admin port';
 
 /** Base of all errors of the client. */
 export class RedanError extends Error {
@@ -72,6 +75,7 @@ export function errorOfCall(failure: ServiceError): RedanError {
     return new kind(text, code, info.reason, info.metadata);
   }
   if (code === 'UNAUTHENTICATED') return new AuthenticationError(text, code);
+  if (NOT_GRPC.test(text)) return new NotAppliedError(WRONG_PORT, code);
   if (NEVER_SENT.test(text)) return new NotAppliedError(text, code);
   return new (REFUSED_BY_GRPC.has(code) ? RequestError : OutcomeUnknownError)(text, code);
 }

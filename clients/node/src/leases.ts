@@ -93,8 +93,9 @@ export class Lease implements AsyncDisposable {
     } catch (error) {
       // If the cluster is unreachable, the lease expires by itself.
       if (error instanceof NotAppliedError || error instanceof OutcomeUnknownError) return;
-      this.#lost.abort(error);
-      throw error;
+      if (error instanceof LeaseLostError) this.#lose();
+      else this.#lost.abort(error);
+      throw this.signal.reason;
     }
   }
 
@@ -126,7 +127,9 @@ export class Lease implements AsyncDisposable {
 
   #lose(): void {
     this.#end();
-    this.#lost.abort(new LeaseLostError(`lease ${this.id} has ended: it was not kept alive in time`, 'NOT_FOUND'));
+    // A lease that is gone before its time has not expired.
+    const why = performance.now() < this.#ends ? 'it was revoked' : 'it was not kept alive in time';
+    this.#lost.abort(new LeaseLostError(`lease ${this.id} has ended: ${why}`, 'NOT_FOUND', 'LEASE_NOT_FOUND'));
   }
 
   #end(): void {

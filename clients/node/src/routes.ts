@@ -15,7 +15,7 @@ export function withPort(address: string): string {
   const match = /^(\[[0-9a-fA-F:.%a-z]+\]|[^:[\]\s]+)(?::(\d+))?$/.exec(address);
   const port = match?.[2] ?? DEFAULT_PORT;
   if (match === null || Number(port) < 1 || Number(port) > 65535) {
-    throw new RangeError(`'${address}' is no address; host:port is one, [::1]:7400 too`);
+    throw new RangeError(`invalid address '${address}': expected host:port`);
   }
   return `${match[1]}:${port}`;
 }

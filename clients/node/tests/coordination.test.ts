@@ -180,6 +180,7 @@ test('a lease that cannot be kept alive is lost when its time is over', async ()
   clearInterval(running);
   assert.ok(performance.now() - begun >= 999);
   assert.ok(signal.reason instanceof LeaseLostError);
+  assert.match(signal.reason.message, /not kept alive in time$/);
   await assert.rejects(lease.close(), LeaseLostError);
 });
 

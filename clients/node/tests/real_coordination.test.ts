@@ -201,13 +201,13 @@ test('a lock is waited for as long as the caller wants', { skip }, () =>
 
 test('a lock whose lease was ended by others is lost', { skip }, () =>
   using(async (client) => {
-    const run = client.withLock('node-lost', { ttl: 1000 }, async (lock) => {
+    const run = client.withLock('node-lost', { ttl: 60_000 }, async (lock) => {
       const stub = new KVService(addresses.split(',')[0] as string, credentials.createInsecure());
       const request = { leaseId: String(lock.lease.id) };
       await new Promise((resolve) => stub.leaseRevoke(request, (error) => resolve(error)));
       stub.close();
     });
-    await assert.rejects(run, LeaseLostError);
+    await assert.rejects(run, (error) => error instanceof LeaseLostError && error.message.endsWith('it was revoked'));
   }),
 );
 

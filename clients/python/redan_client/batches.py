@@ -15,7 +15,7 @@ from datetime import datetime
 from itertools import islice
 from typing import Any, Final, NamedTuple, Self
 
-from redan_client.calls import READ_MODES, Argument, ReadMode, Text, encoded, milliseconds, unix_ms
+from redan_client.calls import READ_MODES, Argument, Choices, ReadMode, Seconds, Text, encoded, milliseconds, unix_ms
 from redan_client.errors import OutcomeUnknownError, RedanError
 from redan_client.policy import after_unknown, is_safe, of_read
 from redan_client.requests import NEVER, ExpireCondition, Requests, SetCondition, only_reads, python_value
@@ -28,14 +28,19 @@ BYTES_PER_MESSAGE: Final = 512 * 1024
 MESSAGES_PER_STREAM: Final = 20
 """10,000 commands, or 10 MiB, fit into one attempt's timeout even on a slow machine. The rest uses further streams."""
 
-_SET_WORDS: Final[dict[SetCondition, list[bytes]]] = {"always": [], "if_absent": [b"NX"], "if_present": [b"XX"]}
-_EXPIRE_WORDS: Final[dict[ExpireCondition, list[bytes]]] = {
-    "always": [],
-    "if_none": [b"NX"],
-    "if_some": [b"XX"],
-    "if_later": [b"GT"],
-    "if_sooner": [b"LT"],
-}
+_SET_WORDS: Final[Choices[SetCondition, list[bytes]]] = Choices(
+    "condition", {"always": [], "if_absent": [b"NX"], "if_present": [b"XX"]}
+)
+_EXPIRE_WORDS: Final[Choices[ExpireCondition, list[bytes]]] = Choices(
+    "condition",
+    {
+        "always": [],
+        "if_none": [b"NX"],
+        "if_some": [b"XX"],
+        "if_later": [b"GT"],
+        "if_sooner": [b"LT"],
+    },
+)
 
 
 class Queued(NamedTuple):
@@ -71,7 +76,7 @@ class Commands:
         key: Text,
         value: Argument,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         expire_at: datetime | None = None,
         keep_ttl: bool = False,
         condition: SetCondition = "always",
@@ -104,7 +109,7 @@ class Commands:
         self,
         key: Text,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         at: datetime | None = None,
         condition: ExpireCondition = "always",
     ) -> Self:

@@ -6,11 +6,11 @@ Leaves to the caller: sending, and whether to repeat.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from math import ceil, inf
-from typing import Any, Final, Generic, Literal, Self, TypeAlias, TypeVar
+from typing import Any, Final, Generic, Literal, NoReturn, Self, TypeAlias, TypeVar
 from uuid import uuid4
 
 from google.protobuf.duration_pb2 import Duration
@@ -22,18 +22,36 @@ Text: TypeAlias = bytes | str
 """A key or a string; str is sent as UTF-8."""
 Argument: TypeAlias = bytes | str | int | float
 """An argument of a command; numbers are sent as decimal text."""
+Seconds: TypeAlias = float | timedelta
+"""A duration: a number of seconds, or a timedelta."""
 ReadMode: TypeAlias = Literal["linearizable", "stale"]
 """The consistency of a read. linearizable: it reflects every write that was acknowledged before. stale: it reflects the
 local state of the node, which may be out of date; the node responds without contacting other nodes, even if there is no
 leader.
 """
 T = TypeVar("T")
+Choice = TypeVar("Choice")
 
-READ_MODES: Final[dict[ReadMode | None, kv_pb2.ReadMode]] = {
-    None: kv_pb2.READ_MODE_UNSPECIFIED,
-    "linearizable": kv_pb2.READ_MODE_LINEARIZABLE,
-    "stale": kv_pb2.READ_MODE_STALE,
-}
+
+class Choices(dict[Choice, T]):
+    """What each value of a parameter stands for. Any other value raises a ValueError that names the choices."""
+
+    def __init__(self, name: str, meanings: Mapping[Choice, T]) -> None:
+        super().__init__(meanings)
+        self._name = name
+
+    def __missing__(self, value: object) -> NoReturn:
+        raise ValueError(f"invalid {self._name} {value!r}: expected one of {', '.join(map(repr, self))}")
+
+
+READ_MODES: Final[Choices[ReadMode | None, kv_pb2.ReadMode]] = Choices(
+    "read_mode",
+    {
+        None: kv_pb2.READ_MODE_UNSPECIFIED,
+        "linearizable": kv_pb2.READ_MODE_LINEARIZABLE,
+        "stale": kv_pb2.READ_MODE_STALE,
+    },
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,12 +89,12 @@ class RequestIds:
         request.database = self.database
         return Call(method, request, read, runs_once=True, only_reads=True)
 
-    def _write(self, method: str, request: Any, read: Callable[[Any], Any], wait: float | None = None) -> Call[Any]:
+    def _write(self, method: str, request: Any, read: Callable[[Any], Any], wait: Seconds | None = None) -> Call[Any]:
         request.database = self.database
         if wait is not None:
             # What waits is not remembered, and so has no request id.
             request.wait.CopyFrom(duration(wait))
-            return Call(method, request, read, runs_once=False, waits=wait)
+            return Call(method, request, read, runs_once=False, waits=to_seconds(wait))
         request.request_id = self.new_id()
         return Call(method, request, read, self._request_ids)
 
@@ -92,14 +110,23 @@ def encoded(argument: Argument) -> bytes:
     raise TypeError(f"{type(argument).__name__} is neither bytes, str, int nor float")
 
 
-def milliseconds(seconds: float) -> int:
+def to_seconds(time: Seconds) -> float:
+    """Return a duration as a number of seconds. Raise TypeError for text."""
+    if isinstance(time, (str, bytes)):
+        raise TypeError(f"invalid duration {time!r}: expected a number of seconds or a timedelta")
+    return time.total_seconds() if isinstance(time, timedelta) else time
+
+
+def milliseconds(time: Seconds) -> int:
     """Return a time to live in ms, rounded up. Raise ValueError unless it is greater than zero."""
+    seconds = to_seconds(time)
     if not 0 < seconds < inf:
         raise ValueError(f"a time to live of {seconds} seconds is not possible")
-    return ceil(seconds * 1000)
+    # A timedelta is exact, whereas 2.007 * 1000 is a little more than 2007.
+    return -(-time // timedelta(milliseconds=1)) if isinstance(time, timedelta) else ceil(seconds * 1000)
 
 
-def duration(seconds: float) -> Duration:
+def duration(seconds: Seconds) -> Duration:
     """Return seconds as a message, rounded up to whole ms. Raise ValueError unless they are greater than zero."""
     whole, rest = divmod(milliseconds(seconds), 1000)
     return Duration(seconds=whole, nanos=rest * 1_000_000)
@@ -113,7 +140,7 @@ def unix_ms(at: datetime) -> int:
     return since.days * 86_400_000 + since.seconds * 1000 + since.microseconds // 1000
 
 
-def expiry(ttl: float | None, at: datetime | None, keep: bool, lease_id: int | None) -> dict[str, Any]:
+def expiry(ttl: Seconds | None, at: datetime | None, keep: bool, lease_id: int | None) -> dict[str, Any]:
     """Return the request's expiry field. Raise ValueError for more than one."""
     if (ttl is not None) + (at is not None) + keep + (lease_id is not None) > 1:
         raise ValueError("ttl, expire_at, keep_ttl and lease_id exclude each other")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, Literal, TypeAlias
 
-from redan_client.calls import Argument, Call, RequestIds, Text, encoded
+from redan_client.calls import Argument, Call, Choices, RequestIds, Seconds, Text, encoded
 from redan_client.stubs import kv_pb2
 from redan_client.stubs.kv_pb2 import RankRange, ScoreRange, TextRange
 
@@ -18,19 +18,27 @@ SetOperation: TypeAlias = Literal["union", "intersection", "difference"]
 ScoreCondition: TypeAlias = Literal["always", "if_absent", "if_present", "if_greater", "if_less"]
 Range: TypeAlias = RankRange | ScoreRange | TextRange
 
-_ENDS: Final[dict[ListEnd, kv_pb2.ListEnd]] = {"head": kv_pb2.LIST_END_HEAD, "tail": kv_pb2.LIST_END_TAIL}
-_OPERATIONS: Final[dict[SetOperation, kv_pb2.SetOperation]] = {
-    "union": kv_pb2.SET_OPERATION_UNSPECIFIED,
-    "intersection": kv_pb2.SET_OPERATION_INTERSECTION,
-    "difference": kv_pb2.SET_OPERATION_DIFFERENCE,
-}
-_SCORE_CONDITIONS: Final[dict[ScoreCondition, kv_pb2.ScoreCondition]] = {
-    "always": kv_pb2.SCORE_CONDITION_UNSPECIFIED,
-    "if_absent": kv_pb2.SCORE_CONDITION_IF_ABSENT,
-    "if_present": kv_pb2.SCORE_CONDITION_IF_PRESENT,
-    "if_greater": kv_pb2.SCORE_CONDITION_IF_GREATER,
-    "if_less": kv_pb2.SCORE_CONDITION_IF_LESS,
-}
+_ENDS: Final[Choices[ListEnd, kv_pb2.ListEnd]] = Choices(
+    "end", {"head": kv_pb2.LIST_END_HEAD, "tail": kv_pb2.LIST_END_TAIL}
+)
+_OPERATIONS: Final[Choices[SetOperation, kv_pb2.SetOperation]] = Choices(
+    "operation",
+    {
+        "union": kv_pb2.SET_OPERATION_UNSPECIFIED,
+        "intersection": kv_pb2.SET_OPERATION_INTERSECTION,
+        "difference": kv_pb2.SET_OPERATION_DIFFERENCE,
+    },
+)
+_SCORE_CONDITIONS: Final[Choices[ScoreCondition, kv_pb2.ScoreCondition]] = Choices(
+    "condition",
+    {
+        "always": kv_pb2.SCORE_CONDITION_UNSPECIFIED,
+        "if_absent": kv_pb2.SCORE_CONDITION_IF_ABSENT,
+        "if_present": kv_pb2.SCORE_CONDITION_IF_PRESENT,
+        "if_greater": kv_pb2.SCORE_CONDITION_IF_GREATER,
+        "if_less": kv_pb2.SCORE_CONDITION_IF_LESS,
+    },
+)
 Scored: TypeAlias = list[tuple[bytes, float]]
 
 
@@ -75,7 +83,7 @@ class CollectionRequests(RequestIds):
         return self._write("ListPush", request, lambda response: int(response.length))
 
     def list_pop(
-        self, keys: tuple[Text, ...], end: ListEnd, count: int, wait: float | None
+        self, keys: tuple[Text, ...], end: ListEnd, count: int, wait: Seconds | None
     ) -> Call[tuple[bytes, list[bytes]] | None]:
         """Take values out of a list."""
         request = kv_pb2.ListPopRequest(keys=map(encoded, keys), end=_ENDS[end], count=count)
@@ -84,7 +92,7 @@ class CollectionRequests(RequestIds):
         )
 
     def list_move(
-        self, source: Text, destination: Text, source_end: ListEnd, destination_end: ListEnd, wait: float | None
+        self, source: Text, destination: Text, source_end: ListEnd, destination_end: ListEnd, wait: Seconds | None
     ) -> Call[bytes | None]:
         """Move a value between lists."""
         request = kv_pb2.ListMoveRequest(
@@ -193,7 +201,7 @@ class CollectionRequests(RequestIds):
         return self._read("SortedSetCount", request, lambda response: int(response.count))
 
     def sorted_set_pop(
-        self, keys: tuple[Text, ...], highest: bool, count: int, wait: float | None
+        self, keys: tuple[Text, ...], highest: bool, count: int, wait: Seconds | None
     ) -> Call[tuple[bytes, Scored] | None]:
         """Take members with the lowest or highest scores."""
         request = kv_pb2.SortedSetPopRequest(keys=map(encoded, keys), highest=highest, count=count)

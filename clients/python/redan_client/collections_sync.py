@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, TypeVar
 
-from redan_client.calls import Argument, Call, ReadMode, Text, expiry
+from redan_client.calls import Argument, Call, ReadMode, Seconds, Text, expiry
 from redan_client.collection_requests import ListEnd, Range, ScoreCondition, Scored, SetOperation
 from redan_client.requests import ExpireCondition, Requests, SetCondition
 from redan_client.stubs.kv_pb2 import ScoreRange, TextRange
@@ -55,7 +55,7 @@ class Collections:
         self,
         key: Text,
         *fields: Text,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         at: datetime | None = None,
         condition: ExpireCondition = "always",
     ) -> list[bool]:
@@ -77,7 +77,7 @@ class Collections:
         key: Text,
         fields: Mapping[Any, Argument],
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         expire_at: datetime | None = None,
         keep_ttl: bool = False,
         condition: SetCondition = "always",
@@ -91,7 +91,7 @@ class Collections:
         return self._run(self._requests.hash_set_with_expiry(key, fields, expires, condition))
 
     def hash_get_and_expire(
-        self, key: Text, *fields: Text, ttl: float | None = None, at: datetime | None = None, persist: bool = False
+        self, key: Text, *fields: Text, ttl: Seconds | None = None, at: datetime | None = None, persist: bool = False
     ) -> list[bytes | None]:
         """Return the values of fields, and atomically set their TTL or, with persist, remove it."""
         if (ttl is not None) + (at is not None) + persist != 1:
@@ -119,7 +119,7 @@ class Collections:
         return self._run(self._requests.list_push(key, values, end, if_present))
 
     def list_pop(
-        self, *keys: Text, end: ListEnd = "head", count: int = 1, wait: float | None = None
+        self, *keys: Text, end: ListEnd = "head", count: int = 1, wait: Seconds | None = None
     ) -> tuple[bytes, list[bytes]] | None:
         """Pop up to count values from the first non-empty list; return its key and the values, or None.
 
@@ -135,7 +135,7 @@ class Collections:
         *,
         source_end: ListEnd = "head",
         destination_end: ListEnd = "tail",
-        wait: float | None = None,
+        wait: Seconds | None = None,
     ) -> bytes | None:
         """Move a value between lists and return it, or None if the source is empty.
 
@@ -254,7 +254,7 @@ class Collections:
         return self._run(self._requests.sorted_set_count(key, within).reading(read_mode))
 
     def sorted_set_pop(
-        self, *keys: Text, highest: bool = False, count: int = 1, wait: float | None = None
+        self, *keys: Text, highest: bool = False, count: int = 1, wait: Seconds | None = None
     ) -> tuple[bytes, Scored] | None:
         """Pop up to count members with the lowest or highest scores from the first non-empty sorted set.
 

@@ -19,9 +19,11 @@ Reference: proto/redan/kv/v1/kv.proto (errors); google.rpc.ErrorInfo.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, Final
+from urllib.parse import unquote
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -40,6 +42,9 @@ NEVER_SENT: Final = "failed to connect to all addresses"
 """How gRPC begins the text of a call that found no connection to leave by."""
 TLS_ALERT: Final = "Unwrap failed"
 """The only message that gRPC gives for an alert after the handshake, which is how TLS 1.3 refuses a client."""
+NOT_GRPC: Final = re.compile(r"ipv[46]:(\S+): .*(Expected SETTINGS frame|connect an http1|missing selected ALPN)")
+"""How gRPC describes a server that responds in another protocol, with the server's address."""
+WRONG_PORT: Final = "this is not the gRPC port of a node (7400 by default); it may be its Redis port or its admin port"
 
 
 class RedanError(Exception):
@@ -110,6 +115,8 @@ def error_of_call(code: str, text: str, trailers: Iterable[tuple[str, str | byte
             return kind(text, code=code, reason=info.reason, metadata=metadata)
     if code == "UNAUTHENTICATED":
         return AuthenticationError(text, code=code)
+    if text.startswith(NEVER_SENT) and (found := NOT_GRPC.search(text)):
+        return NotAppliedError(f"{unquote(found[1])}: {WRONG_PORT}", code="UNAVAILABLE")
     if code == "UNAVAILABLE" and text.startswith(NEVER_SENT):
         hint = "; the node may require a client certificate, or have refused this one" if TLS_ALERT in text else ""
         return NotAppliedError(text.partition("\n")[0] + hint, code=code)

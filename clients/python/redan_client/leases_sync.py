@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from redan_client.alongside_sync import Alongside, Moment
-from redan_client.calls import Text, encoded
+from redan_client.calls import Seconds, Text, encoded, to_seconds
 from redan_client.errors import LeaseLostError, LockHeldError, NotAppliedError, OutcomeUnknownError, RedanError
 
 if TYPE_CHECKING:
@@ -42,6 +42,7 @@ class Lease:
         """Its TTL in seconds, counted from the last renewal."""
         self._ends = inf
         """When the cluster may let it end, by the clock of this process."""
+        self._why_lost = "it was not kept alive in time"
         self._over = Moment()
         """It was lost, or closed."""
         self._alongside: Alongside | None = None
@@ -89,9 +90,9 @@ class Lease:
             raise self._lost()
         try:
             self._client._run(self._client._requests.revoke_lease(self.id), self._quick)
-        except LeaseLostError:
-            self._ends = -inf
-            raise
+        except LeaseLostError as error:
+            self._refused(error)
+            raise self._lost() from None
         except (NotAppliedError, OutcomeUnknownError):
             pass  # it ends by itself
         self._ends = inf
@@ -101,16 +102,25 @@ class Lease:
         """Whether the lease is lost: it has expired, or may have, before being closed."""
         return monotonic() >= self._ends
 
-    def wait_lost(self, seconds: float = inf) -> bool:
+    def wait_lost(self, seconds: Seconds = inf) -> bool:
         """Block until the lease is lost or closed, or `seconds` have passed; return whether it is lost."""
-        until = monotonic() + seconds
+        until = monotonic() + to_seconds(seconds)
         while not self.is_lost and (now := monotonic()) < until:
             if self._over.wait(min(self._ends, until) - now):
                 break
         return self.is_lost
 
     def _lost(self) -> LeaseLostError:
-        return LeaseLostError(f"lease {self.id} has ended: it was not kept alive in time", code="NOT_FOUND")
+        text = f"lease {self.id} has ended: {self._why_lost}"
+        return LeaseLostError(text, code="NOT_FOUND", reason="LEASE_NOT_FOUND")
+
+    def _refused(self, error: RedanError) -> None:
+        """Give the lease up because a node has refused a call about it."""
+        if not self.is_lost:
+            # A lease that is gone before its time has not expired.
+            is_gone = isinstance(error, LeaseLostError)
+            self._why_lost = "it was revoked" if is_gone else f"its renewal was refused: {error}"
+        self._ends = -inf
 
     def _keep_alive(self) -> None:
         while not self._over.wait(max(self._ends - monotonic() - self.ttl * 2 / 3, self.ttl / 30)):
@@ -120,8 +130,8 @@ class Lease:
             except (NotAppliedError, OutcomeUnknownError):
                 if not self.is_lost:
                     continue
-            except RedanError:
-                self._ends = asked
+            except RedanError as error:
+                self._refused(error)
             else:
                 if not self.is_lost:
                     self._ends = asked + ttl
@@ -191,7 +201,7 @@ class Lock:
         """Whether the lock's lease has expired or may have, so that another client may now hold the lock."""
         return self.lease.is_lost
 
-    def wait_lost(self, seconds: float = inf) -> bool:
+    def wait_lost(self, seconds: Seconds = inf) -> bool:
         """Block until the lock is lost or its lease is closed, or `seconds` have passed; return whether it is lost."""
         return self.lease.wait_lost(seconds)
 

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from redan_client.calls import Seconds, to_seconds
 from redan_client.errors import NotAppliedError, OutcomeUnknownError, RedanError
 
 LASTING: Final = frozenset(("OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES"))
@@ -29,26 +30,33 @@ FIRST_ANSWER: Final = frozenset(("WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", 
 got it too. Other errors can occur before the id is looked up, and say nothing about the first attempt."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Settings:
-    """Timeouts and backoff."""
+    """Timeouts and backoff, each given in seconds or as a timedelta."""
 
-    timeout: float = 10.0
+    timeout: float
     """The timeout of a whole call, including its retries, in seconds."""
-    attempt_timeout: float = 3.0
+    attempt_timeout: float
     """The timeout of each attempt, in seconds, after which the client tries another node.
 
     A leader lookup times out after a third of this time.
     """
-    first_pause: float = 0.02
+    first_pause: float
     """The longest backoff before the first retry, in seconds."""
-    longest_pause: float = 0.5
+    longest_pause: float
     """The longest backoff before any retry, in seconds."""
 
-    def __post_init__(self) -> None:
-        for name in self.__slots__:
-            if not getattr(self, name) > 0:
-                raise ValueError(f"{name} is {getattr(self, name)}, and has to be greater than 0 seconds")
+    def __init__(
+        self,
+        timeout: Seconds = 10.0,
+        attempt_timeout: Seconds = 3.0,
+        first_pause: Seconds = 0.02,
+        longest_pause: Seconds = 0.5,
+    ) -> None:
+        for name, time in zip(self.__slots__, (timeout, attempt_timeout, first_pause, longest_pause), strict=True):
+            if not (seconds := to_seconds(time)) > 0:
+                raise ValueError(f"{name} is {seconds}, and has to be greater than 0 seconds")
+            object.__setattr__(self, name, seconds)
 
 
 def may_pass(error: RedanError) -> bool:

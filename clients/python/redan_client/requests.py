@@ -13,7 +13,18 @@ from datetime import datetime
 from math import inf
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
-from redan_client.calls import READ_MODES, Argument, Call, ReadMode, Text, duration, encoded, timestamp
+from redan_client.calls import (
+    READ_MODES,
+    Argument,
+    Call,
+    Choices,
+    ReadMode,
+    Seconds,
+    Text,
+    duration,
+    encoded,
+    timestamp,
+)
 from redan_client.collection_requests import CollectionRequests
 from redan_client.coordination_requests import CoordinationRequests
 from redan_client.errors import error_of_command
@@ -61,18 +72,24 @@ READ_COMMANDS: Final = frozenset(
 )
 """Those among them that change nothing, whatever the outcome of the call."""
 
-_SET_CONDITIONS: Final[dict[SetCondition, kv_pb2.SetCondition]] = {
-    "always": kv_pb2.SET_CONDITION_UNSPECIFIED,
-    "if_absent": kv_pb2.SET_CONDITION_IF_ABSENT,
-    "if_present": kv_pb2.SET_CONDITION_IF_PRESENT,
-}
-_EXPIRE_CONDITIONS: Final[dict[ExpireCondition, kv_pb2.ExpireCondition]] = {
-    "always": kv_pb2.EXPIRE_CONDITION_UNSPECIFIED,
-    "if_none": kv_pb2.EXPIRE_CONDITION_IF_NONE,
-    "if_some": kv_pb2.EXPIRE_CONDITION_IF_SOME,
-    "if_later": kv_pb2.EXPIRE_CONDITION_IF_LATER,
-    "if_sooner": kv_pb2.EXPIRE_CONDITION_IF_SOONER,
-}
+_SET_CONDITIONS: Final[Choices[SetCondition, kv_pb2.SetCondition]] = Choices(
+    "condition",
+    {
+        "always": kv_pb2.SET_CONDITION_UNSPECIFIED,
+        "if_absent": kv_pb2.SET_CONDITION_IF_ABSENT,
+        "if_present": kv_pb2.SET_CONDITION_IF_PRESENT,
+    },
+)
+_EXPIRE_CONDITIONS: Final[Choices[ExpireCondition, kv_pb2.ExpireCondition]] = Choices(
+    "condition",
+    {
+        "always": kv_pb2.EXPIRE_CONDITION_UNSPECIFIED,
+        "if_none": kv_pb2.EXPIRE_CONDITION_IF_NONE,
+        "if_some": kv_pb2.EXPIRE_CONDITION_IF_SOME,
+        "if_later": kv_pb2.EXPIRE_CONDITION_IF_LATER,
+        "if_sooner": kv_pb2.EXPIRE_CONDITION_IF_SOONER,
+    },
+)
 
 
 class Entry(NamedTuple):
@@ -140,7 +157,7 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
         request = kv_pb2.ExistsRequest(database=self.database, keys=[encoded(key) for key in keys])
         return Call("Exists", request, lambda response: int(response.count), runs_once=True, only_reads=True)
 
-    def expire(self, key: Text, ttl: float | None, at: datetime | None, condition: ExpireCondition) -> Call[bool]:
+    def expire(self, key: Text, ttl: Seconds | None, at: datetime | None, condition: ExpireCondition) -> Call[bool]:
         """Give a key a deadline; take it away if neither ttl nor at is given."""
         request = kv_pb2.ExpireRequest(
             database=self.database,

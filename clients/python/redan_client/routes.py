@@ -22,8 +22,8 @@ def with_port(address: str) -> str:
     host, colon, port = address.rpartition(":")
     if not colon or address.endswith("]"):
         host, port = address, str(DEFAULT_PORT)
-    if not host or not port.isdigit() or not 0 < int(port) < 65536 or (":" in host and not host.startswith("[")):
-        raise ValueError(f"{address!r} is no address; host:port is one, [::1]:7400 too")
+    if not host or not port.isdecimal() or not 0 < int(port) < 65536 or (":" in host and not host.startswith("[")):
+        raise ValueError(f"invalid address {address!r}: expected host:port")
     return f"{host}:{port}"
 
 

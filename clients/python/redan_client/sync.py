@@ -20,7 +20,7 @@ from typing import Any, Final, Self, TypeVar
 
 import grpc
 
-from redan_client.calls import Argument, Call, ReadMode, Text, encoded, expiry
+from redan_client.calls import Argument, Call, ReadMode, Seconds, Text, encoded, expiry, to_seconds
 from redan_client.channels import credentials_of, open_channel
 from redan_client.collections_sync import Collections
 from redan_client.coordination_requests import LeaseInfo, LockInfo
@@ -107,7 +107,7 @@ class Client(Collections):
         key: Text,
         value: Argument,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         expire_at: datetime | None = None,
         keep_ttl: bool = False,
         lease_id: int | None = None,
@@ -122,7 +122,7 @@ class Client(Collections):
         key: Text,
         value: Argument,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         expire_at: datetime | None = None,
         keep_ttl: bool = False,
         lease_id: int | None = None,
@@ -136,7 +136,7 @@ class Client(Collections):
         expected: Argument | None,
         value: Argument | None,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         expire_at: datetime | None = None,
         keep_ttl: bool = False,
         lease_id: int | None = None,
@@ -164,7 +164,7 @@ class Client(Collections):
         self,
         key: Text,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         at: datetime | None = None,
         condition: ExpireCondition = "always",
     ) -> bool:
@@ -290,13 +290,13 @@ class Client(Collections):
             keys = {"key": encoded(key)}
         return Watch(self, self._requests.watch(keys, with_previous, position))
 
-    def lease(self, ttl: float) -> Lease:
+    def lease(self, ttl: Seconds) -> Lease:
         """Return a lease, a TTL shared by keys and locks, as a context manager that renews it until the block exits.
 
         If this program ends or loses its connection, its keys and locks expire after ttl seconds. ttl must be between 1
         second and 30 days.
         """
-        return Lease(self, ttl)
+        return Lease(self, to_seconds(ttl))
 
     def get_lease(self, lease_id: int, *, read_mode: ReadMode | None = None) -> LeaseInfo:
         """Return the state of a lease. Raise LeaseLostError if it has ended."""
@@ -315,8 +315,8 @@ class Client(Collections):
         self,
         name: Text,
         *,
-        ttl: float = 10.0,
-        wait: float | None = None,
+        ttl: Seconds = 10.0,
+        wait: Seconds | None = None,
         lease: Lease | None = None,
     ) -> Lock:
         """Return a distributed lock, as a context manager that acquires and releases it.
@@ -326,7 +326,7 @@ class Client(Collections):
         than that of every earlier holder, so writes of an earlier holder can be rejected; see
         `transaction().expect_lock`. If you pass a lease, that lease holds the lock and ttl is ignored.
         """
-        return Lock(self, name, ttl, wait, lease)
+        return Lock(self, name, to_seconds(ttl), None if wait is None else to_seconds(wait), lease)
 
     def get_lock(self, name: Text, *, read_mode: ReadMode | None = None) -> LockInfo:
         """Return the holder of a lock and the number of waiting clients."""

@@ -11,19 +11,25 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal, Self, TypeAlias
 
 from redan_client.batches import Commands
-from redan_client.calls import Argument, Call, Text, encoded
+from redan_client.calls import Argument, Call, Choices, Text, encoded
 from redan_client.errors import RedanError
 from redan_client.requests import Requests, python_value
 from redan_client.stubs import kv_pb2
 
 Comparison: TypeAlias = Literal["equal", "not_equal", "greater", "less"]
 
-_COMPARISONS: Final[dict[Comparison, kv_pb2.CompareResult]] = {
-    "equal": kv_pb2.COMPARE_RESULT_UNSPECIFIED,
-    "not_equal": kv_pb2.COMPARE_RESULT_NOT_EQUAL,
-    "greater": kv_pb2.COMPARE_RESULT_GREATER,
-    "less": kv_pb2.COMPARE_RESULT_LESS,
-}
+_COMPARISONS: Final[Choices[Comparison, kv_pb2.CompareResult]] = Choices(
+    "comparison",
+    {
+        "equal": kv_pb2.COMPARE_RESULT_UNSPECIFIED,
+        "not_equal": kv_pb2.COMPARE_RESULT_NOT_EQUAL,
+        "greater": kv_pb2.COMPARE_RESULT_GREATER,
+        "less": kv_pb2.COMPARE_RESULT_LESS,
+    },
+)
+_VERSION_COMPARISONS: Final = Choices(
+    "comparison", {name: _COMPARISONS[name] for name in _COMPARISONS if "equal" in name}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +71,7 @@ class Expectations:
 
     def expect_version(self, key: Text, version: int, comparison: Literal["equal", "not_equal"] = "equal") -> Self:
         """Add the condition that a key still has the given version or, with "not_equal", a different one."""
-        return self._expect(key, version=version, result=_COMPARISONS[comparison])
+        return self._expect(key, version=version, result=_VERSION_COMPARISONS[comparison])
 
     def expect_lock(self, name: Text, token: int) -> Self:
         """Add the condition that a lock is still held with this fencing token."""

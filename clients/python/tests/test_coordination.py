@@ -160,7 +160,7 @@ def test_a_lease_that_cannot_be_kept_alive_is_lost_when_its_time_is_over(node: N
         assert not lease.is_lost
         assert lease.wait_lost()
         assert time.monotonic() - begun >= 1
-        with pytest.raises(LeaseLostError):
+        with pytest.raises(LeaseLostError, match="not kept alive in time"):
             lease.close()
     assert {method for method, _ in node.asked} == {"LeaseGrant", "LeaseKeepAlive"}
 
@@ -173,6 +173,17 @@ def test_a_lease_that_has_ended_is_lost_at_once(node: Node) -> None:
         ends = lease._ends
         assert lease.wait_lost()
         assert time.monotonic() < ends
+        with pytest.raises(LeaseLostError, match="lease 7 has ended: it was revoked"):
+            lease.close()
+
+
+def test_closing_a_revoked_lease_reports_that_it_was_revoked(node: Node) -> None:
+    node.answers = [kv_pb2.LeaseGrantResponse(lease_id=7, ttl=Duration(seconds=600)), GONE]
+    with Client(node.address, settings=QUICK) as client:
+        lease = client.lease(600)
+        lease.grant()
+        with pytest.raises(LeaseLostError, match="lease 7 has ended: it was revoked"):
+            lease.close()
 
 
 def answering(answers: dict[str, Any]) -> Any:

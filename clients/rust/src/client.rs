@@ -342,7 +342,7 @@ impl Client {
             return Ok(found.clone());
         }
         let endpoint = self.shared.transport.endpoint(address).map_err(|error| {
-            let failure = Failure::new(Code::Unavailable, format!("{address:?} is no address: {error}"));
+            let failure = Failure::new(Code::Unavailable, format!("invalid address {address:?}: {error}"));
             Error::NotApplied(Box::new(failure))
         })?;
         // A connection that is silently gone is noticed within 15 seconds, and a call before that by its own time limit.

@@ -11,6 +11,10 @@ use tonic::{Code, ConnectError, Status, TimeoutExpired};
 use crate::stubs::kv::{CommandError, Outcome};
 
 const DOMAIN: &str = "redan";
+/// How h2 and tonic describe a server that responds in another protocol.
+const NOT_GRPC: [&str; 2] = ["frame with invalid size", "HTTP/2 was not negotiated"];
+const WRONG_PORT: &str =
+    "this is not the gRPC port of a node (7400 by default); it may be its Redis port or its admin port";
 
 /// Why a call or a command failed.
 #[derive(Clone, Debug, PartialEq)]
@@ -104,9 +108,11 @@ impl Error {
     pub(crate) fn of_call(address: &str, status: &Status) -> Self {
         // tonic reports its own timeouts as cancelled.
         let code = if is_caused_by::<TimeoutExpired>(status) { Code::DeadlineExceeded } else { status.code() };
-        let message = match causes(status).last() {
+        let cause = causes(status).last().map(ToString::to_string);
+        let is_wrong_port = cause.as_ref().is_some_and(|cause| NOT_GRPC.iter().any(|text| cause.contains(text)));
+        let message = match if is_wrong_port { Some(WRONG_PORT.to_owned()) } else { cause } {
             Some(cause) if !address.is_empty() => format!("{address}: {cause}"),
-            Some(cause) => cause.to_string(),
+            Some(cause) => cause,
             None => status.message().to_owned(),
         };
         let mut failure = Failure::new(code, message);

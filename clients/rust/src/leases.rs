@@ -32,6 +32,9 @@ use crate::{
 
 /// How long one call waits for a lock; a longer wait takes several calls.
 const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
+const NOT_KEPT_ALIVE: &str = "it was not kept alive in time";
+/// A lease that is gone before its time has not expired.
+const REVOKED: &str = "it was revoked";
 
 /// A TTL shared by keys and locks, renewed in the background. Closing or dropping the lease deletes its keys and
 /// releases its locks.
@@ -86,8 +89,8 @@ async fn keep_alive(
     ends: watch::Sender<Instant>,
     mut open: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
-    let lost = || {
-        let text = format!("lease {id} has ended: it was not kept alive in time");
+    let lost = |why: &str| {
+        let text = format!("lease {id} has ended: {why}");
         let reason = "LEASE_NOT_FOUND".to_owned();
         Error::LeaseLost(Box::new(Failure { reason, ..Failure::new(Code::NotFound, text) }))
     };
@@ -108,18 +111,23 @@ async fn keep_alive(
                 ends.send_replace(asked + ttl);
             }
             Err(Error::NotApplied(_) | Error::OutcomeUnknown(_)) if !is_over => {}
-            _ => {
+            renewed => {
                 ends.send_replace(asked);
-                return Err(lost());
+                return Err(match renewed {
+                    Err(Error::LeaseLost(_)) if !is_over => lost(REVOKED),
+                    Err(error) if !is_over => lost(&format!("its renewal was refused: {error}")),
+                    _ => lost(NOT_KEPT_ALIVE),
+                });
             }
         }
     }
     if *ends.borrow() <= Instant::now() {
-        return Err(lost());
+        return Err(lost(NOT_KEPT_ALIVE));
     }
     match client.revoke_lease(id).await {
         // It ends by itself.
         Ok(_) | Err(Error::NotApplied(_) | Error::OutcomeUnknown(_)) => Ok(()),
+        Err(Error::LeaseLost(_)) => Err(lost(if *ends.borrow() <= Instant::now() { NOT_KEPT_ALIVE } else { REVOKED })),
         Err(error) => Err(error),
     }
 }

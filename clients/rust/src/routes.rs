@@ -98,7 +98,7 @@ fn with_port(address: &str) -> Result<String, Error> {
     let is_host = !host.is_empty() && (!host.contains(':') || host.starts_with('['));
     let whole = format!("{host}:{port}");
     if !is_host || !port.parse::<u16>().is_ok_and(|port| port > 0) || whole.parse::<Authority>().is_err() {
-        return Err(Error::invalid(format!("{address:?} is no address; host:port is one, [::1]:7400 too")));
+        return Err(Error::invalid(format!("invalid address {address:?}: expected host:port")));
     }
     Ok(whole)
 }

@@ -131,11 +131,11 @@ async fn a_lease_that_is_dropped_is_ended() {
 #[tokio::test]
 async fn a_lease_that_the_cluster_has_ended_is_lost_and_says_so() {
     let node = Node::serve();
-    node.will_answer([Ok(1), Err(refusal(Code::NotFound, "LEASE_NOT_FOUND", "rejected"))]);
-    let lease = client(&[&node]).lease(Duration::from_secs(1)).await.unwrap();
+    node.will_answer([Ok(3), Err(refusal(Code::NotFound, "LEASE_NOT_FOUND", "rejected"))]);
+    let lease = client(&[&node]).lease(Duration::from_secs(3)).await.unwrap();
     timeout(BOUND, lease.lost()).await.unwrap();
     assert!(lease.is_lost());
-    assert!(matches!(lease.close().await, Err(Error::LeaseLost(_))));
+    assert!(matches!(lease.close().await, Err(Error::LeaseLost(lost)) if lost.message.ends_with("it was revoked")));
 }
 
 #[tokio::test]
@@ -144,5 +144,5 @@ async fn a_lease_that_no_node_keeps_alive_is_lost_when_its_time_has_passed() {
     node.will_answer([Ok(1), Err(Status::unavailable(""))]);
     let lease = client(&[&node]).lease(Duration::from_secs(1)).await.unwrap();
     timeout(BOUND, lease.lost()).await.unwrap();
-    assert!(matches!(lease.close().await, Err(Error::LeaseLost(_))));
+    assert!(matches!(lease.close().await, Err(Error::LeaseLost(lost)) if lost.message.ends_with("alive in time")));
 }

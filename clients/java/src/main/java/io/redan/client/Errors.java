@@ -11,6 +11,7 @@ import java.net.ConnectException;
 import java.net.UnknownHostException;
 import java.util.Map;
 import java.util.Set;
+import java.util.regex.Pattern;
 import javax.net.ssl.SSLHandshakeException;
 
 /**
@@ -30,6 +31,14 @@ final class Errors {
           Status.Code.UNIMPLEMENTED,
           Status.Code.PERMISSION_DENIED,
           Status.Code.NOT_FOUND);
+
+  /** How gRPC describes a server that responds in another protocol, before any call is sent. */
+  private static final Pattern NOT_GRPC =
+      Pattern.compile("First received frame was not SETTINGS|Failed ALPN negotiation");
+
+  private static final String WRONG_PORT =
+      "this is not the gRPC port of a node (7400 by default);"
+          + " it may be its Redis port or its admin port";
 
   private Errors() {}
 
@@ -57,6 +66,9 @@ final class Errors {
           rejected,
           outcome.equals("not_applied"),
           failure);
+    }
+    if (NOT_GRPC.matcher(text).find()) {
+      return new NotAppliedException(WRONG_PORT, Status.Code.UNAVAILABLE, "", Map.of(), failure);
     }
     return of(
         text, code, "", Map.of(), REFUSED_BY_GRPC.contains(code), wasNeverSent(status), failure);

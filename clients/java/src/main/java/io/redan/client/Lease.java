@@ -33,6 +33,7 @@ public final class Lease implements AutoCloseable {
   private volatile long ends;
 
   private volatile boolean isClosed;
+  private volatile String whyLost = "it was not kept alive in time";
 
   private Lease(AsyncRedanClient<?> client, long id, long ttl, long ends) {
     this.client = client;
@@ -105,7 +106,7 @@ public final class Lease implements AutoCloseable {
   public CompletableFuture<Void> closeAsync() {
     if (isLost()) {
       lose();
-      return CompletableFuture.failedFuture(lostBecause("it was not kept alive in time"));
+      return CompletableFuture.failedFuture(lostBecause(whyLost));
     }
     if (isClosed) {
       return CompletableFuture.completedFuture(null);
@@ -120,7 +121,7 @@ public final class Lease implements AutoCloseable {
         .handle(
             (done, failure) -> {
               if (failure != null && Caller.errorOf(failure) instanceof RequestException wrong) {
-                throw wrong;
+                throw wrong instanceof LeaseLostException ? lostBecause(whyRefused(wrong)) : wrong;
               }
               return null;
             });
@@ -129,6 +130,17 @@ public final class Lease implements AutoCloseable {
   private LeaseLostException lostBecause(String why) {
     var text = "lease " + id + " has ended: " + why;
     return new LeaseLostException(text, Status.Code.NOT_FOUND, "LEASE_NOT_FOUND", Map.of(), null);
+  }
+
+  /** Returns why the lease has ended, given a node's refusal of a call about it. */
+  private String whyRefused(RequestException refusal) {
+    if (lost.isDone() || System.nanoTime() - ends >= 0) {
+      return whyLost;
+    }
+    // A lease that is gone before its time has not expired.
+    return refusal instanceof LeaseLostException
+        ? "it was revoked"
+        : "its renewal was refused: " + refusal.getMessage();
   }
 
   private void lose() {
@@ -156,7 +168,8 @@ public final class Lease implements AutoCloseable {
                 if (!isLost()) {
                   ends = asked + Times.duration(left).toNanos();
                 }
-              } else if (Caller.errorOf(failure) instanceof RequestException && !isClosed) {
+              } else if (Caller.errorOf(failure) instanceof RequestException refusal && !isClosed) {
+                whyLost = whyRefused(refusal);
                 lose();
               }
               keepAliveLater();

@@ -59,8 +59,7 @@ final class Routes {
         return parts.group(1) + ":" + port;
       }
     }
-    throw new IllegalArgumentException(
-        "'" + address + "' is no address; host:port is one, [::1]:7400 too");
+    throw new IllegalArgumentException("invalid address '" + address + "': expected host:port");
   }
 
   /** Returns the node to ask, "" if it has to be found out first. */

@@ -136,7 +136,7 @@ class CoordinationTest {
         List.of(
             Status.OK.asRuntimeException(),
             refusal(Status.Code.NOT_FOUND, "LEASE_NOT_FOUND", "rejected")));
-    isLost();
+    isLost("it was revoked");
   }
 
   @Test
@@ -144,14 +144,15 @@ class CoordinationTest {
     node.failures.add(Status.OK.asRuntimeException());
     node.failures.addAll(Collections.nCopies(100_000, NO_LEADER));
     other.failures.addAll(Collections.nCopies(100_000, NO_LEADER));
-    isLost();
+    isLost("it was not kept alive in time");
   }
 
-  private void isLost() {
-    var lease = client.lease(Duration.ofSeconds(1));
+  private void isLost(String why) {
+    var lease = client.lease(Duration.ofSeconds(3));
     lease.lost().join();
     assertTrue(lease.isLost());
-    assertThrows(LeaseLostException.class, lease::close);
+    var message = assertThrows(LeaseLostException.class, lease::close).getMessage();
+    assertTrue(message.endsWith(why), message);
   }
 
   @Test
