@@ -180,7 +180,7 @@ var (
 	connection  = status.Error(codes.Unavailable, "connection reset")
 )
 
-func TestAWriteIsRepeatedWithTheSameRequestID(t *testing.T) {
+func TestWriteIsRetriedWithTheSameRequestID(t *testing.T) {
 	for name, failure := range map[string]error{
 		"no leader": noLeader, "overloaded": overloaded, "leadership lost": lost, "connection lost": connection,
 	} {
@@ -198,7 +198,7 @@ func TestAWriteIsRepeatedWithTheSameRequestID(t *testing.T) {
 	}
 }
 
-func TestTwoWritesHaveTwoRequestIDs(t *testing.T) {
+func TestEachWriteGetsItsOwnRequestID(t *testing.T) {
 	one := serve(t)
 	client := clientOf(t, []string{one.address})
 	for range 2 {
@@ -211,7 +211,7 @@ func TestTwoWritesHaveTwoRequestIDs(t *testing.T) {
 	}
 }
 
-func TestWithoutARequestIDOnlyWhatWasNotAppliedIsRepeated(t *testing.T) {
+func TestWithoutRequestIDsOnlyUnappliedWritesAreRetried(t *testing.T) {
 	one := serve(t)
 	one.failures = []error{noLeader, lost}
 	_, err := clientOf(t, []string{one.address}, redan.WithoutRequestIDs()).Increment(t.Context(), "n", 1)
@@ -220,7 +220,7 @@ func TestWithoutARequestIDOnlyWhatWasNotAppliedIsRepeated(t *testing.T) {
 	}
 }
 
-func TestAReadIsRepeatedWhateverBecameOfIt(t *testing.T) {
+func TestReadIsRetriedAfterAnUnknownOutcome(t *testing.T) {
 	one := serve(t)
 	one.failures = []error{lost, connection}
 	value, found, err := clientOf(t, []string{one.address}, redan.WithoutRequestIDs()).Get(t.Context(), "k")
@@ -229,7 +229,7 @@ func TestAReadIsRepeatedWhateverBecameOfIt(t *testing.T) {
 	}
 }
 
-func TestAReadThatFailedDidNothing(t *testing.T) {
+func TestFailedReadIsReportedAsNotApplied(t *testing.T) {
 	one := serve(t)
 	lasting := refusal(codes.ResourceExhausted, "REPLY_NOT_KEPT", "unknown")
 	one.failures = []error{lasting, lasting}
@@ -246,7 +246,7 @@ func TestAReadThatFailedDidNothing(t *testing.T) {
 	}
 }
 
-func TestWhatWillNotPassIsNotRepeated(t *testing.T) {
+func TestPermanentErrorIsNotRetried(t *testing.T) {
 	for name, test := range map[string]struct{ failure, kind error }{
 		"rejected":         {wrongType, redan.ErrRejected},
 		"wrong password":   {wrongToken, redan.ErrUnauthenticated},
@@ -266,7 +266,7 @@ func TestWhatWillNotPassIsNotRepeated(t *testing.T) {
 	}
 }
 
-func TestAWriteThatMayHaveBeenAppliedIsNotMadeUndoneByARefusedRepetition(t *testing.T) {
+func TestWriteOutcomeStaysUnknownIfTheRetryIsRejected(t *testing.T) {
 	for name, test := range map[string]struct{ refused, kind error }{
 		"out of memory":  {outOfMemory, redan.ErrOutcomeUnknown},
 		"rejected":       {refusal(codes.InvalidArgument, "INVALID_REQUEST", "rejected"), redan.ErrOutcomeUnknown},
@@ -287,7 +287,7 @@ func TestAWriteThatMayHaveBeenAppliedIsNotMadeUndoneByARefusedRepetition(t *test
 	}
 }
 
-func TestAWriteThatMayHaveBeenAppliedIsNotMadeUndoneByGivingUp(t *testing.T) {
+func TestWriteOutcomeStaysUnknownIfTheRetriesTimeOut(t *testing.T) {
 	one := serve(t)
 	one.failures = append([]error{lost}, slices.Repeat([]error{noLeader}, 10_000)...)
 	client := clientOf(t, []string{one.address}, redan.WithTimeout(2*time.Second, time.Second))
@@ -296,7 +296,7 @@ func TestAWriteThatMayHaveBeenAppliedIsNotMadeUndoneByGivingUp(t *testing.T) {
 	}
 }
 
-func TestACommandAboutOneNodeIsNotRepeatedWhenItsOutcomeIsUnknown(t *testing.T) {
+func TestNodeLocalCommandIsNotRetriedAfterAnUnknownOutcome(t *testing.T) {
 	for name, calls := range map[string]int{"GET": 2, "incr": 2, "SHUTDOWN": 1, "CONFIG": 1} {
 		one := serve(t)
 		one.failures = []error{connection}
@@ -307,7 +307,7 @@ func TestACommandAboutOneNodeIsNotRepeatedWhenItsOutcomeIsUnknown(t *testing.T) 
 	}
 }
 
-func TestACallEndsWithinItsTimeLimitWithTheLastError(t *testing.T) {
+func TestCallTimesOutWithTheLastError(t *testing.T) {
 	one := serve(t)
 	one.failures = slices.Repeat([]error{noLeader}, 10_000)
 	client := clientOf(t, []string{one.address}, redan.WithTimeout(2*time.Second, time.Second))
@@ -322,7 +322,7 @@ func TestACallEndsWithinItsTimeLimitWithTheLastError(t *testing.T) {
 	}
 }
 
-func TestAContextThatIsCancelledEndsACall(t *testing.T) {
+func TestCancelledContextEndsTheCall(t *testing.T) {
 	one := serve(t)
 	one.failures = slices.Repeat([]error{noLeader}, 100_000)
 	ctx, cancel := context.WithCancelCause(t.Context())
@@ -335,7 +335,7 @@ func TestAContextThatIsCancelledEndsACall(t *testing.T) {
 	}
 }
 
-func TestTheLeaderIsAskedAndNotTheNodeThatNamesIt(t *testing.T) {
+func TestRequestsGoToTheLeaderThatAFollowerReports(t *testing.T) {
 	one, leader := serve(t), serve(t)
 	one.status = func() *clusterv1.StatusResponse { return leading(one, leader) }
 	if _, err := clientOf(t, []string{one.address}).Increment(t.Context(), "n", 1); err != nil {
@@ -346,7 +346,7 @@ func TestTheLeaderIsAskedAndNotTheNodeThatNamesIt(t *testing.T) {
 	}
 }
 
-func TestANewTermMakesTheClientLookForTheLeaderAgain(t *testing.T) {
+func TestNewTermTriggersANewLeaderLookup(t *testing.T) {
 	one, next := serve(t), serve(t)
 	client := clientOf(t, []string{one.address})
 	one.term = 2
@@ -359,7 +359,7 @@ func TestANewTermMakesTheClientLookForTheLeaderAgain(t *testing.T) {
 	}
 }
 
-func TestANodeThatFailsIsLeftForAnotherOne(t *testing.T) {
+func TestClientSwitchesToAnotherNodeAfterAFailure(t *testing.T) {
 	one, other := serve(t), serve(t)
 	one.failures = []error{refusal(codes.Unavailable, "SHUTTING_DOWN", "not_applied")}
 	other.status = func() *clusterv1.StatusResponse { return leading(other, one) }
@@ -372,7 +372,7 @@ func TestANodeThatFailsIsLeftForAnotherOne(t *testing.T) {
 	}
 }
 
-func TestThePasswordGoesWithEveryCall(t *testing.T) {
+func TestPasswordIsSentWithEveryCall(t *testing.T) {
 	one := serve(t)
 	client := clientOf(t, []string{one.address}, redan.WithPassword("secret"))
 	if _, err := client.Increment(t.Context(), "n", 1); err != nil || one.token != "Bearer secret" {
@@ -380,7 +380,7 @@ func TestThePasswordGoesWithEveryCall(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoAddressIsRefused(t *testing.T) {
+func TestInvalidAddressIsRejected(t *testing.T) {
 	for _, address := range []string{"", "nowhere:0", "a:b:c", ":7400", "::1"} {
 		if _, err := redan.New([]string{address}); err == nil {
 			t.Error(address)
@@ -404,7 +404,7 @@ func commandError(reason string, outcome kvv1.Outcome) *kvv1.Value {
 	return &kvv1.Value{Kind: &kvv1.Value_Error{Error: &kvv1.CommandError{Reason: reason, Outcome: outcome}}}
 }
 
-func TestOnlyTheCommandsThatTheClusterRefusedOrLostAreSentAgain(t *testing.T) {
+func TestPipelineRetriesOnlyCommandsWithTransientErrors(t *testing.T) {
 	one := serve(t)
 	ok := &kvv1.Value{Kind: &kvv1.Value_Status{Status: "OK"}}
 	one.values = [][]*kvv1.Value{{
@@ -429,7 +429,7 @@ func TestOnlyTheCommandsThatTheClusterRefusedOrLostAreSentAgain(t *testing.T) {
 	}
 }
 
-func TestWhatAStreamDidNotAnswerIsSentAgainInOrder(t *testing.T) {
+func TestPipelineResendsUnansweredCommandsInOrder(t *testing.T) {
 	one := serve(t)
 	one.failures = []error{nil, connection}
 	pipeline := clientOf(t, []string{one.address}).Pipeline()
@@ -454,7 +454,7 @@ func TestWhatAStreamDidNotAnswerIsSentAgainInOrder(t *testing.T) {
 	}
 }
 
-func TestWithoutRequestIDsALostStreamIsAnErrorForEachCommandWithoutAnAnswer(t *testing.T) {
+func TestWithoutRequestIDsABrokenStreamFailsEachUnansweredCommand(t *testing.T) {
 	one := serve(t)
 	one.failures = []error{connection}
 	client := clientOf(t, []string{one.address}, redan.WithoutRequestIDs())
@@ -464,7 +464,7 @@ func TestWithoutRequestIDsALostStreamIsAnErrorForEachCommandWithoutAnAnswer(t *t
 	}
 }
 
-func TestACommandThatMayHaveBeenAppliedIsNotMadeUndoneByARefusedRepetition(t *testing.T) {
+func TestPipelinedCommandOutcomeStaysUnknownIfTheRetryIsRejected(t *testing.T) {
 	one := serve(t)
 	lost := commandError("LEADERSHIP_LOST", kvv1.Outcome_OUTCOME_UNKNOWN)
 	refused := commandError("OUT_OF_MEMORY", kvv1.Outcome_OUTCOME_NOT_APPLIED)
@@ -485,7 +485,7 @@ func TestACommandThatMayHaveBeenAppliedIsNotMadeUndoneByARefusedRepetition(t *te
 	}
 }
 
-func TestTheCommandsOfALostMessageAreNotMadeUndoneByARefusedRepetition(t *testing.T) {
+func TestOutcomeOfALostBatchStaysUnknownIfTheRetryIsRejected(t *testing.T) {
 	one := serve(t)
 	one.failures = []error{connection}
 	refused := commandError("OUT_OF_MEMORY", kvv1.Outcome_OUTCOME_NOT_APPLIED)
@@ -501,7 +501,7 @@ func TestTheCommandsOfALostMessageAreNotMadeUndoneByARefusedRepetition(t *testin
 	}
 }
 
-func TestWhatWasNeverSentHasTheErrorForWhichTheClientGaveUp(t *testing.T) {
+func TestUnsentCommandsFailWithTheErrorThatEndedThePipeline(t *testing.T) {
 	one := serve(t)
 	pipeline := clientOf(t, []string{one.address}).Pipeline()
 	const count = 10_000 // what one stream carries
@@ -523,7 +523,7 @@ func TestWhatWasNeverSentHasTheErrorForWhichTheClientGaveUp(t *testing.T) {
 	}
 }
 
-func TestAnArgumentThatIsNoTextIsRefusedBeforeAnybodyIsAsked(t *testing.T) {
+func TestUnsupportedArgumentTypeIsRejectedBeforeSending(t *testing.T) {
 	one := serve(t)
 	client := clientOf(t, []string{one.address})
 	if _, err := client.Execute(t.Context(), "SET", "k", true); err == nil || one.calls != 0 {

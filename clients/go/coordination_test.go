@@ -77,7 +77,7 @@ func told(t *testing.T, watch *redan.Watch, count int) []uint64 {
 	return indexes
 }
 
-func TestAWatchGoesToTheShardThatOwnsItsKeys(t *testing.T) {
+func TestWatchIsRedirectedToTheShardThatOwnsItsKeys(t *testing.T) {
 	one, cutOff, owner := serve(t), serve(t), serve(t)
 	metadata := map[string]string{"outcome": "not_applied", "nodes": cutOff.address + "," + owner.address}
 	one.watched = telling(refusalWith(codes.FailedPrecondition, "WRONG_SHARD", metadata))
@@ -89,7 +89,7 @@ func TestAWatchGoesToTheShardThatOwnsItsKeys(t *testing.T) {
 	same(t, told(t, watch, 1), []uint64{3})
 }
 
-func TestAWatchGoesOnAtAnotherNodeWhereItWas(t *testing.T) {
+func TestWatchResumesAtItsPositionOnAnotherNode(t *testing.T) {
 	one, other := serve(t), serve(t)
 	one.watched = telling(connection, changes(), changes(3, 4))
 	other.status = func() *clusterv1.StatusResponse { return leading(other, other) }
@@ -104,7 +104,7 @@ func TestAWatchGoesOnAtAnotherNodeWhereItWas(t *testing.T) {
 	same(t, []any{resumed.GetStart().GetIndex(), string(resumed.GetPrefix())}, []any{uint64(4), "k"})
 }
 
-func TestChangesThatOneNodeNoLongerHasAreAskedOfEachOtherOnce(t *testing.T) {
+func TestWatchTriesEachOtherNodeOnceAfterACompactionError(t *testing.T) {
 	compacted := refusal(codes.OutOfRange, "COMPACTED", "rejected")
 	one, other := serve(t), serve(t)
 	one.watched, other.watched = telling(compacted), telling(compacted, changes(3))
@@ -120,7 +120,7 @@ func TestChangesThatOneNodeNoLongerHasAreAskedOfEachOtherOnce(t *testing.T) {
 	}
 }
 
-func TestAWatchThatIsClosedEndsALoopOverItAndOneWhoseContextEndsSaysWhy(t *testing.T) {
+func TestWatchIterationEndsOnCloseAndReportsACancelledContext(t *testing.T) {
 	one := serve(t)
 	one.watched = telling(nil, changes())
 	client := clientOf(t, []string{one.address})
@@ -144,7 +144,7 @@ func TestAWatchThatIsClosedEndsALoopOverItAndOneWhoseContextEndsSaysWhy(t *testi
 	}
 }
 
-func TestTheContextOfALeaseEndsWhenTheLeaseWasLost(t *testing.T) {
+func TestLeaseContextIsCancelledWhenTheLeaseIsLost(t *testing.T) {
 	for name, failures := range map[string][]error{
 		"it was revoked":                {nil, refusal(codes.NotFound, "LEASE_NOT_FOUND", "rejected")},
 		"it was not kept alive in time": append([]error{nil}, slices.Repeat([]error{noLeader}, 100_000)...),
@@ -165,7 +165,7 @@ func TestTheContextOfALeaseEndsWhenTheLeaseWasLost(t *testing.T) {
 	}
 }
 
-func TestLeasesAndWatchesEndWithTheirClient(t *testing.T) {
+func TestClosingTheClientClosesItsLeasesAndWatches(t *testing.T) {
 	one := serve(t)
 	one.watched = telling(nil, changes())
 	client := clientOf(t, []string{one.address})

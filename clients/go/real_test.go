@@ -79,7 +79,7 @@ func TestStringsConditionsAndCountersOnRealNodes(t *testing.T) {
 	}
 }
 
-func TestDeadlinesOnRealNodes(t *testing.T) {
+func TestKeyExpiryOnRealNodes(t *testing.T) {
 	client, ctx := real(t), t.Context()
 	_, err := client.Set(ctx, "k", nil, redan.ExpireAt(time.Now().Add(time.Hour)))
 	check(t, err)
@@ -139,7 +139,7 @@ func TestManyKeysScansAndPipelinesOnRealNodes(t *testing.T) {
 	}
 }
 
-func TestExpiringFieldsOnRealNodes(t *testing.T) {
+func TestHashFieldExpiryOnRealNodes(t *testing.T) {
 	client, ctx := real(t), t.Context()
 	fields := map[string][]byte{"a": []byte("1"), "b": []byte("2"), "c": []byte("3")}
 	set, err := client.HashSetWithExpiry(ctx, "e", fields, redan.TTL(time.Hour))
@@ -288,7 +288,7 @@ func TestSortedSetsOnRealNodes(t *testing.T) {
 	same(t, removed, uint64(0))
 }
 
-func TestCommandsAboutCollectionsHaveTheirRepliesInPipelinesOnRealNodes(t *testing.T) {
+func TestCollectionCommandsInPipelinesOnRealNodes(t *testing.T) {
 	client, ctx := real(t), t.Context()
 	pipeline := client.Pipeline()
 	for _, command := range [][]any{
@@ -399,7 +399,7 @@ func TestVersionsOnRealNodes(t *testing.T) {
 	same(t, []any{found.Version > version, found.Type, found.Collection}, []any{true, "list", []any{[]byte("a")}})
 }
 
-func TestStreamsOfKeysOnRealNodes(t *testing.T) {
+func TestScanStreamsOnRealNodes(t *testing.T) {
 	client, ctx := real(t), t.Context()
 	stored, found := map[string][]byte{}, map[string][]byte{}
 	for number := range 300 {

@@ -38,7 +38,7 @@ func (n *node) ScanStream(
 	return next.end
 }
 
-func TestAStreamOfKeysGoesOnBehindItsLastResponse(t *testing.T) {
+func TestScanStreamResumesAfterItsLastResponse(t *testing.T) {
 	one, broken := serve(t), status.Error(codes.Unavailable, "")
 	one.scans = []scanned{{"a", broken}, {"", broken}, {"b", nil}, {"last", nil}}
 	var keys []string
@@ -52,7 +52,7 @@ func TestAStreamOfKeysGoesOnBehindItsLastResponse(t *testing.T) {
 	same(t, one.ids, []string{"", "a", "a", "b"})
 }
 
-func TestAStreamOfKeysEndsWithARefusal(t *testing.T) {
+func TestScanStreamFailsOnAPermanentError(t *testing.T) {
 	one := serve(t)
 	one.scans = []scanned{{"a", status.Error(codes.InvalidArgument, "")}}
 	var refused []bool

@@ -52,7 +52,7 @@ for (const [name, failure] of Object.entries({
   'leadership lost': lost,
   'connection lost': connectionLost,
 })) {
-  test(`a write is repeated with the same request id: ${name}`, async () => {
+  test(`write is retried with the same request id: ${name}`, async () => {
     const node = await serve();
     node.answers = [failure, failure, SUM];
     await using([node], {}, async (client) => assert.equal(await client.increment('n'), 7n));
@@ -63,7 +63,7 @@ for (const [name, failure] of Object.entries({
   });
 }
 
-test('two writes have two request ids', async () => {
+test('each write gets its own request id', async () => {
   const node = await serve();
   node.answers = [SUM];
   await using([node], {}, async (client) => {
@@ -73,7 +73,7 @@ test('two writes have two request ids', async () => {
   assert.notEqual(node.asked[0].requestId, node.asked[1].requestId);
 });
 
-test('without a request id only what was not applied is repeated', async () => {
+test('without request ids only unapplied writes are retried', async () => {
   const node = await serve();
   node.answers = [noLeader, lost, SUM];
   await using([node], { requestIds: false }, (client) => assert.rejects(client.increment('n'), OutcomeUnknownError));
@@ -83,7 +83,7 @@ test('without a request id only what was not applied is repeated', async () => {
   );
 });
 
-test('a read is repeated whatever became of it', async () => {
+test('read is retried after an unknown outcome', async () => {
   const node = await serve();
   node.answers = [lost, connectionLost, { value: Buffer.from('v') }];
   await using([node], { requestIds: false }, async (client) => {
@@ -121,7 +121,7 @@ for (const [name, failure, kind] of [
   ['no such call', refusal(status.UNIMPLEMENTED), RequestError],
   ['message too long', refusal(status.RESOURCE_EXHAUSTED), OutcomeUnknownError],
 ] as const) {
-  test(`what will not pass is not repeated: ${name}`, async () => {
+  test(`permanent error is not retried: ${name}`, async () => {
     const node = await serve();
     node.answers = [failure];
     await using([node], {}, (client) => assert.rejects(client.set('k', 'v'), kind));
@@ -135,7 +135,7 @@ for (const [name, refused, kind] of [
   ['wrong password', wrongPassword, OutcomeUnknownError],
   ['the answer of the command itself', wrongType, RequestError],
 ] as const) {
-  test(`a write that may have been applied is not made undone by a refused repetition: ${name}`, async () => {
+  test(`write outcome stays unknown if the retry is rejected: ${name}`, async () => {
     const node = await serve();
     node.answers = [lost, noLeader, refused];
     await using([node], {}, async (client) => {
@@ -149,7 +149,7 @@ for (const [name, refused, kind] of [
   });
 }
 
-test('a write that may have been applied is not made undone by giving up', async () => {
+test('write outcome stays unknown if the retries time out', async () => {
   const node = await serve();
   node.answers = [lost, noLeader];
   await using([node], { timeout: 2000, attemptTimeout: 1000 }, (client) =>
@@ -157,7 +157,7 @@ test('a write that may have been applied is not made undone by giving up', async
   );
 });
 
-test('a write that may have been applied is not made undone by closing the client', async () => {
+test('write outcome stays unknown if the client is closed', async () => {
   const node = await serve();
   await using([node], {}, async (client) => {
     node.answers = [
@@ -176,7 +176,7 @@ for (const [name, times] of [
   ['SHUTDOWN', 1],
   ['CONFIG', 1],
 ] as const) {
-  test(`a command of unknown outcome is repeated only if it is about keys: ${name}`, async () => {
+  test(`only key commands are retried after an unknown outcome: ${name}`, async () => {
     const node = await serve();
     node.answers = [connectionLost, wrongType];
     await using([node], {}, (client) => assert.rejects(client.execute(name, 'x')));
@@ -184,7 +184,7 @@ for (const [name, times] of [
   });
 }
 
-test('a call ends within its time limit with the last error', async () => {
+test('call times out with the last error', async () => {
   const node = await serve();
   node.answers = [noLeader];
   await using([node], { timeout: 2000, attemptTimeout: 1000 }, async (client) => {
@@ -197,7 +197,7 @@ test('a call ends within its time limit with the last error', async () => {
   assert.ok(node.asked.length >= 1);
 });
 
-test('the leader is asked and not the node that names it', async () => {
+test('requests go to the leader that a follower reports', async () => {
   const [node, leader] = [await serve(), await serve()];
   node.status = () => leading([node, leader], leader);
   leader.answers = [SUM];
@@ -208,7 +208,7 @@ test('the leader is asked and not the node that names it', async () => {
   assert.deepEqual([node.asked.length, leader.asked.length, node.statusCalls], [0, 2, 1]);
 });
 
-test('a new term makes the client look for the leader again', async () => {
+test('new term triggers a new leader lookup', async () => {
   const [node, next] = [await serve(), await serve()];
   node.answers = [{ header: { term: '2' }, value: '1' }];
   next.answers = [SUM];
@@ -219,7 +219,7 @@ test('a new term makes the client look for the leader again', async () => {
   });
 });
 
-test('a node that fails or does not answer is left for another one', async () => {
+test('client switches to another node after a failure or a timeout', async () => {
   const [node, other] = [await serve(), await serve()];
   node.answers = [refusal(status.UNAVAILABLE, 'SHUTTING_DOWN', 'not_applied')];
   other.status = () => leading([other, node], node);
@@ -229,7 +229,7 @@ test('a node that fails or does not answer is left for another one', async () =>
   assert.equal(other.asked.length, 1);
 });
 
-test('the password goes with every call', async () => {
+test('password is sent with every call', async () => {
   const node = await serve();
   node.answers = [SUM];
   await using([node], { password: 'secret' }, async (client) => {
@@ -238,14 +238,14 @@ test('the password goes with every call', async () => {
   assert.deepEqual(node.authorization, ['Bearer secret']);
 });
 
-test('the name of a user goes with the password', async () => {
+test('user name is sent with the password', async () => {
   const node = await serve();
   node.answers = [SUM];
   await using([node], { user: 'ann', password: 'grün' }, async (client) => void (await client.increment('n')));
   assert.equal(node.authorization[0], `Basic ${Buffer.from('ann:grün').toString('base64')}`);
 });
 
-test('text that looks like base64 is sent as the text that it is', async () => {
+test('text that looks like base64 is not decoded', async () => {
   const node = await serve();
   node.answers = [{ applied: true }];
   await using([node], {}, async (client) => {
@@ -261,7 +261,7 @@ test('text that looks like base64 is sent as the text that it is', async () => {
   );
 });
 
-test('what is no address, no number and no time limit is refused', () => {
+test('invalid addresses, numbers and timeouts are rejected', () => {
   for (const address of ['', 'nowhere:0', 'a:b', '::1', []]) {
     assert.throws(() => new Client(address), RangeError);
   }
@@ -274,13 +274,13 @@ test('what is no address, no number and no time limit is refused', () => {
   client.close();
 });
 
-test('a client that was closed says so', async () => {
+test('call on a closed client fails', async () => {
   const client = new Client('127.0.0.1:1', QUICK);
   client.close();
   await assert.rejects(client.get('k'), /closed/);
 });
 
-test('what found no connection was not applied', async () => {
+test('connection failure is reported as not applied', async () => {
   const gone = createServer().listen(0, '127.0.0.1');
   await once(gone, 'listening');
   const { port } = gone.address() as AddressInfo;

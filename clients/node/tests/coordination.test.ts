@@ -30,7 +30,7 @@ async function keysOf(entries: AsyncIterable<{ key: Buffer }>): Promise<string[]
   return found;
 }
 
-test('a stream of keys goes on behind its last response', async () => {
+test('scan stream resumes after its last response', async () => {
   const node = await serve();
   node.answers = [[page('1', 'a'), connectionLost], [noLeader], [page('2', 'b'), null], [page('', 'c')]];
   await using client = new Client(node.address, QUICK);
@@ -41,7 +41,7 @@ test('a stream of keys goes on behind its last response', async () => {
   );
 });
 
-test('a stream of keys ends with a refusal, and with its signal', async () => {
+test('scan stream ends on a permanent error, and on abort', async () => {
   const node = await serve();
   node.answers = [[gone], [page('1', 'a')]];
   await using client = new Client(node.address, QUICK);
@@ -54,7 +54,7 @@ test('a stream of keys ends with a refusal, and with its signal', async () => {
   await assert.rejects(waiting, /enough/);
 });
 
-test('a range goes on from page to page, also when calls fail', async () => {
+test('range reads all pages despite failed calls', async () => {
   const node = await serve();
   node.answers = [page('2', 'a', 'b'), lost, page('3'), noLeader, page('', 'c')];
   await using client = new Client(node.address, QUICK);
@@ -68,7 +68,7 @@ test('a range goes on from page to page, also when calls fail', async () => {
   assert.deepEqual([limit, reverse, readMode, String(prefix)], [2, true, 'READ_MODE_STALE', 'x']);
 });
 
-test('a range ends with its limit', async () => {
+test('range stops at its limit', async () => {
   for (const [limit, pages] of [
     [1, 1],
     [2, 1],
@@ -83,7 +83,7 @@ test('a range ends with its limit', async () => {
   }
 });
 
-test('which keys are meant has to be clear', async () => {
+test('missing or conflicting key selectors are rejected', async () => {
   await using client = new Client('127.0.0.1:1', QUICK);
   await assert.rejects(client.deleteRange({}), RangeError);
   await assert.rejects(client.deleteRange({ prefix: 'a', end: 'b' } as never), RangeError);
@@ -111,7 +111,7 @@ async function values(client: Client, count: number): Promise<string[]> {
 }
 
 for (const [name, end] of Object.entries({ 'a refusal': noLeader, 'a lost connection': connectionLost, 'an end': null })) {
-  test(`a watch goes on at another node where it was, after ${name}`, async () => {
+  test(`watch resumes at its position on another node, after ${name}`, async () => {
     const [node, other] = [await serve(), await serve()] as [Node, Node];
     node.answers = [[told(5), told(6, 1, 2), told(8, 3), end]];
     other.answers = [[told(9), told(10, 4)]];
@@ -122,7 +122,7 @@ for (const [name, end] of Object.entries({ 'a refusal': noLeader, 'a lost connec
   });
 }
 
-test('a watch goes to the shard that owns its keys', async () => {
+test('watch is redirected to the shard that owns its keys', async () => {
   const [node, cutOff, owner] = [await serve(), await serve(), await serve()] as [Node, Node, Node];
   const nodes = `${cutOff.address},${owner.address}`;
   node.answers = [[refusal(status.FAILED_PRECONDITION, 'WRONG_SHARD', 'not_applied', { nodes })]];
@@ -132,7 +132,7 @@ test('a watch goes to the shard that owns its keys', async () => {
   assert.deepEqual(await values(client, 1), ['1']);
 });
 
-test('changes that one node lacks are asked of the others', async () => {
+test('watch tries the other nodes after a compaction error', async () => {
   const [node, other] = [await serve(), await serve()] as [Node, Node];
   node.answers = [[told(5), told(6, 1), connectionLost], [compacted]];
   other.answers = [[told(7), told(8, 2), connectionLost], [compacted]];
@@ -144,7 +144,7 @@ test('changes that one node lacks are asked of the others', async () => {
   await assert.rejects(watch.next(), CompactedError);
 });
 
-test('a watch leaves a node that is cut off', async () => {
+test('watch switches away from a partitioned node', async () => {
   const [node, other] = [await serve(), await serve()] as [Node, Node];
   other.status = () => leading([other], other);
   other.answers = [[told(5), told(6, 1)]];
@@ -156,7 +156,7 @@ test('a watch leaves a node that is cut off', async () => {
   assert.equal(String((await watch.next()).value?.value), '1');
 });
 
-test('a watch that no node serves fails, and may be tried again', async () => {
+test('watch fails if no node is available, and can be retried', async () => {
   const node = await serve();
   node.answers = [[told(5), connectionLost], [connectionLost]];
   await using client = new Client(node.address, SHORT);
@@ -166,7 +166,7 @@ test('a watch that no node serves fails, and may be tried again', async () => {
   assert.equal(String((await watch.next()).value?.value), '1');
 });
 
-test('a lease that cannot be kept alive is lost when its time is over', async () => {
+test('lease is lost if renewals fail until it expires', async () => {
   const node = await serve();
   node.answers = [GRANTED, lost];
   await using client = new Client(node.address, SHORT);
@@ -184,7 +184,7 @@ test('a lease that cannot be kept alive is lost when its time is over', async ()
   await assert.rejects(lease.close(), LeaseLostError);
 });
 
-test('a lock that another one holds leaves no lease behind', async () => {
+test('failing to acquire a lock revokes its lease', async () => {
   const node = await serve();
   node.answers = [GRANTED, { acquired: false, token: '0' }, { deleted: '0' }];
   await using client = new Client(node.address, QUICK);
@@ -192,7 +192,7 @@ test('a lock that another one holds leaves no lease behind', async () => {
   assert.equal(node.asked.length, 3);
 });
 
-test('a lock is asked for again for the same lease, and lost with it', async () => {
+test('lock request is retried with the same lease, and the lock is lost with that lease', async () => {
   const node = await serve();
   node.answers = [{ ...GRANTED, ttl: { seconds: '100', nanos: 0 } }, lost, connectionLost, { acquired: true, token: '3' }];
   await using client = new Client(node.address, QUICK);
@@ -206,7 +206,7 @@ test('a lock is asked for again for the same lease, and lost with it', async () 
   await assert.rejects(lock.release(), LeaseLostError);
 });
 
-test('a transaction is repeated as the same one', async () => {
+test('transaction is retried with the same request id', async () => {
   const node = await serve();
   node.answers = [lost, { succeeded: true, values: [{ integer: '1' }] }];
   await using client = new Client(node.address, QUICK);

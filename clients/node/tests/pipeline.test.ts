@@ -30,7 +30,7 @@ async function using(node: Node, options: ClientOptions, run: (client: Client) =
   }
 }
 
-test('results come in order as JavaScript has them', async () => {
+test('pipeline returns results in order, as JavaScript values', async () => {
   const node = await serve();
   node.answers = [{ values: [OK, {}, { integer: '3' }, { bulk: Buffer.from('v') }, { integer: '2' }] }];
   await using(node, {}, async (client) => {
@@ -45,7 +45,7 @@ test('results come in order as JavaScript has them', async () => {
   );
 });
 
-test('only the commands that the cluster refused or lost are sent again', async () => {
+test('pipeline retries only commands with transient errors', async () => {
   const node = await serve();
   const values = [
     OK,
@@ -65,7 +65,7 @@ test('only the commands that the cluster refused or lost are sent again', async 
   assert.equal(again.commands[0].requestId, first.commands[1].requestId);
 });
 
-test('what a stream did not answer is sent again in order', async () => {
+test('pipeline resends unanswered commands in order', async () => {
   const node = await serve();
   node.answers = [allOk, connectionLost, allOk];
   const count = 12_345; // more than one stream carries
@@ -84,7 +84,7 @@ test('what a stream did not answer is sent again in order', async () => {
   assert.deepEqual(ids(1), ids(2));
 });
 
-test('without request ids a lost stream is an error for each command without an answer', async () => {
+test('without request ids a broken stream fails each unanswered command', async () => {
   const node = await serve();
   node.answers = [connectionLost];
   await using(node, { requestIds: false }, async (client) => {
@@ -94,7 +94,7 @@ test('without request ids a lost stream is an error for each command without an 
   assert.equal(node.asked.length, 1);
 });
 
-test('a stream that ends in order without all answers has an unknown outcome, and is sent again', async () => {
+test('commands left unanswered by a cleanly closed stream have an unknown outcome and are resent', async () => {
   const node = await serve();
   node.answers = [null];
   await using(node, { requestIds: false }, async (client) => {
@@ -109,7 +109,7 @@ test('a stream that ends in order without all answers has an unknown outcome, an
   assert.equal(node.asked.length, 3);
 });
 
-test('a command that may have been applied is not made undone by a refused repetition', async () => {
+test('pipelined command outcome stays unknown if the retry is rejected', async () => {
   const node = await serve();
   const [lost, refused] = [failed('LEADERSHIP_LOST', 'OUTCOME_UNKNOWN'), failed('OUT_OF_MEMORY', 'OUTCOME_NOT_APPLIED')];
   node.answers = [
@@ -126,7 +126,7 @@ test('a command that may have been applied is not made undone by a refused repet
   });
 });
 
-test('the commands of a lost message are not made undone by a refused repetition', async () => {
+test('outcome of a lost batch stays unknown if the retry is rejected', async () => {
   const node = await serve();
   const refused = failed('OUT_OF_MEMORY', 'OUTCOME_NOT_APPLIED');
   for (const broken of [connectionLost, null]) {
@@ -139,7 +139,7 @@ test('the commands of a lost message are not made undone by a refused repetition
   assert.equal(node.asked.length, 4);
 });
 
-test('what was never sent has the error for which the client gave up', async () => {
+test('unsent commands fail with the error that ended the pipeline', async () => {
   const node = await serve();
   const lost = failed('LEADERSHIP_LOST', 'OUTCOME_UNKNOWN');
   node.answers = [(request: { commands: object[] }) => ({ values: request.commands.map(() => lost) })];

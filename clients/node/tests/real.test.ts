@@ -34,7 +34,7 @@ test('strings, conditions and counters on real nodes', { skip }, () =>
   }),
 );
 
-test('deadlines on real nodes', { skip }, () =>
+test('key expiry on real nodes', { skip }, () =>
   using(async (client) => {
     assert.equal(await client.ttl('k'), null);
     await client.set('k', '', { expireAt: new Date(Date.now() + 3600_000) });
@@ -72,7 +72,7 @@ test('many keys, scans, commands and pipelines on real nodes', { skip }, () =>
 
 const texts = (buffers: readonly Buffer[]) => buffers.map(String).sort();
 
-test('expiring fields on real nodes', { skip }, () =>
+test('hash field expiry on real nodes', { skip }, () =>
   using(async (client) => {
     assert.equal(await client.hashSetWithExpiry('e', { a: 1, b: 2, c: 3 }, 1_000_000), true);
     assert.equal(await client.hashSetWithExpiry('e', { a: 9 }, 'keep', { condition: 'ifAbsent' }), false);
@@ -140,7 +140,7 @@ test('sets and sorted sets on real nodes', { skip }, () =>
   }),
 );
 
-test('commands about collections have their replies in pipelines on real nodes', { skip }, () =>
+test('collection commands in pipelines on real nodes', { skip }, () =>
   using(async (client) => {
     const pipeline = client.pipeline();
     pipeline.command('HSET', 'h', 'a', 1).command('HGETALL', 'h').command('SADD', 's', 'x').command('SMEMBERS', 's');

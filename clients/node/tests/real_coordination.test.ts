@@ -41,7 +41,7 @@ test('keys are read with their versions, which transactions compare', { skip }, 
   }),
 );
 
-test('a stream has all keys that match', { skip }, () =>
+test('scan stream returns all matching keys', { skip }, () =>
   using(async (client) => {
     const stored = new Map(Array.from({ length: 300 }, (_, number) => [`key:${number}`, String(number)]));
     await client.setMany([...stored, ['other', '']]);
@@ -76,7 +76,7 @@ test('ranges are read and removed in order', { skip }, () =>
   }),
 );
 
-test('a string is swapped if it is the expected one', { skip }, () =>
+test('compare and swap stores only if the value matches', { skip }, () =>
   using(async (client) => {
     assert.deepEqual(await client.compareAndSwap('k', null, 'a', { ttl: 100_000 }), { swapped: true, current: null });
     assert.deepEqual(await client.compareAndSwap('k', 'x', 'b'), { swapped: false, current: Buffer.from('a') });
@@ -85,7 +85,7 @@ test('a string is swapped if it is the expected one', { skip }, () =>
   }),
 );
 
-test('a transaction runs the commands for what it finds', { skip }, () =>
+test('transaction runs the branch that its conditions select', { skip }, () =>
   using(async (client) => {
     await client.set('balance', 10);
     const transaction = client.transaction().expectValue('balance', 10).expectExists('payment', false);
@@ -103,7 +103,7 @@ test('a transaction runs the commands for what it finds', { skip }, () =>
   }),
 );
 
-test('calls are made as the caller wants', { skip }, () =>
+test('per-call options are applied', { skip }, () =>
   using(async (client) => {
     await client.set('k', 'v');
     assert.equal(text(await client.with({ readMode: 'linearizable' }).get('k')), 'v');
@@ -118,7 +118,7 @@ test('calls are made as the caller wants', { skip }, () =>
   }),
 );
 
-test('a watch tells changes from then on', { skip }, () =>
+test('watch reports changes since its start', { skip }, () =>
   using(async (client) => {
     await client.set('user:1', 'old');
     await using watch = client.watch({ prefix: 'user:', withPrevious: true });
@@ -145,7 +145,7 @@ test('a watch tells changes from then on', { skip }, () =>
   }),
 );
 
-test('keys live as long as their lease', { skip }, () =>
+test('keys are deleted when their lease ends', { skip }, () =>
   using(async (client) => {
     const lease = await client.lease(1000);
     await client.set('k', 'v', { leaseId: lease.id });
@@ -163,7 +163,7 @@ test('keys live as long as their lease', { skip }, () =>
   }),
 );
 
-test('one at a time holds a lock', { skip }, () =>
+test('lock has one holder at a time', { skip }, () =>
   using(async (client) => {
     const tokens: bigint[] = [];
     let inside = 0;
@@ -184,7 +184,7 @@ test('one at a time holds a lock', { skip }, () =>
   }),
 );
 
-test('a lock is waited for as long as the caller wants', { skip }, () =>
+test('waiting for a lock ends at the timeout or on abort', { skip }, () =>
   using(async (client) => {
     await using lease = await client.lease(10_000);
     const first = await client.lock('node-a', { lease });
@@ -199,7 +199,7 @@ test('a lock is waited for as long as the caller wants', { skip }, () =>
   }),
 );
 
-test('a lock whose lease was ended by others is lost', { skip }, () =>
+test('lock with a revoked lease is reported as revoked', { skip }, () =>
   using(async (client) => {
     const run = client.withLock('node-lost', { ttl: 60_000 }, async (lock) => {
       const stub = new KVService(addresses.split(',')[0] as string, credentials.createInsecure());
@@ -211,7 +211,7 @@ test('a lock whose lease was ended by others is lost', { skip }, () =>
   }),
 );
 
-test('a client that is closed leaves no lease behind', { skip }, async () => {
+test('closing the client revokes its leases', { skip }, async () => {
   const client = new Client(addresses);
   await client.lock('node-left');
   await client.close();

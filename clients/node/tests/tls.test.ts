@@ -5,7 +5,7 @@ import { test } from 'node:test';
 
 import { Client } from '../src/index.js';
 
-test('unusable certificates are refused when the client is made', () => {
+test('invalid certificates are rejected when the client is created', () => {
   assert.throws(() => new Client('127.0.0.1', { tls: { ca: 'ca.pem' } }), /not its path/);
   assert.throws(() => new Client('127.0.0.1', { tls: { cert: 'app.pem' } }), /given together/);
   assert.throws(() => new Client('127.0.0.1', { tls: { cert: 'app.pem', key: 'app.key' } }), /PEM/);

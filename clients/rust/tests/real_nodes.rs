@@ -49,7 +49,7 @@ async fn strings_conditions_and_counters() {
 
 #[tokio::test]
 #[ignore = "needs real nodes"]
-async fn deadlines_are_set_kept_and_taken_away() {
+async fn key_expiry_can_be_set_kept_and_removed() {
     let client = client(3).await;
     let lives = async |low: u64, high: u64| match client.ttl("k").await.unwrap() {
         Ttl::Left(left) => (low..=high).contains(&left.as_secs()),
@@ -159,7 +159,7 @@ async fn lists() {
 
 #[tokio::test]
 #[ignore = "needs real nodes"]
-async fn a_wait_may_be_longer_than_other_calls() {
+async fn blocking_call_may_outlast_the_call_timeout() {
     let client = client(8).await;
     let hasty = client.with_timeouts(Duration::from_millis(500), Duration::from_millis(500));
     let popped = tokio::spawn(async move { hasty.list_pop(["queue"]).wait(Duration::from_secs(30)).await });
@@ -225,7 +225,7 @@ async fn transactions() {
 
 #[tokio::test]
 #[ignore = "needs real nodes"]
-async fn a_string_is_replaced_if_it_is_the_expected_one() {
+async fn compare_and_swap_stores_only_if_the_value_matches() {
     let client = client(12).await;
     assert!(client.compare_and_swap("k", None, Some(b"a")).ttl(DAY).await.unwrap().swapped);
     let refused = client.compare_and_swap("k", None, Some(b"b")).await.unwrap();
@@ -236,7 +236,7 @@ async fn a_string_is_replaced_if_it_is_the_expected_one() {
 
 #[tokio::test]
 #[ignore = "needs real nodes"]
-async fn a_watch_tells_of_changes_from_the_moment_on_at_which_it_began() {
+async fn watch_reports_changes_since_its_start() {
     let client = client(13).await;
     let mut changes = client.watch(Keys::prefix("k")).with_previous().await.unwrap();
     client.set("k", "v").await.unwrap();
@@ -280,7 +280,7 @@ async fn ranges_are_listed_in_order_and_removed() {
 
 #[tokio::test]
 #[ignore = "needs real nodes"]
-async fn what_a_lease_holds_is_gone_with_it() {
+async fn closing_a_lease_removes_its_keys_and_locks() {
     let client = client(15).await;
     let lease = client.lease(Duration::from_secs(20)).await.unwrap();
     client.set("k", "v").lease(lease.id()).await.unwrap();
@@ -303,7 +303,7 @@ async fn what_a_lease_holds_is_gone_with_it() {
 
 #[tokio::test]
 #[ignore = "needs real nodes"]
-async fn one_after_the_other_holds_a_lock() {
+async fn lock_has_one_holder_at_a_time() {
     let client = client(2).await;
     let first = client.lock("one").await.unwrap();
     let held = client.lock("one").wait(Duration::ZERO).await;
@@ -326,7 +326,7 @@ async fn one_after_the_other_holds_a_lock() {
 
 #[tokio::test]
 #[ignore = "needs real nodes"]
-async fn a_user_is_known_by_name_and_password() {
+async fn user_authenticates_with_name_and_password() {
     let client = client(0).await;
     client.execute(["ACL", "SETUSER", "ann", "on", ">grün", "~*", "+@all"]).await.unwrap();
     let connect = |password| Client::connect([env::var("REDAN_ADDRESSES").unwrap()]).user("ann").password(password);

@@ -34,7 +34,7 @@ fn answering(
 }
 
 #[tokio::test]
-async fn only_commands_that_failed_are_sent_again_and_results_keep_their_order() {
+async fn pipeline_retries_only_failed_commands_and_keeps_the_order_of_results() {
     let node = Node::serve();
     let asked = answering(&node, |at, _| {
         Ok(response(match at {
@@ -51,7 +51,7 @@ async fn only_commands_that_failed_are_sent_again_and_results_keep_their_order()
 }
 
 #[tokio::test]
-async fn what_a_broken_stream_did_not_answer_is_sent_again_with_the_same_ids() {
+async fn pipeline_resends_unanswered_commands_with_the_same_request_ids() {
     for end in [Status::unavailable(""), Status::ok("the stream ends in order")] {
         let node = Node::serve();
         let asked = answering(&node, move |at, request| match at {
@@ -71,7 +71,7 @@ async fn what_a_broken_stream_did_not_answer_is_sent_again_with_the_same_ids() {
 }
 
 #[tokio::test]
-async fn each_command_tells_its_own_outcome_when_the_client_gives_up() {
+async fn each_pipelined_command_reports_its_own_outcome_after_a_timeout() {
     let node = Node::serve();
     answering(&node, |_, _| Err(Status::unavailable("")));
     let results = hasty(&[&node]).pipeline().set("k", "v").get("k").results().await;
@@ -80,7 +80,7 @@ async fn each_command_tells_its_own_outcome_when_the_client_gives_up() {
 }
 
 #[tokio::test]
-async fn a_command_that_may_run_twice_is_not_sent_again() {
+async fn non_idempotent_command_is_not_resent() {
     let node = Node::serve();
     let asked = answering(&node, |_, _| Err(Status::unavailable("")));
     let error = client(&[&node]).pipeline().command(["CONFIG", "RESETSTAT"]).await.unwrap_err();
@@ -89,14 +89,14 @@ async fn a_command_that_may_run_twice_is_not_sent_again() {
 }
 
 #[tokio::test]
-async fn an_answer_with_another_number_of_results_is_none() {
+async fn response_with_the_wrong_number_of_results_is_retried() {
     let node = Node::serve();
     answering(&node, |at, _| Ok(response(vec![integer(1); if at == 0 { 2 } else { 1 }])));
     assert_eq!(client(&[&node]).pipeline().increment("n", 1).await, Ok(vec![Value::Integer(1)]));
 }
 
 #[tokio::test]
-async fn an_empty_pipeline_asks_nobody() {
+async fn empty_pipeline_sends_no_request() {
     let node = Node::serve();
     assert_eq!(client(&[&node]).pipeline().await, Ok(vec![]));
     assert_eq!(*node.status_calls.lock().unwrap(), 0);

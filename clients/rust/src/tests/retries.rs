@@ -13,7 +13,7 @@ fn lost() -> Status {
 }
 
 #[tokio::test]
-async fn a_write_is_repeated_with_the_same_request_id() {
+async fn write_is_retried_with_the_same_request_id() {
     for failure in [not_applied("NO_LEADER"), not_applied("OVERLOADED"), unknown(), lost(), Status::internal("reset")] {
         let node = Node::serve();
         node.will_answer([Err(failure.clone()), Err(failure), Ok(7)]);
@@ -25,7 +25,7 @@ async fn a_write_is_repeated_with_the_same_request_id() {
 }
 
 #[tokio::test]
-async fn each_write_has_a_request_id_of_its_own() {
+async fn each_write_gets_its_own_request_id() {
     let node = Node::serve();
     for client in [client(&[&node]), client(&[&node])] {
         client.increment("n", 1).await.unwrap();
@@ -35,7 +35,7 @@ async fn each_write_has_a_request_id_of_its_own() {
 }
 
 #[tokio::test]
-async fn without_request_ids_a_write_is_repeated_only_if_it_was_not_applied() {
+async fn without_request_ids_only_unapplied_writes_are_retried() {
     let node = Node::serve();
     let client = Client::connect([&node.address]).without_request_ids().lazy().unwrap();
     for failure in [unknown(), lost()] {
@@ -48,7 +48,7 @@ async fn without_request_ids_a_write_is_repeated_only_if_it_was_not_applied() {
 }
 
 #[tokio::test]
-async fn what_found_no_connection_was_not_applied() {
+async fn connection_failure_is_reported_as_not_applied() {
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap(); // and listens no more
     let client = Client::connect([nobody.to_string()]).timeout(Duration::from_millis(100)).lazy().unwrap();
     let error = client.set("k", "v").await.unwrap_err();
@@ -70,7 +70,7 @@ async fn a_read_never_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn what_will_not_pass_is_not_repeated() {
+async fn permanent_error_is_not_retried() {
     let node = Node::serve();
     let client = client(&[&node]);
     for (failure, outcome) in [
@@ -90,7 +90,7 @@ async fn what_will_not_pass_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn an_error_says_what_the_node_said() {
+async fn error_carries_the_details_from_the_node() {
     let node = Node::serve();
     node.will_answer([Err(rejected())]);
     let error = client(&[&node]).set("k", "v").await.unwrap_err();
@@ -101,7 +101,7 @@ async fn an_error_says_what_the_node_said() {
 }
 
 #[tokio::test]
-async fn a_write_that_may_have_been_applied_is_not_made_undone_by_a_refused_repetition() {
+async fn write_outcome_stays_unknown_if_the_retry_is_rejected() {
     for refused in [
         refusal(Code::ResourceExhausted, "OUT_OF_MEMORY", "not_applied"),
         refusal(Code::InvalidArgument, "INVALID_REQUEST", "rejected"),
@@ -116,14 +116,14 @@ async fn a_write_that_may_have_been_applied_is_not_made_undone_by_a_refused_repe
 }
 
 #[tokio::test]
-async fn the_answer_of_the_command_itself_tells_what_became_of_the_first_attempt() {
+async fn command_error_on_a_retry_resolves_the_unknown_outcome() {
     let node = Node::serve();
     node.will_answer([Err(unknown()), Err(rejected())]);
     assert!(matches!(client(&[&node]).increment("n", 1).await, Err(Error::Request(_))));
 }
 
 #[tokio::test]
-async fn a_command_about_one_node_is_not_repeated_when_its_outcome_is_unknown() {
+async fn node_local_command_is_not_retried_after_an_unknown_outcome() {
     for (name, times) in [("GET", 2), ("incr", 2), ("SHUTDOWN", 1), ("CONFIG", 1), ("BLPOP", 1)] {
         let node = Node::serve();
         node.will_answer([Err(lost()), Err(rejected())]);
@@ -133,7 +133,7 @@ async fn a_command_about_one_node_is_not_repeated_when_its_outcome_is_unknown() 
 }
 
 #[tokio::test]
-async fn a_call_ends_within_its_time_limit_with_the_last_error() {
+async fn call_times_out_with_the_last_error() {
     let node = Node::serve();
     node.will_answer([Err(not_applied("NO_LEADER"))]);
     let client = client(&[&node]).with_timeouts(Duration::from_millis(100), Duration::from_secs(30));
@@ -143,7 +143,7 @@ async fn a_call_ends_within_its_time_limit_with_the_last_error() {
 }
 
 #[tokio::test]
-async fn the_leader_is_asked_and_not_the_node_that_names_it() {
+async fn requests_go_to_the_leader_that_a_follower_reports() {
     let (follower, leader) = (Node::serve(), Node::serve());
     *follower.status.lock().unwrap() = leading("n2", &[("n1", &follower.address), ("n2", &leader.address)]);
     let client = client(&[&follower]);
@@ -153,7 +153,7 @@ async fn the_leader_is_asked_and_not_the_node_that_names_it() {
 }
 
 #[tokio::test]
-async fn a_new_term_makes_the_client_look_for_the_leader_again() {
+async fn new_term_triggers_a_new_leader_lookup() {
     let (old, new) = (Node::serve(), Node::serve());
     *old.term.lock().unwrap() = 2;
     old.will_answer([Ok(1)]);
@@ -164,7 +164,7 @@ async fn a_new_term_makes_the_client_look_for_the_leader_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_fails_is_left_for_another_one() {
+async fn client_switches_to_another_node_after_a_failure() {
     let (leaving, other) = (Node::serve(), Node::serve());
     leaving.will_answer([Err(not_applied("SHUTTING_DOWN"))]);
     // The other one does not know yet that the leader has gone, and takes the write itself.
@@ -174,7 +174,7 @@ async fn a_node_that_fails_is_left_for_another_one() {
 }
 
 #[tokio::test]
-async fn the_password_goes_with_every_call_and_is_never_shown() {
+async fn password_is_sent_with_every_call_and_never_printed() {
     let node = Node::serve();
     let client = Client::connect([&node.address]).password("secret").await.unwrap();
     client.increment("n", 1).await.unwrap();
@@ -192,7 +192,7 @@ async fn the_password_goes_with_every_call_and_is_never_shown() {
 }
 
 #[test]
-fn what_is_no_address_is_refused_by_name() {
+fn invalid_address_is_rejected_and_named_in_the_error() {
     for address in ["", "nowhere:0", "a:b", "::1", "a:65536", "a b:1"] {
         let error = Client::connect([address]).lazy().unwrap_err();
         assert!(error.to_string().contains("address"), "{error}");
@@ -201,7 +201,7 @@ fn what_is_no_address_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_listing_reads_page_after_page_and_ends_with_its_first_error() {
+async fn paged_listing_reads_all_pages_and_stops_at_the_first_error() {
     let node = Node::serve();
     let page = |key: &'static str, token: &str| {
         let entry = ScanEntry { key: key.into(), ..Default::default() };
@@ -220,7 +220,7 @@ async fn a_listing_reads_page_after_page_and_ends_with_its_first_error() {
 }
 
 #[tokio::test]
-async fn a_write_at_a_node_that_hangs_has_an_unknown_outcome() {
+async fn write_to_a_hung_node_has_an_unknown_outcome() {
     let node = Node::serve();
     *node.hangs.lock().unwrap() = true;
     assert!(matches!(hasty(&[&node]).increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
@@ -229,7 +229,7 @@ async fn a_write_at_a_node_that_hangs_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_member_whose_address_leads_nowhere_is_left_for_one_that_answers() {
+async fn client_switches_away_from_a_member_with_an_unreachable_address() {
     let node = Node::serve();
     *node.status.lock().unwrap() = leading("n2", &[("n1", &node.address), ("n2", "no address")]);
     assert_eq!(client(&[&node]).increment("n", 1).await, Ok(7));

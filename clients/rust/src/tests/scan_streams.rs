@@ -12,7 +12,7 @@ fn page(key: &'static str, token: &str) -> Result<ScanStreamResponse, Status> {
 }
 
 #[tokio::test]
-async fn a_stream_of_keys_goes_on_behind_its_last_response() {
+async fn scan_stream_resumes_after_its_last_response() {
     let node = Node::serve();
     node.scans.lock().unwrap().extend([
         vec![page("a", "1"), page("b", "2"), Err(Status::unavailable(""))],
@@ -26,7 +26,7 @@ async fn a_stream_of_keys_goes_on_behind_its_last_response() {
 }
 
 #[tokio::test]
-async fn a_stream_of_keys_ends_with_a_refusal() {
+async fn scan_stream_fails_on_a_permanent_error() {
     let node = Node::serve();
     node.scans.lock().unwrap().push_back(vec![Err(rejected())]);
     let mut keys = client(&[&node]).scan_stream("");

@@ -25,7 +25,7 @@ fn compacted() -> Status {
 }
 
 #[tokio::test]
-async fn a_watch_that_broke_goes_on_where_it_was() {
+async fn broken_watch_resumes_at_its_position() {
     let node = Node::serve();
     node.changes.lock().unwrap().extend([
         vec![told(&[], at(1, 0)), told(&[3, 4], at(5, 0)), Err(Status::unavailable(""))],
@@ -44,7 +44,7 @@ async fn a_watch_that_broke_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_to_the_shard_that_owns_its_keys() {
+async fn watch_is_redirected_to_the_shard_that_owns_its_keys() {
     let (node, cut_off, owner) = (Node::serve(), Node::serve(), Node::serve());
     let nodes = format!("{},{}", cut_off.address, owner.address);
     let moved = refusal_with(Code::FailedPrecondition, "WRONG_SHARD", &[("outcome", "not_applied"), ("nodes", &nodes)]);
@@ -56,7 +56,7 @@ async fn a_watch_goes_to_the_shard_that_owns_its_keys() {
 }
 
 #[tokio::test]
-async fn dropping_the_wait_for_a_change_loses_none() {
+async fn cancelling_the_wait_for_a_change_loses_no_change() {
     let node = Node::serve();
     node.changes.lock().unwrap().push_back(vec![told(&[], at(1, 0))]);
     let mut changes = client(&[&node]).watch("a".."c").await.unwrap();
@@ -70,7 +70,7 @@ async fn dropping_the_wait_for_a_change_loses_none() {
 }
 
 #[tokio::test]
-async fn changes_that_one_node_has_forgotten_are_told_by_another() {
+async fn watch_tries_another_node_after_a_compaction_error() {
     let (leader, other) = (Node::serve(), Node::serve());
     *leader.status.lock().unwrap() = leading("n1", &[("n1", &leader.address), ("n2", &other.address)]);
     leader.changes.lock().unwrap().push_back(vec![Err(compacted())]);
@@ -80,7 +80,7 @@ async fn changes_that_one_node_has_forgotten_are_told_by_another() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_all_nodes_have_forgotten_its_changes() {
+async fn watch_fails_if_all_nodes_have_compacted_its_changes() {
     let node = Node::serve();
     let begin = vec![told(&[], at(1, 0)), Err(compacted())];
     node.changes.lock().unwrap().extend([begin, vec![Err(compacted())]]);
@@ -90,7 +90,7 @@ async fn a_watch_ends_when_all_nodes_have_forgotten_its_changes() {
 }
 
 #[tokio::test]
-async fn a_node_that_knows_no_leader_is_not_watched() {
+async fn watch_avoids_a_node_without_a_leader() {
     let node = Node::serve();
     *node.status.lock().unwrap() = leading("", &[("n1", &node.address)]);
     let error = hasty(&[&node]).watch(..).await.unwrap_err();
@@ -117,7 +117,7 @@ async fn a_lease_is_kept_alive_until_it_is_closed() {
 }
 
 #[tokio::test]
-async fn a_lease_that_is_dropped_is_ended() {
+async fn dropping_a_lease_revokes_it() {
     let node = Node::serve();
     drop(client(&[&node]).lease(Duration::from_secs(7)).await.unwrap());
     let ended = async {
@@ -129,7 +129,7 @@ async fn a_lease_that_is_dropped_is_ended() {
 }
 
 #[tokio::test]
-async fn a_lease_that_the_cluster_has_ended_is_lost_and_says_so() {
+async fn revoked_lease_is_reported_as_revoked() {
     let node = Node::serve();
     node.will_answer([Ok(3), Err(refusal(Code::NotFound, "LEASE_NOT_FOUND", "rejected"))]);
     let lease = client(&[&node]).lease(Duration::from_secs(3)).await.unwrap();
@@ -139,7 +139,7 @@ async fn a_lease_that_the_cluster_has_ended_is_lost_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_lease_that_no_node_keeps_alive_is_lost_when_its_time_has_passed() {
+async fn lease_is_lost_if_renewals_fail_until_it_expires() {
     let node = Node::serve();
     node.will_answer([Ok(1), Err(Status::unavailable(""))]);
     let lease = client(&[&node]).lease(Duration::from_secs(1)).await.unwrap();

@@ -61,7 +61,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aStreamOfKeysGoesOnBehindItsLastResponse() {
+  void scanStreamResumesAfterItsLastResponse() {
     node.scanned.addAll(List.of("a", "b", "c"));
     node.failures.add(BROKEN);
     try (var alone = client(node.address).build()) {
@@ -71,7 +71,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aStreamOfKeysEndsWithARefusal() {
+  void scanStreamFailsOnAPermanentError() {
     node.scanned.addAll(List.of("a", "b"));
     node.failures.add(refusal(Status.Code.PERMISSION_DENIED, "PERMISSION_DENIED", "rejected"));
     try (var alone = client(node.address).build()) {
@@ -80,7 +80,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aWatchGoesOnAtAnotherNodeWhereItWas() {
+  void watchResumesAtItsPositionOnAnotherNode() {
     node.changes = List.of(changes(), changes(3, 4));
     node.watchEnds = BROKEN;
     other.changes = List.of(changes(5), changes(6));
@@ -96,7 +96,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aWatchGoesToTheShardThatOwnsItsKeys() {
+  void watchIsRedirectedToTheShardThatOwnsItsKeys() {
     var metadata = Map.of("outcome", "not_applied", "nodes", node.address + "," + other.address);
     node.watchEnds = refusal(Status.Code.UNAVAILABLE, "SHARD_UNREACHABLE", "not_applied");
     other.changes = List.of(changes(3));
@@ -110,7 +110,7 @@ class CoordinationTest {
   }
 
   @Test
-  void changesThatOneNodeNoLongerHasAreAskedOfEachOtherOnce() {
+  void watchTriesEachOtherNodeOnceAfterACompactionError() {
     node.watchEnds = COMPACTED;
     other.changes = List.of(changes(3));
     other.watchEnds = COMPACTED;
@@ -121,7 +121,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aWatchThatIsClosedEndsALoopOverIt() {
+  void closingAWatchEndsItsIteration() {
     node.changes = List.of(changes());
     var watch = client.watch(KeyRange.ALL);
     CompletableFuture.runAsync(watch::close);
@@ -131,7 +131,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aLeaseThatTheClusterHasEndedIsLost() {
+  void revokedLeaseIsReportedAsRevoked() {
     node.failures.addAll(
         List.of(
             Status.OK.asRuntimeException(),
@@ -140,7 +140,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aLeaseThatNobodyKeepsAliveIsLost() {
+  void leaseIsLostIfRenewalsFailUntilItExpires() {
     node.failures.add(Status.OK.asRuntimeException());
     node.failures.addAll(Collections.nCopies(100_000, NO_LEADER));
     other.failures.addAll(Collections.nCopies(100_000, NO_LEADER));
@@ -156,7 +156,7 @@ class CoordinationTest {
   }
 
   @Test
-  void whoWaitsForALockNoMoreLeavesNoLeaseBehind() {
+  void cancellingTheWaitForALockRevokesItsLease() {
     var lock = client.async().lock("name", Duration.ofMinutes(1));
     node.isAwaited.join();
     lock.cancel(true);
@@ -164,7 +164,7 @@ class CoordinationTest {
   }
 
   @Test
-  void whoIsInterruptedWhileItWaitsForALockLeavesNoLeaseBehind() {
+  void interruptingTheWaitForALockRevokesItsLease() {
     var waiting = Thread.currentThread();
     node.isAwaited.thenRun(waiting::interrupt);
     assertThrows(OutcomeUnknownException.class, () -> client.lock("name", Duration.ofMinutes(1)));
@@ -173,7 +173,7 @@ class CoordinationTest {
   }
 
   @Test
-  void aWatchWhoseFirstNodeIsAwayBeginsAtAnotherOne() {
+  void watchStartsOnAnotherNodeIfTheFirstIsDown() {
     node.close();
     other.changes = List.of(changes(), changes(3));
     try (var watch = client.watch(KeyRange.ALL)) {
@@ -190,7 +190,7 @@ class CoordinationTest {
   }
 
   @Test
-  void whatCannotBeSaidOfTheseKeysIsRefused() {
+  void optionsThatACallDoesNotSupportAreRejected() {
     assertThrows(
         IllegalArgumentException.class, () -> client.range(KeyRange.key("k")).iterator().next());
     assertThrows(IllegalArgumentException.class, () -> client.deleteRange(KeyRange.ALL.reversed()));
@@ -203,7 +203,7 @@ class CoordinationTest {
   }
 
   @Test
-  void leasesAndWatchesEndWithTheirClient() {
+  void closingTheClientClosesItsLeasesAndWatches() {
     node.changes = List.of(changes());
     var lease = client.lease(Duration.ofMinutes(1));
     var watch = client.watch(KeyRange.ALL);

@@ -23,7 +23,7 @@ class MethodsTest {
   }
 
   @Test
-  void bothClientsHaveTheSameMethods() {
+  void blockingAndAsyncClientsHaveTheSameMethods() {
     assertEquals(
         methods(AsyncRedanClient.class, Method::getName),
         methods(RedanClient.class, Method::getName));

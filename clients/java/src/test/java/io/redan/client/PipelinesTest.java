@@ -35,7 +35,7 @@ class PipelinesTest {
   }
 
   @Test
-  void onlyTheCommandsThatTheClusterRefusedOrLostAreSentAgain() {
+  void pipelineRetriesOnlyCommandsWithTransientErrors() {
     node.values.add(
         List.of(
             OK,
@@ -54,7 +54,7 @@ class PipelinesTest {
   }
 
   @Test
-  void whatAStreamDidNotAnswerIsSentAgainInOrder() {
+  void pipelineResendsUnansweredCommandsInOrder() {
     node.failures.addAll(List.of(Status.OK.asRuntimeException(), BROKEN));
     var pipeline = client.pipeline();
     var keys = new ArrayList<String>();
@@ -75,7 +75,7 @@ class PipelinesTest {
   }
 
   @Test
-  void withoutRequestIdsALostStreamIsAnErrorForEachCommandWithoutAnAnswer() {
+  void withoutRequestIdsABrokenStreamFailsEachUnansweredCommand() {
     node.failures.add(BROKEN);
     try (var bare = client(node.address).withoutRequestIds().build()) {
       for (var reply : bare.pipeline().increment("a", 1).increment("b", 1).executeEach()) {
@@ -86,7 +86,7 @@ class PipelinesTest {
   }
 
   @Test
-  void aCommandThatMayHaveBeenAppliedIsNotMadeUndoneByARefusedRepetition() {
+  void pipelinedCommandOutcomeStaysUnknownIfTheRetryIsRejected() {
     var lost = failed("LEADERSHIP_LOST", Outcome.OUTCOME_UNKNOWN);
     var refused = failed("OUT_OF_MEMORY", Outcome.OUTCOME_NOT_APPLIED);
     node.values.add(List.of(failed("NO_LEADER", Outcome.OUTCOME_NOT_APPLIED), lost, lost));
@@ -100,7 +100,7 @@ class PipelinesTest {
   }
 
   @Test
-  void whatWasNeverSentHasTheErrorForWhichTheClientGaveUp() {
+  void unsentCommandsFailWithTheErrorThatEndedThePipeline() {
     var lost = failed("LEADERSHIP_LOST", Outcome.OUTCOME_UNKNOWN);
     var pipeline = client.pipeline();
     for (var message = 0; message < Batches.MESSAGES_PER_STREAM; message++) {
@@ -118,7 +118,7 @@ class PipelinesTest {
   }
 
   @Test
-  void anArgumentThatIsNoTextIsRefusedBeforeAnybodyIsAsked() {
+  void unsupportedArgumentTypeIsRejectedBeforeSending() {
     assertThrows(IllegalArgumentException.class, () -> client.execute("SET", "k", true));
     assertThrows(IllegalArgumentException.class, () -> client.pipeline().command("SET", "k", null));
     assertThrows(IllegalArgumentException.class, () -> client.pipeline().command());

@@ -61,7 +61,7 @@ class RealNodesTest {
   }
 
   @Test
-  void valuesOfOtherTypesAndNamesThatAreNoText() {
+  void customValueTypesAndBinaryKeys() {
     var bytes = client.values(Codec.BYTES);
     var all = new byte[256];
     for (var at = 0; at < 256; at++) {
@@ -78,7 +78,7 @@ class RealNodesTest {
   }
 
   @Test
-  void deadlines() {
+  void keyExpiry() {
     client.set("k", "", Expiry.at(Instant.now().plusSeconds(3600)));
     assertFalse(client.expire("k", Expiry.after(Duration.ofHours(2)), ExpireCondition.IF_NONE));
     assertTrue(client.persist("k"));
@@ -114,7 +114,7 @@ class RealNodesTest {
   }
 
   @Test
-  void anyCommandAndPipelines() {
+  void rawCommandsAndPipelines() {
     client.set("k", "1");
     assertEquals("[1, null]", client.execute("MGET", "k", "none").toString());
     var replies =
@@ -143,7 +143,7 @@ class RealNodesTest {
   }
 
   @Test
-  void expiringFields() {
+  void hashFieldExpiry() {
     var hour = Duration.ofHours(1);
     var fields = Map.of("a", "1", "b", "2", "c", "3");
     assertTrue(client.hashSetWithExpiry("e", fields, Expiry.after(hour)));

@@ -57,7 +57,7 @@ class RetriesTest {
   }
 
   @Test
-  void aWriteIsRepeatedWithTheSameRequestId() {
+  void writeIsRetriedWithTheSameRequestId() {
     var overloaded = refusal(Status.Code.RESOURCE_EXHAUSTED, "OVERLOADED", "not_applied");
     node.failures.addAll(List.of(NO_LEADER, overloaded, LOST, BROKEN));
     assertEquals(7, client.increment("n"));
@@ -66,14 +66,14 @@ class RetriesTest {
   }
 
   @Test
-  void twoWritesHaveTwoRequestIds() {
+  void eachWriteGetsItsOwnRequestId() {
     client.increment("n");
     client.increment("n");
     assertNotEquals(node.ids.get(0), node.ids.get(1));
   }
 
   @Test
-  void withoutARequestIdOnlyWhatWasNotAppliedIsRepeated() {
+  void withoutRequestIdsOnlyUnappliedWritesAreRetried() {
     use(client(node.address).withoutRequestIds());
     node.failures.addAll(List.of(NO_LEADER, LOST));
     assertThrows(OutcomeUnknownException.class, () -> client.increment("n"));
@@ -81,7 +81,7 @@ class RetriesTest {
   }
 
   @Test
-  void aReadIsRepeatedWhateverBecameOfIt() {
+  void readIsRetriedAfterAnUnknownOutcome() {
     use(client(node.address).withoutRequestIds());
     node.failures.addAll(List.of(LOST, BROKEN));
     assertEquals(Optional.of("v"), client.get("k"));
@@ -97,7 +97,7 @@ class RetriesTest {
     "INVALID_ARGUMENT, SCRIPT_FAILED_AFTER_WRITES, unknown, OutcomeUnknownException",
     "OUT_OF_RANGE, COMPACTED, rejected, CompactedException",
   })
-  void whatWillNotPassIsNotRepeated(Status.Code code, String reason, String outcome, String kind) {
+  void permanentErrorIsNotRetried(Status.Code code, String reason, String outcome, String kind) {
     node.failures.add(refusal(code, reason, outcome));
     var error = assertThrows(RedanException.class, () -> client.increment("n"));
     assertEquals(
@@ -113,7 +113,7 @@ class RetriesTest {
     "UNAUTHENTICATED, WRONG_PASSWORD, rejected, OutcomeUnknownException",
     "FAILED_PRECONDITION, WRONG_TYPE, rejected, RequestException",
   })
-  void aWriteThatMayHaveBeenAppliedIsNotMadeUndoneByARefusedRepetition(
+  void writeOutcomeStaysUnknownIfTheRetryIsRejected(
       Status.Code code, String reason, String outcome, String kind) {
     node.failures.addAll(List.of(LOST, NO_LEADER, refusal(code, reason, outcome)));
     var error = assertThrows(RedanException.class, () -> client.increment("n"));
@@ -122,7 +122,7 @@ class RetriesTest {
   }
 
   @Test
-  void aWriteThatMayHaveBeenAppliedIsNotMadeUndoneByGivingUp() {
+  void writeOutcomeStaysUnknownIfTheRetriesTimeOut() {
     use(client(node.address).timeout(Duration.ofSeconds(2), Duration.ofSeconds(1)));
     node.failures.add(LOST);
     node.failures.addAll(Collections.nCopies(10_000, NO_LEADER));
@@ -131,7 +131,7 @@ class RetriesTest {
 
   @ParameterizedTest
   @CsvSource({"GET, 2", "incr, 2", "SHUTDOWN, 1", "CONFIG, 1"})
-  void aCommandAboutOneNodeIsNotRepeatedWhenItsOutcomeIsUnknown(String command, int calls) {
+  void nodeLocalCommandIsNotRetriedAfterAnUnknownOutcome(String command, int calls) {
     node.failures.add(BROKEN);
     if (calls == 2) {
       assertEquals("OK", client.execute(command, "x").text());
@@ -142,7 +142,7 @@ class RetriesTest {
   }
 
   @Test
-  void aNodeThatIsNotThereWasNotAskedToDoAnything() {
+  void connectionFailureIsReportedAsNotApplied() {
     try (var connections = new Connections(Transport.PLAIN, "", "")) {
       var stub = KVServiceGrpc.newBlockingStub(connections.to("127.0.0.1:1"));
       var refused =
@@ -153,7 +153,7 @@ class RetriesTest {
   }
 
   @Test
-  void aFutureThatIsCancelledEndsItsCall() {
+  void cancellingAFutureCancelsItsCall() {
     node.failures.addAll(Collections.nCopies(1_000_000, NO_LEADER));
     var sum = client.async().increment("n");
     sum.cancel(true);
@@ -161,7 +161,7 @@ class RetriesTest {
   }
 
   @Test
-  void aFutureFailsWithTheSameErrors() {
+  void asyncCallsFailWithTheSameExceptionsAsBlockingCalls() {
     node.failures.add(refusal(Status.Code.FAILED_PRECONDITION, "WRONG_TYPE", "rejected"));
     var sum = client.async().increment("n");
     assertInstanceOf(
@@ -169,14 +169,14 @@ class RetriesTest {
   }
 
   @Test
-  void theLeaderIsAskedAndNotTheNodeThatNamesIt() {
+  void requestsGoToTheLeaderThatAFollowerReports() {
     node.status = () -> node.leading(other);
     client.increment("n");
     assertEquals(List.of(0, 1), List.of(node.ids.size(), other.ids.size()));
   }
 
   @Test
-  void aNewTermMakesTheClientLookForTheLeaderAgain() {
+  void newTermTriggersANewLeaderLookup() {
     node.term = 2;
     client.increment("n");
     node.status = () -> node.leading(other);
@@ -185,7 +185,7 @@ class RetriesTest {
   }
 
   @Test
-  void aNodeThatFailsIsLeftForAnotherOne() {
+  void clientSwitchesToAnotherNodeAfterAFailure() {
     use(client("127.0.0.1:1", node.address, other.address));
     node.failures.add(refusal(Status.Code.UNAVAILABLE, "SHUTTING_DOWN", "not_applied"));
     other.status = () -> other.leading(node);
@@ -194,7 +194,7 @@ class RetriesTest {
   }
 
   @Test
-  void thePasswordGoesWithEveryCall() {
+  void passwordIsSentWithEveryCall() {
     use(client(node.address).password("secret"));
     client.increment("n");
     assertEquals("Bearer secret", node.token);
@@ -202,20 +202,20 @@ class RetriesTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"", "nowhere:0", "a:b:c", ":7400", "::1", "h:65536", "h 1:1"})
-  void whatIsNoAddressIsRefused(String address) {
+  void invalidAddressIsRejected(String address) {
     assertThrows(IllegalArgumentException.class, () -> RedanClient.connect(address));
   }
 
   @ParameterizedTest
   @ValueSource(strings = {"grün", "se\ncret", "se\u0001cret"})
-  void aPasswordThatCannotBeSentIsRefusedAndNotSaid(String password) {
+  void invalidPasswordIsRejectedWithoutBeingShown(String password) {
     var error =
         assertThrows(IllegalArgumentException.class, () -> client("h").password(password).build());
     assertTrue(!error.getMessage().contains(password), error.getMessage());
   }
 
   @Test
-  void aClosedClientSaysSo() {
+  void callOnAClosedClientFails() {
     client.close();
     assertThrows(RequestException.class, () -> client.get("k"));
   }

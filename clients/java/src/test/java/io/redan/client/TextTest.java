@@ -11,7 +11,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 class TextTest {
   @Test
-  void anyBytesComeBackAsTheyWent() {
+  void arbitraryBytesSurviveARoundTrip() {
     var chance = new Random(7);
     for (var round = 0; round < 2000; round++) {
       var bytes = new byte[chance.nextInt(20)];
@@ -32,7 +32,7 @@ class TextTest {
   }
 
   @Test
-  void halfOfACharacterIsRefused() {
+  void unpairedSurrogateIsRejected() {
     assertThrows(IllegalArgumentException.class, () -> Text.encoded("x\uD83D"));
     assertThrows(IllegalArgumentException.class, () -> Text.encoded("\uDE00x"));
   }

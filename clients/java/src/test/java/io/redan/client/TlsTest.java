@@ -13,13 +13,13 @@ class TlsTest {
   private final RedanClient.Builder builder = RedanClient.builder("127.0.0.1");
 
   @Test
-  void plainTextDoesNotPassForTls() {
+  void plaintextCredentialsAreRejectedAsTlsSettings() {
     var plain = InsecureChannelCredentials.create();
     assertThrows(IllegalArgumentException.class, () -> builder.tls(plain));
   }
 
   @Test
-  void aDamagedAuthorityIsRefusedAtOnce() throws IOException {
+  void invalidCaCertificateIsRejectedWhenTheClientIsBuilt() throws IOException {
     var damaged = new ByteArrayInputStream(new byte[] {1, 2, 3});
     var tls = TlsChannelCredentials.newBuilder().trustManager(damaged).build();
     assertThrows(IllegalArgumentException.class, () -> builder.tls(tls));
