@@ -7,10 +7,11 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from threading import Lock
 from typing import Any, Final, Self
+from urllib.parse import quote, urlencode
 
 _PACKAGES: Final = ("kvservice", "persistence", "redan_testing", "replication")
 
@@ -31,11 +32,33 @@ class Node:
     http_url: str
     log_path: Path
     """The node's log, until the cluster is closed."""
+    user: str = ""
+    """The user that the URLs log in as; empty for the default user."""
+    password: str = field(default="", repr=False)
+    tls_port: int | None = None
+    """The port for Redis clients with TLS, if the node has a certificate."""
+    grpc_tls_address: str | None = None
+    tls_files: tuple[tuple[str, str], ...] = ()
+    """The files that a client needs for TLS, each with the name of its parameter in redis-py."""
 
     @property
     def redis_url(self) -> str:
-        """The address for Redis clients, as a URL."""
-        return f"redis://{self.host}:{self.port}"
+        """The address for Redis clients, as a URL that logs in."""
+        return f"redis://{self._credentials()}{self.host}:{self.port}"
+
+    @property
+    def redis_tls_url(self) -> str:
+        """The same with TLS. The query names the certificates as redis-py expects."""
+        if self.tls_port is None:
+            raise ClusterError("the cluster has no TLS; set tls_cert and tls_key")
+        return f"rediss://{self._credentials()}{self.host}:{self.tls_port}?{urlencode(self.tls_files)}"
+
+    def as_user(self, user: str, password: str) -> Self:
+        """Return this node with URLs that log in as another user."""
+        return replace(self, user=user, password=password)
+
+    def _credentials(self) -> str:
+        return f"{quote(self.user, safe='')}:{quote(self.password, safe='')}@" if self.password else ""
 
 
 class Cluster:
@@ -59,7 +82,7 @@ class Cluster:
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True, env=_environment(),
         )  # fmt: skip
         try:
-            self.nodes = tuple(Node(**fields | {"log_path": Path(fields["log_path"])}) for fields in self._ask("start"))
+            self.nodes = tuple(map(_node_of, self._ask("start")))
         except BaseException:
             self.close()
             raise
@@ -108,6 +131,10 @@ class Cluster:
         if error:
             raise ClusterError(error)
         return result
+
+
+def _node_of(fields: dict[str, Any]) -> Node:
+    return Node(**fields | {"log_path": Path(fields["log_path"]), "tls_files": tuple(fields["tls_files"].items())})
 
 
 def _environment() -> dict[str, str]:

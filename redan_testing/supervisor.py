@@ -21,7 +21,12 @@ from time import monotonic, sleep
 from typing import Final
 
 from kvservice.cli.local_cluster import HOST, LocalCluster, LocalNode, NoCluster
+from kvservice.cli.local_settings import checked_settings
+from kvservice.settings.config import Config
+from kvservice.settings.sources import ConfigError
+from redan_testing.logins import login_of, tls_files_of
 
+TLS_LISTENERS: Final = ("resp-tls", "grpc-tls")
 POLL_SECONDS: Final = 0.05
 PARENT: Final = os.getppid()
 
@@ -29,7 +34,8 @@ PARENT: Final = os.getppid()
 class Supervisor:
     """Carries out the requests. Its methods raise NoCluster."""
 
-    def __init__(self, cluster: LocalCluster, flags: Sequence[str], timeout_seconds: float) -> None:
+    def __init__(self, cluster: LocalCluster, flags: Sequence[str], config: Config, timeout_seconds: float) -> None:
+        self._config = config
         self._cluster = cluster
         self._flags = flags
         self._timeout_seconds = timeout_seconds
@@ -40,7 +46,7 @@ class Supervisor:
         """Start all nodes, and return the fields of each ``Node``."""
         self._cluster.start(self._flags)
         self.leader()
-        return [_describe(node) for node in self._cluster.nodes]
+        return [_describe(node, self._config) for node in self._cluster.nodes]
 
     def leader(self) -> str:
         """Return the name of the leader."""
@@ -82,7 +88,9 @@ class Supervisor:
             sleep(POLL_SECONDS)
 
 
-def _describe(node: LocalNode) -> dict[str, object]:
+def _describe(node: LocalNode, config: Config) -> dict[str, object]:
+    user, password = login_of(config)
+    resp_tls, grpc_tls = (_fixed_port(config, listener) or node.ports.get(listener) for listener in TLS_LISTENERS)
     return {
         "name": node.name,
         "host": HOST,
@@ -90,7 +98,18 @@ def _describe(node: LocalNode) -> dict[str, object]:
         "grpc_address": f"{HOST}:{node.ports['grpc']}",
         "http_url": f"http://{HOST}:{node.ports['admin']}",
         "log_path": str(node.log_path),
+        "user": user,
+        "password": password,
+        "tls_port": resp_tls,
+        "grpc_tls_address": grpc_tls and f"{HOST}:{grpc_tls}",
+        "tls_files": tls_files_of(config),
     }
+
+
+def _fixed_port(config: Config, listener: str) -> int:
+    """Return the port that the user has chosen for a listener, or 0."""
+    address = getattr(config, f"{listener.replace('-', '_')}_addr")
+    return address.port if address else 0
 
 
 def _exit_with_parent() -> None:
@@ -109,17 +128,30 @@ def _serve(supervisor: Supervisor) -> None:
             reply = "", getattr(supervisor, request)(*arguments)
         except NoCluster as error:
             reply = str(error), None
-        os.write(sys.stdout.fileno(), json.dumps(reply).encode() + b"\n")
+        _reply(reply)
+
+
+def _reply(reply: tuple[str, object]) -> None:
+    os.write(sys.stdout.fileno(), json.dumps(reply).encode() + b"\n")
 
 
 def main(timeout: str, nodes: str, *flags: str) -> None:
     """Run a cluster until it is no longer needed."""
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit())
+    try:
+        config = checked_settings(flags, int(nodes))
+    except ConfigError as error:
+        sys.stdin.readline()
+        _reply(("\n".join(error.problems), None))
+        return
+    # A node would choose port 0 anew at each start, so such a port is chosen here too.
+    listeners = [listener for listener in TLS_LISTENERS if config.tls_cert and not _fixed_port(config, listener)]
+    flags = tuple(flag for flag in flags if not flag.startswith(tuple(f"--{one}-addr=" for one in listeners)))
     with TemporaryDirectory(prefix="redan-test-") as directory:
-        cluster = LocalCluster(Path(directory), int(nodes))
+        cluster = LocalCluster(Path(directory), int(nodes), tls_listeners=listeners)
         try:
             with suppress(BrokenPipeError):
-                _serve(Supervisor(cluster, flags, float(timeout)))
+                _serve(Supervisor(cluster, flags, config, float(timeout)))
         finally:
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
             for node in cluster.nodes:

@@ -1,4 +1,4 @@
-"""Parses times and durations from the command line, and formats times for the backup commands.
+"""Parses times from the command line, and formats times for the backup commands.
 
 Guarantees: the output of ``format_time`` parses to the same millisecond. A time without a zone is local, and is refused
 if a daylight saving change skips or repeats it.
@@ -11,20 +11,11 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from kvservice.settings.durations import parse_duration
 from kvservice.settings.written_text import bare
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
-_UNITS: Final = {
-    "ms": 0.001,
-    "s sec secs second seconds": 1,
-    "m min mins minute minutes": 60,
-    "h hr hrs hour hours": 3600,
-    "d day days": 86_400,
-    "w week weeks": 604_800,
-}
-_SECONDS: Final = {name: seconds for names, seconds in _UNITS.items() for name in names.split()}
-_NUMBER: Final = r"\d{1,9}(?:\.\d+)?"
 _OTHER_FORMS: Final = ("%a %b %d %H:%M:%S %z %Y", "%a, %d %b %Y %H:%M:%S %z")
 """The output formats of `date -u` and `date -R`."""
 
@@ -32,18 +23,6 @@ _OTHER_FORMS: Final = ("%a %b %d %H:%M:%S %z %Y", "%a, %d %b %Y %H:%M:%S %z")
 def format_time(stamp_ms: int) -> str:
     """Format a time as RFC 3339, in UTC."""
     return (_EPOCH + stamp_ms * _MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def parse_duration(text: str) -> float:
-    """Return the seconds of `90`, `500ms`, `1h30m` or `2 days`. Raises ValueError."""
-    text = bare(text).lower()
-    text += "s" if re.fullmatch(_NUMBER, text) else ""
-    amount = rf"({_NUMBER}) *([a-z]+) *"
-    if re.fullmatch(f"(?:{amount})+", text):
-        with suppress(KeyError):
-            if seconds := sum(float(number) * _SECONDS[unit] for number, unit in re.findall(amount, text)):
-                return seconds
-    raise ValueError("write a duration above zero, such as 500ms, 30s, 1h30m or 2d")
 
 
 def parse_time(text: str, now: datetime) -> int:

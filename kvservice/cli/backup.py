@@ -12,16 +12,18 @@ from typing import Annotated, Any, TypeVar
 
 import typer
 
-from kvservice.backup.times import format_time, is_absolute, parse_duration, parse_time
+from kvservice.backup.times import format_time, is_absolute, parse_time
+from kvservice.cli.app import App
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output
+from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.settings.values import parse_member_name
 
 Value = TypeVar("Value")
 
-app = typer.Typer()
-backups_app = typer.Typer(
+app = App()
+backups_app = App(
     help="List, verify and prune the backups in a target.",
     no_args_is_help=True,
     epilog=examples("redan backups list /backups/orders", "redan backups verify s3://backups/orders"),
@@ -32,6 +34,8 @@ app.add_typer(backups_app, name="backups")
 def _option(name: str, metavar: str | None, text: str, **more: Any) -> Any:
     return typer.Option(name, metavar=metavar, help=text, **more)
 
+
+_duration = partial(duration_option, least=0.001, most=36_500 * 86_400)
 
 Target = Annotated[
     str,
@@ -60,10 +64,10 @@ def backup(
     keep: Annotated[int | None, _KEEP] = None,
     follow: Annotated[bool, _option("--follow", None, "Keep archiving the log until SIGTERM or Ctrl-C.")] = False,
     interval: Annotated[
-        str | None, _option("--interval", "DURATION", "With --follow: how often to copy the log; by default 5s.")
+        float | None, _duration("--interval", "With --follow: how often to copy the log; by default 5s.")
     ] = None,
     snapshot_every: Annotated[
-        str | None, _option("--snapshot-every", "DURATION", "With --follow: time between snapshots; by default 6h.")
+        float | None, _duration("--snapshot-every", "With --follow: time between snapshots; by default 6h.")
     ] = None,
     stale: Annotated[
         bool,
@@ -71,9 +75,7 @@ def backup(
             "--stale", None, "Back up the node's local state, even without a leader. Recent writes may be missing."
         ),
     ] = False,
-    timeout: Annotated[
-        str, _option("--timeout", "DURATION", "How long to wait for a node, and for each response.")
-    ] = "15s",
+    timeout: Annotated[float, _duration("--timeout", "How long to wait for a node, and for each response.")] = 15.0,
 ) -> None:
     """Back up a running cluster: a snapshot, and the log since the last run. Resumes an interrupted run."""
     if target in ("list", "verify", "log", "prune"):
@@ -90,9 +92,9 @@ def backup(
         is_stale=stale,
         keep=keep,
         follow=follow,
-        interval_seconds=_parsed("--interval", parse_duration, interval or "5s"),
-        snapshot_every_seconds=_parsed("--snapshot-every", parse_duration, snapshot_every or "6h"),
-        timeout_seconds=_parsed("--timeout", parse_duration, timeout),
+        interval_seconds=interval or 5.0,
+        snapshot_every_seconds=snapshot_every or 6 * 3600.0,
+        timeout_seconds=timeout,
     )
     run(target, partial(back_up, connection, options))
 

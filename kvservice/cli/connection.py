@@ -71,10 +71,10 @@ class Connection:
         return open_channel(grpc.aio, endpoint, self.tls, CONNECT_MS)
 
     def check(self) -> None:
-        """Exit with an explanation if a TLS problem makes the endpoints unreachable, since retrying would not help."""
-        from kvservice.cli.handshakes import tls_problems
+        """Exit with an explanation if the endpoints have the wrong port or a TLS problem, which no retry would fix."""
+        from kvservice.cli.handshakes import connection_problems
 
-        if problems := tls_problems(self.endpoints, self.channel, self.tls):
+        if problems := connection_problems(self.endpoints, self.channel, self.tls):
             for problem in problems:
                 complain(problem)
             raise typer.Exit(EXIT_FAILURE)

@@ -15,30 +15,27 @@ from typing import Annotated, Any, Literal
 
 import typer
 
+from kvservice.cli.app import App, CtlGroup
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, checked, connects
+from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.settings.printable import printable
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 
-app = typer.Typer(
-    help="Inspect and change a running cluster.",
+app = App(
+    cls=CtlGroup,
+    help="Inspect and change a running cluster.\n\nThe options for the connection, --timeout, --database and --output "
+    "may also precede the command.",
     no_args_is_help=True,
-    epilog=examples("redan ctl status", "redan ctl get greeting --endpoint db1:7410 --cacert ca.pem"),
+    epilog=examples("redan ctl status", "redan ctl --endpoint db1:7410 --cacert ca.pem get greeting"),
 )
 
 OutputFormat = Literal["table", "json"]
 Output = Annotated[OutputFormat, typer.Option("-o", "--output", help="Output format.")]
 Timeout = Annotated[
-    float,
-    typer.Option(
-        "--timeout",
-        metavar="SECONDS",
-        min=0.1,
-        max=3600,
-        help="Total timeout, including retries; waits at most 5 s for a leader.",
-    ),
+    float, duration_option("--timeout", "Total timeout, including retries; waits at most 5 s for a leader.")
 ]
 NodeName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node.", show_default=False)]
 
@@ -143,7 +140,7 @@ def remove(
 def transfer(
     connection: Connection,
     name: Annotated[
-        str, typer.Argument(metavar="[NAME]", help="The new leader; by default the most up-to-date voter.")
+        str, typer.Argument(metavar="NAME", help="The new leader; by default the most up-to-date voter.")
     ] = "",
     output: Output = "table",
     timeout: Timeout = 20.0,

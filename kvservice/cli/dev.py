@@ -1,9 +1,9 @@
 """`redan dev`: runs a local cluster for experiments until Ctrl-C.
 
 Guarantees: the exit code is 0 after Ctrl-C, SIGTERM or SIGHUP, 1 if all nodes have exited on their own, and 2 for
-    invalid settings. A node that exits is reported, with the last lines of its log if it has failed. It is restarted
-    only on SIGUSR1, so that the user can see how the others react. Without --dir, the data is in a temporary directory
-    that is removed on exit.
+    invalid settings, which are checked before any node starts. A node that exits is reported, with the last lines of
+    its log if it has failed. It is restarted only on SIGUSR1, so that the user can see how the others react. Without
+    --dir, the data is in a temporary directory that is removed on exit.
 Leaves to the caller: managing the processes (cli/local_cluster).
 """
 
@@ -21,10 +21,12 @@ from time import monotonic
 from typing import Final
 
 from kvservice.cli.complaint import complain
-from kvservice.cli.local_cluster import HOST, LocalCluster, LocalNode, NoCluster, PortsTaken
+from kvservice.cli.local_cluster import HOST, NODES, LocalCluster, LocalNode, NoCluster, PortsTaken
+from kvservice.cli.local_settings import checked_settings
 from kvservice.cli.local_shards import ShardSetup
-from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE, EXIT_USAGE, report_problems
 from kvservice.settings.printable import printable
+from kvservice.settings.sources import ConfigError
 
 POLL_SECONDS: Final = 0.1
 READY_SECONDS: Final = 60.0
@@ -35,6 +37,12 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
 
     ``arguments`` are extra flags for ``redan serve``.
     """
+    is_stored = directory is not None and (directory / "cluster.json").exists()
+    nodes = (count or (1 if shards or is_stored else NODES)) * (shards or 1)
+    try:
+        config = checked_settings(arguments, nodes, has_shards=bool(shards))
+    except ConfigError as error:
+        return report_problems(error.problems)
     cluster_dir = directory if directory is not None else Path(tempfile.mkdtemp(prefix="redan-dev-"))
     try:
         cluster = LocalCluster(cluster_dir, count, shards)
@@ -49,7 +57,7 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
         signal.signal(number, lambda _number, _frame: stopping.set())
     restarting = threading.Event()
     signal.signal(signal.SIGUSR1, lambda _number, _frame: restarting.set())
-    setup = ShardSetup(cluster, arguments)
+    setup = ShardSetup(cluster, config.requirepass)
     try:
         cluster.start(arguments)
         return _watch(cluster, setup, stopping, restarting, is_kept=directory is not None)

@@ -1,4 +1,4 @@
-"""Diagnoses TLS problems that keep a command from its endpoints, and says what to change.
+"""Diagnoses a wrong port or a TLS problem that keeps a command from its endpoints, and says what to change.
 
 gRPC reports most failed handshakes as a closed socket, which clients retry until they time out. So if gRPC cannot reach
 an endpoint, this module tries one more handshake with the standard library, whose errors name the cause.
@@ -28,13 +28,16 @@ PROBE_SECONDS: Final = 2.0
 HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
 """The HTTP/2 client preface, followed by an empty SETTINGS frame (RFC 9113, section 3.4)."""
+PORTS_BY_FIRST_BYTE: Final = {b"-": "the Redis port", b"H": "the admin port or another HTTP server"}
 # OpenSSL's X509_V_ERR_ codes.
 OUTSIDE_VALIDITY_PERIOD: Final = (9, 10)
 NAME_MISMATCH: Final = (62, 64)
 
 
-def tls_problems(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel], tls: Tls | None) -> list[str]:
-    """Return a line for each endpoint that fails because of TLS, or no line if some endpoint may work."""
+def connection_problems(
+    endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel], tls: Tls | None
+) -> list[str]:
+    """Return a line for each endpoint with a wrong port or a TLS problem, or no line if some endpoint may work."""
     if not _are_all_unavailable(endpoints, open_channel):
         return []
     causes = {one: _cause_without_tls(one) if tls is None else _cause_with_tls(one, tls) for one in endpoints}
@@ -59,7 +62,19 @@ def _cause_without_tls(endpoint: str) -> str:
         return "this port speaks TLS; add --tls, or --cacert with the authority of the node's certificate"
     except (OSError, ValueError):
         pass
-    return ""
+    return _wrong_port(endpoint)
+
+
+def _wrong_port(endpoint: str) -> str:
+    """Return which other port of a node this is, judging by its reply to the beginning of a gRPC connection."""
+    address = parse_reachable_address(endpoint)
+    try:
+        with socket.create_connection((address.host, address.port), PROBE_SECONDS) as connection:
+            connection.sendall(HTTP2_PREFACE)
+            port = PORTS_BY_FIRST_BYTE.get(connection.recv(1))
+    except (OSError, ValueError):
+        return ""
+    return f"this is {port}, not the gRPC port; use the node's grpc_addr (port 7400 by default)" if port else ""
 
 
 def _cause_with_tls(endpoint: str, tls: Tls) -> str:

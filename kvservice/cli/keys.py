@@ -26,6 +26,7 @@ import typer
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, app, table
+from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.cli.typed import Escapes, typed
@@ -41,17 +42,10 @@ _LATIN: Final = {code: f"\\u{code:04x}" for code in (*range(0x80, 0xA1), 0xAD)}
 """Unprintable characters below U+0100 get a four-digit escape, so that they cannot be mistaken for raw bytes."""
 Database = Annotated[int, typer.Option("--database", metavar="N", min=0, max=2**31, help="Database number.")]
 KeyTimeout = Annotated[
-    float,
-    typer.Option(
-        "--timeout",
-        metavar="SECONDS",
-        min=0.1,
-        max=3600,
-        help="Total timeout, including retries and waiting for a leader.",
-    ),
+    float, duration_option("--timeout", "Total timeout, including retries and waiting for a leader.")
 ]
 Keys = Annotated[list[str], typer.Argument(metavar="KEY...", show_default=False)]
-KeysOrNone = Annotated[list[str] | None, typer.Argument(metavar="[KEY...]", show_default=False)]
+KeysOrNone = Annotated[list[str] | None, typer.Argument(metavar="KEY...", show_default=False)]
 TTL_SECONDS_MIN: Final = 0.001
 TTL_SECONDS_MAX: Final = 315_576_000_000
 """10,000 years: the bound that google.protobuf.Duration sets."""
@@ -118,17 +112,18 @@ def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
     return all(versions)
 
 
-@app.command(epilog=examples("redan ctl put greeting hello --ttl 60", "redan ctl put logo --file logo.png --if-absent"))
+@app.command(epilog=examples("redan ctl put greeting hello --ttl 5m", "redan ctl put logo --file logo.png --if-absent"))
 @connects
 def put(
     connection: Connection,
     key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
-    value: Annotated[str | None, typer.Argument(metavar="[VALUE]", show_default=False)] = None,
+    value: Annotated[str | None, typer.Argument(metavar="VALUE", show_default=False)] = None,
     file: Annotated[
         Path | None, typer.Option("--file", metavar="FILE", help="Read the value from a file, - for standard input.")
     ] = None,
     ttl: Annotated[
-        float | None, typer.Option("--ttl", metavar="SECONDS", help="Expire the key after this time; at least 0.001.")
+        float | None,
+        duration_option("--ttl", "Expire the key after this time.", least=TTL_SECONDS_MIN, most=TTL_SECONDS_MAX),
     ] = None,
     lease: Annotated[
         int | None,
@@ -148,8 +143,6 @@ def put(
         refuse("--if-absent and --if-present exclude each other")
     if ttl is not None and lease is not None:
         refuse("--ttl and --lease exclude each other")
-    if ttl is not None and not TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX:
-        refuse(f"--ttl is {ttl:g}, and has to be from {TTL_SECONDS_MIN} to {TTL_SECONDS_MAX} seconds (10,000 years)")
     name = argument_bytes(key, escapes)
     stored = argument_bytes(value, escapes) if value is not None else read_file(file or Path("-"))
     applied = with_client(
@@ -170,6 +163,9 @@ def put(
         print("stored" if applied else "not stored")
     if not applied:
         raise typer.Exit(EXIT_FAILURE)
+
+
+app.command("set", help="The same as put.", epilog=examples("redan ctl set greeting hello"))(put)
 
 
 @app.command("del", epilog=examples("redan ctl del greeting", "redan ctl del --prefix cache/"))
@@ -210,7 +206,7 @@ def scan(
     connection: Connection,
     match: Annotated[
         str,
-        typer.Argument(metavar="[PATTERN]", help="Glob that keys must match, such as 'user:*'.", show_default=False),
+        typer.Argument(metavar="PATTERN", help="Glob that keys must match, such as 'user:*'.", show_default=False),
     ] = "",
     values: Annotated[bool, typer.Option("--values", help="Also show string values.")] = False,
     limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Show at most N keys; 0 for all.")] = 1000,

@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import typer
 
+from kvservice.cli.app import App, CtlGroup
 from kvservice.cli.connection import Connection, connects
 from kvservice.cli.ctl import Output, table
+from kvservice.cli.durations import duration_parser
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import KeyTimeout, app, as_json, escaped, with_client
 
@@ -28,23 +30,26 @@ __all__ = ["app"]
 
 T = TypeVar("T")
 LeaseNumber = Annotated[int, typer.Argument(metavar="LEASE", min=1, help="ID of the lease.", show_default=False)]
-lease_app = typer.Typer(
+lease_app = App(
+    cls=CtlGroup,
     help="Grant, renew and revoke leases.",
     no_args_is_help=True,
-    epilog=examples("redan ctl lease grant 30"),
+    epilog=examples("redan ctl lease grant 30s"),
 )
 app.add_typer(lease_app, name="lease")
 
+LEASE_TTL_SECONDS_MAX: Final = 30 * 86_400
 RENEWALS_PER_TTL: Final = 3
 """How often `keep-alive` renews a lease within one TTL."""
 
 
-@lease_app.command(epilog=examples("redan ctl lease grant 30"))
+@lease_app.command(epilog=examples("redan ctl lease grant 30s"))
 @connects
 def grant(
     connection: Connection,
     ttl: Annotated[
-        float, typer.Argument(metavar="SECONDS", min=1, max=30 * 86_400, help="TTL of the lease.", show_default=False)
+        float,
+        typer.Argument(metavar="DURATION", parser=duration_parser(1, LEASE_TTL_SECONDS_MAX), help="TTL of the lease."),
     ],
     output: Output = "table",
     timeout: KeyTimeout = 10.0,

@@ -27,7 +27,9 @@ from typing import Final, NamedTuple
 HOST: Final = "127.0.0.1"
 LISTENERS: Final = ("resp", "grpc", "peer", "admin")
 WITH_SHARDS: Final = (*LISTENERS, "cluster")
-FIRST_PORTS: Final = {"resp": 7001, "grpc": 7101, "peer": 7201, "admin": 7301, "cluster": 7501}
+FIRST_PORTS: Final = {
+    "resp": 7001, "grpc": 7101, "peer": 7201, "admin": 7301, "cluster": 7501, "resp-tls": 7601, "grpc-tls": 7701
+}  # fmt: skip
 """The first node's ports, which are easy to remember. Used if they and the following ones are free."""
 SPARE_PORTS: Final[Sequence[int]] = range(10_000, 20_000)
 """Used otherwise. They lie below the ephemeral ports, which the kernel may give to any connection at any time."""
@@ -67,14 +69,18 @@ class LocalNode:
         """Process id; 0 before the start."""
         return self._process.pid if self._process is not None else 0
 
+    def own_flags(self) -> list[str]:
+        """Return the flags of ``redan serve`` that differ between the nodes."""
+        flags = ["--name", self.name, "--data-dir", str(self.directory / "data")]
+        for listener, port in self.ports.items():
+            flags += [f"--{listener}-addr", f"{HOST}:{port}"]
+        return flags
+
     def start(self, arguments: Sequence[str]) -> None:
         """Start the process in its own session, so that Ctrl-C in the terminal does not reach it."""
         self._arguments = arguments
         self.directory.mkdir(parents=True, exist_ok=True)
-        command = [sys.executable, "-P", "-m", "kvservice", "serve", "--name", self.name]
-        command += ["--data-dir", str(self.directory / "data")]
-        for listener, port in self.ports.items():
-            command += [f"--{listener}-addr", f"{HOST}:{port}"]
+        command = [sys.executable, "-P", "-m", "kvservice", "serve", *self.own_flags()]
         with self.log_path.open("ab") as log:
             self._process = subprocess.Popen(
                 [*command, *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
@@ -137,11 +143,14 @@ class LocalNode:
 class LocalCluster:
     """The node processes of one cluster."""
 
-    def __init__(self, directory: Path, count: int | None, shards: int | None = None) -> None:
+    def __init__(
+        self, directory: Path, count: int | None, shards: int | None = None, tls_listeners: Sequence[str] = ()
+    ) -> None:
         # count: the nodes of each shard. For None, use what the directory stores, or else a default. Raises NoCluster.
+        # tls_listeners: more listeners for the nodes of a new directory, such as "resp-tls".
         self.directory = directory
         with ExitStack() as reserved:
-            by_name = _ports_of_all(directory, count, shards, reserved)
+            by_name = _ports_of_all(directory, count, shards, tls_listeners, reserved)
             self._reserved = reserved.pop_all()
         self.nodes = [LocalNode(name, directory / name, ports) for name, ports in by_name.items()]
         self.shards = _count_shards([node.name for node in self.nodes])
@@ -187,7 +196,7 @@ def _count_shards(names: Iterable[str]) -> int:
 
 
 def _ports_of_all(
-    directory: Path, count: int | None, shards: int | None, reserved: ExitStack
+    directory: Path, count: int | None, shards: int | None, tls_listeners: Sequence[str], reserved: ExitStack
 ) -> dict[str, dict[str, int]]:
     """Reserve and return each node's ports: those stored in the directory, or else free ones, which are then stored."""
     ports_file = directory / "cluster.json"
@@ -210,7 +219,7 @@ def _ports_of_all(
     names = [f"n{number + 1}" for number in range(count or (1 if shards else NODES))]
     if shards:
         names = [f"s{shard}-{name}" for shard in range(shards) for name in names]
-    listeners = WITH_SHARDS if shards else LISTENERS
+    listeners = (*(WITH_SHARDS if shards else LISTENERS), *tls_listeners)
     ports = {name: {each: FIRST_PORTS[each] + place for each in listeners} for place, name in enumerate(names)}
     if not _reserve([each.port for each in _flat(ports)], reserved):
         free = iter(_spare_ports(len(names) * len(listeners), reserved))

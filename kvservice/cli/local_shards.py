@@ -9,19 +9,15 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
 
 from kvservice.cli.connection import PASSWORD_VARIABLE
 from kvservice.cli.local_cluster import HOST, LocalCluster
-from kvservice.cli.settings_parser import parse, serve_parser
-from kvservice.settings.sources import ConfigError
 
 
 class ShardSetup:
     """Runs `redan ctl shard prepare` and `rebalance`, each until it succeeds."""
 
-    def __init__(self, cluster: LocalCluster, arguments: Sequence[str]) -> None:
-        # arguments: the extra flags of the nodes.
+    def __init__(self, cluster: LocalCluster, password: str) -> None:
         self._home = [node for node in cluster.nodes if not node.shard]
         self._marker = cluster.directory / "shards-set-up"
         self.log_path = cluster.directory / "shards.log"
@@ -33,7 +29,11 @@ class ShardSetup:
         """The arguments of the commands that have not succeeded yet."""
         if not cluster.shards or self._marker.exists():
             self.commands.clear()
-        self._environ = {**os.environ, **(_credentials(arguments) if self.commands else {})}
+        # With a user's name, the password may have any characters.
+        self._environ = {
+            **os.environ,
+            **({"REDANCTL_USER": "default", PASSWORD_VARIABLE: password} if password else {}),
+        }
         self._process: subprocess.Popen[bytes] | None = None
 
     def poll(self) -> bool:
@@ -57,13 +57,3 @@ class ShardSetup:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
-
-
-def _credentials(arguments: Sequence[str]) -> dict[str, str]:
-    """Return the variables with which `redan ctl` authenticates at nodes that were started with these flags."""
-    try:
-        password = parse(serve_parser(), arguments, os.environ)[0].config.requirepass
-    except ConfigError:
-        return {}  # the nodes exit, and say why
-    # With a user's name, the password may have any characters.
-    return {"REDANCTL_USER": "default", PASSWORD_VARIABLE: password} if password else {}

@@ -18,8 +18,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, read_password, refuse
+from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.settings.written_text import bare
@@ -35,14 +37,9 @@ SOURCE_PASSWORD_VARIABLE: Final = "REDANCTL_SOURCE_PASSWORD"
 ATTEMPT_SECONDS: Final = 10.0
 """Timeout of one attempt, after which the client tries another node."""
 
-app = typer.Typer()
+app = App()
 
-Timeout = Annotated[
-    float,
-    typer.Option(
-        "--timeout", metavar="SECONDS", min=0.1, max=3600, help="Give up if the cluster is unavailable this long."
-    ),
-]
+Timeout = Annotated[float, duration_option("--timeout", "Give up if the cluster is unavailable this long.")]
 
 
 def _source_option(name: str, text: str, metavar: str | None = "FILE") -> Any:

@@ -19,8 +19,10 @@ import typer
 from typer.main import get_command_name
 
 from kvservice.cli import ctl
+from kvservice.cli.app import App, split_global_options
 from kvservice.cli.complaint import complain
 from kvservice.cli.completion import COMPLETE_VARIABLE, stand_in
+from kvservice.cli.durations import duration_option, duration_parser
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import (
     EXIT_CLEAN,
@@ -32,7 +34,7 @@ from kvservice.cli.settings import (
 )
 from kvservice.settings.printable import printable
 
-app = typer.Typer(
+app = App(
     name="redan",
     help="A key-value service with the Redis API and the guarantees of a consensus log.",
     no_args_is_help=True,
@@ -40,7 +42,7 @@ app = typer.Typer(
     epilog=examples("redan serve --data-dir ./data", "redan dev --nodes 3", "redan ctl status", "redan help ctl put"),
     pretty_exceptions_enable=False,
 )
-config_app = typer.Typer(
+config_app = App(
     help="Show the effective settings, or an example config file.",
     no_args_is_help=True,
     epilog=examples("redan config print --origin", "redan config example"),
@@ -75,8 +77,8 @@ def _program_for(arguments: Sequence[str]) -> typer.Typer:
     """
     if "ctl" not in arguments:
         return _program_without_ctl_commands()
-    if arguments[0] == "ctl" and len(arguments) > 1:
-        return _program_for_ctl(arguments[1])
+    if arguments[0] == "ctl" and (rest := split_global_options([*arguments[1:]])[1]):
+        return _program_for_ctl(rest[0])
     return whole_program()
 
 
@@ -202,9 +204,7 @@ def reset_admin(
     password_file: Annotated[
         Path, typer.Option("--password-file", metavar="FILE", help="File with the new password.", show_default=False)
     ],
-    timeout: Annotated[
-        float, typer.Option("--timeout", metavar="SECONDS", min=0.1, max=3600, help="How long to wait for the node.")
-    ] = 30.0,
+    timeout: Annotated[float, duration_option("--timeout", "How long to wait for the node.")] = 30.0,
 ) -> None:
     """Give one user a new password and all permissions, through the data directory of a running node."""
     from kvservice.cli.reset_admin import reset_admin_command
@@ -219,7 +219,13 @@ def simulate(
         int | None, typer.Option("--seed", metavar="N", min=0, help="Seed that determines the run; by default random.")
     ] = None,
     hours: Annotated[
-        float, typer.Option("--hours", metavar="H", min=0.001, max=100_000, help="Simulated hours per run.")
+        float,
+        typer.Option(
+            "--hours",
+            metavar="DURATION",
+            parser=duration_parser(3.6, 100_000 * 3600, unit_seconds=3600),
+            help="Simulated time per run; hours if it has no unit.",
+        ),
     ] = 0.1,
     runs: Annotated[int, typer.Option("--runs", metavar="COUNT", min=1, help="Number of seeds to run, from N on.")] = 1,
     trace: Annotated[
@@ -316,7 +322,9 @@ def log(
 
 @app.command("help", epilog=examples("redan help", "redan help ctl put"))
 def help_of(
-    command: Annotated[list[str] | None, typer.Argument(help="The command, in one or more words.")] = None,
+    command: Annotated[
+        list[str] | None, typer.Argument(metavar="COMMAND...", help="The command, in one or more words.")
+    ] = None,
 ) -> None:
     """Show the help of a command."""
     # Pass on only command names. After `--` or an option, --help would be taken as a value and the command would run.
@@ -331,7 +339,9 @@ def help_of(
         "redan completion fish > ~/.config/fish/completions/redan.fish",
     )
 )
-def completion(shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(help="The shell.")]) -> None:
+def completion(
+    shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(metavar="SHELL", help="bash, zsh or fish.")],
+) -> None:
     """Print a shell completion script for commands, flags and their values."""
     from typer.completion import get_completion_script  # type: ignore[attr-defined]
 

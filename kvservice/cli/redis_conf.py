@@ -37,7 +37,7 @@ _VALKEY_NAMES: Final[Mapping[str, str]] = {
 _ANY_HOSTS: Final[Mapping[str, str]] = {"*": "0.0.0.0", "::*": "::"}
 _NO_REPLICA: Final = "this node would take writes and follow nobody; `redan import redis://…` follows a Redis"
 _NO_CIPHERS: Final = "ciphers cannot be chosen; remove the line to accept the defaults"
-_REFUSED: Final[Mapping[str, str]] = {
+REFUSED: Final[Mapping[str, str]] = {
     "rename-command": "commands cannot be renamed or hidden; deny them to users in an aclfile (-flushall)",
     "replicaof": _NO_REPLICA,
     "slaveof": _NO_REPLICA,
@@ -51,7 +51,7 @@ _REFUSED: Final[Mapping[str, str]] = {
 }
 _PEER_TLS: Final = "nodes talk TLS to each other only with --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
 _MAJORITY: Final = "a write is answered when a majority of the members has it, so one node alone answers too"
-_WARNINGS: Final[Mapping[str, str]] = {
+WARNINGS: Final[Mapping[str, str]] = {
     "daemonize": "the node stays in the foreground",
     "logfile": "the log goes to standard error",
     "loadmodule": "there are no modules",
@@ -136,10 +136,10 @@ class _Translation:
         elif name in REDIS_SETTINGS:
             if name != "bind":  # `bind` is applied together with the ports
                 self._take(REDIS_SETTINGS[name].field, directive)
-        elif name in _REFUSED and _has_effect(directive):
-            raise directive.refusal(_REFUSED[name])
-        elif name in _WARNINGS and _has_effect(directive):
-            self._notes.append(f"{directive.where}: not taken: {_WARNINGS[name]}")
+        elif name in REFUSED and _has_effect(directive):
+            raise directive.refusal(REFUSED[name])
+        elif name in WARNINGS and _has_effect(directive):
+            self._notes.append(f"{directive.where}: not taken: {WARNINGS[name]}")
         else:
             self._unused.append(directive.name)
 
@@ -147,7 +147,7 @@ class _Translation:
         """Return whether Redis would ignore this directive because of another one."""
         if name == "appendfsync":
             return self._text("appendonly", "no").lower() != "yes"
-        return name.startswith("tls-") and name not in _WARNINGS and self._text("tls-port", "0") == "0"
+        return name.startswith("tls-") and name not in WARNINGS and self._text("tls-port", "0") == "0"
 
     def _take(self, field: str, directive: Directive) -> None:
         setting, value = SETTINGS[field], directive.value
@@ -234,9 +234,9 @@ class _Translation:
 
 def _refuse_misspelt(directive: Directive) -> None:
     """Reject a near miss of a significant name. Other unknown names are allowed; they may be from a newer Redis."""
-    if any(directive.name in known for known in (TUNING, FIXED, _REFUSED, _WARNINGS)):
+    if any(directive.name in known for known in (TUNING, FIXED, REFUSED, WARNINGS)):
         return
-    names = [*REDIS_SETTINGS, *_REFUSED, "include", "user"]
+    names = [*REDIS_SETTINGS, *REFUSED, "include", "user"]
     names = [name for name in names if abs(len(name) - len(directive.name)) <= MISSPELT_LETTERS_MAX]
     if near := difflib.get_close_matches(directive.name, names, n=1, cutoff=MISSPELT_SIMILARITY_MIN):
         raise directive.refusal(f"no such directive; did you mean {near[0]}?")

@@ -16,6 +16,7 @@ import typer
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, checked, connects
 from kvservice.cli.ctl import Output, attempt, table
+from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import as_json, escaped
 from kvservice.cli.settings import EXIT_FAILURE
@@ -28,16 +29,16 @@ __all__ = ["app"]
 EXPIRY_TIME_MAX_MS: Final = 253_402_300_799_000
 """The end of the year 9999, the latest time that `datetime` can represent."""
 
-LongTimeout = Annotated[
-    float, typer.Option("--timeout", metavar="SECONDS", min=0.1, max=86_400, help="Timeout of the whole command.")
-]
+LongTimeout = Annotated[float, duration_option("--timeout", "Timeout of the whole command.", most=86_400)]
 
 
 @app.command(epilog=examples("redan ctl diff", "redan ctl diff --limit 1000 -o json"))
 @connects
 def diff(
     connection: Connection,
-    limit: Annotated[int, typer.Option("--limit", min=1, max=1000, help="Maximum number of keys to show.")] = 100,
+    limit: Annotated[
+        int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Maximum number of keys to show.")
+    ] = 100,
     output: Output = "table",
     timeout: LongTimeout = 3600.0,
 ) -> None:

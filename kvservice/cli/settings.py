@@ -30,7 +30,7 @@ def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
         loaded, _ = parse(serve_parser(), arguments, environ)
         check_certificates(loaded)
     except ConfigError as error:
-        return _report(error.problems)
+        return report_problems(error.problems)
     prefer_poller(os.environ)
     keep_quiet(os.environ)
     from kvservice.observability.log_stream import unblock_standard_error
@@ -49,7 +49,7 @@ def config_print_command(arguments: Sequence[str], environ: Mapping[str, str]) -
     try:
         loaded, chosen = parse(config_print_parser(), arguments, environ)
     except ConfigError as error:
-        return _report(error.problems)
+        return report_problems(error.problems)
     from kvservice.settings.examples import print_json, print_toml
 
     write = print_json if chosen.output == "json" else print_toml
@@ -57,7 +57,7 @@ def config_print_command(arguments: Sequence[str], environ: Mapping[str, str]) -
     return EXIT_CLEAN
 
 
-def _report(problems: Iterable[str]) -> int:
+def report_problems(problems: Iterable[str]) -> int:
     """Print each problem on a line of its own; return the exit code for a usage error."""
     for problem in problems:
         complain(problem)

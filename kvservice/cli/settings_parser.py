@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 
 from kvservice.cli.complaint import complain
 from kvservice.settings.config import SECTIONS, SETTINGS
+from kvservice.settings.durations import UNIT_SECONDS, parse_with_units
 from kvservice.settings.env_file import is_env_file, note_on_lost_variables
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
 from kvservice.settings.sources import (
@@ -20,6 +21,7 @@ from kvservice.settings.sources import (
     ConfigError,
     Loaded,
     file_of_settings,
+    flag_of,
     load_config,
     unknown_name,
 )
@@ -82,7 +84,9 @@ def config_print_parser() -> argparse.ArgumentParser:
     """Return the parser of `redan config print`."""
     parser = _parser("redan config print", _CONFIG_PRINT)
     parser.add_argument("--origin", action="store_true", default=False, help="also show the source of each value")
-    parser.add_argument("-o", "--output", choices=("toml", "json"), default="toml", help="format (default: toml)")
+    parser.add_argument(
+        "-o", "--output", choices=("toml", "json"), metavar="toml|json", default="toml", help="format (default: toml)"
+    )
     return parser
 
 
@@ -91,7 +95,8 @@ def _parser(program: str, description: str) -> argparse.ArgumentParser:
         prog=program,
         usage=f"{program} [FILE] [--SETTING VALUE]...",
         description=description,
-        epilog="Precedence: flag, then REDAN_… variable, then file, then default.\nSizes take kb, mb, gb.",
+        epilog="Precedence: flag, then REDAN_… variable, then file, then default.\n"
+        "Sizes take kb, mb, gb; durations take ms, s, m, h, d.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
         argument_default=argparse.SUPPRESS,
@@ -115,6 +120,8 @@ def _parser(program: str, description: str) -> argparse.ArgumentParser:
 def _add_flags(group: argparse._ArgumentGroup, setting: Setting) -> None:
     names = (setting.flag, *(f"--{alias}" for alias in setting.aliases))
     metavar = "|".join(setting.choices) if setting.choices and len(setting.choices) < 4 else _METAVARS.get(setting.kind)
+    if setting.unit in UNIT_SECONDS:
+        metavar = "DURATION"
     default = "" if setting.secret else f" [default: {setting.format(setting.default) or 'empty'}]"
     text = f"{setting.doc} Takes {setting.allowed}.{default}".replace("%", "%%")
     group.add_argument(*names, dest=setting.field, metavar=metavar or "WORD", help=text)
@@ -128,17 +135,20 @@ def _add_flags(group: argparse._ArgumentGroup, setting: Setting) -> None:
 
 
 def parse(
-    parser: argparse.ArgumentParser, arguments: Sequence[str], environ: Mapping[str, str]
+    parser: argparse.ArgumentParser, arguments: Sequence[str], environ: Mapping[str, str], own_flags: Sequence[str] = ()
 ) -> tuple[Loaded, argparse.Namespace]:
-    """Parse the arguments, load the settings and print any warnings. Raises ConfigError."""
+    """Parse the arguments, load the settings and print any warnings. Raises ConfigError.
+
+    ``own_flags`` are those that the caller has parsed already. They are suggested for a misspelt flag too.
+    """
     chosen, rest = parser.parse_known_args(arguments)
-    flags = {name: value for name, value in vars(chosen).items() if name in NAMES}
+    flags = {name: _in_own_unit(name, value) for name, value in vars(chosen).items() if name in NAMES}
     problems: list[str] = []
     known = [option for action in parser._actions for option in action.option_strings if option.startswith("--")]
     for argument in rest:
         if argument.startswith("-"):
             flag = argument.partition("=")[0]
-            problems.append(unknown_name(flag, flag, known))
+            problems.append(_unknown_flag(flag, [*known, *own_flags]))
         elif not problems:  # what follows an unknown flag is most likely its value
             problems.append(f"unexpected argument '{argument}'")
     if problems:
@@ -157,6 +167,27 @@ def parse(
     for note in filter(None, (*loaded.notes, note_on_lost_variables({*environ, *given}))):
         complain(note)
     return loaded, chosen
+
+
+def _in_own_unit(name: str, value: str) -> str:
+    """Convert a duration such as `2s` to the unit in which its setting counts; return any other value unchanged."""
+    unit = NAMES[name][0].unit
+    if unit not in UNIT_SECONDS or not any(map(str.isalpha, value)):
+        return value
+    try:
+        count = parse_with_units(value) / UNIT_SECONDS[unit]
+    except ValueError as error:
+        raise ConfigError([f"{flag_of(name)}: {value!r} is {error}"]) from None
+    if count.denominator != 1:
+        raise ConfigError([f"{flag_of(name)}: {value!r} is not a whole number of {unit}"])
+    return str(count)
+
+
+def _unknown_flag(flag: str, known: Sequence[str]) -> str:
+    from kvservice.cli.redis_server_flags import redis_server_advice  # imported late, because only this error needs it
+
+    advice = redis_server_advice(flag)
+    return f"{flag}: no such setting; {advice}" if advice else unknown_name(flag, flag, known)
 
 
 def _load_file(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> Loaded:

@@ -15,16 +15,19 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from kvservice.cli.app import App, CtlGroup
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, OutputFormat, Timeout, attempt, table
+from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.cli.shard_adopt import adopt
 from kvservice.keyspace.slots import SLOTS
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX
 
-app = typer.Typer(
+app = App(
+    cls=CtlGroup,
     help="Divide the keys among several shards.",
     no_args_is_help=True,
     epilog=examples("redan ctl shard prepare", "redan ctl shard add 1 2", "redan ctl shard list"),
@@ -45,10 +48,7 @@ AllowPause = Annotated[
     bool, typer.Option("--allow-pause", help="Also move slots above 4 MiB, each of which pauses both of its shards.")
 ]
 NoWait = Annotated[bool, typer.Option("--no-wait", help="Return once the plan is written.")]
-PlanTimeout = Annotated[
-    float,
-    typer.Option("--timeout", metavar="SECONDS", min=0.1, max=604_800, help="How long to wait; the move goes on."),
-]
+PlanTimeout = Annotated[float, duration_option("--timeout", "How long to wait; the move goes on.", most=604_800)]
 DAY_SECONDS: Final = 86_400.0
 
 

@@ -13,6 +13,7 @@ import redis
 
 from redan_testing import Cluster, ClusterError
 from tests.harness.process import ROOT, TIMEOUT_S
+from tests.harness.tls_nodes import Certificates
 
 FIXTURE_EXAMPLE, API_EXAMPLE = (
     block.removeprefix("python\n") for block in (ROOT / "docs" / "testing.md").read_text().split("```")[1::2]
@@ -83,6 +84,29 @@ def test_a_single_node_keeps_its_data_and_address_through_a_restart(temporary):
             assert client.get("city") == b"Riga"
     with pytest.raises(ClusterError, match="closed"):
         cluster.leader()
+
+
+def logged_in_user(url):
+    with redis.from_url(url) as client:
+        return client.acl_whoami()
+
+
+def test_urls_log_in_with_special_characters_and_over_tls(tmp_path):
+    own = Certificates(tmp_path).good
+    files = {"tls_cert": own.certificate, "tls_key": own.key, "tls_ca": own.authority}
+    with Cluster(2, requirepass="p@ss:w/rd %41?#é", **files) as cluster:
+        for node in cluster.nodes:
+            assert logged_in_user(node.redis_url) == logged_in_user(node.redis_tls_url) == "default"
+
+
+def test_urls_log_in_as_a_user_if_the_default_user_is_off():
+    users = "user default off\nuser app on >a@b/c ~* +@all\nuser other on >secret ~* +@all"
+    with Cluster(1, acl_users=users) as cluster:
+        [node] = cluster.nodes
+        assert logged_in_user(node.redis_url) == "app"
+        assert logged_in_user(node.as_user("other", "secret").redis_url) == "other"
+        with pytest.raises(ClusterError, match="set tls_cert and tls_key"):
+            logged_in_user(node.redis_tls_url)
 
 
 def test_a_wrong_setting_is_named(temporary):

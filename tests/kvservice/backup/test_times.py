@@ -8,7 +8,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kvservice.backup.times import format_time, is_absolute, parse_duration, parse_time
+from kvservice.backup.times import format_time, is_absolute, parse_time
+from kvservice.settings.durations import parse_duration
 
 NOW = datetime(2026, 3, 1, 10, 0, tzinfo=UTC)
 
@@ -56,10 +57,10 @@ def test_a_local_time_that_summer_time_skips_or_repeats_is_refused(text: str) ->
         parse_time(text, NOW)
 
 
-def test_a_duration_is_above_zero_and_in_seconds_by_default() -> None:
+def test_a_duration_is_not_negative_and_in_seconds_by_default() -> None:
     assert [parse_duration(text) for text in ("90", "500ms", "1h30m", "2 Days")] == [90, 0.5, 5400, 172_800]
-    for text in ("0", "-1s", "nan", "3 months", ""):
-        with pytest.raises(ValueError, match="above zero"):
+    for text in ("-1s", "nan", "3 months", ""):
+        with pytest.raises(ValueError, match="not a duration"):
             parse_duration(text)
 
 

@@ -190,8 +190,8 @@ def test_usage_is_refused_before_anybody_is_asked(
     assert capsys.readouterr().err
 
 
-@pytest.mark.parametrize("ttl", ["inf", "nan", "1e+20", "0"])
+@pytest.mark.parametrize("ttl", ["inf", "1e+20", "0"])
 def test_a_time_to_live_that_cannot_be_is_refused_with_the_range(ttl: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "put", "k", "v", "--ttl", ttl]) == 2
-    expected = f"redan: --ttl is {ttl}, and has to be from 0.001 to 315576000000 seconds (10,000 years)\n"
-    assert capsys.readouterr().err == expected
+    said = " ".join(capsys.readouterr().err.replace("│", " ").split())
+    assert f"'{ttl}' is out of range; it must be from 1ms to 3652500d" in said

@@ -167,13 +167,13 @@ async def test_without_a_command_the_lock_is_held_until_told_to_stop(capsys: pyt
 
 async def test_a_command_ends_when_the_lock_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
-        process = await Terminal(node, capsys).begin("--ttl", "2", command=("sleep", "600"))
+        process = await Terminal(node, capsys).begin("--ttl", "6", command=("sleep", "600"))
         await until(lambda: holder(node) > 0)
         held = node.machine.tables.of(LeaseTable).locks.holder(b"l")
         assert held is not None
         await client.kv.LeaseRevoke(kv_pb2.LeaseRevokeRequest(lease_id=held.lease))
         code, _, complaint = await ended(process)
-        assert (code, "it was not kept alive in time" in complaint) == (1, True)
+        assert (code, "it was revoked" in complaint) == (1, True)
 
 
 async def test_what_the_page_on_locks_shows_is_what_happens(capsys: pytest.CaptureFixture[str]) -> None:
@@ -188,5 +188,5 @@ async def test_what_the_page_on_locks_shows_is_what_happens(capsys: pytest.Captu
             said = await terminal.run(*line.replace(shown_number, number).split(), *KEPT_ONCE * ("keep-alive" in line))
             number = said.split()[0] if "grant" in line else number
             assert said == shown.replace(shown_number, number) + "\n"
-        await asyncio.to_thread(exec, program.replace("127.0.0.1:7101", str(node.api.address)), {})
+        await asyncio.to_thread(exec, program.replace("127.0.0.1:7400", str(node.api.address)), {})
         assert capsys.readouterr().out == "True\n"

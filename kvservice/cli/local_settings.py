@@ -1,0 +1,37 @@
+"""Checks the extra flags for the nodes of a local cluster, before any node is started or any file is written."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from kvservice.cli.local_cluster import FIRST_PORTS, LISTENERS, WITH_SHARDS, LocalNode
+from kvservice.cli.settings_parser import parse, serve_parser
+from kvservice.security.certificates import check_certificates
+from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.sources import ConfigError
+
+OWN_FLAGS: Final = ("--nodes", "--shards", "--dir")
+"""Those of `redan dev`."""
+
+
+def checked_settings(arguments: Sequence[str], nodes: int, *, has_shards: bool = False) -> Config:
+    """Return the settings of a node with these extra flags, but not with its real ports. Raises ConfigError."""
+    node = LocalNode("n1", Path("n1"), {one: FIRST_PORTS[one] for one in (WITH_SHARDS if has_shards else LISTENERS)})
+    # Without a list of members, any name and peer address are valid. The flag also overrides the environment.
+    flags = [*node.own_flags(), "--initial-cluster", "", *arguments]
+    loaded, _ = parse(serve_parser(), flags, os.environ, OWN_FLAGS)
+    check_certificates(loaded)
+    given = vars(serve_parser().parse_known_args(arguments)[0])
+    shared = [SETTINGS[field].flag for field in given if _must_differ(field, loaded.config)]
+    if shared and nodes > 1:
+        raise ConfigError([f"{flag}: {nodes} nodes cannot share one value; leave it out" for flag in shared])
+    return loaded.config
+
+
+def _must_differ(field: str, config: Config) -> bool:
+    if field in SETTINGS and SETTINGS[field].kind.endswith("listening"):
+        return bool(getattr(getattr(config, field), "port", 0))
+    return field in ("name", "data_dir")
