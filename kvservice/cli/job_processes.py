@@ -48,7 +48,9 @@ def descendants(*, without: Collection[int] = ()) -> list[int]:
 
 def _parents() -> Iterator[tuple[int, int]]:
     """Yield the id of each process with that of its parent."""
-    if not (PROC / "self" / "stat").exists():
+    try:
+        (PROC / "self" / "stat").read_bytes()
+    except OSError:
         with subprocess.Popen(["ps", "-A", "-o", "pid=", "-o", "ppid="], stdout=subprocess.PIPE) as ps:
             rows = [line.split() for line in ps.communicate()[0].splitlines()]
         yield from ((int(pid), int(parent)) for pid, parent in rows if int(pid) != ps.pid)

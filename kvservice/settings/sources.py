@@ -27,7 +27,10 @@ CONFIG_VARIABLE: Final = "REDAN_CONFIG"
 CRASH_POINT_VARIABLE: Final = "REDAN_CRASH_POINT"
 # persistence.compiled reads it at import time, before the settings are loaded.
 COMPILED_VARIABLE: Final = "REDAN_COMPILED"
-NON_SETTING_VARIABLES: Final = frozenset({CONFIG_VARIABLE, CRASH_POINT_VARIABLE, COMPILED_VARIABLE})
+LOCK_TOKEN_VARIABLE: Final = "REDAN_LOCK_TOKEN"  # `redan ctl lock` sets it for its command, which may start a node
+NON_SETTING_VARIABLES: Final = frozenset(
+    {CONFIG_VARIABLE, CRASH_POINT_VARIABLE, COMPILED_VARIABLE, LOCK_TOKEN_VARIABLE}
+)
 # The parsers of these types explain what is wrong, so their own message is shown.
 EXPLAINED_KINDS: Final = frozenset(
     {"listening", "optional listening", "optional address", "addresses", "host names", "members"}

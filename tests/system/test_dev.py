@@ -142,7 +142,7 @@ def test_a_setting_that_is_refused_ends_it_and_the_reason_is_shown(tmp_path: Pat
     with dev(tmp_path, "--nodes", "1", "--dir", str(tmp_path / "kept"), "--read-mode", "sometimes") as cluster:
         assert cluster.process.wait(WAIT_S) == 2
     said = cluster.said()
-    assert "n1 has ended with exit code 2" in said
+    assert "n1" not in said
     assert "read-mode" in said or "read_mode" in said
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from math import ceil, inf
+from numbers import Number
 from typing import Any, Final, Generic, Literal, NoReturn, Self, TypeAlias, TypeVar
 from uuid import uuid4
 
@@ -29,6 +30,7 @@ ReadMode: TypeAlias = Literal["linearizable", "stale"]
 local state of the node, which may be out of date; the node responds without contacting other nodes, even if there is no
 leader.
 """
+_DURATION_TYPES: Final[tuple[type, ...]] = (float, int, timedelta, Number)
 T = TypeVar("T")
 Choice = TypeVar("Choice")
 
@@ -39,6 +41,10 @@ class Choices(dict[Choice, T]):
     def __init__(self, name: str, meanings: Mapping[Choice, T]) -> None:
         super().__init__(meanings)
         self._name = name
+
+    def checked(self, value: Choice) -> Choice:
+        """Return a value if it is one of the choices."""
+        return value if value in self else self.__missing__(value)
 
     def __missing__(self, value: object) -> NoReturn:
         raise ValueError(f"invalid {self._name} {value!r}: expected one of {', '.join(map(repr, self))}")
@@ -111,8 +117,8 @@ def encoded(argument: Argument) -> bytes:
 
 
 def to_seconds(time: Seconds) -> float:
-    """Return a duration as a number of seconds. Raise TypeError for text."""
-    if isinstance(time, (str, bytes)):
+    """Return a duration as a number of seconds. Raise TypeError for anything else, such as text."""
+    if not isinstance(time, _DURATION_TYPES):
         raise TypeError(f"invalid duration {time!r}: expected a number of seconds or a timedelta")
     return time.total_seconds() if isinstance(time, timedelta) else time
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import grpc
 
 from redan_client.batches import Batches, Commands
-from redan_client.calls import ReadMode
+from redan_client.calls import READ_MODES, ReadMode
 from redan_client.errors import RedanError, error_of_failure, unless_failed
 from redan_client.stubs import kv_pb2_grpc
 from redan_client.transactions import Expectations, TransactionResult
@@ -27,7 +27,7 @@ class Pipeline(Commands):
     def __init__(self, client: Client, read_mode: ReadMode | None) -> None:
         super().__init__(client._requests)
         self._client = client
-        self._read_mode = read_mode
+        self._read_mode = READ_MODES.checked(read_mode)
 
     def execute(self, *, raise_errors: bool = True) -> list[Any]:
         """Send the queued commands and return their results in order; the pipeline is empty afterwards.

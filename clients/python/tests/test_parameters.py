@@ -13,7 +13,7 @@ from redan_client import Client, Lease, Lock, Settings
 from redan_client.calls import milliseconds
 
 ADDRESS = "127.0.0.1:1"
-REQUIRED: dict[str, Any] = {"fields": {"f": "v"}, "scores": {"m": 1}, "version": 1, "ttl": 5}
+REQUIRED: dict[str, Any] = {"fields": {"f": "v"}, "scores": {"m": 1}, "version": 1, "lease_id": 1, "ttl": 5}
 
 
 class Sent(Exception):  # noqa: N818 - no error
@@ -57,7 +57,7 @@ def outcome(owner: str, method: str, **given: Any) -> str:
                 pass
     except Sent as sent:
         return str(sent.args)
-    return str(getattr(result, "commands", None))
+    return str(getattr(result, "queued", None))
 
 
 @pytest.mark.parametrize(

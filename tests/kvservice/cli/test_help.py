@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from typer.main import get_command
 
+from kvservice.cli.app import split_global_options
 from kvservice.cli.program import run_command, whole_program
 from kvservice.cli.settings_parser import COMMON_SETTINGS, config_print_parser, serve_parser
 from kvservice.settings.config import SETTINGS
@@ -52,6 +53,9 @@ def test_every_command_has_examples_that_parse(path: tuple[str, ...], capsys: py
     examples = list(examples_in(printed(capsys, *path, "-h")))
     assert path in {tuple(words[: len(path)]) for words in examples}
     for words in examples:
+        if words[:1] == ["ctl"]:
+            options, rest = split_global_options(words[1:])
+            words = ["ctl", *rest, *options]
         called = max((known for known in COMMANDS if tuple(words[: len(known)]) == known), key=len)
         assert not hasattr(COMMANDS[called], "commands"), f"{words} names no command"
         if called in OWN_PARSERS:

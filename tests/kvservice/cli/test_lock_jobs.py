@@ -18,6 +18,8 @@ import pytest
 from kvservice.cli import job_processes
 from kvservice.cli.job import deadlines_of
 from kvservice.cli.job_supervisor import GRACE_SECONDS
+from kvservice.cli.locks import TOKEN_VARIABLE
+from kvservice.settings.sources import ConfigError, load_config
 from redan_client import Client, Settings
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.tls_nodes import address_of
@@ -164,6 +166,12 @@ def test_signal_to_ctl_ends_the_shell_and_its_children(lock: Lock, number: int) 
     ctl.send_signal(number)
     assert ctl.wait(TIMEOUT_S) == 128 + number
     assert (lock.running(), lock.is_held()) == ([], False)
+
+
+def test_token_variable_is_not_taken_for_a_setting() -> None:
+    load_config({}, {TOKEN_VARIABLE: "7"}, None)
+    with pytest.raises(ConfigError):
+        load_config({}, {f"{TOKEN_VARIABLE}S": "7"}, None)
 
 
 def test_job_ignores_sighup_under_nohup(lock: Lock) -> None:
