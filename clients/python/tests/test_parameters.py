@@ -57,7 +57,7 @@ def outcome(owner: str, method: str, **given: Any) -> str:
                 pass
     except Sent as sent:
         return str(sent.args)
-    return str(getattr(result, "queued", None))
+    return str([one.command for one in getattr(result, "queued", ())])
 
 
 @pytest.mark.parametrize(
