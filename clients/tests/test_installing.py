@@ -166,4 +166,4 @@ def test_cargo_builds_rust_client_as_git_dependency(repository: Path, tmp_path: 
     )
     shutil.copy(repository / "clients" / "rust" / "Cargo.lock", tmp_path)
     said = run([cargo, "run", "--quiet"], tmp_path, CARGO_TARGET_DIR=str(BUILT / "rust"))
-    assert "is no address" in said
+    assert "invalid address" in said

@@ -142,7 +142,7 @@ def test_redan_dev_exits_and_shows_reason_for_invalid_setting(tmp_path: Path) ->
     with dev(tmp_path, "--nodes", "1", "--dir", str(tmp_path / "kept"), "--read-mode", "sometimes") as cluster:
         assert cluster.process.wait(WAIT_S) == 2
     said = cluster.said()
-    assert "n1 has ended with exit code 2" in said
+    assert "n1" not in said
     assert "read-mode" in said or "read_mode" in said
 
 

@@ -8,7 +8,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kvservice.backup.times import format_time, is_absolute, parse_duration, parse_time
+from kvservice.backup.times import format_time, is_absolute, parse_time
+from kvservice.settings.durations import parse_duration
 
 NOW = datetime(2026, 3, 1, 10, 0, tzinfo=UTC)
 
@@ -56,10 +57,10 @@ def test_restore_time_parser_rejects_local_time_skipped_or_repeated_by_dst(text:
         parse_time(text, NOW)
 
 
-def test_duration_parser_defaults_to_seconds_and_requires_positive_value() -> None:
+def test_duration_parser_defaults_to_seconds_and_rejects_negative_value() -> None:
     assert [parse_duration(text) for text in ("90", "500ms", "1h30m", "2 Days")] == [90, 0.5, 5400, 172_800]
-    for text in ("0", "-1s", "nan", "3 months", ""):
-        with pytest.raises(ValueError, match="above zero"):
+    for text in ("-1s", "nan", "3 months", ""):
+        with pytest.raises(ValueError, match="not a duration"):
             parse_duration(text)
 
 
