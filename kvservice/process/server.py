@@ -9,7 +9,8 @@ outlasts the two settings by STOP_SECONDS is ended. SHUTDOWN SAVE lifts both lim
 
 Guarantees: the exit code is 0 after a clean stop; 1 if a port is unavailable or after an unexpected error; 2 if the
 settings do not match the data or the other nodes; 3 if the data directory is damaged, in use or of another format, or a
-write to it failed or hung. Nothing is acknowledged after a disk error, or after a bug has interrupted the Raft driver.
+write to it failed or hung, or its log has disappeared (process/deleted_files). Nothing is acknowledged after a disk
+error, or after a bug has interrupted the Raft driver.
 Leaves to the caller: reading the settings (settings/sources).
 """
 
@@ -53,6 +54,7 @@ from kvservice.observability.loop_meter import LoopMeter
 from kvservice.observability.stats import Stats
 from kvservice.process import gc_policy, systemd
 from kvservice.process.defects import watch_commands, watch_loop
+from kvservice.process.deleted_files import FileWatch, suggests_deletion
 from kvservice.process.event_loop import EventLoop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
@@ -153,9 +155,13 @@ class Server:
         try:
             await self._bind()
             if await self._has_recovered():
-                self._ready()
-                await self._stop.wait()
-                await self._drain()
+                group = self.group
+                assert group.wal is not None
+                self.file_watch = FileWatch(directory, group.wal, group.snapshots, self.disk, self._disk_failed)
+                with contextlib.closing(self.file_watch):
+                    self._ready()
+                    await self._stop.wait()
+                    await self._drain()
         finally:
             await self._close_planes()
             directory.close()
@@ -283,6 +289,7 @@ class Server:
         self.replica.runner.long_entries.must_wait = memory.delays_entry
         self.housekeeping.each_tick += [
             self.group.disk_space.tick,
+            self.file_watch.tick,
             snapshots.start_if_due,
             limit.tick,
             value_limit.check,
@@ -373,7 +380,9 @@ class Server:
 
     def _end_at_once(self) -> None:
         self._has_failed = True
-        self._start_deadline()
+        # Saving the last copy of the keys may take longer.
+        if not (self.is_started and suggests_deletion(self._disk_failure)):
+            self._start_deadline()
         self._failed.set()
         self.group.stop()
         for session in list(self.replica.this_node.sessions.values()):
@@ -396,7 +405,11 @@ class Server:
             self.replica.router.flush()
             self.replica.drain()
             await self._finish_pending(deadline_s)
-        if not self._has_failed:
+            await self.file_watch.check_before_stop()
+        if self._disk_failure is not None:
+            await self.file_watch.rescue(self.replica)
+            self._start_deadline()
+        elif not self._has_failed:
             if self.replica.this_node.must_save_at_shutdown:
                 await self.group.snapshots.save_now()
             else:

@@ -234,11 +234,15 @@ class Snapshots:
                 elif self.changes_since_last or self._machine.is_paused:
                     await self.save_now()
         except TimeoutError:
-            if self._writer is not None:
-                log.warning(Event.SNAPSHOT_ABANDONED, index=self._index)
-                self._machine.snapshot = self._walk = None
-                self._writer.abort()
-                self._answer(SnapshotFailed("snapshot failed: the node is shutting down"))
+            self.abandon()
+
+    def abandon(self) -> None:
+        """Give up the running snapshot, if there is one, because the node stops."""
+        if self._writer is not None:
+            log.warning(Event.SNAPSHOT_ABANDONED, index=self._index)
+            self._machine.snapshot = self._walk = None
+            self._writer.abort()
+            self._answer(SnapshotFailed("snapshot failed: the node is shutting down"))
 
     async def save_now(self) -> bool:
         """Take a snapshot that starts after this call, even without changes; return whether it was written."""
