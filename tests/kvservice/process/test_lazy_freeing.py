@@ -20,3 +20,20 @@ def test_values_deleted_during_a_snapshot_are_given_back_after_it(monkeypatch):
     node.machine.snapshot = None
     freeing.begin()
     assert calls
+
+
+def test_free_pages_are_returned_again_until_the_process_has_shrunk(monkeypatch):
+    calls, now_s, resident = [], [0.0], [1_000_000]
+    monkeypatch.setattr(allocator, "give_back", lambda: calls.append(now_s[0]))
+    monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)
+    monkeypatch.setattr(lazy_freeing, "monotonic", lambda: now_s[0])
+    monkeypatch.setattr(lazy_freeing, "resident_bytes", lambda: resident[0])
+    node = Bench()
+    freeing = lazy_freeing.LazyFreeing(node.machine, lambda _seconds, act: act())
+    node.run(node.peer(), "SET key " + "v" * 100_000)
+    freeing.begin()
+    node.run(node.peer(), "DEL key")
+    for now_s[0] in range(100):
+        resident[0] = 1_000_000 if now_s[0] < 10 else 900_000
+        freeing.begin()
+    assert calls == [0, 1, 3, 7]
