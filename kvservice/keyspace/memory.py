@@ -22,12 +22,14 @@ from typing import Final
 
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
 from kvservice.keyspace.large_slots import BYTES_PER_KEY
-from kvservice.keyspace.slots import SLOT_RANGES, SLOTS_PER_RANGE
+from kvservice.keyspace.slots import SLOT_RANGES, SLOTS, SLOTS_PER_RANGE
 from kvservice.keyspace.values import EXPIRY_BYTES
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
 
 LIST_BYTES: Final = getsizeof(NO_VALUES)
 
+SPARSE_KEYS: Final = 4 * SLOTS
+"""With fewer keys, many slots have one key or none, and their dicts are a large part of the memory: up to 3.7 MB."""
 SHRINK_BYTES_MIN: Final = 1024
 """Dicts below this size are left alone."""
 EMPTY_ENTRY_BYTES: Final = 256
@@ -85,6 +87,8 @@ class MemoryMeter:
             if counts[slot_range] == count and not is_due:
                 continue
             counts[slot_range] = count
+            if db.key_count < SPARSE_KEYS and db.values is not NO_VALUES:
+                db.release_empty_slots(slot_range * SLOTS_PER_RANGE, SLOTS_PER_RANGE)
             sizes[slot_range] = range_bytes(db, slot_range)
             if sizes[slot_range] > SLACK_BYTES and sizes[slot_range] > SLACK_BYTES + TYPICAL_ENTRY_BYTES * range_keys(
                 db, slot_range

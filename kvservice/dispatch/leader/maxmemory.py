@@ -30,6 +30,7 @@ from kvservice.dispatch.leader.admitted_writes import bytes_of
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
+from kvservice.keyspace.memory import SPARSE_KEYS
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Hold, Session
@@ -40,6 +41,8 @@ from replication.feature_level import LEVEL_3
 SLICE_VICTIMS: Final = 128
 """Keys evicted at a time, in about 5 ms. Other clients are served between two slices."""
 EVICTION_FACTOR: Final = 2
+MEASURE_SHARE: Final = 8
+"""A small keyspace whose dicts take this fraction of the limit is measured again once as many of its keys are gone."""
 TXN_NAME: Final = TXN.writing.decode().lower()
 POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_log_factor", "lfu_decay_time"})
 
@@ -80,7 +83,7 @@ class MemoryLimit:
         self._session = EvictionSession(self)
         self._leaving: deque[list[Victim]] = deque()
         """The evictions in flight: one list for each proposal, in the order in which they will be answered."""
-        self._overhead_bytes = 0
+        self._overhead_bytes = self._evicted_since_measured = 0
         self._over_since_s: float | None = None
         """When memory was first seen above the limit; None while it is below."""
         self.refresh()
@@ -196,12 +199,25 @@ class MemoryLimit:
         """Note that the victims of the oldest proposal were deleted."""
         self._replica.stats.evicted_keys += count
         self._evictor.settled(self._leaving.popleft())
+        self._measure_if_due(count)
         holds = self._replica.holds
         for session in holds.sessions(Hold.EVICTION):
             # The invalidations are sent first: they were scheduled when the keys were deleted.
             self._replica.timers.soon(partial(holds.release, session, Hold.EVICTION))
         if count and not self._leaving:
             self._replica.timers.after(0.0, self._shrink)
+
+    def _measure_if_due(self, evicted: int) -> None:
+        """Count the slot dicts that evictions have freed. By the next regular measurement, all keys could be gone."""
+        machine = self._replica.machine
+        self._evicted_since_measured += evicted
+        is_notable = MEASURE_SHARE * self._overhead_bytes > self._replica.config.maxmemory
+        if self._evicted_since_measured < SLICE_VICTIMS or not is_notable or machine.is_paused:
+            return
+        keys = sum([database.key_count for database in machine.databases])
+        if keys < min(SPARSE_KEYS, MEASURE_SHARE * self._evicted_since_measured):
+            machine.memory.refresh()
+            self._overhead_bytes, self._evicted_since_measured = machine.memory.overhead_bytes, 0
 
     def _touch(self, call: Call) -> None:
         if not call.session.no_touch:

@@ -65,7 +65,7 @@ def test_dicts_are_measured_in_time_although_the_number_of_keys_is_the_same(ours
         meter.refresh_range()
     spread = meter.overhead_bytes
     meter.refresh()
-    assert meter.overhead_bytes == spread > 1.5 * few
+    assert meter.overhead_bytes == spread > 1.3 * few
 
 
 @pytest.mark.slow

@@ -207,6 +207,7 @@ def test_the_time_above_the_limit_is_counted_until_memory_is_below(monkeypatch: 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-random", "volatile-ttl"])
 def test_memory_falls_below_a_lowered_limit_without_a_write_that_asks(policy: str) -> None:
     bench, peer = full_bench("noeviction", keys=6 * SLICE_VICTIMS)
+    bench.machine.memory.refresh()
     limit = used_bytes(bench) - 2 * SLICE_VICTIMS * (len(VALUE) + 100)
     assert bench.run(peer, f"CONFIG SET maxmemory {limit}", f"CONFIG SET maxmemory-policy {policy}") == [OK, OK]
     for _ in range(10):
@@ -305,3 +306,18 @@ def test_a_limit_that_comes_with_its_policy_evicts_by_that_policy_at_once() -> N
     gone = unlinked(bench)
     assert gone
     assert {int(key[1:]) % 2 for key in gone} == {1}, "every second key has a deadline"
+
+
+def test_eviction_counts_the_slot_dicts_that_it_frees_and_keeps_what_fits() -> None:
+    bench = Bench(maxmemory_policy="allkeys-random")
+    peer = bench.peer()
+    for first in range(0, 4000, 100):
+        assert bench.run(peer, "MSET " + " ".join(f"k{first + number} v" for number in range(100))) == [OK]
+    bench.machine.memory.refresh()
+    bench.limit.refresh()
+    bench.run(peer, f"CONFIG SET maxmemory {used_bytes(bench) // 2}")
+    for _ in range(4000 // SLICE_VICTIMS + 1):
+        bench.limit.tick()
+        bench.run(peer, "PING")
+    assert used_bytes(bench) <= bench.config.maxmemory
+    assert 1200 < bench.machine.databases[0].key_count < 2000
