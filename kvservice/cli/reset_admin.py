@@ -29,7 +29,8 @@ def reset_admin_command(directory: Path, user: str, password_file: Path, timeout
     except ValueError as error:
         refuse(f"--user: {error}")
     except OSError as error:
-        complain(f"{error.filename or directory}: {error.strerror}; run this as the node's user or as root")
+        advice = "; run this as the node's user or as root" if isinstance(error, PermissionError) else ""
+        complain(f"{error.filename or directory}: {error.strerror}{advice}")
         return EXIT_FAILURE
     deadline = time.monotonic() + timeout_seconds
     handlers = {number: signal.signal(number, signal.default_int_handler) for number in (signal.SIGTERM, signal.SIGHUP)}

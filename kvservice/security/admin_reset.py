@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from persistence.data_dir import META
+from persistence.reserve import NO_SPACE, Reserve
 
 PREFIX: Final = "RESET-ADMIN-"
 FILE_BYTES_MAX: Final = 2048
@@ -41,6 +42,17 @@ def write_request(directory: Path, user: bytes, password: bytes) -> Path:
     owner = (directory / META).stat().st_uid
     path = directory / f"{PREFIX}{os.urandom(8).hex()}"
     try:
+        _create(path, owner, content)
+    except OSError as error:
+        # Deleting keys to make room may need this very password.
+        if error.errno not in NO_SPACE or not Reserve(directory).release(path, len(content)):
+            raise
+        _create(path, owner, content)
+    return path
+
+
+def _create(path: Path, owner: int, content: bytes) -> None:
+    try:
         with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             if os.fstat(file.fileno()).st_uid != owner:
                 os.fchown(file.fileno(), owner, -1)
@@ -48,7 +60,6 @@ def write_request(directory: Path, user: bytes, password: bytes) -> Path:
     except OSError:
         path.unlink(missing_ok=True)
         raise
-    return path
 
 
 def read_requests(directory: Path) -> list[ResetRequest]:

@@ -1,11 +1,13 @@
 """Only a plain file of the data directory's owner is a request to reset a user."""
 
+import errno
 import os
 
 import pytest
 
 from kvservice.node.acl.rules import digest_of
 from kvservice.security.admin_reset import PREFIX, read_requests, write_request
+from persistence.reserve import META_BYTES, RESERVE
 
 
 def test_links_pipes_and_unfinished_files_are_not_requests(tmp_path):
@@ -35,3 +37,18 @@ def test_a_request_of_root_counts_and_one_of_another_user_does_not(tmp_path):
     assert len(read_requests(tmp_path)) == 1
     os.chown(request, 10002, -1)
     assert read_requests(tmp_path) == []
+
+
+def test_a_request_takes_space_from_the_reserve_if_the_disk_is_full(tmp_path, monkeypatch):
+    (tmp_path / "META").touch()
+    (tmp_path / RESERVE).write_bytes(bytes(META_BYTES))
+    real_open = os.open
+
+    def open_if_there_is_space(*arguments):
+        if (tmp_path / RESERVE).stat().st_size == META_BYTES:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return real_open(*arguments)
+
+    monkeypatch.setattr(os, "open", open_if_there_is_space)
+    request = write_request(tmp_path, b"admin", b"secret")
+    assert read_requests(tmp_path) == [(request, b"admin", digest_of(b"secret"))]
