@@ -26,6 +26,7 @@ from kvservice.node.acl.log import AUTH
 from kvservice.node.cluster_shape import is_clustered, mode_of, replicas_of, shard_id
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
 from kvservice.protocol.redis_version import redis_version
+from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
 from kvservice.structures.id_map import blocks_without_digest
 from persistence.compiled import implementation
@@ -361,6 +362,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_raft_quarantined", "1 while this node has no vote, because its disk lost data."),
         Figure("redan_feature_level", lambda r: r.node.machine.level, "redan_feature_level",
                "The feature level of the cluster; it rises once all members run a newer version."),
+        Figure("", lambda r: r.context.tables.of(ImportTable).running is not None, "redan_import_running",
+               "1 while the cluster records an import, also one that was killed; keys do not expire meanwhile."),
         Figure("raft_cluster_settings", lambda r: ",".join(sorted(r.node.cluster_settings.values))),
         Figure("raft_read_mode", lambda r: r.config.read_mode),
         Figure("raft_requests_remembered", lambda r: r.node.group.requests_remembered,

@@ -129,3 +129,18 @@ tests:
               summary: Redan in n has no leader
               description: No node of j knows a leader, so commands fail. Is a majority of the nodes running, and can they reach each other?
               runbook: "#the-majority-is-lost"
+  # An import is no problem, unless clients try to write or it goes on for a day.
+  - interval: 1m
+    input_series:
+      - {series: 'redan_import_running{namespace="written",job="j",pod="a"}', values: "1x10 0x1500"}
+      - {series: 'redan_error_replies_total{namespace="written",job="j",pod="a",error="READONLY"}', values: "0+9x1510"}
+      - {series: 'redan_import_running{namespace="quiet",job="j",pod="a"}', values: "1x1510"}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="RedanImportRefusesWrites",namespace="written"}', value: 1}
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 25h
+        exp_samples:
+          - {labels: '{alertname="RedanImportNotEnded",namespace="quiet"}', value: 1}

@@ -75,6 +75,24 @@ groups:
           summary: The upgrade of Redan in {{ $labels.namespace }} is not finished
           description: feature_level_max keeps the new features of {{ $labels.job }} off.
           runbook: "#an-upgrade-is-held"
+      - alert: RedanImportRefusesWrites
+        expr: >-
+          max by (namespace, job, shard) (redan_import_running) > 0
+          and sum by (namespace, job, shard) (rate(redan_error_replies_total{error="READONLY"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} refuses writes because of an import
+          description: Clients of {{ $labels.job }} get READONLY until the import is switched or ended.
+          runbook: "#an-import-has-not-ended"
+      - alert: RedanImportNotEnded
+        expr: max by (namespace, job, shard) (redan_import_running) > 0
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: An import into Redan in {{ $labels.namespace }} has not ended
+          description: No key of {{ $labels.job }} expires meanwhile. The process of the import may be gone.
+          runbook: "#an-import-has-not-ended"
       - alert: RedanQuorumAtRisk
         # The second way to count is for nodes of an earlier version: the leader and those it hears, less the majority.
         expr: >-

@@ -15,6 +15,7 @@ from kvservice.node.metrics import add_log_metrics, node_registry
 from kvservice.observability.latency_buckets import bucket_of
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.protocol.table import CommandSpec
+from kvservice.state_machine.tables.imports import ImportTable, RunningImport
 from tests.harness.server_plane import FakeNode
 
 
@@ -196,3 +197,9 @@ def test_a_follower_does_not_tell_how_far_others_are(scraped: Scraped) -> None:
     families = scraped.families()
     assert "redan_state_divergence" in families
     assert "redan_raft_peer_match_index" not in families
+
+
+def test_the_record_of_an_import_is_a_metric(scraped: Scraped) -> None:
+    assert scraped.samples()["redan_import_running",] == 0
+    scraped.node.machine.context.tables.of(ImportTable).running = RunningImport(b"id", b"host:6379", b"", b"", 0, 0)
+    assert scraped.samples()["redan_import_running",] == 1
