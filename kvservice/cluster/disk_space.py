@@ -121,14 +121,14 @@ class DiskSpace:
                 newest_index = snapshots.last_index
                 usage = await asyncio.to_thread(self._read_usage)
                 # Some network file systems report no size. At the end of a snapshot, files and counters disagree.
-                if usage.total and newest_index == snapshots.last_index and not snapshots.is_finishing:
+                if usage and usage.total and newest_index == snapshots.last_index and not snapshots.is_finishing:
                     self._judge(usage)
         finally:
             self._is_measuring = False
         self._spawn(snapshots.trim())
 
-    def _read_usage(self) -> Usage:
-        """Bring the reserve to its size, and measure. Runs in a thread."""
+    def _read_usage(self) -> Usage | None:
+        """Bring the reserve to its size, and measure; None if the figures are of different moments. Blocks."""
         total, _, free = shutil.disk_usage(self._directory)
         # The segments of a new log are smaller than the setting.
         segment = min(self._replica.config.wal_segment_bytes, self._wal.stats.bytes_on_disk)
@@ -136,8 +136,12 @@ class DiskSpace:
         # Taking all that is free would fail the writes that are under way.
         self._reserve.resize(min(wanted, self._reserve.size_bytes + free // 2))
         # In this order, a snapshot that grows or is renamed meanwhile does not make the disk look full.
+        unfinished_before = self._unfinished_bytes()
         free, reserved = self._reserve.measure()
         unfinished = self._unfinished_bytes()
+        # But its growth counts as room. Data admitted into that room could keep any later snapshot from fitting.
+        if unfinished - unfinished_before > margin_of(total) // 4:
+            return None
         newest, *older = self._snapshot_sizes()
         return Usage(total, free, reserved, wanted - reserved, newest, sum(older), unfinished)
 
@@ -168,7 +172,7 @@ class DiskSpace:
         logged = wal.bytes_from(snapshots.last_index)
         snapshot_bytes = next_snapshot_bytes(usage.newest_snapshot, logged, used, used_before)
         to_write = max(0, snapshot_bytes - usage.unfinished_snapshot)
-        margin = min(usage.total // MARGIN_SHARE, MARGIN_BYTES_MAX)
+        margin = margin_of(usage.total)
         needed = to_write + usage.reserve_missing + margin
         # Older snapshots count as room, because they are deleted before their space is needed.
         room = usage.free + usage.older_snapshots - needed
@@ -215,6 +219,11 @@ class DiskSpace:
         """Decide from the members' last conditions whether writes that add data are refused."""
         self._state.writes_refused_for = self._fitness.full_disks()
         self._replica.update_limits()
+
+
+def margin_of(total_bytes: int) -> int:
+    """Return the space that a disk of this size keeps for the writes between two measurements."""
+    return min(total_bytes // MARGIN_SHARE, MARGIN_BYTES_MAX)
 
 
 def next_snapshot_bytes(last_bytes: int, logged_bytes: int, memory_bytes: int, memory_bytes_before: int) -> int:
