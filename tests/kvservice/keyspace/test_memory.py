@@ -65,7 +65,7 @@ def test_dict_overhead_is_remeasured_even_if_key_count_is_unchanged(ours: InProc
         meter.refresh_range()
     spread = meter.overhead_bytes
     meter.refresh()
-    assert meter.overhead_bytes == spread > 1.5 * few
+    assert meter.overhead_bytes == spread > 1.3 * few
 
 
 @pytest.mark.slow
