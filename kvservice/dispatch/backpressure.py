@@ -6,6 +6,7 @@ Two things are bounded:
                       arrival. Each read adds to an estimate, and they are counted only when that reaches the share.
     long requests     are still arriving. Each reserves its announced size first, or many would arrive by half and none
                       could finish. The oldest may always go on, so a request can be larger than the share.
+                      Those of medium size have some room of their own, because a few slow uploads can fill the share.
 
 Guarantees: no reader waits for an idle client. Queued requests are only those that the node finishes by itself, at the
 latest after a CLIENT PAUSE, and a client that stops sending loses its reservation. What idle and blocked clients hold
@@ -27,6 +28,8 @@ SHORT_REQUEST_BYTES: Final = 1024
 """The limit on clients bounds the memory of requests up to this size."""
 LONG_REQUEST_BYTES: Final = 32 * 1024
 """A longer request needs a reservation."""
+MEDIUM_REQUEST_BYTES: Final = 1024 * 1024
+"""Requests up to this size can always use a quarter of the share, whatever longer ones have reserved."""
 SHORT_MEMORY_DIVISOR: Final = 4
 """The shares shrink by this factor while memory is short."""
 POLL_SECONDS: Final = 0.005
@@ -79,7 +82,8 @@ class Backpressure:
         self._waiting: dict[Reader, None] = {}
         self._reservations: dict[Reader, _Reservation] = {}
         """The oldest first."""
-        self._reserved_bytes = 0
+        self._reserved_bytes = self._medium_bytes = 0
+        """The size of all reservations, and of those up to MEDIUM_REQUEST_BYTES."""
         self._is_poll_due = self._is_wake_due = False
 
     def _share(self, size_bytes: int) -> int:
@@ -145,7 +149,7 @@ class Backpressure:
     def release(self, reader: Reader) -> None:
         """End a reader's reservation, if it has one."""
         if (reservation := self._reservations.pop(reader, None)) is not None:
-            self._reserved_bytes -= reservation.size_bytes
+            self._resize(reservation, 0)
             self.wake_soon()
 
     def forget(self, reader: Reader) -> None:
@@ -154,13 +158,24 @@ class Backpressure:
         self.release(reader)
 
     def _grant(self, reservation: _Reservation) -> bool:
-        growth = reservation.wanted_bytes - reservation.size_bytes
-        fits = not growth or self._reserved_bytes + growth <= self._share(self._buffers.bytes_max // 4)
+        growth, share = reservation.wanted_bytes - reservation.size_bytes, self._share(self._buffers.bytes_max // 4)
+        fits = (
+            not growth
+            or self._reserved_bytes + growth <= share
+            or (reservation.wanted_bytes <= MEDIUM_REQUEST_BYTES and self._medium_bytes + growth <= share // 4)
+        )
         if not fits and reservation is not next(iter(self._reservations.values())):
             return False
-        self._reserved_bytes += growth
-        reservation.size_bytes, reservation.wanted_bytes = reservation.wanted_bytes, 0
+        self._resize(reservation, reservation.wanted_bytes)
         return True
+
+    def _resize(self, reservation: _Reservation, size_bytes: int) -> None:
+        self._reserved_bytes += size_bytes - reservation.size_bytes
+        if reservation.size_bytes <= MEDIUM_REQUEST_BYTES:
+            self._medium_bytes -= reservation.size_bytes
+        if size_bytes <= MEDIUM_REQUEST_BYTES:
+            self._medium_bytes += size_bytes
+        reservation.size_bytes, reservation.wanted_bytes = size_bytes, 0
 
     # -- going on -----------------------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from asyncio import Event, Semaphore, Timeout, get_running_loop, timeout
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
+from weakref import WeakValueDictionary
 
 import grpc
 
@@ -39,7 +40,10 @@ class RequestMemory:
         self._arriving: dict[Timeout, int] = {}
         """The messages that grpc.aio is receiving, oldest first, and the resident memory when each was first seen."""
         self._is_measuring = False
-        self._turns = Semaphore(max(2, budget.buffer_bytes_max // UNSEEN_BYTES))
+        self._user_turns_max = max(2, budget.buffer_bytes_max // UNSEEN_BYTES)
+        self._user_turns: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
+        self._turns = Semaphore(self._user_turns_max + 1)
+        """One more than a user may take, so that calls which send nothing do not hold up other users."""
 
     def take(self, size_bytes: int, earlier_bytes: int = 0) -> None:
         """Reserve memory for a request, or for a further part; hot. Raise Overloaded if others leave no room."""
@@ -78,13 +82,14 @@ class RequestMemory:
             return False
         return True
 
-    async def receive_in_turn(self, context: grpc.aio.ServicerContext[bytes, bytes]) -> object:
+    async def receive_in_turn(self, context: grpc.aio.ServicerContext[bytes, bytes], user: bytes) -> object:
         """Like ``receive``, for the only message of a call. grpc.aio receives few of those at a time."""
         if isinstance(context, FrontContext):
             return await context.read()
-        await self._turns.acquire()
         with ExitStack() as turn:
-            turn.callback(self._turns.release)
+            for turns in (self._user_turns.setdefault(user, Semaphore(self._user_turns_max)), self._turns):
+                await turns.acquire()
+                turn.callback(turns.release)
             await self.wait_for_room(LONG_REQUEST_BYTES)
             turn.callback(get_running_loop().call_later(TURN_SECONDS, turn.close).cancel)
             return await self.receive(context)

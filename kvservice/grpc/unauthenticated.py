@@ -137,11 +137,11 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
     async def _run_protected(self, path: str, handler: Any, requests: Any, context: CallContext) -> Any:
         started_ns = perf_counter_ns()
         try:
-            await self._authenticate(context)
+            user = await self._authenticate(context)
             if isinstance(context, FrontContext) and not context.lift_limits():
                 raise Overloaded("the request arrived before this node knew its password, try again")
             memory = self._gate.requests
-            receive = memory.receive if path.startswith(URGENT_PREFIXES) else memory.receive_in_turn
+            receive = memory.receive if path.startswith(URGENT_PREFIXES) else partial(memory.receive_in_turn, user=user)
             request = requests if handler.request_streaming else _whole(await receive(context))
         except RedanError as error:
             forget_frames(error)
@@ -155,13 +155,12 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         del request
         return await running
 
-    async def _authenticate(self, context: CallContext) -> None:
-        """Raise NoAuthentication, WrongPassword or ProtectedMode, unless a call's credentials turn out to be valid."""
+    async def _authenticate(self, context: CallContext) -> bytes:
+        """Return the name of a call's user. Raise NoAuthentication, WrongPassword or ProtectedMode."""
         authorization, address = authorization_of(context), address_of(context)
         check = partial(user_of, self._rights, self._replica.config, authorization, address)
         with suppress(WrongPassword):
-            check(is_noted=False)
-            return
+            return check(is_noted=False)
         try:
             if self._replica.router.is_forwarding:
                 async with self._limited(context, is_public=False):
@@ -172,7 +171,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
                 check()
             raise
         try:
-            check()
+            return check()
         except WrongPassword as error:
             with suppress(Overloaded, DeadlinePassed):
                 async with self._limited(context, is_public=False):

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvservice.dispatch import backpressure
 from kvservice.dispatch.backpressure import STALL_POLLS
 from kvservice.gateway.connection import READ_SLICE_BYTES, Connection
 from kvservice.gateway.outbox import Outbox
@@ -104,6 +105,15 @@ async def test_half_sent_requests_delay_a_writer_and_are_closed_oldest_first(ben
     for client in clients:
         client.connection.connection_lost(None)
     assert bench.replica.this_node.buffers.held_bytes == 0
+
+
+async def test_slow_uploads_do_not_delay_a_request_of_medium_size(bench, monkeypatch):
+    monkeypatch.setattr(backpressure, "MEDIUM_REQUEST_BYTES", 200_000)
+    uploaders = [Client(bench, LONG_SET) for _ in range(2)]
+    await run(bench, uploaders, 3)
+    writer = Client(bench, resp("SET key " + "v" * 100_000))
+    await run(bench, [*uploaders, writer], 15)
+    assert [client.sent for client in (*uploaders, writer)] == [b"", b"", OK]
 
 
 async def test_commands_behind_a_blocked_one_count_as_buffers_and_stop_nobody(bench):

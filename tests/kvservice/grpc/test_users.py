@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 
 from kvservice.commands.internal.key_ranges import AT_ONCE_KEYS
 from kvservice.commands.internal.users import USER
+from kvservice.grpc import request_memory
 from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
 from redan.kv.v1 import kv_pb2
@@ -70,6 +71,19 @@ async def test_nothing_runs_for_a_user_without_the_right_to_it(node: Node) -> No
     ]
     # The replies of a batch have the errors of its commands, and this transaction does nothing.
     assert allowed == ["Pipeline", "Txn"]
+
+
+async def test_calls_that_send_no_request_do_not_hold_up_other_users(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(request_memory, "TURN_SECONDS", 3600)
+    monkeypatch.setattr(request_memory, "UNSEEN_BYTES", 1 << 60)
+    async with serving(grpc_front=False) as (running, client):
+        await add(running, b"nobody", b"on", b">pw")
+        get = client.channel.stream_unary("/redan.kv.v1.KVService/Get")
+        silent = [get(metadata=basic("nobody")) for _ in range(10)]
+        await until(lambda: len(running.api.gate.requests._arriving) >= 2)
+        assert await told(client, "Execute", PING) == "OK"
+        for call in silent:
+            call.cancel()
 
 
 async def test_keys_of_others_are_out_of_reach_also_by_ranges_and_watches(node: Node) -> None:
