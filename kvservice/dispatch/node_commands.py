@@ -19,6 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from time import perf_counter_ns
 
+from kvservice.commands.internal.blocked_clients import COMMAND_AT
 from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import MixedTransaction
@@ -155,7 +156,9 @@ class NodeCommands:
 
     def adopt_pop(self, session: Session, text: bytes, snapshots: int) -> Session:
         """Block a client whose pop the front has batched as the REDAN.WAIT in ``text``; return the wait's session."""
-        reply, caller = self._replica.blocked.adopt(session, decode_commands(text)[0], snapshots)
+        [wait] = decode_commands(text)
+        session.last_command = wait[COMMAND_AT].decode().lower()
+        reply, caller = self._replica.blocked.adopt(session, wait, snapshots)
         self.await_reply(session, reply)
         return caller
 

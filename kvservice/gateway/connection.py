@@ -11,8 +11,9 @@ the connection is closed and nothing is raised.
 Leaves to the caller: running the commands (dispatch) and accepting connections (gateway/listener).
 Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
-be buffered. Before the client has authenticated, one queued slice pauses reading. Parsing, and with it reading, also
-pauses while the requests of all clients fill their share of the node's memory (dispatch/backpressure).
+be buffered. Parsing, and with it reading, also pauses while the requests of all clients fill their share of the node's
+memory (dispatch/backpressure). Until a client has authenticated, slices are shorter, one queued slice pauses reading,
+and a full write buffer closes the connection. Its buffers are left out of the node's limit, so that they evict nobody.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from typing import Final, cast
 
 from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES
 from kvservice.dispatch.connections import Connections
-from kvservice.errors import RequestError
+from kvservice.errors import RedanError, RequestError
 from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
@@ -52,6 +53,8 @@ READ_SLICE_BYTES: Final = 16 * 1024
 
 uvloop reads up to 32 times 256 KiB per iteration, so without this limit one flooding client stalls others for seconds.
 """
+UNAUTHENTICATED_SLICE_BYTES: Final = 1024
+"""Every two bytes of input can cause an error reply, which takes a kilobyte of memory until it is encoded."""
 ITERATION_BYTES: Final = 1024 * 1024
 """Approximate output per connection and event-loop iteration, for a client that reads as fast as it is written to."""
 OUT_BYTES_MAX: Final = 64 * 1024
@@ -112,6 +115,7 @@ class Connection(Session, asyncio.Protocol):
         self._logins = logins
         """None once the client has authenticated."""
         self._unauthenticated_bytes = 0
+        self._slice_bytes = READ_SLICE_BYTES if logins is None else UNAUTHENTICATED_SLICE_BYTES
         self._parser = Parser(limits)
         self._transport: asyncio.Transport | None = None
         self._backpressure = connections.replica.backpressure
@@ -180,10 +184,14 @@ class Connection(Session, asyncio.Protocol):
             return
         if self.authenticated or self._transport is None:
             self._logins.discard(self)
-            self._logins = None
+            self._logins, self._slice_bytes = None, READ_SLICE_BYTES
         else:
             self._unauthenticated_bytes += received_bytes
             self._logins.update(self, self._unauthenticated_bytes)
+
+    @property
+    def _awaits_login(self) -> bool:
+        return self._logins is not None and not self.authenticated
 
     def _deny(self, transport: asyncio.Transport) -> None:
         """Send the protected-mode error and close, without registering a session."""
@@ -224,7 +232,7 @@ class Connection(Session, asyncio.Protocol):
             self._unread = memoryview(data)
             self._pause_reading()
             self._count_buffers()
-        elif size <= READ_SLICE_BYTES:
+        elif size <= self._slice_bytes:
             self._submit(self._parser.feed(data, self.authenticated), size)
         elif self.authenticated and (parsed := self._parser.read_long_command(data)) is not None:
             self._submit(parsed, size)
@@ -273,13 +281,14 @@ class Connection(Session, asyncio.Protocol):
             self._unread = NO_INPUT
             return
         parser, missing_bytes = self._parser, self._parser.missing_bytes
-        length = max(READ_SLICE_BYTES, missing_bytes)
+        length = max(self._slice_bytes, missing_bytes)
         # An empty view would keep the whole read in memory.
         data, self._unread = self._unread[:length], self._unread[length:] or NO_INPUT
         if length == missing_bytes:
             self._submit(parser.continue_argument(data, self.authenticated), len(data))
         else:
             self._submit(parser.feed(bytes(data), self.authenticated), len(data))
+        self._track_login(0)
         self._resume_reading()
 
     def eof_received(self) -> bool:
@@ -476,6 +485,14 @@ class Connection(Session, asyncio.Protocol):
             self.count_scripts()
             self._close_after_replies()
 
+    def revoke(self, _error: RedanError, /) -> None:
+        """Close the connection because its user has lost access. If it is changing users itself, it gets that reply."""
+        is_changing_users = self.awaited is not None and self.last_command.startswith("acl|")
+        if is_changing_users:
+            # Not at once, because an entry is being applied.
+            self._loop.call_soon(self._connections.node_commands.end_feeds, self)
+        self.close(after_replies=is_changing_users)
+
     def count_coming(self, size_bytes: int) -> None:
         """Account for part of a reply that is delivered later. The client memory limit may close the connection."""
         self.coming_bytes += size_bytes
@@ -538,7 +555,7 @@ class Connection(Session, asyncio.Protocol):
     def _count_buffers(self) -> None:
         """Report this connection's buffer memory to the node-wide limit, which may evict clients."""
         size = 0
-        if not self.is_closed:
+        if not (self.is_closed or self._awaits_login):
             size = self._parser.partial_bytes + self._unsent.memory_bytes + self.coming_bytes
             size += len(self._unread) + self._blocked_bytes
             size += self._encoded_bytes if self._is_write_paused else 0
@@ -559,6 +576,9 @@ class Connection(Session, asyncio.Protocol):
         """Apply backpressure and the output limits to a client with unread replies."""
         self._count_buffers()
         if self.is_closed or not (self._waiting or self._is_write_paused):
+            return
+        if self._is_write_paused and self._awaits_login:
+            self.close(after_replies=False)
             return
         # Otherwise the compiled front would write its replies ahead of those queued here, or into the middle of one.
         if (leave_fast_path := getattr(self._transport, "leave_fast_path", None)) is not None:

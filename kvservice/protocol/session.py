@@ -295,8 +295,8 @@ class Session:
         """Called when another client has changed this session's ACL rules."""
 
     def revoke(self, _error: RedanError, /) -> None:
-        """End the session because its user has lost access. A client that has caused that itself gets its reply."""
-        self.close(after_replies=self.last_command.startswith("acl|"))
+        """End the session because its user has lost access."""
+        self.close(after_replies=False)
 
     @property
     def query_buffer_bytes(self) -> int:

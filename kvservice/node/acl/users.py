@@ -19,7 +19,7 @@ from functools import partial
 from time import monotonic
 from typing import Final, Protocol
 
-from kvservice.errors import RedanError, WrongPassword
+from kvservice.errors import NoPermission, RedanError, WrongPassword
 from kvservice.node.acl.checks import channels_lost, denial, sort_refusal, unwrapped
 from kvservice.node.acl.log import AUTH, AccessLog
 from kvservice.node.acl.rules import User, digest_of
@@ -250,7 +250,7 @@ class Rights:
             return
         names = [(name[1:], name[:1] == PATTERN) for name in session.subscribed_names]
         if user is not None and channels_lost(user, names):
-            session.close()
+            session.revoke(NoPermission("No permissions to access a channel"))
         for recheck in session.rechecks:
             recheck(session)
 

@@ -1,9 +1,14 @@
-"""The deadline of a Redis connection that does not authenticate."""
+"""The limits of a Redis connection that does not authenticate."""
 
 import asyncio
 
 from kvservice.gateway import logins
+from kvservice.gateway.connection import Connection
+from kvservice.gateway.outbox import Outbox
+from kvservice.protocol.limits import Limits
 from tests.harness.local_server import WAIT_SECONDS, LocalServer
+from tests.kvservice.fake_node import Bench
+from tests.kvservice.gateway.test_connection import Wire
 
 
 async def test_only_a_connection_that_has_not_authenticated_is_closed(tmp_path, monkeypatch):
@@ -19,3 +24,29 @@ async def test_only_a_connection_that_has_not_authenticated_is_closed(tmp_path, 
     client.close()
     silent.close()
     assert await node.stopped() == 0
+
+
+def caller_of(bench):
+    loop, wire = asyncio.get_running_loop(), Wire()
+    connection = Connection(bench.connections, Limits(), loop, Outbox(loop.call_soon), logins.Logins())
+    connection.connection_made(wire)
+    return connection, wire
+
+
+async def test_input_before_a_login_is_parsed_in_short_slices_and_evicts_nobody():
+    bench = Bench(requirepass="a-long-password")
+    connection, _wire = caller_of(bench)
+    connection.data_received(b"x\n" * 8000)
+    assert 0 < bench.stats.error_replies <= 512
+    assert bench.replica.this_node.buffers.held_bytes == 0
+    connection.connection_lost(None)
+
+
+async def test_a_caller_that_reads_no_replies_is_closed_unless_it_has_authenticated():
+    bench = Bench(requirepass="a-long-password")
+    for password, is_closed in ((b"wrong", True), (b"a-long-password", False)):
+        connection, _wire = caller_of(bench)
+        connection.data_received(b"AUTH %b\r\n" % password)
+        connection.pause_writing()
+        assert connection.is_closed == is_closed
+        connection.connection_lost(None)
