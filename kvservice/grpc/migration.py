@@ -227,7 +227,8 @@ class MigrationService:
         if (count := sum(len(commands) for _, commands in runs)) > PARTS_MAX:
             raise InvalidField("commands", f"must have at most {PARTS_MAX} commands, got {count}")
         session, names = self._backend.session(context), set[bytes]()
-        session.require_command_named(b"RESTORE")
+        # Even an empty batch changes the record, so it needs what reading that does.
+        session.require_command(import_record.GET)
         for _, commands in runs:
             names.update(map(NAME_OF, commands))
         # A script's batch runs on a draft, which must see the keys of each command. FUNCTION LOAD counts as a script.

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import queue
+import re
 import shlex
 from base64 import b64encode
+from contextlib import suppress
 
 import grpc
 import pytest
 
+from kvservice.protocol.encoding import encode_command
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
+from redan.migration.v1 import migration_pb2, migration_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S
@@ -100,6 +105,69 @@ def test_a_client_that_waits_takes_nothing_once_it_has_lost_the_right(admin, ann
     ann_socket.settimeout(20)
     assert ann_socket.recv(7) == told
     assert say(admin, "RPUSH own:queue job;BLPOP own:queue 20")[-1].endswith(b"job\r\n")
+
+
+def is_closed(connection):
+    try:
+        connection.receive()
+    except ConnectionResetError:
+        return True
+    return False
+
+
+def test_a_deleted_user_pops_nothing_after_an_acl_command_of_its_own(admin, ann, ann_socket):
+    say(ann, "ACL WHOAMI")
+    # The compiled front takes no inline commands.
+    ann_socket.sendall(encode_command([b"BLPOP", b"own:queue", b"0"]))
+    until(lambda: b"blocked_clients:1" in say(admin, "INFO clients")[0])
+    say(admin, "ACL DELUSER ann;RPUSH own:queue job")
+    assert is_closed(ann)
+    assert say(admin, "BLPOP own:queue 20")[-1].endswith(b"job\r\n")
+
+
+def test_a_blocked_subscriber_gets_no_message_after_it_has_lost_the_channel(admin, ann, ann_socket):
+    say(admin, "ACL SETUSER ann &news")
+    ann_socket.sendall(b"HELLO 3\r\nSUBSCRIBE news\r\nBLPOP own:queue 0\r\n")
+    until(lambda: b"cmd=blpop" in say(admin, "CLIENT LIST")[0])
+    say(admin, "ACL SETUSER ann resetchannels;PUBLISH news hidden")
+    with suppress(ConnectionResetError):
+        while received := ann_socket.recv(4096):
+            assert b"hidden" not in received
+
+
+@pytest.mark.parametrize("change", ["ACL SETUSER ann -config", "AUTH nobody word"])
+def test_each_node_command_of_a_transaction_is_checked_when_it_runs(admin, ann, change):
+    say(admin, "ACL SETUSER ann +@all;ACL SETUSER nobody on >word")
+    assert say(ann, f"MULTI;{change};CONFIG GET maxmemory;EXEC")[-1].startswith(b"*2\r\n+OK\r\n-NOPERM")
+
+
+def test_a_new_user_is_deleted_on_a_follower_that_has_not_heard_of_it(cluster):
+    with cluster.leader().connect() as first, cluster.followers()[0].connect() as second:
+        leader, follower = Connection(first), Connection(second)
+        for number in range(50):
+            say(leader, f"ACL SETUSER new{number} on")
+            assert say(follower, f"ACL DELUSER new{number}") == [b":1\r\n"]
+        assert say(follower, "ACL DELUSER new0") == [b":0\r\n"]
+
+
+def test_invalidations_cannot_be_redirected_to_a_grpc_pipeline(admin, ann, stub):
+    batches = queue.Queue()
+    batches.put(kv_pb2.PipelineRequest(commands=[{"args": [b"PING"]}]))
+    stream = stub.Pipeline(iter(batches.get, None), TIMEOUT_S)
+    try:
+        next(stream)
+        [its_id] = re.findall(r"\bid=(\d+) .* fd=-1 ", say(admin, "CLIENT LIST")[0].decode())
+        assert say(ann, f"CLIENT TRACKING ON REDIRECT {its_id}")[0].startswith(b"-ERR The client ID")
+    finally:
+        batches.put(None)
+        list(stream)
+
+
+def test_only_a_user_who_may_restore_every_key_can_advance_an_import(node, admin):
+    request = migration_pb2.ApplyCommandsRequest(importer="import", request_id="apply")
+    with channel_of(node.addresses["grpc"]) as channel, pytest.raises(grpc.RpcError) as refused:
+        migration_pb2_grpc.MigrationServiceStub(channel).ApplyCommands(request, TIMEOUT_S, AS_ANN)
+    assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED
 
 
 def test_a_lease_gives_no_way_to_the_keys_of_others(stub):

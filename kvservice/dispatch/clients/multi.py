@@ -372,12 +372,23 @@ class MixedTransaction:
             if position in self._selects:
                 self._replies.append(self._finish_select(spec, self._selects[position]))
                 continue
-            reply = self._run_node_command(self._call, spec, args, perf_counter_ns())
+            reply = self._refusal(spec, args) or self._run_node_command(self._call, spec, args, perf_counter_ns())
             if isinstance(reply, Pending):
                 reply.then(self._node_command_replied)
                 return
             self._replies.append(reply)
         self._end(self._replies)
+
+    def _refusal(self, spec: CommandSpec, args: Args) -> ErrorReply | None:
+        """Check a node command again, because those before it may have taken long, or have changed the user."""
+        node, session = self._call.node, self._call.session
+        if session.is_closed:
+            # Changes of its user no longer reach it.
+            node.rights.represent(session, session.user)
+        if session.forbids is None or (error := session.forbids(spec, args)) is None:
+            return None
+        node.stats.rejected(spec, error)
+        return ErrorReply(error)
 
     def _node_command_replied(self, reply: Reply) -> None:
         self._replies.append(reply)

@@ -22,6 +22,7 @@ from kvservice.errors import Overloaded, RedanError, RequestError
 from kvservice.node.acl.checks import denial
 from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
 from kvservice.node.acl.users import DEFAULT
+from kvservice.node.commands.other_nodes import has_other_nodes
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
 from kvservice.protocol.table import Args, Plane, leaf
@@ -95,11 +96,7 @@ class Change:
             self._wait_for(lambda: not rights.expected, self._again)
             return self.pending
         before = rights.rules_of(self._name)
-        if self._change is None:
-            if not before:
-                self._end(0)
-                return self.pending
-        else:
+        if self._change is not None:
             user = rights.edited(self._name)
             self._change(user)
             user.check_level(self._call.node.machine.level)
@@ -126,7 +123,7 @@ class Change:
     def _await_other_nodes(self) -> None:
         if self._is_new:
             # Nobody loses access, and a node catches up before it refuses a password.
-            self._end(1)
+            self._end(int(self._change is not None))
         else:
             self._call.node.await_users(self._rights.revision, lambda: self._end(1))
 
@@ -198,11 +195,11 @@ def deluser(call: ServerCall, args: Args) -> Reply | Pending:
     """Removes users, and closes their connections."""
     if DEFAULT in args[2:]:
         raise RequestError("The 'default' user cannot be removed")
-    pending, names = Pending(), [*dict.fromkeys(map(bytes, args[2:]))]
+    pending, rights, names = Pending(), call.node.rights, [*dict.fromkeys(map(bytes, args[2:]))]
 
     def removed(count: int, reply: Reply) -> None:
-        # Unknown users are skipped here, because answering each at once would nest the calls.
-        while names and not call.node.rights.expected and not call.node.rights.rules_of(names[-1]):
+        # In a cluster, only the log can say that a user does not exist: this node may not have heard of it yet.
+        while names and not (has_other_nodes(call) or rights.expected or rights.rules_of(names[-1])):
             names.pop()
         if isinstance(reply, ErrorReply) or not names:
             pending.resolve(reply if isinstance(reply, ErrorReply) else count + bool(reply))

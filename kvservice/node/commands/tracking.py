@@ -57,7 +57,8 @@ def caching_mode(args: Args) -> str | None:
 
 def _check_redirect(call: ServerCall, client_id: int) -> None:
     """Raise RequestError unless a client is connected to this node, which alone knows what the caller has read."""
-    if client_id in call.node.sessions:
+    # A gRPC Pipeline has an id too, but cannot receive invalidations.
+    if (receiver := call.node.sessions.get(client_id)) is not None and not receiver.is_call:
         return
     text = "The client ID you want redirect to does not exist"
     if has_other_nodes(call):
