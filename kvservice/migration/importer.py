@@ -49,6 +49,10 @@ CLUSTER_MODE: Final = (
 )
 
 
+REPEAT_WITH_FLUSH: Final = (
+    "the import is incomplete; repeat it with --flush, which first deletes all keys in the cluster. If the source "
+    "may have lost its data, run `redan backup` before that"
+)
 NO_RECORD: Final = (
     "warning: until every member is upgraded, the cluster accepts other clients' writes during the import, and a "
     "killed import must start over"
@@ -236,7 +240,7 @@ class Importer:
         started_s, layout = monotonic(), cluster.layout
         importer = uuid4().hex if job.replays and cluster.has_records else ""
         holds_deadlines = job.replays and not importer
-        incomplete = f"the import is incomplete; repeat it with {'--flush' if job.replays else '--replace'}"
+        incomplete = REPEAT_WITH_FLUSH if job.replays else "the import is incomplete; repeat it with --replace"
         with ExitStack() as hold:
             targets = self._hold(layout, hold)
             evicted_before = self._prepare(cluster, job, targets, importer)
@@ -318,7 +322,7 @@ class Importer:
                 f"the import is incomplete, and the cluster stays read-only; repeat it to resume, or {HOW_TO_END}"
             )
             return
-        self.display.say("the import is incomplete; repeat it with --flush")
+        self.display.say(REPEAT_WITH_FLUSH)
         try:
             _end_records(targets, importer)
         except RequestError:

@@ -115,7 +115,7 @@ def is_closed(connection):
     return False
 
 
-def test_a_deleted_user_pops_nothing_after_an_acl_command_of_its_own(admin, ann, ann_socket):
+def test_blpop_of_deleted_user_pops_nothing_even_after_earlier_acl_command(admin, ann, ann_socket):
     say(ann, "ACL WHOAMI")
     # The compiled front takes no inline commands.
     ann_socket.sendall(encode_command([b"BLPOP", b"own:queue", b"0"]))
@@ -141,7 +141,7 @@ def test_each_node_command_of_a_transaction_is_checked_when_it_runs(admin, ann, 
     assert say(ann, f"MULTI;{change};CONFIG GET maxmemory;EXEC")[-1].startswith(b"*2\r\n+OK\r\n-NOPERM")
 
 
-def test_a_new_user_is_deleted_on_a_follower_that_has_not_heard_of_it(cluster):
+def test_acl_deluser_on_lagging_follower_deletes_newly_created_user(cluster):
     with cluster.leader().connect() as first, cluster.followers()[0].connect() as second:
         leader, follower = Connection(first), Connection(second)
         for number in range(50):

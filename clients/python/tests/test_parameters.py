@@ -87,7 +87,7 @@ def test_timedelta_is_rounded_up_to_whole_milliseconds() -> None:
 @pytest.mark.parametrize(
     ("owner", "method", "name", "hint"), [one for one in parameters() if one[2] != "return" and choices_of(one[3])]
 )
-def test_wrong_choice_is_rejected_with_the_choices(owner: str, method: str, name: str, hint: Any) -> None:
+def test_client_rejects_invalid_option_and_lists_valid_values(owner: str, method: str, name: str, hint: Any) -> None:
     with pytest.raises(ValueError, match=r"invalid \w+ 'x': expected one of") as refused:
         outcome(owner, method, **{name: "x"})
     named = str(refused.value).partition("one of ")[2].removeprefix("None, ").split(", ")

@@ -115,7 +115,7 @@ def test_revoked_lease_ends_every_process_of_the_job(lock: Lock) -> None:
     assert "it was revoked" in lock.errors()
 
 
-def test_job_ends_before_the_next_holder_gets_the_lock_if_ctl_is_stopped(lock: Lock) -> None:
+def test_job_of_suspended_ctl_lock_ends_before_next_holder_gets_lock(lock: Lock) -> None:
     ctl = lock.start(f"{SLEEPER} | {SLEEPER}", 2, ttl="8s")
     ctl.send_signal(signal.SIGSTOP)
     with lock.client.lock(lock.name, ttl=600, wait=TIMEOUT_S):
@@ -125,7 +125,7 @@ def test_job_ends_before_the_next_holder_gets_the_lock_if_ctl_is_stopped(lock: L
     assert "not kept alive in time" in lock.errors()
 
 
-def test_job_ends_while_the_node_does_not_respond(lock: Lock, node: NodeProcess) -> None:
+def test_ctl_lock_job_ends_when_node_stops_responding(lock: Lock, node: NodeProcess) -> None:
     ctl = lock.start(f"trap '' TERM; {SLEEPER} | {SLEEPER}", 2, ttl="6s")
     os.kill(node.pid, signal.SIGSTOP)
     try:
@@ -136,12 +136,12 @@ def test_job_ends_while_the_node_does_not_respond(lock: Lock, node: NodeProcess)
     assert "not kept alive in time" in lock.errors()
 
 
-def test_job_outlives_its_ttl_while_the_lease_is_renewed(lock: Lock) -> None:
+def test_ctl_lock_job_runs_longer_than_ttl_while_lease_is_renewed(lock: Lock) -> None:
     assert lock.start("sleep 7; exit 7", 0, ttl="6s").wait(TIMEOUT_S) == 7
 
 
 @pytest.mark.parametrize("ttl", [1, 10, 3600])
-def test_sigterm_and_then_sigkill_precede_the_end_of_the_lease(ttl: float) -> None:
+def test_ctl_lock_sends_sigterm_and_sigkill_before_lease_expires(ttl: float) -> None:
     terminate, kill = deadlines_of(10_000, ttl)
     assert 10_000 - ttl / 3 < terminate < kill < 10_000
     assert kill - terminate <= GRACE_SECONDS
@@ -153,7 +153,7 @@ def test_job_ends_while_the_lock_is_still_held_if_ctl_is_killed(lock: Lock) -> N
     assert lock.is_held()
 
 
-def test_job_ends_if_its_supervisor_is_killed(lock: Lock) -> None:
+def test_ctl_lock_job_ends_if_its_supervisor_is_killed(lock: Lock) -> None:
     ctl = lock.start(f"echo $PPID >>pids\n{FAMILY}", 7)
     os.kill(lock.pids()[0], signal.SIGKILL)
     assert ctl.wait(TIMEOUT_S) == 1
@@ -161,24 +161,24 @@ def test_job_ends_if_its_supervisor_is_killed(lock: Lock) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_signal_to_ctl_ends_the_shell_and_its_children(lock: Lock, number: int) -> None:
+def test_signal_to_ctl_lock_ends_shell_and_its_children(lock: Lock, number: int) -> None:
     ctl = lock.start(f"{SLEEPER} | {SLEEPER}", 2)
     ctl.send_signal(number)
     assert ctl.wait(TIMEOUT_S) == 128 + number
     assert (lock.running(), lock.is_held()) == ([], False)
 
 
-def test_token_variable_is_not_taken_for_a_setting() -> None:
+def test_lock_token_variable_is_not_rejected_as_unknown_setting() -> None:
     load_config({}, {TOKEN_VARIABLE: "7"}, None)
     with pytest.raises(ConfigError):
         load_config({}, {f"{TOKEN_VARIABLE}S": "7"}, None)
 
 
-def test_job_ignores_sighup_under_nohup(lock: Lock) -> None:
+def test_ctl_lock_job_ignores_sighup_under_nohup(lock: Lock) -> None:
     assert lock.start("kill -HUP $$; exit 7", 0, before=("nohup",)).wait(TIMEOUT_S) == 7
 
 
-def test_children_that_outlive_the_command_are_ended_except_for_daemons(lock: Lock) -> None:
+def test_ctl_lock_ends_children_that_outlive_its_command_except_daemons(lock: Lock) -> None:
     script = f"""
         setsid {SLEEPER} &
         until [ -s pids ]; do sleep 0.05; done
@@ -191,7 +191,7 @@ def test_children_that_outlive_the_command_are_ended_except_for_daemons(lock: Lo
     assert "ended 1 process that sh had left running" in lock.errors()
 
 
-def test_descendants_are_found_without_proc(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_ctl_lock_finds_descendant_processes_without_proc_file_system(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "ps").write_text(f"#!/bin/sh\necho ' 8 7'; echo '7 {os.getpid()}'; echo '9 1'; echo $$ {os.getpid()}")
     (tmp_path / "ps").chmod(0o700)
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -244,7 +244,7 @@ WAYS: dict[str, Callable[[str], str]] = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_input_ctrl_z_and_ctrl_c_reach_the_job(lock: Lock, way: str) -> None:
+def test_terminal_input_ctrl_z_and_ctrl_c_reach_ctl_lock_job(lock: Lock, way: str) -> None:
     shell = Shell(lock)
     shell.type("set -b\n" + WAYS[way](shlex.join(lock.command(ECHO))) + "\n")
     until(lock.pids, "the start of the job")
@@ -264,7 +264,7 @@ def test_input_ctrl_z_and_ctrl_c_reach_the_job(lock: Lock, way: str) -> None:
     shell.expect("code 130")
 
 
-def test_job_reads_the_pipe_that_ctl_was_given(lock: Lock) -> None:
+def test_ctl_lock_passes_piped_stdin_to_its_job(lock: Lock) -> None:
     command = lock.command("tr a-z A-Z; yes | head -1")
     ran = subprocess.run(command, cwd=lock.folder, input="abc\n", capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "ABC\ny\n", "")
@@ -282,7 +282,7 @@ def test_suspended_job_is_ended_when_its_lease_runs_out(lock: Lock) -> None:
     shell.expect("code 1\r")
 
 
-def test_closing_the_terminal_ends_the_job_and_releases_the_lock(lock: Lock) -> None:
+def test_closing_terminal_ends_ctl_lock_job_and_releases_lock(lock: Lock) -> None:
     shell = Shell(lock)
     shell.type(shlex.join(lock.command(f"nohup {SLEEPER} | {SLEEPER}", ttl="10m")) + "\n")
     until(lambda: len(lock.pids()) == 2, "the start of the job")

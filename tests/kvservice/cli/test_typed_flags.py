@@ -76,7 +76,7 @@ def test_every_setting_that_is_a_duration_takes_units_as_a_flag() -> None:
 
 
 @pytest.mark.parametrize("text", ["0s", "1ms", "100ms", "90s", "5m", "1h", "30d"])
-def test_duration_is_formatted_as_it_is_typed(text: str) -> None:
+def test_formatted_duration_parses_back_to_same_value(text: str) -> None:
     assert format_duration(parse_duration(text)) == text
 
 
@@ -114,7 +114,7 @@ def test_global_options_before_the_command_reach_every_ctl_command(monkeypatch: 
             assert received.pop() == [*options, "last"]
 
 
-def test_set_and_get_work_with_options_before_them(node: NodeProcess, capsys: Capture) -> None:
+def test_ctl_set_and_get_accept_options_before_the_command(node: NodeProcess, capsys: Capture) -> None:
     ctl = ("ctl", "--endpoint", address_of(node, "grpc"), "--database", "3", "--timeout", "1m")
     assert printed(capsys, *ctl, "set", "a", "b", "--ttl", "5m") == "stored\n"
     assert json.loads(printed(capsys, *ctl, "-o", "json", "get", "a"))[0]["value"] == "b"
@@ -125,7 +125,7 @@ def test_set_and_get_work_with_options_before_them(node: NodeProcess, capsys: Ca
 
 @pytest.mark.parametrize(("port", "name"), [("resp", "the Redis port"), ("admin", "the admin port")])
 @pytest.mark.parametrize("command", ["status", "get k", "watch k", "lock l"])
-def test_wrong_port_is_named(
+def test_ctl_reports_redis_or_admin_port_given_as_endpoint(
     node: NodeProcess, port: str, name: str, command: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(handshakes, "PROBE_SECONDS", TIMEOUT_S)

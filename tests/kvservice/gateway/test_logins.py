@@ -33,7 +33,7 @@ def caller_of(bench):
     return connection, wire
 
 
-async def test_input_before_a_login_is_parsed_in_short_slices_and_evicts_nobody():
+async def test_input_before_login_is_parsed_in_small_parts_and_disconnects_no_other_client():
     bench = Bench(requirepass="a-long-password")
     connection, _wire = caller_of(bench)
     connection.data_received(b"x\n" * 8000)

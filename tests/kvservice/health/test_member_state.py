@@ -43,7 +43,7 @@ def test_silent_members_and_broken_links_are_unreachable():
 
 
 @pytest.mark.slow
-def test_member_of_the_last_release_has_null_for_what_it_does_not_report(tmp_path):
+def test_cluster_status_has_null_for_fields_that_older_member_does_not_report(tmp_path):
     cluster = ClusterProcesses(tmp_path, 2, "--leader-wait-ms", "20000")
     released_program("9c89d4b").is_run_by(cluster["n2"])
     with cluster, http_of(cluster["n1"]) as http, locker_of(cluster["n1"]) as locker:

@@ -199,7 +199,7 @@ def test_follower_metrics_omit_peer_match_index(scraped: Scraped) -> None:
     assert "redan_raft_peer_match_index" not in families
 
 
-def test_the_record_of_an_import_is_a_metric(scraped: Scraped) -> None:
+def test_metric_reports_running_import(scraped: Scraped) -> None:
     assert scraped.samples()["redan_import_running",] == 0
     scraped.node.machine.context.tables.of(ImportTable).running = RunningImport(b"id", b"host:6379", b"", b"", 0, 0)
     assert scraped.samples()["redan_import_running",] == 1

@@ -39,7 +39,7 @@ def test_admin_reset_accepts_file_written_by_root_but_not_by_other_user(tmp_path
     assert read_requests(tmp_path) == []
 
 
-def test_a_request_takes_space_from_the_reserve_if_the_disk_is_full(tmp_path, monkeypatch):
+def test_reset_admin_uses_reserved_space_when_disk_is_full(tmp_path, monkeypatch):
     (tmp_path / "META").touch()
     (tmp_path / RESERVE).write_bytes(bytes(META_BYTES))
     real_open = os.open

@@ -308,7 +308,7 @@ def test_setting_maxmemory_and_policy_together_evicts_by_new_policy() -> None:
     assert {int(key[1:]) % 2 for key in gone} == {1}, "every second key has a deadline"
 
 
-def test_eviction_counts_the_slot_dicts_that_it_frees_and_keeps_what_fits() -> None:
+def test_eviction_with_small_maxmemory_keeps_keys_that_fit() -> None:
     bench = Bench(maxmemory_policy="allkeys-random")
     peer = bench.peer()
     for first in range(0, 4000, 100):

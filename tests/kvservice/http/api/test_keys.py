@@ -289,7 +289,7 @@ ONE_OF_EACH_TYPE = {
 }
 
 
-def test_keys_are_filtered_by_type_and_collections_have_their_length(http, resp):
+def test_http_key_list_filters_by_type_and_returns_collection_lengths(http, resp):
     for kind, line in ONE_OF_EACH_TYPE.items():
         for number in range(3):
             resp.execute_command(*line.format(f"{kind}:{number}").split())
@@ -303,7 +303,7 @@ def test_keys_are_filtered_by_type_and_collections_have_their_length(http, resp)
     assert refusal(http.get("/v1/keys?type=queue")) == (400, "ERR")
 
 
-def test_length_is_omitted_without_permission_to_read_it(http, resp):
+def test_http_key_list_omits_length_without_permission_to_read_key(http, resp):
     for line in ("RPUSH app:list a", "RPUSH other a", "SADD app:set a"):
         resp.execute_command(*line.split())
     resp.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all", "-scard")

@@ -46,14 +46,14 @@ def test_lease_is_listed_with_its_locks_waiters_and_keys(http, locker):
 
 
 @pytest.mark.parametrize(("limit", "lengths"), [(12, [12, 12]), (23, [23, 1]), (24, [24])])
-def test_pages_have_each_lease_once(http, locker, limit, lengths):
+def test_http_lease_list_returns_each_lease_once_across_pages(http, locker, limit, lengths):
     granted = [locker.lease() for _ in range(24)]
     found = [page["leases"] for page in pages(http, "/v1/leases", limit=limit)]
     assert [lease["id"] for page in found for lease in page] == granted
     assert [*map(len, found)] == lengths
 
 
-def test_lease_with_many_names_lists_some_and_counts_all(http, locker):
+def test_http_lease_list_truncates_keys_and_locks_but_counts_all(http, locker):
     names = [b"name:%d" % number for number in range(NAMES_MAX + 1)]
     lease = locker.lease(*names)
     for name in names:
@@ -64,7 +64,7 @@ def test_lease_with_many_names_lists_some_and_counts_all(http, locker):
     assert leases_of(http, f"lock=name:{NAMES_MAX}")[0]["locks"][0]["name"] == f"name:{NAMES_MAX}"
 
 
-def test_long_names_make_short_pages(http, locker):
+def test_http_lease_list_returns_shorter_pages_for_long_key_names(http, locker):
     for lease in range(3):
         locker.lease(*(b"%d:%d" % (lease, key) + b"k" * (PAGE_BYTES // 15) for key in range(10)))
     assert [len(page["leases"]) for page in pages(http, "/v1/leases")] == [2, 1]
@@ -79,7 +79,7 @@ def test_long_names_make_short_pages(http, locker):
         ("+@all %W~*", [True, False, False, False]),
     ],
 )
-def test_user_sees_the_names_that_grpc_would_show(http, resp, locker, rules, shown):
+def test_http_lease_list_shows_user_same_keys_and_locks_as_grpc(http, resp, locker, rules, shown):
     granted = [locker.lease(), locker.lease(b"app:1"), locker.lease(b"app:2", b"other"), locker.lease(b"app:3", db=1)]
     for lease in granted:
         locker.lock(b"lock:%d" % lease, lease)
@@ -110,7 +110,7 @@ def test_user_without_get_sees_no_lease(http, resp, locker, query):
 
 
 @pytest.mark.slow
-def test_another_shard_lists_the_locks_and_searches_all_keys_by_type(tmp_path):
+def test_http_api_of_any_shard_lists_locks_and_filters_all_keys_by_type(tmp_path):
     with ShardProcesses(tmp_path, shards=2, options=("--leader-wait-ms", "20000")) as cluster:
         node = cluster[1]["n1"]
         with locker_of(node) as locker, http_of(node) as http, node.client() as client:
