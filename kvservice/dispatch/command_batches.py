@@ -41,7 +41,7 @@ class CommandBatchRunner:
         wall_clock_ms: Callable[[], int],
         meter: CommandMeter,
         long_entries: LongEntries,
-        deliver: Callable[[Session, list[CommandSpec], list[Args], list[Reply]], None],
+        deliver: Callable[[Session, int, list[CommandSpec], list[Args], list[Reply]], None],
     ) -> None:
         self.read_again: Callable[[Session, bytes], None] = _unexpected
         """Takes reads, in RESP, that the fast path has left, for example because they need a newer log timestamp."""
@@ -100,7 +100,8 @@ class CommandBatchRunner:
             replies += run(spec, args)
         if self._long_entries.is_long:
             encode_ahead(session, replies)
-        self._deliver(session, [ANSWERED] * begun + specs, [*map(answered, replies[:begun]), *commands], replies)
+        commands = [*map(answered, replies[:begun]), *commands]
+        self._deliver(session, session.db, [ANSWERED] * begun + specs, commands, replies)
 
     def read(self, batch: CommandBatch) -> None:
         """Run a batch of reads after its ReadIndex round. Hot path."""

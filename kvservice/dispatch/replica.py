@@ -240,7 +240,7 @@ class Replica:
         """Deliver the replies that reads have got. Reads without one run again after an entry has advanced time."""
         answered = len(replies)
         if answered:
-            self.runner.deliver(call.session, call.specs, call.commands, replies)
+            self.runner.deliver(call.session, call.db, call.specs, call.commands, replies)
         if answered < len(call.commands):
             rest = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self.router.enqueue(rest, b"")

@@ -104,7 +104,7 @@ class Runner:
         self.on_configuration: list[Callable[[Configuration], None]] = []
         self.on_restore: list[Callable[[InstallSnapshot], None]] = []
         self.on_write_answered: list[Callable[[Call | None], None]] = []
-        self.intercept: Callable[[Session, list[CommandSpec], list[Args], list[Reply]], bool] | None = None
+        self.intercept: Callable[[Session, int, list[CommandSpec], list[Args], list[Reply]], bool] | None = None
         """With shards, is offered the arguments of ``deliver``, and returns True if it takes them (shards/unrouted)."""
 
     def subscribe(self, router: BatchListener, apply_other: Callable[[Entry], None]) -> None:
@@ -182,7 +182,7 @@ class Runner:
                 continue
             # A read met a key whose expiry is not in the log yet, or is long. The rest runs with the next entry.
             if answered:
-                self.deliver(session, call.specs, call.commands, replies)
+                self.deliver(session, call.db, call.specs, call.commands, replies)
                 call = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self._router.wait_for_time(call)
         self._leader_ms = 0
@@ -255,7 +255,7 @@ class Runner:
             # The client's last write had an unknown outcome, which WAIT cannot vouch for. A new write ends that state.
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
-            self.deliver(session, call.specs, call.commands, replies)
+            self.deliver(session, call.db, call.specs, call.commands, replies)
         # The rest of the entry may pause. Command batches that have run must not be unfolded then.
         batch.groups = 0
         self.applying = self.running = None
@@ -299,16 +299,21 @@ class Runner:
 
     # -- answering ----------------------------------------------------------------------------------------------------
 
-    def deliver(self, session: Session, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]) -> None:
-        """Deliver the replies to the first of some data commands. Hot path."""
-        if self.intercept is None or not self.intercept(session, specs, commands, replies):
+    def deliver(
+        self, session: Session, db: int, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]
+    ) -> None:
+        """Deliver the replies to the first of some data commands. Hot path.
+
+        ``db`` is their database. A SELECT later in their pipeline may have changed that of the session already.
+        """
+        if self.intercept is None or not self.intercept(session, db, specs, commands, replies):
             self.long_replies.deliver(session, specs, commands, replies)
 
     def answer(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that is counted as pending."""
         assert len(replies) == len(call.commands), "a call must get one reply for each command"
         call.session.remove_pending()
-        self.deliver(call.session, call.specs, call.commands, replies)
+        self.deliver(call.session, call.db, call.specs, call.commands, replies)
 
     def answer_long(self, call: Call, reply: Reply, spent_ns: int) -> None:
         """Answer a long read, and count it."""

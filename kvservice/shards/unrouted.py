@@ -5,8 +5,8 @@ that lags. It is then refused with Moved, or, if it has no keys, covers only thi
 kept until none is outstanding, and those commands are relayed. A cluster client's Moved only waits until this node
 knows that the slot has left, so that it can name the owner.
 
-Guarantees: replies leave in the order of the commands. A command is not repeated behind a later one that it could
-affect or observe; it gets an error instead.
+Guarantees: replies leave in the order of the commands. A command is repeated in the database for which it was sent. It
+is not repeated behind a later one that it could affect or observe; it gets an error instead.
 Leaves to the caller: calling ``follow`` when the plan changes.
 """
 
@@ -35,10 +35,10 @@ POLL_SECONDS: Final = 0.002
 class _Answered:
     """A command and its reply."""
 
-    __slots__ = ("args", "is_repeated", "reply", "spec", "start")
+    __slots__ = ("args", "db", "is_repeated", "reply", "spec", "start")
 
-    def __init__(self, spec: CommandSpec, args: Args, reply: Reply) -> None:
-        self.spec, self.args, self.reply = spec, args, reply
+    def __init__(self, db: int, spec: CommandSpec, args: Args, reply: Reply) -> None:
+        self.db, self.spec, self.args, self.reply = db, spec, args, reply
         self.start: Callable[[], Pending] | None = None
         """Starts the command on all shards, if the reply covers only this one."""
         self.is_repeated = False
@@ -112,7 +112,7 @@ class UnroutedCommands:
         return table.owns(slot) and (table.plan is None or table.plan.goal[slot] == table.number)
 
     def _intercept(
-        self, session: Session, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]
+        self, session: Session, db: int, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]
     ) -> bool:
         """Return whether the replies to the first of some commands are kept, and must not be delivered. Hot path."""
         # Without other shards, a session still submits on the ordinary path, where its next command could overtake
@@ -122,7 +122,7 @@ class UnroutedCommands:
             return False
         kept = self._keep(session)
         is_partial = session.routing is Routing.RELAYED and (kept.leader_lacks_slots or self._table.lacks_slots)
-        for each in map(_Answered, specs, commands, replies):
+        for each in map(partial(_Answered, db), specs, commands, replies):
             if is_partial and each.spec is not ANSWERED and each.cause is None:
                 each.start = self._keyless.start_of_all(session, each.spec, each.args)
             kept.commands.append(each)
@@ -145,12 +145,16 @@ class UnroutedCommands:
         self._repeat(session, commands, [each for each in commands if each.is_repeated])
 
     def _repeat(self, session: Session, commands: list[_Answered], left: list[_Answered]) -> None:
-        """Repeat the commands that are ``left``: those with keys together, and the others alone."""
+        """Repeat the commands that are ``left``: those with keys of one database together, and the others alone."""
         if not left or session.is_closed:
             self._deliver(session, commands)
             return
 
+        # The relay takes the database from the session, which is held until the last of them is answered.
+        selected, session.db = session.db, left[0].db
+
         def answered(replies: list[Reply]) -> None:
+            session.db = selected
             for each, reply in zip(left, replies, strict=False):
                 each.reply = reply
             self._repeat(session, commands, left[len(replies) :])
@@ -158,7 +162,8 @@ class UnroutedCommands:
         if left[0].start is not None:
             left[0].start().then(lambda reply: answered([reply]))
         else:
-            self._relay.route(session, [it.args for it in takewhile(lambda it: it.start is None, left)], answered)
+            together = takewhile(lambda each: each.start is None and each.db == session.db, left)
+            self._relay.route(session, [each.args for each in together], answered)
 
     def _deliver(self, session: Session, commands: list[_Answered]) -> None:
         session.remove_pending()

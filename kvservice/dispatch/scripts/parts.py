@@ -65,7 +65,7 @@ class CallInParts(Session):
             replica.runner.answer(call, replies)
             self._pass_on_later()
             return
-        replica.runner.deliver(caller, call.specs, call.commands, replies)
+        replica.runner.deliver(caller, call.db, call.specs, call.commands, replies)
         self._unanswered = replace(call, specs=call.specs[count:], commands=call.commands[count:])
         if caller.is_closed or self._has_lost_leadership:
             self._hand_over()

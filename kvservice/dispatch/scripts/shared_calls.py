@@ -122,7 +122,7 @@ class SharedSession(Session):
                 reply = own[at - start]
                 if type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
-                self._calls.runner.deliver(session, [group.spec], [group.commands[at]], [reply])
+                self._calls.runner.deliver(session, self.db, [group.spec], [group.commands[at]], [reply])
             for session in counted:
                 session.remove_pending()
                 session.advance()

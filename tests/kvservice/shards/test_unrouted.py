@@ -88,6 +88,23 @@ def test_follower_with_outdated_shard_plan_serves_commands_for_all_shards(
     assert cluster.replies_to(cluster.lag_behind_an_add(known), *lines) == replies
 
 
+def test_commands_before_a_select_are_repeated_in_their_own_database() -> None:
+    cluster = Lagging()
+    client = cluster.lag_behind_an_add("one shard")
+    lines = ["INCR b", "SELECT 1", "INCR c", "SELECT 2", "GET b"]
+    assert cluster.replies_to(client, *lines) == [3, OK, 1, OK, None]
+    assert client("INCR c") == [1]
+    assert cluster.client()("GET b", "GET c", "SELECT 1", "GET b", "GET c") == [b"3", b"3", OK, None, b"1"]
+
+
+def test_flushdb_before_a_select_empties_only_its_own_database() -> None:
+    cluster = Lagging()
+    client = cluster.lag_behind_an_add("one shard")
+    assert cluster.client()("SELECT 1", "SET a 4", "SET b 5") == [OK] * 3
+    assert cluster.replies_to(client, "FLUSHDB", "SELECT 1") == [OK, OK]
+    assert cluster.client()("GET a", "GET b", "SELECT 1", "GET a", "GET b") == [None, None, OK, b"4", b"5"]
+
+
 def test_scan_through_follower_with_outdated_shard_plan_finds_every_key() -> None:
     cluster = Lagging()
     client, cursor, found = cluster.lag_behind_an_add("one shard"), b"", []
