@@ -17,7 +17,7 @@ clients are back (``ReadWindow``).
 
 Reads, and writes that were certainly not applied, are retried through the forwarder when the Raft node or the leader
 refuses them. A write whose outcome is unknown gets an error that says so. If this node becomes the leader, the
-forwarder hands its calls back.
+forwarder hands its calls back. A stalled leader does not retry the reads of an entry that has timed out.
 
 A new call is accepted only if it may follow the lane of the session's pending calls (protocol/lanes). So a session's
 calls keep their order across routes, and across changes of leader.
@@ -41,7 +41,15 @@ from kvservice.dispatch.read_window import ReadWindow
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.scheduler import ScriptScheduler
 from kvservice.dispatch.status import Timers
-from kvservice.errors import CommitTimeout, DeadlinePassed, LeadershipLost, NoLeader, RedanError, ShuttingDown
+from kvservice.errors import (
+    CommitTimeout,
+    DeadlinePassed,
+    LeadershipLost,
+    NoLeader,
+    RedanError,
+    ShuttingDown,
+    WritesStalled,
+)
 from kvservice.node.starting import StartingNode
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.lanes import NO_LANE, Lanes
@@ -504,7 +512,11 @@ class Router:
             return
         # Even reads cannot simply be retried: a later entry may have a write of the same session.
         retried: set[Session] = set()
-        for call in lost(batch.calls, CommitTimeout() if self.node.is_leader else LeadershipLost()):
+        calls = lost(batch.calls, CommitTimeout() if self.node.is_leader else LeadershipLost())
+        if self.node.is_stalled:
+            # Only reads are left. Each retry would wait for another entry, for as long as the stall lasts.
+            calls = [call.refused(WritesStalled()) for call in calls]
+        for call in calls:
             # Errors for this node's clients take their turn in the forwarder. Others have no earlier call left.
             if call.session.kind == "normal" or call.admitted() or call.session in retried:
                 retried.add(call.session)

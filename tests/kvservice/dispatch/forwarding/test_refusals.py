@@ -191,6 +191,31 @@ def test_read_pipelined_with_timed_out_write_fails_without_waiting_again(name: s
     assert [type(reply.cause) for reply in peer.taken() if isinstance(reply, ErrorReply)] == [LeadershipLost, NoLeader]
 
 
+@pytest.mark.parametrize("name", ["n1", "n2"])
+@pytest.mark.parametrize(
+    ("lines", "prefix"), [(["GET due"], "CLUSTERDOWN"), (["KEYS *"], "CLUSTERDOWN"), (["INCR k", "GET j"], "UNKNOWN")]
+)
+def test_stalled_leader_answers_reads_that_wait_for_an_entry(name: str, lines: list[str], prefix: str) -> None:
+    cluster = cluster_led_by_n1()
+    leader, bench = cluster.benches["n1"], cluster.benches[name]
+    leader.run(leader.peer(), "SET due 1 PX 10")
+    leader.replica.runner.wall_clock_ms = lambda: leader.node.now_ms + 20
+    peer = bench.peer()
+    bench.send(peer, *lines)
+    link_from(cluster, "n2").carry()
+    leader.turn()
+    leader.end_round()
+    leader.turn()
+    leader.node.is_stalled = True
+    leader.refuse(OutcomeUnknown(2, 1, "the time is over"))
+    leader.turn()
+    link_from(cluster, "n2").carry()
+    replies = peer.taken()
+    assert len(replies) == len(lines)
+    assert replies[0].cause.resp_prefix == prefix
+    assert not leader.node.queued
+
+
 def test_unknown_write_outcome_is_kept_when_follower_becomes_leader_and_runs_the_rest() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
