@@ -68,6 +68,11 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     """See cluster/round_trips."""
 
     @property
+    def may_be_hung(self) -> bool:
+        """Whether the disk hangs, or may by now. A condition is up to two seconds old, and disks can hang together."""
+        return self.is_disk_hung or (self.sync_ms or 0) >= HUNG_MS // 2
+
+    @property
     def disk_faults(self) -> tuple[bool, bool]:
         """A value that is greater for a worse disk."""
         return self.is_disk_hung, self.is_disk_full
@@ -158,7 +163,7 @@ class Fitness:
         with_disks = {name for name, condition in voters.items() if not condition.is_disk_hung}
         if not node.is_leader or raft.name not in raft.unfit:
             self._fit_at_ms = self._now_ms()
-        elif self._is_majority(with_disks):
+        elif self._is_majority({name for name, condition in voters.items() if not condition.may_be_hung}):
             self._hand_over(voters)
         if node.is_leader:
             is_able = self._is_majority(with_disks & {raft.name, *self._peers})
@@ -226,7 +231,8 @@ class Fitness:
         def is_excluded(peer: str) -> bool:
             # Writes would wait while a peer that lags catches up.
             is_behind = raft.progress[peer].match < self._committed
-            return is_behind or self._is_contained(peer) or not is_far_better(voters[peer], own)
+            is_unable = self._is_contained(peer) or voters[peer].may_be_hung
+            return is_behind or is_unable or not is_far_better(voters[peer], own)
 
         target = successor(raft.configuration, raft.progress, raft.unfit, is_excluded)
         if not target or raft.transferee is not None or now_ms < self._retry_at_ms:

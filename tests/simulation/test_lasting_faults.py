@@ -4,7 +4,9 @@ from unittest.mock import patch
 
 import pytest
 
+from kvservice.cluster import fitness
 from kvservice.cluster.fitness import Fitness
+from kvservice.observability.logs import Event
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.lasting_faults import NODE_FAULTS, SHARED_FAULTS
 from kvservice.simulation.report import simulate
@@ -37,6 +39,14 @@ def test_cluster_with_slow_disks_and_links_makes_progress_under_lasting_node_fau
 @pytest.mark.parametrize("shared", SHARED_FAULTS)
 def test_five_nodes_in_lease_mode_make_progress_under_each_pair_of_lasting_faults(shared, fault):
     check_progress(10 + NODE_FAULTS.index(fault), shared, fault, nodes=5, lease=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_leader_does_not_hand_over_when_disks_of_a_majority_hang_together(seed):
+    with patch.object(fitness, "log") as log:
+        check_progress(seed, "hung majority")
+    assert Event.LEADER_UNFIT not in [call.args[0] for call in log.warning.call_args_list]
 
 
 BUGS = {
