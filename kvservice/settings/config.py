@@ -464,7 +464,8 @@ class Config(BaseModel):
     )  # fmt: skip
     grpc_max_message_bytes: Size = _clients(
         VALUE_BYTES + COMMAND_OVERHEAD_BYTES, "Maximum size of a gRPC message, sent or received. If this is not set, "
-        "it is 1mb more than value_bytes_max, and at least 64mb.", unit="bytes", ge=64 * KB, le=2**31 - 1,
+        "it is 1mb more than value_bytes_max, and at least 64mb. With grpc.aio, it keeps its value until a restart.",
+        unit="bytes", ge=64 * KB, le=2**31 - 1,
     )  # fmt: skip
     grpc_reflection: Switch = _clients(
         True, "Whether to enable gRPC server reflection, which lists services and types."

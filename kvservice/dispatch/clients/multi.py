@@ -120,6 +120,8 @@ class Transactions:
         """
         if commands[0] not in MULTIS or commands[-1] not in EXECS or not session.takes_fast_path or session.watch:
             return False
+        if session.deferred:
+            return False
         replica = self._replica
         inside = commands[1:-1]
         words = (*map(NAME_OF, inside), *map(len, inside))
@@ -133,7 +135,7 @@ class Transactions:
         payload = b""
         if shape.spec.is_write:
             payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
-        if raw is not None and session.fd >= 0 and session.reply_mode == "on" and not session.deferred:
+        if raw is not None and session.fd >= 0 and session.reply_mode == "on":
             # A socket does not count replies, so +OK and all +QUEUED can go as one pre-encoded reply.
             replica.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
         else:

@@ -169,6 +169,10 @@ class PubSub:
         """Unsubscribe a session from channels or patterns, or from all of one type if none is named."""
         return self._send_alone(self._begin(session, kind, names, joins=False))
 
+    def is_changing(self, session: Session) -> bool:
+        """Return whether a session has a request that is not answered yet."""
+        return session in self._requests
+
     def may_join_call(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Return whether one of the commands in ``SUBSCRIBING`` needs no more than one report, and cannot fail."""
         if spec.name == "ssubscribe" and self._shards.owned is not None:

@@ -191,7 +191,7 @@ def test_ctl_lock_ends_children_that_outlive_its_command_except_daemons(lock: Lo
     assert "ended 1 process that sh had left running" in lock.errors()
 
 
-def test_ctl_lock_finds_descendant_processes_without_proc_file_system(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_ctl_lock_finds_descendants_without_proc(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "ps").write_text(f"#!/bin/sh\necho ' 8 7'; echo '7 {os.getpid()}'; echo '9 1'; echo $$ {os.getpid()}")
     (tmp_path / "ps").chmod(0o700)
     monkeypatch.setenv("PATH", str(tmp_path))

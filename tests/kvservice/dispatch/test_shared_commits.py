@@ -180,8 +180,23 @@ def test_pipeline_gets_same_replies_and_pubsub_messages_as_separate_commands(nod
         cluster.run(node, peer, [args])
     one_by_one = received(peer)
     assert one_by_one[1].count(b"message\r\n") == 4
-    assert cluster.run(node, peer, commands_of(ORDERED)) == 1
+    # Each PUBLISH after a change of subscription waits for it.
+    assert cluster.run(node, peer, commands_of(ORDERED)) == 5
     assert received(peer) == one_by_one
+
+
+@pytest.mark.parametrize("count", ["publish x m", "pubsub numsub x", "multi;pubsub numsub x;exec"])
+@pytest.mark.parametrize("is_one_read", [True, False])
+def test_pipelined_subscription_is_counted_although_a_later_one_of_its_node_commits_first(count, is_one_read):
+    cluster = Cluster()
+    peer, other = cluster.client("n2"), cluster.client("n2")
+    connections = cluster.benches["n2"].connections
+    # This call goes into a batch. The other client's is forwarded because of APPEND, and overtakes it.
+    for text in [f"set k v;subscribe x;{count}"] if is_one_read else ["set k v;subscribe x", count]:
+        connections.submit(peer, commands_of(text), None)
+    connections.submit(other, commands_of("append k v;subscribe y"), None)
+    cluster.finish(peer, other)
+    assert received(peer)[0][-1].endswith(b":1\r\n")
 
 
 def test_resp2_subscribe_restricts_later_commands_in_same_pipeline():
