@@ -61,7 +61,7 @@ FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/tes
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol/test_bulk_strings.py \
-	gateway/test_front_twin.py gateway/test_script_groups.py \
+	gateway/test_front_against_fallback.py gateway/test_script_groups.py \
 	grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
 	state_machine/tables/test_sets_with_request_ids.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
@@ -322,7 +322,7 @@ nightly-kills: install
 	TEST_KILLS=$(KILLS) $(BIN)/python -m pytest -s tests/system/test_crash.py
 nightly-conversations: servers
 	TEST_CONVERSATIONS=$(CONVERSATIONS) $(PYTEST) $(SIDE_BY_SIDE) --hypothesis-profile=new-examples --timeout=1800 \
-		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_inside.py \
+		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_in_multi_and_scripts.py \
 		tests/kvservice/commands/newer
 
 .PHONY: core-coverage

@@ -75,11 +75,11 @@ class UserSync:
         return b""
 
     async def _applied(self, revision: int) -> None:
-        rights, changed = self._node.rights, asyncio.Event()
-        rights.on_revision[changed.set] = None
+        permissions, changed = self._node.permissions, asyncio.Event()
+        permissions.on_revision[changed.set] = None
         try:
-            while rights.revision < revision:
+            while permissions.revision < revision:
                 await changed.wait()
                 changed.clear()
         finally:
-            del rights.on_revision[changed.set]
+            del permissions.on_revision[changed.set]

@@ -57,7 +57,7 @@ class Admitter:
         """Returns Moved for a command of the cluster port whose slot is on another shard."""
 
     def needs_admission(self) -> bool:
-        """Return whether the node's state may refuse, hold or show any command, so that none may skip ``admit``; hot.
+        """Return whether the node may refuse, hold or show any command, so that none may skip ``admit``. Hot path.
 
         Every fast path asks here, and then checks only the session and the command itself.
         """

@@ -91,13 +91,13 @@ class Backpressure:
 
     @property
     def read_ahead_bytes(self) -> int:
-        """How much may be read from sockets before it can be parsed; hot."""
+        """How much may be read from sockets before it can be parsed. Hot path."""
         return min(self._budget.queued_bytes_max, self._buffers.bytes_max // 4 - self._buffers.held_bytes)
 
     # -- queued requests ----------------------------------------------------------------------------------------------
 
     def add(self, size_bytes: int, count: Callable[[], int]) -> None:
-        """Note requests that were read; hot. ``count`` returns all that their source has queued, until that is 0."""
+        """Note requests that were read. ``count`` returns what their source has queued, until that is 0. Hot path."""
         self._counters[count] = None
         self._queued_bytes += size_bytes
         if not self.is_full and not self._has_room():
@@ -180,7 +180,7 @@ class Backpressure:
     # -- going on -----------------------------------------------------------------------------------------------------
 
     def wake_soon(self) -> None:
-        """Look for room in the next turn if any reader waits, because requests have ended; hot."""
+        """Look for room in the next turn if any reader waits, because requests have ended. Hot path."""
         if self._is_poll_due and not self._is_wake_due:
             self._is_wake_due = True
             self._timers.soon(self._wake)

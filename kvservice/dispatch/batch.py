@@ -277,14 +277,14 @@ class Batch:
         self.db = db
 
     def place(self, sent_as: tuple[bytes, int], where: int | bytes | None, length: int) -> None:
-        """Record a forwarded call for the entry's origin header; hot."""
+        """Record a forwarded call for the entry's origin header. Hot path."""
         origin, call_id = sent_as
         if origin not in self.places:
             self.places[origin] = []
         self.places[origin] += call_id, where, length
 
     def whole_payload(self) -> bytes:
-        """Return the payload of the entry, including its origin header; hot."""
+        """Return the payload of the entry, including its origin header. Hot path."""
         if self.done is not None:
             for call, replies in zip(self.calls, self.done, strict=True):
                 session = call.session

@@ -120,7 +120,7 @@ class CommandBatchRunner:
         self.count(batch.counts, now_ns - started_ns, latency_us)
 
     def count(self, counts: list[tuple[int, int]], spent_ns: int, latency_us: int) -> None:
-        """Count commands that ran together, given as (position in ``specs``, count); hot."""
+        """Count commands that ran together, given as (position in ``specs``, count). Hot path."""
         if self._machine.failures:
             self._meter.count_failures()
         together = sum([count for _number, count in counts])

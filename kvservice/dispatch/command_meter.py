@@ -40,7 +40,7 @@ class CommandMeter:
         self.watched_ns = min(self._slow_us, latency_ms * 1000 or NEVER_US, NEVER_US) * 1000
 
     def record(self, specs: Specs, commands: list[Args], count: int, timing: Timing) -> None:
-        """Record that the first ``count`` of the commands have just run; hot."""
+        """Record that the first ``count`` of the commands have just run. Hot path."""
         session, arrived_ns, started_ns = timing
         ended_ns = perf_counter_ns()
         spent_ns, latency_us = ended_ns - started_ns, (ended_ns - arrived_ns) // 1000

@@ -140,9 +140,9 @@ class Replica:
         self.admitted_writes.process_bytes = budget.limit_bytes
         self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
         runner.on_answered.append(self.backpressure.wake_soon)
-        rights = self.this_node.rights
+        permissions = self.this_node.permissions
         self.shared_calls = SharedCalls(runner, router, self.this_node, ids, timers)
-        router.acl_revision = lambda: rights.revision
+        router.acl_revision = lambda: permissions.revision
         self.blocked = BlockedClients(runner, status, ids, timers, client, router.move_time)
         self.this_node.count_blocking_keys = self.blocked.key_counts
         self.lock_calls = LockCalls(runner, status, ids, timers, client)
@@ -178,7 +178,7 @@ class Replica:
             node.raft.awaits_commits = self._has_waiting_clients
 
     def _has_waiting_clients(self, peer: str) -> bool:
-        """Return whether a peer has subscribers or blocked clients, which any entry may be for; hot."""
+        """Return whether a peer has subscribers or blocked clients, which any entry may be for. Hot path."""
         prefix = peer.encode() + SEPARATOR
         for table in self._tables_of_waiting:
             for life, waiting in table.lives.items():

@@ -154,15 +154,15 @@ class Router:
     # -- routing ------------------------------------------------------------------------------------------------------
 
     def may_write(self, session: Session) -> bool:
-        """Return whether a write can be enqueued without overtaking the session's pending calls; hot."""
+        """Return whether a write can be enqueued without overtaking the session's pending calls. Hot path."""
         return session.may_enter(self.lanes.writes)
 
     def has_only_scripts(self, session: Session) -> bool:
-        """Return whether a session has pending calls, and further scripts can be queued behind them; hot."""
+        """Return whether a session has pending calls, and further scripts can be queued behind them. Hot path."""
         return session.pending > 0 and session.may_enter(self.lanes.scripts)
 
     def sends_batches(self) -> bool:
-        """Return whether this node is a follower that may batch calls now, instead of forwarding them; hot."""
+        """Return whether this node is a follower that may batch calls now, instead of forwarding them. Hot path."""
         sends = self._sent.is_usable()
         if sends and not self._sent_batches_last:
             # Without a new lane, a session that always has forwarded calls pending would be forwarded for ever.
@@ -179,7 +179,7 @@ class Router:
         return self.forwarder.reports_uses and any(spec.name.startswith("object|") for spec in call.specs)
 
     def enqueue(self, call: Call, payload: bytes) -> None:
-        """Add a call to the open batch, or forward it; hot.
+        """Add a call to the open batch, or forward it. Hot path.
 
         ``payload`` is the RESP of its writes. It is empty for reads that need an entry only to advance time.
         """
@@ -248,7 +248,7 @@ class Router:
             self._try_again([call])
 
     def enqueue_command_batch(self, commands: CommandBatch) -> None:
-        """Add the fast-path writes of many sessions to the open batch; hot."""
+        """Add the fast-path writes of many sessions to the open batch. Hot path."""
         batch = self._open or self.open_batch()
         if batch.db != commands.first_db:
             batch.select(commands.first_db)
@@ -286,7 +286,7 @@ class Router:
         return self._reads
 
     def read_command_batch(self, commands: CommandBatch) -> None:
-        """Add the fast-path reads of many sessions to the next round; hot."""
+        """Add the fast-path reads of many sessions to the next round. Hot path."""
         reads = self._reads or self._open_reads()
         before = len(reads.calls) + reads.sharing
         reads.add(commands)

@@ -150,7 +150,7 @@ class Runner:
         return self._leader_ms or self.wall_clock_ms()
 
     def read_alike(self, session: Session, spec: CommandSpec, commands: list[Args], arrived_ns: int) -> list[Reply]:
-        """Like ``read_call``, without creating a ``Call``, for commands of one name and length; hot."""
+        """Like ``read_call``, without creating a ``Call``, for commands of one name and length. Hot path."""
         count = len(commands)
         if self._is_observed or (count > 1 and not spec.is_quick):
             return self.read_call(Call(session, session.db, [spec] * count, commands, arrived_ns, spec))
@@ -369,7 +369,7 @@ class Runner:
                 self.stats.failed(spec, reply.cause)
 
     def answered(self) -> None:
-        """Tell the listeners that replies have been delivered, so that they are sent; hot."""
+        """Tell the listeners that replies have been delivered, so that they are sent. Hot path."""
         for listener in self.on_answered:
             listener()
 
@@ -419,7 +419,7 @@ class Runner:
         return replies
 
     def _execute(self, db: int, specs: Specs, commands: list[Args], timing: Timing) -> list[Reply]:
-        """Run and count data commands of a client; hot."""
+        """Run and count data commands of a client. Hot path."""
         machine = self.machine
         machine.context.db = machine.databases[db]
         mode = TOP_LEVEL if isinstance(specs, list) or specs.start is None else SLICED

@@ -63,7 +63,7 @@ class ReplicaStatus:
         """Called once a second while ``is_cut_off``."""
 
     def is_log_behind(self) -> bool:
-        """Return whether writes arrive faster than the log commits them, so that further ones are refused; hot."""
+        """Return whether writes arrive faster than the log commits them, so that further ones are refused. Hot path."""
         node = self.node
         return node.is_stalled or node.bytes_pending + node.unsynced_bytes > self.log_bytes_max
 

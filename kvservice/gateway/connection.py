@@ -108,7 +108,7 @@ class Connection(Session, asyncio.Protocol):
         logins: Logins | None = None,
     ) -> None:
         super().__init__(connections.next_session_id(), "", "", loop.time())
-        connections.this_node.rights.begin(self)
+        connections.this_node.permissions.begin(self)
         self._connections = connections
         self._loop = loop
         self._limits = limits
@@ -166,8 +166,12 @@ class Connection(Session, asyncio.Protocol):
         self.local_address = _format_address(transport.get_extra_info("sockname"))
         # Clients of a Unix socket have no address; Redis shows the server's.
         self.address = self.local_address if self.is_unix else _format_address(transport.get_extra_info("peername"))
-        rights = self._connections.this_node.rights
-        if not self.is_unix and rights.default.needs_no_password and denies(self._connections.config, self.address):
+        permissions = self._connections.this_node.permissions
+        if (
+            not self.is_unix
+            and permissions.default.needs_no_password
+            and denies(self._connections.config, self.address)
+        ):
             self._deny(transport)
             return
         self._connections.stats.connections_received += 1
@@ -377,7 +381,7 @@ class Connection(Session, asyncio.Protocol):
             or self.holds
             # If its slot moves, a command that the front has batched cannot always be sent again (shards/unrouted).
             or (self._connections.may_lose_slots and self.routing is Routing.RELAYED)
-            or not self.takes_fast_path_but_for_rights
+            or not self.takes_fast_path_but_for_permissions
             or self.no_touch
             # Only a write on the general path ends the doubt, and lets WAIT count replicas again.
             or self.is_in_doubt
@@ -393,7 +397,7 @@ class Connection(Session, asyncio.Protocol):
         self.flush()
         return 0 if self._is_write_paused else self.protocol
 
-    def rights_changed(self) -> None:
+    def permissions_changed(self) -> None:
         """Make the compiled front fetch the user's ACL rules again; it caches them per connection."""
         if (recheck_fast_path := getattr(self._transport, "recheck_fast_path", None)) is not None:
             recheck_fast_path()

@@ -172,7 +172,7 @@ class Gate:
         """Return the key prefixes that a client may access, per command spec; None if it is unrestricted."""
         if session.forbids is None:
             return None
-        user = self._connections.this_node.rights.find(session.user)
+        user = self._connections.this_node.permissions.find(session.user)
         specs = self._checked_specs
         if user is None:
             return [NO_KEY] * len(specs)

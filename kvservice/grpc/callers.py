@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from kvservice.errors import NoAuthentication, WrongPassword
-from kvservice.node.acl.users import DEFAULT, Rights
+from kvservice.node.acl.users import DEFAULT, Permissions
 from kvservice.protocol.reply import Pending
 from kvservice.security.protected_mode import ProtectedMode, denies
 from kvservice.settings.config import Config
@@ -26,19 +26,21 @@ if TYPE_CHECKING:
     from grpc.aio import ServicerContext
 
 
-def user_of(rights: Rights, config: Config, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
+def user_of(
+    permissions: Permissions, config: Config, authorization: str | None, address: str, *, is_noted: bool = True
+) -> bytes:
     """Return the name of the calling user. Raise NoAuthentication, WrongPassword or ProtectedMode.
 
     Pass ``is_noted=False`` for a preliminary check, so that a wrong password is recorded only once.
     """
-    if rights.default.needs_no_password and denies(config, address):
+    if permissions.default.needs_no_password and denies(config, address):
         raise ProtectedMode
-    return authenticated(rights, authorization, address, is_noted=is_noted)
+    return authenticated(permissions, authorization, address, is_noted=is_noted)
 
 
-def authenticated(rights: Rights, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
+def authenticated(permissions: Permissions, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
     """Like ``user_of``, but without the protected-mode check. Raise NoAuthentication or WrongPassword."""
-    default = rights.default
+    default = permissions.default
     scheme, _, given = (authorization or "").partition(" ")
     is_basic = scheme.lower() == "basic"
     if default.needs_no_password and default.is_on and not is_basic:
@@ -46,21 +48,21 @@ def authenticated(rights: Rights, authorization: str | None, address: str, *, is
     if authorization is None:
         raise NoAuthentication
     name, password = _named(given) if is_basic else (DEFAULT, given.encode())
-    if not (is_basic or scheme.lower() == "bearer") or not rights.knows(name, password):
+    if not (is_basic or scheme.lower() == "bearer") or not permissions.knows(name, password):
         if is_noted:
-            rights.note_failure(None, address, name)
+            permissions.note_failure(None, address, name)
         error = WrongPassword()
-        error.delay_seconds = rights.delay_seconds(address)
+        error.delay_seconds = permissions.delay_seconds(address)
         raise error
     return name
 
 
 async def await_new_password(
-    rights: Rights, catch_up: Callable[[], Pending], authorization: str | None, address: str
+    permissions: Permissions, catch_up: Callable[[], Pending], authorization: str | None, address: str
 ) -> None:
     """If the credentials are wrong, wait until this node has caught up, because they may have been set just now."""
     try:
-        authenticated(rights, authorization, address, is_noted=False)
+        authenticated(permissions, authorization, address, is_noted=False)
     except WrongPassword:
         caught_up = Event()
         catch_up().then(lambda _reply: caught_up.set())

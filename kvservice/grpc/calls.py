@@ -37,7 +37,7 @@ from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import UnknownMethod
 from kvservice.grpc.unsent import SHORT_BYTES_MAX, UnsentAnswers
-from kvservice.node.acl.users import Rights
+from kvservice.node.acl.users import Permissions
 from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
@@ -90,14 +90,14 @@ class Gate:
     def __init__(
         self,
         config: Config,
-        rights: Rights,
+        permissions: Permissions,
         catch_up: Callable[[], Pending],
         unsent: UnsentAnswers,
         on_defect: Callable[[str, BaseException], None],
     ) -> None:
         self.unsent = unsent
         self._config = config
-        self._rights = rights
+        self._permissions = permissions
         self._catch_up = catch_up
         self._on_defect = on_defect
         """Called with the method name and the exception when a method fails unexpectedly."""
@@ -125,8 +125,8 @@ class Gate:
             raise Overloaded(f"{self.running} calls are running, the limit is {self._config.maxclients} (maxclients)")
         authorization, address = authorization_of(context), address_of(context)
         if authorization is not None:
-            await await_new_password(self._rights, self._catch_up, authorization, address)
-        return user_of(self._rights, self._config, authorization, address)
+            await await_new_password(self._permissions, self._catch_up, authorization, address)
+        return user_of(self._permissions, self._config, authorization, address)
 
     @property
     def message_bytes_max(self) -> int:

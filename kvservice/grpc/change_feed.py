@@ -215,7 +215,7 @@ class ChangeFeedService:
 
     def _refusal(self, name: bytes, scope: Scope) -> RedanError | None:
         """Return why a user may not read the whole key range, or None."""
-        user = self._backend.replica.this_node.rights.find(name)
+        user = self._backend.replica.this_node.permissions.find(name)
         assert user is not None, "a call has outlived its user"
         found = range_denial(user, "get", scope.first, scope.end or b"")
         return None if found is None else found.error(name)

@@ -293,7 +293,7 @@ class FastPath:
         if connections.checks_each_command or lacks_a_link:
             return calls
         level = self.backend.replica.machine.level
-        rules = (config.requirepass, config.protected_mode, connections.this_node.rights.version, level)
+        rules = (config.requirepass, config.protected_mode, connections.this_node.permissions.version, level)
         if rules != self._rules:
             self._rules, self._known = rules, object()
         others: list[Call]
@@ -340,11 +340,11 @@ class FastPath:
 
     def _unrestricted_user(self, call: Call) -> bytes | None:
         """Return the name of a call's user if it is unrestricted. Authentication errors are left to the servicer."""
-        rights = self.backend.replica.this_node.rights
+        permissions = self.backend.replica.this_node.permissions
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:
-            name = user_of(rights, self.backend.config, authorization, address_in(call.peer), is_noted=False)
+            name = user_of(permissions, self.backend.config, authorization, address_in(call.peer), is_noted=False)
         except RedanError:
             return None
-        user = rights.find(name)
+        user = permissions.find(name)
         return name if user is not None and user.is_unlimited else None

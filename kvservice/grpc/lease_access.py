@@ -102,9 +102,9 @@ def _check_keys(session: ApiSession, keys: list[Place], *, is_read: bool = False
 
 def _other_owner(backend: Backend, session: ApiSession, lease: LeaseState) -> User | None:
     """Return the owner of a lease; None if it has none, or the caller is the owner or may write all of its keys."""
-    rights = backend.replica.this_node.rights
-    owner = rights.find(lease.owner) if lease.owner and lease.owner != session.user else None
-    caller = rights.find(session.user)
+    permissions = backend.replica.this_node.permissions
+    owner = permissions.find(lease.owner) if lease.owner and lease.owner != session.user else None
+    caller = permissions.find(session.user)
     return None if owner is None or (caller is not None and may_set_keys_of(caller, owner)) else owner
 
 

@@ -46,7 +46,7 @@ class RequestMemory:
         """One more than a user may take, so that calls which send nothing do not hold up other users."""
 
     def take(self, size_bytes: int, earlier_bytes: int = 0) -> None:
-        """Reserve memory for a request, or for a further part; hot. Raise Overloaded if others leave no room."""
+        """Reserve memory for a request, or for a further part. Hot path. Raise Overloaded if others leave no room."""
         is_short = earlier_bytes + size_bytes <= SHORT_REQUEST_BYTES
         if not is_short and 0 < self.size_bytes > self._budget.request_bytes_max - size_bytes:
             self._budget.note_limited()

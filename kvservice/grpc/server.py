@@ -113,7 +113,7 @@ class ApiServer:
         self.tls_address: HostPort | None = None
         """The TLS listening address, set by ``start``."""
         unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
-        self.gate = Gate(replica.config, replica.this_node.rights, replica.catch_up, unsent, _log_defect)
+        self.gate = Gate(replica.config, replica.this_node.permissions, replica.catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
         self.gate.requests = RequestMemory(replica.this_node.budget, replica.backpressure)
         self.unauthenticated = UnauthenticatedCalls(replica, self.gate)
@@ -174,7 +174,7 @@ class ApiServer:
         self._limit(server)
         self._replica.this_node.on_config_changed.append(lambda _fields: self._limit(server))
         self._replica.this_node.on_config_changed.append(lambda _fields: server.front.forget_credentials())
-        self._replica.this_node.rights.on_revision[server.front.forget_credentials] = None
+        self._replica.this_node.permissions.on_revision[server.front.forget_credentials] = None
         server.start(listeners)
         self._servers.append(server)
         return int(listeners[0].getsockname()[1])

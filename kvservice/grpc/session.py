@@ -85,8 +85,8 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     def begin(self, user: bytes) -> None:
         """Take the permissions of an authenticated user, and follow their changes until ``forget``."""
         node = self._connections.this_node
-        node.rights.represent(self, user)
-        node.rights.note_early(self)
+        node.permissions.represent(self, user)
+        node.permissions.note_early(self)
         node.calls[self.id] = self
 
     def unrestricted(self) -> ApiSession:

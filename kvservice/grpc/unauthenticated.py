@@ -97,7 +97,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
 
     def __init__(self, replica: Replica, gate: Gate) -> None:
         self._replica = replica
-        self._rights = replica.this_node.rights
+        self._permissions = replica.this_node.permissions
         self._gate = gate
         self.short = Quota(lambda: CALLS_MAX)
         self.watches = Quota(self.open_max)
@@ -111,7 +111,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
     def accepts(self, authorization: str | None, address: str) -> bool:
         """Return whether credentials are valid now, without recording a failure."""
         try:
-            user_of(self._rights, self._replica.config, authorization, address, is_noted=False)
+            user_of(self._permissions, self._replica.config, authorization, address, is_noted=False)
         except RedanError:
             return False
         return True
@@ -158,13 +158,13 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
     async def _authenticate(self, context: CallContext) -> bytes:
         """Return the name of a call's user. Raise NoAuthentication, WrongPassword or ProtectedMode."""
         authorization, address = authorization_of(context), address_of(context)
-        check = partial(user_of, self._rights, self._replica.config, authorization, address)
+        check = partial(user_of, self._permissions, self._replica.config, authorization, address)
         with suppress(WrongPassword):
             return check(is_noted=False)
         try:
             if self._replica.router.is_forwarding:
                 async with self._limited(context, is_public=False):
-                    await await_new_password(self._rights, self._replica.catch_up, authorization, address)
+                    await await_new_password(self._permissions, self._replica.catch_up, authorization, address)
         except (RedanError, asyncio.CancelledError):
             # The caller has learnt that the password was not accepted, so the attempt must be recorded.
             with suppress(RedanError):

@@ -16,7 +16,7 @@ from time import monotonic, time
 
 from kvservice.errors import Loading, ShuttingDown
 from kvservice.keyspace.slots import SLOTS
-from kvservice.node.acl.users import Rights
+from kvservice.node.acl.users import Permissions
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
 from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
@@ -72,7 +72,7 @@ class ThisNode:
         self.calls: dict[int, Session] = {}
         """The open gRPC, HTTP, relayed and shared calls by id. CLIENT LIST shows only those among ``sessions``."""
         users = machine.context.tables.of(UserTable)
-        self.rights = Rights(config, table, users, self.open_sessions, self.describe)
+        self.permissions = Permissions(config, table, users, self.open_sessions, self.describe)
         """The ACL users."""
         self.started_s = time()
         """When the node started, in seconds since the epoch."""

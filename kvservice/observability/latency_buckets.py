@@ -24,7 +24,7 @@ def new_histogram() -> list[int]:
 
 
 def bucket_of(microseconds: int) -> int:
-    """Return the bucket of a latency; hot."""
+    """Return the bucket of a latency. Hot path."""
     if microseconds < 4:
         return max(0, microseconds)
     bits = microseconds.bit_length()

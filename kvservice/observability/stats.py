@@ -209,7 +209,7 @@ class Stats:
         return counts | {"OTHER": others} if others else counts
 
     def ran(self, spec: CommandSpec, count: int, spent_ns: int, latency_us: int) -> None:
-        """Count ``count`` commands that took ``spent_ns`` together, each answered after ``latency_us``; hot."""
+        """Count ``count`` commands that took ``spent_ns`` together, each answered after ``latency_us``. Hot path."""
         stats = self.commands.get(spec)
         if stats is None:
             stats = self.of(spec)
@@ -220,7 +220,7 @@ class Stats:
             stats.buckets[bucket_of(latency_us)] += count
 
     def ran_elsewhere(self, spec: CommandSpec, count: int, latency_us: int) -> None:
-        """Count commands that the leader ran for callers of this node; hot."""
+        """Count commands that the leader ran for callers of this node. Hot path."""
         stats = self.commands.get(spec)
         if stats is None:
             stats = self.of(spec)

@@ -72,7 +72,7 @@ class UserFiles:
         """Read both files, before anything listens. Raise BadUserFile. Blocks on files."""
         self._replica = replica
         self._is_ready = is_ready
-        self._rights = rights = replica.this_node.rights
+        self._permissions = permissions = replica.this_node.permissions
         self._table = replica.machine.tables.of(UserTable)
         self._aclfile = replica.config.aclfile
         self._path = replica.config.data_dir / KEPT_NAME
@@ -84,11 +84,11 @@ class UserFiles:
         self._tasks: set[asyncio.Task[None]] = set()
         self._at_start: Rules | None = None
         """The users of an aclfile that changed while the node was stopped."""
-        rights.use(self._kept.rules, self._kept.revision)
-        rights.on_revision[self._changed.set] = None
-        rights.has_caught_up = self._is_caught_up
+        permissions.use(self._kept.rules, self._kept.revision)
+        permissions.on_revision[self._changed.set] = None
+        permissions.has_caught_up = self._is_caught_up
         if self._aclfile is not None:
-            rights.file = self
+            permissions.file = self
             users = read_users(replica.table, self._aclfile, takes_damaged=True)
         else:
             users = users_of(replica.table, replica.config.acl_users.split("\n"), "acl_users")
@@ -96,7 +96,7 @@ class UserFiles:
                 users = {}  # CONFIG REWRITE writes this line unasked, so it replaces only users that came from a file
         if users and fingerprint(users) != self._seen:
             self._at_start = users
-            rights.expect(users)
+            permissions.expect(users)
 
     def start(self) -> None:
         """Start maintaining the copy, and watching the aclfile and the requests of `redan reset-admin`."""
@@ -127,7 +127,7 @@ class UserFiles:
 
     async def _until_everywhere(self) -> None:
         is_everywhere = asyncio.Event()
-        self._replica.this_node.await_users(self._rights.revision, is_everywhere.set)
+        self._replica.this_node.await_users(self._permissions.revision, is_everywhere.set)
         await is_everywhere.wait()
 
     # -- redan reset-admin ---------------------------------------------------------------------------------------------
@@ -153,10 +153,10 @@ class UserFiles:
     async def _reset(self, request: ResetRequest) -> bool:
         """Return whether the user was reset; not if another change of it came first. Raise RedanError."""
         rules = user_of(self._replica.table, [b"on", b"#" + request.password_hash, b"~*", b"&*", b"+@all"]).text()
-        if not await self._change([USER, request.user, self._rights.rules_of(request.user), rules]):
+        if not await self._change([USER, request.user, self._permissions.rules_of(request.user), rules]):
             return False
         log.warning(Event.ADMIN_RESET, user=request.user.decode("utf-8", "replace"))
-        await _until_applied(lambda: self._rights.rules_of(request.user) == rules)
+        await _until_applied(lambda: self._permissions.rules_of(request.user) == rules)
         await self._until_everywhere()
         return True
 
@@ -170,14 +170,14 @@ class UserFiles:
         while not self._is_caught_up():  # noqa: ASYNC110 - readiness has no event
             await asyncio.sleep(LOOK_SECONDS)
         await asyncio.sleep(AHEAD_SECONDS)
-        if self._rights.revision > self._table.revision and not self._rights.expected:
-            self._rights.use(self._table.rules, self._table.revision)
+        if self._permissions.revision > self._table.revision and not self._permissions.expected:
+            self._permissions.use(self._table.rules, self._table.revision)
 
     async def _keep(self) -> None:
         while await self._changed.wait():
             self._changed.clear()
-            kept = Kept(self._rights.revision, dict(self._rights.rules), self._seen)
-            if kept != self._kept and not self._rights.expected:
+            kept = Kept(self._permissions.revision, dict(self._permissions.rules), self._seen)
+            if kept != self._kept and not self._permissions.expected:
                 try:
                     await _replace(self._path, msgspec.msgpack.encode(kept))
                     self._kept = kept
@@ -226,7 +226,7 @@ class UserFiles:
         revision = await self._change([USERS, when, *(word for user in users.items() for word in user)])
         await _until_applied(lambda: self._table.revision >= revision)
         self._seen, self._at_start = fingerprint(users), None
-        self._rights.use(self._table.rules, self._table.revision)
+        self._permissions.use(self._table.rules, self._table.revision)
         log.info(Event.USERS_LOADED, users=len(users))
 
     def load(self) -> Pending:
@@ -264,7 +264,7 @@ class UserFiles:
         await self._until_everywhere()
 
     async def _save(self, path: Path) -> None:
-        users = await asyncio.to_thread(readable, self._replica.table, dict(self._rights.rules))
+        users = await asyncio.to_thread(readable, self._replica.table, dict(self._permissions.rules))
         text = file_text(users)
         try:
             text.decode()  # the next start would refuse the file

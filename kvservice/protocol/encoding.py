@@ -215,7 +215,7 @@ def encode_command(args: Sequence[bytes]) -> bytes:
 
 
 def encode_commands(commands: Iterable[Sequence[bytes]]) -> bytes:
-    """Encode commands as RESP arrays of bulk strings, back to back; hot.
+    """Encode commands as RESP arrays of bulk strings, back to back. Hot path.
 
     Raises TypeError when an argument is not bytes.
     """

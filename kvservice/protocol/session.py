@@ -144,7 +144,7 @@ class Session:
         """Whether commands can skip the per-session checks: the client is authenticated and unrestricted by ACLs, and
         is not in MULTI, RESP2 subscriber mode, MONITOR, client tracking or stale-read mode.
         """
-        self.takes_fast_path_but_for_rights = True
+        self.takes_fast_path_but_for_permissions = True
         """The same without the ACL condition, because the compiled front checks ACLs itself."""
         self.subscribed_names: dict[bytes, None] = {}
         """The subscribed channels and patterns, each prefixed with a letter for its type (tables/subscriptions).
@@ -283,15 +283,15 @@ class Session:
         self.is_in_subscriber_mode = self.protocol == 2 and bool(self.subscribed_names)
         is_limited = self.is_in_subscriber_mode or self.is_monitor or self.tracking is not None
         is_ready = self._is_authenticated and self._transaction is None
-        self.takes_fast_path_but_for_rights = is_ready and not (is_limited or self.is_stale)
-        self.takes_fast_path = self.takes_fast_path_but_for_rights and self.forbids is None
+        self.takes_fast_path_but_for_permissions = is_ready and not (is_limited or self.is_stale)
+        self.takes_fast_path = self.takes_fast_path_but_for_permissions and self.forbids is None
 
     def add_recheck(self, recheck: Callable[[Session], None]) -> None:
         """Call ``recheck`` after every change of the session's user. An entry is being applied at that time."""
         if recheck not in self.rechecks:
             self.rechecks += (recheck,)
 
-    def rights_changed(self) -> None:
+    def permissions_changed(self) -> None:
         """Called when another client has changed this session's ACL rules."""
 
     def revoke(self, _error: RedanError, /) -> None:

@@ -109,7 +109,7 @@ class Engine:
             self._close_host(may_pause=False)
 
     def run(self, task: Task, call: Call) -> Reply:
-        """Run a script or a function; hot. ``call`` runs its commands, and returns errors as replies."""
+        """Run a script or a function. Hot path. ``call`` runs its commands, and returns errors as replies."""
         entry = _RUN_FUNCTION if task.function else _RUN_SCRIPT
         result: Reply | tuple[Any, ...] = self._enter(entry, task, call)
         if not isinstance(result, tuple):

@@ -1,4 +1,4 @@
-"""Lua 5.1 of the distribution, linked into the node: the compiled ``Host`` of engine.py. The twin is lupa_host.py.
+"""Lua 5.1 of the distribution, linked into the node: the compiled ``Host`` of engine.py. The fallback is lupa_host.py.
 
 The work is done in C (lua_host.h), because Lua's errors must not unwind through Cython's frames.
 """

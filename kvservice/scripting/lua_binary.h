@@ -1,6 +1,6 @@
 /* The library `bit`, and the common cases of struct.pack and struct.unpack.
 
-   The twin of `bit` for lupa is lua/bit.lua. The functions of `struct` have those of lua/struct.lua as their upvalue,
+   The fallback of `bit` is lua/bit.lua. The functions of `struct` have those of lua/struct.lua as their upvalue,
    and call them for anything unusual and for every error. Every function may raise. */
 
 #include <math.h>

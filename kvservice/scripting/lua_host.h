@@ -3,7 +3,7 @@
    This is C and not Cython because Lua raises errors with longjmp, which would skip Cython's cleanup. Lua is entered
    only through lua_cpcall, so no jump leaves this file. No local variable owns a Python reference across a call that
    may raise: a reply that is being pushed is owned by the Host.
-   Reference: "Data type conversion" in the Redis manual of scripts; values.py is the twin of the conversions. */
+   Reference: "Data type conversion" in the Redis manual of scripts; values.py is the counterpart of the conversions. */
 
 #include "lua_limits.h"
 

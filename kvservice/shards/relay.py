@@ -263,7 +263,7 @@ class Relay:
             session.no_touch,
             session.skips_slow_log,
             session.due_s - self.replica.timers.now(),
-            self.replica.this_node.rights.revision,
+            self.replica.this_node.permissions.revision,
             self.replica.timers.now() - sender.since_s if sender.blocks else 0.0,
         )
 

@@ -73,7 +73,7 @@ class RelayedSession(CollectingSession[OnReplies]):
         self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
         self.due_s = replica.timers.now() + request.seconds
         self.waited_s = request.waited_s
-        replica.this_node.rights.represent(self, request.user)
+        replica.this_node.permissions.represent(self, request.user)
         self.update_flags()
         if request.user:
             replica.this_node.calls[self.id] = self

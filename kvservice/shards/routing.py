@@ -72,7 +72,7 @@ class ShardRouting:
             self._unrouted.follow()
             # The compiled front asks again whether it may serve each connection itself.
             for session in connections.this_node.sessions.values():
-                session.rights_changed()
+                session.permissions_changed()
         if self._held:
             self._replica.timers.soon(self._release_held)
 

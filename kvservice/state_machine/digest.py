@@ -144,7 +144,7 @@ class StateDigests:
     # -- entries ------------------------------------------------------------------------------------------------------
 
     def answered(self, replies: Sequence[Reply]) -> None:
-        """Add the replies of writes of the current entry; hot.
+        """Add the replies of writes of the current entry. Hot path.
 
         Replies are summed and OK counts as 0, because one node may run as a group what another runs one by one.
         """
@@ -157,7 +157,7 @@ class StateDigests:
                 self._answers += hash_of_reply(reply)
 
     def add(self, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
-        """Add an applied entry to the chain; hot."""
+        """Add an applied entry to the chain. Hot path."""
         entry = _ENTRY(index, term, stamp_ms, _crc(payload), self.failures, self._answers & MASK)
         self.failures = self._answers = 0
         self._high = _extend(self._high, entry)

@@ -245,7 +245,7 @@ class Draft:
     # dispatch/scripts/commands_compiled.pyx mirrors the common cases of ``read`` and ``write``.
 
     def read(self, spec: CommandSpec, args: Args) -> Reply:
-        """Run a command that is not logged; hot."""
+        """Run a command that is not logged. Hot path."""
         [reply] = self._call(self.context, spec, [args], DRAFT)
         return self._after_read(reply)
 
@@ -256,7 +256,7 @@ class Draft:
         return reply.whole() if type(reply) is LongReply else reply
 
     def write(self, spec: CommandSpec, args: Args, size_bytes: int = 0) -> Reply:
-        """Run a write and log it, unless it fails; hot. ``size_bytes``: the length of its arguments, if known."""
+        """Run a write and log it, unless it fails. Hot path. ``size_bytes``: the length of its arguments, if known."""
         if self._machine.imports.is_read_only and self.is_refused(spec):
             return ErrorReply(ReadOnly())
         context = self.context
@@ -344,7 +344,7 @@ class Draft:
         self._deferred.append(args)
 
     def catch_up(self) -> None:
-        """Run the deferred writes, before a command that may depend on them; hot."""
+        """Run the deferred writes, before a command that may depend on them. Hot path."""
         if self._deferred:
             self._tables.is_writing = True
             for args in self._deferred:

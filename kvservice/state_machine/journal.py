@@ -100,7 +100,7 @@ class Journal:
     # dispatch/scripts/commands_compiled.pyx mirrors ``save`` and ``open``.
 
     def save(self, db: Database, key: bytes) -> None:
-        """Save a key that is about to be replaced or removed, or to get another expiry time; hot."""
+        """Save a key that is about to be replaced or removed, or to get another expiry time. Hot path."""
         images = self._images.get(db)
         if images is None:
             images = self._images[db] = {}
@@ -114,7 +114,7 @@ class Journal:
             images[key] = db.values[slot].get(key), None if expiry_times is None else expiry_times.get(key)
 
     def open(self, db: Database, key: bytes) -> None:
-        """Save a key whose value may be changed in place, or be moved to another key; hot."""
+        """Save a key whose value may be changed in place, or be moved to another key. Hot path."""
         if key in self._copied.get(db, ()):
             return
         self.save(db, key)
@@ -219,12 +219,12 @@ class Journal:
             db.saver, db.watches, db.blocked_clients, db.notifications = listeners
 
     def save_before(self, slot: int) -> None:
-        """Raise UnsavedKey if no key of a slot that is about to change is saved; hot."""
+        """Raise UnsavedKey if no key of a slot that is about to change is saved. Hot path."""
         if slot not in self._slots:
             raise UnsavedKey
 
     def changed(self, index: int, key: bytes) -> None:
-        """Note the change of a key; hot. Raise UnsavedKey."""
+        """Note the change of a key. Hot path. Raise UnsavedKey."""
         if key not in self._images.get(self._databases[index], ()):
             raise UnsavedKey
         self._changed.add((index, key))

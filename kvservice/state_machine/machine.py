@@ -295,7 +295,7 @@ class Machine:
         meter: Meter | None = None,
         timing: Timing | None = None,
     ) -> list[Reply]:
-        """Run commands in order and return their replies; hot.
+        """Run commands in order and return their replies. Hot path.
 
         This is the only Python code that calls a command's function. Its compiled counterparts are
         ``SpecTable.call`` and, for scripts, ``PlainCalls.run``.
@@ -417,7 +417,7 @@ class Machine:
         return self.context
 
     def execute(self, db: int, specs: Specs, commands: list[Args]) -> list[Reply]:
-        """Run top-level commands in database ``db`` without counting them; hot."""
+        """Run top-level commands in database ``db`` without counting them. Hot path."""
         self.context.db = self.databases[db]
         return self.call(self.context, specs, commands, TOP_LEVEL)
 

@@ -57,7 +57,7 @@ class ReplyBudget:
             self.left = before
 
     def spend(self, db: Database, args: Args, reply: Reply) -> None:
-        """Charge a reply to the budget, unless it is the same object as the stored string; hot."""
+        """Charge a reply to the budget, unless it is the same object as the stored string. Hot path."""
         if self.expects_long and type(reply) is not bytes:
             self.expects_long = False
             self.left -= measure(reply, set()).size_bytes

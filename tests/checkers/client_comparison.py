@@ -25,7 +25,7 @@ STATED = {
     "unblock": "CLIENT UNBLOCK never counts as failed",
     "queued": "`multi` keeps counting",
     "node commands": "run after the transaction's data commands",
-    "rights": "A blocked client that loses it gets `NOPERM` at once",
+    "permissions": "A blocked client that loses it gets `NOPERM` at once",
     "subscribers": "closes its subscribers to forbidden channels",
     "quit": "QUIT closes a connection even if replies are off",
 }

@@ -35,12 +35,12 @@ from tests.harness.disk import FaultyDisk
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.payloads import RECORDED as PAYLOADS
 from tests.kvservice.dispatch.api_clients import ApiClients
-from tests.kvservice.gateway import test_front_twin
-from tests.kvservice.gateway.twin_nodes import SteppedNode
+from tests.kvservice.gateway import test_front_against_fallback
+from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.grpc import test_fast_path
 from tests.kvservice.migration.servers import RECORDED as FILES
 from tests.kvservice.scripting.hosts import engine_with, evaluate
-from tests.kvservice.scripting.test_twins import PATTERN_PARTS
+from tests.kvservice.scripting.test_compiled_against_lupa import PATTERN_PARTS
 from tests.persistence.logs import entry, log_of, read_back, segment_paths
 from tests.replication import test_wire_compiled
 
@@ -72,7 +72,10 @@ def fuzz(name: str, inputs: Sequence[bytes], is_accepted: Callable[[bytes], obje
 @needs_compiled
 def test_fuzzed_resp_input_gets_same_replies_from_compiled_and_python_servers():
     names = {"s": "s", "l": "l", "z": "z", "h": "h", "n": 7}
-    lines = [line.format(**names).encode().split() for line in (*test_front_twin.WRITES, *test_front_twin.READS)]
+    lines = [
+        line.format(**names).encode().split()
+        for line in (*test_front_against_fallback.WRITES, *test_front_against_fallback.READS)
+    ]
     inputs = [encode_commands(lines[at : at + count]) for at in range(len(lines)) for count in (1, 3)]
     inputs += [encode_commands([[b"MULTI"], line, [b"EXEC"]]) for line in lines]
     inputs += [
@@ -82,7 +85,7 @@ def test_fuzzed_resp_input_gets_same_replies_from_compiled_and_python_servers():
     nodes = []
 
     def is_answered(data: bytes) -> bool:
-        if not nodes or len(nodes[0].bench.node.log) > 500 or len(nodes[0].clients) > 200:
+        if not nodes or len(nodes[0].node.driver.log) > 500 or len(nodes[0].clients) > 200:
             for node in nodes:
                 node.close()
             nodes[:] = SteppedNode(has_front=True), SteppedNode(has_front=False)
@@ -168,7 +171,7 @@ def test_fuzzed_grpc_get_and_set_requests_cause_no_internal_error():
                 assert error.code().name not in ("UNKNOWN", "UNAVAILABLE"), error  # noqa: PT017
         return answered
 
-    with closing(ApiClients(node.bench, node.settle)) as clients:
+    with closing(ApiClients(node.node, node.settle)) as clients:
         fuzz("protobuf of Get and Set", inputs, is_answered)
 
 

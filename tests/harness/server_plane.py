@@ -151,7 +151,7 @@ class FakeForwarder:
     bytes_pending = 4000
 
 
-class FakeNode(ThisNode):
+class FakeThisNode(ThisNode):
     """A fake node, with parts that a test sets."""
 
     blocked_clients = timed_clients = 0
@@ -197,7 +197,7 @@ class FakeNode(ThisNode):
 class FakeService:
     """A fake dispatcher, which runs data commands immediately on the node's own keyspace."""
 
-    def __init__(self, node: FakeNode) -> None:
+    def __init__(self, node: FakeThisNode) -> None:
         self.machine = node.machine
         self.waits: list[tuple[int, Callable[[int, bool], Reply], Callable[[Reply], bool]]] = []
         self.paused: tuple[int, bool] | None = None
@@ -279,8 +279,8 @@ def words_of(line: str) -> Args:
 class Caller:
     """One client session and the fake node that it is connected to."""
 
-    def __init__(self, node: FakeNode | None = None, address: str = "127.0.0.1:50000") -> None:
-        self.node = node if node is not None else FakeNode()
+    def __init__(self, node: FakeThisNode | None = None, address: str = "127.0.0.1:50000") -> None:
+        self.node = node if node is not None else FakeThisNode()
         self.service = FakeService(self.node)
         self.session: Session = FakeSession(len(self.node.sessions) + 1, address)
         self.node.sessions[self.session.id] = self.session

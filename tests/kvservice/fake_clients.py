@@ -10,30 +10,30 @@ from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.several_clients import replies_in
-from tests.kvservice.fake_node import Bench, Peer
+from tests.kvservice.fake_node import FakeNode, Peer
 
 
 class Clients:
-    """Callers of a bench by name."""
+    """Callers of a node by name."""
 
     def __init__(self) -> None:
-        self.bench = bench = Bench()
-        bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+        self.node = node = FakeNode()
+        node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.peers: dict[str, Peer] = {}
         self._ids: dict[str, int] = {}
         """Also those of clients that have gone."""
-        bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
+        node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
 
     def begin(self) -> None:
         """Begin a scenario."""
         for client in list(self.peers):
             self.close(client)
         self._ids.clear()
-        self.bench.run(self.bench.peer(), "FLUSHALL")
+        self.node.run(self.node.peer(), "FLUSHALL")
 
     def send(self, client: str, command: list[bytes]) -> None:
         """Send a command, and let everything happen."""
-        self.bench.connections.submit(self._peer(client), [command], None)
+        self.node.connections.submit(self._peer(client), [command], None)
         self.settle()
 
     def id_of(self, client: str) -> int:
@@ -44,15 +44,15 @@ class Clients:
         """Close a connection."""
         peer = self.peers.pop(client)
         peer.close()
-        self.bench.connections.disconnected(peer)
-        del self.bench.replica.this_node.sessions[peer.id]
+        self.node.connections.disconnected(peer)
+        del self.node.replica.this_node.sessions[peer.id]
         self.settle()
 
     def pass_ms(self, duration_ms: int) -> None:
         """Let time pass."""
-        self.bench.node.now_ms += duration_ms
-        self.bench.now_s += duration_ms / 1000
-        self.bench.fire_timers()
+        self.node.driver.now_ms += duration_ms
+        self.node.now_s += duration_ms / 1000
+        self.node.fire_timers()
         self.settle()
 
     def received(self, _count: int = 0) -> list[tuple[str, bytes]]:
@@ -68,14 +68,14 @@ class Clients:
 
     def settle(self) -> None:
         """Let everything happen that can happen now."""
-        self.bench.turn()
-        while self.bench.node.queued or self.bench.node.reads:
-            self.bench.end_round()
-            self.bench.commit()
-            self.bench.turn()
+        self.node.turn()
+        while self.node.driver.queued or self.node.driver.reads:
+            self.node.end_round()
+            self.node.commit()
+            self.node.turn()
 
     def _peer(self, client: str) -> Peer:
         if client not in self.peers:
-            self.peers[client] = self.bench.peer()
+            self.peers[client] = self.node.peer()
             self._ids[client] = self.peers[client].id
         return self.peers[client]

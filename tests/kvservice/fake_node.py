@@ -129,7 +129,7 @@ class Peer(Session):
         return replies
 
 
-class Bench:
+class FakeNode:
     """The node, with methods that advance it step by step."""
 
     def __init__(self, **settings: Any) -> None:
@@ -143,8 +143,8 @@ class Bench:
             self.config, TABLE, self.machine, self.stats, self.soon.append, self._call_later, lambda: self.now_s
         )
         self.connections = Connections(self.replica)
-        self.node = QueueNode()
-        self.replica.node = cast(Node, self.node)
+        self.driver = QueueNode()
+        self.replica.node = cast(Node, self.driver)
         self.replica.status.refusal = None
         # As a follower it forwards every call. Batches need a log that is shared with a leader (FakeCluster).
         self.replica.forwarder.batches.linked = lambda _link, _term: None  # type: ignore[method-assign]
@@ -180,43 +180,43 @@ class Bench:
 
     def commit(self, count: int | None = None) -> None:
         """Apply the next ``count`` proposed entries, or all."""
-        queued = self.node.queued
+        queued = self.driver.queued
         for _ in range(len(queued) if count is None else count):
             entry, batch = queued.popleft()
-            self.node.applied_index = entry.index
+            self.driver.applied_index = entry.index
             self.replica.runner.apply(entry, batch)
             while self.machine.is_paused and self.ends_long_entries:
                 self.timers.pop()[1]()
 
     def lead(self, leader: str | None, term: int, *, is_leader: bool = False) -> None:
         """Let the node learn who leads."""
-        self.node.leader_id, self.node.is_leader, self.node.term = leader, is_leader, term
+        self.driver.leader_id, self.driver.is_leader, self.driver.term = leader, is_leader, term
         self.replica.runner.on_leadership(leader, is_leader, term)
 
     def end_round(self, count: int | None = None) -> None:
         """End the rounds of the next ``count`` batches of reads, or of all."""
-        reads = self.node.reads
+        reads = self.driver.reads
         for _ in range(len(reads) if count is None else count):
             self.replica.runner.read(reads.popleft())
 
     def refuse(self, error: ReplicationError, count: int | None = None) -> None:
         """Let the next ``count`` proposed entries, or all, end with an error."""
-        queued = self.node.queued
+        queued = self.driver.queued
         for _ in range(len(queued) if count is None else count):
             _entry, batch = queued.popleft()
             self.replica.runner.refused(batch, error)
 
     def refuse_reads(self) -> None:
         """Let all rounds of reads end because leadership was lost."""
-        while self.node.reads:
-            self.replica.runner.refused(self.node.reads.popleft(), NotLeading(self.node.leader_id))
+        while self.driver.reads:
+            self.replica.runner.refused(self.driver.reads.popleft(), NotLeading(self.driver.leader_id))
 
     def run(self, peer: Peer, *lines: str) -> list[Reply]:
         """Submit commands, let everything happen, and return the replies."""
         self.send(peer, *lines)
         for _ in range(100):
             self.turn()
-            if not self.node.queued:
+            if not self.driver.queued:
                 return peer.taken()
             self.commit()
         raise AssertionError("the node proposes for ever")
@@ -229,7 +229,7 @@ class Bench:
 
     def payloads(self) -> list[bytes]:
         """Return the payloads of all entries that carry commands."""
-        return [entry.payload for entry in self.node.log if entry.kind == EntryKind.COMMANDS]
+        return [entry.payload for entry in self.driver.log if entry.kind == EntryKind.COMMANDS]
 
 
 def texts(replies: list[Reply]) -> list[object]:

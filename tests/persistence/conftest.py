@@ -16,7 +16,7 @@ def reports() -> Iterator[Reports]:
 
 
 @pytest.fixture(params=["compiled", "python"])
-def twin(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+def implementation(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Run a test with the compiled writes and with those in Python. For logs on the real disk."""
     if request.param == "python":
         monkeypatch.setattr(write_slot, "load", lambda _name: None)

@@ -13,7 +13,7 @@ from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
 from tests.harness.oracle import NEWER_SERVERS, Oracle, Server
 from tests.harness.resp2 import bulk_of, parts_of
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 OK = b"+OK\r\n"
 
@@ -34,13 +34,13 @@ def test_aclfile_rejects_misspelled_deny_rules_and_database_restrictions(rule: s
 
 
 def test_setuser_accepts_alldbs_and_explains_that_it_cannot_limit_databases():
-    bench = Bench()
-    peer = bench.peer()
-    bench.run(peer, "ACL SETUSER app on nopass ~* alldbs +@all (ALLDBS +get)")
+    node = FakeNode()
+    peer = node.peer()
+    node.run(peer, "ACL SETUSER app on nopass ~* alldbs +@all (ALLDBS +get)")
     rules = b"user app on nopass sanitize-payload ~* resetchannels +@all (resetchannels -@all +get)"
-    assert rules in bench.run(peer, "ACL LIST")[0]
+    assert rules in node.run(peer, "ACL LIST")[0]
     for rule in ("db=1", "resetdbs"):
-        assert "cannot be limited to databases" in bench.run(peer, f"ACL SETUSER app {rule}")[0].cause.text
+        assert "cannot be limited to databases" in node.run(peer, f"ACL SETUSER app {rule}")[0].cause.text
 
 
 @pytest.mark.tools

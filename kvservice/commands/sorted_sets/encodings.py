@@ -64,7 +64,7 @@ def may_grow_large(ctx: Context, members: SortedSet, texts: Sequence[bytes]) -> 
 
 
 def put(ctx: Context, members: SortedSet, member: bytes, score: float, is_new: bool) -> None:
-    """Set the score of a member; hot."""
+    """Set the score of a member. Hot path."""
     if members.encoding == LISTPACK:
         if is_new and _is_large(ctx, len(members) + 1, len(member)):
             members.encoding = SKIPLIST

@@ -35,7 +35,7 @@ def by_rank(first: bytes, last: bytes) -> Span:
 
 
 def ranks_between(size: int, start: int, stop: int) -> tuple[int, int]:
-    """Return the first rank and the exclusive end of a range by ranks, in a sorted set of this size; hot."""
+    """Return the first rank and the exclusive end of a range by ranks, in a sorted set of this size. Hot path."""
     begin = max(start + size, 0) if start < 0 else start
     return begin, min(stop + size if stop < 0 else stop, size - 1) + 1
 

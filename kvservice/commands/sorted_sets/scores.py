@@ -24,7 +24,7 @@ _SHORT_BYTES: Final = 20
 
 
 def score_of(text: bytes, message: str = NOT_A_FLOAT) -> float:
-    """Parse a score; hot. Raise RequestError."""
+    """Parse a score. Hot path. Raise RequestError."""
     if text.isdigit() and len(text) < _SHORT_BYTES:
         return float(text)
     try:

@@ -386,7 +386,7 @@ class MixedTransaction:
         node, session = self._call.node, self._call.session
         if session.is_closed:
             # Changes of its user no longer reach it.
-            node.rights.represent(session, session.user)
+            node.permissions.represent(session, session.user)
         if session.forbids is None or (error := session.forbids(spec, args)) is None:
             return None
         node.stats.rejected(spec, error)

@@ -474,7 +474,7 @@ class PubSub:
     # -- messages -----------------------------------------------------------------------------------------------------
 
     def publish(self, kind: bytes, channel: bytes, message: bytes) -> None:
-        """Queue a message for this node's subscribers; hot."""
+        """Queue a message for this node's subscribers. Hot path."""
         if kind + channel in self._subscribers or (kind == CHANNEL and self._patterns):
             if channel in self.reserved and kind == CHANNEL and self.reserved[channel] in message:
                 return
@@ -505,7 +505,7 @@ class PubSub:
         return tuple(start[len(head) :] for start in starts if start.startswith(head))
 
     def send_messages(self) -> None:
-        """Send the queued messages; hot."""
+        """Send the queued messages. Hot path."""
         messages, self._messages = self._messages, []
         for (kind, channel), group in groupby(messages, itemgetter(0, 1)):
             subscribers = self._subscribers.get(kind + channel, ())

@@ -168,7 +168,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         if call.flags & TRACKS_SCRIPTS:
             self._stream.reports_reads = True
             self.on_script_reads = partial(self._stream.report, self.remote_id)
-        self._stream.replica.this_node.rights.represent(self, call.user)
+        self._stream.replica.this_node.permissions.represent(self, call.user)
         received = self.backlog.newest = ReceivedCall(call.call_id, call.db)
         self.waiting.append((len(commands), received))
         if not self.holds:

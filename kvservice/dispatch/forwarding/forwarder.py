@@ -147,7 +147,7 @@ class Forwarder:
     # -- taking and sending -------------------------------------------------------------------------------------------
 
     def take(self, call: Call, commands: bytes, wait_s: float | None = None) -> None:
-        """Keep a call, which its session counts as pending, until it is answered; hot.
+        """Keep a call, which its session counts as pending, until it is answered. Hot path.
 
         ``commands`` is the RESP of all its commands, if the caller has it. ``wait_s`` is how long it may wait for a
         leader, by default ``leader_wait_s``.
@@ -184,7 +184,7 @@ class Forwarder:
         return self._last_id
 
     def resume(self) -> None:
-        """Check for calls that were waiting for their sessions' batches; hot."""
+        """Check for calls that were waiting for their sessions' batches. Hot path."""
         if not self._is_settled:
             self._look_soon()
 

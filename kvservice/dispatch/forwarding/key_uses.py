@@ -16,7 +16,7 @@ from redan.raft.v1 import raft_pb2
 
 
 def take_uses(databases: Sequence[Database]) -> list[raft_pb2.KeyUses]:
-    """Return the uses since the last call; hot."""
+    """Return the uses since the last call. Hot path."""
     return [
         raft_pb2.KeyUses(db=db.index, checksums=checksums)
         for db in databases
@@ -25,7 +25,7 @@ def take_uses(databases: Sequence[Database]) -> list[raft_pb2.KeyUses]:
 
 
 def record_uses(databases: Sequence[Database], uses: Iterable[raft_pb2.KeyUses], now_ms: int) -> None:
-    """Add a follower's uses to this node's tables; hot."""
+    """Add a follower's uses to this node's tables. Hot path."""
     for each in uses:
         if each.db < len(databases) and (access := databases[each.db].access) is not None:
             access.touch_all(each.checksums, now_ms)

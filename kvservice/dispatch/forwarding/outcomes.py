@@ -85,7 +85,7 @@ class SentCalls:
             self._forwarder.begin_origin_headers()
 
     def _unanswered(self, places: list[Any]) -> list[Sent]:
-        """Return the calls of this node in an entry whose replies are not known, in order; hot."""
+        """Return the calls of this node in an entry whose replies are not known, in order. Hot path."""
         waiting = self._forwarder.waiting
         return [
             Sent(places[at], call, places[at + 1], places[at + 2])

@@ -109,7 +109,7 @@ class PendingCall:
             self.replies = call.with_refusals([])
 
     def message(self, call_id: int) -> raft_pb2.ForwardCall:
-        """Return the call as the leader gets it; hot."""
+        """Return the call as the leader gets it. Hot path."""
         call, session = self.call, self.call.session
         flags = (NO_TOUCH if session.no_touch else 0) | (SKIPS_SLOW_LOG if session.skips_slow_log else 0)
         if self.is_tracked:

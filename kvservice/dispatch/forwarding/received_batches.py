@@ -37,7 +37,7 @@ class ReceivedBatches:
         self._term = self._last_id = self._refusals = 0
 
     def received(self, request: raft_pb2.ForwardRequest, *, is_refusing: bool) -> None:
-        """Take or refuse the batches of a request; hot."""
+        """Take or refuse the batches of a request. Hot path."""
         self._term, self.origin = request.term, request.origin
         for batch in request.batches:
             self._last_id = batch.id
@@ -83,7 +83,7 @@ class ReceivedBatches:
         return size_bytes <= replica.admitted_writes.room_bytes and replica.reserve(size_bytes)
 
     def announce_commit(self) -> None:
-        """Send the commit index now, because the follower's clients wait for it; hot."""
+        """Send the commit index now, because the follower's clients wait for it. Hot path."""
         if self._is_leading():
             if self.response is None:
                 self.response = raft_pb2.ForwardResponse()
@@ -91,7 +91,7 @@ class ReceivedBatches:
             self._flush()
 
     def confirm(self, batch_id: int) -> None:
-        """Let the follower run a batch of reads, and all earlier ones; hot."""
+        """Let the follower run a batch of reads, and all earlier ones. Hot path."""
         if self._is_leading():
             node, response = self._replica.status.node, self._next_response()
             response.commit_index, response.now_ms = node.commit_index, node.now_ms

@@ -125,7 +125,7 @@ class SentBatches:
     # -- sending ------------------------------------------------------------------------------------------------------
 
     def is_usable(self) -> bool:
-        """Return whether new calls should join batches. Batches that exist can be sent whenever ``is_linked``; hot."""
+        """Return whether new calls should join batches. Existing ones can be sent whenever ``is_linked``. Hot path."""
         return (
             self.is_linked
             and self._machine.level >= BATCH_LEVEL
@@ -153,7 +153,7 @@ class SentBatches:
         )
 
     def _watch_for_stall(self) -> None:
-        """Keep checking for a stall while batches are pending; hot."""
+        """Keep checking for a stall while batches are pending. Hot path."""
         if not self._is_watching:
             self._is_watching = True
             node = self._status.node
@@ -170,7 +170,7 @@ class SentBatches:
             self._watch_for_stall()
 
     def send_writes(self, batch: Batch) -> None:
-        """Send a batch that needs a place in the log; hot."""
+        """Send a batch that needs a place in the log. Hot path."""
         if batch.db:
             batch.select(0)
         payload = b"".join(batch.payload)
@@ -178,7 +178,7 @@ class SentBatches:
         self.writes[self._send(batch, payload, is_read=False)] = SentWrites(batch, payload, self._link, self._term)
 
     def send_reads(self, batch: Batch) -> None:
-        """Ask for the read index of a batch, which no read may join any more; hot."""
+        """Ask for the read index of a batch, which no read may join any more. Hot path."""
         self._unconfirmed[self._send(batch, b"", is_read=True)] = batch
 
     def _send(self, batch: Batch, payload: bytes, *, is_read: bool) -> int:
@@ -197,7 +197,7 @@ class SentBatches:
         return message.id
 
     def take_outgoing(self) -> list[raft_pb2.ForwardBatch]:
-        """Return the messages for the link's next request; hot."""
+        """Return the messages for the link's next request. Hot path."""
         outgoing, self.outgoing = self.outgoing, []
         return outgoing
 
@@ -217,7 +217,7 @@ class SentBatches:
             self._retry_writes(lambda batch_id, _sent: batch_id in unsent)
 
     def received(self, link: Link, response: raft_pb2.ForwardResponse) -> None:
-        """Handle what a response says about batches; hot."""
+        """Handle what a response says about batches. Hot path."""
         is_current = self.is_linked and link is self._link
         if refused_id := response.refused_id:
             if is_current:
@@ -243,7 +243,7 @@ class SentBatches:
             self._status.node.read_at(index, batch)
 
     def reads_answered(self, batch: Batch) -> None:
-        """Forget a batch of reads that has run; hot."""
+        """Forget a batch of reads that has run. Hot path."""
         if batch in self._confirmed:
             self._confirmed.remove(batch)
 
@@ -258,7 +258,7 @@ class SentBatches:
     # -- the outcome of writes ----------------------------------------------------------------------------------------
 
     def take_placed(self, term: int, payload: bytes, start: int, places: list[Any]) -> list[PlacedBatch]:
-        """Remove and return the batches that an entry contains, in order. Its commands begin at ``start``; hot."""
+        """Remove and return the batches that an entry contains, in order. Its commands begin at ``start``. Hot path."""
         placed: list[PlacedBatch] = []
         for at in range(0, len(places), 3):
             sent, offset = self.writes.get(places[at]), places[at + 1]

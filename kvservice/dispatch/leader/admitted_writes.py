@@ -123,7 +123,7 @@ class AdmittedWrites:
 
     @property
     def is_full(self) -> bool:
-        """Whether the next write that needs memory has to wait; hot."""
+        """Whether the next write that needs memory has to wait. Hot path."""
         sure_bytes = max(self._status.maxmemory // ROOM_SHARE, ROOM_BYTES_MIN)
         return self.size_bytes > sure_bytes and self.size_bytes > self.room_bytes
 
@@ -199,7 +199,7 @@ class AdmittedWrites:
     # -- reserving, and waiting ---------------------------------------------------------------------------------------
 
     def reserve(self, batch: Batch, size_bytes: int, growth: Growth = NO_GROWTH) -> None:
-        """Reserve memory for writes that are about to join the open batch, until that batch is applied; hot."""
+        """Reserve memory for writes that are about to join the open batch, until that batch is applied. Hot path."""
         reserved = self._batches.get(batch)
         if reserved is None:
             reserved = self._batches[batch] = _Reserved()
@@ -220,7 +220,7 @@ class AdmittedWrites:
         return True
 
     def ended(self, batch: Batch) -> None:
-        """Free the reservation of a batch that was applied or refused; hot."""
+        """Free the reservation of a batch that was applied or refused. Hot path."""
         if batch in self._batches:
             self.size_bytes -= self._batches.pop(batch).size_bytes
             self._release_soon()

@@ -148,7 +148,7 @@ class ScriptCommands:
         self._update_checks()
 
     def begin_script(self, session: Session, work: Work, slot: int | None = None) -> None:
-        """Take the calls of a script from now on; hot. ``slot``: with shards, the only one that it may use."""
+        """Take the calls of a script from now on. Hot path. ``slot``: with shards, the only one that it may use."""
         self._session, self._work = session, work
         self._observer = self._host.observer_for(session)
         self._slot = slot

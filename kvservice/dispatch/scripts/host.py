@@ -131,7 +131,7 @@ class ScriptHost:
 
     def prefixes_for(self, session: Session) -> PrefixesBySpec:
         """Return the keys that a restricted session may access with each command."""
-        return prefixes_of(self._replica.this_node.rights.find(session.user))
+        return prefixes_of(self._replica.this_node.permissions.find(session.user))
 
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
         """Return what tells MONITOR, client tracking and eviction of a script's commands; None if none needs them."""

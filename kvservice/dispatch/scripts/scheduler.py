@@ -158,7 +158,7 @@ class ScriptScheduler:
         self._router.schedule()
 
     def ended(self, batch: Batch) -> None:
-        """Note that a batch of any kind was answered or refused; hot."""
+        """Note that a batch of any kind was answered or refused. Hot path."""
         if batch is self._sent:
             self._sent = None
         if self._waiting:

@@ -207,7 +207,7 @@ class SharedCalls:
         """Return the session for a group. It follows the changes of its user until it has all replies. Hot path."""
         shared = SharedSession(self, self._ids.next_session_id())
         shared.db = db
-        self._node.rights.represent(shared, user)
+        self._node.permissions.represent(shared, user)
         self._node.calls[shared.id] = shared
         return shared
 

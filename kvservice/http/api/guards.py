@@ -74,17 +74,17 @@ async def user_of(request: Request, replica: Replica) -> bytes:
     """Authenticate the request and return the user name. Raises NoAuthentication, WrongPassword, Loading, HttpError."""
     if isinstance(replica.status.refusal, Loading):
         raise Loading  # users and their passwords are part of what is being loaded
-    rights, address = replica.this_node.rights, address_of(request)
+    permissions, address = replica.this_node.permissions, address_of(request)
     authorization = request.headers.get("authorization")
     if authorization is not None:
         authorization = authorization.encode("latin-1").decode("utf-8", "replace")
-        await await_new_password(rights, replica.catch_up, authorization, address)
+        await await_new_password(permissions, replica.catch_up, authorization, address)
     try:
-        name = authenticated(rights, authorization, address)
+        name = authenticated(permissions, authorization, address)
     except WrongPassword as error:
         await asyncio.sleep(error.delay_seconds)
         raise
-    user = rights.find(name)
+    user = permissions.find(name)
     is_local = is_loopback(address) and not any(header in request.headers for header in PROXY_HEADERS)
     if not is_local and (user is None or user.needs_no_password):
         text = (

@@ -55,7 +55,7 @@ class UserFile(Protocol):
         """Write all users to the file."""
 
 
-class Rights:
+class Permissions:
     """The ACL users as one node knows them."""
 
     def __init__(
@@ -240,7 +240,7 @@ class Rights:
         """Apply the current rules to a session, and end it, or what it has open, if they no longer allow that."""
         user = self.find(session.user)
         self._limit(session)
-        session.rights_changed()
+        session.permissions_changed()
         # As in Redis, a connection that has logged in outlasts `off`. A call has no login apart from itself.
         is_disabled = user is not None and not user.is_on and session.is_call
         if not session.is_proxy and (user is None or is_disabled or self.came_too_early(session)):

@@ -73,7 +73,7 @@ class Change:
     def __init__(self, call: ServerCall, name: bytes, change: Callable[[User], None] | None) -> None:
         # change: None removes the user.
         self._call = call
-        self._rights = call.node.rights
+        self._permissions = call.node.permissions
         self._name = name
         self._change = change
         self._attempts = 0
@@ -89,15 +89,15 @@ class Change:
 
     def begin(self) -> Pending:
         """Start the change; the reply is 1, or 0 if there was no user to delete. Raise RedanError."""
-        rights = self._rights
-        if rights.expected:
+        permissions = self._permissions
+        if permissions.expected:
             # The users of the aclfile are on their way into the log, and would undo the change.
-            rights.on_revision[self._rules_changed] = None
-            self._wait_for(lambda: not rights.expected, self._again)
+            permissions.on_revision[self._rules_changed] = None
+            self._wait_for(lambda: not permissions.expected, self._again)
             return self.pending
-        before = rights.rules_of(self._name)
+        before = permissions.rules_of(self._name)
         if self._change is not None:
-            user = rights.edited(self._name)
+            user = permissions.edited(self._name)
             self._change(user)
             user.check_level(self._call.node.machine.level)
             try:
@@ -105,8 +105,8 @@ class Change:
             except BadRule as bad:
                 raise RequestError(f"Error in ACL SETUSER: {bad}") from None
         self._is_new = not before and self._name != DEFAULT
-        self._is_applied, self._version = before == self._wanted, rights.version
-        rights.on_revision[self._rules_changed] = None
+        self._is_applied, self._version = before == self._wanted, permissions.version
+        permissions.on_revision[self._rules_changed] = None
         self._call.node.change_shared([USER, self._name, before, self._wanted], self._answered)
         return self.pending
 
@@ -118,14 +118,14 @@ class Change:
             self._wait_for(lambda: self._is_applied, self._await_other_nodes)
         else:
             # Another change came first, or this node is behind: try again from the user's newer rules.
-            self._wait_for(lambda: self._rights.version != self._version, self._again)
+            self._wait_for(lambda: self._permissions.version != self._version, self._again)
 
     def _await_other_nodes(self) -> None:
         if self._is_new:
             # Nobody loses access, and a node catches up before it refuses a password.
             self._end(int(self._change is not None))
         else:
-            self._call.node.await_users(self._rights.revision, lambda: self._end(1))
+            self._call.node.await_users(self._permissions.revision, lambda: self._end(1))
 
     def _wait_for(self, is_so: Callable[[], bool], act: Callable[[], None]) -> None:
         if is_so():
@@ -135,7 +135,7 @@ class Change:
         self._call.service.after(WAIT_SECONDS, lambda: self._give_up() if self._waiting is waiting else None)
 
     def _rules_changed(self) -> None:
-        self._is_applied |= self._rights.rules_of(self._name) == self._wanted
+        self._is_applied |= self._permissions.rules_of(self._name) == self._wanted
         if self._waiting is not None and self._waiting[0]():
             # Deferred, because a command is being applied.
             self._call.service.after(0, self._waiting[1])
@@ -155,7 +155,7 @@ class Change:
         self._end(ErrorReply(Overloaded("the user is being changed by others")))
 
     def _end(self, reply: Reply) -> None:
-        self._rights.on_revision.pop(self._rules_changed, None)
+        self._permissions.on_revision.pop(self._rules_changed, None)
         self.pending.resolve(reply)
 
 
@@ -195,11 +195,11 @@ def deluser(call: ServerCall, args: Args) -> Reply | Pending:
     """Removes users, and closes their connections."""
     if DEFAULT in args[2:]:
         raise RequestError("The 'default' user cannot be removed")
-    pending, rights, names = Pending(), call.node.rights, [*dict.fromkeys(map(bytes, args[2:]))]
+    pending, permissions, names = Pending(), call.node.permissions, [*dict.fromkeys(map(bytes, args[2:]))]
 
     def removed(count: int, reply: Reply) -> None:
         # In a cluster, only the log can say that a user does not exist: this node may not have heard of it yet.
-        while names and not (has_other_nodes(call) or rights.expected or rights.rules_of(names[-1])):
+        while names and not (has_other_nodes(call) or permissions.expected or permissions.rules_of(names[-1])):
             names.pop()
         if isinstance(reply, ErrorReply) or not names:
             pending.resolve(reply if isinstance(reply, ErrorReply) else count + bool(reply))
@@ -214,7 +214,7 @@ def deluser(call: ServerCall, args: Args) -> Reply | Pending:
 def dryrun(call: ServerCall, args: Args) -> Reply:
     """Returns whether a user is allowed to run a command."""
     name, command = bytes(args[2]), args[3:]
-    user = call.node.rights.find(name)
+    user = call.node.permissions.find(name)
     if user is None:
         raise RequestError(f"User '{_shown(name)}' not found")
     spec = call.node.table.named(command[0])
@@ -243,7 +243,7 @@ def genpass(_call: ServerCall, args: Args) -> Reply:
 @command("acl|getuser username", "admin noscript loading stale", since="6.0.0")
 def getuser(call: ServerCall, args: Args) -> Reply:
     """Returns the rules of a user."""
-    user = call.node.rights.find(bytes(args[2]))
+    user = call.node.permissions.find(bytes(args[2]))
     if user is None:
         return None
     selectors: list[dict[Reply, Reply]] = [
@@ -257,19 +257,23 @@ def getuser(call: ServerCall, args: Args) -> Reply:
 @command("acl|list", "admin noscript loading stale", since="6.0.0")
 def list_(call: ServerCall, _args: Args) -> Reply:
     """Returns all users with their rules."""
-    rights = call.node.rights
-    return [b"user %b %b" % (name, user.text()) for name in rights.names if (user := rights.find(name)) is not None]
+    permissions = call.node.permissions
+    return [
+        b"user %b %b" % (name, user.text())
+        for name in permissions.names
+        if (user := permissions.find(name)) is not None
+    ]
 
 
 @command("acl|load", "admin noscript loading stale", since="6.0.0")
 def load(call: ServerCall, _args: Args) -> Pending:
     """Replaces all users by those of the aclfile."""
-    if call.node.rights.file is None:
+    if call.node.permissions.file is None:
         raise RequestError(
             "This Redis instance is not configured to use an ACL file. Name one with the setting aclfile, or use ACL "
             "SETUSER: its users are kept without a file."
         )
-    return call.node.rights.file.load()
+    return call.node.permissions.file.load()
 
 
 @command("acl|log [operation<count:integer | RESET>]", "admin noscript loading stale", since="6.0.0")
@@ -277,7 +281,7 @@ def log(call: ServerCall, args: Args) -> Reply:
     """Returns recently denied commands and failed logins."""
     if len(args) > 3:
         raise _wrong_count(args)
-    noted = call.node.rights.log
+    noted = call.node.permissions.log
     if len(args) == 3 and args[2].upper() == b"RESET":
         noted.entries.clear()
         return OK
@@ -305,7 +309,7 @@ def save(call: ServerCall, _args: Args) -> Reply | Pending:
 
     Without an aclfile it answers OK, because a majority of the members has the users on disk already.
     """
-    return OK if call.node.rights.file is None else call.node.rights.file.save()
+    return OK if call.node.permissions.file is None else call.node.permissions.file.save()
 
 
 @command("acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0")
@@ -325,7 +329,7 @@ def setuser(call: ServerCall, args: Args) -> Reply | Pending:
 @command("acl|users", "admin noscript loading stale", since="6.0.0")
 def users(call: ServerCall, _args: Args) -> Reply:
     """Returns the names of all users."""
-    return [*call.node.rights.names]
+    return [*call.node.permissions.names]
 
 
 @command("acl|whoami", "noscript loading stale", since="6.0.0")

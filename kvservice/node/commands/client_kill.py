@@ -11,7 +11,7 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import RequestError
-from kvservice.node.acl.users import Rights
+from kvservice.node.acl.users import Permissions
 from kvservice.node.commands.other_nodes import ask_others, covers_cluster, first_error, has_other_nodes, total
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -70,7 +70,7 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
         chosen.address = args[2]
         chosen.spares_caller = False
     else:
-        _read_options(chosen, args, call.node.rights)
+        _read_options(chosen, args, call.node.permissions)
     now_s = time.monotonic()
     doomed = [session for session in call.node.clients() if chosen.matches(session, call.session, now_s)]
     for session in doomed:
@@ -99,7 +99,7 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
     return ask_others(call, [*args[:2], b"ADDR", args[2]] if old_form else args, combine)
 
 
-def _read_options(chosen: KillFilter, args: Args, rights: Rights) -> None:
+def _read_options(chosen: KillFilter, args: Args, permissions: Permissions) -> None:
     if len(args) % 2:
         raise RequestError(SYNTAX_ERROR)
     for at in range(2, len(args), 2):
@@ -115,7 +115,7 @@ def _read_options(chosen: KillFilter, args: Args, rights: Rights) -> None:
             case b"LADDR":
                 chosen.local_address = value
             case b"USER":
-                if rights.find(value) is None:
+                if permissions.find(value) is None:
                     raise RequestError(f"No such user '{text}'")
                 chosen.user = value
             case b"TYPE":

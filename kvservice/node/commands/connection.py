@@ -61,7 +61,7 @@ def auth(call: ServerCall, args: Args) -> Reply | Pending:
     """Authenticates the connection."""
     if len(args) > 3:
         raise RequestError(SYNTAX_ERROR)
-    if len(args) == 2 and call.node.rights.default.needs_no_password:
+    if len(args) == 2 and call.node.permissions.default.needs_no_password:
         raise RequestError(
             "AUTH <password> called without any password configured for the default user. "
             "Are you sure your configuration is correct?"
@@ -72,18 +72,18 @@ def auth(call: ServerCall, args: Args) -> Reply | Pending:
 
 def _log_in(call: ServerCall, user: bytes, password: bytes, name: bytes, reply: Callable[[], Reply]) -> Reply | Pending:
     """Authenticate, and return ``reply()``. A refusal is delayed, the longer the more failures the host has had."""
-    rights, session = call.node.rights, call.session
-    if rights.knows(user, password):
-        rights.log_in(session, user, password, name)
+    permissions, session = call.node.permissions, call.session
+    if permissions.knows(user, password):
+        permissions.log_in(session, user, password, name)
         return reply()
     caught_up, pending = call.service.catch_up(), Pending()
 
     def check_again(_reply: Reply) -> None:
         if session.is_closed:
-            rights.note_failure(None, session.address, user, name)
-        elif rights.log_in(session, user, password, name):
+            permissions.note_failure(None, session.address, user, name)
+        elif permissions.log_in(session, user, password, name):
             pending.resolve(reply())
-        elif seconds := rights.delay_seconds(session.address):
+        elif seconds := permissions.delay_seconds(session.address):
             call.service.after(seconds, lambda: pending.resolve(ErrorReply(WrongPassword())))
         else:
             pending.resolve(ErrorReply(WrongPassword()))
@@ -180,7 +180,7 @@ def reset(call: ServerCall, _args: Args) -> Reply:
     session = call.session
     call.service.end_feeds(session)
     forget_settings(session)
-    call.node.rights.begin(session)
+    call.node.permissions.begin(session)
     return Status(b"RESET")
 
 

@@ -1,4 +1,4 @@
--- Connects sandbox.lua to Python under lupa. The compiled twin is lua_host.h.
+-- Connects sandbox.lua to Python under lupa. The compiled counterpart is lua_host.h.
 --
 -- Given: the sources of the Lua files, the three callbacks of lupa_host.py, and the memory limit.
 -- Returned: the function that calls an entry of the sandbox, and Lua's unpack.

@@ -1,4 +1,4 @@
--- Makes scripts pause and stop under lupa. The compiled twins are lua_limits.h and lua_library.h.
+-- Makes scripts pause and stop under lupa. The compiled counterparts are lua_limits.h and lua_library.h.
 --
 -- A count hook polls Python, which may pause, and raises an error once the script is stopped. Everything that catches
 -- errors polls too, and so raises it again. Library functions that could run for long without the hook are replaced.

@@ -1,4 +1,4 @@
--- string.find, match, gmatch and gsub under lupa. The compiled twin is lua_patterns.h.
+-- string.find, match, gmatch and gsub under lupa. The compiled counterpart is lua_patterns.h.
 --
 -- No hook can interrupt Lua's own matcher. So it is used only where its worst case is short. Otherwise the
 -- backtracking is done here, where the hook counts it, and Lua's matcher only tests single items.

@@ -166,7 +166,7 @@ class Notifications:
         self._publish(db.index, b"new", key)
 
     def _publish(self, db: int, name: bytes, key: bytes) -> None:
-        """Publish what ``messages`` returns; hot."""
+        """Publish what ``messages`` returns. Hot path."""
         if self._by_key:
             self._context.publish(CHANNEL, OF_KEY % (db, key), name)
         if self._by_event:

@@ -185,7 +185,7 @@ class VersionTable:
         """Do nothing. The table acts as a saver only because a database reports changes only while it has one."""
 
     def changed(self, index: int, key: bytes) -> None:
-        """Forget the version of a key that changes; hot."""
+        """Forget the version of a key that changes. Hot path."""
         of_database = self._databases.get(index)
         if of_database is not None and key in of_database.keys:
             self._drop(of_database.keys[key])

@@ -13,7 +13,7 @@ from kvservice.cluster.feature_level import Levels
 from kvservice.errors import Loading
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from replication.peer_greeting import GreetingRefused, NodeIdentity
-from tests.kvservice.fake_node import Bench, resp
+from tests.kvservice.fake_node import FakeNode, resp
 
 RAISED = resp(f"REDAN.NEEDS.NEWER.VERSION.{NEWEST_LEVEL} {NEWEST_LEVEL}", "REDAN.DATABASES 16")
 
@@ -22,19 +22,19 @@ class Setting:
     """The Levels of n1 on the fake node, and the levels that its peers have reported."""
 
     def __init__(self, **said: int) -> None:
-        self.bench = Bench()
-        self.bench.machine.reported_level = OLDEST_LEVEL
+        self.node = FakeNode()
+        self.node.machine.reported_level = OLDEST_LEVEL
         self.said = said
         self.databases: dict[str, int] = {}
-        self.levels = Levels(self.bench.replica, lambda peer: self.said[peer], lambda peer: self.databases.get(peer, 0))
-        self.node: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
+        self.levels = Levels(self.node.replica, lambda peer: self.said[peer], lambda peer: self.databases.get(peer, 0))
+        self.driver: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
 
     def check(self) -> list[bytes]:
         """Run one check, commit its proposals, and return everything that was proposed so far."""
-        self.levels.check(self.node)
-        self.bench.turn()
-        self.bench.commit()
-        return self.bench.payloads()
+        self.levels.check(self.driver)
+        self.node.turn()
+        self.node.commit()
+        return self.node.payloads()
 
 
 def test_leader_raises_feature_level_once_after_all_members_support_it() -> None:
@@ -43,11 +43,11 @@ def test_leader_raises_feature_level_once_after_all_members_support_it() -> None
     setting.said["n2"] = NEWEST_LEVEL
     assert setting.check() == []
     setting.said["n3"] = NEWEST_LEVEL
-    setting.node.is_leader = False
+    setting.driver.is_leader = False
     assert setting.check() == []
-    setting.node.is_leader = True
+    setting.driver.is_leader = True
     assert setting.check() == [RAISED]
-    assert setting.bench.machine.level == NEWEST_LEVEL
+    assert setting.node.machine.level == NEWEST_LEVEL
     assert setting.check() == [RAISED]
     setting.said["n2"] = OLDEST_LEVEL
     assert setting.check() == [RAISED], "it never falls"
@@ -59,47 +59,47 @@ def test_cluster_database_count_is_minimum_over_all_members() -> None:
     for said in ({"n2": 8, "n3": 32}, {"n3": 32}, {"n2": 32, "n3": 32}, {"n2": 32, "n3": 4}):
         setting.databases = said
         setting.check()
-        counts.append(setting.bench.machine.context.database_count)
+        counts.append(setting.node.machine.context.database_count)
     assert counts == [8, 8, 16, 4]
 
 
 def test_feature_level_raise_is_not_proposed_again_while_uncommitted() -> None:
     setting = Setting(n2=NEWEST_LEVEL)
     for _ in range(3):
-        setting.levels.check(setting.node)
-        setting.bench.turn()
-    assert setting.bench.payloads() == [RAISED]
+        setting.levels.check(setting.driver)
+        setting.node.turn()
+    assert setting.node.payloads() == [RAISED]
 
 
 async def test_single_node_reaches_newest_feature_level_before_serving() -> None:
     setting = Setting()
-    setting.bench.replica.status.refusal = Loading()
-    settling = asyncio.ensure_future(setting.levels.settle(setting.node))
+    setting.node.replica.status.refusal = Loading()
+    settling = asyncio.ensure_future(setting.levels.settle(setting.driver))
     await asyncio.sleep(0)
-    setting.bench.turn()
+    setting.node.turn()
     assert not settling.done()
-    setting.bench.commit()
+    setting.node.commit()
     await asyncio.wait_for(settling, 10)
-    assert setting.bench.machine.level == NEWEST_LEVEL
+    assert setting.node.machine.level == NEWEST_LEVEL
 
 
 @pytest.mark.parametrize(("said", "told"), [(OLDEST_LEVEL, OLDEST_LEVEL), (NEWEST_LEVEL, NEWEST_LEVEL)])
 async def test_starting_follower_waits_only_until_a_peer_reports_feature_level(said: int, told: int) -> None:
     setting = Setting(n2=0)
-    setting.node.is_leader = False
-    settling = asyncio.ensure_future(setting.levels.settle(setting.node))
+    setting.driver.is_leader = False
+    settling = asyncio.ensure_future(setting.levels.settle(setting.driver))
     await asyncio.sleep(0)
     assert not settling.done()
-    setting.said["n2"], setting.bench.machine.reported_level = said, told
+    setting.said["n2"], setting.node.machine.reported_level = said, told
     await asyncio.wait_for(settling, 2)
-    assert setting.bench.machine.level == told
+    assert setting.node.machine.level == told
 
 
 async def test_starting_member_stops_waiting_for_feature_level_after_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(levels, "SETTLE_SECONDS", 0.01)
     setting = Setting(n2=0)
-    await asyncio.wait_for(setting.levels.settle(setting.node), 2)
-    assert setting.bench.machine.level == OLDEST_LEVEL
+    await asyncio.wait_for(setting.levels.settle(setting.driver), 2)
+    assert setting.node.machine.level == OLDEST_LEVEL
 
 
 def test_peer_handshake_rejects_and_names_node_too_old_for_feature_level() -> None:

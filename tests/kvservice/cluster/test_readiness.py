@@ -7,16 +7,16 @@ from replication.core.membership import Configuration
 from replication.core.messages import AppendEntries, Heartbeat, InstallSnapshot
 from replication.core.raft import Settings
 from tests.harness.cluster import Cluster
-from tests.replication.node_bench import THREE, Bench, entry
+from tests.replication.fake_node import THREE, FakeNode, entry
 
 APART = Settings(inflight_messages_max=1)
 """A follower that acknowledges nothing is sent a single append."""
 
 
-def follower(*, voters: int = 3) -> Bench:
-    bench = Bench(voters=voters)
-    bench.node.start()
-    return bench
+def follower(*, voters: int = 3) -> FakeNode:
+    node = FakeNode(voters=voters)
+    node.driver.start()
+    return node
 
 
 def append(commit_index: int, *, after: int = 0, count: int = 0, term: int = 1) -> AppendEntries:
@@ -27,75 +27,75 @@ def append(commit_index: int, *, after: int = 0, count: int = 0, term: int = 1) 
 
 def test_node_without_leader_is_not_ready() -> None:
     assert reasons_of(None) == ["no leader"]
-    assert reasons_of(follower().node) == ["no leader"]
+    assert reasons_of(follower().driver) == ["no leader"]
 
 
 def test_leader_is_ready_with_or_without_followers() -> None:
-    alone = Bench()
+    alone = FakeNode()
     alone.elect()
-    assert alone.node.lag_entries == 0
-    assert reasons_of(alone.node) == []
+    assert alone.driver.lag_entries == 0
+    assert reasons_of(alone.driver) == []
     cluster = Cluster()
     assert reasons_of(cluster.elect("n1").node) == []
 
 
 def test_follower_is_ready_only_while_lag_is_within_limit() -> None:
-    bench = follower()
-    bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX))
-    assert (bench.node.lag_entries, reasons_of(bench.node)) == (1000, [])
-    bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
-    assert (bench.node.lag_entries, reasons_of(bench.node)) == (1001, ["catching up"])
-    bench.hear(append(LAG_ENTRIES_MAX + 1, count=1))
-    assert bench.node.applied_index == 1
-    assert (bench.node.lag_entries, reasons_of(bench.node)) == (1000, [])
+    node = follower()
+    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX))
+    assert (node.driver.lag_entries, reasons_of(node.driver)) == (1000, [])
+    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
+    assert (node.driver.lag_entries, reasons_of(node.driver)) == (1001, ["catching up"])
+    node.hear(append(LAG_ENTRIES_MAX + 1, count=1))
+    assert node.driver.applied_index == 1
+    assert (node.driver.lag_entries, reasons_of(node.driver)) == (1000, [])
 
 
 def test_follower_readiness_uses_commit_index_from_append_entries() -> None:
-    bench = follower()
-    bench.hear(append(LAG_ENTRIES_MAX + 1))
-    assert reasons_of(bench.node) == ["catching up"]
+    node = follower()
+    node.hear(append(LAG_ENTRIES_MAX + 1))
+    assert reasons_of(node.driver) == ["catching up"]
 
 
 def test_follower_is_not_ready_until_it_learns_leader_commit_index() -> None:
-    bench = follower()
-    bench.node.snapshot_received("n2", InstallSnapshot(1, 0, 0, THREE))
-    assert (bench.node.leader_id, bench.node.lag_entries) == ("n2", None)
-    assert reasons_of(bench.node) == ["catching up"]
-    bench.hear(Heartbeat(1, 0, 0))
-    assert reasons_of(bench.node) == []
+    node = follower()
+    node.driver.snapshot_received("n2", InstallSnapshot(1, 0, 0, THREE))
+    assert (node.driver.leader_id, node.driver.lag_entries) == ("n2", None)
+    assert reasons_of(node.driver) == ["catching up"]
+    node.hear(Heartbeat(1, 0, 0))
+    assert reasons_of(node.driver) == []
 
 
 def test_follower_readiness_ignores_commit_index_of_previous_leader() -> None:
-    bench = follower()
-    bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
-    bench.hear(Heartbeat(2, 0, 0, LAG_ENTRIES_MAX), sender="n3")
-    assert reasons_of(bench.node) == []
+    node = follower()
+    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
+    node.hear(Heartbeat(2, 0, 0, LAG_ENTRIES_MAX), sender="n3")
+    assert reasons_of(node.driver) == []
 
 
 def test_lagging_follower_that_loses_leader_reports_only_no_leader() -> None:
-    bench = follower()
-    bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
-    bench.node.peer_lost("n2")
-    assert reasons_of(bench.node) == ["no leader"]
+    node = follower()
+    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
+    node.driver.peer_lost("n2")
+    assert reasons_of(node.driver) == ["no leader"]
 
 
 def test_readiness_reports_quarantine_together_with_other_reasons() -> None:
-    bench = follower()
-    bench.node.raft.is_quarantined = True
-    assert reasons_of(bench.node) == ["no leader", "quarantined"]
-    bench.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
-    assert reasons_of(bench.node) == ["catching up", "quarantined"]
-    bench.hear(Heartbeat(2, 0, 0), sender="n3")
-    assert reasons_of(bench.node) == ["quarantined"]
+    node = follower()
+    node.driver.raft.is_quarantined = True
+    assert reasons_of(node.driver) == ["no leader", "quarantined"]
+    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
+    assert reasons_of(node.driver) == ["catching up", "quarantined"]
+    node.hear(Heartbeat(2, 0, 0), sender="n3")
+    assert reasons_of(node.driver) == ["quarantined"]
 
 
 def test_node_is_not_ready_while_loading_snapshot() -> None:
-    bench = follower()
-    bench.node.snapshot_received("n2", InstallSnapshot(1, 5000, 1, Configuration(("n1", "n2", "n3"))))
-    bench.hear(Heartbeat(1, 0, 0, 5000))
-    assert reasons_of(bench.node) == ["loading a snapshot"]
-    bench.node.restored()
-    assert reasons_of(bench.node) == []
+    node = follower()
+    node.driver.snapshot_received("n2", InstallSnapshot(1, 5000, 1, Configuration(("n1", "n2", "n3"))))
+    node.hear(Heartbeat(1, 0, 0, 5000))
+    assert reasons_of(node.driver) == ["loading a snapshot"]
+    node.driver.restored()
+    assert reasons_of(node.driver) == []
 
 
 # -- clusters ----------------------------------------------------------------------------------------------------------

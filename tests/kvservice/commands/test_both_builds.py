@@ -19,7 +19,7 @@ from kvservice.node.commands.registry import TABLE
 from persistence.compiled import implementation
 from tests.kvservice.commands import long_calls
 from tests.kvservice.commands.declared_keys import SPECS, calls_of, key_positions, renamed, respelled, stores_before
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 CALLS = 6
 READS = [
@@ -37,10 +37,10 @@ from kvservice.protocol.reply_codec import encode_replies
 from kvservice.state_machine.tables.libraries import Libraries
 from persistence.compiled import implementation
 from tests.harness.inprocess import InProcess
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 library, calls = pickle.load(sys.stdin.buffer)
-loader, node = Bench(), InProcess()
+loader, node = FakeNode(), InProcess()
 client = loader.peer()
 loader.connections.submit(client, [[b"FUNCTION", b"LOAD", library]], None)
 assert loader.run(client, "PING")[0] == b"library"
@@ -91,7 +91,7 @@ def test_retryable_transaction_with_dump_replicates_its_reply_instead_of_dump_co
     commands = [[b"INCR", b"n"], read]
     whole = txn.composed([], [*map(TABLE.spec_for, commands)], commands, [])
     request = [*request_ids.wrapped(TABLE, b"id", whole)]
-    node = Bench()
+    node = FakeNode()
     client = node.peer()
     client.is_trusted = True
     node.run(client, "SET k v")

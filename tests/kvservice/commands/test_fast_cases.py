@@ -24,7 +24,7 @@ from tests.harness.inprocess import InProcess
 usual = load("kvservice.commands.fast_cases_compiled")
 pytestmark = pytest.mark.skipif(usual is None, reason="the compiled modules are not built or not wanted here")
 
-TWINS = CommandTable(spec for group in GROUPS for spec in group.specs.values())
+FALLBACKS = CommandTable(spec for group in GROUPS for spec in group.specs.values())
 ODD = b"0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".split()
 FORMS = {
     "string": [
@@ -144,7 +144,7 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
 def test_compiled_fast_paths_match_python_fallback_for_random_commands(seed: int) -> None:
     """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
     rng = random.Random(seed)
-    worlds = InProcess(TABLE), InProcess(TWINS)
+    worlds = InProcess(TABLE), InProcess(FALLBACKS)
     listeners = Listener(), Listener()
     for world, listener in zip(worlds, listeners, strict=True):
         db = world.databases[0]
@@ -191,7 +191,7 @@ def test_compiled_fast_path_stores_any_key_in_correct_hash_slot() -> None:
 
 
 def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() -> None:
-    for world in InProcess(TABLE), InProcess(TWINS):
+    for world in InProcess(TABLE), InProcess(FALLBACKS):
         world.say("SADD s a")
         world.context.tables.of(ClusterSettings).change([b"set-max-listpack-entries", b"0"])
         assert (world.say("SADD s a"), world.say("OBJECT ENCODING s")) == (0, b"hashtable")
@@ -199,7 +199,7 @@ def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() ->
 
 @pytest.mark.slow
 def test_compiled_and_python_set_renew_many_keys_with_same_ttl_identically() -> None:
-    worlds = InProcess(TABLE), InProcess(TWINS)
+    worlds = InProcess(TABLE), InProcess(FALLBACKS)
     for world in worlds:
         for number in range(30_000):
             world.run(b"SET", b"k%d" % (number % 12_000), number, b"EX", 5000 if number % 7 else 9000)
@@ -224,5 +224,5 @@ def test_common_commands_use_compiled_fast_path_without_python_fallback() -> Non
         "zremrangebyrank small 5 9", "zrem small b", "srem t c", "xtrim x MAXLEN ~ 9", "setex s 9 text", "get s",
         "hget h f", "hexists h f", "llen l", "scard t", "zcard z", "zscore z a", "del s h missing", "unlink l",
     ):  # fmt: skip
-        run = usual.COMMANDS[line.split()[0]](lambda _context, args: pytest.fail(f"the twin ran {args}"))
+        run = usual.COMMANDS[line.split()[0]](lambda _context, args: pytest.fail(f"the fallback ran {args}"))
         run(world.context, line.encode().split())

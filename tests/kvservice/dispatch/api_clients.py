@@ -17,7 +17,7 @@ from kvservice.http.admin import ABORT, AUTHENTICATED
 from kvservice.http.api.application import WebApplication
 from kvservice.http.api.values import reply_to_json
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 from tests.kvservice.grpc.local_node import Readiness, unary_bytes
 
 FAILED = "failed"
@@ -27,18 +27,18 @@ FAILED = "failed"
 class ApiClients:
     """The real servers of both protocols on a node, and a client of each. Its ``grpc_addr`` should have port 0."""
 
-    def __init__(self, bench: Bench, settle: Callable[[], None]) -> None:
-        self._bench, self._settle = bench, settle
+    def __init__(self, node: FakeNode, settle: Callable[[], None]) -> None:
+        self._node, self._settle = node, settle
         self._loop = asyncio.new_event_loop()
         self._loop.run_until_complete(self._start())
 
     async def _start(self) -> None:
-        bench = self._bench
-        self._server = ApiServer(bench.connections, Readiness(), Members(bench.config.name, Addresses(""), "c0ffee"))
+        node = self._node
+        self._server = ApiServer(node.connections, Readiness(), Members(node.config.name, Addresses(""), "c0ffee"))
         await self._server.start()
         self._channel = grpc.aio.insecure_channel(str(self._server.address))
         self._stub = kv_pb2_grpc.KVServiceStub(self._channel)
-        application = WebApplication(bench.connections, None, self._server.gate)
+        application = WebApplication(node.connections, None, self._server.gate)
 
         async def served(scope, receive, send) -> None:
             await application(scope | {"state": {ABORT: lambda: None, AUTHENTICATED: lambda: None}}, receive, send)

@@ -20,7 +20,7 @@ from tests.kvservice.commands.declared_keys import (
     spellings_of,
     stores_before,
 )
-from tests.kvservice.fake_node import Bench, resp, texts
+from tests.kvservice.fake_node import FakeNode, resp, texts
 
 SET = [b"SET", b"k", b"v"]
 SCRIPTED_SET = [b"EVAL", b"return redis.call('SET', 'k', 'v')", b"0"]
@@ -29,7 +29,7 @@ SELECT_AND_SET = b"local reply = redis.pcall('SELECT', ARGV[1]) redis.call('SET'
 
 def outcome(*commands):
     """Return the reply to a SELECT, and the databases that have a key afterwards."""
-    node = Bench(maxmemory=1 << 30, maxmemory_policy="allkeys-lru")
+    node = FakeNode(maxmemory=1 << 30, maxmemory_policy="allkeys-lru")
     client = node.peer()
     node.connections.submit(client, [*commands], None)
     *replies, _pong = node.run(client, "PING")
@@ -48,7 +48,7 @@ def test_select_parses_its_argument_same_alone_in_transaction_and_in_script(text
 
 
 def test_select_in_transaction_is_not_revalidated_after_commands_run() -> None:
-    node = Bench()
+    node = FakeNode()
     # A database beyond the cluster's count can be selected only while it has keys.
     node.machine.tables.of(DatabaseCount).value = 2
     node.machine.databases[5].set(b"k", b"v")
@@ -56,7 +56,7 @@ def test_select_in_transaction_is_not_revalidated_after_commands_run() -> None:
 
 
 def test_logged_select_with_leading_zero_replays_as_it_originally_ran() -> None:
-    machine = Bench().machine
+    machine = FakeNode().machine
     machine.replay(resp("REDAN.EXEC ? 2 SELECT 01 3 SET k v").replace(b"$1\r\n?", b"$0\r\n"))
     assert machine.databases[1].get(b"k") == b"v"
 

@@ -8,41 +8,41 @@ from kvservice.commands.internal.request_ids import GROWING
 from kvservice.protocol.encoding import encode_resp3
 from kvservice.state_machine.tables.registry import FeatureLevel
 from tests.kvservice.dispatch.scripts.test_scripts_in_use import run
-from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.fake_node import FakeNode, texts
 
 
-def bench_with(**settings: object) -> Bench:
-    bench = Bench(**settings)
-    bench.machine.tables.of(FeatureLevel).raise_to(3)
-    return bench
+def node_with(**settings: object) -> FakeNode:
+    node = FakeNode(**settings)
+    node.machine.tables.of(FeatureLevel).raise_to(3)
+    return node
 
 
 def test_key_size_limit_applies_to_msetex_keys_but_not_values() -> None:
     long = "x" * 101
-    replies = run(bench_with(key_bytes_max=100), f"MSETEX 2 a {long} b 2", f"MSETEX 2 c 1 {long} 2", "EXISTS c")
+    replies = run(node_with(key_bytes_max=100), f"MSETEX 2 a {long} b 2", f"MSETEX 2 c 1 {long} 2", "EXISTS c")
     assert texts(replies) == [1, "ERR key is 101 bytes long, allowed are 0..100 (key-bytes-max)", 0]
 
 
 @pytest.mark.parametrize("release", ["DELEX lock IFEQ me", "DELIFEQ lock me"])
 def test_node_over_maxmemory_rejects_conditional_writes_but_allows_conditional_deletes(release: str) -> None:
-    bench = bench_with()
-    run(bench, "SET lock me")
-    run(bench, "CONFIG SET maxmemory 1")
-    refused = texts(run(bench, "SET lock you IFEQ me", "MSETEX 1 a 1", "INCREX n"))
+    node = node_with()
+    run(node, "SET lock me")
+    run(node, "CONFIG SET maxmemory 1")
+    refused = texts(run(node, "SET lock you IFEQ me", "MSETEX 1 a 1", "INCREX n"))
     assert [text.split()[0] for text in refused] == ["OOM"] * 3
-    assert run(bench, release) == [1]
+    assert run(node, release) == [1]
 
 
 def test_increx_retried_with_request_id_returns_same_exact_digits() -> None:
-    bench = bench_with()
-    peer = bench.peer()
+    node = node_with()
+    peer = node.peer()
     peer.is_trusted = True
     for _ in range(2):
-        replies = bench.run(peer, f"{GROWING.decode()} request INCREX n BYFLOAT 9007199254740993")
+        replies = node.run(peer, f"{GROWING.decode()} request INCREX n BYFLOAT 9007199254740993")
         assert encode_resp3(replies) == b"*2\r\n,9007199254740993\r\n,9007199254740993\r\n"
 
 
 def test_increx_counts_as_one_change() -> None:
-    bench = bench_with()
-    run(bench, "INCREX n EX 100", "INCREX n PERSIST", "INCREX n")
-    assert bench.machine.key_changes == 3
+    node = node_with()
+    run(node, "INCREX n EX 100", "INCREX n PERSIST", "INCREX n")
+    assert node.machine.key_changes == 3

@@ -12,7 +12,7 @@ from kvservice.protocol.reply import OK
 from tests.kvservice.commands.declared_keys import SPECS, calls_of
 from tests.kvservice.dispatch import test_every_route as routes
 from tests.kvservice.dispatch.api_clients import FAILED, PROTOCOLS
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 REFUSED = "no disk space on n2, n3"
 SET = [b"SET", routes.TAG, b"v"]
@@ -78,14 +78,14 @@ def test_shard_with_full_disks_reports_no_capacity_for_slots(route) -> None:
 
 
 def test_writes_not_yet_on_disk_count_against_free_disk_space() -> None:
-    bench = Bench()
-    bench.replica.this_node.disk.appended_bytes_max = 25_000
-    bench.replica.update_limits()
-    peers = [bench.peer() for _ in range(3)]
+    node = FakeNode()
+    node.replica.this_node.disk.appended_bytes_max = 25_000
+    node.replica.update_limits()
+    peers = [node.peer() for _ in range(3)]
     for peer in peers:
-        bench.send(peer, f"SET k {'v' * 10_000}")
-    bench.turn()
-    bench.commit()
+        node.send(peer, f"SET k {'v' * 10_000}")
+    node.turn()
+    node.commit()
     first, second, [third] = (peer.taken() for peer in peers)
     assert first == second == [OK]
     assert third.text.startswith(b"OOM command not allowed when there is no disk space")

@@ -42,8 +42,8 @@ from tests.kvservice.commands.declared_keys import (
 )
 from tests.kvservice.dispatch.api_clients import FAILED, PROTOCOLS, ApiClients
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster
-from tests.kvservice.fake_node import START_MS, Bench
-from tests.kvservice.gateway.twin_nodes import SteppedNode
+from tests.kvservice.fake_node import START_MS, FakeNode
+from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.shards.fake_shards import Network
 
 pytestmark = pytest.mark.slow
@@ -72,12 +72,12 @@ class Route:
 
     tracks_use = True
 
-    def __init__(self, benches: list[Bench], entry: Bench, owner: Bench) -> None:
-        self.benches, self.owner, self._entry = benches, owner, entry
-        for bench in benches:
-            bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
-            bench.replica.runner.wall_clock_ms = lambda: START_MS
-            bench.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
+    def __init__(self, nodes: list[FakeNode], entry: FakeNode, owner: FakeNode) -> None:
+        self.nodes, self.owner, self._entry = nodes, owner, entry
+        for node in nodes:
+            node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+            node.replica.runner.wall_clock_ms = lambda: START_MS
+            node.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
         self.client, self._operator = entry.peer(), owner.peer()
         self.client.is_trusted = True
         self._subscriber, self._tracker = owner.peer(), owner.peer()
@@ -134,12 +134,12 @@ class Route:
 
 class Leader(Route):
     def __init__(self) -> None:
-        bench = Bench(**LFU)
-        super().__init__([bench], bench, bench)
+        node = FakeNode(**LFU)
+        super().__init__([node], node, node)
 
     def settle(self) -> None:
         self.owner.turn()
-        while self.owner.node.queued or self.owner.node.reads:
+        while self.owner.driver.queued or self.owner.driver.reads:
             self.owner.commit()
             self.owner.end_round()
             self.owner.turn()
@@ -152,7 +152,7 @@ class Front(Route):
         self._node = OPEN.enter_context(closing(SteppedNode(has_front=True, **LFU)))
         self._connection = self._node.connect()
         self._connection.connection.is_trusted = True
-        super().__init__([self._node.bench], self._node.bench, self._node.bench)
+        super().__init__([self._node.node], self._node.node, self._node.node)
 
     def settle(self) -> None:
         self._node.settle()
@@ -175,13 +175,13 @@ class Follower(Route):
         self._cluster = cluster = FakeCluster(2, adds_origin_headers=True, **(options or LFU))
         cluster.elect("n1")
         cluster.tell_all()
-        super().__init__([*cluster.benches.values()], cluster.benches["n2"], cluster.benches["n1"])
+        super().__init__([*cluster.nodes.values()], cluster.nodes["n2"], cluster.nodes["n1"])
 
     def settle(self) -> None:
         self._cluster.settle()
 
     def effects(self) -> dict:
-        leader, follower = (bench.machine for bench in self.benches)
+        leader, follower = (node.machine for node in self.nodes)
         assert digest_of(follower.databases, START_MS) == digest_of(leader.databases, START_MS)
         assert follower.is_equal(leader)
         return super().effects()
@@ -204,7 +204,7 @@ class Relay(Route):
         network.prepare()
         owner = network.add(1, "one", "b:1", **LFU)
         for node in network.nodes.values():
-            node.node.log_time = SimpleNamespace(seen=lambda _stamp_ms: None)
+            node.driver.log_time = SimpleNamespace(seen=lambda _stamp_ms: None)
         network.run(1)
         network.set_goal(bytes(slot == slot_of(TAG) for slot in range(SLOTS)), 0, 1)
         network.run(3)

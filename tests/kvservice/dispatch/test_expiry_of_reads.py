@@ -21,7 +21,7 @@ from kvservice.protocol.table import MANY_ARGUMENTS
 from kvservice.state_machine.context import LONG_ELEMENTS
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.declared_keys import SPECS, calls_of, stores_before
-from tests.kvservice.fake_node import START_MS, Bench
+from tests.kvservice.fake_node import START_MS, FakeNode
 
 EXPIRY_MS = START_MS + 100
 OTHERS = " none" * max(MANY_ARGUMENTS, LONG_ELEMENTS)
@@ -74,7 +74,7 @@ def test_every_read_with_special_execution_path_has_an_expiry_test_case() -> Non
 @pytest.mark.parametrize("name", [*SLICED_READS, *OTHER_READS])
 def test_read_with_special_execution_path_waits_for_log_before_reporting_expiry(name: str, reads_at_once: bool) -> None:
     line, expected = (SLICED_READS | OTHER_READS)[name]
-    node = Bench()
+    node = FakeNode()
     reader, writer, db = node.peer(), node.peer(), node.machine.databases[0]
     reader.is_trusted = True
     node.run(writer, f"SET kk v PXAT {EXPIRY_MS}")
@@ -82,8 +82,8 @@ def test_read_with_special_execution_path_waits_for_log_before_reporting_expiry(
     db.set_until(b"stored", b"v", 1)
     for number in range(AT_ONCE_KEYS):
         db.set(b"%d" % number, b"v")
-    node.node.reads_at_once = reads_at_once
-    node.node.now_ms = EXPIRY_MS
+    node.driver.reads_at_once = reads_at_once
+    node.driver.now_ms = EXPIRY_MS
     node.replica.runner.wall_clock_ms = lambda: EXPIRY_MS
 
     def run_without_committing() -> None:
@@ -105,11 +105,11 @@ def test_read_with_special_execution_path_waits_for_log_before_reporting_expiry(
 
 
 def test_scripted_txn_that_may_have_seen_lease_expire_logs_its_timestamp() -> None:
-    node = Bench()
+    node = FakeNode()
     client = node.peer()
     client.is_trusted = True
     node.run(client, f"{leases.GRANT.decode()} {EXPIRY_MS - START_MS}")
-    node.node.now_ms = EXPIRY_MS
+    node.driver.now_ms = EXPIRY_MS
     script = [b"EVAL", b"return 1", b"0"]
     request = txn.composed([txn.Comparison(txn.HELD, b"lock", b"1")], [TABLE.spec_for(script)], [script], [])
     node.connections.submit(client, [request], None)
@@ -118,10 +118,10 @@ def test_scripted_txn_that_may_have_seen_lease_expire_logs_its_timestamp() -> No
 
 
 def test_memory_usage_of_expiring_key_waits_for_log_in_transaction_but_not_in_script() -> None:
-    node = Bench()
+    node = FakeNode()
     client = node.peer()
     node.run(client, f"SET kk v PXAT {EXPIRY_MS}")
     node.replica.runner.wall_clock_ms = lambda: EXPIRY_MS
     assert node.run(client, "EVAL return(redis.call('MEMORY','USAGE','kk')) 0")[0] > 0
-    node.node.now_ms = EXPIRY_MS
+    node.driver.now_ms = EXPIRY_MS
     assert node.run(client, "MULTI", "MEMORY USAGE kk", "EXEC")[-1] == [None]

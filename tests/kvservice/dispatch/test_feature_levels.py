@@ -14,21 +14,21 @@ from kvservice.protocol.reply import OK
 from kvservice.protocol.table import ONE_KEY, CommandSpec, flags
 from kvservice.state_machine.tables.registry import FeatureLevel
 from tests.kvservice.dispatch.scripts.test_scripts_in_use import run
-from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.fake_node import FakeNode, texts
 
 RELEASED = (Path(__file__).parents[2] / "released" / "b11048f" / "commands.txt").read_text().split()
 TOO_NEW = "needs every member of the cluster to run a newer version"
 
 
 @pytest.fixture
-def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
     """A node at level 2 with the command NEWER of level 3, and the command OLDER with the option NEW of level 3."""
-    bench = Bench()
-    bench.machine.reported_level = 2
+    node = FakeNode()
+    node.machine.reported_level = 2
     for name, fields in [("newer", {"level": 3}), ("older", {"find_level": level_of_words("NEW", 2)})]:
         spec = CommandSpec(name, lambda _context, _args: OK, -2, flags("write"), ONE_KEY, **fields)
-        monkeypatch.setitem(bench.machine.table.by_name, name.upper().encode(), spec)
-    return bench
+        monkeypatch.setitem(node.machine.table.by_name, name.upper().encode(), spec)
+    return node
 
 
 @pytest.mark.parametrize(
@@ -41,14 +41,14 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
         ["EVAL redis.pcall('NEWER','k');return(redis.pcall('NEWER','k')) 0"],
     ],
 )
-def test_newer_command_or_option_is_rejected_until_feature_level_is_raised(bench: Bench, lines: list[str]) -> None:
-    assert str(texts(run(bench, *lines))).count(TOO_NEW) == 1
-    bench.machine.reported_level = 3
-    assert "ERR" not in str(texts(run(bench, *lines)))
+def test_newer_command_or_option_is_rejected_until_feature_level_is_raised(node: FakeNode, lines: list[str]) -> None:
+    assert str(texts(run(node, *lines))).count(TOO_NEW) == 1
+    node.machine.reported_level = 3
+    assert "ERR" not in str(texts(run(node, *lines)))
 
 
-def test_key_named_like_newer_option_is_accepted_at_old_feature_level(bench: Bench) -> None:
-    assert run(bench, "OLDER NEW old") == [OK]
+def test_key_named_like_newer_option_is_accepted_at_old_feature_level(node: FakeNode) -> None:
+    assert run(node, "OLDER NEW old") == [OK]
 
 
 @pytest.mark.parametrize(
@@ -67,22 +67,22 @@ def test_key_named_like_newer_option_is_accepted_at_old_feature_level(bench: Ben
     ],
 )
 def test_newer_option_in_log_at_old_feature_level_gives_syntax_error(line: str) -> None:
-    bench = Bench()
-    level = bench.machine.tables.of(FeatureLevel)
+    node = FakeNode()
+    level = node.machine.tables.of(FeatureLevel)
     level.raise_to(2)
-    run(bench, "SET s v", "ZADD z 1 a", "HSET h f v")
-    assert texts(run(bench, line)) == ["ERR syntax error"]
-    bench.machine.reported_level = 2
-    assert TOO_NEW in str(texts(run(bench, line)))
+    run(node, "SET s v", "ZADD z 1 a", "HSET h f v")
+    assert texts(run(node, line)) == ["ERR syntax error"]
+    node.machine.reported_level = 2
+    assert TOO_NEW in str(texts(run(node, line)))
     level.raise_to(3)
-    assert "ERR" not in str(texts(run(bench, line)))
+    assert "ERR" not in str(texts(run(node, line)))
 
 
 @pytest.mark.parametrize(
     "line", ["SET ifeq ifeq", "BITOP OR one diff", "ZUNION 2 aggregate count", "ZSCAN noscores 0 MATCH noscores"]
 )
-def test_arguments_resembling_newer_options_are_accepted_at_old_feature_level(bench: Bench, line: str) -> None:
-    assert "ERR" not in str(texts(run(bench, line)))
+def test_arguments_resembling_newer_options_are_accepted_at_old_feature_level(node: FakeNode, line: str) -> None:
+    assert "ERR" not in str(texts(run(node, line)))
 
 
 def test_acl_rule_needs_feature_level_3_only_if_old_release_lacks_its_command() -> None:
@@ -100,14 +100,14 @@ def test_acl_rule_needs_feature_level_3_only_if_old_release_lacks_its_command() 
     assert not is_refused("~+digest +@string +select|digest")
 
 
-def test_acl_setuser_with_newer_command_is_rejected_at_old_feature_level(bench: Bench) -> None:
-    assert "newer version" in str(texts(run(bench, "ACL SETUSER app on +delex")))
-    assert bench.payloads() == []
+def test_acl_setuser_with_newer_command_is_rejected_at_old_feature_level(node: FakeNode) -> None:
+    assert "newer version" in str(texts(run(node, "ACL SETUSER app on +delex")))
+    assert node.payloads() == []
 
 
 @pytest.mark.parametrize(("level", "version"), [(2, b"7.2.5"), (3, b"7.4.5")])
-def test_reported_redis_version_follows_feature_level(bench: Bench, level: int, version: bytes) -> None:
-    bench.machine.reported_level = level
-    hello, info = run(bench, "HELLO", "INFO server")
+def test_reported_redis_version_follows_feature_level(node: FakeNode, level: int, version: bytes) -> None:
+    node.machine.reported_level = level
+    hello, info = run(node, "HELLO", "INFO server")
     assert hello[b"version"] == version
     assert b"redis_version:%b\r\n" % version in info.text

@@ -4,127 +4,127 @@ from __future__ import annotations
 
 from kvservice.dispatch.read_window import ROUNDS_OFF_MAX, ReadWindow
 from replication.errors import NotLeading, Stopped
-from tests.kvservice.fake_node import Bench, Peer, texts
+from tests.kvservice.fake_node import FakeNode, Peer, texts
 
 
-def readers(count: int) -> tuple[Bench, list[Peer]]:
+def readers(count: int) -> tuple[FakeNode, list[Peer]]:
     """Return a leader with peers, and so many callers, who have been answered in one round."""
-    bench = Bench()
-    bench.node.reads_at_once = False
-    callers = [bench.peer() for _ in range(count)]
-    ask(bench, callers)
-    bench.end_round()
+    node = FakeNode()
+    node.driver.reads_at_once = False
+    callers = [node.peer() for _ in range(count)]
+    ask(node, callers)
+    node.end_round()
     for caller in callers:
         assert caller.taken() == [None]
-    return bench, callers
+    return node, callers
 
 
-def ask(bench: Bench, callers: list[Peer]) -> None:
+def ask(node: FakeNode, callers: list[Peer]) -> None:
     """Let callers read, each in a turn of its own, the first turn at the end."""
     for caller in callers:
-        bench.send(caller, "GET k")
-    bench.turn()
+        node.send(caller, "GET k")
+    node.turn()
 
 
-def rounds(bench: Bench) -> list[int]:
+def rounds(node: FakeNode) -> list[int]:
     """Return how many reads each round under way has."""
-    return [len(batch.calls) for batch in bench.node.reads]  # type: ignore[attr-defined]
+    return [len(batch.calls) for batch in node.driver.reads]  # type: ignore[attr-defined]
 
 
 def test_read_index_round_waits_for_most_clients_of_previous_round() -> None:
-    bench, callers = readers(16)
+    node, callers = readers(16)
     for caller in callers[:13]:
-        ask(bench, [caller])
-        assert rounds(bench) == []
-    ask(bench, callers[13:14])
-    assert rounds(bench) == [14]
+        ask(node, [caller])
+        assert rounds(node) == []
+    ask(node, callers[13:14])
+    assert rounds(node) == [14]
     # Who comes late, and the next round of the others, share one.
-    ask(bench, callers[14:])
-    assert rounds(bench) == [14]
-    bench.end_round()
-    ask(bench, callers[:13])
-    assert rounds(bench) == [15]
+    ask(node, callers[14:])
+    assert rounds(node) == [14]
+    node.end_round()
+    ask(node, callers[:13])
+    assert rounds(node) == [15]
 
 
 def test_read_index_round_starts_when_batching_window_expires() -> None:
-    bench, callers = readers(4)
-    ask(bench, callers[:3])
-    assert rounds(bench) == []
-    bench.fire_timers()
-    bench.turn()
-    assert rounds(bench) == [3]
+    node, callers = readers(4)
+    ask(node, callers[:3])
+    assert rounds(node) == []
+    node.fire_timers()
+    node.turn()
+    assert rounds(node) == [3]
 
 
 def test_single_client_never_waits_for_read_batching_window() -> None:
-    bench, callers = readers(1)
-    assert not bench.timers
-    ask(bench, callers)
-    assert rounds(bench) == [1]
+    node, callers = readers(1)
+    assert not node.timers
+    ask(node, callers)
+    assert rounds(node) == [1]
 
 
 def test_timer_of_closed_read_batching_window_is_ignored() -> None:
-    bench, callers = readers(2)
-    timers, bench.timers = bench.timers, []
-    ask(bench, callers)
-    bench.end_round()
-    ask(bench, callers[:1])
+    node, callers = readers(2)
+    timers, node.timers = node.timers, []
+    ask(node, callers)
+    node.end_round()
+    ask(node, callers[:1])
     for _seconds, act in timers:
         act()
-    bench.turn()
-    assert rounds(bench) == []
+    node.turn()
+    assert rounds(node) == []
 
 
 def test_write_starts_read_index_round_for_waiting_reads_immediately() -> None:
-    bench, callers = readers(4)
-    ask(bench, callers[:1])
-    assert rounds(bench) == []
-    bench.send(bench.peer(), "SET k v")
-    bench.turn()
-    assert rounds(bench) == [1]
+    node, callers = readers(4)
+    ask(node, callers[:1])
+    assert rounds(node) == []
+    node.send(node.peer(), "SET k v")
+    node.turn()
+    assert rounds(node) == [1]
 
 
 def test_reads_waiting_for_read_index_are_retried_after_leadership_loss() -> None:
-    bench, callers = readers(2)
-    ask(bench, callers)
-    ask(bench, callers[:1])
-    bench.lead("n2", 2)
-    bench.refuse_reads()
-    bench.lead("n1", 3, is_leader=True)
+    node, callers = readers(2)
+    ask(node, callers)
+    ask(node, callers[:1])
+    node.lead("n2", 2)
+    node.refuse_reads()
+    node.lead("n1", 3, is_leader=True)
     for _ in range(2):
-        bench.turn()
-        bench.commit()
-        bench.end_round()
+        node.turn()
+        node.commit()
+        node.end_round()
     assert [caller.taken() for caller in callers] == [[None, None], [None]]
 
 
 def test_read_queued_behind_read_index_round_is_rejected_when_node_stops() -> None:
-    bench, callers = readers(2)
-    ask(bench, callers[:1])
-    bench.fire_timers()
-    bench.turn()
-    assert rounds(bench) == [1]
-    bench.node.is_stopped = True
-    ask(bench, callers[1:])
+    node, callers = readers(2)
+    ask(node, callers[:1])
+    node.fire_timers()
+    node.turn()
+    assert rounds(node) == [1]
+    node.driver.is_stopped = True
+    ask(node, callers[1:])
     assert texts(callers[1].taken()) == ["CLUSTERDOWN The node is shutting down"]
 
 
 def test_failed_read_index_round_does_not_delay_next_round() -> None:
-    bench, callers = readers(2)
-    ask(bench, callers)
-    bench.replica.runner.refused(bench.node.reads.popleft(), NotLeading("n2"))
-    assert bench.replica.router.calls_open == 0
-    ask(bench, [bench.peer()])
-    assert rounds(bench) == [1]
+    node, callers = readers(2)
+    ask(node, callers)
+    node.replica.runner.refused(node.driver.reads.popleft(), NotLeading("n2"))
+    assert node.replica.router.calls_open == 0
+    ask(node, [node.peer()])
+    assert rounds(node) == [1]
 
 
 def test_shutdown_flushes_reads_waiting_in_batching_window() -> None:
-    bench, callers = readers(4)
-    ask(bench, callers[:1])
-    assert rounds(bench) == []
-    bench.replica.router.flush()
-    assert rounds(bench) == [1]
-    bench.node.is_stopped = True
-    bench.replica.runner.refused(bench.node.reads.popleft(), Stopped())
+    node, callers = readers(4)
+    ask(node, callers[:1])
+    assert rounds(node) == []
+    node.replica.router.flush()
+    assert rounds(node) == [1]
+    node.driver.is_stopped = True
+    node.replica.runner.refused(node.driver.reads.popleft(), Stopped())
     assert texts(callers[0].taken()) == ["CLUSTERDOWN The node is shutting down"]
 
 

@@ -12,7 +12,7 @@ from kvservice.commands.internal.transactions import composed
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.state_machine.machine import Machine
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 MB = 1024 * 1024
 BUDGET = 4 * MB
@@ -23,10 +23,10 @@ WRITES = ["GETEX big", "LMOVE list list LEFT RIGHT", "SORT list ALPHA"]
 
 
 @pytest.fixture
-def bench():
-    bench = Bench(output_buffer_bytes_max=BUDGET, value_bytes_max=2 * MB)
-    bench.run(bench.peer(), *FILL)
-    return bench
+def node():
+    node = FakeNode(output_buffer_bytes_max=BUDGET, value_bytes_max=2 * MB)
+    node.run(node.peer(), *FILL)
+    return node
 
 
 def peak_of(act):
@@ -37,10 +37,10 @@ def peak_of(act):
         tracemalloc.stop()
 
 
-def replayed(bench):
+def replayed(node):
     """Return a machine that has applied the log, and the most memory that its last entry took."""
     machine, peak = Machine(TABLE, 16, Random), 0
-    for entry in bench.node.log:
+    for entry in node.driver.log:
         machine.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         _, peak = peak_of(lambda entry=entry: machine.replay(entry.payload))
         machine.end_entry()
@@ -52,33 +52,33 @@ def reasons(replies):
 
 
 @pytest.mark.parametrize("line", READS + WRITES)
-def test_transaction_over_reply_size_limit_applies_writes_and_returns_errors_for_excess(bench, line):
-    replies, peak = peak_of(lambda: bench.run(bench.peer(), "MULTI", "SET a 1", *[line] * COUNT, "INCR a", "EXEC")[-1])
+def test_transaction_over_reply_size_limit_applies_writes_and_returns_errors_for_excess(node, line):
+    replies, peak = peak_of(lambda: node.run(node.peer(), "MULTI", "SET a 1", *[line] * COUNT, "INCR a", "EXEC")[-1])
     assert peak < BUDGET + 6 * MB
     assert (replies[0], replies[-1], len(replies)) == (OK, 2, COUNT + 2)
     assert reasons(replies[:4]) == set()
     assert reasons(replies) == {"REPLIES_TOO_LARGE" if line in READS else "WRITE_REPLY_DROPPED"}
-    machine, peak = replayed(bench)
+    machine, peak = replayed(node)
     assert peak < (100_000 if line in READS else 4 * MB)
-    assert machine.is_equal(bench.machine)
+    assert machine.is_equal(node.machine)
 
 
 @pytest.mark.parametrize("line", READS + WRITES)
 @pytest.mark.parametrize("before", [[], ["SET a 1"]])
-def test_pipeline_replies_stay_within_memory_limit(bench, before, line):
-    peer = bench.peer()
-    replies, peak = peak_of(lambda: bench.run(peer, *before, *[line] * COUNT))
+def test_pipeline_replies_stay_within_memory_limit(node, before, line):
+    peer = node.peer()
+    replies, peak = peak_of(lambda: node.run(peer, *before, *[line] * COUNT))
     assert peak < BUDGET + 6 * MB
     assert len(replies) == len(before) + COUNT
-    assert reasons(bench.run(peer, line)) == set(), "the next command has a budget of its own"
-    machine, _peak = replayed(bench)
-    assert machine.is_equal(bench.machine)
+    assert reasons(node.run(peer, line)) == set(), "the next command has a budget of its own"
+    machine, _peak = replayed(node)
+    assert machine.is_equal(node.machine)
 
 
-def test_values_returned_without_copying_do_not_count_toward_reply_limit(bench):
-    peer = bench.peer()
-    bench.run(peer, *(f"SET k{number} {'v' * MB}" for number in range(8)))
-    assert bench.run(peer, "MULTI", *(f"GET k{number}" for number in range(8)), "EXEC")[-1] == [b"v" * MB] * 8
+def test_values_returned_without_copying_do_not_count_toward_reply_limit(node):
+    peer = node.peer()
+    node.run(peer, *(f"SET k{number} {'v' * MB}" for number in range(8)))
+    assert node.run(peer, "MULTI", *(f"GET k{number}" for number in range(8)), "EXEC")[-1] == [b"v" * MB] * 8
 
 
 @pytest.mark.parametrize(
@@ -86,39 +86,39 @@ def test_values_returned_without_copying_do_not_count_toward_reply_limit(bench):
     [f"MGET{' big' * COUNT}", f"HMGET hash{' f' * COUNT}", "SORT names BY nosort GET b*"],
     ids=lambda line: line[:5],
 )
-def test_value_requested_many_times_by_one_command_is_copied_once(bench, line):
-    bench.run(bench.peer(), f"RPUSH names{' ig' * COUNT}")
-    [reply], peak = peak_of(lambda: bench.run(bench.peer(), line))
+def test_value_requested_many_times_by_one_command_is_copied_once(node, line):
+    node.run(node.peer(), f"RPUSH names{' ig' * COUNT}")
+    [reply], peak = peak_of(lambda: node.run(node.peer(), line))
     assert [*map(len, reply)] == [MB] * COUNT
     assert peak < 3 * MB
 
 
-def test_log_replay_stores_read_results_in_reply_cached_for_request_id(bench):
+def test_log_replay_stores_read_results_in_reply_cached_for_request_id(node):
     inside = [[b"INCR", b"n"], [b"STRLEN", b"big"]]
     whole = composed(b"", map(TABLE.spec_for, inside), inside)
     replies = []
-    bench.replica.client.ask(0, [request_ids.wrapped(TABLE, b"id", whole)], replies.extend)
-    bench.run(bench.peer(), "PING")
+    node.replica.client.ask(0, [request_ids.wrapped(TABLE, b"id", whole)], replies.extend)
+    node.run(node.peer(), "PING")
     assert replies == [[1, MB]]
-    assert replayed(bench)[0].request_ids.answers() == bench.machine.request_ids.answers()
+    assert replayed(node)[0].request_ids.answers() == node.machine.request_ids.answers()
 
 
-def test_read_that_runs_out_of_memory_in_transaction_returns_oom_error(bench, monkeypatch):
+def test_read_that_runs_out_of_memory_in_transaction_returns_oom_error(node, monkeypatch):
     def exhausted(_value):
         raise MemoryError
 
     monkeypatch.setattr("kvservice.commands.base.lookup.text_of", exhausted)
-    first, read, last = bench.run(bench.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
+    first, read, last = node.run(node.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
     assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
 
 
-def test_reply_size_limit_still_applies_across_pauses_of_long_entry(bench):
-    runner = bench.replica.runner
+def test_reply_size_limit_still_applies_across_pauses_of_long_entry(node):
+    runner = node.replica.runner
     runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
     pauses = []
-    bench.replica.pauses.begin_entry = lambda: pauses.append(True)
-    replies = bench.run(
-        bench.peer(), "MULTI", "SET a 1", *["STRLEN a"] * 3_000, *["GET big", *["STRLEN a"] * 500] * 9, "EXEC"
+    node.replica.pauses.begin_entry = lambda: pauses.append(True)
+    replies = node.run(
+        node.peer(), "MULTI", "SET a 1", *["STRLEN a"] * 3_000, *["GET big", *["STRLEN a"] * 500] * 9, "EXEC"
     )[-1]
     assert pauses
     assert sum(type(reply) is bytes for reply in replies) <= BUDGET // MB + 1

@@ -8,104 +8,104 @@ from kvservice.dispatch.router import APPLY_SECONDS, APPLY_SECONDS_MAX, APPLY_SE
 from kvservice.protocol.reply import OK
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading
-from tests.kvservice.fake_node import Bench, resp
+from tests.kvservice.fake_node import FakeNode, resp
 
 
-def one_turn(bench: Bench) -> None:
+def one_turn(node: FakeNode) -> None:
     """Run what waits for the end of this turn, and not what that asks for."""
-    for _ in range(len(bench.soon)):
-        bench.soon.popleft()()
+    for _ in range(len(node.soon)):
+        node.soon.popleft()()
 
 
 def test_write_batch_is_proposed_after_loop_iteration_without_new_commands() -> None:
-    bench = Bench()
-    peers = [bench.peer() for _ in range(3)]
+    node = FakeNode()
+    peers = [node.peer() for _ in range(3)]
     for number, peer in enumerate(peers):
-        bench.send(peer, f"SET k{number} v")
-        one_turn(bench)
-        assert bench.node.log == []
-    one_turn(bench)
-    assert bench.payloads() == [resp("SET k0 v", "SET k1 v", "SET k2 v")]
-    assert not bench.soon
-    bench.commit()
+        node.send(peer, f"SET k{number} v")
+        one_turn(node)
+        assert node.driver.log == []
+    one_turn(node)
+    assert node.payloads() == [resp("SET k0 v", "SET k1 v", "SET k2 v")]
+    assert not node.soon
+    node.commit()
     assert [peer.taken() for peer in peers] == [[OK]] * 3
 
 
 def test_router_counts_calls_as_open_until_their_batch_is_proposed() -> None:
-    bench = Bench()
-    one, another = bench.peer(), bench.peer()
-    assert bench.replica.router.calls_open == 0
-    bench.send(one, "SET k v")
-    bench.turn()
-    assert (bench.replica.router.calls_open, len(bench.node.log)) == (0, 1)
+    node = FakeNode()
+    one, another = node.peer(), node.peer()
+    assert node.replica.router.calls_open == 0
+    node.send(one, "SET k v")
+    node.turn()
+    assert (node.replica.router.calls_open, len(node.driver.log)) == (0, 1)
     # It waits for the one before.
-    bench.send(another, "SET k v")
-    bench.turn()
-    assert (bench.replica.router.calls_open, len(bench.node.log)) == (1, 1)
-    bench.commit()
-    bench.turn()
-    assert (bench.replica.router.calls_open, len(bench.node.log)) == (0, 2)
+    node.send(another, "SET k v")
+    node.turn()
+    assert (node.replica.router.calls_open, len(node.driver.log)) == (1, 1)
+    node.commit()
+    node.turn()
+    assert (node.replica.router.calls_open, len(node.driver.log)) == (0, 2)
 
 
 def test_continuous_new_writes_delay_batch_only_for_bounded_loop_iterations() -> None:
-    bench = Bench()
+    node = FakeNode()
     turns = 0
-    while not bench.node.log:
-        bench.send(bench.peer(), "SET k v")
-        one_turn(bench)
+    while not node.driver.log:
+        node.send(node.peer(), "SET k v")
+        one_turn(node)
         turns += 1
     assert turns == TURNS_MAX + 1
 
 
 def test_full_write_batch_is_proposed_immediately() -> None:
-    bench = Bench()
+    node = FakeNode()
     for _ in range(CALLS_ENOUGH):
-        bench.send(bench.peer(), "SET k v")
-    one_turn(bench)
-    assert len(bench.node.log) == 1
+        node.send(node.peer(), "SET k v")
+    one_turn(node)
+    assert len(node.driver.log) == 1
 
 
 def test_write_batch_waits_until_previous_entry_is_applied() -> None:
-    bench = Bench()
-    first, *others = [bench.peer() for _ in range(3)]
-    bench.send(first, "SET k 1")
-    bench.turn()
+    node = FakeNode()
+    first, *others = [node.peer() for _ in range(3)]
+    node.send(first, "SET k 1")
+    node.turn()
     for peer in others:
-        bench.send(peer, "INCR k")
-        bench.turn()
-    assert len(bench.node.log) == 1
-    bench.commit()
-    bench.turn()
-    assert bench.payloads() == [resp("SET k 1"), resp("INCR k", "INCR k")]
-    bench.commit()
+        node.send(peer, "INCR k")
+        node.turn()
+    assert len(node.driver.log) == 1
+    node.commit()
+    node.turn()
+    assert node.payloads() == [resp("SET k 1"), resp("INCR k", "INCR k")]
+    node.commit()
     assert [peer.taken() for peer in others] == [[2], [3]]
-    bench.send(first, "GET k")
+    node.send(first, "GET k")
     assert first.taken() == [OK, b"3"]
 
 
 def test_write_batch_is_proposed_after_timeout_if_previous_entry_is_slow() -> None:
-    bench = Bench()
-    peers = [bench.peer() for _ in range(3)]
+    node = FakeNode()
+    peers = [node.peer() for _ in range(3)]
     for number, peer in enumerate(peers):
-        bench.send(peer, f"SET k{number} v")
-        bench.turn()
-    assert len(bench.node.log) == 1
-    assert len(bench.timers) == 1, "one timer for all that waits"
-    bench.fire_timers()
-    bench.turn()
-    assert bench.payloads() == [resp("SET k0 v"), resp("SET k1 v", "SET k2 v")]
+        node.send(peer, f"SET k{number} v")
+        node.turn()
+    assert len(node.driver.log) == 1
+    assert len(node.timers) == 1, "one timer for all that waits"
+    node.fire_timers()
+    node.turn()
+    assert node.payloads() == [resp("SET k0 v"), resp("SET k1 v", "SET k2 v")]
     # A timer of what has been sent off meanwhile changes nothing.
-    bench.send(bench.peer(), "SET late v")
-    bench.turn()
-    timers, bench.timers = bench.timers, []
-    bench.commit()
-    bench.turn()
-    bench.send(bench.peer(), "SET later v")
-    bench.turn()
+    node.send(node.peer(), "SET late v")
+    node.turn()
+    timers, node.timers = node.timers, []
+    node.commit()
+    node.turn()
+    node.send(node.peer(), "SET later v")
+    node.turn()
     for _seconds, act in timers:
         act()
-    bench.turn()
-    assert len(bench.node.log) == 3
+    node.turn()
+    assert len(node.driver.log) == 3
 
 
 @pytest.mark.parametrize(
@@ -113,67 +113,67 @@ def test_write_batch_is_proposed_after_timeout_if_previous_entry_is_slow() -> No
     [(1, APPLY_SECONDS), (4, APPLY_SECONDS), (10, 10 * APPLY_SECONDS_PER_CALL), (60, APPLY_SECONDS_MAX)],
 )
 def test_write_batch_timeout_grows_with_size_of_previous_batch(calls: int, seconds: float) -> None:
-    bench = Bench()
+    node = FakeNode()
     for number in range(calls):
-        bench.send(bench.peer(), f"SET k{number} v")
-    bench.turn()
-    assert len(bench.node.log) == 1
-    bench.send(bench.peer(), "SET k v")
-    bench.turn()
-    [(waited, _act)] = bench.timers
+        node.send(node.peer(), f"SET k{number} v")
+    node.turn()
+    assert len(node.driver.log) == 1
+    node.send(node.peer(), "SET k v")
+    node.turn()
+    [(waited, _act)] = node.timers
     assert waited == seconds
 
 
 def test_read_index_round_does_not_wait_for_writes_of_other_clients() -> None:
-    bench = Bench()
-    bench.node.reads_at_once = False
-    writer, reader = bench.peer(), bench.peer()
+    node = FakeNode()
+    node.driver.reads_at_once = False
+    writer, reader = node.peer(), node.peer()
     for line in ("SET k 1", "SET k 2"):
-        bench.send(writer, line)
-        bench.turn()
-    bench.send(reader, "GET k")
-    bench.turn()
-    assert len(bench.node.reads) == 1
-    assert len(bench.node.log) == 1
+        node.send(writer, line)
+        node.turn()
+    node.send(reader, "GET k")
+    node.turn()
+    assert len(node.driver.reads) == 1
+    assert len(node.driver.log) == 1
 
 
 def test_unproposed_writes_survive_leadership_loss() -> None:
-    bench = Bench()
-    first, second = bench.peer(), bench.peer()
-    bench.send(first, "SET k 1")
-    bench.turn()
-    bench.send(second, "INCR k")
-    bench.turn()
-    bench.lead("n2", 2)
-    bench.refuse(NotLeading("n2"))
+    node = FakeNode()
+    first, second = node.peer(), node.peer()
+    node.send(first, "SET k 1")
+    node.turn()
+    node.send(second, "INCR k")
+    node.turn()
+    node.lead("n2", 2)
+    node.refuse(NotLeading("n2"))
     assert (first.taken(), second.taken()) == ([], [])
-    bench.lead("n1", 3, is_leader=True)
+    node.lead("n1", 3, is_leader=True)
     for _ in range(3):
-        bench.turn()
-        bench.commit()
+        node.turn()
+        node.commit()
     assert (first.taken(), second.taken()) == ([OK], [2])
 
 
 def test_router_flush_proposes_batch_immediately() -> None:
-    bench = Bench()
+    node = FakeNode()
     for number in range(2):
-        bench.send(bench.peer(), f"SET k{number} v")
-        bench.replica.router.flush()
-        assert len(bench.node.log) == number + 1
-    bench.turn()
-    assert [entry.kind for entry in bench.node.log] == [EntryKind.COMMANDS] * 2
+        node.send(node.peer(), f"SET k{number} v")
+        node.replica.router.flush()
+        assert len(node.driver.log) == number + 1
+    node.turn()
+    assert [entry.kind for entry in node.driver.log] == [EntryKind.COMMANDS] * 2
 
 
 def test_write_batch_is_split_at_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvservice.dispatch.router.ENTRY_BYTES_MAX", 1000)
-    bench = Bench()
-    peers = [bench.peer() for _ in range(10)]
+    node = FakeNode()
+    peers = [node.peer() for _ in range(10)]
     for peer in peers:
-        bench.send(peer, "SET k " + "v" * 400)
-    bench.send(peers[0], "SET k " + "v" * 4000)
-    bench.turn()
-    bench.commit()
-    bench.turn()
-    bench.commit()
-    assert [payload.count(b"SET") for payload in bench.payloads()] == [2, 2, 2, 2, 2, 1]
+        node.send(peer, "SET k " + "v" * 400)
+    node.send(peers[0], "SET k " + "v" * 4000)
+    node.turn()
+    node.commit()
+    node.turn()
+    node.commit()
+    assert [payload.count(b"SET") for payload in node.payloads()] == [2, 2, 2, 2, 2, 1]
     assert [peer.taken() for peer in peers] == [[OK, OK]] + [[OK]] * 9

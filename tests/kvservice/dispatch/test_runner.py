@@ -12,85 +12,85 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.core.messages import Entry, EntryKind
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.fake_node import START_MS, Bench, resp
+from tests.kvservice.fake_node import START_MS, FakeNode, resp
 
 
-def counted(bench: Bench, name: str) -> tuple[int, int, int]:
+def counted(node: FakeNode, name: str) -> tuple[int, int, int]:
     """Return calls, rejections and failures of a command."""
-    stats = bench.stats.commands.get(TABLE.by_name[name.upper().encode()])
+    stats = node.stats.commands.get(TABLE.by_name[name.upper().encode()])
     return (stats.calls, stats.rejected, stats.failed) if stats is not None else (0, 0, 0)
 
 
 def test_commandstats_count_each_command_once_on_every_execution_path() -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.run(peer, *(["SET k 1"] * 50))
-    bench.run(peer, "SET k 1", "GET k", "INCR k", "GET k", "STRLEN k")
-    bench.run(peer, *(["GET k"] * 10))
-    bench.run(peer, "GET", "APPEND k", "SET k x", "INCR k", "INCR k")
-    assert counted(bench, "set") == (52, 0, 0)
-    assert counted(bench, "get") == (12, 1, 0)
-    assert counted(bench, "incr") == (3, 0, 2)
-    assert counted(bench, "append") == (0, 1, 0)
+    node = FakeNode()
+    peer = node.peer()
+    node.run(peer, *(["SET k 1"] * 50))
+    node.run(peer, "SET k 1", "GET k", "INCR k", "GET k", "STRLEN k")
+    node.run(peer, *(["GET k"] * 10))
+    node.run(peer, "GET", "APPEND k", "SET k x", "INCR k", "INCR k")
+    assert counted(node, "set") == (52, 0, 0)
+    assert counted(node, "get") == (12, 1, 0)
+    assert counted(node, "incr") == (3, 0, 2)
+    assert counted(node, "append") == (0, 1, 0)
 
 
 @pytest.mark.parametrize("last", ["SET c 3", "SET c 3 EX 100", "SET c 3 GET", "GETSET c 3", "APPEND c 3", "GET c"])
 def test_clients_sharing_log_entry_receive_their_own_replies_in_order(last: str) -> None:
-    bench = Bench()
-    first, second, third = peers = [bench.peer() for _ in range(3)]
-    bench.run(first, "SET a 0")
-    bench.send(first, "SET a 1", "SET b 1")
-    bench.send(second, "SET a 2")
-    bench.send(third, last)
-    bench.send(first, "SET b 4")
-    bench.turn()
-    bench.commit()
+    node = FakeNode()
+    first, second, third = peers = [node.peer() for _ in range(3)]
+    node.run(first, "SET a 0")
+    node.send(first, "SET a 1", "SET b 1")
+    node.send(second, "SET a 2")
+    node.send(third, last)
+    node.send(first, "SET b 4")
+    node.turn()
+    node.commit()
     replies = {"GETSET c 3": [None], "SET c 3 GET": [None], "APPEND c 3": [1], "GET c": [None]}.get(last, [OK])
     assert [peer.taken() for peer in peers] == [[OK] * 3, [OK], replies]
-    assert bench.run(first, "MGET a b c") == [[b"2", b"4", None if last == "GET c" else b"3"]]
-    assert counted(bench, "set") == (6 if last.startswith("SET") else 5, 0, 0)
-    assert len(bench.payloads()) == 2
+    assert node.run(first, "MGET a b c") == [[b"2", b"4", None if last == "GET c" else b"3"]]
+    assert counted(node, "set") == (6 if last.startswith("SET") else 5, 0, 0)
+    assert len(node.payloads()) == 2
 
 
 def test_clients_sharing_log_entry_write_to_their_own_databases() -> None:
-    bench = Bench()
-    first, second = bench.peer(), bench.peer()
-    bench.run(second, "SELECT 1")
-    bench.send(first, "SET k 1")
-    bench.send(second, "SET k 2")
-    bench.turn()
-    bench.commit()
+    node = FakeNode()
+    first, second = node.peer(), node.peer()
+    node.run(second, "SELECT 1")
+    node.send(first, "SET k 1")
+    node.send(second, "SET k 2")
+    node.turn()
+    node.commit()
     assert (first.taken(), second.taken()) == ([OK], [OK])
-    assert bench.run(first, "GET k") == [b"1"]
-    assert bench.run(second, "GET k") == [b"2"]
+    assert node.run(first, "GET k") == [b"1"]
+    assert node.run(second, "GET k") == [b"2"]
 
 
 def test_replayed_entries_are_applied_but_not_counted_in_commandstats() -> None:
-    bench = Bench()
+    node = FakeNode()
     payload = resp("SET k 1", "APPEND k x", "INCR k", "SELECT 2", "SET j 2")
-    bench.replica.runner.apply(Entry(3, 9, EntryKind.COMMANDS, START_MS, payload), None)
-    bench.replica.runner.apply(Entry(3, 10, EntryKind.NOOP, START_MS + 5, b""), None)
-    assert [database.key_count for database in bench.machine.databases[:3]] == [1, 0, 1]
-    assert (bench.machine.index, bench.machine.term) == (10, 3)
-    assert bench.replica.runner.stamp_ms == START_MS + 5
-    assert counted(bench, "set") == (0, 0, 0)
-    assert bench.machine.failures == []
-    assert not bench.machine.context.applying
+    node.replica.runner.apply(Entry(3, 9, EntryKind.COMMANDS, START_MS, payload), None)
+    node.replica.runner.apply(Entry(3, 10, EntryKind.NOOP, START_MS + 5, b""), None)
+    assert [database.key_count for database in node.machine.databases[:3]] == [1, 0, 1]
+    assert (node.machine.index, node.machine.term) == (10, 3)
+    assert node.replica.runner.stamp_ms == START_MS + 5
+    assert counted(node, "set") == (0, 0, 0)
+    assert node.machine.failures == []
+    assert not node.machine.context.applying
 
 
 def test_entry_with_earlier_timestamp_does_not_move_log_time_back() -> None:
-    bench = Bench()
-    bench.replica.runner.apply(Entry(1, 1, EntryKind.NOOP, START_MS, b""), None)
-    bench.replica.runner.apply(Entry(1, 2, EntryKind.NOOP, START_MS - 1000, b""), None)
-    assert bench.replica.runner.stamp_ms == START_MS
+    node = FakeNode()
+    node.replica.runner.apply(Entry(1, 1, EntryKind.NOOP, START_MS, b""), None)
+    node.replica.runner.apply(Entry(1, 2, EntryKind.NOOP, START_MS - 1000, b""), None)
+    assert node.replica.runner.stamp_ms == START_MS
 
 
 def test_slowlog_with_zero_threshold_records_each_pipelined_command() -> None:
-    bench = Bench(slowlog_log_slower_than=0)
-    peer = bench.peer()
-    bench.run(peer, "SET a 1", "SET b 2", "SET c 3")
-    bench.run(peer, "GET a", "GET b")
-    [reply] = bench.run(peer, "SLOWLOG LEN")
+    node = FakeNode(slowlog_log_slower_than=0)
+    peer = node.peer()
+    node.run(peer, "SET a 1", "SET b 2", "SET c 3")
+    node.run(peer, "GET a", "GET b")
+    [reply] = node.run(peer, "SLOWLOG LEN")
     assert reply == 5
 
 
@@ -115,72 +115,72 @@ def test_every_command_flagged_as_quick_has_constant_complexity() -> None:
 
 
 def test_slowlog_records_slow_command_pipelined_among_quick_ones() -> None:
-    bench = Bench(slowlog_log_slower_than=1000)
-    peer = bench.peer()
-    bench.run(peer, f"SETRANGE k {16 * 1024 * 1024 - 1} x")
-    bench.run(peer, "SLOWLOG RESET")
-    bench.run(peer, "GET a", "BITCOUNT k", "GET b", "GET c")
-    [entries] = bench.run(peer, "SLOWLOG GET")
+    node = FakeNode(slowlog_log_slower_than=1000)
+    peer = node.peer()
+    node.run(peer, f"SETRANGE k {16 * 1024 * 1024 - 1} x")
+    node.run(peer, "SLOWLOG RESET")
+    node.run(peer, "GET a", "BITCOUNT k", "GET b", "GET c")
+    [entries] = node.run(peer, "SLOWLOG GET")
     assert isinstance(entries, list)
     assert [b"BITCOUNT", b"k"] in [entry[3] for entry in entries if isinstance(entry, list)]
 
 
 def test_disabled_slowlog_records_nothing() -> None:
-    bench = Bench(slowlog_log_slower_than=-1)
-    peer = bench.peer()
-    bench.run(peer, "SET a 1", "GET a")
-    assert bench.run(peer, "SLOWLOG LEN") == [0]
+    node = FakeNode(slowlog_log_slower_than=-1)
+    peer = node.peer()
+    node.run(peer, "SET a 1", "GET a")
+    assert node.run(peer, "SLOWLOG LEN") == [0]
 
 
 def test_internal_error_in_command_affects_only_its_own_reply(monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = Bench()
+    node = FakeNode()
     seen: list[str] = []
-    bench.machine.on_defect = lambda spec, error: seen.append(f"{spec.name}: {error!r}")
-    peer = bench.peer()
+    node.machine.on_defect = lambda spec, error: seen.append(f"{spec.name}: {error!r}")
+    peer = node.peer()
 
     def broken(*_arguments: object) -> None:
         raise ZeroDivisionError
 
     with monkeypatch.context() as patch:
         patch.setattr("kvservice.keyspace.database.Database.expiry_of", broken)
-        replies = bench.run(peer, "SET k 1", "PEXPIRETIME k", "GET k")
+        replies = node.run(peer, "SET k 1", "PEXPIRETIME k", "GET k")
     assert replies[0] == OK
     assert isinstance(replies[1], ErrorReply)
     assert replies[1].text == b"ERR internal error in 'pexpiretime': ZeroDivisionError"
     assert replies[2] == b"1"
     assert seen == ["pexpiretime: ZeroDivisionError()"]
-    assert counted(bench, "pexpiretime") == (1, 0, 1)
+    assert counted(node, "pexpiretime") == (1, 0, 1)
 
 
 def test_executed_commands_are_reported_to_key_access_tracking() -> None:
-    bench = Bench()
-    peer = bench.peer()
+    node = FakeNode()
+    peer = node.peer()
     touched: list[Args] = []
-    bench.replica.runner.touch = lambda call: touched.extend(call.commands)
-    bench.run(peer, "SET a 1", "GET a")
-    bench.run(peer, "GET a")
+    node.replica.runner.touch = lambda call: touched.extend(call.commands)
+    node.run(peer, "SET a 1", "GET a")
+    node.run(peer, "GET a")
     assert [command[0] for command in touched] == [b"SET", b"GET", b"GET"]
 
 
 @pytest.mark.parametrize(("level", "prefix"), [(NEWEST_LEVEL, "UNKNOWN"), (3, "ERR")])
 def test_write_interrupted_by_internal_error_is_not_reported_as_success(monkeypatch, level: int, prefix: str) -> None:
-    bench = Bench()
-    bench.machine.tables.of(FeatureLevel).raise_to(level)
-    bench.machine.on_defect = lambda _spec, _error: None
-    bench.run(bench.peer(), "SET a 1")
-    assert bench.machine.context.write_defect_ms == 0
+    node = FakeNode()
+    node.machine.tables.of(FeatureLevel).raise_to(level)
+    node.machine.on_defect = lambda _spec, _error: None
+    node.run(node.peer(), "SET a 1")
+    assert node.machine.context.write_defect_ms == 0
     monkeypatch.setattr("kvservice.keyspace.database.Database.expiry_of", lambda *_arguments: 1 / 0)
-    bench.run(bench.peer(), "PEXPIRETIME a")
-    assert bench.machine.context.write_defect_ms == 0
-    [reply] = bench.run(bench.peer(), "RENAME a b")
+    node.run(node.peer(), "PEXPIRETIME a")
+    assert node.machine.context.write_defect_ms == 0
+    [reply] = node.run(node.peer(), "RENAME a b")
     assert reply.text.decode().startswith(f"{prefix} internal error in 'rename'")
-    assert bench.machine.context.write_defect_ms == START_MS
+    assert node.machine.context.write_defect_ms == START_MS
 
 
 def test_removing_key_while_log_entry_is_paused_raises_assertion() -> None:
-    bench = Bench()
-    bench.run(bench.peer(), "SET a 1 PX 10", "RPUSH l x")
-    machine, db = bench.machine, bench.machine.databases[0]
+    node = FakeNode()
+    node.run(node.peer(), "SET a 1 PX 10", "RPUSH l x")
+    machine, db = node.machine, node.machine.databases[0]
     machine.set_paused(True)
     with pytest.raises(AssertionError, match="while an entry is paused"):
         expire_slice(machine.databases, START_MS + 20, 100)

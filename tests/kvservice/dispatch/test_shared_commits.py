@@ -71,12 +71,12 @@ class Cluster(FakeCluster):
     def __init__(self, level: int = NEWEST_LEVEL, *, sends_batches: bool = True) -> None:
         super().__init__(adds_origin_headers=True, sends_batches=sends_batches)
         self.rounds = 0
-        for bench in self.benches.values():
-            bench.machine.tables.of(FeatureLevel).raise_to(level)
-            bench.machine.reported_level = level
-            bench.replica.runner.wall_clock_ms = lambda: START_MS
-            bench.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
-            bench.replica.runner.read = self._counting(bench.replica.runner.read)
+        for node in self.nodes.values():
+            node.machine.tables.of(FeatureLevel).raise_to(level)
+            node.machine.reported_level = level
+            node.replica.runner.wall_clock_ms = lambda: START_MS
+            node.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
+            node.replica.runner.read = self._counting(node.replica.runner.read)
         self.elect("n1")
         self.tell_all()
         self.settle()
@@ -89,7 +89,7 @@ class Cluster(FakeCluster):
         return counted
 
     def client(self, name: str) -> Peer:
-        peer = self.benches[name].peer()
+        peer = self.nodes[name].peer()
         peer.protocol = 3
         return peer
 
@@ -104,12 +104,12 @@ class Cluster(FakeCluster):
     def run(self, name: str, peer: Peer, commands) -> int:
         """Send a pipeline, and return how many log entries and read rounds it takes."""
         before = len(self.log) + self.rounds
-        self.benches[name].connections.submit(peer, commands, None)
+        self.nodes[name].connections.submit(peer, commands, None)
         self.finish(peer)
         return len(self.log) + self.rounds - before
 
     def counts(self) -> dict[bytes, int]:
-        return self.benches[self.leader].machine.tables.of(Subscriptions).totals
+        return self.nodes[self.leader].machine.tables.of(Subscriptions).totals
 
 
 def commands_of(text: str) -> list[list[bytes]]:
@@ -160,7 +160,7 @@ def test_pipelined_commands_share_log_entries_unless_listed_as_exempt(node):
                 assert not [reply for reply in replies if isinstance(reply, ErrorReply)], spec.name
             if cost > COST_MAX:
                 costly.append(f"{spec.name} after {between}: {cost}")
-            cluster.benches[node].connections.disconnected(peer)
+            cluster.nodes[node].connections.disconnected(peer)
             cluster.settle()
     assert not costly, "\n".join(costly)
 
@@ -190,7 +190,7 @@ def test_pipeline_gets_same_replies_and_pubsub_messages_as_separate_commands(nod
 def test_pipelined_subscription_is_counted_although_a_later_one_of_its_node_commits_first(count, is_one_read):
     cluster = Cluster()
     peer, other = cluster.client("n2"), cluster.client("n2")
-    connections = cluster.benches["n2"].connections
+    connections = cluster.nodes["n2"].connections
     # This call goes into a batch. The other client's is forwarded because of APPEND, and overtakes it.
     for text in [f"set k v;subscribe x;{count}"] if is_one_read else ["set k v;subscribe x", count]:
         connections.submit(peer, commands_of(text), None)
@@ -201,7 +201,7 @@ def test_pipelined_subscription_is_counted_although_a_later_one_of_its_node_comm
 
 def test_resp2_subscribe_restricts_later_commands_in_same_pipeline():
     cluster = Cluster()
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     assert cluster.run("n2", peer, commands_of("set k v;subscribe a;get k;ping;unsubscribe;get k;ping")) == 1
     _ok, _subscribed, refused, *rest = texts(peer.taken())
     assert refused.startswith("ERR Can't execute 'get'")
@@ -211,8 +211,8 @@ def test_resp2_subscribe_restricts_later_commands_in_same_pipeline():
 def test_forwarded_subscription_is_not_confirmed_before_its_node_has_applied_it():
     cluster = Cluster(sends_batches=False)
     peer = cluster.client("n2")
-    cluster.benches["n1"].send(cluster.client("n1"), "publish a early")
-    cluster.benches["n2"].send(peer, "subscribe a", "subscribe b")
+    cluster.nodes["n1"].send(cluster.client("n1"), "publish a early")
+    cluster.nodes["n2"].send(peer, "subscribe a", "subscribe b")
     link_from(cluster, "n2").carry()
     cluster.turn()
     cluster.commit()
@@ -229,7 +229,7 @@ def test_forwarded_commands_keep_their_selected_database_while_queued_on_leader(
     peer = cluster.client("n2")
     # The leader holds the writes until it has answered the read.
     cluster.run("n2", peer, commands_of("get k;select 1;set k a;select 2;set k b;select 3;get k"))
-    databases = cluster.benches["n1"].machine.databases
+    databases = cluster.nodes["n1"].machine.databases
     assert [databases[number].get(b"k") for number in range(4)] == [None, b"a", b"b", None]
 
 
@@ -266,7 +266,7 @@ def test_pipelined_subscriptions_are_answered_in_order_and_counted_despite_fault
             peer = rng.choice([*nodes])
             pipeline = [rng.choice(lines).format(rng.choice("abcd")) for _ in range(rng.randint(1, 5))]
             sent[peer] += pipeline
-            cluster.benches[nodes[peer]].send(peer, *pipeline)
+            cluster.nodes[nodes[peer]].send(peer, *pipeline)
     cluster.tell_all()
     for _ in range(4):
         cluster.finish(*nodes, seconds=3)

@@ -10,7 +10,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, PONG, Pending
 from kvservice.state_machine.machine import Machine
 from replication.core.messages import EntryKind
-from tests.kvservice.fake_node import START_MS, Bench, resp, texts
+from tests.kvservice.fake_node import START_MS, FakeNode, resp, texts
 
 
 @pytest.fixture
@@ -26,163 +26,163 @@ def wall_clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 def test_write_is_acknowledged_only_after_it_is_applied() -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.send(peer, "SET k 1")
-    assert bench.node.proposals_pending == 0
-    bench.turn()
+    node = FakeNode()
+    peer = node.peer()
+    node.send(peer, "SET k 1")
+    assert node.driver.proposals_pending == 0
+    node.turn()
     assert peer.taken() == []
     assert peer.pending == 1
-    bench.commit()
+    node.commit()
     assert peer.taken() == [OK]
     assert peer.pending == 0
 
 
 def test_read_of_idle_client_on_single_node_is_answered_immediately() -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.send(peer, "GET k")
+    node = FakeNode()
+    peer = node.peer()
+    node.send(peer, "GET k")
     assert peer.taken() == [None]
-    assert bench.node.log == []
+    assert node.driver.log == []
 
 
 def test_read_after_own_write_waits_for_it_and_sees_it() -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.send(peer, "SET k 1")
-    bench.send(peer, "GET k")
-    bench.turn()
-    bench.send(peer, "GET k")
-    bench.send(peer, "INCR k")
-    bench.send(peer, "GET k")
-    bench.turn()
+    node = FakeNode()
+    peer = node.peer()
+    node.send(peer, "SET k 1")
+    node.send(peer, "GET k")
+    node.turn()
+    node.send(peer, "GET k")
+    node.send(peer, "INCR k")
+    node.send(peer, "GET k")
+    node.turn()
     assert peer.taken() == []
-    bench.commit()
+    node.commit()
     assert peer.taken() == [OK, b"1"]
-    assert bench.run(peer, "PING") == [b"1", 2, b"2", PONG]
+    assert node.run(peer, "PING") == [b"1", 2, b"2", PONG]
 
 
 def test_reads_pipelined_with_writes_are_answered_in_order_and_not_logged() -> None:
-    bench = Bench()
-    peer = bench.peer()
-    assert bench.run(peer, "GET k", "SET k 1", "GET k", "INCR k", "STRLEN k", "DEL k", "GET k") == [
+    node = FakeNode()
+    peer = node.peer()
+    assert node.run(peer, "GET k", "SET k 1", "GET k", "INCR k", "STRLEN k", "DEL k", "GET k") == [
         None, OK, b"1", 2, 1, 1, None,
     ]  # fmt: skip
-    assert bench.payloads() == [resp("SET k 1", "INCR k", "DEL k")]
+    assert node.payloads() == [resp("SET k 1", "INCR k", "DEL k")]
 
 
 def test_read_does_not_wait_for_uncommitted_write_of_another_client() -> None:
-    bench = Bench()
-    writer, reader = bench.peer(), bench.peer()
-    bench.send(writer, "SET k 1")
-    bench.turn()
-    bench.send(reader, "GET k")
+    node = FakeNode()
+    writer, reader = node.peer(), node.peer()
+    node.send(writer, "SET k 1")
+    node.turn()
+    node.send(reader, "GET k")
     assert reader.taken() == [None]
-    bench.commit()
-    bench.send(reader, "GET k")
+    node.commit()
+    node.send(reader, "GET k")
     assert reader.taken() == [b"1"]
 
 
 def test_writes_of_all_clients_in_one_loop_iteration_form_one_log_entry() -> None:
-    bench = Bench()
-    peers = [bench.peer() for _ in range(5)]
+    node = FakeNode()
+    peers = [node.peer() for _ in range(5)]
     for number, peer in enumerate(peers):
-        bench.send(peer, f"SET k{number} v")
-    bench.turn()
-    [payload] = bench.payloads()
+        node.send(peer, f"SET k{number} v")
+    node.turn()
+    [payload] = node.payloads()
     assert payload == resp(*(f"SET k{number} v" for number in range(5)))
-    bench.commit()
+    node.commit()
     assert [peer.taken() for peer in peers] == [[OK]] * 5
 
 
 def test_log_entry_contains_select_for_commands_of_other_databases() -> None:
-    bench = Bench()
-    first, second = bench.peer(), bench.peer()
-    bench.run(second, "SELECT 3")
-    bench.send(first, "SET k 0")
-    bench.send(second, "SET k 3")
-    bench.send(first, "SET j 0")
-    bench.turn()
-    assert bench.payloads() == [resp("SET k 0", "SELECT 3", "SET k 3", "SELECT 0", "SET j 0")]
-    bench.commit()
-    assert [bench.machine.databases[index].key_count for index in (0, 3)] == [2, 1]
+    node = FakeNode()
+    first, second = node.peer(), node.peer()
+    node.run(second, "SELECT 3")
+    node.send(first, "SET k 0")
+    node.send(second, "SET k 3")
+    node.send(first, "SET j 0")
+    node.turn()
+    assert node.payloads() == [resp("SET k 0", "SELECT 3", "SET k 3", "SELECT 0", "SET j 0")]
+    node.commit()
+    assert [node.machine.databases[index].key_count for index in (0, 3)] == [2, 1]
 
 
 def test_replaying_log_entries_reproduces_original_state(wall_clock: list[int]) -> None:
-    bench = Bench()
-    first, second = bench.peer(), bench.peer()
-    bench.run(second, "SELECT 5")
-    bench.send(first, "SET a 1", "GET a", "INCR a", "LPUSHY a", "EXPIRE a 100")
-    bench.send(second, "SET b 1", "APPEND b 2", "SETBIT c 7 1")
-    bench.run(first, "SWAPDB 5 6", "COPY a b DB 7")
+    node = FakeNode()
+    first, second = node.peer(), node.peer()
+    node.run(second, "SELECT 5")
+    node.send(first, "SET a 1", "GET a", "INCR a", "LPUSHY a", "EXPIRE a 100")
+    node.send(second, "SET b 1", "APPEND b 2", "SETBIT c 7 1")
+    node.run(first, "SWAPDB 5 6", "COPY a b DB 7")
     again = Machine(TABLE, 16, random.Random)
-    for entry in bench.node.log:
+    for entry in node.driver.log:
         again.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         again.replay(entry.payload)
         again.end_entry()
-    for before, after in zip(bench.machine.databases, again.databases, strict=True):
+    for before, after in zip(node.machine.databases, again.databases, strict=True):
         assert list(before.items()) == list(after.items())
         assert before.bytes_used == after.bytes_used
-    assert bench.machine.databases[6].key_count == 2
+    assert node.machine.databases[6].key_count == 2
 
 
 def test_client_no_touch_waits_for_earlier_commands_of_same_connection() -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.send(peer, "SET k 1", "CLIENT NO-TOUCH ON", "GET k", "SELECT 1", "GET k", "CLIENT GETNAME")
-    bench.turn()
+    node = FakeNode()
+    peer = node.peer()
+    node.send(peer, "SET k 1", "CLIENT NO-TOUCH ON", "GET k", "SELECT 1", "GET k", "CLIENT GETNAME")
+    node.turn()
     assert peer.taken() == []
     assert peer.holds
     assert not peer.no_touch
-    bench.send(peer, "ECHO later")
-    bench.commit()
-    bench.turn()
+    node.send(peer, "ECHO later")
+    node.commit()
+    node.turn()
     assert texts(peer.taken()) == ["OK", "OK", b"1", "OK", None, None, b"later"]
     assert (peer.holds, peer.db) == ((), 1)
 
 
 def test_commands_queued_on_waiting_connection_keep_their_order() -> None:
-    bench = Bench()
-    peer = bench.peer()
+    node = FakeNode()
+    peer = node.peer()
     expected: list[object] = []
     for number in range(20):
-        bench.send(peer, f"SET k {number}", f"CLIENT SETNAME n{number}", "CLIENT GETNAME", "GET k")
+        node.send(peer, f"SET k {number}", f"CLIENT SETNAME n{number}", "CLIENT GETNAME", "GET k")
         expected += ["OK", "OK", f"n{number}".encode(), str(number).encode()]
-    got = texts(bench.run(peer, "ECHO done"))
+    got = texts(node.run(peer, "ECHO done"))
     assert got == [*expected, b"done"]
 
 
 def test_pending_save_delays_only_later_commands_of_same_client() -> None:
-    bench = Bench()
+    node = FakeNode()
     saves: list[Pending] = []
 
     def start_save() -> Pending:
         saves.append(Pending())
         return saves[-1]
 
-    bench.replica.this_node.save = start_save
-    peer, other = bench.peer(), bench.peer()
-    bench.send(peer, "SAVE", "GET k")
-    bench.send(peer, "SET k 1")
-    bench.send(other, "SET j 1")
-    bench.turn()
-    bench.commit()
+    node.replica.this_node.save = start_save
+    peer, other = node.peer(), node.peer()
+    node.send(peer, "SAVE", "GET k")
+    node.send(peer, "SET k 1")
+    node.send(other, "SET j 1")
+    node.turn()
+    node.commit()
     assert peer.taken() == []
     assert other.taken() == [OK]
     saves[0].resolve(OK)
     assert peer.taken() == [OK]
-    assert bench.run(peer, "GET k") == [None, OK, b"1"]
+    assert node.run(peer, "GET k") == [None, OK, b"1"]
 
 
 def test_delayed_reply_for_disconnected_client_is_dropped() -> None:
-    bench = Bench()
+    node = FakeNode()
     late = Pending()
-    bench.replica.this_node.save = lambda: late
-    peer = bench.peer()
-    bench.send(peer, "SAVE")
+    node.replica.this_node.save = lambda: late
+    peer = node.peer()
+    node.send(peer, "SAVE")
     peer.close()
     late.resolve(OK)
-    bench.turn()
+    node.turn()
     assert peer.taken() == []
 
 
@@ -190,8 +190,8 @@ def test_random_pipelines_of_several_clients_are_answered_in_order() -> None:
     """Each reply identifies its command, so that any two swapped replies are detected."""
     for seed in range(60):
         rng = random.Random(seed)
-        bench = Bench()
-        peers = [bench.peer() for _ in range(3)]
+        node = FakeNode()
+        peers = [node.peer() for _ in range(3)]
         expected: dict[int, list[object]] = {peer.id: [] for peer in peers}
         number = 0
         for _ in range(40):
@@ -210,112 +210,112 @@ def test_random_pipelines_of_several_clients_are_answered_in_order() -> None:
                 else:
                     lines += [f"SET {key} {number}", f"GET {key}"]
                     expected[peer.id] += ["OK", b"%d" % number]
-            bench.send(peer, *lines)
+            node.send(peer, *lines)
             if rng.random() < 0.4:
-                bench.turn()
-            if rng.random() < 0.4 and bench.node.queued:
-                bench.commit(1)
+                node.turn()
+            if rng.random() < 0.4 and node.driver.queued:
+                node.commit(1)
         for peer in peers:
-            assert texts(bench.run(peer, "GET none")) == [*expected[peer.id], None], seed
+            assert texts(node.run(peer, "GET none")) == [*expected[peer.id], None], seed
 
 
 # -- time --------------------------------------------------------------------------------------------------------------
 
 
 def test_read_of_expired_key_waits_for_noop_entry_that_advances_log_time(wall_clock: list[int]) -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.run(peer, "SET k v PX 500", "SET j w")
+    node = FakeNode()
+    peer = node.peer()
+    node.run(peer, "SET k v PX 500", "SET j w")
     wall_clock[0] += 499
-    assert bench.run(peer, "GET k") == [b"v"]
+    assert node.run(peer, "GET k") == [b"v"]
     wall_clock[0] += 1
-    bench.send(peer, "GET j", "GET k", "GET j")
-    bench.turn()
+    node.send(peer, "GET j", "GET k", "GET j")
+    node.turn()
     assert peer.taken() == [b"w"], "what is before it need not wait"
-    assert bench.node.log[-1].kind == EntryKind.NOOP
-    assert bench.node.log[-1].payload == b""
-    bench.node.log.clear()
-    entry, batch = bench.node.queued.popleft()
-    bench.node.queued.append((entry._replace(stamp_ms=wall_clock[0]), batch))
-    bench.commit()
+    assert node.driver.log[-1].kind == EntryKind.NOOP
+    assert node.driver.log[-1].payload == b""
+    node.driver.log.clear()
+    entry, batch = node.driver.queued.popleft()
+    node.driver.queued.append((entry._replace(stamp_ms=wall_clock[0]), batch))
+    node.commit()
     assert peer.taken() == [None, b"w"]
 
 
 def test_read_waiting_for_log_time_delays_later_commands_of_same_client(wall_clock: list[int]) -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.run(peer, "SET k v PX 500", "SET j w")
-    wall_clock[0] = bench.node.now_ms = START_MS + 1000
-    bench.send(peer, "GET k")
-    bench.send(peer, "GET j")
-    bench.send(peer, "ECHO end")
-    bench.turn()
+    node = FakeNode()
+    peer = node.peer()
+    node.run(peer, "SET k v PX 500", "SET j w")
+    wall_clock[0] = node.driver.now_ms = START_MS + 1000
+    node.send(peer, "GET k")
+    node.send(peer, "GET j")
+    node.send(peer, "ECHO end")
+    node.turn()
     assert peer.taken() == []
-    bench.commit()
+    node.commit()
     assert peer.taken() == [None, b"w", b"end"]
 
 
 def test_expired_key_stays_expired_when_wall_clock_steps_back(wall_clock: list[int]) -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.run(peer, "SET k v PX 500")
-    wall_clock[0] = bench.node.now_ms = START_MS + 1000
-    assert bench.run(peer, "GET k") == [None]
+    node = FakeNode()
+    peer = node.peer()
+    node.run(peer, "SET k v PX 500")
+    wall_clock[0] = node.driver.now_ms = START_MS + 1000
+    assert node.run(peer, "GET k") == [None]
     wall_clock[0] = START_MS - 100_000
-    assert bench.run(peer, "GET k", "EXISTS k", "PTTL k") == [None, 0, -2]
+    assert node.run(peer, "GET k", "EXISTS k", "PTTL k") == [None, 0, -2]
 
 
 def test_no_noop_entry_is_proposed_when_write_already_advances_log_time() -> None:
-    bench = Bench()
-    bench.replica.router.move_time()
-    bench.replica.router.move_time()
-    bench.send(bench.peer(), "SET k v")
-    bench.turn()
-    assert [entry.kind for entry in bench.node.log] == [EntryKind.COMMANDS]
+    node = FakeNode()
+    node.replica.router.move_time()
+    node.replica.router.move_time()
+    node.send(node.peer(), "SET k v")
+    node.turn()
+    assert [entry.kind for entry in node.driver.log] == [EntryKind.COMMANDS]
 
 
 # -- pausing -----------------------------------------------------------------------------------------------------------
 
 
 def test_client_pause_write_delays_writes_but_not_reads(wall_clock: list[int]) -> None:
-    bench = Bench()
-    writer, reader, admin = bench.peer(), bench.peer(), bench.peer()
-    bench.run(reader, "SET k 1")
-    assert bench.run(admin, "CLIENT PAUSE 1000 WRITE") == [OK]
-    assert bench.run(writer, "GET k", "SET k 2", "GET k") == [b"1"]
-    assert bench.run(reader, "GET k") == [b"1"]
-    assert bench.run(admin, "CLIENT UNPAUSE") == [OK]
-    bench.turn()
-    bench.commit()
+    node = FakeNode()
+    writer, reader, admin = node.peer(), node.peer(), node.peer()
+    node.run(reader, "SET k 1")
+    assert node.run(admin, "CLIENT PAUSE 1000 WRITE") == [OK]
+    assert node.run(writer, "GET k", "SET k 2", "GET k") == [b"1"]
+    assert node.run(reader, "GET k") == [b"1"]
+    assert node.run(admin, "CLIENT UNPAUSE") == [OK]
+    node.turn()
+    node.commit()
     assert writer.taken() == [OK, b"2"]
 
 
 def test_client_pause_all_delays_reads_until_it_expires(wall_clock: list[int]) -> None:
-    bench = Bench()
-    peer, admin = bench.peer(), bench.peer()
-    bench.replica.pauses.pause(wall_clock[0] + 1000, False)
-    assert bench.run(peer, "GET k") == []
-    assert bench.run(peer, "SET k 1", "GET k") == []
+    node = FakeNode()
+    peer, admin = node.peer(), node.peer()
+    node.replica.pauses.pause(wall_clock[0] + 1000, False)
+    assert node.run(peer, "GET k") == []
+    assert node.run(peer, "SET k 1", "GET k") == []
     wall_clock[0] += 400
-    bench.fire_timers()
-    assert bench.run(admin, "CLIENT ID") == [admin.id]
+    node.fire_timers()
+    assert node.run(admin, "CLIENT ID") == [admin.id]
     assert peer.taken() == []
     wall_clock[0] += 600
-    bench.fire_timers()
-    bench.turn()
-    bench.commit()
+    node.fire_timers()
+    node.turn()
+    node.commit()
     assert peer.taken() == [None, OK, b"1"]
 
 
 def test_client_pause_lets_already_proposed_writes_finish_and_delays_later_ones(wall_clock: list[int]) -> None:
-    bench = Bench()
-    peer = bench.peer()
-    bench.send(peer, "SET k 1")
-    bench.turn()
-    bench.replica.pauses.pause(wall_clock[0] + 1000, True)
-    bench.send(peer, "INCR k")
-    bench.commit()
+    node = FakeNode()
+    peer = node.peer()
+    node.send(peer, "SET k 1")
+    node.turn()
+    node.replica.pauses.pause(wall_clock[0] + 1000, True)
+    node.send(peer, "INCR k")
+    node.commit()
     assert peer.taken() == [OK]
     assert peer.holds
-    bench.replica.pauses.unpause()
-    assert bench.run(peer, "ECHO end") == [2, b"end"]
+    node.replica.pauses.unpause()
+    assert node.run(peer, "ECHO end") == [2, b"end"]

@@ -9,7 +9,7 @@ import pytest
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK
 from replication.core.messages import EntryKind
-from tests.kvservice.fake_node import START_MS, Bench, Peer, texts
+from tests.kvservice.fake_node import START_MS, FakeNode, Peer, texts
 
 
 @pytest.fixture
@@ -20,239 +20,239 @@ def wall_clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return now
 
 
-def leader_of_several(**settings: object) -> Bench:
-    bench = Bench(**settings)
-    bench.node.reads_at_once = False
-    bench.lead("n1", 1, is_leader=True)
-    return bench
+def leader_of_several(**settings: object) -> FakeNode:
+    node = FakeNode(**settings)
+    node.driver.reads_at_once = False
+    node.lead("n1", 1, is_leader=True)
+    return node
 
 
 def test_read_is_not_answered_before_its_read_index_round_ends() -> None:
     """The node ends no round before the no-op of its term is committed, so a new leader answers nothing stale."""
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.send(peer, "GET k")
-    bench.turn()
+    node = leader_of_several()
+    peer = node.peer()
+    node.send(peer, "GET k")
+    node.turn()
     assert peer.taken() == []
-    assert bench.node.log == [], "a read is not stored"
-    bench.end_round()
+    assert node.driver.log == [], "a read is not stored"
+    node.end_round()
     assert peer.taken() == [None]
     assert peer.pending == 0
 
 
 def test_read_sees_writes_applied_during_its_read_index_round() -> None:
-    bench = leader_of_several()
-    reader, writer = bench.peer(), bench.peer()
-    bench.send(reader, "GET k")
-    bench.send(writer, "SET k 1")
-    bench.turn()
-    bench.commit()
-    bench.end_round()
+    node = leader_of_several()
+    reader, writer = node.peer(), node.peer()
+    node.send(reader, "GET k")
+    node.send(writer, "SET k 1")
+    node.turn()
+    node.commit()
+    node.end_round()
     assert reader.taken() == [b"1"]
 
 
 def test_read_does_not_overtake_earlier_read_of_same_client() -> None:
     """The first read waits for a round alone; the second one joins a later round, which an entry brings along."""
-    bench = leader_of_several()
-    reader, another, writer = [bench.peer() for _ in range(3)]
-    bench.send(reader, "GET k")
-    bench.turn()
-    bench.send(reader, "GET k")
-    bench.send(another, "GET k")
-    bench.send(writer, "SET k 1")
-    bench.turn()
-    assert len(bench.node.reads) == 2
-    bench.commit()
-    bench.end_round()
+    node = leader_of_several()
+    reader, another, writer = [node.peer() for _ in range(3)]
+    node.send(reader, "GET k")
+    node.turn()
+    node.send(reader, "GET k")
+    node.send(another, "GET k")
+    node.send(writer, "SET k 1")
+    node.turn()
+    assert len(node.driver.reads) == 2
+    node.commit()
+    node.end_round()
     assert reader.taken() == [b"1", b"1"]
 
 
 def test_reads_of_failed_read_index_round_are_retried_and_counted_once() -> None:
-    bench = leader_of_several()
-    readers, writer = [bench.peer() for _ in range(2)], bench.peer()
+    node = leader_of_several()
+    readers, writer = [node.peer() for _ in range(2)], node.peer()
     for reader in readers:
-        bench.send(reader, "GET k")
-    bench.turn()
-    bench.lead(None, 2)
-    bench.refuse_reads()
-    bench.lead("n1", 3, is_leader=True)
-    bench.run(writer, "SET k 1")
-    bench.turn()
-    bench.end_round()
+        node.send(reader, "GET k")
+    node.turn()
+    node.lead(None, 2)
+    node.refuse_reads()
+    node.lead("n1", 3, is_leader=True)
+    node.run(writer, "SET k 1")
+    node.turn()
+    node.end_round()
     assert [reader.taken() for reader in readers] == [[b"1"]] * 2
-    assert bench.stats.of(TABLE.by_name[b"GET"]).calls == 2
-    assert (bench.machine.context.hits, bench.machine.context.misses) == (2, 0)
+    assert node.stats.of(TABLE.by_name[b"GET"]).calls == 2
+    assert (node.machine.context.hits, node.machine.context.misses) == (2, 0)
 
 
 def test_reads_of_all_clients_in_one_loop_iteration_share_read_index_round() -> None:
-    bench = leader_of_several()
-    peers = [bench.peer() for _ in range(5)]
+    node = leader_of_several()
+    peers = [node.peer() for _ in range(5)]
     for peer in peers:
-        bench.send(peer, "GET k", "GET j")
-    bench.turn()
-    assert len(bench.node.reads) == 1
-    bench.end_round()
+        node.send(peer, "GET k", "GET j")
+    node.turn()
+    assert len(node.driver.reads) == 1
+    node.end_round()
     assert [peer.taken() for peer in peers] == [[None, None]] * 5
 
 
 def test_write_is_proposed_only_after_earlier_reads_of_same_client() -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.send(peer, "GET k")
-    bench.send(peer, "SET k 1")
-    bench.send(peer, "GET k")
-    bench.turn()
-    assert bench.node.log == []
-    bench.end_round()
+    node = leader_of_several()
+    peer = node.peer()
+    node.send(peer, "GET k")
+    node.send(peer, "SET k 1")
+    node.send(peer, "GET k")
+    node.turn()
+    assert node.driver.log == []
+    node.end_round()
     assert peer.taken() == [None]
-    bench.turn()
-    bench.commit()
+    node.turn()
+    node.commit()
     assert peer.taken() == [OK, b"1"]
 
 
 def test_reads_arriving_during_read_index_round_join_next_round() -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.send(peer, "GET k")
-    bench.turn()
+    node = leader_of_several()
+    peer = node.peer()
+    node.send(peer, "GET k")
+    node.turn()
     for _ in range(2):
-        bench.send(peer, "EXISTS k")
-        bench.turn()
-    assert len(bench.node.reads) == 1
-    bench.end_round()
+        node.send(peer, "EXISTS k")
+        node.turn()
+    assert len(node.driver.reads) == 1
+    node.end_round()
     assert peer.taken() == [None]
-    bench.fire_timers()
-    bench.turn()
-    assert len(bench.node.reads) == 1
-    bench.end_round()
+    node.fire_timers()
+    node.turn()
+    assert len(node.driver.reads) == 1
+    node.end_round()
     assert peer.taken() == [0, 0]
 
 
 def test_read_after_own_unproposed_write_is_served_with_its_entry_without_read_index() -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.send(peer, "SET k 1")
-    bench.send(peer, "GET k")
-    bench.turn()
-    assert not bench.node.reads
-    bench.commit()
+    node = leader_of_several()
+    peer = node.peer()
+    node.send(peer, "SET k 1")
+    node.send(peer, "GET k")
+    node.turn()
+    assert not node.driver.reads
+    node.commit()
     assert peer.taken() == [OK, b"1"]
 
 
 def test_pipeline_of_reads_and_writes_waits_for_earlier_read_of_same_client() -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.send(peer, "GET k")
-    bench.send(peer, "STRLEN k", "NOSUCH", "SET k 1", "GET k")
-    bench.turn()
+    node = leader_of_several()
+    peer = node.peer()
+    node.send(peer, "GET k")
+    node.send(peer, "STRLEN k", "NOSUCH", "SET k 1", "GET k")
+    node.turn()
     assert peer.taken() == []
-    bench.end_round()
-    bench.turn()
-    bench.commit()
+    node.end_round()
+    node.turn()
+    node.commit()
     assert texts(peer.taken()) == [
         None, 0, "ERR unknown command 'NOSUCH', with args beginning with: ", "OK", b"1",
     ]  # fmt: skip
 
 
 def test_invalid_command_of_idle_client_is_rejected_without_read_index_round() -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.send(peer, "NOSUCH", "GET")
+    node = leader_of_several()
+    peer = node.peer()
+    node.send(peer, "NOSUCH", "GET")
     assert len(peer.taken()) == 2
-    assert not bench.node.reads
+    assert not node.driver.reads
 
 
 def test_read_is_immediate_under_leader_lease_and_waits_after_lease_ends() -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.node.reads_at_once = True
-    bench.send(peer, "GET k")
+    node = leader_of_several()
+    peer = node.peer()
+    node.driver.reads_at_once = True
+    node.send(peer, "GET k")
     assert peer.taken() == [None]
-    bench.node.reads_at_once = False
-    bench.send(peer, "GET k")
+    node.driver.reads_at_once = False
+    node.send(peer, "GET k")
     assert peer.taken() == []
 
 
 def test_read_of_expired_key_waits_for_log_time_after_read_index_and_keeps_order(wall_clock: list[int]) -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
-    bench.run(peer, "SET k v PX 500", "SET j w")
-    wall_clock[0] = bench.node.now_ms = START_MS + 1000
-    bench.send(peer, "GET j", "GET k", "GET j")
-    bench.turn()
-    bench.send(peer, "STRLEN j")
-    bench.turn()
-    bench.send(peer, "STRLEN k")
-    assert len(bench.node.reads) == 1
-    bench.end_round(1)
+    node = leader_of_several()
+    peer = node.peer()
+    node.run(peer, "SET k v PX 500", "SET j w")
+    wall_clock[0] = node.driver.now_ms = START_MS + 1000
+    node.send(peer, "GET j", "GET k", "GET j")
+    node.turn()
+    node.send(peer, "STRLEN j")
+    node.turn()
+    node.send(peer, "STRLEN k")
+    assert len(node.driver.reads) == 1
+    node.end_round(1)
     assert peer.taken() == [b"w"]
-    bench.send(peer, "SET j other")
-    bench.turn()
-    bench.commit()
+    node.send(peer, "SET j other")
+    node.turn()
+    node.commit()
     assert peer.taken() == [None, b"w"]
-    bench.end_round()
-    bench.turn()
+    node.end_round()
+    node.turn()
     assert peer.taken() == [], "what waits behind a read that waited for time is not mixed with what follows"
-    bench.commit()
+    node.commit()
     assert peer.taken() == [1, 0]
-    bench.turn()
-    bench.commit()
+    node.turn()
+    node.commit()
     assert peer.taken() == [OK]
 
 
 def test_read_waiting_for_log_time_does_not_delay_other_clients(wall_clock: list[int]) -> None:
-    bench = leader_of_several()
-    peers = [bench.peer() for _ in range(4)]
-    bench.run(peers[0], "SET k v PX 500", "SET j w")
-    wall_clock[0] = bench.node.now_ms = START_MS + 1000
+    node = leader_of_several()
+    peers = [node.peer() for _ in range(4)]
+    node.run(peers[0], "SET k v PX 500", "SET j w")
+    wall_clock[0] = node.driver.now_ms = START_MS + 1000
     spec = TABLE.find(b"get")
     assert spec is not None
-    calls = bench.stats.of(spec).calls
+    calls = node.stats.of(spec).calls
     for peer, key in zip(peers, "jjkj", strict=True):
-        bench.send(peer, f"GET {key}")
-    bench.turn()
-    bench.end_round()
+        node.send(peer, f"GET {key}")
+    node.turn()
+    node.end_round()
     assert [peer.taken() for peer in peers] == [[b"w"], [b"w"], [], [b"w"]]
-    bench.turn()
-    bench.commit()
+    node.turn()
+    node.commit()
     assert peers[2].taken() == [None]
-    assert bench.stats.of(spec).calls == calls + 4
+    assert node.stats.of(spec).calls == calls + 4
 
 
 def test_stale_read_is_answered_immediately_as_of_last_applied_entry(wall_clock: list[int]) -> None:
-    bench = leader_of_several(read_mode="stale")
-    peer = bench.peer()
-    bench.run(peer, "SET k v PX 500")
+    node = leader_of_several(read_mode="stale")
+    peer = node.peer()
+    node.run(peer, "SET k v PX 500")
     wall_clock[0] = START_MS + 1000
     for leads in (True, False):
-        bench.lead("n1" if leads else "n2", 2, is_leader=leads)
-        bench.send(peer, "GET k")
-        bench.send(peer, "GET k", "STRLEN k")
+        node.lead("n1" if leads else "n2", 2, is_leader=leads)
+        node.send(peer, "GET k")
+        node.send(peer, "GET k", "STRLEN k")
         assert peer.taken() == [b"v", b"v", 1]
-    assert bench.node.log[-1].kind == EntryKind.COMMANDS, "no entry was asked for"
+    assert node.driver.log[-1].kind == EntryKind.COMMANDS, "no entry was asked for"
 
 
 @pytest.mark.parametrize("reads_at_once", [True, False])
 def test_read_after_uncommitted_write_does_not_see_key_that_expired_since(reads_at_once: bool) -> None:
-    bench = leader_of_several()
-    bench.node.reads_at_once = reads_at_once
-    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
-    peer = bench.peer()
-    bench.run(peer, "SET k v PX 60")
-    bench.send(peer, "SET other 1")
-    bench.turn()
-    bench.node.now_ms += 75
-    assert bench.run(peer, "GET k") == [OK, None]
+    node = leader_of_several()
+    node.driver.reads_at_once = reads_at_once
+    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
+    peer = node.peer()
+    node.run(peer, "SET k v PX 60")
+    node.send(peer, "SET other 1")
+    node.turn()
+    node.driver.now_ms += 75
+    assert node.run(peer, "GET k") == [OK, None]
 
 
 def test_stale_read_does_not_overtake_write_of_same_client() -> None:
-    bench = leader_of_several(read_mode="stale")
-    peer = bench.peer()
-    bench.send(peer, "SET k 1")
-    bench.send(peer, "GET k")
+    node = leader_of_several(read_mode="stale")
+    peer = node.peer()
+    node.send(peer, "SET k 1")
+    node.send(peer, "GET k")
     assert peer.taken() == []
-    bench.turn()
-    bench.commit()
+    node.turn()
+    node.commit()
     assert peer.taken() == [OK, b"1"]
 
 
@@ -286,66 +286,66 @@ class Conversation:
 def test_random_reads_and_writes_with_read_index_rounds_are_answered_in_order() -> None:
     for seed in range(80):
         rng = random.Random(seed)
-        bench = leader_of_several()
-        conversations = [Conversation(bench.peer()) for _ in range(3)]
+        node = leader_of_several()
+        conversations = [Conversation(node.peer()) for _ in range(3)]
         for _ in range(60):
             conversation = rng.choice(conversations)
-            bench.send(conversation.peer, *(conversation.line(rng) for _ in range(rng.randint(1, 3))))
+            node.send(conversation.peer, *(conversation.line(rng) for _ in range(rng.randint(1, 3))))
             if rng.random() < 0.5:
-                bench.turn()
-            if rng.random() < 0.4 and bench.node.queued:
-                bench.commit(1)
-            if rng.random() < 0.4 and bench.node.reads:
-                bench.end_round(1)
+                node.turn()
+            if rng.random() < 0.4 and node.driver.queued:
+                node.commit(1)
+            if rng.random() < 0.4 and node.driver.reads:
+                node.end_round(1)
         for _ in range(200):
-            bench.turn()
-            bench.commit()
-            bench.end_round()
-            bench.fire_timers()
+            node.turn()
+            node.commit()
+            node.end_round()
+            node.fire_timers()
         for conversation in conversations:
             assert texts(conversation.peer.replies) == conversation.expected, seed
             assert (conversation.peer.pending, conversation.peer.holds) == (0, ())
 
 
-def stale_leader() -> Bench:
+def stale_leader() -> FakeNode:
     return leader_of_several(read_mode="stale")
 
 
 def test_linearizable_client_waits_for_read_index_when_default_mode_is_stale() -> None:
-    bench = stale_leader()
-    reader, careful = bench.peer(), bench.peer()
+    node = stale_leader()
+    reader, careful = node.peer(), node.peer()
     careful.is_stale = False
     for peer in (reader, careful):
-        bench.send(peer, "GET k")
-        bench.send(peer, "GET k", "STRLEN k")
-    bench.turn()
+        node.send(peer, "GET k")
+        node.send(peer, "GET k", "STRLEN k")
+    node.turn()
     assert (reader.taken(), careful.taken()) == ([None, None, 0], [])
-    bench.end_round()
-    bench.turn()
-    bench.fire_timers()
-    bench.turn()
-    bench.end_round()
+    node.end_round()
+    node.turn()
+    node.fire_timers()
+    node.turn()
+    node.end_round()
     assert careful.taken() == [None, None, 0]
 
 
 def test_linearizable_client_sees_key_expiry_that_stale_client_does_not(wall_clock: list[int]) -> None:
-    bench = stale_leader()
-    bench.node.reads_at_once = True
-    reader, careful = bench.peer(), bench.peer()
+    node = stale_leader()
+    node.driver.reads_at_once = True
+    reader, careful = node.peer(), node.peer()
     careful.is_stale = False
-    bench.run(reader, "SET k 1 PX 100")
+    node.run(reader, "SET k 1 PX 100")
     wall_clock[0] += 100
-    assert bench.run(reader, "GET k") == [b"1"]
-    bench.node.now_ms += 100
-    assert bench.run(careful, "GET k") == [None]
+    assert node.run(reader, "GET k") == [b"1"]
+    node.driver.now_ms += 100
+    assert node.run(careful, "GET k") == [None]
 
 
 def test_stale_read_is_answered_without_leader() -> None:
-    bench = leader_of_several()
-    peer = bench.peer()
+    node = leader_of_several()
+    peer = node.peer()
     peer.is_stale = True
     peer.update_flags()
-    bench.lead(None, 2)
-    bench.send(peer, "GET k")
-    bench.send(peer, "GET k", "EXISTS k")
+    node.lead(None, 2)
+    node.send(peer, "GET k")
+    node.send(peer, "GET k", "EXISTS k")
     assert peer.taken() == [None, None, 0]

@@ -10,8 +10,8 @@ from kvservice.gateway.connection import READ_SLICE_BYTES, Connection
 from kvservice.gateway.outbox import Outbox
 from kvservice.node import memory_budget
 from kvservice.protocol.limits import Limits
-from tests.kvservice.fake_node import Bench, resp
-from tests.kvservice.gateway.test_connection import Wire, small_bench
+from tests.kvservice.fake_node import FakeNode, resp
+from tests.kvservice.gateway.test_connection import Wire, small_node
 
 QUEUED_BYTES = 100_000
 SET = resp("SET key " + "v" * 10_000)
@@ -22,11 +22,11 @@ OK = b"+OK\r\n"
 class Client(Wire):
     """A socket with input that is read only while the node wants to."""
 
-    def __init__(self, bench, text):
+    def __init__(self, node, text):
         super().__init__()
         self.unread, self.is_paused = text, False
         loop = asyncio.get_running_loop()
-        self.connection = Connection(bench.connections, Limits(), loop, Outbox(loop.call_soon))
+        self.connection = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon))
         self.connection.connection_made(self)
 
     def pause_reading(self):
@@ -37,107 +37,107 @@ class Client(Wire):
 
 
 @pytest.fixture
-def bench(monkeypatch):
+def node(monkeypatch):
     monkeypatch.setattr(memory_budget, "QUEUED_BYTES_MAX", QUEUED_BYTES)
-    return small_bench()
+    return small_node()
 
 
-async def run(bench, clients, turns, *, commits=True):
+async def run(node, clients, turns, *, commits=True):
     for _ in range(turns):
         for client in clients:
             if client.unread and not client.is_paused:
                 text, client.unread = client.unread[:READ_SLICE_BYTES], client.unread[READ_SLICE_BYTES:]
                 client.connection.data_received(text)
-        bench.turn()
+        node.turn()
         if commits:
-            bench.commit()
-        bench.fire_timers()
-        bench.turn()
+            node.commit()
+        node.fire_timers()
+        node.turn()
         await asyncio.sleep(0)
-        bench.connections.check_invariants()
+        node.connections.check_invariants()
 
 
-async def test_slow_raft_commits_throttle_bulk_writers_but_not_short_commands(bench):
-    writers = [Client(bench, SET * 20) for _ in range(10)]
-    assert not bench.replica.this_node.budget.is_limiting_clients
-    await run(bench, writers, 20, commits=False)
-    assert QUEUED_BYTES // 2 < sum(map(len, bench.payloads())) < 2 * QUEUED_BYTES
-    assert bench.replica.this_node.budget.is_limiting_clients
+async def test_slow_raft_commits_throttle_bulk_writers_but_not_short_commands(node):
+    writers = [Client(node, SET * 20) for _ in range(10)]
+    assert not node.replica.this_node.budget.is_limiting_clients
+    await run(node, writers, 20, commits=False)
+    assert QUEUED_BYTES // 2 < sum(map(len, node.payloads())) < 2 * QUEUED_BYTES
+    assert node.replica.this_node.budget.is_limiting_clients
 
-    probe, deleter = Client(bench, resp("PING")), Client(bench, resp("DEL other"))
-    await run(bench, [probe, deleter], 3, commits=False)
+    probe, deleter = Client(node, resp("PING")), Client(node, resp("DEL other"))
+    await run(node, [probe, deleter], 3, commits=False)
     assert probe.sent == b"+PONG\r\n"
-    assert bench.payloads()[-1] == resp("DEL other")
+    assert node.payloads()[-1] == resp("DEL other")
 
-    await run(bench, writers, 100)
+    await run(node, writers, 100)
     assert [writer.sent for writer in writers] == [OK * 20] * 10
 
 
-async def test_throttled_writer_receives_clusterdown_once_raft_log_stalls(bench):
-    await run(bench, [Client(bench, SET * 20)], 20, commits=False)
-    writer = Client(bench, SET)
-    await run(bench, [writer], 3, commits=False)
+async def test_throttled_writer_receives_clusterdown_once_raft_log_stalls(node):
+    await run(node, [Client(node, SET * 20)], 20, commits=False)
+    writer = Client(node, SET)
+    await run(node, [writer], 3, commits=False)
     assert writer.sent == b""
-    bench.node.is_stalled = True
-    await run(bench, [writer], 3, commits=False)
+    node.driver.is_stalled = True
+    await run(node, [writer], 3, commits=False)
     assert writer.sent.startswith(b"-CLUSTERDOWN")
 
 
-async def test_writer_is_not_throttled_while_commits_keep_up(bench):
-    writer = Client(bench, SET * 100)
-    await run(bench, [writer], 100)
-    assert (writer.sent, bench.replica.this_node.budget.times_limited) == (OK * 100, 0)
+async def test_writer_is_not_throttled_while_commits_keep_up(node):
+    writer = Client(node, SET * 100)
+    await run(node, [writer], 100)
+    assert (writer.sent, node.replica.this_node.budget.times_limited) == (OK * 100, 0)
 
 
 @pytest.mark.parametrize("text", [LONG_SET, resp("MULTI") + SET * 80 + resp("EXEC")], ids=["value", "transaction"])
-async def test_large_requests_exceeding_shared_input_budget_are_read_one_after_another(bench, text):
-    writers = [Client(bench, text) for _ in range(6)]
-    await run(bench, writers, 500)
+async def test_large_requests_exceeding_shared_input_budget_are_read_one_after_another(node, text):
+    writers = [Client(node, text) for _ in range(6)]
+    await run(node, writers, 500)
     assert [(writer.connection.is_closed, writer.sent[-5:]) for writer in writers] == [(False, OK)] * 6
-    assert bench.replica.this_node.buffers.held_bytes == 0
+    assert node.replica.this_node.buffers.held_bytes == 0
 
 
-async def test_stalled_partial_requests_are_closed_oldest_first_to_admit_another_writer(bench):
-    clients = [*(Client(bench, LONG_SET[:-10]) for _ in range(3)), Client(bench, LONG_SET)]
-    await run(bench, clients, 4 * (STALL_POLLS + 70))
+async def test_stalled_partial_requests_are_closed_oldest_first_to_admit_another_writer(node):
+    clients = [*(Client(node, LONG_SET[:-10]) for _ in range(3)), Client(node, LONG_SET)]
+    await run(node, clients, 4 * (STALL_POLLS + 70))
     assert clients[-1].sent == OK
     assert [client.connection.is_closed for client in clients] == [True, True, False, False]
     for client in clients:
         client.connection.connection_lost(None)
-    assert bench.replica.this_node.buffers.held_bytes == 0
+    assert node.replica.this_node.buffers.held_bytes == 0
 
 
-async def test_slow_uploads_do_not_delay_a_request_of_medium_size(bench, monkeypatch):
+async def test_slow_uploads_do_not_delay_a_request_of_medium_size(node, monkeypatch):
     monkeypatch.setattr(backpressure, "MEDIUM_REQUEST_BYTES", 200_000)
-    uploaders = [Client(bench, LONG_SET) for _ in range(2)]
-    await run(bench, uploaders, 3)
-    writer = Client(bench, resp("SET key " + "v" * 100_000))
-    await run(bench, [*uploaders, writer], 15)
+    uploaders = [Client(node, LONG_SET) for _ in range(2)]
+    await run(node, uploaders, 3)
+    writer = Client(node, resp("SET key " + "v" * 100_000))
+    await run(node, [*uploaders, writer], 15)
     assert [client.sent for client in (*uploaders, writer)] == [b"", b"", OK]
 
 
-async def test_commands_queued_behind_blpop_count_as_buffers_and_do_not_throttle_others(bench):
-    blocked, writer = Client(bench, resp("BLPOP list 0") + SET * 20), Client(bench, SET * 50)
-    await run(bench, [blocked, writer], 100)
+async def test_commands_queued_behind_blpop_count_as_buffers_and_do_not_throttle_others(node):
+    blocked, writer = Client(node, resp("BLPOP list 0") + SET * 20), Client(node, SET * 50)
+    await run(node, [blocked, writer], 100)
     assert (blocked.sent, writer.sent) == (b"", OK * 50)
-    assert bench.replica.this_node.buffers.held_bytes > QUEUED_BYTES
+    assert node.replica.this_node.buffers.held_bytes > QUEUED_BYTES
 
 
-async def test_throttled_input_of_disconnected_client_is_dropped(bench):
-    writer, gone = Client(bench, SET * 20), Client(bench, SET.replace(b"key", b"bye"))
-    await run(bench, [writer], 20, commits=False)
-    await run(bench, [gone], 1, commits=False)
+async def test_throttled_input_of_disconnected_client_is_dropped(node):
+    writer, gone = Client(node, SET * 20), Client(node, SET.replace(b"key", b"bye"))
+    await run(node, [writer], 20, commits=False)
+    await run(node, [gone], 1, commits=False)
     gone.connection.connection_lost(None)
-    await run(bench, [writer], 50)
-    assert b"".join(bench.payloads()) == SET * 20
+    await run(node, [writer], 50)
+    assert b"".join(node.payloads()) == SET * 20
 
 
 @pytest.mark.parametrize(("resident_mb", "kept"), [(700, 13), (900, 6)])
 async def test_client_buffer_budget_shrinks_near_process_memory_limit(resident_mb, kept):
-    bench = Bench(process_memory_max="1gb", maxmemory="512mb")
-    node = bench.replica.this_node
-    node.budget.read_resident_bytes = lambda: resident_mb << 20
-    connections = [Client(bench, b"").connection for _ in range(20)]
+    node = FakeNode(process_memory_max="1gb", maxmemory="512mb")
+    member = node.replica.this_node
+    member.budget.read_resident_bytes = lambda: resident_mb << 20
+    connections = [Client(node, b"").connection for _ in range(20)]
     for connection in connections:
         connection.count_coming(10 << 20)
     assert sum(not connection.is_closed for connection in connections) == kept

@@ -7,7 +7,7 @@ import pytest
 from kvservice.gateway.connection import BACKLOG_MAX
 from kvservice.gateway.gate import is_built
 from kvservice.protocol.session import Hold
-from tests.kvservice.gateway.twin_nodes import SteppedNode
+from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 
 @pytest.fixture(params=[False, True] if is_built() else [False], ids=lambda has_front: f"front={has_front}")
@@ -27,7 +27,7 @@ def test_gracefully_closed_connection_closes_after_its_pending_reply(node):
 
 
 def test_gracefully_closed_connection_stays_open_until_all_its_waits_end(node):
-    holds = node.bench.replica.holds
+    holds = node.node.replica.holds
     for first, second in permutations(Hold, 2):
         connection = node.connect().connection
         holds.hold(connection, first)
@@ -44,7 +44,7 @@ def test_gracefully_closed_blocked_connection_is_closed_after_timeout(node):
     assert node.ask(client, "BLPOP queue 0") == b""
     client.connection.close(after_replies=True)
     assert not client.connection.is_closed
-    node.bench.fire_timers()
+    node.node.fire_timers()
     assert client.connection.is_closed
 
 

@@ -14,7 +14,7 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.reply import Reply
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 
 class Wire(asyncio.Transport):
@@ -65,23 +65,23 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
     made.close()
 
 
-def small_bench() -> Bench:
+def small_node() -> FakeNode:
     """Return a node on which a client may hold 1 MiB, and all together 2 MiB."""
-    return Bench(value_bytes_max=1 << 20, query_buffer_bytes_max=1 << 20, output_buffer_bytes_max=1 << 20)
+    return FakeNode(value_bytes_max=1 << 20, query_buffer_bytes_max=1 << 20, output_buffer_bytes_max=1 << 20)
 
 
-def connected(bench: Bench, loop: asyncio.AbstractEventLoop) -> tuple[Connection, Wire]:
-    connection, wire = Connection(bench.connections, Limits(), loop, Outbox(loop.call_soon)), Wire()
+def connected(node: FakeNode, loop: asyncio.AbstractEventLoop) -> tuple[Connection, Wire]:
+    connection, wire = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon)), Wire()
     connection.connection_made(wire)
     return connection, wire
 
 
 def test_protocol_error_is_counted_in_error_statistics(loop: asyncio.AbstractEventLoop) -> None:
-    bench = Bench()
-    connection, wire = connected(bench, loop)
+    node = FakeNode()
+    connection, wire = connected(node, loop)
     connection.data_received(b"*abc\r\n")
     assert wire.sent == b"-ERR Protocol error: invalid multibulk length\r\n"
-    assert (bench.stats.error_replies, bench.stats.errors) == (1, {"ERR": 1})
+    assert (node.stats.error_replies, node.stats.errors) == (1, {"ERR": 1})
 
 
 def test_oversized_value_is_rejected_and_logged_with_client_address(
@@ -93,7 +93,7 @@ def test_oversized_value_is_rejected_and_logged_with_client_address(
         logged.append((event, fields))
 
     monkeypatch.setattr(Log, "warning", note)
-    connection, wire = connected(Bench(), loop)
+    connection, wire = connected(FakeNode(), loop)
     connection.data_received(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$17000000\r\n")
     text = "Protocol error: invalid bulk length: value-bytes-max allows 16777216, got 17000000"
     assert wire.sent == f"-ERR {text}\r\n".encode()
@@ -104,20 +104,20 @@ def test_oversized_value_is_rejected_and_logged_with_client_address(
 def test_compiled_fast_path_is_disabled_while_command_is_partly_received(
     loop: asyncio.AbstractEventLoop, begun: bytes
 ) -> None:
-    connection, _wire = connected(Bench(), loop)
+    connection, _wire = connected(FakeNode(), loop)
     assert connection.fast_path_protocol() == 2
     connection.data_received(begun)
     assert connection.fast_path_protocol() == 0
 
 
 def test_connection_records_name_of_last_command(loop: asyncio.AbstractEventLoop) -> None:
-    connection, _wire = connected(Bench(), loop)
+    connection, _wire = connected(FakeNode(), loop)
     connection.data_received(b"SET a 1\r\nGET a\r\n")
     assert connection.last_name == b"GET"
 
 
 def test_partly_received_command_counts_toward_connection_memory(loop: asyncio.AbstractEventLoop) -> None:
-    connection, _wire = connected(Bench(), loop)
+    connection, _wire = connected(FakeNode(), loop)
     idle_bytes = connection.memory_bytes
     connection.data_received(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100\r\nabc")
     assert (connection.query_buffer_bytes, connection.argument_bytes) == (3, 4)
@@ -127,9 +127,9 @@ def test_partly_received_command_counts_toward_connection_memory(loop: asyncio.A
 
 
 def test_client_that_queues_unbounded_transaction_is_closed_at_buffer_limit(loop: asyncio.AbstractEventLoop) -> None:
-    bench, limits = small_bench(), Limits(1 << 20, 1 << 20)
-    budget_bytes = bench.replica.this_node.buffers.bytes_max
-    client, other = [Connection(bench.connections, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
+    node, limits = small_node(), Limits(1 << 20, 1 << 20)
+    budget_bytes = node.replica.this_node.buffers.bytes_max
+    client, other = [Connection(node.connections, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
     for each in (client, other):
         each.connection_made(Wire())
     client.data_received(b"*1\r\n$5\r\nMULTI\r\n")
@@ -144,7 +144,7 @@ def test_client_that_queues_unbounded_transaction_is_closed_at_buffer_limit(loop
 
 @pytest.mark.parametrize("wraps", [False, True])
 def test_large_array_reply_is_written_in_pieces_as_client_reads(loop: asyncio.AbstractEventLoop, wraps: bool) -> None:
-    connection, wire = connected(Bench(), loop)
+    connection, wire = connected(FakeNode(), loop)
     names: list[Reply] = [b"key:%d" % number for number in range(100_000)]
     reply: Reply = [b"0", names] if wraps else names
     wire.room = 50_000

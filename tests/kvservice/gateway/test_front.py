@@ -127,20 +127,20 @@ async def test_replaying_log_of_concurrent_resp_clients_reproduces_same_state(no
     _, writer = await node.connect()
     replica = node.server.replica
     machine = replica.machine
-    twin = Machine(TABLE, len(machine.databases), random.Random)
-    twin.tables.take(machine.tables)
-    twin.stand_at(machine.index, machine.term, machine.clock.stamp_ms, machine.digests.state())
+    mirror = Machine(TABLE, len(machine.databases), random.Random)
+    mirror.tables.take(machine.tables)
+    mirror.stand_at(machine.index, machine.term, machine.clock.stamp_ms, machine.digests.state())
 
     def follow(entry: Entry) -> None:
-        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
-        twin.replay(entry.payload)
-        twin.end_entry()
+        mirror.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        mirror.replay(entry.payload)
+        mirror.end_entry()
 
     replica.runner.before_entry.append(follow)
     await asyncio.gather(*[converse(node, number, plain_share=0.5, protocol=2) for number in range(8)])
-    assert machine.index == twin.index
-    assert machine.digests.state() == twin.digests.state()
-    assert [db.key_count for db in machine.databases] == [db.key_count for db in twin.databases]
+    assert machine.index == mirror.index
+    assert machine.digests.state() == mirror.digests.state()
+    assert [db.key_count for db in machine.databases] == [db.key_count for db in mirror.databases]
     writer.close()
 
 

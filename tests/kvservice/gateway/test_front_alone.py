@@ -28,8 +28,8 @@ ODD = (
 class Client:
     """One client, and what the front tells the Connection of it."""
 
-    def __init__(self, bench: Bench) -> None:
-        bench.clients.append(self)
+    def __init__(self, node: FakeNode) -> None:
+        node.clients.append(self)
         self.socket, ours = socket.socketpair()
         self.socket.settimeout(5)
         ours.setblocking(False)
@@ -40,7 +40,7 @@ class Client:
         self.db, self.watch, self.user = 0, b"", b"default"
         self.last_active_s = 0.0
         self.last_name = b""
-        self.transport = bench.front.add(ours, self)
+        self.transport = node.front.add(ours, self)
 
     def fast_path_protocol(self) -> int:
         return 0 if self.handed_over else self.protocol
@@ -61,7 +61,7 @@ class Client:
         self.socket.sendall(encode_command(words))
 
 
-class Bench:
+class FakeNode:
     """A front on one database."""
 
     def __init__(self) -> None:
@@ -90,139 +90,139 @@ class Bench:
 
 
 @pytest.fixture
-def bench() -> Iterator[Bench]:
-    bench = Bench()
-    yield bench
-    for client in bench.clients:
+def node() -> Iterator[FakeNode]:
+    node = FakeNode()
+    yield node
+    for client in node.clients:
         client.transport.abort()
         client.socket.close()
-    bench.front.flush()
-    assert all(client.is_lost for client in bench.clients)
-    assert bench.errors == []
+    node.front.flush()
+    assert all(client.is_lost for client in node.clients)
+    assert node.errors == []
 
 
-def test_compiled_resp_server_answers_reads_in_same_poll(bench: Bench) -> None:
-    client = Client(bench)
-    bench.db.set(b"a", b"one")
+def test_compiled_resp_server_answers_reads_in_same_poll(node: FakeNode) -> None:
+    client = Client(node)
+    node.db.set(b"a", b"one")
     client.ask(b"GET", b"a")
     client.ask(b"MGET", b"a", b"b")
-    assert bench.poll(front_module.AT_ONCE) == (None, None, None, 1)
+    assert node.poll(front_module.AT_ONCE) == (None, None, None, 1)
     assert client.socket.recv(99) == b"$3\r\none\r\n*2\r\n$3\r\none\r\n$-1\r\n"
     assert (client.last_active_s, client.last_name) == (7.5, b"GET")
 
 
-def test_compiled_resp_server_batches_writes_of_all_clients_into_one_payload(bench: Bench) -> None:
-    first, second = Client(bench), Client(bench)
+def test_compiled_resp_server_batches_writes_of_all_clients_into_one_payload(node: FakeNode) -> None:
+    first, second = Client(node), Client(node)
     first.ask(b"SET", b"a", b"1")
     second.ask(b"SET", b"a", b"2")
     second.ask(b"GET", b"a")
-    writes, _, _, served = bench.poll(front_module.AT_ONCE)
+    writes, _, _, served = node.poll(front_module.AT_ONCE)
     assert served == 2
     assert sorted(writes.payload.split(b"*3")[1:]) == [  # type: ignore[attr-defined]
         b"\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n",
         b"\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n2\r\n",
     ]
-    assert bench.run(writes) == ([], [])
+    assert node.run(writes) == ([], [])
     assert (first.socket.recv(99), second.socket.recv(99)) == (b"+OK\r\n", b"+OK\r\n$1\r\n2\r\n")
 
 
-def test_compiled_resp_server_delays_write_until_clients_read_index_round_ends(bench: Bench) -> None:
-    client = Client(bench)
+def test_compiled_resp_server_delays_write_until_clients_read_index_round_ends(node: FakeNode) -> None:
+    client = Client(node)
     client.ask(b"GET", b"a")
-    _, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
+    _, reads, _, _ = node.poll(front_module.IN_ROUNDS)
     client.ask(b"SET", b"a", b"new")
-    assert bench.poll(front_module.IN_ROUNDS) == (None, None, None, 1)
-    bench.run(reads)
+    assert node.poll(front_module.IN_ROUNDS) == (None, None, None, 1)
+    node.run(reads)
     assert client.socket.recv(99) == b"$-1\r\n"
-    assert bench.wakes == [True]
-    writes, _, _, _ = bench.poll(front_module.IN_ROUNDS)
-    bench.run(writes)
+    assert node.wakes == [True]
+    writes, _, _, _ = node.poll(front_module.IN_ROUNDS)
+    node.run(writes)
     assert client.socket.recv(99) == b"+OK\r\n"
 
 
-def test_compiled_resp_server_marks_writes_pending_when_passing_next_command_to_python(bench: Bench) -> None:
-    client = Client(bench)
+def test_compiled_resp_server_marks_writes_pending_when_passing_next_command_to_python(node: FakeNode) -> None:
+    client = Client(node)
     client.ask(b"SET", b"a", b"1")
-    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
+    writes, _, _, _ = node.poll(front_module.AT_ONCE)
     client.ask(b"INCR", b"a")
-    bench.poll(front_module.AT_ONCE)
+    node.poll(front_module.AT_ONCE)
     assert client.handed_over == encode_command([b"INCR", b"a"])
     assert client.lent == [(1, False)]
-    assert bench.run(writes) == ([], [client])
+    assert node.run(writes) == ([], [client])
 
 
-def test_compiled_resp_server_returns_dissolved_batch_without_running_it(bench: Bench) -> None:
-    client, other = Client(bench), Client(bench)
+def test_compiled_resp_server_returns_dissolved_batch_without_running_it(node: FakeNode) -> None:
+    client, other = Client(node), Client(node)
     client.ask(b"SET", b"a", b"1")
     other.ask(b"GET", b"a")
-    writes, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
+    writes, reads, _, _ = node.poll(front_module.IN_ROUNDS)
     assert writes.unfold() == [(client, encode_command([b"SET", b"a", b"1"]))]  # type: ignore[attr-defined]
     assert reads.unfold() == [(other, encode_command([b"GET", b"a"]))]  # type: ignore[attr-defined]
     assert (client.lent, other.lent) == ([(1, False)], [(1, True)])
-    assert bench.db.key_count == 0
+    assert node.db.key_count == 0
 
 
-def test_compiled_resp_server_applies_writes_of_disconnected_client(bench: Bench) -> None:
-    client = Client(bench)
+def test_compiled_resp_server_applies_writes_of_disconnected_client(node: FakeNode) -> None:
+    client = Client(node)
     client.ask(b"SET", b"a", b"1")
-    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
+    writes, _, _, _ = node.poll(front_module.AT_ONCE)
     client.socket.close()
-    bench.poll(front_module.AT_ONCE)
+    node.poll(front_module.AT_ONCE)
     assert client.is_lost
-    bench.run(writes)
-    assert bench.db.get(b"a") == 1
+    node.run(writes)
+    assert node.db.get(b"a") == 1
 
 
-def test_compiled_resp_server_passes_unsupported_command_and_later_input_to_python(bench: Bench) -> None:
-    client = Client(bench)
+def test_compiled_resp_server_passes_unsupported_command_and_later_input_to_python(node: FakeNode) -> None:
+    client = Client(node)
     other = encode_command([b"SET", b"a", b"1", b"NX"]) + encode_command([b"GET", b"a"])
     client.socket.sendall(encode_command([b"GET", b"a"]) + other)
-    bench.poll(front_module.AT_ONCE)
+    node.poll(front_module.AT_ONCE)
     assert client.handed_over == other
     for odd in ODD:
-        client = Client(bench)
+        client = Client(node)
         client.socket.sendall(odd)
-        bench.poll(front_module.AT_ONCE)
+        node.poll(front_module.AT_ONCE)
         assert client.handed_over == odd
 
 
-def test_compiled_resp_server_leaves_get_of_mutable_string_to_python(bench: Bench) -> None:
-    client = Client(bench)
-    bench.db.put(b"grown", bytearray(b"x"))
+def test_compiled_resp_server_leaves_get_of_mutable_string_to_python(node: FakeNode) -> None:
+    client = Client(node)
+    node.db.put(b"grown", bytearray(b"x"))
     client.ask(b"SET", b"a", b"1")
     client.ask(b"GET", b"grown")
     client.ask(b"GET", b"a")
-    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
-    rest, _ = bench.run(writes)
+    writes, _, _, _ = node.poll(front_module.AT_ONCE)
+    rest, _ = node.run(writes)
     assert rest == [(client, encode_command([b"GET", b"grown"]) + encode_command([b"GET", b"a"]))]
     assert client.socket.recv(99) == b"+OK\r\n"
 
 
-def test_compiled_resp_server_resumes_waiting_client_when_its_batch_is_dissolved(bench: Bench) -> None:
-    client = Client(bench)
+def test_compiled_resp_server_resumes_waiting_client_when_its_batch_is_dissolved(node: FakeNode) -> None:
+    client = Client(node)
     client.ask(b"GET", b"a")
-    _, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
+    _, reads, _, _ = node.poll(front_module.IN_ROUNDS)
     client.ask(b"GET", b"b")
-    bench.poll(front_module.IN_ROUNDS)
-    assert bench.wakes == []
+    node.poll(front_module.IN_ROUNDS)
+    assert node.wakes == []
     reads.unfold()  # type: ignore[attr-defined]
-    assert bench.wakes == [True]
+    assert node.wakes == [True]
     client.protocol = 0
-    bench.poll(front_module.NO)
+    node.poll(front_module.NO)
     assert client.handed_over == encode_command([b"GET", b"b"])
 
 
-def test_compiled_resp_server_answers_ping_without_leader_but_keeps_reply_order(bench: Bench) -> None:
-    bench.front.answers_pings = True
-    client = Client(bench)
+def test_compiled_resp_server_answers_ping_without_leader_but_keeps_reply_order(node: FakeNode) -> None:
+    node.front.answers_pings = True
+    client = Client(node)
     client.socket.sendall(b"PING\r\n*1\r\n$4\r\nping\r\n")
-    bench.poll(front_module.NO, may_write=False)
+    node.poll(front_module.NO, may_write=False)
     assert client.socket.recv(100) == b"+PONG\r\n" * 2
-    assert bench.front.counts()[0] == [(3, 2)]
+    assert node.front.counts()[0] == [(3, 2)]
     client.ask(b"SET", b"k", b"v")
-    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
+    writes, _, _, _ = node.poll(front_module.AT_ONCE)
     client.ask(b"PING")
-    bench.poll(front_module.AT_ONCE)
+    node.poll(front_module.AT_ONCE)
     assert client.handed_over == b"*1\r\n$4\r\nPING\r\n"
-    bench.run(writes)
+    node.run(writes)
     assert client.socket.recv(100) == b"+OK\r\n"

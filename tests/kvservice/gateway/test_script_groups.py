@@ -8,7 +8,7 @@ from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.scripts import script_digest
 from replication.errors import OutcomeUnknown
-from tests.kvservice.gateway.test_front_twin import counted, make_node  # noqa: F401
+from tests.kvservice.gateway.test_front_against_fallback import counted, make_node  # noqa: F401
 
 pytestmark = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 
@@ -45,7 +45,7 @@ def script(source, key=b"k"):
 def finish(node, rounds=5):
     for _ in range(rounds):
         node.settle()
-        node.bench.fire_timers()
+        node.node.fire_timers()
     node.settle()
 
 
@@ -65,9 +65,9 @@ def replies_to_random_scripts(node, seed):
             if rng.random() < 0.4:
                 node.turn()
             if rng.random() < 0.15:
-                node.bench.commit()
+                node.node.commit()
             if rng.random() < 0.04:
-                node.bench.lead("n1", node.bench.node.term + 1, is_leader=True)
+                node.node.lead("n1", node.node.driver.term + 1, is_leader=True)
         finish(node, 30)
         yield [client.taken() for client in clients]
 
@@ -77,7 +77,7 @@ def replies_to_random_scripts(node, seed):
 def test_batched_random_scripts_get_same_replies_as_with_python_fallback(new_node, seed):
     front, python = new_node(), new_node(has_front=False)
     assert [*replies_to_random_scripts(front, seed)] == [*replies_to_random_scripts(python, seed)]
-    assert not front.bench.replica.this_node.calls
+    assert not front.node.replica.this_node.calls
 
 
 @pytest.mark.parametrize("login", ["PING", "AUTH ann x", "SELECT 1"])
@@ -91,9 +91,9 @@ def test_scripts_arriving_during_commit_are_batched_and_counted_individually(new
     for client in clients:
         client.send([[*start, b"1", b"k"]])
         node.turn()
-    node.bench.commit()
+    node.node.commit()
     node.turn()
-    [(_entry, batch)] = node.bench.node.queued
+    [(_entry, batch)] = node.node.driver.queued
     assert [len(call.commands) for call in batch.calls] == [4]
     node.settle()
     assert [client.taken() for client in clients] == [b":%d\r\n" % number for number in range(1, 6)]
@@ -103,8 +103,8 @@ def test_scripts_arriving_during_commit_are_batched_and_counted_individually(new
 
 def test_runaway_script_in_batch_causes_busy_and_script_kill_undoes_only_that_script(new_node):
     node = new_node(busy_reply_threshold=1000)
-    node.bench.replica.router.scripts.is_slice_over = lambda: True
-    node.bench.replica.router.scripts.pause_seconds = 0.001
+    node.node.replica.router.scripts.is_slice_over = lambda: True
+    node.node.replica.router.scripts.pause_seconds = 0.001
     before, runaway, after, late = (node.connect() for _ in range(4))
     for client, source in ((before, COUNT), (runaway, RUNAWAY), (after, COUNT)):
         client.send([script(source)])
@@ -112,7 +112,7 @@ def test_runaway_script_in_batch_causes_busy_and_script_kill_undoes_only_that_sc
     late.send([script(COUNT)])
     runaway.send([script(COUNT)])
     for _ in range(8):
-        node.bench.now_s += 0.25
+        node.node.now_s += 0.25
         finish(node)
     assert late.taken().startswith(b"-BUSY")
     assert node.ask(late, "SCRIPT KILL") == b"+OK\r\n"
@@ -123,7 +123,7 @@ def test_runaway_script_in_batch_causes_busy_and_script_kill_undoes_only_that_sc
 
 def test_monitor_connecting_between_two_batched_scripts_sees_the_second(new_node):
     node = new_node()
-    scheduler = node.bench.replica.router.scripts
+    scheduler = node.node.replica.router.scripts
     scheduler.is_slice_over, scheduler.pause_seconds = lambda: scheduler.running_script is None, 0.001
     for key in (b"first", b"second"):
         node.connect().send([script(COUNT, key)])
@@ -141,7 +141,7 @@ def test_slowlog_names_client_of_each_batched_script(new_node):
         client.send([script(FILL, name)])
     node.ask(node.connect(), "CONFIG SET slowlog-log-slower-than 0")
     finish(node)
-    logged = [(each.args[3], each.name) for each in node.bench.stats.slowlog.newest(99) if each.args[0] == b"EVAL"]
+    logged = [(each.args[3], each.name) for each in node.node.stats.slowlog.newest(99) if each.args[0] == b"EVAL"]
     assert sorted(logged) == [(name, name) for name in clients]
 
 
@@ -151,10 +151,10 @@ def test_unknown_outcome_of_script_batch_affects_only_clients_in_that_entry(new_
     for client in clients:
         client.send([script(FILL)])
     node.settle()
-    node.bench.fire_timers()
+    node.node.fire_timers()
     node.turn()
     assert clients[0].taken() == b":1\r\n"
-    node.bench.refuse(OutcomeUnknown(0, 0, "timeout"))
+    node.node.refuse(OutcomeUnknown(0, 0, "timeout"))
     finish(node)
     assert clients[1].taken().startswith(b"-UNKNOWN")
     assert [client.connection.is_in_doubt for client in clients] == [False, True]
@@ -198,7 +198,7 @@ def test_client_sending_scripts_faster_than_they_commit_is_throttled(new_node):
     client = node.connect()
     for _ in range(100):
         client.send([script(COUNT)])
-    [shared] = node.bench.replica.this_node.calls.values()
+    [shared] = node.node.replica.this_node.calls.values()
     assert len(shared.clients()) == 64
     for _ in range(3):
         node.gate._poll()

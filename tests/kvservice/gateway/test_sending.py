@@ -32,8 +32,8 @@ from kvservice.protocol.reply import (
 )
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import SLICE_BYTES, measured_in_python, memory_of, size_of
-from tests.kvservice.fake_node import Bench
-from tests.kvservice.gateway.test_connection import Wire, small_bench
+from tests.kvservice.fake_node import FakeNode
+from tests.kvservice.gateway.test_connection import Wire, small_node
 
 TEXT = 'aé"€\n'.encode() * 60_000
 BINARY = bytes(range(256)) * 2000
@@ -76,25 +76,25 @@ def test_slices_of_large_reply_concatenate_to_its_json_encoding(kind):
 class Loop:
     """The part of an event loop that a connection needs, backed by the fake node."""
 
-    def __init__(self, bench):
-        self.call_soon = bench.soon.append
+    def __init__(self, node):
+        self.call_soon = node.soon.append
         self.time = lambda: 0.0
 
 
-def connected(bench, request=b""):
-    loop, wire = Loop(bench), Wire()
-    connection = Connection(bench.connections, Limits(), loop, Outbox(loop.call_soon))
+def connected(node, request=b""):
+    loop, wire = Loop(node), Wire()
+    connection = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon))
     connection.connection_made(wire)
     connection.data_received(request)
-    settle(bench)
+    settle(node)
     return connection, wire
 
 
-def settle(bench):
-    bench.turn()
-    while bench.node.queued:
-        bench.commit()
-        bench.turn()
+def settle(node):
+    node.turn()
+    while node.driver.queued:
+        node.commit()
+        node.turn()
 
 
 def no_memory(*_arguments):
@@ -103,18 +103,18 @@ def no_memory(*_arguments):
 
 @pytest.mark.parametrize("place", ["encoding", "slicing", "writing"])
 def test_failure_to_send_reply_closes_connection_but_entry_is_still_applied(monkeypatch, place):
-    bench = Bench()
-    writer = bench.peer()
-    bench.run(writer, f"SET old {'v' * (10 if place == 'encoding' else 2 * SLICE_BYTES)}")
-    connection, wire = connected(bench)
+    node = FakeNode()
+    writer = node.peer()
+    node.run(writer, f"SET old {'v' * (10 if place == 'encoding' else 2 * SLICE_BYTES)}")
+    connection, wire = connected(node)
     if place == "writing":
         wire.write = no_memory
     else:
         monkeypatch.setattr(connection_module if place == "encoding" else unsent_module, "encode_resp2", no_memory)
     connection.data_received(b"GETDEL old\r\nINCR count\r\n")
-    assert bench.run(writer, "INCR count") == [2]
+    assert node.run(writer, "INCR count") == [2]
     assert connection.is_closed
-    assert bench.replica.this_node.buffers.held_bytes == 0
+    assert node.replica.this_node.buffers.held_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -125,46 +125,46 @@ def test_failure_to_send_reply_closes_connection_but_entry_is_still_applied(monk
     ],
 )
 def test_client_is_closed_when_its_push_message_cannot_be_encoded(monkeypatch, request_bytes, module, encoder):
-    bench = Bench()
-    connection, _wire = connected(bench, request_bytes)
+    node = FakeNode()
+    connection, _wire = connected(node, request_bytes)
     monkeypatch.setattr(module, encoder, no_memory)
-    assert bench.run(bench.peer(), "SET k v", "PUBLISH k v")[0] == OK
+    assert node.run(node.peer(), "SET k v", "PUBLISH k v")[0] == OK
     assert connection.is_closed
 
 
 def test_too_many_pending_invalidations_are_replaced_by_full_invalidation(monkeypatch):
     monkeypatch.setattr(tracking, "OWED_BYTES_MAX", 1000, raising=False)
-    bench = Bench()
-    connection, wire = connected(bench, b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n")
+    node = FakeNode()
+    connection, wire = connected(node, b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n")
     wire.sent = b""
     connection.add_pending()  # as while its command waits for a leader
     for number in range(100):
-        bench.run(bench.peer(), f"SET key:{number} v")
+        node.run(node.peer(), f"SET key:{number} v")
     connection.remove_pending()
-    bench.turn()
+    node.turn()
     assert wire.sent == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 
 
 def test_buffered_replies_keep_their_protocol_version_and_order_among_pushes():
-    bench = Bench()
-    connection, wire = connected(bench)
+    node = FakeNode()
+    connection, wire = connected(node)
     connection.pause_writing()
     connection.data_received(b"GET none\r\n")
     connection.push(b"+pushed\r\n")
     connection.data_received(b"HELLO 3\r\n")
     assert connection.fast_path_protocol() == 0
     connection.resume_writing()
-    bench.turn()
+    node.turn()
     assert wire.sent.startswith(b"$-1\r\n+pushed\r\n%")
 
 
 def forwarded_call(count):
     """Return a leader with a budget of 2 MiB, its stream from another node, and a caller there that waits."""
-    bench = small_bench()
-    stream = ForwardedStream(bench.replica, "n2", lambda: None)
+    node = small_node()
+    stream = ForwardedStream(node.replica, "n2", lambda: None)
     session = RemoteSession(stream, 1)
     session.waiting.append((count, ReceivedCall(7, 0)))
-    return bench.replica.this_node.buffers, stream, session
+    return node.replica.this_node.buffers, stream, session
 
 
 def passed_on(stream):

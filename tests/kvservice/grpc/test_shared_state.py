@@ -181,7 +181,7 @@ async def test_blocked_pop_fails_if_user_loses_access_in_same_log_entry_as_push(
     replica = users.node.replica
     pop = users.client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"ann:l"], wait={"seconds": 30}), metadata=basic("ann"))
     await until(users.waits)
-    change = [USER, b"ann", replica.this_node.rights.rules_of(b"ann"), rules]
+    change = [USER, b"ann", replica.this_node.permissions.rules_of(b"ann"), rules]
     replica.client.ask(0, [change, [b"RPUSH", b"ann:l", b"job"]], lambda _replies: None)
     await failure_of(pop)
     assert (await users.client.execute(b"BLPOP", b"ann:l", b"30")).array.values[1].bulk == b"job"

@@ -40,7 +40,7 @@ async def add(running: LocalNode, name: bytes, *rules: bytes) -> None:
     user.follow(rules)
     told: list[Any] = []
     running.replica.client.ask(
-        0, [[USER, name, running.replica.this_node.rights.rules_of(name), user.text()]], told.extend
+        0, [[USER, name, running.replica.this_node.permissions.rules_of(name), user.text()]], told.extend
     )
     await until(lambda: told == [1])
 
@@ -160,4 +160,4 @@ async def test_wrong_grpc_passwords_are_counted_once_and_increasingly_delayed(no
     for _ in range(5):
         assert await told(client, "Get", kv_pb2.GetRequest(key=b"k"), basic("nobody")) == "WRONG_PASSWORD"
     assert [call.args for call in sleep.await_args_list] == [(0.1,), (0.2,)]
-    assert running.replica.this_node.rights.log.counts == {"auth": 5}
+    assert running.replica.this_node.permissions.log.counts == {"auth": 5}

@@ -7,7 +7,7 @@ from kvservice.health.reporter import admin_address_of
 from kvservice.settings.values import HostPort
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.waiting import until
-from tests.kvservice.health.test_judging import cut, facts
+from tests.kvservice.health.test_alarms import cut, facts
 from tests.kvservice.http.api.calling import http_of, url_of
 from tests.kvservice.http.api.locking import locker_of
 from tests.released.programs import released_program

@@ -15,7 +15,7 @@ from kvservice.health.report import Progress, Report
 from kvservice.health.roster import Roster
 from redan.cluster.v1 import cluster_pb2
 from tests.harness.async_waiting import until
-from tests.kvservice.health.test_judging import HUNG, STALLED, cut, facts, lasting, saying, waiting
+from tests.kvservice.health.test_alarms import HUNG, STALLED, cut, facts, lasting, saying, waiting
 
 
 @pytest.mark.parametrize(

@@ -173,11 +173,11 @@ def test_key_with_changed_ttl_is_not_removed_at_its_original_expiry_time(ours: I
 
 
 def test_active_expiry_does_not_change_command_replies(ours: InProcess) -> None:
-    twin = InProcess()
+    mirror = InProcess()
     lines = ["SET a 1 PX 50", "SET b 2 PX 50", "SET c 3", "INCR a", "RENAME b d", "GET a", "KEYS *", "EXISTS a b c d"]
-    for node in (ours, twin):
+    for node in (ours, mirror):
         for line in lines[:3]:
             node.say(line)
         node.pass_ms(1000)
     assert expire_slice(ours.databases, ours.clock.stamp_ms, 10) == (2, False)
-    assert [ours.say(line) for line in lines[3:]] == [twin.say(line) for line in lines[3:]]
+    assert [ours.say(line) for line in lines[3:]] == [mirror.say(line) for line in lines[3:]]

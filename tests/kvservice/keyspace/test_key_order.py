@@ -17,7 +17,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.table import Args
 from tests.kvservice.commands.strategies import EVERY_COMMAND, WIPERS, stores, whole_pool_of
-from tests.kvservice.fake_node import START_MS, Bench
+from tests.kvservice.fake_node import START_MS, FakeNode
 
 NAMES = sorted(set(EVERY_COMMAND) - WIPERS)
 TURNS = 120
@@ -57,8 +57,8 @@ def some_commands(rng: Random) -> list[Args]:
 @pytest.mark.parametrize("seed", range(12))
 def test_sorted_key_index_matches_stored_keys_after_random_commands(seed: int) -> None:
     rng = Random(seed)
-    bench = Bench()
-    machine = bench.machine
+    node = FakeNode()
+    machine = node.machine
     for turn in range(1, TURNS):
         for db in machine.databases[:2]:
             if rng.random() < 0.2:
@@ -82,7 +82,7 @@ def test_sorted_key_index_matches_stored_keys_after_random_commands(seed: int) -
 
 @pytest.mark.parametrize("name", [b"{tag}%d", b"%d"])
 def test_sorted_key_index_includes_changes_made_while_it_is_built(name: bytes) -> None:
-    db = Bench().machine.databases[0]
+    db = FakeNode().machine.databases[0]
     rng = Random(1)
     for number in range(5_000):
         db.set(name % number, 1)
@@ -100,7 +100,7 @@ def test_sorted_key_index_includes_changes_made_while_it_is_built(name: bytes) -
 
 
 def test_sorted_key_index_build_finishes_despite_heavy_writes() -> None:
-    db = Bench().machine.databases[0]
+    db = FakeNode().machine.databases[0]
     for number in range(5_000):
         db.set(b"%d" % number, 1)
     for turn in range(500):
@@ -112,7 +112,7 @@ def test_sorted_key_index_build_finishes_despite_heavy_writes() -> None:
 
 
 def test_sorted_key_index_build_keeps_partitions_small_for_skewed_keys() -> None:
-    db = Bench().machine.databases[0]
+    db = FakeNode().machine.databases[0]
     rng = Random(1)
     for number in range(20_000):
         db.set(b"{tag}%d" % number if number % 2 else b"%d" % int(rng.paretovariate(0.1) * 1000), 1)
@@ -130,7 +130,7 @@ def test_range_lookup_finds_same_keys_with_and_without_sorted_key_index(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rng = Random(seed)
-    one, other = Bench().machine.databases[0], Bench().machine.databases[0]
+    one, other = FakeNode().machine.databases[0], FakeNode().machine.databases[0]
     for db in (one, other):
         db.clock.now_ms = db.clock.stamp_ms = START_MS
     for _ in range(3_000):
@@ -152,11 +152,11 @@ def test_range_lookup_finds_same_keys_with_and_without_sorted_key_index(
 
 
 def test_sorted_key_index_is_correct_after_state_machine_is_replaced() -> None:
-    ours, fresh, twin = (Bench().machine for _ in range(3))
-    for machine, name in ((ours, b"old"), (fresh, b"new"), (twin, b"newer")):
+    ours, fresh, mirror = (FakeNode().machine for _ in range(3))
+    for machine, name in ((ours, b"old"), (fresh, b"new"), (mirror, b"newer")):
         machine.databases[0].set(name, 1)
         machine.databases[0].in_order(1_000_000)
-    for take_over, other in ((ours.replace_by, fresh), (ours.adopt, twin)):
+    for take_over, other in ((ours.replace_by, fresh), (ours.adopt, mirror)):
         other.databases[0].set(b"newest", 1)
         take_over(other)
         ours.databases[0].in_order(1_000_000)
@@ -165,7 +165,7 @@ def test_sorted_key_index_is_correct_after_state_machine_is_replaced() -> None:
 
 
 def test_sorted_key_index_is_counted_in_used_memory() -> None:
-    machine = Bench().machine
+    machine = FakeNode().machine
     db = machine.databases[0]
     for number in range(10_000):
         db.set(b"%d" % number, 1)

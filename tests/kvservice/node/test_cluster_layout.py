@@ -12,7 +12,7 @@ from kvservice.protocol.session import Routing
 from kvservice.settings.config import Config
 from kvservice.state_machine.shard_plan import Plan, Shard, ShardState
 from kvservice.state_machine.tables.shards import ShardTable
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 HALF = SLOTS // 2
 EPOCH = 10
@@ -31,7 +31,7 @@ def report(caller, number, *members, leader="n2"):
 
 def caller_of_shard_0(*states, goal=bytes(HALF) + b"\1" * HALF, **settings):
     """Return a client of the only node of shard 0, which has given the upper half of the slots to shard 1."""
-    node = FakeNode(Config(**settings))
+    node = FakeThisNode(Config(**settings))
     node.group.cluster_id, node.group.all_members = "id0", [member("n1", "s0")]
     states = (ShardState.ACTIVE, ShardState.ACTIVE, *states)
     shards = tuple(Shard(number, f"id{number}", (), state) for number, state in enumerate(states))

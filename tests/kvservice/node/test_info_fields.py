@@ -13,7 +13,7 @@ from kvservice.node.info_fields import FIGURES, Figure, metrics, section_fields
 from kvservice.node.metrics import add_log_metrics, node_registry
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.settings.config import Config
-from tests.harness.server_plane import FakeNode
+from tests.harness.server_plane import FakeThisNode
 
 MB = 1024 * 1024
 
@@ -26,7 +26,7 @@ def test_info_field_names_and_metric_names_are_unique() -> None:
 
 
 def test_info_and_prometheus_metrics_report_same_values() -> None:
-    node = FakeNode(Config(maxmemory=7))
+    node = FakeThisNode(Config(maxmemory=7))
     node.stats.connections_received, node.stats.evicted_keys = 5, 6
     registry = node_registry(node, LoopLag())
     add_log_metrics(registry, node)
@@ -56,7 +56,7 @@ def test_memory_fragmentation_ratio_accounts_for_startup_memory(
     monkeypatch: pytest.MonkeyPatch, resident: int, used: int, ratio: str
 ) -> None:
     monkeypatch.setattr(info_sample, "resident_bytes", lambda: resident)
-    node = FakeNode()
+    node = FakeThisNode()
     node.stats.startup_bytes, node.machine.memory.used_bytes = 70 * MB, used
     fields = dict(section_fields("Memory", info_sample.Reading(node)))
     assert f"{fields['mem_fragmentation_ratio']:.2f}" == f"{fields['allocator_frag_ratio']:.2f}" == ratio
@@ -64,7 +64,7 @@ def test_memory_fragmentation_ratio_accounts_for_startup_memory(
 
 
 def test_info_fields_can_be_serialized_as_typed_json() -> None:
-    now = info_sample.Reading(FakeNode())
+    now = info_sample.Reading(FakeThisNode())
     sections = json.loads(json.dumps({section: dict(section_fields(section, now)) for section in FIGURES}))
     assert sections["Raft"]["raft_term"] == 3
     assert sections["Persistence"]["rdb_bgsave_in_progress"] is False

@@ -16,14 +16,14 @@ from kvservice.observability.latency_buckets import bucket_of
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.protocol.table import CommandSpec
 from kvservice.state_machine.tables.imports import ImportTable, RunningImport
-from tests.harness.server_plane import FakeNode
+from tests.harness.server_plane import FakeThisNode
 
 
 class Scraped:
     """A node and what it says of itself."""
 
     def __init__(self) -> None:
-        self.node = FakeNode()
+        self.node = FakeThisNode()
         self.wal = self.node.wal_stats
         self.lag = LoopLag()
         self.registry = node_registry(self.node, self.lag)
@@ -119,7 +119,7 @@ def test_metrics_report_keyspace_memory_and_raft_state(scraped: Scraped) -> None
 
 
 def test_metrics_can_be_scraped_before_wal_and_raft_are_started() -> None:
-    node = FakeNode()
+    node = FakeThisNode()
     del node.consensus, node.snapshots
     text = generate_latest(node_registry(node, LoopLag())).decode()
     assert "redan_build_info{" in text

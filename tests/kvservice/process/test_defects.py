@@ -15,7 +15,7 @@ from kvservice.process.defects import CORE, passed_through, watch_loop
 from replication.core.messages import Heartbeat
 from tests.harness.local_server import LocalServer
 from tests.harness.lone_raft import node
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 
 def two_leaders_in_one_term() -> None:
@@ -95,31 +95,31 @@ async def test_exception_in_raft_driver_exits_with_code_1_and_loses_no_data(tmp_
 
 @pytest.mark.parametrize("place", ["a long entry", "the router", "the forwarder"])
 def test_exception_that_would_leave_clients_waiting_is_treated_as_fatal(place):
-    bench = Bench()
-    peer, replica = bench.peer(), bench.replica
+    node = FakeNode()
+    peer, replica = node.peer(), node.replica
 
     def fail(*_arguments):
         raise MemoryError
 
     if place == "a long entry":
-        replica.runner.long_entries.first_slice_ns, bench.ends_long_entries = 0, False
-        bench.send(peer, "MULTI", *["INCR n", "GET n"] * 10_000, "EXEC")
-        bench.turn()
-        bench.commit()
-        peer.deliver = bench.machine.end_entry = fail
+        replica.runner.long_entries.first_slice_ns, node.ends_long_entries = 0, False
+        node.send(peer, "MULTI", *["INCR n", "GET n"] * 10_000, "EXEC")
+        node.turn()
+        node.commit()
+        peer.deliver = node.machine.end_entry = fail
     elif place == "the router":
-        bench.send(peer, "SET a 1")
-        bench.node.propose = fail
+        node.send(peer, "SET a 1")
+        node.driver.propose = fail
     else:
-        bench.lead(None, 2)
-        bench.send(peer, "SET a 1")
-        bench.lead("n1", 3, is_leader=True)
+        node.lead(None, 2)
+        node.send(peer, "SET a 1")
+        node.lead("n1", 3, is_leader=True)
         replica.forwarder.take_over_locally = fail
 
     def run_the_loop():
         for _ in range(1_000):
-            bench.turn()
-            bench.fire_timers()
+            node.turn()
+            node.fire_timers()
 
     with pytest.raises(MemoryError) as raised:
         run_the_loop()

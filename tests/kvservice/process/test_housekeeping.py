@@ -15,14 +15,14 @@ from kvservice.keyspace.slots import SLOT_RANGES
 from kvservice.process.housekeeping import REST_SECONDS, SETTLED_TICKS, TICK_SECONDS, Housekeeping
 from persistence.wal_stats import WalStats
 from replication.core.messages import EntryKind
-from tests.kvservice.fake_node import START_MS, Bench
+from tests.kvservice.fake_node import START_MS, FakeNode
 
 
 class FakeLoop:
     """Timers that come due when a test says so."""
 
-    def __init__(self, bench: Bench) -> None:
-        self.call_soon = bench.soon.append
+    def __init__(self, node: FakeNode) -> None:
+        self.call_soon = node.soon.append
         self.timers: list[FakeTimer] = []
         self.now_s = 100.0
 
@@ -61,11 +61,11 @@ class Ticker:
     """Housekeeping of a service whose clocks a test moves together."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.bench = Bench()
-        self.loop = FakeLoop(self.bench)
+        self.node = FakeNode()
+        self.loop = FakeLoop(self.node)
         self.listener = FakeListener()
         self.housekeeping = Housekeeping(
-            self.bench.connections, cast(Listener, self.listener), cast(asyncio.AbstractEventLoop, self.loop)
+            self.node.connections, cast(Listener, self.listener), cast(asyncio.AbstractEventLoop, self.loop)
         )
         self.now_ms = START_MS
         for module in ("dispatch.runner", "dispatch.leader.maxmemory"):
@@ -75,7 +75,7 @@ class Ticker:
     def tick(self, pass_ms: int = 100) -> None:
         """Let time pass and one tick come."""
         self.now_ms += pass_ms
-        self.bench.node.now_ms = max(self.bench.node.now_ms, self.now_ms)
+        self.node.driver.now_ms = max(self.node.driver.now_ms, self.now_ms)
         self.loop.now_s += TICK_SECONDS
         act = self.loop.timers.pop().act
         assert callable(act)
@@ -83,8 +83,8 @@ class Ticker:
 
     def settle(self) -> None:
         """Let everything happen that a tick has asked for."""
-        self.bench.turn()
-        self.bench.commit()
+        self.node.turn()
+        self.node.commit()
 
 
 @pytest.fixture
@@ -93,113 +93,113 @@ def ticker(monkeypatch: pytest.MonkeyPatch) -> Ticker:
 
 
 def test_expired_key_is_removed_after_noop_entry_advances_log_time(ticker: Ticker) -> None:
-    bench = ticker.bench
-    bench.run(bench.peer(), "SET k v PX 250", "SET j v")
+    node = ticker.node
+    node.run(node.peer(), "SET k v PX 250", "SET j v")
     ticker.tick()
     ticker.tick()
     ticker.settle()
-    assert len(bench.node.log) == 1, "nothing is due yet"
+    assert len(node.driver.log) == 1, "nothing is due yet"
     for _ in range(3):
         ticker.tick()
         ticker.settle()
-    assert bench.node.log[-1].kind == EntryKind.NOOP
+    assert node.driver.log[-1].kind == EntryKind.NOOP
     ticker.tick()
-    assert bench.machine.databases[0].key_count == 1
-    assert bench.stats.expired_keys == 1
-    entries = len(bench.node.log)
+    assert node.machine.databases[0].key_count == 1
+    assert node.stats.expired_keys == 1
+    entries = len(node.driver.log)
     for _ in range(10):
         ticker.tick()
         ticker.settle()
-    assert len(bench.node.log) == entries, "a node with nothing to expire is quiet"
+    assert len(node.driver.log) == entries, "a node with nothing to expire is quiet"
 
 
 def test_key_does_not_expire_by_wall_clock_until_log_entry_is_committed(ticker: Ticker) -> None:
-    bench = ticker.bench
-    bench.run(bench.peer(), "SET k v PX 250")
+    node = ticker.node
+    node.run(node.peer(), "SET k v PX 250")
     for _ in range(20):
         ticker.tick()
-        bench.turn()
-    assert bench.machine.databases[0].key_count == 1
-    assert bench.stats.expired_keys == 0
+        node.turn()
+    assert node.machine.databases[0].key_count == 1
+    assert node.stats.expired_keys == 0
 
 
 def test_many_keys_expiring_at_once_are_removed_incrementally(ticker: Ticker, monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = ticker.bench
+    node = ticker.node
     count = 5 * EXPIRE_KEYS
-    bench.run(bench.peer(), *(f"SET k{number} v PX 100" for number in range(count)))
+    node.run(node.peer(), *(f"SET k{number} v PX 100" for number in range(count)))
     monkeypatch.setattr("kvservice.dispatch.key_upkeep.EXPIRE_SECONDS", 0.0)
     for _ in range(4):
         ticker.tick()
-        bench.commit()
-        if bench.machine.clock.stamp_ms < START_MS + 100 or bench.soon:
-            for _ in range(len(bench.soon)):
-                bench.soon.popleft()()
-        bench.commit()
-        if bench.stats.expired_keys:
+        node.commit()
+        if node.machine.clock.stamp_ms < START_MS + 100 or node.soon:
+            for _ in range(len(node.soon)):
+                node.soon.popleft()()
+        node.commit()
+        if node.stats.expired_keys:
             break
-    removed = count - bench.machine.databases[0].key_count
+    removed = count - node.machine.databases[0].key_count
     assert 0 < removed < count
-    assert bench.stats.expire_cuts > 0
-    bench.turn()
-    assert bench.machine.databases[0].key_count == 0
-    assert bench.stats.expire_nanoseconds > 0
-    assert bench.stats.expired_keys == count
+    assert node.stats.expire_cuts > 0
+    node.turn()
+    assert node.machine.databases[0].key_count == 0
+    assert node.stats.expire_nanoseconds > 0
+    assert node.stats.expired_keys == count
 
 
 @pytest.mark.parametrize("reason", ["pause", "debug", "loading"])
 def test_active_expiry_stops_while_node_is_paused_draining_or_disabled_by_debug(ticker: Ticker, reason: str) -> None:
-    bench = ticker.bench
-    bench.run(bench.peer(), "SET k v PX 100")
+    node = ticker.node
+    node.run(node.peer(), "SET k v PX 100")
     if reason == "pause":
-        bench.replica.pauses.is_paused = True
+        node.replica.pauses.is_paused = True
     elif reason == "debug":
-        bench.stats.is_expiring_actively = False
+        node.stats.is_expiring_actively = False
     else:
-        bench.replica.drain()
+        node.replica.drain()
     for _ in range(5):
         ticker.tick()
         ticker.settle()
-    assert len(bench.node.log) == 1
-    assert bench.machine.databases[0].key_count == 1
+    assert len(node.driver.log) == 1
+    assert node.machine.databases[0].key_count == 1
 
 
 def test_active_expiry_removes_no_keys_while_log_entry_is_partially_applied(ticker: Ticker, monkeypatch) -> None:
-    bench, db = ticker.bench, ticker.bench.machine.databases[0]
-    bench.run(bench.peer(), *(f"SET k{number} v PX 100" for number in range(5 * EXPIRE_KEYS)))
+    node, db = ticker.node, ticker.node.machine.databases[0]
+    node.run(node.peer(), *(f"SET k{number} v PX 100" for number in range(5 * EXPIRE_KEYS)))
     monkeypatch.setattr("kvservice.dispatch.key_upkeep.EXPIRE_SECONDS", 0.0)
     ticker.tick(200)
     ticker.settle()
     ticker.tick()
     left = db.key_count
     assert 0 < left < 5 * EXPIRE_KEYS
-    bench.machine.is_paused = True
-    monkeypatch.setattr(bench.machine.memory, "refresh_range", lambda: pytest.fail("a slot's dict may be replaced"))
-    bench.turn()
+    node.machine.is_paused = True
+    monkeypatch.setattr(node.machine.memory, "refresh_range", lambda: pytest.fail("a slot's dict may be replaced"))
+    node.turn()
     ticker.tick()
     assert db.key_count == left
-    bench.machine.is_paused = False
-    monkeypatch.setattr(bench.machine.memory, "refresh_range", lambda: None)
+    node.machine.is_paused = False
+    monkeypatch.setattr(node.machine.memory, "refresh_range", lambda: None)
     ticker.tick()
-    bench.turn()
+    node.turn()
     assert db.key_count == 0
 
 
 def test_debug_pause_cron_suspends_all_housekeeping(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     calls: list[str] = []
     ticker.housekeeping.each_tick.append(lambda: calls.append("a"))
-    bench.run(bench.peer(), "SET k v PX 100")
-    bench.stats.is_cron_paused = True
+    node.run(node.peer(), "SET k v PX 100")
+    node.stats.is_cron_paused = True
     for _ in range(20):
         ticker.tick()
         ticker.settle()
-    assert (calls, ticker.listener.looks, bench.machine.databases[0].key_count) == ([], 0, 1)
-    bench.stats.is_cron_paused = False
+    assert (calls, ticker.listener.looks, node.machine.databases[0].key_count) == ([], 0, 1)
+    node.stats.is_cron_paused = False
     for _ in range(5):
         ticker.tick()
         ticker.settle()
     assert calls == ["a"] * 5
-    assert bench.machine.databases[0].key_count == 0
+    assert node.machine.databases[0].key_count == 0
 
 
 def test_housekeeping_runs_hooks_every_tick_and_idle_check_every_tenth(ticker: Ticker) -> None:
@@ -212,15 +212,15 @@ def test_housekeeping_runs_hooks_every_tick_and_idle_check_every_tenth(ticker: T
 
 
 def test_housekeeping_reports_longest_fsync_since_last_tick_to_latency_monitor(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     wal = WalStats()
-    bench.replica.this_node.wal_stats = wal
-    bench.run(bench.peer(), "CONFIG SET latency-monitor-threshold 100")
+    node.replica.this_node.wal_stats = wal
+    node.run(node.peer(), "CONFIG SET latency-monitor-threshold 100")
     for seconds in (0.150, 0.300, 0.001):
         wal.count_sync(seconds)
     ticker.tick()
     ticker.tick()
-    assert [sample.milliseconds for sample in bench.stats.latency.events["aof-fsync-always"].samples] == [300]
+    assert [sample.milliseconds for sample in node.stats.latency.events["aof-fsync-always"].samples] == [300]
 
 
 def test_stopping_housekeeping_cancels_its_timer(ticker: Ticker) -> None:
@@ -230,25 +230,25 @@ def test_stopping_housekeeping_cancels_its_timer(ticker: Ticker) -> None:
 
 
 def test_housekeeping_can_be_stopped_before_start() -> None:
-    bench = Bench()
-    loop = cast(asyncio.AbstractEventLoop, FakeLoop(bench))
-    Housekeeping(bench.connections, cast(Listener, FakeListener()), loop).stop()
+    node = FakeNode()
+    loop = cast(asyncio.AbstractEventLoop, FakeLoop(node))
+    Housekeeping(node.connections, cast(Listener, FakeListener()), loop).stop()
 
 
 def test_expiring_key_is_saved_for_running_snapshot_before_removal(ticker: Ticker) -> None:
-    bench = ticker.bench
-    bench.run(bench.peer(), "SET k v PX 100")
+    node = ticker.node
+    node.run(node.peer(), "SET k v PX 100")
     saved: list[int] = []
 
     class Saver:
         def save_before(self, slot: int) -> None:
             saved.append(slot)
 
-    bench.machine.snapshot = Saver()
+    node.machine.snapshot = Saver()
     for _ in range(5):
         ticker.tick()
         ticker.settle()
-    assert bench.machine.databases[0].key_count == 0
+    assert node.machine.databases[0].key_count == 0
     assert len(set(saved)) == 1
 
 
@@ -261,12 +261,12 @@ def rest(ticker: Ticker) -> float:
 
 
 def test_idle_node_slows_housekeeping_and_next_command_restores_normal_interval(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     late: list[float] = []
     ticker.housekeeping.late = late.append
     assert rest(ticker) == REST_SECONDS
     late.clear()
-    bench.send(bench.peer(), "SET k v PX 250")
+    node.send(node.peer(), "SET k v PX 250")
     assert [timer.seconds for timer in ticker.loop.timers] == [TICK_SECONDS]
     ticker.loop.now_s += 0.3
     ticker.tick()
@@ -275,12 +275,12 @@ def test_idle_node_slows_housekeeping_and_next_command_restores_normal_interval(
     for _ in range(5):
         ticker.tick()
         ticker.settle()
-    assert bench.machine.databases[0].key_count == 0
+    assert node.machine.databases[0].key_count == 0
 
 
 def test_idle_node_schedules_housekeeping_for_next_key_expiry(ticker: Ticker) -> None:
-    bench = ticker.bench
-    bench.run(bench.peer(), "SET k v PX 60000")
+    node = ticker.node
+    node.run(node.peer(), "SET k v PX 60000")
     assert rest(ticker) == REST_SECONDS
     ticker.now_ms = START_MS + 59_600
     ticker.tick(0)
@@ -289,14 +289,14 @@ def test_idle_node_schedules_housekeeping_for_next_key_expiry(ticker: Ticker) ->
 
 @pytest.mark.parametrize("reason", ["entries", "memory", "debug", "announcement"])
 def test_housekeeping_keeps_normal_interval_while_node_has_work(ticker: Ticker, reason: str) -> None:
-    bench = ticker.bench
+    node = ticker.node
     assert rest(ticker) == REST_SECONDS
     if reason == "entries":
-        ticker.housekeeping.each_tick.append(bench.replica.router.move_time)
+        ticker.housekeeping.each_tick.append(node.replica.router.move_time)
     elif reason == "memory":
-        bench.stats.over_limit_now_ms = 1
+        node.stats.over_limit_now_ms = 1
     elif reason == "debug":
-        bench.stats.is_cron_paused = True
+        node.stats.is_cron_paused = True
     else:
         ticker.housekeeping.each_tick.append(ticker.housekeeping.wake)
     assert rest(ticker) == TICK_SECONDS
@@ -304,7 +304,7 @@ def test_housekeeping_keeps_normal_interval_while_node_has_work(ticker: Ticker, 
 
 def test_idle_node_keeps_measuring_memory_until_all_slot_ranges_are_covered(ticker: Ticker) -> None:
     measured: list[int] = []
-    ticker.bench.machine.memory.refresh_range = lambda: measured.append(1)  # type: ignore[method-assign]
+    ticker.node.machine.memory.refresh_range = lambda: measured.append(1)  # type: ignore[method-assign]
     for _ in range(SETTLED_TICKS):
         ticker.tick()
     assert len(measured) == SETTLED_TICKS
@@ -327,7 +327,7 @@ def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(
     monkeypatch.setattr("kvservice.dispatch.key_upkeep.expire_slice", expire)
     ticker.housekeeping.upkeep.now_ns = lambda: next(clock)
     ticker.tick()
-    ticker.bench.turn()
+    ticker.node.turn()
     assert limits[0] == EXPIRE_KEYS
     assert limits[1:] == sorted(limits[1:], reverse=True)
     assert limits[-1] < EXPIRE_KEYS // 50
@@ -335,16 +335,16 @@ def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(
 
 @pytest.mark.slow
 def test_active_expiry_keeps_up_with_fast_writer_of_short_lived_keys(ticker: Ticker) -> None:
-    bench, backlogs = ticker.bench, []
-    upkeep, peer, turns = KeyUpkeep(bench.replica), bench.peer(), []
+    node, backlogs = ticker.node, []
+    upkeep, peer, turns = KeyUpkeep(node.replica), node.peer(), []
     # Each slice seems to take half a millisecond, so the usual time is enough for a thousand keys.
     upkeep.now_ns, upkeep.continue_later = count(step=EXPIRE_SLICE_NS - 1).__next__, turns.append
     for number in range(25):
-        bench.run(peer, *(f"SET k{number}:{each} v PX 1" for each in range(3000)))
-        bench.node.now_ms += 10
+        node.run(peer, *(f"SET k{number}:{each} v PX 1" for each in range(3000)))
+        node.driver.now_ms += 10
         upkeep.expire()
         assert len(turns) <= 1
         if turns and number % 2:
             turns.pop()()
-        backlogs.append(bench.machine.databases[0].key_count)
+        backlogs.append(node.machine.databases[0].key_count)
     assert max(backlogs[12:]) <= max(backlogs[:12]) + 3000 < 25_000

@@ -2,14 +2,14 @@
 
 from kvservice.observability import allocator
 from kvservice.process import lazy_freeing
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 
 def test_memory_of_values_deleted_during_snapshot_is_returned_to_os_afterwards(monkeypatch):
     calls = []
     monkeypatch.setattr(allocator, "give_back", lambda: calls.append(None))
     monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)
-    node = Bench()
+    node = FakeNode()
     freeing = lazy_freeing.LazyFreeing(node.machine, lambda _seconds, act: act())
     node.run(node.peer(), "SET key " + "v" * 100_000)
     freeing.begin()
@@ -28,7 +28,7 @@ def test_free_pages_are_returned_again_until_the_process_has_shrunk(monkeypatch)
     monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)
     monkeypatch.setattr(lazy_freeing, "monotonic", lambda: now_s[0])
     monkeypatch.setattr(lazy_freeing, "resident_bytes", lambda: resident[0])
-    node = Bench()
+    node = FakeNode()
     freeing = lazy_freeing.LazyFreeing(node.machine, lambda _seconds, act: act())
     node.run(node.peer(), "SET key " + "v" * 100_000)
     freeing.begin()

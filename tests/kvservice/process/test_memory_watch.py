@@ -9,7 +9,7 @@ from kvservice.node.memory_budget import MemoryBudget
 from kvservice.process.memory_watch import WAIT_SECONDS_MAX, MemoryWatch
 from kvservice.protocol.reply import OK
 from kvservice.settings.config import GB, MB, Config
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ def test_memory_budget_lowers_default_limit_but_not_explicit_setting():
     assert MemoryBudget(Config(process_memory_max=GB, script_memory_max=GB)).bounded("script_memory_max") == GB
 
 
-class Saving(Bench):
+class Saving(FakeNode):
     """A node of 1 GiB in the middle of a snapshot."""
 
     def __init__(self, resident_mb):
@@ -97,6 +97,6 @@ def test_writes_continue_during_snapshot_if_memory_measurement_fails_with_emfile
     def fail():
         raise OSError(errno.EMFILE, "Too many open files")
 
-    bench = Saving(resident_mb=600)
-    bench.replica.this_node.budget.read_resident_bytes = fail
-    assert bench.run(bench.client, "SET key new", "GET key") == [OK, b"new"]
+    node = Saving(resident_mb=600)
+    node.replica.this_node.budget.read_resident_bytes = fail
+    assert node.run(node.client, "SET key new", "GET key") == [OK, b"new"]

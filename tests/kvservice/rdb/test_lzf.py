@@ -22,7 +22,7 @@ from tests.harness.resp2 import bulk_of
 
 Decompress = Callable[[bytes, int], bytes]
 USUAL: Final = EncodingLimits({})
-TWINS: Final = pytest.mark.parametrize("twin", [decompress_in_python, decompress], ids=["python", "installed"])
+DECODERS: Final = pytest.mark.parametrize("decoder", [decompress_in_python, decompress], ids=["python", "installed"])
 NAMES: Final = random.Random(5).choices(["ash", "birch", "chestnut", "dogwood", "elm"], k=20_000)
 TEXTS: Final = {
     "one byte over and over": b"a" * 100_000,
@@ -41,21 +41,21 @@ def compressed_of(payload: bytes) -> bytes:
     return payload[sizes:-FOOTER_BYTES]
 
 
-@TWINS
+@DECODERS
 @pytest.mark.parametrize("name", TEXTS)
-def test_lzf_decoders_read_strings_compressed_by_redis(name: str, twin: Decompress, oracle: Oracle) -> None:
+def test_lzf_decoders_read_strings_compressed_by_redis(name: str, decoder: Decompress, oracle: Oracle) -> None:
     text = TEXTS[name]
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"]])
-    assert twin(compressed_of(bulk_of(payload)), len(text)) == text
+    assert decoder(compressed_of(bulk_of(payload)), len(text)) == text
     assert restored(bulk_of(payload), USUAL) == text
 
 
-@TWINS
-def test_lzf_decoders_read_16_megabyte_value(twin: Decompress, oracle: Oracle) -> None:
+@DECODERS
+def test_lzf_decoders_read_16_megabyte_value(decoder: Decompress, oracle: Oracle) -> None:
     text = (b"%016d" % 7 * 15 + random.Random(8).randbytes(16)) * (1 << 16)
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"], [b"FLUSHALL"]])[:2]
     assert len(text) == 16 << 20
-    assert twin(compressed_of(bulk_of(payload)), len(text)) == text
+    assert decoder(compressed_of(bulk_of(payload)), len(text)) == text
 
 
 @settings(max_examples=300)
@@ -70,9 +70,9 @@ def test_lzf_compression_round_trips_through_compiled_and_python_decoders(text: 
 @settings(max_examples=500)
 @given(packed=st.binary(max_size=24), size=st.integers(1, 80))
 def test_compiled_and_python_lzf_decoders_agree_on_random_input(packed: bytes, size: int) -> None:
-    def outcome(twin: Decompress) -> bytes | None:
+    def outcome(decoder: Decompress) -> bytes | None:
         try:
-            return twin(packed, size)
+            return decoder(packed, size)
         except ValueError:
             return None
 
@@ -81,11 +81,11 @@ def test_compiled_and_python_lzf_decoders_agree_on_random_input(packed: bytes, s
     assert text is None or len(text) == size
 
 
-@TWINS
-def test_lzf_decoders_reject_output_longer_than_declared_size(twin: Decompress) -> None:
+@DECODERS
+def test_lzf_decoders_reject_output_longer_than_declared_size(decoder: Decompress) -> None:
     endless = b"\x00a" + b"\xe0\xff\x00" * 5_000_000
     with pytest.raises(ValueError, match=r"out of bounds|declared size"):
-        twin(endless, 1000)
+        decoder(endless, 1000)
 
 
 @pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")

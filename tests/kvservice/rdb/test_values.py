@@ -172,7 +172,7 @@ def test_compiled_and_python_rdb_codecs_give_same_results(elements: list[bytes],
     if compress is not no_compression:
         assert encoded_strings(elements) == encoded_strings_in_python(elements)
         assert encoded_scored(scored) == encoded_scored_in_python(scored)
-    for encoded, count, read, twin in (
+    for encoded, count, read, fallback in (
         (listpack_of(elements), (), texts_of_listpack, texts_of_listpack_in_python),
         (encoded_strings(elements), (0, len(elements)), strings_at, strings_at_in_python),
         (encoded_scored(scored), (0, len(elements)), scored_at, scored_at_in_python),
@@ -180,7 +180,7 @@ def test_compiled_and_python_rdb_codecs_give_same_results(elements: list[bytes],
         damaged = bytearray(encoded)
         damaged[at % len(encoded)] = byte
         assert outcome(read, encoded, *count) is not None
-        assert outcome(read, bytes(damaged), *count) == outcome(twin, bytes(damaged), *count)
+        assert outcome(read, bytes(damaged), *count) == outcome(fallback, bytes(damaged), *count)
 
 
 @pytest.mark.parametrize(

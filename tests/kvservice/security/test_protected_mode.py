@@ -16,7 +16,7 @@ from kvservice.protocol.reply import Pending
 from kvservice.security.protected_mode import ProtectedMode, denies, is_loopback
 from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
-from tests.harness.server_plane import FakeNode
+from tests.harness.server_plane import FakeThisNode
 
 OUTSIDE = "10.1.2.3:40000"
 
@@ -64,8 +64,8 @@ def called_from(peer: str) -> CallContext:
 
 def gate(**settings: Any) -> Gate:
     config = Config(**settings)
-    node = FakeNode(config)
-    return Gate(config, node.rights, Pending, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
+    node = FakeThisNode(config)
+    return Gate(config, node.permissions, Pending, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
 
 
 def test_protected_mode_rejects_remote_grpc_call_and_suggests_both_remedies() -> None:

@@ -14,7 +14,7 @@ from kvservice.shards.transport import Receiver
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.shards import ShardTable
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 
 class End:
@@ -43,7 +43,7 @@ class End:
             self.receiver.ended(reason)
 
 
-class Node(Bench):
+class Node(FakeNode):
     """The only node of a shard, or a copy of it."""
 
     def __init__(self, network: Network, number: int, cluster_id: str, address: str, **settings: object) -> None:
@@ -52,8 +52,8 @@ class Node(Bench):
         self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.members = [MemberView(self.config.name, True, "", address)]
         self.replica.this_node.group = SimpleNamespace(cluster_id=cluster_id, members=lambda: self.members)
-        self.node.leader_id = self.config.name
-        self.replica.runner.wall_clock_ms = lambda: self.node.now_ms
+        self.driver.leader_id = self.config.name
+        self.replica.runner.wall_clock_ms = lambda: self.driver.now_ms
         self.table = self.machine.tables.of(ShardTable)
         self.map = self.replica.this_node.shard_map
         self.shards = Shards(self.replica, network)
@@ -114,7 +114,7 @@ class Network:
     def settle(self) -> None:
         """Run everything that needs no time."""
         for _ in range(1000):
-            busy = [node for node in self.nodes.values() if node.soon or node.node.queued or node.node.reads]
+            busy = [node for node in self.nodes.values() if node.soon or node.driver.queued or node.driver.reads]
             if not busy and not self.in_flight:
                 return
             for node in busy:

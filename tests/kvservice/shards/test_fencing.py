@@ -60,7 +60,7 @@ def test_partitioned_shard_stops_serving_and_persists_plan_on_learning_it_was_re
 
 def test_follower_of_replaced_shard_stops_serving_before_new_plan_is_committed(network: Network) -> None:
     old = network.nodes["b:1"]
-    before, old.node.is_leader = old.table.plan, False
+    before, old.driver.is_leader = old.table.plan, False
     adopt(network.home, naming(before, "new", 1))
     network.run(2)
     assert ("was replaced" in old.replica.status.refusal.text, old.table.plan) == (True, before)

@@ -90,7 +90,7 @@ def test_cross_shard_call_fails_as_unreachable_without_link_and_unknown_if_link_
 def test_shard_link_is_closed_if_remote_node_is_leaderless_or_draining(network: Network, fault: str) -> None:
     two, link = network.nodes["c:1"], network.home.shards.links.to(2)
     if fault == "no leader":
-        two.node.leader_id = None
+        two.driver.leader_id = None
     else:
         two.replica.drain()
     network.run(2)
@@ -103,7 +103,7 @@ def test_shard_link_is_closed_if_remote_node_is_leaderless_or_draining(network: 
 def test_follower_redirects_incoming_shard_link_to_its_leader_if_reachable(network: Network, silent, reached) -> None:
     two, follower = network.nodes["c:1"], network.add(2, "two", "f:1")
     follower.table.take(two.table)
-    follower.node.is_leader, follower.node.leader_id = False, "c"
+    follower.driver.is_leader, follower.driver.leader_id = False, "c"
     two.members = follower.members = two.members + follower.members
     network.run(2)
     network.silent = silent
@@ -164,12 +164,12 @@ def test_shard_with_new_peer_address_updates_it_in_shard_plan(network: Network) 
 
 
 def test_shard_plan_is_not_done_until_every_shard_reports_reaching_current_goal(network: Network) -> None:
-    network.nodes["c:1"].node.is_leader = False
+    network.nodes["c:1"].driver.is_leader = False
     network.set_goal(ALL_AT_HOME, 0, 1)
     network.run(2)
     assert network.home.map.report_of(2).is_at_goal, "of the goal before"
     assert not network.home.table.plan.is_done
-    network.nodes["c:1"].node.is_leader = True
+    network.nodes["c:1"].driver.is_leader = True
     network.run(1)
     assert network.home.table.plan.is_done
 
@@ -239,21 +239,21 @@ def test_acl_and_config_changes_reach_every_shard_before_reply(network: Network)
     late = network.add(3, "three", "d:1")
     network.run(1)
     for node in (*network.nodes.values(), late):
-        assert node.replica.this_node.rights.knows(b"app", b"secret")
+        assert node.replica.this_node.permissions.knows(b"app", b"secret")
         assert node.machine.context.thresholds.hash_max_listpack_entries == 7
         assert node.machine.notifications.table.letters == network.home.machine.notifications.table.letters != ""
     assert network.home.say("ACL DELUSER app", 0.3) == [1]
-    assert not any(node.replica.this_node.rights.find(b"app") for node in network.nodes.values())
+    assert not any(node.replica.this_node.permissions.find(b"app") for node in network.nodes.values())
 
 
 def test_acl_change_missing_on_one_shard_returns_unknown_and_arrives_later(network: Network) -> None:
     two = network.nodes["c:1"]
-    two.node.is_leader = False
+    two.driver.is_leader = False
     [error] = texts(network.home.say("ACL SETUSER app on", 6))
     assert error.startswith("UNKNOWN shard 0 has the change, but shard 2 has not")
-    two.node.is_leader = True
+    two.driver.is_leader = True
     network.run(1)
-    assert two.replica.this_node.rights.find(b"app")
+    assert two.replica.this_node.permissions.find(b"app")
 
 
 def test_node_with_outdated_acl_users_does_not_relay_commands_to_other_shards(network: Network) -> None:
@@ -265,7 +265,7 @@ def test_node_with_outdated_acl_users_does_not_relay_commands_to_other_shards(ne
     stale.send(client, "AUTH app secret", "SET k 1")
     network.run(0.3)
     assert client.taken() == [OK, OK]
-    stale.node.is_leader = False
+    stale.driver.is_leader = False
     assert network.home.say("ACL DELUSER app", 0.3) == [1]
     stale.send(client, "SET k 2")
     network.run(15)

@@ -64,7 +64,7 @@ def test_old_request_ids_arriving_with_moved_slot_do_not_evict_recent_ones(monke
     shards.plan({0: 1, slot_of(b"b"): 1})
     shards.finish()
     for number in range(5):
-        source.node.now_ms = target.node.now_ms = source.node.now_ms + 1000
+        source.driver.now_ms = target.driver.now_ms = source.driver.now_ms + 1000
         assert source.do("REDAN.ONCE", number, "INCR", "a") == number + 1
     assert target.do("REDAN.ONCE", "recent", "INCR", "b") == 1
     shards.plan({0: 1, slot_of(b"b"): 1, SLOT: 1})
@@ -161,7 +161,7 @@ def test_shard_node_with_outdated_acl_users_cannot_change_users_or_settings():
     stale.send(client, "AUTH admin secret", "ACL SETUSER app on")
     network.run(1)
     assert client.taken() == [OK, OK]
-    stale.node.is_leader = False
+    stale.driver.is_leader = False
     assert network.home.say("ACL DELUSER admin", 0.3) == [1]
     version = network.home.table.plan.version
     stale.send(client, "ACL SETUSER other on nopass +@all ~*", "CONFIG SET maxmemory 1gb")
@@ -177,20 +177,20 @@ def test_shard_is_not_retired_on_report_older_than_its_last_slot_transfer():
     network.run(1)
     network.set_goal(bytes(SLOTS), 0, 1, 2)
     network.run(2)
-    slow.node.is_leader = False
+    slow.driver.is_leader = False
     network.set_goal(bytes(SLOTS), 0, 1)
     network.run(2)
     assert network.home.map.report_of(2).is_at_goal
 
     # A parcel of the goal before comes late, and is passed on. The report of that and its target's answer are lost.
     network.silent |= {"c:1"}
-    leaving.node.is_leader = False
+    leaving.driver.is_leader = False
     leaving.table.give(Parcel(0, 1, (SLOT,), 0, b"", [b""]))
-    slow.node.is_leader = True
+    slow.driver.is_leader = True
     network.run(5)
     assert not network.home.table.plan.is_done
     network.silent.clear()
-    leaving.node.is_leader = True
+    leaving.driver.is_leader = True
     leaving.table.changed()
     network.run(10)
     assert (network.home.table.plan.shard(2).state, leaving.table.outbox) == ("retired", None)
@@ -226,7 +226,7 @@ def test_lost_shard_is_not_replaced_while_slot_transfer_to_it_is_pending():
     assert slow.say("SET a old", 0.1) == [OK]
 
     # Shard 1 takes the slot and passes it on, while shard 2 has no leader to empty its outbox.
-    slow.shards.mover._forget = lambda *_args: setattr(slow.node, "is_leader", False)
+    slow.shards.mover._forget = lambda *_args: setattr(slow.driver, "is_leader", False)
     network.set_goal(bytes(slot == SLOT for slot in range(SLOTS)), 0, 1, 2)
     network.run(3)
     assert (lost.table.owns(SLOT), slow.table.outbox.target) == (True, 1)
@@ -240,7 +240,7 @@ def test_lost_shard_is_not_replaced_while_slot_transfer_to_it_is_pending():
     taken = []
     new.table.on_move.append(taken.append)
     network.run(5)
-    slow.node.is_leader = True
+    slow.driver.is_leader = True
     slow.shards.mover._leader_changed()
     network.run(10)
     plan = network.home.table.plan

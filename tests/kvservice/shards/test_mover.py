@@ -28,7 +28,7 @@ from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.shards import ShardTable, pack_slots
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from tests.kvservice.fake_node import START_MS, Bench, texts
+from tests.kvservice.fake_node import START_MS, FakeNode, texts
 from tests.kvservice.state_machine.shard_entries import encoded, part
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 from tests.kvservice.state_machine.test_draft import check_accounting
@@ -43,10 +43,10 @@ EVERY_TYPE = (
 )  # fmt: skip
 
 
-class Shard(Bench):
+class Shard(FakeNode):
     def __init__(self, **settings):
         super().__init__(**settings)
-        node = self.node
+        node = self.driver
         self.replica.runner.wall_clock_ms = lambda: node.now_ms
         node.log_time = SimpleNamespace(seen=lambda stamp_ms: setattr(node, "now_ms", max(node.now_ms, stamp_ms)))
         self.table = self.machine.tables.of(ShardTable)
@@ -63,7 +63,7 @@ class Shard(Bench):
         return texts(self.run(self.peer(), *lines))
 
     def settle(self):
-        while self.soon or self.node.queued or self.node.reads:
+        while self.soon or self.driver.queued or self.driver.reads:
             while self.soon:
                 self.soon.popleft()()
             self.commit()
@@ -175,7 +175,7 @@ def test_slot_move_preserves_every_data_type_ttl_and_database_in_both_directions
     for shard in shards:
         check_accounting(shard.machine)
         follower = Machine(TABLE, 16, Random)
-        for entry in shard.node.log:
+        for entry in shard.driver.log:
             follower.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
             follower.replay(entry.payload)
             follower.end_entry()
@@ -188,7 +188,7 @@ def test_slot_transfer_data_is_identical_despite_key_order_and_expired_keys():
     for removes in (False, True):
         shards = Shards()
         shards[0].say(*["SET {a}1 v", "SET {a}2 v"][:: 1 if removes else -1], "SET {a}old v PX 5")
-        shards[0].node.now_ms += 5
+        shards[0].driver.now_ms += 5
         shards.plan({SLOT: 1})
         expire_slice(shards[0].machine.databases, START_MS + 5 * removes, 10)
         shards.give()
@@ -293,7 +293,7 @@ def test_slot_move_never_makes_log_time_go_backwards_for_the_slot():
     shards = Shards()
     source, target = shards
     shards.plan({SLOT: 1})
-    source.node.now_ms += 500
+    source.driver.now_ms += 500
     shards.give()
     parcel = source.table.outbox
     assert target.do(*part(parcel, 0)) == [EARLY, START_MS]
@@ -301,11 +301,11 @@ def test_slot_move_never_makes_log_time_go_backwards_for_the_slot():
     assert source.do(FORGET, parcel.epoch, pack_slots([SLOT]), START_MS + 501) == EARLY
     shards.finish()
     assert target.machine.clock.stamp_ms == START_MS + 500
-    target.node.now_ms += 200
-    source.node.now_ms += 900
+    target.driver.now_ms += 200
+    source.driver.now_ms += 900
     shards.plan({SLOT: 1, 7: 1})
     shards.finish()
-    target.node.now_ms += 300
+    target.driver.now_ms += 300
     shards.plan({SLOT: 1, 7: 1, 8: 1})
     shards.finish()
     assert source.machine.clock.stamp_ms == START_MS + 1700
@@ -405,7 +405,7 @@ def test_undelivered_blpop_element_is_not_restored_on_shard_that_gave_up_the_slo
 def test_slot_move_waits_for_target_with_bad_settings_no_memory_or_clock_skew(settings, skew_ms, reason):
     shards = Shards(**settings)
     shards[0].say("SET a 1")
-    shards[skew_ms > 0].node.now_ms += abs(skew_ms)
+    shards[skew_ms > 0].driver.now_ms += abs(skew_ms)
     shards.plan({SLOT: 1})
     shards.start_movers()
     for _ in range(5):
@@ -472,8 +472,8 @@ def test_counters_stay_exact_across_slot_moves_with_lost_duplicate_and_late_call
         if rng.random() < 0.1:
             shard = rng.choice(shards)
             shard.settle()
-            shard.lead("n1", shard.node.term + 1, is_leader=True)
-        rng.choice(shards).node.now_ms += rng.randrange(20)
+            shard.lead("n1", shard.driver.term + 1, is_leader=True)
+        rng.choice(shards).driver.now_ms += rng.randrange(20)
         key = rng.choice(keys)
         owners = [shard for shard in shards if shard.settle() or shard.table.owns(slot_of(key.encode()))]
         assert len(owners) <= 1

@@ -33,8 +33,8 @@ class Cluster(Network):
         self.prepare()
         self.by_number = [self.home, self.add(1, "one", "b:1"), self.add(2, "two", "c:1")]
         for node in self.by_number:
-            node.replica.runner.wall_clock_ms = lambda node=node: node.node.now_ms
-            node.node.log_time = SimpleNamespace(seen=lambda _stamp_ms: None)
+            node.replica.runner.wall_clock_ms = lambda node=node: node.driver.now_ms
+            node.driver.log_time = SimpleNamespace(seen=lambda _stamp_ms: None)
             node.ask(*raising(3))
         self.run(0.5)
         self.goal = bytearray(SLOTS)
@@ -122,7 +122,7 @@ def test_pipeline_is_split_across_shards_and_answered_in_order(cluster: Cluster)
 def test_pipeline_on_sharded_node_is_batched_into_few_log_entries(
     cluster: Cluster, routing: Routing, lines: str
 ) -> None:
-    client, log = cluster.client(0, routing), cluster.home.node.log
+    client, log = cluster.client(0, routing), cluster.home.driver.log
     pipeline, before = [line for number in range(20) for line in lines.format(number).split(";")], len(log)
     replies = client(*pipeline, seconds=0.5)
     assert len(replies) == len(pipeline)
@@ -398,7 +398,7 @@ def test_blocking_command_timeout_keeps_counting_across_slot_moves(line: str) ->
         cluster.run(0.2)
         # The time of the logs stands still here.
         [wait] = cluster.by_number[owner].machine.tables.of(BlockedClientTable).all()
-        left_ms = wait.due_ms - cluster.home.node.now_ms
+        left_ms = wait.due_ms - cluster.home.driver.now_ms
         assert 100_000 - (cluster.home.now_s - since_s) * 1000 <= left_ms <= 100_001 - waited_ms
 
 
@@ -479,7 +479,7 @@ def test_tracking_optin_on_sharded_plain_port_works_until_client_caching_yes(clu
 def test_relayed_stale_read_needs_no_leader_on_owner_shard(cluster: Cluster) -> None:
     client = cluster.client()
     client("SET b 1")
-    cluster.by_number[1].node.reads_at_once = False
+    cluster.by_number[1].driver.reads_at_once = False
     cluster.by_number[1].lead(None, 9)
     assert cluster.client()("GET b") == []
     client.session.is_stale = True
@@ -493,7 +493,7 @@ def test_relayed_read_uses_read_mode_of_node_that_client_is_connected_to(
     cluster.client()("SET b 1")
     node = cluster.by_number[stale_shard]
     node.replica.runner.is_stale = node.connections._is_stale = True
-    cluster.by_number[1].node.reads_at_once = False
+    cluster.by_number[1].driver.reads_at_once = False
     cluster.by_number[1].lead(None, 9)
     assert cluster.client()("GET b") == replies
 

@@ -12,7 +12,7 @@ from kvservice.protocol.reply import OK, QUEUED
 from kvservice.protocol.session import Routing
 from kvservice.state_machine.tables.scripts import script_digest
 from tests.kvservice.dispatch.forwarding.fake_cluster import WireLink
-from tests.kvservice.gateway import twin_nodes
+from tests.kvservice.gateway import paired_nodes
 from tests.kvservice.shards.test_relay import Client, Cluster
 
 
@@ -26,14 +26,14 @@ class Lagging(Cluster):
         assert self.client()("SET a 1", "SET b 2", "SET c 3") == [OK] * 3
         self.follower = self.add(0, "home", "f:1")
         self.wire = WireLink(self.follower, self.home, "f")
-        self.follower.node.reads_at_once = False
+        self.follower.driver.reads_at_once = False
         self.follower.replica.forwarder.dial = lambda _leader: self.wire
         self.follower.replica.forwarder.begin_origin_headers = lambda: None
         self.follower.lead("a", 1)
         self.wire.open()
 
     def catch_up(self) -> None:
-        for entry in self.home.node.log[self.follower.machine.index :]:
+        for entry in self.home.driver.log[self.follower.machine.index :]:
             self.follower.replica.runner.apply(entry, None)
             while self.follower.machine.is_paused:
                 self.follower.timers.pop()[1]()
@@ -146,7 +146,7 @@ def test_lagging_follower_returns_moved_only_once_it_knows_the_slot_owner() -> N
 
 def test_reads_pending_while_shard_is_added_cover_all_shards() -> None:
     cluster = Cluster(is_sharded=False)
-    client, node = cluster.client(), cluster.home.node
+    client, node = cluster.client(), cluster.home.driver
     client("SET a 1", "SET b 2")
     node.reads_at_once = False
     client.send("GET b", "DBSIZE", "GET a")
@@ -161,8 +161,8 @@ def test_reads_pending_while_shard_is_added_cover_all_shards() -> None:
 def test_writes_batched_by_compiled_resp_server_are_rerouted_after_slot_move(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster()
     monkeypatch.setattr(connection, "denies", lambda _config, _address: False)
-    monkeypatch.setattr(twin_nodes, "Bench", lambda **_settings: cluster.home)
-    node = twin_nodes.SteppedNode(has_front=True)
+    monkeypatch.setattr(paired_nodes, "FakeNode", lambda **_settings: cluster.home)
+    node = paired_nodes.SteppedNode(has_front=True)
     client, connections, owned = node.connect(), cluster.home.connections, cluster.home.table.owned
     # The front admits them as it did before the plan.
     connections.has_other_shards, owned[slot_of(b"b")] = False, 1

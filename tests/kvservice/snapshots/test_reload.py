@@ -20,23 +20,23 @@ from kvservice.state_machine.machine import Machine
 from persistence.snapshot import list_snapshots
 from replication.core.messages import Entry, EntryKind
 from tests.harness.async_waiting import until
-from tests.kvservice.snapshots.test_taking import SNAPSHOTS, Bench, content
+from tests.kvservice.snapshots.test_taking import SNAPSHOTS, FakeNode, content
 
 
-class ReloadBench(Bench):
+class ReloadNode(FakeNode):
     """A machine with snapshots that can be reloaded."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.twins: list[Machine] = []
+        self.mirrors: list[Machine] = []
         self.tasks: list[asyncio.Task[None]] = []
         self.before_load: Callable[[], object] = lambda: None
         """Called when the file is written and before it is loaded."""
         self.reload = Reload(SNAPSHOTS, self.disk, self.runner, self.snapshots, self._new_machine, self._spawn)
 
     def _new_machine(self) -> Machine:
-        self.twins.append(Machine(TABLE, 16, random.Random))
-        return self.twins[-1]
+        self.mirrors.append(Machine(TABLE, 16, random.Random))
+        return self.mirrors[-1]
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         self.before_load()
@@ -51,49 +51,49 @@ class ReloadBench(Bench):
 
 @pytest.mark.slow
 async def test_debug_reload_loads_keys_from_disk_and_keeps_concurrent_writes() -> None:
-    bench = ReloadBench()
+    node = ReloadNode()
     for number in range(1500):
-        bench.write(f"SET k{number} {number}", f"SETBIT b{number % 50} {number} 1", f"SET d{number} x PX 9000000")
-    old = [values for values in bench.machine.databases[0].values if values]
-    replies = bench.begin()
+        node.write(f"SET k{number} {number}", f"SETBIT b{number % 50} {number} 1", f"SET d{number} x PX 9000000")
+    old = [values for values in node.machine.databases[0].values if values]
+    replies = node.begin()
     written = 0
     while not replies:
-        bench.write(f"SET k{written} changed", f"APPEND b{written % 50} x", f"DEL d{written}", "INCR n")
+        node.write(f"SET k{written} changed", f"APPEND b{written % 50} x", f"DEL d{written}", "INCR n")
         if written == 7:
-            bench.write("SWAPDB 0 3", "FLUSHDB", "SET fresh 1")
-        bench.move_time()
+            node.write("SWAPDB 0 3", "FLUSHDB", "SET fresh 1")
+        node.move_time()
         written += 1
         await asyncio.sleep(0)
     assert replies == [OK]
     assert written > 8
-    bench.write("SET after 1")
-    assert bench.machine.databases[0].get(b"n") is not None
-    now = [values for values in bench.machine.databases[3].values if values]
+    node.write("SET after 1")
+    assert node.machine.databases[0].get(b"n") is not None
+    now = [values for values in node.machine.databases[3].values if values]
     assert now
     assert not set(map(id, old)) & set(map(id, now)), "the dicts are new"
     # A machine that only ever replayed the log has the same.
     other = Machine(TABLE, 16, random.Random)
-    for entry in bench.storage.entries(1, bench.machine.index):
+    for entry in node.storage.entries(1, node.machine.index):
         other.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         other.replay(entry.payload)
         other.end_entry()
-    assert content(bench.machine) == content(other)
-    assert bench.machine.is_equal(other)
-    assert all(bench.machine.has_same_slot(other, slot) for slot in range(16384))
-    while free_slice(bench.machine.databases, 1000):
+    assert content(node.machine) == content(other)
+    assert node.machine.is_equal(other)
+    assert all(node.machine.has_same_slot(other, slot) for slot in range(16384))
+    while free_slice(node.machine.databases, 1000):
         pass
 
 
 async def test_debug_reload_ignores_expired_keys_when_comparing() -> None:
-    bench = ReloadBench()
-    bench.write("SET gone 1 PX 1", "SET stays 1")
+    node = ReloadNode()
+    node.write("SET gone 1 PX 1", "SET stays 1")
     for _ in range(5):
-        bench.move_time()
-    replies = bench.begin()
-    bench.machine.databases[0].remove(_slot_of(bench.machine, b"gone"), b"gone")
+        node.move_time()
+    replies = node.begin()
+    node.machine.databases[0].remove(_slot_of(node.machine, b"gone"), b"gone")
     await until(lambda: bool(replies))
     assert replies == [OK]
-    assert dict(bench.machine.databases[0].items()) == {b"stays": 1}
+    assert dict(node.machine.databases[0].items()) == {b"stays": 1}
 
 
 def _slot_of(machine: Machine, key: bytes) -> int:
@@ -111,54 +111,54 @@ def _slot_of(machine: Machine, key: bytes) -> int:
     ids=["value", "form", "more", "fewer"],
 )
 async def test_debug_reload_fails_and_keeps_old_data_if_reloaded_keys_differ(line: str, damage: Any) -> None:
-    bench = ReloadBench()
-    bench.write(line)
-    slot = bench.machine.databases[0].values[_slot_of(bench.machine, b"k")]
-    bench.before_load = lambda: damage(slot)
-    replies = bench.begin()
+    node = ReloadNode()
+    node.write(line)
+    slot = node.machine.databases[0].values[_slot_of(node.machine, b"k")]
+    node.before_load = lambda: damage(slot)
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
     assert "differ from those that were saved" in str(replies[0].cause)
-    assert any(values is slot for values in bench.machine.databases[0].values), "the old keys stay"
-    assert not bench.runner.before_entry
+    assert any(values is slot for values in node.machine.databases[0].values), "the old keys stay"
+    assert not node.runner.before_entry
 
 
 async def test_debug_reload_fails_if_reloaded_ttl_differs() -> None:
-    bench = ReloadBench()
-    bench.write("SET k text PX 900000")
-    deadlines = bench.machine.databases[0].expires[_slot_of(bench.machine, b"k")]
+    node = ReloadNode()
+    node.write("SET k text PX 900000")
+    deadlines = node.machine.databases[0].expires[_slot_of(node.machine, b"k")]
     assert deadlines is not None
-    bench.before_load = lambda: deadlines.__setitem__(b"k", deadlines[b"k"] + 1)
-    replies = bench.begin()
+    node.before_load = lambda: deadlines.__setitem__(b"k", deadlines[b"k"] + 1)
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
 
 
 async def test_debug_reload_fails_if_state_digests_differ() -> None:
-    bench = ReloadBench()
-    bench.write("SET k text")
+    node = ReloadNode()
+    node.write("SET k text")
 
     def fail_on_one_side() -> None:
-        bench.machine.digests.failures = 7
-        bench.write("SET k text")
+        node.machine.digests.failures = 7
+        node.write("SET k text")
 
-    bench.before_load = fail_on_one_side
-    replies = bench.begin()
+    node.before_load = fail_on_one_side
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
     assert "digests" in str(replies[0].cause)
 
 
 async def test_debug_reload_fails_if_state_is_replaced_during_reload() -> None:
-    bench = ReloadBench()
-    bench.write("SET k text")
+    node = ReloadNode()
+    node.write("SET k text")
 
     def replace() -> None:
-        bench.machine.stand_at(900, 1, 5000, None)
-        bench.runner.apply(Entry(1, 901, EntryKind.NOOP, 5001, b""), None)
+        node.machine.stand_at(900, 1, 5000, None)
+        node.runner.apply(Entry(1, 901, EntryKind.NOOP, 5001, b""), None)
 
-    bench.before_load = replace
-    replies = bench.begin()
+    node.before_load = replace
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
     assert "replaced meanwhile" in str(replies[0].cause)
@@ -166,68 +166,68 @@ async def test_debug_reload_fails_if_state_is_replaced_during_reload() -> None:
 
 async def test_debug_reload_fails_if_concurrent_writes_exceed_its_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reload, "BUFFERED_BYTES_MAX", 1000)
-    bench = ReloadBench()
-    bench.write("SET k text")
-    replies = bench.begin()
+    node = ReloadNode()
+    node.write("SET k text")
+    replies = node.begin()
     for _ in range(20):
-        bench.write(f"SET k {'v' * 200}")
+        node.write(f"SET k {'v' * 200}")
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
     assert "more was written meanwhile" in str(replies[0].cause)
-    assert bench.machine.databases[0].get(b"k") == b"v" * 200
+    assert node.machine.databases[0].get(b"k") == b"v" * 200
 
 
 async def test_debug_reload_is_rejected_during_another_reload_or_snapshot() -> None:
-    bench = ReloadBench()
-    bench.write("SET k text")
-    replies = bench.begin()
+    node = ReloadNode()
+    node.write("SET k text")
+    replies = node.begin()
     with pytest.raises(RequestError, match="already in progress"):
-        bench.reload.start()
+        node.reload.start()
     await until(lambda: bool(replies))
     saved: list[Reply] = []
-    bench.snapshots.save().then(saved.append)
+    node.snapshots.save().then(saved.append)
     with pytest.raises(RequestError, match="already in progress"):
-        bench.reload.start()
-    assert not bench.runner.before_entry
+        node.reload.start()
+    assert not node.runner.before_entry
     await until(lambda: bool(saved))
-    replies = bench.begin()
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert replies == [OK]
 
 
 async def test_debug_reload_of_corrupted_snapshot_fails_and_keeps_data() -> None:
-    bench = ReloadBench()
-    bench.write("SET k text")
-    bench.before_load = lambda: bench.disk.flip(list_snapshots(SNAPSHOTS, bench.disk)[0].path, 60)
-    replies = bench.begin()
+    node = ReloadNode()
+    node.write("SET k text")
+    node.before_load = lambda: node.disk.flip(list_snapshots(SNAPSHOTS, node.disk)[0].path, 60)
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
-    assert bench.machine.databases[0].get(b"k") == b"text"
+    assert node.machine.databases[0].get(b"k") == b"text"
 
 
 async def test_internal_error_in_debug_reload_is_reported_and_next_reload_succeeds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bench = ReloadBench()
-    bench.write("SET k text")
+    node = ReloadNode()
+    node.write("SET k text")
     with monkeypatch.context() as broken:
-        broken.setattr(bench.machine, "is_equal", lambda _other: 1 // 0)
-        replies = bench.begin()
+        broken.setattr(node.machine, "is_equal", lambda _other: 1 // 0)
+        replies = node.begin()
         await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
     assert str(replies[0].cause) == "internal error in 'debug|reload': ZeroDivisionError"
     with pytest.raises(ZeroDivisionError):
-        await bench.tasks[0]
-    replies = bench.begin()
+        await node.tasks[0]
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert replies == [OK]
 
 
 async def test_debug_reload_returns_error_if_snapshot_fails() -> None:
-    bench = ReloadBench()
-    bench.write("SET k text")
-    bench.disk.fail("fsync", 1, EIO)
-    replies = bench.begin()
+    node = ReloadNode()
+    node.write("SET k text")
+    node.disk.fail("fsync", 1, EIO)
+    replies = node.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
-    assert not bench.runner.before_entry
+    assert not node.runner.before_entry

@@ -35,7 +35,7 @@ SNAPSHOTS = DATA / "snapshots"
 WAIT_SECONDS = TIMEOUT_S
 
 
-class Bench:
+class FakeNode:
     """A machine, its log and its snapshots on a disk in memory."""
 
     def __init__(self, **settings: Any) -> None:
@@ -98,145 +98,145 @@ def content(machine: Machine) -> list[list[tuple[bytes, object]]]:
 
 @pytest.mark.slow
 async def test_snapshot_captures_state_at_its_start_despite_concurrent_writes() -> None:
-    bench = Bench()
+    node = FakeNode()
     for number in range(3000):
-        bench.write(f"SET k{number} {number}", f"SETBIT b{number % 50} {number} 1")
-    before = content(bench.machine)
-    pending = bench.snapshots.save()
+        node.write(f"SET k{number} {number}", f"SETBIT b{number % 50} {number} 1")
+    before = content(node.machine)
+    pending = node.snapshots.save()
     replies: list[Reply] = []
     pending.then(replies.append)
     for number in range(1500):
-        bench.write(f"SET k{number} changed", f"DEL k{number + 1}", f"SETBIT b{number % 50} {number} 0")
+        node.write(f"SET k{number} changed", f"DEL k{number + 1}", f"SETBIT b{number % 50} {number} 0")
         if number % 100 == 0:
             await asyncio.sleep(0)
-    bench.write("SWAPDB 0 1", "FLUSHALL")
+    node.write("SWAPDB 0 1", "FLUSHALL")
     await until(lambda: bool(replies))
     assert replies == [OK]
-    loaded = await bench.loaded()
+    loaded = await node.loaded()
     assert content(loaded) == before
     assert (loaded.index, loaded.clock.stamp_ms) == (3000, 1000 + 2999)
 
 
 async def test_two_snapshots_are_kept_and_log_is_purged_up_to_the_older() -> None:
-    bench = Bench()
+    node = FakeNode()
     for number in range(1, 6):
         for _ in range(20):
-            bench.write(f"SET k{number} {'v' * 8000}")
-        assert await bench.saved() == OK
-    assert bench.indexes == [100, 80]
-    assert bench.snapshots.taken == 5
-    assert 1 < bench.wal.first_index <= 81
-    assert [entry.index for entry in bench.storage.entries(81, 100)] == list(range(81, 101))
+            node.write(f"SET k{number} {'v' * 8000}")
+        assert await node.saved() == OK
+    assert node.indexes == [100, 80]
+    assert node.snapshots.taken == 5
+    assert 1 < node.wal.first_index <= 81
+    assert [entry.index for entry in node.storage.entries(81, 100)] == list(range(81, 101))
 
 
 async def test_first_snapshot_does_not_purge_log() -> None:
-    bench = Bench()
+    node = FakeNode()
     for _ in range(40):
-        bench.write(f"SET k {'v' * 8000}")
-    assert await bench.saved() == OK
-    assert bench.wal.first_index == 1
+        node.write(f"SET k {'v' * 8000}")
+    assert await node.saved() == OK
+    assert node.wal.first_index == 1
 
 
 async def test_corrupt_newest_snapshot_falls_back_to_previous_one() -> None:
-    bench = Bench()
+    node = FakeNode()
     for number in range(3):
-        bench.write(f"SET k{number} v")
-        await bench.saved()
-    newest = list_snapshots(SNAPSHOTS, bench.disk)[0].path
-    bench.disk.flip(newest, len(bench.disk.content(newest)) - 10)
-    loaded = await bench.loaded()
+        node.write(f"SET k{number} v")
+        await node.saved()
+    newest = list_snapshots(SNAPSHOTS, node.disk)[0].path
+    node.disk.flip(newest, len(node.disk.content(newest)) - 10)
+    loaded = await node.loaded()
     assert loaded.index == 2
     assert loaded.databases[0].key_count == 2
 
 
 async def test_recovery_fails_if_all_snapshots_are_corrupt_and_log_is_purged() -> None:
-    bench = Bench()
+    node = FakeNode()
     for _ in range(3):
         for _ in range(20):
-            bench.write(f"SET k {'v' * 8000}")
-        await bench.saved()
-    assert bench.wal.first_index > 1
-    for file in list_snapshots(SNAPSHOTS, bench.disk):
-        bench.disk.flip(file.path, len(bench.disk.content(file.path)) - 10)
+            node.write(f"SET k {'v' * 8000}")
+        await node.saved()
+    assert node.wal.first_index > 1
+    for file in list_snapshots(SNAPSHOTS, node.disk):
+        node.disk.flip(file.path, len(node.disk.content(file.path)) - 10)
     with pytest.raises(Damaged):
-        await bench.loaded()
+        await node.loaded()
 
 
 async def test_snapshot_starts_when_log_grows_by_snapshot_every_bytes() -> None:
-    bench = Bench(snapshot_every_bytes=10_000, snapshot_every_seconds=0)
-    bench.write("SET k v")
-    bench.snapshots.start_if_due()
-    assert not bench.is_saving()
-    bench.write(f"SET k {'v' * 10_000}")
-    bench.snapshots.start_if_due()
-    assert bench.is_saving()
-    assert bench.snapshots.current_seconds >= 0
-    await until(lambda: not bench.snapshots.in_progress)
-    assert bench.indexes == [2]
-    assert bench.snapshots.changes_since_last == 0
-    bench.snapshots.start_if_due()
-    assert not bench.is_saving()
+    node = FakeNode(snapshot_every_bytes=10_000, snapshot_every_seconds=0)
+    node.write("SET k v")
+    node.snapshots.start_if_due()
+    assert not node.is_saving()
+    node.write(f"SET k {'v' * 10_000}")
+    node.snapshots.start_if_due()
+    assert node.is_saving()
+    assert node.snapshots.current_seconds >= 0
+    await until(lambda: not node.snapshots.in_progress)
+    assert node.indexes == [2]
+    assert node.snapshots.changes_since_last == 0
+    node.snapshots.start_if_due()
+    assert not node.is_saving()
 
 
 async def test_periodic_snapshot_starts_only_if_data_changed(monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = Bench(snapshot_every_bytes=0, snapshot_every_seconds=60)
-    started_s = bench.loop.time()
+    node = FakeNode(snapshot_every_bytes=0, snapshot_every_seconds=60)
+    started_s = node.loop.time()
     now_s = [started_s]
-    monkeypatch.setattr(bench.snapshots, "_loop", Clock(bench.loop, now_s))
+    monkeypatch.setattr(node.snapshots, "_loop", Clock(node.loop, now_s))
     now_s[0] = started_s + 100
-    bench.snapshots.start_if_due()
-    assert not bench.is_saving(), "nothing has changed"
-    bench.move_time()
-    bench.snapshots.start_if_due()
-    assert not bench.is_saving(), "an entry without a write changes no key"
-    bench.write("SET k v")
+    node.snapshots.start_if_due()
+    assert not node.is_saving(), "nothing has changed"
+    node.move_time()
+    node.snapshots.start_if_due()
+    assert not node.is_saving(), "an entry without a write changes no key"
+    node.write("SET k v")
     now_s[0] = started_s + 59
-    bench.snapshots.start_if_due()
-    assert not bench.is_saving()
+    node.snapshots.start_if_due()
+    assert not node.is_saving()
     now_s[0] = started_s + 61
-    bench.snapshots.start_if_due()
-    assert bench.is_saving()
-    await until(lambda: not bench.snapshots.in_progress)
-    assert bench.indexes == [2]
+    node.snapshots.start_if_due()
+    assert node.is_saving()
+    await until(lambda: not node.snapshots.in_progress)
+    assert node.indexes == [2]
 
 
 async def test_noop_entries_do_not_count_as_changes_or_cause_snapshot_at_shutdown() -> None:
-    bench = Bench()
-    bench.move_time()
-    assert bench.snapshots.changes_since_last == 0
-    await bench.snapshots.save_before_stop(WAIT_SECONDS)
-    assert bench.indexes == []
-    bench.write("SET k v")
-    bench.move_time()
-    bench.snapshots.save()
-    bench.write("SET k w")
-    await until(lambda: not bench.snapshots.in_progress)
-    assert bench.indexes == [3]
-    assert bench.snapshots.changes_since_last == 1, "written while the snapshot was taken"
-    bench.write("MSET a 1 b 2")
-    assert (bench.snapshots.changes_since_last, bench.snapshots.key_changes_since_last) == (2, 3)
+    node = FakeNode()
+    node.move_time()
+    assert node.snapshots.changes_since_last == 0
+    await node.snapshots.save_before_stop(WAIT_SECONDS)
+    assert node.indexes == []
+    node.write("SET k v")
+    node.move_time()
+    node.snapshots.save()
+    node.write("SET k w")
+    await until(lambda: not node.snapshots.in_progress)
+    assert node.indexes == [3]
+    assert node.snapshots.changes_since_last == 1, "written while the snapshot was taken"
+    node.write("MSET a 1 b 2")
+    assert (node.snapshots.changes_since_last, node.snapshots.key_changes_since_last) == (2, 3)
 
 
 async def test_log_growth_from_noop_entries_triggers_snapshot() -> None:
-    bench = Bench(snapshot_every_bytes=10_000, snapshot_every_seconds=0)
+    node = FakeNode(snapshot_every_bytes=10_000, snapshot_every_seconds=0)
     for _ in range(1000):
-        bench.move_time()
-    bench.snapshots.start_if_due()
-    assert bench.is_saving()
-    await until(lambda: not bench.snapshots.in_progress)
-    assert bench.indexes == [1000]
+        node.move_time()
+    node.snapshots.start_if_due()
+    assert node.is_saving()
+    await until(lambda: not node.snapshots.in_progress)
+    assert node.indexes == [1000]
 
 
 async def test_snapshot_step_durations_are_reported_and_longest_is_tracked() -> None:
-    bench = Bench()
+    node = FakeNode()
     for number in range(3000):
-        bench.write(f"SET k{number} {number}")
+        node.write(f"SET k{number} {number}")
     noted: list[tuple[str, float]] = []
-    bench.snapshots.note = lambda event, milliseconds: noted.append((event, milliseconds))
-    assert bench.snapshots.slice_seconds_max == 0
-    assert await bench.saved() == OK
+    node.snapshots.note = lambda event, milliseconds: noted.append((event, milliseconds))
+    assert node.snapshots.slice_seconds_max == 0
+    assert await node.saved() == OK
     assert {event for event, _ in noted} == {"snapshot"}
-    assert bench.snapshots.slice_seconds_max * 1000 == max(milliseconds for _, milliseconds in noted) > 0
+    assert node.snapshots.slice_seconds_max * 1000 == max(milliseconds for _, milliseconds in noted) > 0
 
 
 class Clock:
@@ -254,146 +254,146 @@ class Clock:
 
 
 async def test_zero_snapshot_thresholds_disable_automatic_snapshots() -> None:
-    bench = Bench(snapshot_every_bytes=0, snapshot_every_seconds=0)
-    bench.write(f"SET k {'v' * 100_000}")
-    bench.snapshots.start_if_due()
-    assert not bench.is_saving()
+    node = FakeNode(snapshot_every_bytes=0, snapshot_every_seconds=0)
+    node.write(f"SET k {'v' * 100_000}")
+    node.snapshots.start_if_due()
+    assert not node.is_saving()
 
 
 async def test_second_save_during_snapshot_is_rejected_with_redis_error() -> None:
-    bench = Bench()
-    bench.write("SET k v")
-    first = bench.snapshots.save()
+    node = FakeNode()
+    node.write("SET k v")
+    first = node.snapshots.save()
     with pytest.raises(RequestError, match="Background save already in progress"):
-        bench.snapshots.save()
+        node.snapshots.save()
     await until(lambda: first.is_resolved)
 
 
 async def test_snapshot_received_during_local_snapshot_remains_the_newest() -> None:
-    bench = Bench()
-    bench.write("SET k v")
-    pending = bench.snapshots.save()
-    bench.snapshots.last_index = 100
+    node = FakeNode()
+    node.write("SET k v")
+    pending = node.snapshots.save()
+    node.snapshots.last_index = 100
     await until(lambda: pending.is_resolved)
-    assert bench.indexes == [1]
-    assert (bench.snapshots.taken_index, bench.snapshots.last_index) == (1, 100)
+    assert node.indexes == [1]
+    assert (node.snapshots.taken_index, node.snapshots.last_index) == (1, 100)
 
 
 async def test_shutdown_writes_at_most_one_snapshot() -> None:
-    bench = Bench()
-    bench.write("SET k v")
-    bench.snapshots.save()
-    bench.write("SET k w")
-    await bench.snapshots.save_before_stop(WAIT_SECONDS)
-    assert bench.indexes == [1]
-    await bench.snapshots.save_before_stop(WAIT_SECONDS)
-    assert bench.indexes == [2, 1]
-    await bench.snapshots.save_before_stop(WAIT_SECONDS)
-    assert bench.snapshots.taken == 2, "nothing has changed since"
+    node = FakeNode()
+    node.write("SET k v")
+    node.snapshots.save()
+    node.write("SET k w")
+    await node.snapshots.save_before_stop(WAIT_SECONDS)
+    assert node.indexes == [1]
+    await node.snapshots.save_before_stop(WAIT_SECONDS)
+    assert node.indexes == [2, 1]
+    await node.snapshots.save_before_stop(WAIT_SECONDS)
+    assert node.snapshots.taken == 2, "nothing has changed since"
 
 
 async def test_shutdown_aborts_snapshot_that_takes_too_long(monkeypatch) -> None:
     monkeypatch.setattr(Snapshots, "_is_finished_by_slice", lambda *_: False)
-    bench, replies = Bench(), []
-    bench.write("SET k v")
-    bench.snapshots.save().then(replies.append)
-    await until(lambda: bench.disk.listdir(SNAPSHOTS))
-    await bench.snapshots.save_before_stop(0)
+    node, replies = FakeNode(), []
+    node.write("SET k v")
+    node.snapshots.save().then(replies.append)
+    await until(lambda: node.disk.listdir(SNAPSHOTS))
+    await node.snapshots.save_before_stop(0)
     assert b"shutting down" in replies[0].text
-    await until(lambda: not bench.disk.listdir(SNAPSHOTS))
+    await until(lambda: not node.disk.listdir(SNAPSHOTS))
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_low_disk_space_deletes_older_snapshot_only_if_newer_is_intact(is_damaged: bool) -> None:
-    bench, reported = Bench(), []
-    bench.snapshots.on_damaged = lambda path, _reason: reported.append(path)
+    node, reported = FakeNode(), []
+    node.snapshots.on_damaged = lambda path, _reason: reported.append(path)
     for _ in range(2):
         for _ in range(20):
-            bench.write(f"SET k {'v' * 8000}")
-        await bench.saved()
-    newest = list_snapshots(SNAPSHOTS, bench.disk)[0].path
+            node.write(f"SET k {'v' * 8000}")
+        await node.saved()
+    newest = list_snapshots(SNAPSHOTS, node.disk)[0].path
     if is_damaged:
-        bench.disk.flip(newest, len(bench.disk.content(newest)) - 10)
-    bench.snapshots.keeps_one = True
-    await bench.snapshots.trim()
-    assert (bench.indexes, reported) == (([40, 20], [newest]) if is_damaged else ([40], []))
-    assert (bench.wal.first_index <= 21) == is_damaged
-    assert (await bench.loaded()).index == bench.indexes[-1]
+        node.disk.flip(newest, len(node.disk.content(newest)) - 10)
+    node.snapshots.keeps_one = True
+    await node.snapshots.trim()
+    assert (node.indexes, reported) == (([40, 20], [newest]) if is_damaged else ([40], []))
+    assert (node.wal.first_index <= 21) == is_damaged
+    assert (await node.loaded()).index == node.indexes[-1]
 
 
 @pytest.mark.parametrize(("call", "errno"), [("pwrite", ENOSPC), ("fsync", EIO), ("rename", EIO), ("create", ENOSPC)])
 async def test_snapshot_disk_error_is_reported_and_leaves_no_file(call: str, errno: int) -> None:
-    bench = Bench()
-    bench.write("SET k v")
-    files = set(bench.disk.files())
-    bench.disk.fail(call, 1, errno)
-    reply = await bench.saved()
+    node = FakeNode()
+    node.write("SET k v")
+    files = set(node.disk.files())
+    node.disk.fail(call, 1, errno)
+    reply = await node.saved()
     assert isinstance(reply, ErrorReply)
     assert reply.text.startswith(b"ERR snapshot failed: ")
-    assert (bench.snapshots.last_ok, bench.snapshots.in_progress, bench.machine.snapshot) == (False, False, None)
-    assert set(bench.disk.files()) == files
-    bench.write("SET k w")
-    assert await bench.saved() == OK
-    assert bench.snapshots.taken == 1
-    assert bench.indexes == [2]
+    assert (node.snapshots.last_ok, node.snapshots.in_progress, node.machine.snapshot) == (False, False, None)
+    assert set(node.disk.files()) == files
+    node.write("SET k w")
+    assert await node.saved() == OK
+    assert node.snapshots.taken == 1
+    assert node.indexes == [2]
 
 
 async def test_exception_during_snapshot_fails_it_and_next_snapshot_succeeds(monkeypatch) -> None:
-    bench = Bench()
-    bench.write("SET k v")
+    node = FakeNode()
+    node.write("SET k v")
     with monkeypatch.context() as patch:
         patch.setattr("kvservice.state_machine.snapshot.SnapshotWalk.next_slice", lambda *_arguments: 1 / 0)
-        assert b"ZeroDivisionError" in (await bench.saved()).text
-    assert await bench.saved() == OK
+        assert b"ZeroDivisionError" in (await node.saved()).text
+    assert await node.saved() == OK
 
 
 async def test_failure_to_delete_old_snapshot_does_not_fail_new_snapshot() -> None:
-    bench = Bench()
+    node = FakeNode()
     for number in range(2):
-        bench.write(f"SET k {number}")
-        await bench.saved()
-    bench.write("SET k 3")
-    bench.disk.fail("unlink", 1, EIO)
-    assert await bench.saved() == OK
-    assert bench.indexes == [3, 2, 1]
-    bench.write("SET k 4")
-    assert await bench.saved() == OK
-    assert bench.indexes == [4, 3]
+        node.write(f"SET k {number}")
+        await node.saved()
+    node.write("SET k 3")
+    node.disk.fail("unlink", 1, EIO)
+    assert await node.saved() == OK
+    assert node.indexes == [3, 2, 1]
+    node.write("SET k 4")
+    assert await node.saved() == OK
+    assert node.indexes == [4, 3]
 
 
 async def test_no_snapshot_is_taken_while_received_snapshot_is_being_loaded() -> None:
-    bench = Bench(snapshot_every_bytes=1)
-    bench.write("SET a 1")
-    bench.snapshots.is_suspended = True
-    await free_keys(bench.machine)
-    bench.snapshots.start_if_due()
-    await bench.snapshots.save_before_stop(WAIT_SECONDS)
+    node = FakeNode(snapshot_every_bytes=1)
+    node.write("SET a 1")
+    node.snapshots.is_suspended = True
+    await free_keys(node.machine)
+    node.snapshots.start_if_due()
+    await node.snapshots.save_before_stop(WAIT_SECONDS)
     with pytest.raises(RequestError, match="is being loaded"):
-        bench.snapshots.save()
-    assert bench.indexes == []
-    assert content(bench.machine) == [[]] * 16
-    assert not any(database.retired for database in bench.machine.databases), "their memory is free"
+        node.snapshots.save()
+    assert node.indexes == []
+    assert content(node.machine) == [[]] * 16
+    assert not any(database.retired for database in node.machine.databases), "their memory is free"
 
 
 async def test_old_keyspace_is_freed_only_after_long_running_reads_finish() -> None:
-    bench = Bench()
-    bench.write("SET a 1")
-    reader = bench.machine.begin_digest()
-    bench.machine.add_reader(reader)
-    freeing = asyncio.create_task(free_keys(bench.machine))
+    node = FakeNode()
+    node.write("SET a 1")
+    reader = node.machine.begin_digest()
+    node.machine.add_reader(reader)
+    freeing = asyncio.create_task(free_keys(node.machine))
     await asyncio.sleep(0)
-    assert content(bench.machine)[0] == [(b"a", 1)]
-    bench.machine.remove_reader(reader)
+    assert content(node.machine)[0] == [(b"a", 1)]
+    node.machine.remove_reader(reader)
     await asyncio.wait_for(freeing, WAIT_SECONDS)
-    assert content(bench.machine)[0] == []
+    assert content(node.machine)[0] == []
 
 
 async def test_snapshot_steps_lengthen_as_log_grows_and_reset_for_next_snapshot() -> None:
-    bench, slices = Bench(snapshot_every_bytes=40_000), []
+    node, slices = FakeNode(snapshot_every_bytes=40_000), []
     for _ in range(2):
-        pending = bench.snapshots.save()
+        pending = node.snapshots.save()
         for _ in range(3):
-            slices.append(bench.snapshots.slice_seconds() / SLICE_SECONDS)
-            bench.write(f"SET k {'v' * 10_000}")
+            slices.append(node.snapshots.slice_seconds() / SLICE_SECONDS)
+            node.write(f"SET k {'v' * 10_000}")
         await until(lambda pending=pending: pending.is_resolved)
     assert slices == [1, 2, 4] * 2

@@ -226,8 +226,8 @@ def test_paused_script_command_is_invisible_and_can_be_dropped_or_finished():
 
 @pytest.mark.parametrize("seed", range(5))
 def test_uncommitted_flushdb_and_swapdb_in_script_are_undone_and_reapplied(seed):
-    leader, twin, rng = Observed(new_machine()), Observed(new_machine()), Random(seed)
-    for each in (leader, twin):
+    leader, mirror, rng = Observed(new_machine()), Observed(new_machine()), Random(seed)
+    for each in (leader, mirror):
         each.apply(START_MS, [words(line) for line in ("RPUSH l a", "SET k 1 PX 900", "SELECT 1", "RPUSH l b")])
     machine = leader.machine
     before, draft = exact_state(machine), Draft(machine, machine.new_context())
@@ -235,10 +235,10 @@ def test_uncommitted_flushdb_and_swapdb_in_script_are_undone_and_reapplied(seed)
     lines = ["FLUSHDB", "SWAPDB 0 1", "SWAPDB 0 1", "RPUSH l c", "RPUSH l d", "SET k 2 PX 500", "MOVE l 1", "DEL k"]
     for _ in range(15):
         commands = [words(line) for line in rng.choices(lines, k=3)]
-        twin.apply(START_MS, commands)
+        mirror.apply(START_MS, commands)
         with draft.open():
             run_on(draft, commands)
-            assert [*map(keys_of, machine.databases)] == [*map(keys_of, twin.machine.databases)]
+            assert [*map(keys_of, machine.databases)] == [*map(keys_of, mirror.machine.databases)]
             check_accounting(machine)
         assert exact_state(machine) == before
         free_slice(machine.databases, 1000)

@@ -77,26 +77,26 @@ def test_compiled_sets_leave_same_state_and_counters_as_python_fallback(seed: in
     rng = random.Random(seed)
     machine = Machine(TABLE, 1, random.Random)
     machine.begin_entry(1, 1, 1000, b"")
-    ours, twin = machine.databases[0], Database(0, machine.clock)
+    ours, fallback = machine.databases[0], Database(0, machine.clock)
     for turn in range(500):
         commands = [[b"SET", some_key(rng), some_text(rng)] for _ in range(rng.randrange(1, 150))]
         if turn % 20 == 0:
-            for db in (ours, twin):
+            for db in (ours, fallback):
                 for _name, key, _text in commands[:5]:
                     if db.get(key) is not None:
                         db.set_expiry(key, 2000)
                 db.delete(commands[-1][1])
                 db.put(b"k1", bytearray(b"grown"))
-        ours.saver, twin.saver = (Saver(ours), Saver(twin)) if turn % 3 == 0 else (None, None)
+        ours.saver, fallback.saver = (Saver(ours), Saver(fallback)) if turn % 3 == 0 else (None, None)
         if way == "replay":
             machine.replay(encode_commands(commands))
         else:
             plain.set_all(ours, commands)
-        set_each(twin, commands)
-        assert accounts(ours) == accounts(twin)
+        set_each(fallback, commands)
+        assert accounts(ours) == accounts(fallback)
         if turn % 3 == 0:
-            assert ours.saver.kept == twin.saver.kept
-    assert has_same_values(ours, twin)
+            assert ours.saver.kept == fallback.saver.kept
+    assert has_same_values(ours, fallback)
     assert len(ours.large_slots) == 1
 
 
@@ -106,29 +106,29 @@ def test_compiled_deletes_leave_same_state_counters_and_ttls_as_python_fallback(
     rng = random.Random(seed)
     clock = Clock()
     clock.now_ms = clock.stamp_ms = 1000
-    ours, twin = Database(0, clock), Database(0, clock)
+    ours, fallback = Database(0, clock), Database(0, clock)
     for turn in range(12):
         clock.now_ms = clock.stamp_ms = 1000 + turn
         commands = [[b"SET", some_key(rng), some_text(rng)] for _ in range(1000)]
         due = {key: clock.now_ms + rng.choice([20, 10**6, 10**9]) for _name, key, _text in commands[::3]}
-        ours.saver, twin.saver = (Saver(ours), Saver(twin)) if turn % 3 == 0 else (None, None)
-        for db in (ours, twin):
+        ours.saver, fallback.saver = (Saver(ours), Saver(fallback)) if turn % 3 == 0 else (None, None)
+        for db in (ours, fallback):
             set_each(db, commands)
             for key, deadline_ms in due.items():
                 db.set_expiry(key, deadline_ms)
             db.put(b"k1", bytearray(b"grown"))
         keys = [some_key(rng) for _ in range(rng.choice([3, 3000]))]
         if turn % 2:
-            assert plain.delete_all(ours, keys) == twin.delete_all(keys)
+            assert plain.delete_all(ours, keys) == fallback.delete_all(keys)
         else:
             plain.set_all(ours, [[b"SET", key, b"x"] for key in keys])
-            set_each(twin, [[b"SET", key, b"x"] for key in keys])
-        assert accounts(ours) == accounts(twin)
-        assert ours.changes == twin.changes
+            set_each(fallback, [[b"SET", key, b"x"] for key in keys])
+        assert accounts(ours) == accounts(fallback)
+        assert ours.changes == fallback.changes
         if turn % 3 == 0:
-            assert ours.saver.kept == twin.saver.kept
-    assert has_same_values(ours, twin)
-    assert sorted(ours.expiry.passed(10**12, 10**6)) == sorted(twin.expiry.passed(10**12, 10**6))
+            assert ours.saver.kept == fallback.saver.kept
+    assert has_same_values(ours, fallback)
+    assert sorted(ours.expiry.passed(10**12, 10**6)) == sorted(fallback.expiry.passed(10**12, 10**6))
 
 
 class Watch:

@@ -72,15 +72,15 @@ def test_running_snapshot_keeps_old_state_when_state_machine_is_replaced() -> No
 
 def test_adopting_reloaded_state_preserves_key_idle_times_and_running_snapshot() -> None:
     lines = ["SET a 1", "SET b 2 EX 9", "SET c 3"]
-    ours, twin = machine_with(*lines), machine_with(*lines)
+    ours, mirror = machine_with(*lines), machine_with(*lines)
     access = ours.databases[0].access = AccessTable(START_MS)
     access.touch(b"a", START_MS + 5000)
     idle_ms = access.idle_ms(b"a", START_MS + 90_000)
     walk = ours.begin_walk()
-    assert ours.is_equal(twin)
-    assert ours.has_same_slot(twin, slot_of(b"a"))
-    theirs = twin.databases[0].values
-    ours.adopt(twin)
+    assert ours.is_equal(mirror)
+    assert ours.has_same_slot(mirror, slot_of(b"a"))
+    theirs = mirror.databases[0].values
+    ours.adopt(mirror)
     assert ours.databases[0].values is theirs
     assert ours.databases[0].access is access
     assert access.idle_ms(b"a", START_MS + 90_000) == idle_ms < 90_000

@@ -24,8 +24,8 @@ from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
-from tests.kvservice.dispatch.test_every_command_inside import answer, new_bench
-from tests.kvservice.gateway.twin_nodes import SteppedNode
+from tests.kvservice.dispatch.test_every_command_in_multi import answer, new_node
+from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 AWAY = slot_of(b"{away}")
 MOVED = ErrorReply(Moved(str(AWAY)))
@@ -52,22 +52,22 @@ def words(line):
     return line.encode().split()
 
 
-def trusted(bench):
-    peer = bench.peer()
+def trusted(node):
+    peer = node.peer()
     peer.is_trusted = True
     return peer
 
 
-def prepare(bench):
+def prepare(node):
     """Turn sharding on, and make the slot of {away} belong to another shard."""
-    assert type(answer(bench, trusted(bench), PREPARING)) is int
-    bench.machine.shards.owned[AWAY] = 0
-    return bench
+    assert type(answer(node, trusted(node), PREPARING)) is int
+    node.machine.shards.owned[AWAY] = 0
+    return node
 
 
 @pytest.fixture
-def bench():
-    return prepare(new_bench())
+def node():
+    return prepare(new_node())
 
 
 def calls_of(spec):
@@ -100,41 +100,41 @@ def follower(*, is_compiled):
     return machine
 
 
-def assert_followers_agree(bench):
+def assert_followers_agree(node):
     for is_compiled in (True, False):
         machine = follower(is_compiled=is_compiled)
-        for entry in bench.node.log:
+        for entry in node.driver.log:
             machine.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
             machine.replay(entry.payload)
             machine.end_entry()
             if machine.shards.owned is not None:
                 machine.shards.owned[AWAY] = 0
-        assert state_of(machine) == state_of(bench.machine)
-        assert machine.digests.value == bench.machine.digests.value
+        assert state_of(machine) == state_of(node.machine)
+        assert machine.digests.value == node.machine.digests.value
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("spec", KEYED, ids=lambda spec: spec.name)
-def test_key_of_another_shard_returns_moved_on_every_execution_path(bench, spec):
-    before, peer = state_of(bench.machine), trusted(bench)
+def test_key_of_another_shard_returns_moved_on_every_execution_path(node, spec):
+    before, peer = state_of(node.machine), trusted(node)
     for call in calls_of(spec):
-        assert answer(bench, peer, call) == MOVED
-        assert answer(bench, peer, [b"MULTI"], call, [b"EXEC"]) == MOVED
-        assert answer(bench, peer, txn.composed([], [spec], [], [call])) == MOVED
+        assert answer(node, peer, call) == MOVED
+        assert answer(node, peer, [b"MULTI"], call, [b"EXEC"]) == MOVED
+        assert answer(node, peer, txn.composed([], [spec], [], [call])) == MOVED
         if spec.is_write:
-            assert answer(bench, peer, wrapped(TABLE, b"id", call)) == MOVED
+            assert answer(node, peer, wrapped(TABLE, b"id", call)) == MOVED
         if "noscript" not in spec.flags:
-            in_script = answer(bench, peer, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"here", *call])
+            in_script = answer(node, peer, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"here", *call])
             assert in_script.text.startswith(b"ERR Script attempted to access keys that do not hash to the same slot")
         # In a pipeline with a script, a command runs on the draft (the uncommitted changes of the scripts).
-        bench.connections.submit(peer, [[b"EVAL", b"return 1", b"0"], call], None)
+        node.connections.submit(peer, [[b"EVAL", b"return 1", b"0"], call], None)
         for _ in range(5):
-            bench.turn()
-            bench.end_round()
-            bench.commit()
+            node.turn()
+            node.end_round()
+            node.commit()
         assert peer.taken() == [1, MOVED]
-    assert state_of(bench.machine) == before
-    assert_followers_agree(bench)
+    assert state_of(node.machine) == before
+    assert_followers_agree(node)
 
 
 def some_input(rng, specs):
@@ -155,27 +155,27 @@ def some_input(rng, specs):
 def test_compiled_resp_server_and_python_reject_same_wrong_slot_commands(is_late):
     nodes = [SteppedNode(has_front=has_front) for has_front in (True, False)]
     clients, rng = [node.connect() for node in nodes], Random(1)
-    specs = nodes[0].bench.replica.runner.command_batches.specs
+    specs = nodes[0].node.replica.runner.command_batches.specs
     specs = [spec for spec in specs if spec.needs_leader and spec.blocking is None and "rand" not in spec.name]
     for node in nodes:
-        prepare(node.bench).node.reads_at_once = not is_late
+        prepare(node.node).driver.reads_at_once = not is_late
     for _ in range(1500):
         commands, replies = some_input(rng, specs), []
         for node, client in zip(nodes, clients, strict=True):
-            shards = node.bench.machine.shards
+            shards = node.node.machine.shards
             owned, shards.owned = shards.owned, None if is_late else shards.owned
             client.send(commands)
             shards.owned = owned
             for _ in range(3):
                 node.settle()
                 # A ReadIndex round waits a moment for more reads.
-                node.bench.fire_timers()
+                node.node.fire_timers()
             replies.append(client.taken())
         # Python rejects a command for a second slot as it is queued, unless the whole transaction arrived at once.
         assert replies[0] == replies[1] or all(b"CROSSSLOT" in reply for reply in replies), commands
-    assert not any(db.values[AWAY] for db in nodes[0].bench.machine.databases)
-    assert nodes[0].bench.machine.key_changes > 50
-    assert_followers_agree(nodes[0].bench)
+    assert not any(db.values[AWAY] for db in nodes[0].node.machine.databases)
+    assert nodes[0].node.machine.key_changes > 50
+    assert_followers_agree(nodes[0].node)
     nodes[0].close()
 
 
@@ -183,14 +183,14 @@ def test_compiled_resp_server_and_python_reject_same_wrong_slot_commands(is_late
 @pytest.mark.parametrize("line", ["BLPOP {away} 0", "BLMOVE {away}a {away}b LEFT LEFT 0", "SET {away} 1"])
 def test_batched_command_returns_moved_if_its_slot_left_before_execution(line):
     node = SteppedNode(has_front=True)
-    client, owned = node.connect(), prepare(node.bench).machine.shards.owned
+    client, owned = node.connect(), prepare(node.node).machine.shards.owned
     node.ask(client, "GET a")
     owned[AWAY], parsed_bytes = 1, client.connection.parsed_bytes
     client.send([words(line)])
     owned[AWAY] = 0
     node.settle()
     assert (client.taken(), client.connection.parsed_bytes) == (b"-MOVED %d\r\n" % AWAY, parsed_bytes)
-    assert_followers_agree(node.bench)
+    assert_followers_agree(node.node)
     node.close()
 
 
@@ -206,11 +206,11 @@ def test_slot_checks_take_effect_within_log_entry_that_enables_sharding(is_compi
 
 def test_set_forwarded_by_follower_returns_moved_even_if_link_to_leader_drops():
     cluster = cluster_led_by_n1(adds_origin_headers=True)
-    leader, follower = cluster.benches["n1"], cluster.benches["n2"]
+    leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
     leader.connections.submit(trusted(leader), [PREPARING], None)
     cluster.settle()
-    for bench in cluster.benches.values():
-        bench.machine.shards.owned[AWAY] = 0
+    for node in cluster.nodes.values():
+        node.machine.shards.owned[AWAY] = 0
     for is_cut in (False, True):
         peer, link = follower.peer(), link_from(cluster, "n2")
         follower.send(peer, "SET {away} 1")
@@ -224,17 +224,17 @@ def test_set_forwarded_by_follower_returns_moved_even_if_link_to_leader_drops():
         assert (type(reply.cause), reply.cause.slot) == (Moved, AWAY)
 
 
-def cause_of(bench, *commands):
-    reply = answer(bench, trusted(bench), *[words(each) if isinstance(each, str) else each for each in commands])
+def cause_of(node, *commands):
+    reply = answer(node, trusted(node), *[words(each) if isinstance(each, str) else each for each in commands])
     return type(reply.cause) if isinstance(reply, ErrorReply) else None
 
 
-def test_keys_of_two_slots_return_crossslot_even_if_shard_owns_both(bench):
-    assert cause_of(bench, "MSET a 1 b 2") is cause_of(bench, "EVAL return 2 a b") is CrossSlot
-    assert cause_of(bench, "WATCH a", "WATCH b") is cause_of(bench, "WATCH a", "MULTI", "GET b") is CrossSlot
-    assert cause_of(bench, "MULTI", "GET a", "GET b") is CrossSlot
-    assert cause_of(bench, "WATCH a", "UNWATCH", "MULTI", "GET b", "EXEC", "WATCH c", "MULTI", "DEL c", "EXEC") is None
-    assert cause_of(bench, "MSET {a}1 1 {a}2 2") is None
+def test_keys_of_two_slots_return_crossslot_even_if_shard_owns_both(node):
+    assert cause_of(node, "MSET a 1 b 2") is cause_of(node, "EVAL return 2 a b") is CrossSlot
+    assert cause_of(node, "WATCH a", "WATCH b") is cause_of(node, "WATCH a", "MULTI", "GET b") is CrossSlot
+    assert cause_of(node, "MULTI", "GET a", "GET b") is CrossSlot
+    assert cause_of(node, "WATCH a", "UNWATCH", "MULTI", "GET b", "EXEC", "WATCH c", "MULTI", "DEL c", "EXEC") is None
+    assert cause_of(node, "MSET {a}1 1 {a}2 2") is None
 
 
 def test_transaction_with_malformed_command_is_routed_by_its_other_keys():
@@ -244,17 +244,17 @@ def test_transaction_with_malformed_command_is_routed_by_its_other_keys():
 
 
 def test_cross_slot_blmove_blocked_before_sharding_fails_and_moves_nothing():
-    bench = new_bench()
-    blocked = bench.peer()
-    bench.run(blocked, "BLMOVE a {away} LEFT LEFT 0")
-    assert cause_of(prepare(bench), "RPUSH a 1") is None
+    node = new_node()
+    blocked = node.peer()
+    node.run(blocked, "BLMOVE a {away} LEFT LEFT 0")
+    assert cause_of(prepare(node), "RPUSH a 1") is None
     assert [type(reply.cause) for reply in blocked.taken()] == [CrossSlot]
-    assert answer(bench, blocked, words("LLEN a")) == 1
+    assert answer(node, blocked, words("LLEN a")) == 1
 
 
-def test_sharded_script_may_access_only_keys_in_its_declared_slot(bench):
+def test_sharded_script_may_access_only_keys_in_its_declared_slot(node):
     def run(source, *keys):
-        return answer(bench, bench.peer(), [b"EVAL", source.encode(), b"%d" % len(keys), *keys])
+        return answer(node, node.peer(), [b"EVAL", source.encode(), b"%d" % len(keys), *keys])
 
     assert run("for i = 1, 3 do redis.call('MSET', '{a}' .. i, i, 'a', i) end return 1", b"a") == 1
     assert b"same slot" in run("redis.call('MSET', 'a', 1, 'b', 1)", b"a").text
@@ -263,40 +263,40 @@ def test_sharded_script_may_access_only_keys_in_its_declared_slot(bench):
     assert b"with shards" in run("redis.call('FLUSHALL')", b"a").text
     assert run("return redis.call('PUBLISH', 'c', 'm')") == 0
     undeclared = [b"EVAL", b"return redis.call('GET', '{a}2')", b"0"]
-    assert answer(bench, bench.peer(), [b"MULTI"], words("SET a 1"), undeclared, [b"EXEC"]) == [OK, b"2"]
-    assert_followers_agree(bench)
+    assert answer(node, node.peer(), [b"MULTI"], words("SET a 1"), undeclared, [b"EXEC"]) == [OK, b"2"]
+    assert_followers_agree(node)
 
 
 @pytest.mark.parametrize("line", ["SWAPDB 0 1", "SORT a BY w_*", "SORT_RO a GET o_*->f", "SORT a BY x GET * STORE a"])
-def test_swapdb_and_sort_with_key_patterns_are_rejected_with_shards(bench, line):
-    assert cause_of(bench, line) is cause_of(bench, "MULTI", line) is NotWithShards
-    assert cause_of(bench, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"a", *words(line)]) is not None
-    assert cause_of(bench, "SORT a BY nosort GET # STORE {a}2") is None
+def test_swapdb_and_sort_with_key_patterns_are_rejected_with_shards(node, line):
+    assert cause_of(node, line) is cause_of(node, "MULTI", line) is NotWithShards
+    assert cause_of(node, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"a", *words(line)]) is not None
+    assert cause_of(node, "SORT a BY nosort GET # STORE {a}2") is None
 
 
 @pytest.mark.parametrize("line", ["FLUSHDB", "FLUSHALL", "FUNCTION FLUSH", "FUNCTION DELETE l", "FUNCTION LOAD x"])
-def test_flush_and_function_changes_are_rejected_until_rebalancing_is_done(bench, line):
-    assert cause_of(bench, line) is not NotWithShards
-    version = b"%d" % bench.machine.shards.plan.goal_version
-    assert cause_of(bench, [REGISTER, b"1", b"other", b"h:1"], [GOAL, version, bytes(SLOTS), b"0", b"1"]) is None
-    assert cause_of(bench, line) is NotWithShards
+def test_flush_and_function_changes_are_rejected_until_rebalancing_is_done(node, line):
+    assert cause_of(node, line) is not NotWithShards
+    version = b"%d" % node.machine.shards.plan.goal_version
+    assert cause_of(node, [REGISTER, b"1", b"other", b"h:1"], [GOAL, version, bytes(SLOTS), b"0", b"1"]) is None
+    assert cause_of(node, line) is NotWithShards
 
 
 def test_with_shards_leases_and_lock_tokens_work_only_with_keys_in_home_slot():
-    bench = new_bench()
-    lease = b"%d" % answer(bench, trusted(bench), [leases.GRANT, b"60000"])
-    assert cause_of(bench, [leases.SET, lease, b"a", b"v"], PREPARING) is PlanRefused
-    assert cause_of(bench, "DEL a", [leases.SET, lease, b"{home}a", b"v"], PREPARING) is None
-    assert cause_of(bench, [leases.SET, lease, b"a", b"v"]) is NotWithShards
+    node = new_node()
+    lease = b"%d" % answer(node, trusted(node), [leases.GRANT, b"60000"])
+    assert cause_of(node, [leases.SET, lease, b"a", b"v"], PREPARING) is PlanRefused
+    assert cause_of(node, "DEL a", [leases.SET, lease, b"{home}a", b"v"], PREPARING) is None
+    assert cause_of(node, [leases.SET, lease, b"a", b"v"]) is NotWithShards
     held, specs = [txn.Comparison(txn.HELD, b"lock", b"1")], [TABLE.by_name[b"SET"]]
-    assert cause_of(bench, txn.composed(held, specs, [words("SET a 1")], [])) is NotWithShards
-    assert cause_of(bench, txn.composed(held, specs, [words("SET {home}a 1")], [])) is None
-    bench.machine.shards.owned[HOME_SLOT] = 0
+    assert cause_of(node, txn.composed(held, specs, [words("SET a 1")], [])) is NotWithShards
+    assert cause_of(node, txn.composed(held, specs, [words("SET {home}a 1")], [])) is None
+    node.machine.shards.owned[HOME_SLOT] = 0
     for command in [leases.GRANT, b"1"], [leases.KEEP, lease], [locks.GET, b"lock"], txn.composed(held, [], [], []):
-        assert cause_of(bench, command) is Moved
+        assert cause_of(node, command) is Moved
 
 
-def test_internal_expiry_and_eviction_commands_are_exempt_from_slot_checks(bench):
+def test_internal_expiry_and_eviction_commands_are_exempt_from_slot_checks(node):
     for command in (
         [notifications.EXPIRE, b"a", b"{away}"],
         words("REDAN.HEXPIRED 9 a b"),
@@ -305,7 +305,7 @@ def test_internal_expiry_and_eviction_commands_are_exempt_from_slot_checks(bench
         assert slot_of_command(TABLE.spec_for(command), command) == NO_SLOT
 
 
-def test_key_range_is_routed_to_a_slot_only_if_all_its_keys_hash_to_it(bench):
+def test_key_range_is_routed_to_a_slot_only_if_all_its_keys_hash_to_it(node):
     letters = [b"", b"\0", b"a", b"{", b"|", b"}", b"~"]
     keys = sorted({a + b + c + d for a in letters for b in letters for c in letters for d in letters})
     rng = Random(1)
@@ -314,6 +314,6 @@ def test_key_range_is_routed_to_a_slot_only_if_all_its_keys_hash_to_it(bench):
             if (slot := slot_of_range(first, end)) is not None and first < end:
                 assert {slot_of(key) for key in keys[keys.index(first) :][:60] if key < end} == {slot}, (first, end)
     assert slot_of_range(b"u:{a}", b"u:{a~") == slot_of(b"a")
-    assert cause_of(bench, [key_ranges.DELETE_RANGE, b"u:", b"u;", b"0"]) is NotWithShards
-    assert cause_of(bench, [key_ranges.DELETE_RANGE, b"{away}:", b"{away};", b"0"]) is Moved
-    assert cause_of(bench, [key_ranges.DELETE_RANGE, b"{a}:", b"{a};", b"0"]) is None
+    assert cause_of(node, [key_ranges.DELETE_RANGE, b"u:", b"u;", b"0"]) is NotWithShards
+    assert cause_of(node, [key_ranges.DELETE_RANGE, b"{away}:", b"{away};", b"0"]) is Moved
+    assert cause_of(node, [key_ranges.DELETE_RANGE, b"{a}:", b"{a};", b"0"]) is None

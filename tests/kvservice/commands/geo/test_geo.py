@@ -11,7 +11,7 @@ import pytest
 from kvservice.commands.geo import exact, grid
 from kvservice.commands.geo.shapes import EXACT, QUICK, Shape, box, circle, distance_m
 from tests.harness.inprocess import InProcess
-from tests.kvservice.commands.twins import in_python
+from tests.kvservice.commands.paired_machines import in_python
 
 
 def some_place(rng: Random) -> tuple[float, float]:

@@ -11,7 +11,7 @@ from kvservice.protocol.reply import OK, ErrorReply
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
-from tests.kvservice.commands.twins import in_python
+from tests.kvservice.commands.paired_machines import in_python
 
 USUAL_BYTES_MAX = 3000
 

@@ -106,9 +106,11 @@ def test_compiled_and_python_rdb_decoders_build_same_collections() -> None:
     rng = random.Random(1)
     counts = [0, 1, 2, 3, 4, 17] * 200 + [128, 129, 512, 513, 1100] * 20
     cases = [(a_body(rng, count), rng.choice(LIMITS)) for count in counts]
-    with patch.object(rdb_collections, "_collection_in_python", wraps=rdb_collections._collection_in_python) as twin:
+    with patch.object(
+        rdb_collections, "_collection_in_python", wraps=rdb_collections._collection_in_python
+    ) as fallback:
         found = [read(*case) for case in cases]
-    assert twin.call_count < len(cases) / 4
+    assert fallback.call_count < len(cases) / 4
     assert 0 < found.count(None) < len(cases) / 4
     with in_python():
         assert [read(*case) for case in cases] == found

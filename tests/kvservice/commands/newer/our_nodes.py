@@ -10,17 +10,17 @@ from tests.harness.several_clients import replies_in
 from tests.kvservice.commands.makers import Call
 from tests.kvservice.commands.newer.real_server import SETUP, SUBSCRIBE, events_in
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
-from tests.kvservice.fake_node import Bench
-from tests.kvservice.gateway.twin_nodes import SteppedNode
+from tests.kvservice.fake_node import FakeNode
+from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 
-def expire_actively(bench: Bench, settle) -> None:
-    for expiry in (bench.replica.active_expiry, bench.replica.field_expiry):
+def expire_actively(node: FakeNode, settle) -> None:
+    for expiry in (node.replica.active_expiry, node.replica.field_expiry):
         expiry.tick()
         settle()
         # Each entry is for one database, and a timer brings the next.
         for _ in range(3):
-            bench.fire_timers()
+            node.fire_timers()
             settle()
 
 
@@ -30,7 +30,7 @@ class Alone:
     def __init__(self, *, has_events: bool = True) -> None:
         self._node = SteppedNode(has_front=is_built())
         self._client, self._listener = self._node.connect(), self._node.connect()
-        self.machine = self._node.bench.machine
+        self.machine = self._node.node.machine
         self.send(SETUP if has_events else SETUP[1:])
         self._listener.send([SUBSCRIBE])
         self._node.settle()
@@ -43,7 +43,7 @@ class Alone:
         for _ in commands:
             if len(replies_in(received)) == len(commands):
                 break
-            self._node.bench.fire_timers()
+            self._node.node.fire_timers()
             self._node.settle()
             received += self._client.taken()
         return replies_in(received)
@@ -52,10 +52,10 @@ class Alone:
         return events_in(replies_in(self._listener.taken()))
 
     def pass_ms(self, duration_ms: int) -> None:
-        self._node.bench.node.now_ms += duration_ms
+        self._node.node.driver.now_ms += duration_ms
 
     def expire(self) -> None:
-        expire_actively(self._node.bench, self._node.settle)
+        expire_actively(self._node.node, self._node.settle)
 
     def close(self) -> None:
         self._node.close()
@@ -66,20 +66,20 @@ class Follower:
 
     def __init__(self) -> None:
         self._cluster = cluster = cluster_led_by_n1(sends_batches=True)
-        for bench in cluster.benches.values():
-            bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
-            bench.replica.runner.wall_clock_ms = lambda of=bench: of.node.now_ms
+        for node in cluster.nodes.values():
+            node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+            node.replica.runner.wall_clock_ms = lambda of=node: of.driver.now_ms
         cluster.settle()
-        self._bench = cluster.benches["n2"]
-        self.machine = self._bench.machine
-        self._client, self._listener = self._bench.peer(), self._bench.peer()
+        self._node = cluster.nodes["n2"]
+        self.machine = self._node.machine
+        self._client, self._listener = self._node.peer(), self._node.peer()
         self.send(SETUP)
-        self._bench.connections.submit(self._listener, [SUBSCRIBE], None)
+        self._node.connections.submit(self._listener, [SUBSCRIBE], None)
         cluster.settle()
         self._listener.taken()
 
     def send(self, commands: list[Call]) -> list[bytes]:
-        self._bench.connections.submit(self._client, [[*command] for command in commands], None)
+        self._node.connections.submit(self._client, [[*command] for command in commands], None)
         for _ in commands:
             if len(self._client.replies) < len(commands):
                 self._cluster.settle()
@@ -89,12 +89,12 @@ class Follower:
         return events_in(replies_in(encode_resp2(self._listener.taken())))
 
     def pass_ms(self, duration_ms: int) -> None:
-        for bench in self._cluster.benches.values():
-            bench.node.now_ms += duration_ms
+        for node in self._cluster.nodes.values():
+            node.driver.now_ms += duration_ms
 
     def expire(self) -> None:
-        expire_actively(self._cluster.benches["n1"], self._cluster.settle)
+        expire_actively(self._cluster.nodes["n1"], self._cluster.settle)
 
     def close(self) -> None:
-        digests = {(each.machine.digests.value, each.machine.tables.digest) for each in self._cluster.benches.values()}
+        digests = {(each.machine.digests.value, each.machine.tables.digest) for each in self._cluster.nodes.values()}
         assert len(digests) == 1, "the nodes have diverged"

@@ -14,8 +14,8 @@ from kvservice.structures import Stream
 from kvservice.structures.id_map import FULL
 from persistence.compiled import load
 from tests.harness.inprocess import START_MS, InProcess
+from tests.kvservice.commands.paired_machines import in_python
 from tests.kvservice.commands.strategies import pool_of, stores
-from tests.kvservice.commands.twins import in_python
 
 CALLS = ("xgroup", "xreadgroup", "xack", "xclaim", "xautoclaim", "xadd", "xdel", "xtrim")
 
@@ -179,8 +179,8 @@ def usual_call(rng: Random, added: int) -> str:
 @pytest.mark.parametrize("seed", range(3))
 def test_compiled_xreadgroup_and_xack_match_python_fallback(seed: int) -> None:
     compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
-    twins = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
-    sides = [(InProcess(), compiled), (InProcess(), twins)]
+    fallbacks = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
+    sides = [(InProcess(), compiled), (InProcess(), fallbacks)]
     rng, added = Random(seed), 0
     for ours, _ in sides:
         ours.say("XGROUP CREATE s g 0 MKSTREAM")

@@ -17,7 +17,7 @@ from kvservice.structures import Stream
 from kvservice.structures.paging import pages_of
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.resp2 import encode_reply
-from tests.kvservice.commands.streams.test_beside_redis_8 import FUTURE_MS, some_call
+from tests.kvservice.commands.streams.test_against_redis_8 import FUTURE_MS, some_call
 
 BAD_ID = b"-ERR Invalid stream ID specified as stream command argument\r\n"
 SYNTAX = b"-ERR syntax error\r\n"

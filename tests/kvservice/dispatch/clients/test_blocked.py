@@ -14,7 +14,7 @@ from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.errors import OutcomeUnknown
 from tests.kvservice.fake_clients import Clients
-from tests.kvservice.fake_node import Bench, Peer, texts
+from tests.kvservice.fake_node import FakeNode, Peer, texts
 
 LOST = OutcomeUnknown(1, 1, "the leader is gone")
 
@@ -31,14 +31,14 @@ def say(clients: Clients, line: str) -> list[object]:
     return texts(clients.peers[client].taken())
 
 
-def waits_of(bench: Bench) -> BlockedClientTable:
-    return bench.machine.context.tables.of(BlockedClientTable)
+def waits_of(node: FakeNode) -> BlockedClientTable:
+    return node.machine.context.tables.of(BlockedClientTable)
 
 
 def other_node(clients: Clients, *command: bytes, stamp_ms: int = 0) -> object:
     """Let a command of another node run, of now or of an earlier time."""
-    machine = clients.bench.machine
-    machine.begin_entry(machine.index + 1, 1, stamp_ms or clients.bench.node.now_ms, b"")
+    machine = clients.node.machine
+    machine.begin_entry(machine.index + 1, 1, stamp_ms or clients.node.driver.now_ms, b"")
     reply = machine.execute(0, machine.table.spec_for(command), [command])[0]
     machine.end_entry()
     clients.settle()
@@ -46,44 +46,44 @@ def other_node(clients: Clients, *command: bytes, stamp_ms: int = 0) -> object:
 
 
 def test_blocked_clients_are_same_after_log_replay_and_snapshot_load(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     say(clients, "a> BLPOP q r 7")
     say(clients, "b> BLMOVE q s LEFT RIGHT 0")
     say(clients, "c> BRPOP s 0")
     say(clients, "d> RPUSH q 1 2")
     say(clients, "e> BRPOP r 0")
-    twin = Machine(bench.machine.table, 16, random.Random)
-    twin.tables.of(FeatureLevel).raise_to(bench.machine.tables.level)
-    for entry in bench.node.log:
-        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
-        twin.replay(entry.payload)
-        twin.end_entry()
-    assert twin.is_equal(bench.machine)
-    walk = bench.machine.begin_walk()
-    fresh = Machine(bench.machine.table, 16, random.Random)
+    mirror = Machine(node.machine.table, 16, random.Random)
+    mirror.tables.of(FeatureLevel).raise_to(node.machine.tables.level)
+    for entry in node.driver.log:
+        mirror.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        mirror.replay(entry.payload)
+        mirror.end_entry()
+    assert mirror.is_equal(node.machine)
+    walk = node.machine.begin_walk()
+    fresh = Machine(node.machine.table, 16, random.Random)
     loader = fresh.loader()
     while (chunk := walk.next_slice(1000)) is not None:
         loader.load(chunk)
-    bench.machine.snapshot = None
-    assert fresh.tables.digest == bench.machine.tables.digest != 0
-    bench.machine.replace_by(fresh)
+    node.machine.snapshot = None
+    assert fresh.tables.digest == node.machine.tables.digest != 0
+    node.machine.replace_by(fresh)
     assert say(clients, "d> RPUSH r 3") == [1]
     assert clients.peers["e"].taken() == [[b"r", b"3"]]
 
 
 def test_blocking_hooks_and_memory_are_released_when_no_client_is_blocked(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
-    assert clients.bench.machine.databases[0].blocked_clients is not None
+    assert clients.node.machine.databases[0].blocked_clients is not None
     say(clients, "d> RPUSH q 1")
-    assert clients.bench.machine.databases[0].blocked_clients is None
-    assert waits_of(clients.bench).bytes_used == 0
+    assert clients.node.machine.databases[0].blocked_clients is None
+    assert waits_of(clients.node).bytes_used == 0
 
 
 def test_element_popped_for_disconnected_blocked_client_is_pushed_back(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
     peer = clients.peers["a"]
-    clients.bench.send(clients.bench.peer(), "RPUSH q 1 2")
-    clients.bench.turn()
+    clients.node.send(clients.node.peer(), "RPUSH q 1 2")
+    clients.node.turn()
     peer.close()
     clients.settle()
     assert say(clients, "d> LRANGE q 0 -1") == [[b"1", b"2"]]
@@ -98,13 +98,13 @@ def test_element_popped_for_client_of_dead_node_is_pushed_back_unless_maybe_deli
     name = command.split()[0].encode()
     other_node(clients, b"REDAN.WAIT." + name, b"n2/7/1", b"0", *command.encode().split())
     say(clients, "a> BLPOP q 0")
-    index = clients.bench.machine.index
+    index = clients.node.machine.index
     assert say(clients, "d> RPUSH q 1 2 3") == [3]
     clients.peers["a"].taken()
     left = say(clients, "d> LRANGE q 0 -1")
-    other_node(clients, UNWAIT_NODE, b"n2/7/", b"%d" % clients.bench.machine.index)
+    other_node(clients, UNWAIT_NODE, b"n2/7/", b"%d" % clients.node.machine.index)
     assert say(clients, "d> LRANGE q 0 -1") == left, "it may have passed on what it knew of"
-    assert b"n2/7/" not in waits_of(clients.bench).lives
+    assert b"n2/7/" not in waits_of(clients.node).lives
     clients = Clients()
     other_node(clients, b"REDAN.WAIT." + name, b"n2/7/1", b"0", *command.encode().split())
     say(clients, "d> RPUSH q 1 2 3")
@@ -114,37 +114,37 @@ def test_element_popped_for_client_of_dead_node_is_pushed_back_unless_maybe_deli
 
 
 def test_leader_cancels_blocked_clients_of_unreachable_node(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/1", b"0", b"BLPOP", b"q", b"0")
     say(clients, "a> BLPOP q 0")
     say(clients, "d> RPUSH q 1")
-    bench.replica.blocked.tidy()
+    node.replica.blocked.tidy()
     assert clients.peers["a"].taken() == []
     other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/2", b"0", b"BLPOP", b"r", b"0")
-    bench.node.missed["n2"] = 0
+    node.driver.missed["n2"] = 0
     for _ in range(2):
-        bench.replica.blocked.tidy()
+        node.replica.blocked.tidy()
         clients.settle()
-        bench.now_s += 1
+        node.now_s += 1
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
 def test_blpop_with_unknown_outcome_is_resolved_from_log(clients: Clients) -> None:
     """The leader is lost with the command. If it had popped, the client gets its reply; otherwise it is sent again."""
-    bench = clients.bench
+    node = clients.node
     say(clients, "d> RPUSH q 1")
     a, b = Peer(901), Peer(902)
-    bench.send(a, "BLPOP q 0")
-    bench.turn()
-    entry, batch = bench.node.queued.popleft()
-    bench.replica.runner.refused(batch, LOST)
-    bench.replica.runner.apply(entry, None)
+    node.send(a, "BLPOP q 0")
+    node.turn()
+    entry, batch = node.driver.queued.popleft()
+    node.replica.runner.refused(batch, LOST)
+    node.replica.runner.apply(entry, None)
     clients.settle()
     assert a.taken() == [[b"q", b"1"]]
-    bench.send(b, "BLPOP q 0")
-    bench.turn()
-    bench.refuse(LOST)
-    bench.node.log.pop()
+    node.send(b, "BLPOP q 0")
+    node.turn()
+    node.refuse(LOST)
+    node.driver.log.pop()
     clients.settle()
     assert b.taken() == []
     say(clients, "d> RPUSH q 2")
@@ -152,27 +152,27 @@ def test_blpop_with_unknown_outcome_is_resolved_from_log(clients: Clients) -> No
 
 
 def test_follower_serves_blocked_client_from_its_own_log_after_catching_up(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     say(clients, "a> BLPOP q 0")
-    bench.lead("n2", 2)
-    bench.node.lag_entries = 1
+    node.lead("n2", 2)
+    node.driver.lag_entries = 1
     other_node(clients, b"RPUSH", b"q", b"1")
     clients.pass_ms(1)
     assert clients.peers["a"].taken() == []
-    bench.node.lag_entries = 0
+    node.driver.lag_entries = 0
     clients.pass_ms(1)
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
 def test_element_served_to_blocked_client_is_not_lost_by_concurrent_outcome_query(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     say(clients, "a> BLPOP q 0")
-    [wait] = waits_of(bench)._waits
-    bench.lead("n2", 2)
-    bench.node.lag_entries = 1
+    [wait] = waits_of(node)._waits
+    node.lead("n2", 2)
+    node.driver.lag_entries = 1
     other_node(clients, b"RPUSH", b"q", b"1")
     other_node(clients, DOUBT, wait)
-    bench.node.lag_entries = 0
+    node.driver.lag_entries = 0
     clients.pass_ms(10)
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
@@ -181,23 +181,23 @@ def test_element_served_to_blocked_client_is_not_lost_by_concurrent_outcome_quer
 def test_follower_delays_reply_to_blocked_client_only_if_entry_arrived_late(
     clients: Clients, late_ms: int, waits_s: float
 ) -> None:
-    bench = clients.bench
-    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
+    node = clients.node
+    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     say(clients, "a> BLPOP q 0")
-    bench.lead("n2", 2)
-    given_ms = bench.node.now_ms
+    node.lead("n2", 2)
+    given_ms = node.driver.now_ms
     clients.pass_ms(late_ms)
-    bench.timers.clear()
+    node.timers.clear()
     other_node(clients, b"RPUSH", b"q", b"1", stamp_ms=given_ms)
-    assert [seconds for seconds, _ in bench.timers] == [waits_s]
-    bench.fire_timers()
+    assert [seconds for seconds, _ in node.timers] == [waits_s]
+    node.fire_timers()
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
 def test_blocked_client_is_registered_again_after_its_node_was_presumed_dead(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     say(clients, "a> BLPOP q 0")
-    other_node(clients, UNWAIT_NODE, bench.replica.ids.incarnation, b"0")
+    other_node(clients, UNWAIT_NODE, node.replica.ids.incarnation, b"0")
     assert clients.peers["a"].taken() == []
     say(clients, "d> RPUSH q 1")
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
@@ -222,10 +222,10 @@ def test_blocking_command_returns_tryagain_when_too_many_clients_are_blocked(
 
 def test_blocked_clients_receive_error_when_node_shuts_down(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
-    clients.bench.replica.drain()
+    clients.node.replica.drain()
     clients.settle()
     assert texts(clients.peers["a"].taken()) == ["CLUSTERDOWN The node is shutting down"]
-    assert len(waits_of(clients.bench)) == 0
+    assert len(waits_of(clients.node)) == 0
 
 
 def test_client_list_marks_blocked_client(clients: Clients) -> None:
@@ -234,34 +234,34 @@ def test_client_list_marks_blocked_client(clients: Clients) -> None:
     assert isinstance(line, Verbatim)
     assert b" flags=b " in line.text
     assert b" cmd=blpop " in line.text
-    assert clients.bench.replica.this_node.timed_clients == 1
+    assert clients.node.replica.this_node.timed_clients == 1
 
 
 # -- streams -----------------------------------------------------------------------------------------------------------
 
 
 def test_xread_block_appends_to_log_only_when_it_must_wait(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     say(clients, "d> XADD s 1-1 f 1")
-    index = bench.machine.index
+    index = node.machine.index
     assert say(clients, "a> XREAD BLOCK 0 STREAMS s 0") == [[b"s", [[b"1-1", [b"f", b"1"]]]]]
-    assert bench.machine.index == index
+    assert node.machine.index == index
     assert say(clients, "a> XREAD BLOCK 0 STREAMS s $") == []
-    assert len(waits_of(bench)) == 1
+    assert len(waits_of(node)) == 1
 
 
 def test_xread_block_receives_first_new_entry_even_if_its_request_was_lost(clients: Clients) -> None:
     """A wait is lost with the leader, and another ended because its node was taken to be gone: both are asked anew."""
-    bench = clients.bench
+    node = clients.node
     say(clients, "d> XADD s 1-1 f 1")
     say(clients, "a> XREAD BLOCK 0 STREAMS s $")
     entry = [b"s", [[b"1-2", [b"f", b"2"]]]]
     b = Peer(901)
-    bench.send(b, "XREAD BLOCK 0 STREAMS s $")
-    while not bench.node.queued:
-        bench.turn()
-    bench.refuse(LOST)
-    bench.node.log.pop()
+    node.send(b, "XREAD BLOCK 0 STREAMS s $")
+    while not node.driver.queued:
+        node.turn()
+    node.refuse(LOST)
+    node.driver.log.pop()
     other_node(clients, b"XADD", b"s", b"1-2", b"f", b"2")
     clients.settle()
     assert clients.peers["a"].taken() == [entry]
@@ -269,11 +269,11 @@ def test_xread_block_receives_first_new_entry_even_if_its_request_was_lost(clien
 
 
 def test_xread_block_keeps_its_position_after_its_node_was_presumed_dead(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     say(clients, "a> XREAD BLOCK 0 STREAMS s $")
-    life = next(iter(waits_of(bench).lives))
-    machine = bench.machine
-    machine.begin_entry(machine.index + 1, 1, bench.node.now_ms, b"")
+    life = next(iter(waits_of(node).lives))
+    machine = node.machine
+    machine.begin_entry(machine.index + 1, 1, node.driver.now_ms, b"")
     for command in ([UNWAIT_NODE, life, b"0"], [b"XADD", b"s", b"1-1", b"f", b"1"]):
         machine.execute(0, machine.table.spec_for(command), [command])
     machine.end_entry()
@@ -281,40 +281,40 @@ def test_xread_block_keeps_its_position_after_its_node_was_presumed_dead(clients
     assert clients.peers["a"].taken() == [[b"s", [[b"1-1", [b"f", b"1"]]]]]
 
 
-def block_workers(bench, command):
-    workers = [bench.peer() for _ in range(4)]
+def block_workers(node, command):
+    workers = [node.peer() for _ in range(4)]
     for worker in workers:
-        assert bench.run(worker, command) == []
+        assert node.run(worker, command) == []
     return workers
 
 
-def disconnect(bench, workers):
+def disconnect(node, workers):
     for worker in workers:
         worker.close()
-        bench.connections.disconnected(worker)
+        node.connections.disconnected(worker)
 
 
 @pytest.mark.parametrize("pushes", [["RPUSH q 0 1 2 3 4 5 6 7"], ["RPUSH q 0 1", "RPUSH q 2", "RPUSH q 3 4 5 6 7"]])
 @pytest.mark.parametrize("command", ["BLPOP q 0", "BLMPOP 0 1 q LEFT COUNT 2", "BLMOVE q taken LEFT RIGHT 0"])
 def test_elements_popped_for_disconnected_clients_return_in_their_original_order(command, pushes):
-    bench = Bench()
-    workers = block_workers(bench, command)
+    node = FakeNode()
+    workers = block_workers(node, command)
     for push in pushes:
-        bench.send(bench.peer(), push)
-        bench.replica.router.flush()
-    disconnect(bench, workers)
-    while bench.node.queued:
-        bench.commit(1)
-        bench.turn()
-    assert bench.run(bench.peer(), "LRANGE q 0 -1") == [[b"%d" % number for number in range(8)]]
+        node.send(node.peer(), push)
+        node.replica.router.flush()
+    disconnect(node, workers)
+    while node.driver.queued:
+        node.commit(1)
+        node.turn()
+    assert node.run(node.peer(), "LRANGE q 0 -1") == [[b"%d" % number for number in range(8)]]
 
 
 def test_pushing_back_popped_element_is_not_retried_after_key_changes_type():
-    bench = Bench()
-    workers = block_workers(bench, "BLPOP q 0")
-    bench.send(bench.peer(), "RPUSH q job", "SET q text")
-    disconnect(bench, workers)
+    node = FakeNode()
+    workers = block_workers(node, "BLPOP q 0")
+    node.send(node.peer(), "RPUSH q job", "SET q text")
+    disconnect(node, workers)
     for _ in range(5):
-        bench.run(bench.peer(), "PING")
-        bench.fire_timers()
-    assert sum(payload.count(b"REDAN.GIVE.BACK") for payload in bench.payloads()) == 1
+        node.run(node.peer(), "PING")
+        node.fire_timers()
+    assert sum(payload.count(b"REDAN.GIVE.BACK") for payload in node.payloads()) == 1

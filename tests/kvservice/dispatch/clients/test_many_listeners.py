@@ -10,16 +10,16 @@ from kvservice.protocol import glob
 from kvservice.protocol.reply import OK
 from kvservice.protocol.tracking_mode import TrackingMode
 from tests.harness.work import steps_of
-from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.fake_node import FakeNode, texts
 
 FEW, MANY = 20, 600
 """MANY is beyond the caches of protocol/glob and of the module re."""
 
 
-def steps_of_run(bench, peer, *lines):
+def steps_of_run(node, peer, *lines):
     """Return the work of some commands once they have run before."""
-    bench.run(peer, *lines)
-    return steps_of(lambda: bench.run(peer, *lines))
+    node.run(peer, *lines)
+    return steps_of(lambda: node.run(peer, *lines))
 
 
 def assert_flat(work):
@@ -27,21 +27,21 @@ def assert_flat(work):
     assert many < few + 100, (few, many)
 
 
-def client(bench, *lines):
-    peer = bench.peer()
+def client(node, *lines):
+    peer = node.peer()
     peer.protocol = 3
-    bench.run(peer, *lines)
+    node.run(peer, *lines)
     return peer
 
 
 @pytest.mark.parametrize("pattern", ["room:{}:*", "room:{}:[a-z]?*", "room:{}:news"])
 def test_publish_checks_only_patterns_whose_prefix_matches_channel(pattern):
     def work(count):
-        bench = Bench()
-        subscriber = client(bench, "PSUBSCRIBE " + " ".join(map(pattern.format, range(count))))
-        assert bench.run(bench.peer(), "PUBLISH room:7:news hello") == [1]
+        node = FakeNode()
+        subscriber = client(node, "PSUBSCRIBE " + " ".join(map(pattern.format, range(count))))
+        assert node.run(node.peer(), "PUBLISH room:7:news hello") == [1]
         assert len(subscriber.taken()) == 1
-        return steps_of_run(bench, bench.peer(), "PUBLISH room:7:news hello")
+        return steps_of_run(node, node.peer(), "PUBLISH room:7:news hello")
 
     assert_flat(work)
 
@@ -50,19 +50,19 @@ def test_publish_checks_only_patterns_whose_prefix_matches_channel(pattern):
 def test_psubscribe_pattern_is_compiled_once_and_only_if_it_may_match(pattern, compiled_max, monkeypatch):
     compiled, translated = [], glob.translated
     monkeypatch.setattr(glob, "translated", lambda text: compiled.append(text) or translated(text))
-    bench = Bench()
-    client(bench, "PSUBSCRIBE " + " ".join(map(pattern.format, range(MANY))))
-    assert bench.run(bench.peer(), *["PUBLISH room:7:news hello"] * 3) == [1] * 3
+    node = FakeNode()
+    client(node, "PSUBSCRIBE " + " ".join(map(pattern.format, range(MANY))))
+    assert node.run(node.peer(), *["PUBLISH room:7:news hello"] * 3) == [1] * 3
     assert len(compiled) <= compiled_max
 
 
 def test_disconnect_cost_does_not_grow_with_pending_subscriptions():
     def work(count):
-        bench = Bench()
-        peers = [bench.peer() for _ in range(count)]
+        node = FakeNode()
+        peers = [node.peer() for _ in range(count)]
         for peer in peers:
-            bench.send(peer, f"SUBSCRIBE {peer.id}")
-        return steps_of(lambda: bench.connections.disconnected(peers[-1]))
+            node.send(peer, f"SUBSCRIBE {peer.id}")
+        return steps_of(lambda: node.connections.disconnected(peers[-1]))
 
     assert_flat(work)
 
@@ -80,9 +80,9 @@ def test_disconnect_cost_does_not_grow_with_pending_subscriptions():
 )
 def test_command_cost_does_not_grow_with_client_tracking_prefixes(lines):
     def work(count):
-        bench = Bench()
-        peers = [client(bench, f"CLIENT TRACKING ON BCAST PREFIX p{number}:") for number in range(count)]
-        steps = steps_of_run(bench, bench.peer(), *lines)
+        node = FakeNode()
+        peers = [client(node, f"CLIENT TRACKING ON BCAST PREFIX p{number}:") for number in range(count)]
+        steps = steps_of_run(node, node.peer(), *lines)
         assert [number for number, peer in enumerate(peers) if peer.taken()] == ([7] if "p7" in lines[0] else [])
         return steps
 
@@ -93,12 +93,12 @@ def test_client_tracking_prefix_overlap_check_is_not_quadratic():
     def tracked(numbers):
         return "CLIENT TRACKING ON BCAST " + " ".join(f"PREFIX p{number}:" for number in numbers)
 
-    bench = Bench()
-    peer = bench.peer()
-    assert steps_of(lambda: bench.send(peer, tracked(range(MANY)), tracked(range(MANY, 2 * MANY)))) < 400 * MANY
+    node = FakeNode()
+    peer = node.peer()
+    assert steps_of(lambda: node.send(peer, tracked(range(MANY)), tracked(range(MANY, 2 * MANY)))) < 400 * MANY
     assert peer.taken() == [OK, OK]
     for prefix, other in (("p7:x", "p7:"), ("p7", "p700:"), ("p", "p0:"), ("p999:", "p999:")):
-        [error] = texts(bench.run(peer, f"CLIENT TRACKING ON BCAST PREFIX {prefix}"))
+        [error] = texts(node.run(peer, f"CLIENT TRACKING ON BCAST PREFIX {prefix}"))
         assert f"Prefix '{prefix}' overlaps with an existing prefix '{other}'" in error
 
 
@@ -107,8 +107,8 @@ def test_full_tracking_table_is_not_scanned_on_every_read(pending, monkeypatch):
     monkeypatch.setattr(tracking, "EVICTED_SHARE", 10)
     searches, islice = [], tracking.islice
     monkeypatch.setattr(tracking, "islice", lambda *args: searches.append(args) or islice(*args))
-    bench = Bench(tracking_table_max_keys=1000)
-    table, peer = bench.connections.tracking, bench.peer()
+    node = FakeNode(tracking_table_max_keys=1000)
+    table, peer = node.connections.tracking, node.peer()
     table.track(peer, TrackingMode())
     peer.pending = pending
     for number in range(1500):
@@ -118,13 +118,13 @@ def test_full_tracking_table_is_not_scanned_on_every_read(pending, monkeypatch):
 
 
 def test_tracking_table_counts_keys_and_key_client_pairs():
-    bench = Bench()
-    counts = bench.connections.tracking.counts
-    first = client(bench, "CLIENT TRACKING ON", "MGET a b a")
-    second = client(bench, "CLIENT TRACKING ON", "MGET b c")
+    node = FakeNode()
+    counts = node.connections.tracking.counts
+    first = client(node, "CLIENT TRACKING ON", "MGET a b a")
+    second = client(node, "CLIENT TRACKING ON", "MGET b c")
     assert counts() == (3, 4, 0)
-    bench.run(bench.peer(), "SET b 1")
+    node.run(node.peer(), "SET b 1")
     assert counts() == (2, 2, 0)
     second.pending = 1
-    bench.run(first, "FLUSHALL")
+    node.run(first, "FLUSHALL")
     assert counts() == (1, 1, 0)

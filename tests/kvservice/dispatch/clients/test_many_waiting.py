@@ -13,12 +13,12 @@ from tests.kvservice.fake_clients import Clients
 def lines_run_beside(waiting: int) -> int:
     """Return how many lines of Python a tick, a write to another key and a push take, while so many clients wait."""
     clients = Clients()
-    bench = clients.bench
-    peers = [bench.peer() for _ in range(waiting)]
+    node = clients.node
+    peers = [node.peer() for _ in range(waiting)]
     for number, peer in enumerate(peers):
-        bench.send(peer, f"BLPOP queue:{number} 0")
-    writer = bench.peer()
-    bench.run(writer, "RPUSH other 1")
+        node.send(peer, f"BLPOP queue:{number} 0")
+    writer = node.peer()
+    node.run(writer, "RPUSH other 1")
     assert not any(peer.replies for peer in peers)
     lines = 0
 
@@ -32,9 +32,9 @@ def lines_run_beside(waiting: int) -> int:
     before = sys.gettrace()
     sys.settrace(count)  # type: ignore[arg-type]
     try:
-        bench.replica.blocked.tidy()
-        bench.fire_timers()
-        bench.run(writer, "RPUSH other 2", "RPUSH queue:0 job")
+        node.replica.blocked.tidy()
+        node.fire_timers()
+        node.run(writer, "RPUSH other 2", "RPUSH queue:0 job")
     finally:
         sys.settrace(before)
     assert peers[0].taken() == [[b"queue:0", b"job"]]

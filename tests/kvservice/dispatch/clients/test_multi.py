@@ -17,40 +17,40 @@ from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
 from tests.harness.scripts import SESSIONS, possible, replies_to, scripts_in, server_of, steps_of
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
-from tests.kvservice.fake_node import Bench, Peer, texts
+from tests.kvservice.fake_node import FakeNode, Peer, texts
 
 QUEUED = "QUEUED"
 ABORTED = "EXECABORT Transaction discarded because of previous errors."
 
 
 @pytest.fixture
-def bench() -> Bench:
-    return Bench()
+def node() -> FakeNode:
+    return FakeNode()
 
 
 @pytest.fixture
-def peer(bench: Bench) -> Peer:
-    return bench.peer()
+def peer(node: FakeNode) -> Peer:
+    return node.peer()
 
 
 class Talk:
     """A client session with the fake node."""
 
     def __init__(self) -> None:
-        self.bench = Bench()
-        self.bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
-        self.peer = self.bench.peer()
+        self.node = FakeNode()
+        self.node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+        self.peer = self.node.peer()
 
     def send(self, commands: list[list[bytes]]) -> list[bytes]:
         """Run commands in order; return one raw RESP2 reply for each."""
         return [self._said(command) for command in commands]
 
     def _said(self, command: list[bytes]) -> bytes:
-        self.bench.connections.submit(self.peer, [command], None)
+        self.node.connections.submit(self.peer, [command], None)
         for _ in range(4):
-            self.bench.turn()
-            self.bench.end_round()
-            self.bench.commit()
+            self.node.turn()
+            self.node.end_round()
+            self.node.commit()
         [reply] = self.peer.taken()
         return encode_reply(reply)
 
@@ -70,18 +70,18 @@ def test_real_redis_returns_replies_expected_by_session_transcript(path: Path) -
             assert reply == step.expected or step.since > oracle.version, f"{path.name}:{step.line_number}"
 
 
-def exec_of(bench: Bench, peer: Peer, *lines: str) -> Reply:
+def exec_of(node: FakeNode, peer: Peer, *lines: str) -> Reply:
     """Run a transaction, which must be queued, and return EXEC's reply."""
-    *queued, reply = bench.run(peer, "MULTI", *lines, "EXEC")
+    *queued, reply = node.run(peer, "MULTI", *lines, "EXEC")
     assert texts(queued) == ["OK"] + [QUEUED] * len(lines)
     return reply
 
 
-def test_transaction_is_logged_as_one_command(bench: Bench, peer: Peer) -> None:
-    assert texts(bench.run(peer, "MULTI", "SET k 1", "INCR k", "GET k", "EXEC")) == [
+def test_transaction_is_logged_as_one_command(node: FakeNode, peer: Peer) -> None:
+    assert texts(node.run(peer, "MULTI", "SET k 1", "INCR k", "GET k", "EXEC")) == [
         "OK", QUEUED, QUEUED, QUEUED, [OK, 2, b"2"],
     ]  # fmt: skip
-    [payload] = bench.payloads()
+    [payload] = node.payloads()
     assert payload.startswith(b"*12\r\n$18\r\nREDAN.EXEC.GROWING\r\n$0\r\n\r\n$1\r\n3\r\n$3\r\nSET\r\n")
 
 
@@ -103,51 +103,51 @@ def test_transaction_is_logged_as_one_command(bench: Bench, peer: Peer) -> None:
 )
 def test_transaction_has_same_replies_and_log_entry_whether_pipelined_or_not(lines: list[str]) -> None:
     commands = [line.encode().split(b" ") for line in ("MULTI", *lines, "EXEC")]
-    benches = Bench(), Bench()
+    nodes = FakeNode(), FakeNode()
     replies = []
-    for bench, pieces in zip(benches, ([commands], [[command] for command in commands]), strict=True):
-        peer = bench.peer()
+    for node, pieces in zip(nodes, ([commands], [[command] for command in commands]), strict=True):
+        peer = node.peer()
         for piece in pieces:
-            bench.connections.submit(peer, piece, encode_commands(piece))
-            settle(bench)
+            node.connections.submit(peer, piece, encode_commands(piece))
+            settle(node)
         replies.append(peer.taken())
     assert texts(replies[0]) == texts(replies[1])
-    assert benches[0].payloads() == benches[1].payloads()
-    assert benches[0].machine.is_equal(benches[1].machine)
-    assert benches[0].stats.commands_processed == benches[1].stats.commands_processed
+    assert nodes[0].payloads() == nodes[1].payloads()
+    assert nodes[0].machine.is_equal(nodes[1].machine)
+    assert nodes[0].stats.commands_processed == nodes[1].stats.commands_processed
 
 
-def settle(bench: Bench) -> None:
+def settle(node: FakeNode) -> None:
     for _ in range(3):
-        bench.turn()
-        bench.commit()
+        node.turn()
+        node.commit()
 
 
-def test_transaction_sent_command_by_command_runs_only_at_exec(bench: Bench, peer: Peer) -> None:
+def test_transaction_sent_command_by_command_runs_only_at_exec(node: FakeNode, peer: Peer) -> None:
     for line, reply in (("MULTI", "OK"), ("SET k 1", QUEUED), ("GET k", QUEUED)):
-        assert texts(bench.run(peer, line)) == [reply]
-    other = bench.peer()
-    assert bench.run(other, "GET k") == [None], "nothing runs before EXEC"
-    assert bench.run(peer, "EXEC") == [[OK, b"1"]]
+        assert texts(node.run(peer, line)) == [reply]
+    other = node.peer()
+    assert node.run(other, "GET k") == [None], "nothing runs before EXEC"
+    assert node.run(peer, "EXEC") == [[OK, b"1"]]
 
 
-def test_pipelined_transactions_share_one_log_entry(bench: Bench, peer: Peer) -> None:
-    bench.send(peer, "SET k 1", "MULTI", "INCR k", "EXEC", "INCR k", "MULTI", "INCR k", "EXEC", "GET k")
-    bench.turn()
-    assert len(bench.node.log) == 1
-    bench.commit()
+def test_pipelined_transactions_share_one_log_entry(node: FakeNode, peer: Peer) -> None:
+    node.send(peer, "SET k 1", "MULTI", "INCR k", "EXEC", "INCR k", "MULTI", "INCR k", "EXEC", "GET k")
+    node.turn()
+    assert len(node.driver.log) == 1
+    node.commit()
     assert texts(peer.taken()) == ["OK", "OK", QUEUED, [2], 3, "OK", QUEUED, [4], b"4"]
 
 
-def test_read_only_transaction_is_not_written_to_log(bench: Bench, peer: Peer) -> None:
-    bench.run(peer, "MSET a 1 b 2")
-    before = len(bench.node.log)
-    assert exec_of(bench, peer, "GET a", "GET b", "PING", "KEYS *") == [b"1", b"2", PONG, [b"b", b"a"]]
-    assert len(bench.node.log) == before
+def test_read_only_transaction_is_not_written_to_log(node: FakeNode, peer: Peer) -> None:
+    node.run(peer, "MSET a 1 b 2")
+    before = len(node.driver.log)
+    assert exec_of(node, peer, "GET a", "GET b", "PING", "KEYS *") == [b"1", b"2", PONG, [b"b", b"a"]]
+    assert len(node.driver.log) == before
 
 
-def test_runtime_error_in_transaction_affects_only_its_own_command(bench: Bench, peer: Peer) -> None:
-    reply = exec_of(bench, peer, "SET k text", "INCR k", "SETBIT k x 1", "SET j 1")
+def test_runtime_error_in_transaction_affects_only_its_own_command(node: FakeNode, peer: Peer) -> None:
+    reply = exec_of(node, peer, "SET k text", "INCR k", "SETBIT k x 1", "SET j 1")
     assert isinstance(reply, list)
     assert texts(reply) == [
         "OK", "ERR value is not an integer or out of range", "ERR bit offset is not an integer or out of range", "OK",
@@ -159,129 +159,129 @@ def test_runtime_error_in_transaction_affects_only_its_own_command(bench: Bench,
     ["NOSUCH a", "SET k", "OBJECT NOSUCH k", "SAVE", "SHUTDOWN", "SET " + "k" * 300 + " v"],
 )
 def test_command_rejected_while_queueing_aborts_transaction(line: str) -> None:
-    bench = Bench(key_bytes_max=256)
-    peer = bench.peer()
-    replies = texts(bench.run(peer, "MULTI", "SET k 1", line, "SET k 2", "EXEC", "EXISTS k"))
+    node = FakeNode(key_bytes_max=256)
+    peer = node.peer()
+    replies = texts(node.run(peer, "MULTI", "SET k 1", line, "SET k 2", "EXEC", "EXISTS k"))
     assert str(replies[2]).startswith("ERR ")
     assert [replies[1], *replies[3:]] == [QUEUED, QUEUED, ABORTED, 0]
 
 
-def test_misplaced_multi_exec_or_discard_does_not_abort_transaction(bench: Bench, peer: Peer) -> None:
-    assert texts(bench.run(peer, "EXEC", "DISCARD", "MULTI", "MULTI", "SET k 1", "EXEC")) == [
+def test_misplaced_multi_exec_or_discard_does_not_abort_transaction(node: FakeNode, peer: Peer) -> None:
+    assert texts(node.run(peer, "EXEC", "DISCARD", "MULTI", "MULTI", "SET k 1", "EXEC")) == [
         "ERR EXEC without MULTI", "ERR DISCARD without MULTI", "OK", "ERR MULTI calls can not be nested", QUEUED,
         [OK],
     ]  # fmt: skip
 
 
 @pytest.mark.parametrize("end", ["DISCARD", "RESET"])
-def test_discard_and_reset_drop_queued_commands(bench: Bench, peer: Peer, end: str) -> None:
-    bench.run(peer, "MULTI", "SET k 1", end)
-    assert bench.run(peer, "EXISTS k") == [0]
+def test_discard_and_reset_drop_queued_commands(node: FakeNode, peer: Peer, end: str) -> None:
+    node.run(peer, "MULTI", "SET k 1", end)
+    assert node.run(peer, "EXISTS k") == [0]
 
 
-def test_transaction_reports_oom_both_when_queueing_and_at_exec(bench: Bench, peer: Peer) -> None:
+def test_transaction_reports_oom_both_when_queueing_and_at_exec(node: FakeNode, peer: Peer) -> None:
     short = "OOM command not allowed when used memory > 'maxmemory'."
-    bench.run(peer, "SET j 1", "MULTI", "SET k 1")
-    bench.run(bench.peer(), "CONFIG SET maxmemory 1")
-    assert texts(bench.run(peer, "EXEC")) == [f"EXECABORT Transaction discarded because of: {short}"]
-    assert texts(bench.run(peer, "MULTI", "SET k 1", "DEL k", "EXEC")) == ["OK", f"{short}", QUEUED, ABORTED]
-    assert exec_of(bench, peer, "DEL k", "GET k") == [0, None]
+    node.run(peer, "SET j 1", "MULTI", "SET k 1")
+    node.run(node.peer(), "CONFIG SET maxmemory 1")
+    assert texts(node.run(peer, "EXEC")) == [f"EXECABORT Transaction discarded because of: {short}"]
+    assert texts(node.run(peer, "MULTI", "SET k 1", "DEL k", "EXEC")) == ["OK", f"{short}", QUEUED, ABORTED]
+    assert exec_of(node, peer, "DEL k", "GET k") == [0, None]
 
 
 def test_transaction_is_aborted_if_its_commands_together_exceed_value_size_limit() -> None:
-    bench = Bench(value_bytes_max=1024, key_bytes_max=256)
-    peer = bench.peer()
+    node = FakeNode(value_bytes_max=1024, key_bytes_max=256)
+    peer = node.peer()
     long = "x" * 600
-    replies = texts(bench.run(peer, "MULTI", f"SET k {long}", f"APPEND k {long}", "EXEC", "EXISTS k"))
+    replies = texts(node.run(peer, "MULTI", f"SET k {long}", f"APPEND k {long}", "EXEC", "EXISTS k"))
     assert replies[1:3] == [QUEUED, QUEUED]
     assert str(replies[3]).startswith("EXECABORT Transaction discarded because of: string exceeds maximum allowed size")
     assert replies[4] == 0
-    assert exec_of(bench, peer, "SETRANGE k 500 x", "APPEND k " + "x" * 400) == [501, 901]
+    assert exec_of(node, peer, "SETRANGE k 500 x", "APPEND k " + "x" * 400) == [501, 901]
 
 
 def test_transaction_too_large_to_replicate_is_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("entry_sizes", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     monkeypatch.setattr("kvservice.dispatch.entry_sizes.COMMAND_OVERHEAD_BYTES", 0)
-    bench = Bench(value_bytes_max=1024, key_bytes_max=256)
-    bench.node.is_sole_voter = False
-    peer = bench.peer()
+    node = FakeNode(value_bytes_max=1024, key_bytes_max=256)
+    node.driver.is_sole_voter = False
+    peer = node.peer()
     lines = [f"SET k{number} {'v' * 300}" for number in range(4)]
     for pieces in ([lines], [[line] for line in lines]):
-        replies = texts(bench.run(peer, "MULTI"))
+        replies = texts(node.run(peer, "MULTI"))
         for piece in pieces:
-            replies += texts(bench.run(peer, *piece))
-        [reply] = texts(bench.run(peer, "EXEC"))
+            replies += texts(node.run(peer, *piece))
+        [reply] = texts(node.run(peer, "EXEC"))
         assert replies == ["OK", *[QUEUED] * 4]
         assert str(reply).startswith("EXECABORT Transaction discarded because of: 'exec' is 12")
         assert str(reply).endswith("and a cluster takes commands of at most 1024 bytes (value-bytes-max)")
-    assert bench.payloads() == []
+    assert node.payloads() == []
 
 
-def test_connection_commands_in_transaction_reply_in_order(bench: Bench, peer: Peer) -> None:
-    reply = exec_of(bench, peer, "SET k 0", "CLIENT SETNAME me", "SELECT 3", "SET k 3", "CLIENT GETNAME", "SELECT 99")
+def test_connection_commands_in_transaction_reply_in_order(node: FakeNode, peer: Peer) -> None:
+    reply = exec_of(node, peer, "SET k 0", "CLIENT SETNAME me", "SELECT 3", "SET k 3", "CLIENT GETNAME", "SELECT 99")
     assert isinstance(reply, list)
     assert texts(reply) == ["OK", "OK", "OK", "OK", b"me", "ERR DB index is out of range"]
     assert peer.db == 3
-    assert bench.run(peer, "GET k", "SELECT 0", "GET k") == [b"3", OK, b"0"]
+    assert node.run(peer, "GET k", "SELECT 0", "GET k") == [b"3", OK, b"0"]
 
 
-def test_transaction_of_only_node_local_commands_is_not_written_to_log(bench: Bench, peer: Peer) -> None:
-    assert texts(bench.run(peer, "MULTI", "CLIENT GETNAME", "EXEC", "MULTI", "EXEC")) == [
+def test_transaction_of_only_node_local_commands_is_not_written_to_log(node: FakeNode, peer: Peer) -> None:
+    assert texts(node.run(peer, "MULTI", "CLIENT GETNAME", "EXEC", "MULTI", "EXEC")) == [
         "OK", QUEUED, [None], "OK", [],
     ]  # fmt: skip
-    assert bench.node.log == []
+    assert node.driver.log == []
 
 
-def test_hello_in_transaction_replies_in_order_and_switches_protocol(bench: Bench, peer: Peer) -> None:
-    reply = exec_of(bench, peer, "GET k", "HELLO 3")
+def test_hello_in_transaction_replies_in_order_and_switches_protocol(node: FakeNode, peer: Peer) -> None:
+    reply = exec_of(node, peer, "GET k", "HELLO 3")
     assert isinstance(reply, list)
     assert isinstance(reply[1], dict)
     assert peer.protocol == 3
 
 
-def test_transaction_with_unknown_outcome_returns_single_error_for_exec(bench: Bench, peer: Peer) -> None:
-    bench.send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
-    bench.turn()
-    bench.refuse(OutcomeUnknown(1, 1, "lost"))
-    bench.turn()
+def test_transaction_with_unknown_outcome_returns_single_error_for_exec(node: FakeNode, peer: Peer) -> None:
+    node.send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
+    node.turn()
+    node.refuse(OutcomeUnknown(1, 1, "lost"))
+    node.turn()
     replies = texts(peer.taken())
     assert replies[:3] == ["OK", QUEUED, QUEUED]
     assert str(replies[3]).startswith("UNKNOWN ")
     assert len(replies) == 4
 
 
-def test_client_pause_write_delays_exec_but_not_queueing(bench: Bench, peer: Peer) -> None:
-    bench.run(peer, "CLIENT PAUSE 100000 WRITE")
-    assert texts(bench.run(peer, "MULTI", "INCR k")) == ["OK", QUEUED]
-    assert bench.run(peer, "EXEC", "INCR k") == []
-    assert bench.run(bench.peer(), "CLIENT UNPAUSE") == [OK]
-    bench.turn()
-    bench.commit()
+def test_client_pause_write_delays_exec_but_not_queueing(node: FakeNode, peer: Peer) -> None:
+    node.run(peer, "CLIENT PAUSE 100000 WRITE")
+    assert texts(node.run(peer, "MULTI", "INCR k")) == ["OK", QUEUED]
+    assert node.run(peer, "EXEC", "INCR k") == []
+    assert node.run(node.peer(), "CLIENT UNPAUSE") == [OK]
+    node.turn()
+    node.commit()
     assert peer.taken() == [[1], 2]
 
 
-def test_replica_replaying_transactions_reaches_same_state(bench: Bench, peer: Peer) -> None:
-    exec_of(bench, peer, "SET k text", "INCR k", "DBSIZE", "RANDOMKEY", "SET j 1", "SET i 2")
-    exec_of(bench, peer, "SET a 1", "SET b 2")
-    twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
-    for entry in bench.node.log:
-        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
-        twin.replay(entry.payload)
-        twin.end_entry()
-    assert twin.is_equal(bench.machine)
-    assert [dict(one.items()) for one in twin.databases] == [dict(one.items()) for one in bench.machine.databases]
+def test_replica_replaying_transactions_reaches_same_state(node: FakeNode, peer: Peer) -> None:
+    exec_of(node, peer, "SET k text", "INCR k", "DBSIZE", "RANDOMKEY", "SET j 1", "SET i 2")
+    exec_of(node, peer, "SET a 1", "SET b 2")
+    mirror = Machine(node.machine.table, 16, node.machine.context._random_source_for)
+    for entry in node.driver.log:
+        mirror.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        mirror.replay(entry.payload)
+        mirror.end_entry()
+    assert mirror.is_equal(node.machine)
+    assert [dict(one.items()) for one in mirror.databases] == [dict(one.items()) for one in node.machine.databases]
 
 
-def test_commandstats_count_each_command_of_transaction(bench: Bench, peer: Peer) -> None:
-    exec_of(bench, peer, "SET a 1", "SET b 1", "INCR b", "LCS a b LEN")
-    counts = {spec.name: stats.calls for spec, stats in bench.stats.public_commands()}
+def test_commandstats_count_each_command_of_transaction(node: FakeNode, peer: Peer) -> None:
+    exec_of(node, peer, "SET a 1", "SET b 1", "INCR b", "LCS a b LEN")
+    counts = {spec.name: stats.calls for spec, stats in node.stats.public_commands()}
     assert counts == {"multi": 1, "exec": 1, "set": 2, "incr": 1, "lcs": 1}
 
 
-def test_client_list_shows_queued_transaction_commands(bench: Bench, peer: Peer) -> None:
-    bench.run(peer, "MULTI", "SET k 1", "GET k")
-    [listed] = bench.run(bench.peer(), "CLIENT LIST")
+def test_client_list_shows_queued_transaction_commands(node: FakeNode, peer: Peer) -> None:
+    node.run(peer, "MULTI", "SET k 1", "GET k")
+    [listed] = node.run(node.peer(), "CLIENT LIST")
     assert isinstance(listed, Verbatim)
     [line] = [line for line in listed.text.splitlines() if b"id=%d " % peer.id in line]
     assert b" multi=2 " in line
@@ -291,7 +291,7 @@ def test_client_list_shows_queued_transaction_commands(bench: Bench, peer: Peer)
 
 def test_follower_counts_errors_inside_forwarded_transaction() -> None:
     cluster = cluster_led_by_n1()
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     follower.send(follower.peer(), "MULTI", "APPEND k text", "INCR k", "EXEC")
     cluster.settle()
     assert follower.stats.errors == {"ERR": 1}

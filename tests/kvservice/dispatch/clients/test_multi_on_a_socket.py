@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.kvservice.fake_node import Bench, resp
+from tests.kvservice.fake_node import FakeNode, resp
 from tests.kvservice.gateway.test_connection import connected
 
 WHOLE = ("MULTI", "SET k 1", "INCR k", "EXEC")
@@ -22,29 +22,29 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
     made.close()
 
 
-def sent_for(bench: Bench, loop: asyncio.AbstractEventLoop, *chunks: bytes) -> bytes:
-    connection, wire = connected(bench, loop)
+def sent_for(node: FakeNode, loop: asyncio.AbstractEventLoop, *chunks: bytes) -> bytes:
+    connection, wire = connected(node, loop)
     connection.fd = 100
     for chunk in chunks:
         connection.data_received(chunk)
-        bench.turn()
-        bench.commit()
+        node.turn()
+        node.commit()
     connection.flush()
     return wire.sent
 
 
 def test_repeated_pipelined_transaction_returns_reply_for_each_command(loop: asyncio.AbstractEventLoop) -> None:
-    assert sent_for(Bench(), loop, resp(*WHOLE), resp(*WHOLE)) == (b"+OK\r\n" + QUEUED + DONE) * 2
+    assert sent_for(FakeNode(), loop, resp(*WHOLE), resp(*WHOLE)) == (b"+OK\r\n" + QUEUED + DONE) * 2
 
 
 def test_client_reply_skip_suppresses_only_multi_reply_of_pipelined_transaction(
     loop: asyncio.AbstractEventLoop,
 ) -> None:
-    assert sent_for(Bench(), loop, resp("CLIENT REPLY SKIP"), resp(*WHOLE)) == QUEUED + DONE
+    assert sent_for(FakeNode(), loop, resp("CLIENT REPLY SKIP"), resp(*WHOLE)) == QUEUED + DONE
 
 
 def test_previously_seen_pipelined_transaction_is_rejected_when_out_of_memory(loop: asyncio.AbstractEventLoop) -> None:
-    bench = Bench(maxmemory=1 << 30)
-    assert sent_for(bench, loop, resp(*WHOLE)).endswith(DONE)
-    assert bench.run(bench.peer(), "CONFIG SET maxmemory 1") != []
-    assert sent_for(bench, loop, resp(*WHOLE)).count(b"-OOM ") == 2
+    node = FakeNode(maxmemory=1 << 30)
+    assert sent_for(node, loop, resp(*WHOLE)).endswith(DONE)
+    assert node.run(node.peer(), "CONFIG SET maxmemory 1") != []
+    assert sent_for(node, loop, resp(*WHOLE)).count(b"-OOM ") == 2

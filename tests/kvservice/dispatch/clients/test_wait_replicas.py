@@ -12,20 +12,20 @@ from kvservice.protocol.reply import OK
 from replication.errors import OutcomeUnknown
 from tests.harness.server_plane import FakeGroup
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, error_of, link_from
-from tests.kvservice.fake_node import Bench, Peer
+from tests.kvservice.fake_node import FakeNode, Peer
 
 APPLIED = 7
 
 
-def view_of(bench: Bench, *matches: int) -> FakeGroup:
+def view_of(node: FakeNode, *matches: int) -> FakeGroup:
     """Let a node see two other members, and of a leader how far they are."""
     group = FakeGroup()
     group.all_members = [MemberView(name, True, "h:1", "h:2") for name in ("n1", "n2", "n3")]
     group.all_peers = [
         PeerView(f"n{number}", match, 0, "replicate", True, "equal") for number, match in enumerate(matches, 2)
     ]
-    bench.replica.this_node.group = cast("GroupPort", group)
-    bench.node.applied_index = APPLIED
+    node.replica.this_node.group = cast("GroupPort", group)
+    node.driver.applied_index = APPLIED
     return group
 
 
@@ -33,14 +33,14 @@ def three_nodes(*matches: int) -> tuple[FakeCluster, FakeGroup]:
     """Return a cluster that n1 leads, and what n1 knows of the others."""
     cluster = cluster_led_by_n1()
     for name in ("n2", "n3"):
-        view_of(cluster.benches[name])
-    return cluster, view_of(cluster.benches["n1"], *matches)
+        view_of(cluster.nodes[name])
+    return cluster, view_of(cluster.nodes["n1"], *matches)
 
 
 def asked(cluster: FakeCluster, name: str, line: str) -> Peer:
     """Return a caller that waits."""
-    peer = cluster.benches[name].peer()
-    cluster.benches[name].send(peer, line)
+    peer = cluster.nodes[name].peer()
+    cluster.nodes[name].send(peer, line)
     cluster.settle()
     return peer
 
@@ -48,16 +48,16 @@ def asked(cluster: FakeCluster, name: str, line: str) -> Peer:
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_wait_returns_immediately_when_majority_is_enough(name: str) -> None:
     cluster, _ = three_nodes(APPLIED - 1, APPLIED - 1)
-    peer = cluster.benches[name].peer()
-    cluster.benches[name].send(peer, "WAIT 1 0")
+    peer = cluster.nodes[name].peer()
+    cluster.nodes[name].send(peer, "WAIT 1 0")
     assert peer.taken() == [1]
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_wait_does_not_block_inside_transaction(name: str) -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
-    peer = cluster.benches[name].peer()
-    cluster.benches[name].send(peer, "MULTI", "WAIT 5 0", "EXEC")
+    peer = cluster.nodes[name].peer()
+    cluster.nodes[name].send(peer, "MULTI", "WAIT 5 0", "EXEC")
     [copies] = peer.taken()[-1]  # type: ignore[misc, union-attr]
     assert copies >= 1  # type: ignore[operator]
 
@@ -66,7 +66,7 @@ def test_wait_does_not_block_inside_transaction(name: str) -> None:
 def test_wait_for_more_than_majority_blocks_until_replicas_catch_up(name: str) -> None:
     cluster, group = three_nodes(APPLIED, APPLIED - 1)
     peer = asked(cluster, name, "WAIT 2 0")
-    node = cluster.benches[name].replica.this_node
+    node = cluster.nodes[name].replica.this_node
     assert (peer.taken(), node.blocked_clients, node.timed_clients) == ([], 1, 0)
     group.all_peers = [peer_view._replace(match_index=APPLIED) for peer_view in group.all_peers]
     cluster.settle()
@@ -80,7 +80,7 @@ def test_wait_returns_replica_count_known_to_leader_on_timeout(name: str, line: 
     peer = asked(cluster, name, line)
     cluster.pass_time(0.45)
     cluster.settle()
-    node = cluster.benches[name].replica.this_node
+    node = cluster.nodes[name].replica.this_node
     assert (peer.taken(), node.timed_clients) == ([], 1)
     cluster.pass_time(0.45)
     assert (peer.taken(), node.timed_clients) == ([reply], 0)
@@ -90,12 +90,12 @@ def test_wait_returns_replica_count_known_to_leader_on_timeout(name: str, line: 
 @pytest.mark.parametrize(("line", "none", "enough"), [("WAIT 2 0", 0, 2), ("WAITAOF 1 2 0", [0, 0], [1, 2])])
 def test_wait_returns_zero_after_write_with_unknown_outcome(name: str, line: str, none: object, enough: object) -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
-    bench = cluster.benches[name]
-    peer = bench.peer()
-    bench.send(peer, "INCR k")
+    node = cluster.nodes[name]
+    peer = node.peer()
+    node.send(peer, "INCR k")
     if name == "n1":
-        bench.turn()
-        bench.refuse(OutcomeUnknown(1, 1, "the time is over"))
+        node.turn()
+        node.refuse(OutcomeUnknown(1, 1, "the time is over"))
     else:
         link = link_from(cluster, name)
         link.carry()
@@ -103,19 +103,19 @@ def test_wait_returns_zero_after_write_with_unknown_outcome(name: str, line: str
     cluster.settle()
     assert issubclass(error_of(peer), OutcomeUnknownError)
     for sent in (line, "GET j", line):
-        bench.send(peer, sent)
+        node.send(peer, sent)
         cluster.settle()
     assert peer.taken() == [none, None, none], "a read makes nothing certain"
     for sent in ("SET j 1", line):
-        bench.send(peer, sent)
+        node.send(peer, sent)
         cluster.settle()
     assert peer.taken() == [OK, enough]
 
 
 def test_wait_without_leader_counts_only_guaranteed_majority() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
-    for bench in cluster.benches.values():
-        bench.lead(None, 2)
+    for node in cluster.nodes.values():
+        node.lead(None, 2)
     peer = asked(cluster, "n2", "WAIT 2 150")
     cluster.pass_time(0.15)
     assert peer.taken() == [1]
@@ -134,7 +134,7 @@ def test_waitaof_blocks_until_leader_has_synced_its_own_disk(name: str) -> None:
 
 def test_pending_wait_is_answered_locally_when_node_becomes_leader() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     n2.lead(None, 1)
     peer = asked(cluster, "n2", "WAIT 2 0")
     assert peer.taken() == []
@@ -147,7 +147,7 @@ def test_pending_wait_is_answered_locally_when_node_becomes_leader() -> None:
 
 def test_wait_counts_only_guaranteed_majority_after_node_loses_leadership() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     n2.lead(None, 1)
     peer = asked(cluster, "n2", "WAIT 5 900")
     cluster.elect("n2")
@@ -161,7 +161,7 @@ def test_wait_counts_only_guaranteed_majority_after_node_loses_leadership() -> N
 def test_follower_stops_forwarding_wait_after_client_disconnects() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED - 1)
     peer = asked(cluster, "n2", "WAIT 2 0")
-    forwarder = cluster.benches["n2"].replica.forwarder
+    forwarder = cluster.nodes["n2"].replica.forwarder
     sent = forwarder.calls_sent
     cluster.pass_time(1.0)
     cluster.settle()

@@ -19,7 +19,7 @@ from kvservice.protocol.reply import ErrorReply
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import Entry, EntryKind
 from replication.errors import NotApplied, NotLeading, OutcomeUnknown
-from tests.kvservice.fake_node import Bench, Peer
+from tests.kvservice.fake_node import FakeNode, Peer
 
 SHORT_SECONDS = 0.1
 """Timers of so long are due whenever time passes."""
@@ -28,7 +28,7 @@ SHORT_SECONDS = 0.1
 class WireLink:
     """One stream from a follower to a leader; requests and responses wait on it until they are carried."""
 
-    def __init__(self, follower: Bench, leader: Bench, name: str) -> None:
+    def __init__(self, follower: FakeNode, leader: FakeNode, name: str) -> None:
         self.follower = follower
         self.leader = leader
         self.name = name
@@ -102,35 +102,35 @@ class FakeCluster:
     ) -> None:
         self.adds_origin_headers = adds_origin_headers = adds_origin_headers or sends_batches
         """Whether the log names the calls that followers sent; leaders begin with an empty entry then, as real ones."""
-        self.benches = {f"n{number}": Bench(**settings) for number in range(1, count + 1)}
+        self.nodes = {f"n{number}": FakeNode(**settings) for number in range(1, count + 1)}
         self.links: list[WireLink] = []
         self.log: list[Entry] = []
         """What is committed."""
-        self.applied = dict.fromkeys(self.benches, 0)
-        self.own: dict[str, list[tuple[Entry, object]]] = {name: [] for name in self.benches}
+        self.applied = dict.fromkeys(self.nodes, 0)
+        self.own: dict[str, list[tuple[Entry, object]]] = {name: [] for name in self.nodes}
         """Batches of each node whose leadership is over and whose fate it does not know."""
-        self.confirmed: dict[str, list[tuple[int, object]]] = {name: [] for name in self.benches}
+        self.confirmed: dict[str, list[tuple[int, object]]] = {name: [] for name in self.nodes}
         """Each follower's batches of reads, with the read index for which they wait."""
         self.leader = ""
         self.term = 0
-        for name, bench in self.benches.items():
-            bench.node.reads_at_once = False
-            bench.replica.begin_incarnation(name, 1)
-            bench.replica.forwarder.dial = self._dial(name, bench)
+        for name, node in self.nodes.items():
+            node.driver.reads_at_once = False
+            node.replica.begin_incarnation(name, 1)
+            node.replica.forwarder.dial = self._dial(name, node)
             if sends_batches:
-                bench.node.commit_index = 1
-                bench.node.leader_committed = lambda _term, _index: None
-                bench.node.read_at = partial(self._read_at, name)
-                bench.node.confirms_reads_of = lambda _peer, of=bench: count <= 3 and of.machine.term == of.node.term
-                del bench.replica.forwarder.batches.linked
+                node.driver.commit_index = 1
+                node.driver.leader_committed = lambda _term, _index: None
+                node.driver.read_at = partial(self._read_at, name)
+                node.driver.confirms_reads_of = lambda _peer, of=node: count <= 3 and of.machine.term == of.driver.term
+                del node.replica.forwarder.batches.linked
             if not adds_origin_headers:
                 # Members of an earlier version could not read it.
-                bench.replica.forwarder.begin_origin_headers = lambda: None  # type: ignore[method-assign]
+                node.replica.forwarder.begin_origin_headers = lambda: None  # type: ignore[method-assign]
 
-    def _dial(self, name: str, bench: Bench) -> Callable[[str], Link]:
+    def _dial(self, name: str, node: FakeNode) -> Callable[[str], Link]:
         def dial(leader: str) -> Link:
             self.links = [link for link in self.links if not link.is_closed]
-            self.links.append(WireLink(bench, self.benches[leader], name))
+            self.links.append(WireLink(node, self.nodes[leader], name))
             return self.links[-1]
 
         return dial
@@ -140,15 +140,15 @@ class FakeCluster:
         self._run_reads(name)
 
     def _run_reads(self, name: str) -> None:
-        confirmed, bench = self.confirmed[name], self.benches[name]
-        while confirmed and confirmed[0][0] <= bench.node.commit_index and not bench.machine.is_paused:
-            bench.replica.runner.read(confirmed.pop(0)[1])
+        confirmed, node = self.confirmed[name], self.nodes[name]
+        while confirmed and confirmed[0][0] <= node.driver.commit_index and not node.machine.is_paused:
+            node.replica.runner.read(confirmed.pop(0)[1])
 
     def _apply(self, name: str, entry: Entry, batch: object) -> None:
         self.applied[name] += 1
         # Entries here are numbered by their proposers. This counts the common log, and is never 0, like a real one.
-        self.benches[name].node.commit_index = self.applied[name] + 1
-        self.benches[name].replica.runner.apply(entry, batch)
+        self.nodes[name].driver.commit_index = self.applied[name] + 1
+        self.nodes[name].replica.runner.apply(entry, batch)
         self._run_reads(name)
 
     def elect(self, name: str, *, surviving: int | None = None) -> None:
@@ -160,49 +160,49 @@ class FakeCluster:
         self.term += 1
         self.leader = name
         if old:
-            queued = list(self.benches[old].node.queued)
-            self.benches[old].node.queued.clear()
+            queued = list(self.nodes[old].driver.queued)
+            self.nodes[old].driver.queued.clear()
             self.own[old] += queued
             self.log += [entry for entry, _batch in queued[:surviving]]
         self._displace(name)
         self.tell(name)
         if self.adds_origin_headers:
-            self.benches[name].node.propose(EntryKind.NOOP, b"", None)
+            self.nodes[name].driver.propose(EntryKind.NOOP, b"", None)
 
     def _displace(self, name: str) -> None:
         """Void what a node proposed since another was elected: nobody else has it."""
-        self.own[name] += self.benches[name].node.queued
-        self.benches[name].node.queued.clear()
+        self.own[name] += self.nodes[name].driver.queued
+        self.nodes[name].driver.queued.clear()
 
     def tell(self, name: str) -> None:
         """Let a node learn who leads."""
-        bench = self.benches[name]
+        node = self.nodes[name]
         if name != self.leader:
             self._displace(name)
-        bench.lead(self.leader, self.term, is_leader=name == self.leader)
-        bench.refuse_reads()
+        node.lead(self.leader, self.term, is_leader=name == self.leader)
+        node.refuse_reads()
 
     def tell_all(self) -> None:
         """Let every node learn who leads."""
-        for name in self.benches:
+        for name in self.nodes:
             self.tell(name)
 
     def commit(self, count: int | None = None) -> None:
         """Commit the next ``count`` entries of the leader, or all; it applies them."""
         self.learn(self.leader)
-        bench = self.benches[self.leader]
-        for _ in range(len(bench.node.queued) if count is None else count):
-            entry, batch = bench.node.queued.popleft()
+        node = self.nodes[self.leader]
+        for _ in range(len(node.driver.queued) if count is None else count):
+            entry, batch = node.driver.queued.popleft()
             self.log.append(entry)
-            bench.node.applied_index = entry.index
+            node.driver.applied_index = entry.index
             self._apply(self.leader, entry, batch)
 
     def learn(self, name: str, count: int | None = None) -> None:
         """Let a node apply the next ``count`` committed entries, or all, and learn the fate of its own."""
-        bench = self.benches[name]
+        node = self.nodes[name]
         own = self.own[name]
         for entry in self.log[self.applied[name] :][:count]:
-            if entry.term > bench.node.term and self.adds_origin_headers:
+            if entry.term > node.driver.term and self.adds_origin_headers:
                 self.tell(name)
             if own and own[0][0] is not entry and entry.term > own[0][0].term:
                 self.lose(name)
@@ -211,49 +211,49 @@ class FakeCluster:
 
     def lose(self, name: str) -> None:
         """Let a node learn that its own entries which are not committed never will be."""
-        bench = self.benches[name]
+        node = self.nodes[name]
         while self.own[name] and self.own[name][0][0] not in self.log:
             entry, batch = self.own[name].pop(0)
             if batch is not None:
-                bench.replica.runner.refused(batch, NotApplied(entry.index, entry.term))
+                node.replica.runner.refused(batch, NotApplied(entry.index, entry.term))
 
     def give_up(self, name: str) -> None:
         """Let a node no longer wait for the fate of its own entries."""
-        bench = self.benches[name]
+        node = self.nodes[name]
         while self.own[name]:
             entry, batch = self.own[name].pop(0)
             if batch is not None:
-                bench.replica.runner.refused(batch, OutcomeUnknown(entry.index, entry.term, "the time is over"))
+                node.replica.runner.refused(batch, OutcomeUnknown(entry.index, entry.term, "the time is over"))
 
     def end_rounds(self) -> None:
         """End the rounds of the leader that wait."""
         self.learn(self.leader)
-        self.benches[self.leader].end_round()
+        self.nodes[self.leader].end_round()
 
     def turn(self) -> None:
         """End the turns of all event loops."""
-        for bench in self.benches.values():
-            bench.turn()
-            bench.connections.check_invariants()
+        for node in self.nodes.values():
+            node.turn()
+            node.connections.check_invariants()
 
     def pass_time(self, seconds: float = 0.0) -> None:
         """Let timers that are due after ``seconds`` fire on every node."""
-        for bench in self.benches.values():
-            bench.now_s += seconds
-            timers, bench.timers = bench.timers, []
+        for node in self.nodes.values():
+            node.now_s += seconds
+            timers, node.timers = node.timers, []
             for after, act in timers:
                 if after <= max(seconds, SHORT_SECONDS):
                     act()
                 else:
-                    bench.timers.append((after - seconds, act))
+                    node.timers.append((after - seconds, act))
 
     @property
     def is_at_rest(self) -> bool:
         """Whether nothing is under way."""
-        benches = self.benches.values()
+        nodes = self.nodes.values()
         return not any(self.own.values()) and not any(
-            bench.replica.forwarder.calls_pending or bench.soon or bench.node.queued or bench.node.reads
-            for bench in benches
+            node.replica.forwarder.calls_pending or node.soon or node.driver.queued or node.driver.reads
+            for node in nodes
         )
 
     def settle(self) -> None:
@@ -265,7 +265,7 @@ class FakeCluster:
                 link.carry()
             self.turn()
             self.commit()
-            for name in self.benches:
+            for name in self.nodes:
                 self.learn(name)
                 self.lose(name)
             self.end_rounds()
@@ -301,15 +301,15 @@ def handing_over() -> NotLeading:
 
 def moves(cluster: FakeCluster, rng: random.Random) -> None:
     """Do one thing that can happen at any time."""
-    name = rng.choice(list(cluster.benches))
+    name = rng.choice(list(cluster.nodes))
     links = cluster.links
     match rng.randrange(13):
         case 0 | 1:
-            cluster.benches[name].turn()
+            cluster.nodes[name].turn()
         case 2 | 3 | 4 if links:
             link = rng.choice(links)
             rng.choice([link.open, link.carry, link.send, link.arrive, link.answer, link.come_back, link.carry])()
-        case 5 | 6 if cluster.benches[cluster.leader].node.queued:
+        case 5 | 6 if cluster.nodes[cluster.leader].driver.queued:
             cluster.commit(1)
         case 7:
             cluster.end_rounds()
@@ -319,7 +319,7 @@ def moves(cluster: FakeCluster, rng: random.Random) -> None:
             rng.choice(links).cut()
         case 10 if rng.random() < 0.3:
             cluster.elect(name, surviving=rng.randint(0, 4))
-            for other in cluster.benches:
+            for other in cluster.nodes:
                 if rng.random() < 0.5:
                     cluster.tell(other)
         case 11:

@@ -35,7 +35,7 @@ def cluster() -> FakeCluster:
 
 def request_for(cluster: FakeCluster, peer: Peer, *lines: str) -> raft_pb2.ForwardRequest:
     """Send commands from a client of n2, and return the request that n2 then sends to the leader."""
-    cluster.benches["n2"].send(peer, *lines)
+    cluster.nodes["n2"].send(peer, *lines)
     cluster.turn()
     link = link_from(cluster, "n2")
     link.send()
@@ -43,13 +43,13 @@ def request_for(cluster: FakeCluster, peer: Peer, *lines: str) -> raft_pb2.Forwa
 
 
 def run(cluster: FakeCluster, peer: Peer, *lines: str, node: str = "n2") -> list[object]:
-    cluster.benches[node].send(peer, *lines)
+    cluster.nodes[node].send(peer, *lines)
     cluster.settle()
     return texts(peer.taken())
 
 
 def test_follower_sends_writes_of_all_clients_as_one_batch_and_computes_replies_itself(cluster: FakeCluster) -> None:
-    n2, link = cluster.benches["n2"], link_from(cluster, "n2")
+    n2, link = cluster.nodes["n2"], link_from(cluster, "n2")
     one, other = n2.peer(), n2.peer()
     other.db = 3
     n2.send(one, "INCR k", "GET k")
@@ -60,46 +60,46 @@ def test_follower_sends_writes_of_all_clients_as_one_batch_and_computes_replies_
     cluster.turn()
     cluster.commit()
     response = link.stream.next_response()
-    assert (len(response.replies), response.commit_index) == (0, cluster.benches["n1"].node.commit_index)
+    assert (len(response.replies), response.commit_index) == (0, cluster.nodes["n1"].driver.commit_index)
     cluster.learn("n2")
     assert (one.taken(), other.taken()) == ([1, b"1"], [5])
 
 
 def test_leader_notifies_follower_of_commit_before_applying_entry(cluster: FakeCluster) -> None:
-    n1, link = cluster.benches["n1"], link_from(cluster, "n2")
-    request_for(cluster, cluster.benches["n2"].peer(), "SET k v")
+    n1, link = cluster.nodes["n1"], link_from(cluster, "n2")
+    request_for(cluster, cluster.nodes["n2"].peer(), "SET k v")
     link.arrive()
     cluster.turn()
     before, flushed = n1.machine.index, []
     link.on_flush = lambda: flushed.append((link.stream.next_response().commit_index, n1.machine.index))
     cluster.commit()
-    assert flushed == [(n1.node.commit_index, before)]
+    assert flushed == [(n1.driver.commit_index, before)]
     assert n1.machine.index > before
     assert link.stream.next_response() is None
 
 
 def test_batches_of_two_followers_share_one_log_entry_with_leaders_own_commands(cluster: FakeCluster) -> None:
-    peers = {name: bench.peer() for name, bench in cluster.benches.items()}
+    peers = {name: node.peer() for name, node in cluster.nodes.items()}
     peers["n1"].db = 2
     for name in ("n2", "n3"):
-        cluster.benches[name].send(peers[name], "RPUSH k x")
-        cluster.benches[name].turn()
+        cluster.nodes[name].send(peers[name], "RPUSH k x")
+        cluster.nodes[name].turn()
         link_from(cluster, name).carry()
     entries = len(cluster.log)
     assert run(cluster, peers["n1"], "RPUSH k x", node="n1") == [1]
     assert (peers["n2"].taken(), peers["n3"].taken(), len(cluster.log)) == ([1], [2], entries + 1)
-    assert len({bench.machine.digests.value for bench in cluster.benches.values()}) == 1
-    assert all(len(bench.machine.databases[0].get(b"k")) == 2 for bench in cluster.benches.values())
+    assert len({node.machine.digests.value for node in cluster.nodes.values()}) == 1
+    assert all(len(node.machine.databases[0].get(b"k")) == 2 for node in cluster.nodes.values())
 
 
 def test_batched_commands_are_counted_only_on_node_of_their_client(cluster: FakeCluster) -> None:
-    run(cluster, cluster.benches["n2"].peer(), "INCR k")
-    run(cluster, cluster.benches["n2"].peer(), "GET k")
-    assert [bench.stats.commands_processed for bench in cluster.benches.values()] == [0, 2, 0]
+    run(cluster, cluster.nodes["n2"].peer(), "INCR k")
+    run(cluster, cluster.nodes["n2"].peer(), "GET k")
+    assert [node.stats.commands_processed for node in cluster.nodes.values()] == [0, 2, 0]
 
 
 def test_write_answered_by_follower_is_reported_to_divergence_tracking(cluster: FakeCluster) -> None:
-    n2, answered = cluster.benches["n2"], []
+    n2, answered = cluster.nodes["n2"], []
     n2.replica.runner.on_write_answered.append(answered.append)
     run(cluster, n2.peer(), "GET k")
     assert not answered
@@ -110,20 +110,20 @@ def test_write_answered_by_follower_is_reported_to_divergence_tracking(cluster: 
 
 
 def test_follower_read_waits_until_read_index_is_applied(cluster: FakeCluster) -> None:
-    n1, peer = cluster.benches["n1"], cluster.benches["n2"].peer()
+    n1, peer = cluster.nodes["n1"], cluster.nodes["n2"].peer()
     n1.send(n1.peer(), "SET k new")
     n1.turn()
     cluster.commit()
     assert request_for(cluster, peer, "GET k").batches[0].is_read
     link_from(cluster, "n2").carry()
-    assert (peer.taken(), len(n1.node.reads)) == ([], 0)
+    assert (peer.taken(), len(n1.driver.reads)) == ([], 0)
     cluster.learn("n2")
     assert peer.taken() == [b"new"]
 
 
 def test_follower_read_with_five_voters_waits_for_leader_read_index_round() -> None:
     cluster = started(count=5)
-    peer, link = cluster.benches["n2"].peer(), link_from(cluster, "n2")
+    peer, link = cluster.nodes["n2"].peer(), link_from(cluster, "n2")
     request_for(cluster, peer, "GET k")
     link.carry()
     cluster.turn()
@@ -135,14 +135,14 @@ def test_follower_read_with_five_voters_waits_for_leader_read_index_round() -> N
 
 
 def test_follower_read_uses_leader_clock_and_needs_log_entry_for_expired_key(cluster: FakeCluster) -> None:
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     peer = n2.peer()
     n2.replica.runner.wall_clock_ms = lambda: START_MS - 60_000
     assert run(cluster, peer, "SET k v PX 1000") == ["OK"]
     entries = len(cluster.log)
-    n1.node.now_ms += 400
+    n1.driver.now_ms += 400
     assert (run(cluster, peer, "PTTL k"), len(cluster.log)) == ([600], entries)
-    n1.node.now_ms += 1000
+    n1.driver.now_ms += 1000
     assert (run(cluster, peer, "GET k"), len(cluster.log)) == ([None], entries + 1)
 
 
@@ -153,7 +153,7 @@ def test_follower_read_uses_leader_clock_and_needs_log_entry_for_expired_key(clu
 def test_write_that_leader_must_validate_is_forwarded_instead_of_batched(
     cluster: FakeCluster, lines: list[str]
 ) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     request = request_for(cluster, peer, *lines)
     assert (len(request.calls), len(request.batches)) == (1, 0)
     cluster.settle()
@@ -161,7 +161,7 @@ def test_write_that_leader_must_validate_is_forwarded_instead_of_batched(
 
 
 def test_simple_transaction_on_follower_is_sent_in_batch(cluster: FakeCluster) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     assert not request_for(cluster, peer, "MULTI", "INCR k", "INCR k", "EXEC").calls
     cluster.settle()
     assert peer.taken()[-1] == [1, 2]
@@ -171,20 +171,20 @@ def test_simple_transaction_on_follower_is_sent_in_batch(cluster: FakeCluster) -
 def test_lagging_or_quarantined_follower_forwards_commands_instead_of_batching(
     cluster: FakeCluster, attribute: str, value: object
 ) -> None:
-    n2, peer = cluster.benches["n2"], cluster.benches["n2"].peer()
+    n2, peer = cluster.nodes["n2"], cluster.nodes["n2"].peer()
     assert request_for(cluster, peer, "GET k").batches
-    setattr(n2.node, attribute, value)
+    setattr(n2.driver, attribute, value)
     link_from(cluster, "n2").carry()
     assert peer.forwarded_calls == 1
     assert not request_for(cluster, n2.peer(), "INCR k").batches
 
 
 def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster: FakeCluster) -> None:
-    n1, n2, link = cluster.benches["n1"], cluster.benches["n2"], link_from(cluster, "n2")
+    n1, n2, link = cluster.nodes["n1"], cluster.nodes["n2"], link_from(cluster, "n2")
     n1.send(n1.peer(), "SET k new")
     n1.turn()
     cluster.commit()
-    peer, n2.node.lag_entries = n2.peer(), 1
+    peer, n2.driver.lag_entries = n2.peer(), 1
     request_for(cluster, peer, "GET k")
     link.carry()
     cluster.pass_time()
@@ -195,36 +195,36 @@ def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster:
         cluster.end_rounds()
     assert (peer.taken(), n2.replica.router.sends_batches()) == ([b"new"], False)
     cluster.learn("n2")
-    n2.node.applied_index += 1
+    n2.driver.applied_index += 1
     assert (peer.taken(), n2.replica.router.sends_batches()) == ([], True)
 
 
 def test_follower_forwards_commands_instead_of_batching_below_feature_level_3(cluster: FakeCluster) -> None:
-    cluster.benches["n2"].machine.reported_level = 2
-    request = request_for(cluster, cluster.benches["n2"].peer(), "GET k")
+    cluster.nodes["n2"].machine.reported_level = 2
+    request = request_for(cluster, cluster.nodes["n2"].peer(), "GET k")
     assert (len(request.calls), len(request.batches)) == (1, 0)
 
 
 def test_leader_updates_lfu_counters_for_keys_in_follower_batches() -> None:
     cluster = started(maxmemory_policy="allkeys-lfu", lfu_log_factor=0)
-    peer, leader = cluster.benches["n2"].peer(), cluster.benches["n1"]
+    peer, leader = cluster.nodes["n2"].peer(), cluster.nodes["n1"]
     request = request_for(cluster, peer, "SET hot v")
     assert (len(request.calls), len(request.batches)) == (0, 1)
     cluster.settle()
     assert sum(map(bool, leader.machine.databases[0].access.cells)) == 1, "a new key must not look unused"
     run(cluster, peer, "SET cold v")
     run(cluster, peer, *["GET hot"] * 20)
-    run(cluster, cluster.benches["n3"].peer(), "GET hot", node="n3")
-    run(cluster, cluster.benches["n3"].peer(), "GET hot", node="n3")
+    run(cluster, cluster.nodes["n3"].peer(), "GET hot", node="n3")
+    run(cluster, cluster.nodes["n3"].peer(), "GET hot", node="n3")
     hot, cold = run(cluster, peer, "OBJECT FREQ hot", "OBJECT FREQ cold")
     assert (hot, cold) == (5 + 21, 5)
 
 
 def test_leader_out_of_memory_rejects_only_batched_writes_that_need_memory() -> None:
     cluster = started(maxmemory=1)
-    one, other = cluster.benches["n2"].peer(), cluster.benches["n2"].peer()
+    one, other = cluster.nodes["n2"].peer(), cluster.nodes["n2"].peer()
     assert run(cluster, one, "SET first v") == ["OK"]
-    cluster.benches["n2"].send(one, "SET k v")
+    cluster.nodes["n2"].send(one, "SET k v")
     assert run(cluster, other, "DEL k") == [0]
     assert error_of(one) is OutOfMemory
 
@@ -232,16 +232,16 @@ def test_leader_out_of_memory_rejects_only_batched_writes_that_need_memory() -> 
 def test_follower_returns_busy_for_reads_and_writes_when_leader_is_busy() -> None:
     for line in ("GET k", "INCR k"):
         cluster = started()
-        cluster.benches["n1"].replica.status.refusal = Busy()
-        peer = cluster.benches["n2"].peer()
-        cluster.benches["n2"].send(peer, line)
+        cluster.nodes["n1"].replica.status.refusal = Busy()
+        peer = cluster.nodes["n2"].peer()
+        cluster.nodes["n2"].send(peer, line)
         cluster.settle()
         assert error_of(peer) is Busy
 
 
 @pytest.mark.parametrize("line", ["GET k", "INCR k"])
 def test_leader_rechecks_batched_command_admitted_under_outdated_acl_rules(cluster: FakeCluster, line: str) -> None:
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     admin, peer = n1.peer(), n2.peer()
     assert run(cluster, admin, "ACL SETUSER app on nopass ~k* +@all", node="n1") == ["OK"]
     assert run(cluster, peer, "AUTH app x") == ["OK"]
@@ -254,10 +254,10 @@ def test_leader_rechecks_batched_command_admitted_under_outdated_acl_rules(clust
 
 
 def test_follower_batches_sent_after_rejected_batch_do_not_overtake_it(cluster: FakeCluster) -> None:
-    n1, peer, link = cluster.benches["n1"], cluster.benches["n2"].peer(), link_from(cluster, "n2")
+    n1, peer, link = cluster.nodes["n1"], cluster.nodes["n2"].peer(), link_from(cluster, "n2")
     request_for(cluster, peer, "RPUSH k first")
-    cluster.benches["n2"].send(peer, "RPUSH k second")
-    cluster.benches["n2"].replica.router.flush()
+    cluster.nodes["n2"].send(peer, "RPUSH k second")
+    cluster.nodes["n2"].replica.router.flush()
     link.send()
     n1.replica.status.refusal = Busy()
     link.arrive()
@@ -268,12 +268,12 @@ def test_follower_batches_sent_after_rejected_batch_do_not_overtake_it(cluster: 
 
 
 def test_follower_batch_is_retried_when_leader_cannot_propose_it(cluster: FakeCluster) -> None:
-    n1, peer = cluster.benches["n1"], cluster.benches["n2"].peer()
+    n1, peer = cluster.nodes["n1"], cluster.nodes["n2"].peer()
     request_for(cluster, peer, "INCR k")
     link_from(cluster, "n2").arrive()
-    n1.node.refuses = handing_over()
+    n1.driver.refuses = handing_over()
     n1.turn()
-    n1.node.refuses = None
+    n1.driver.refuses = None
     cluster.settle()
     assert run(cluster, peer, "GET k") == [1, b"1"]
 
@@ -283,7 +283,7 @@ def test_follower_batch_is_retried_when_leader_cannot_propose_it(cluster: FakeCl
 def test_follower_batch_is_applied_exactly_once_across_failover(
     cluster: FakeCluster, next_leader: str, surviving: int
 ) -> None:
-    peer, link = cluster.benches["n2"].peer(), link_from(cluster, "n2")
+    peer, link = cluster.nodes["n2"].peer(), link_from(cluster, "n2")
     request_for(cluster, peer, "INCR k", "GET k")
     link.arrive()
     cluster.turn()
@@ -294,7 +294,7 @@ def test_follower_batch_is_applied_exactly_once_across_failover(
 
 
 def test_follower_batch_has_unknown_outcome_if_installed_snapshot_may_contain_it(cluster: FakeCluster) -> None:
-    n2, peer = cluster.benches["n2"], cluster.benches["n2"].peer()
+    n2, peer = cluster.nodes["n2"], cluster.nodes["n2"].peer()
     request_for(cluster, peer, "INCR k")
     n2.replica.runner.on_restore.append(lambda _snapshot: None)
     n2.replica.runner.restore(InstallSnapshot(1, 9, 1, Configuration(("n1", "n2", "n3"))))
@@ -304,14 +304,14 @@ def test_follower_batch_has_unknown_outcome_if_installed_snapshot_may_contain_it
 
 
 def test_leader_with_fewer_databases_returns_follower_batch_for_forwarding(cluster: FakeCluster) -> None:
-    del cluster.benches["n1"].machine.databases[4:]
-    peer = cluster.benches["n2"].peer()
+    del cluster.nodes["n1"].machine.databases[4:]
+    peer = cluster.nodes["n2"].peer()
     assert run(cluster, peer, "SET k v") == [OK.text.decode()]
-    assert cluster.benches["n2"].replica.forwarder.calls_returned == 1
+    assert cluster.nodes["n2"].replica.forwarder.calls_returned == 1
 
 
 def test_forwarded_command_keeps_its_order_among_batched_commands_of_same_client(cluster: FakeCluster) -> None:
-    n2, peer = cluster.benches["n2"], cluster.benches["n2"].peer()
+    n2, peer = cluster.nodes["n2"], cluster.nodes["n2"].peer()
     for line in ("SET k 1", "APPEND k 2", "INCR k"):
         n2.send(peer, line)
     assert run(cluster, peer, "GET k") == ["OK", 2, 13, b"13"]

@@ -19,7 +19,7 @@ from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.errors import NotAppliedError, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, moves
-from tests.kvservice.fake_node import Bench, Peer
+from tests.kvservice.fake_node import FakeNode, Peer
 from tests.simulation.planted_between_paths import edited
 
 TOKEN_BYTES = 5
@@ -28,9 +28,9 @@ TOKEN_BYTES = 5
 class Caller:
     """A client of one node, and the commands that it has sent."""
 
-    def __init__(self, bench: Bench, number: int) -> None:
-        self.bench = bench
-        self.peer: Peer = bench.peer()
+    def __init__(self, node: FakeNode, number: int) -> None:
+        self.node = node
+        self.peer: Peer = node.peer()
         self.key = f"key{number}"
         self.number = number
         self.asked: list[str] = []
@@ -47,7 +47,7 @@ class Caller:
             )
             self.asked.append(line)
             lines.append(line)
-        self.bench.send(self.peer, *lines)
+        self.node.send(self.peer, *lines)
 
     def check(self, final: bytes) -> tuple[int, int]:
         """Check the replies against the final value. Return the numbers of unknown and of not applied writes."""
@@ -113,7 +113,7 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches:
     cluster = FakeCluster(adds_origin_headers=adds_origin_headers, sends_batches=sends_batches)
     cluster.elect("n1")
     cluster.tell_all()
-    callers = [Caller(bench, number) for number, bench in enumerate(list(cluster.benches.values()) * 2)]
+    callers = [Caller(node, number) for number, node in enumerate(list(cluster.nodes.values()) * 2)]
     for _ in range(steps):
         if rng.random() < 0.3:
             rng.choice(callers).ask(rng)
@@ -131,7 +131,7 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches:
     for _ in range(5):
         cluster.settle()
         cluster.pass_time(6.0)
-    database = cluster.benches[cluster.leader].machine.databases[0]
+    database = cluster.nodes[cluster.leader].machine.databases[0]
     unknown = refused = 0
     for caller in callers:
         final = database.get(caller.key.encode()) or b""
@@ -140,9 +140,9 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches:
         unknown += told_unknown
         refused += told_refused
         assert (caller.peer.pending, caller.peer.forwarded_calls, caller.peer.holds) == (0, 0, ())
-    for bench in cluster.benches.values():
-        assert bench.replica.forwarder.calls_pending == 0
-        assert bench.replica.forwarder.bytes_pending == 0
+    for node in cluster.nodes.values():
+        assert node.replica.forwarder.calls_pending == 0
+        assert node.replica.forwarder.bytes_pending == 0
     assert all(link.stream.callers == 0 for link in cluster.links if link.is_open)
     return sum(len(caller.asked) for caller in callers), unknown, refused
 

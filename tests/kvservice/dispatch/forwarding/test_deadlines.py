@@ -10,7 +10,7 @@ from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, 
 
 def test_command_waiting_for_leader_fails_at_deadline_and_is_never_proposed() -> None:
     cluster = cluster_led_by_n1(leader_wait_ms=10_000)
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     hasty, patient = follower.peer(), follower.peer()
     hasty.due_s = 5.0
     follower.lead(None, 1)
@@ -32,7 +32,7 @@ def test_command_waiting_for_leader_fails_at_deadline_and_is_never_proposed() ->
 
 def test_queued_command_is_not_forwarded_after_its_deadline() -> None:
     cluster = cluster_led_by_n1()
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     gone, other = follower.peer(), follower.peer()
     for peer in (gone, other, gone):
         follower.send(peer, "INCR k")
@@ -44,7 +44,7 @@ def test_queued_command_is_not_forwarded_after_its_deadline() -> None:
 
 def test_already_forwarded_command_still_gets_its_reply_after_deadline() -> None:
     cluster = cluster_led_by_n1()
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     peer = follower.peer()
     follower.send(peer, "INCR k")
     link_from(cluster, "n2").carry()
@@ -60,7 +60,7 @@ def test_command_lost_with_old_leader_is_not_resent_after_its_deadline(
     adds_origin_headers: bool,
 ) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=adds_origin_headers)
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     peer = follower.peer()
     follower.send(peer, "SET k 1")
     link_from(cluster, "n2").carry()
@@ -74,7 +74,7 @@ def test_command_lost_with_old_leader_is_not_resent_after_its_deadline(
 
 def test_command_without_deadline_waits_for_leader_up_to_leader_wait_ms() -> None:
     cluster = cluster_led_by_n1(leader_wait_ms=1000)
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     peer = follower.peer()
     follower.lead(None, 1)
     follower.send(peer, "INCR k")

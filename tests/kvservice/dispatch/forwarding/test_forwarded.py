@@ -43,7 +43,7 @@ def test_forwarded_transaction_selecting_database_missing_on_leader_is_rejected(
     link = link_from(cluster, "n2")
     call = raft_pb2.ForwardCall(call_id=7, session_id=1, commands=encode_command(line.encode().split(b" ")))
     link.stream.received(raft_pb2.ForwardRequest(term=1, calls=[call]))
-    cluster.benches["n1"].turn()
+    cluster.nodes["n1"].turn()
     response = link.stream.next_response()
     assert response is not None
     [error] = texts(decode_replies(response.replies[0].replies))
@@ -56,7 +56,7 @@ def test_oversized_forwarded_reply_becomes_error_without_affecting_other_replies
     monkeypatch.setattr(forwarded_module, "RESPONSE_BYTES_MAX", 1000)
     monkeypatch.setattr(forwarded_module, "REPLY_BYTES_MAX", 3000)
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, f"SET k {'v' * 1900}")
     n2.send(peer, "GET k", "MGET k k", "GET none", "GET k", "STRLEN k")
@@ -82,12 +82,12 @@ def test_leader_rejects_forwarded_node_local_commands() -> None:
     assert replies[0] == "ERR 'config|set' is a matter of the node that is asked"
     assert replies[1] == 0
     assert all(isinstance(reply, str) and reply.startswith("ERR") for reply in replies[2:])
-    assert cluster.benches["n1"].replica.config.maxmemory == 0
+    assert cluster.nodes["n1"].replica.config.maxmemory == 0
 
 
 def test_function_stats_and_kill_work_through_follower() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     source = b"#!lua name=l\nredis.register_function('f', function() return 1 end)"
     n2.connections.submit(peer, [[b"FUNCTION", b"LOAD", source]], None)
@@ -103,7 +103,7 @@ def test_function_stats_and_kill_work_through_follower() -> None:
 
 def test_leader_frees_sessions_of_forwarded_clients_when_done_or_stream_ends() -> None:
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     for _ in range(20):
         peer = n2.peer()
         n2.send(peer, "SET k 1")
@@ -125,10 +125,10 @@ def test_leader_frees_sessions_of_forwarded_clients_when_done_or_stream_ends() -
 
 def test_read_on_deposed_leader_is_forwarded_to_new_leader() -> None:
     cluster = cluster_led_by_n1()
-    n1 = cluster.benches["n1"]
+    n1 = cluster.nodes["n1"]
     peer = n1.peer()
     cluster.elect("n3")
-    n1.node.is_leader, n1.node.leader_id, n1.node.term = False, "n3", 2
+    n1.driver.is_leader, n1.driver.leader_id, n1.driver.term = False, "n3", 2
     n1.send(peer, "GET k")
     n1.turn()
     assert n1.replica.router.is_forwarding
@@ -138,13 +138,13 @@ def test_read_on_deposed_leader_is_forwarded_to_new_leader() -> None:
 
 def test_stopped_node_fails_pending_write_and_new_read_with_clusterdown() -> None:
     cluster = cluster_led_by_n1()
-    n1 = cluster.benches["n1"]
+    n1 = cluster.nodes["n1"]
     writer, reader, late = n1.peer(), n1.peer(), n1.peer()
     n1.send(writer, "SET k 1")
     n1.send(reader, "GET k")
     n1.turn()
     n1.refuse(Stopped())
-    n1.node.is_stopped = True
+    n1.driver.is_stopped = True
     n1.send(late, "GET k")
     n1.turn()
     assert texts(writer.taken()) == ["CLUSTERDOWN The node is shutting down"]
@@ -154,8 +154,8 @@ def test_stopped_node_fails_pending_write_and_new_read_with_clusterdown() -> Non
 
 def test_commands_forwarded_to_stopped_leader_are_retried_on_next_leader() -> None:
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
-    n1.node.is_stopped = True
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
+    n1.driver.is_stopped = True
     peer = n2.peer()
     n2.send(peer, "SET k 1", "GET k")
     n2.turn()

@@ -22,7 +22,7 @@ def cluster() -> FakeCluster:
 
 def say(cluster: FakeCluster, name: str, peer: Peer, *lines: str) -> list[Reply]:
     """Send commands to a node in one piece, let everything happen, and return the replies."""
-    cluster.benches[name].send(peer, *lines)
+    cluster.nodes[name].send(peer, *lines)
     cluster.settle()
     return peer.taken()
 
@@ -33,7 +33,7 @@ def is_null(reply: Reply) -> bool:
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_transaction_reply_preserves_errors_and_nils_on_leader_and_follower(cluster: FakeCluster, name: str) -> None:
-    peer = cluster.benches[name].peer()
+    peer = cluster.nodes[name].peer()
     replies = say(cluster, name, peer, "MULTI", "SET k text", "INCR k", "GET none", "MGET k none", "EXEC", "GET k")
     assert texts(replies[:5]) == ["OK", *["QUEUED"] * 4]
     assert isinstance(replies[5], list)
@@ -45,13 +45,13 @@ def test_transaction_reply_preserves_errors_and_nils_on_leader_and_follower(clus
 
 
 def test_client_id_in_forwarded_transaction_is_answered_by_clients_own_node(cluster: FakeCluster) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     replies = say(cluster, "n2", peer, "MULTI", "INCR k", "CLIENT ID", "INCR k", "EXEC")
     assert replies[-1] == [1, peer.id, 2]
 
 
 def test_watch_on_follower_detects_write_made_through_another_node(cluster: FakeCluster) -> None:
-    watching, other = cluster.benches["n2"].peer(), cluster.benches["n3"].peer()
+    watching, other = cluster.nodes["n2"].peer(), cluster.nodes["n3"].peer()
     for line, is_broken in (("SET j 1", False), ("SET k 1", True)):
         assert say(cluster, "n2", watching, "WATCH k", "GET k") == [OK, None]
         say(cluster, "n3", other, line)
@@ -59,10 +59,10 @@ def test_watch_on_follower_detects_write_made_through_another_node(cluster: Fake
 
 
 def test_watch_survives_leader_change(cluster: FakeCluster) -> None:
-    watching, unchanged = cluster.benches["n2"].peer(), cluster.benches["n2"].peer()
+    watching, unchanged = cluster.nodes["n2"].peer(), cluster.nodes["n2"].peer()
     say(cluster, "n2", watching, "WATCH k")
     say(cluster, "n2", unchanged, "WATCH j")
-    say(cluster, "n1", cluster.benches["n1"].peer(), "SET k 1")
+    say(cluster, "n1", cluster.nodes["n1"].peer(), "SET k 1")
     cluster.elect("n3")
     cluster.tell_all()
     cluster.settle()
@@ -71,8 +71,8 @@ def test_watch_survives_leader_change(cluster: FakeCluster) -> None:
 
 
 def test_forwarded_exec_returns_single_unknown_error_when_leader_connection_is_lost(cluster: FakeCluster) -> None:
-    peer = cluster.benches["n2"].peer()
-    cluster.benches["n2"].send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
+    peer = cluster.nodes["n2"].peer()
+    cluster.nodes["n2"].send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
     link = link_from(cluster, "n2")
     link.carry()
     link.cut()
@@ -85,25 +85,25 @@ def test_forwarded_exec_returns_single_unknown_error_when_leader_connection_is_l
 @pytest.mark.parametrize("read", ["DBSIZE", "OBJECT IDLETIME c"])
 def test_retried_txn_with_node_local_read_returns_first_reply_without_divergence(read: str) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True)
-    for bench in cluster.benches.values():
-        bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
-    leader = cluster.benches["n1"]
+    for node in cluster.nodes.values():
+        node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+    leader = cluster.nodes["n1"]
     leader.send(leader.peer(), "SET short v PX 1")
     cluster.settle()
     # Each node removes expired keys and records the use of keys by itself.
-    expire_slice(cluster.benches["n2"].machine.databases, START_MS + 2, 10)
-    leader.node.now_ms += 5000
+    expire_slice(cluster.nodes["n2"].machine.databases, START_MS + 2, 10)
+    leader.driver.now_ms += 5000
     commands = [[b"INCR", b"c"], read.encode().split()]
     request = once(TABLE, txn.composed([], [*map(TABLE.spec_for, commands)], commands, []), "id")
     replies = []
-    for bench in (leader, cluster.benches["n2"], leader):
-        peer = bench.peer()
+    for node in (leader, cluster.nodes["n2"], leader):
+        peer = node.peer()
         peer.is_trusted = True
-        bench.connections.submit(peer, [[*request]], None)
+        node.connections.submit(peer, [[*request]], None)
         cluster.settle()
         replies += peer.taken()
     assert replies[0][1][0] == 1
     assert replies == [replies[0]] * 3
-    machines = [bench.machine for bench in cluster.benches.values()]
+    machines = [node.machine for node in cluster.nodes.values()]
     assert len({(machine.digests.value, machine.request_ids.digest) for machine in machines}) == 1
     assert [machine.request_ids.answers() for machine in machines] == [leader.machine.request_ids.answers()] * 3

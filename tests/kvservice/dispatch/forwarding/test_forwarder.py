@@ -21,7 +21,7 @@ from tests.kvservice.fake_node import resp, texts
 
 def test_follower_forwards_all_commands_of_one_loop_iteration_in_one_request() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     for number in range(4):
         peer = n2.peer()
         peer.db = number
@@ -40,7 +40,7 @@ def test_follower_forwards_all_commands_of_one_loop_iteration_in_one_request() -
 def test_forward_request_is_split_at_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarder_module, "REQUEST_BYTES_MAX", 100)
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     for number in range(8):
         n2.send(peer, f"SET k{number} {'v' * 30}")
@@ -53,7 +53,7 @@ def test_forward_request_is_split_at_size_limit(monkeypatch: pytest.MonkeyPatch)
 
 def test_full_forwarding_queue_returns_overloaded_errors_in_order() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     n2.replica.status.log_bytes_max = 2000
     peer, other = n2.peer(), n2.peer()
     for number in range(6):
@@ -75,7 +75,7 @@ def test_full_forwarding_queue_returns_overloaded_errors_in_order() -> None:
 
 def test_command_larger_than_forwarding_queue_limit_is_sent_alone() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     n2.replica.status.log_bytes_max = 2000
     peer, other = n2.peer(), n2.peer()
     n2.send(peer, f"SET k {'v' * 5000}")
@@ -91,7 +91,7 @@ def test_command_larger_than_forwarding_queue_limit_is_sent_alone() -> None:
 
 def test_forwarded_commands_are_counted_on_node_that_received_them() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k v", "INCR k", "NOSUCH")
     n2.send(peer, "GET k")
@@ -105,11 +105,11 @@ def test_forwarded_commands_are_counted_on_node_that_received_them() -> None:
 
 def test_commands_wait_for_leader_election_and_then_run_in_order() -> None:
     cluster = FakeCluster()
-    bench = cluster.benches["n2"]
-    bench.lead(None, 1)
-    peer = bench.peer()
-    bench.send(peer, "SET k 1")
-    bench.send(peer, "INCR k", "CLIENT SETNAME me", "GET k")
+    node = cluster.nodes["n2"]
+    node.lead(None, 1)
+    peer = node.peer()
+    node.send(peer, "SET k 1")
+    node.send(peer, "INCR k", "CLIENT SETNAME me", "GET k")
     cluster.turn()
     cluster.pass_time(1.0)
     assert peer.taken() == []
@@ -121,31 +121,31 @@ def test_commands_wait_for_leader_election_and_then_run_in_order() -> None:
 
 def test_commands_waiting_for_leader_run_locally_when_node_is_elected() -> None:
     cluster = FakeCluster()
-    bench = cluster.benches["n2"]
-    bench.lead(None, 1)
-    peer = bench.peer()
-    bench.send(peer, "SET k 1", "NOSUCH", "INCR k")
-    bench.send(peer, "GET k")
+    node = cluster.nodes["n2"]
+    node.lead(None, 1)
+    peer = node.peer()
+    node.send(peer, "SET k 1", "NOSUCH", "INCR k")
+    node.send(peer, "GET k")
     cluster.turn()
     cluster.elect("n2")
     cluster.tell_all()
     cluster.settle()
     assert texts(peer.taken()) == ["OK", "ERR unknown command 'NOSUCH', with args beginning with: ", 2, b"2"]
-    bench.send(peer, "INCR k")
+    node.send(peer, "INCR k")
     cluster.settle()
     assert peer.taken() == [3]
 
 
 def test_each_command_waiting_for_leader_times_out_separately_with_clusterdown() -> None:
     cluster = FakeCluster(leader_wait_ms=2000)
-    bench = cluster.benches["n2"]
-    bench.lead(None, 1)
-    early, late = bench.peer(), bench.peer()
-    bench.send(early, "SET k 1")
-    bench.send(early, "GET k")
+    node = cluster.nodes["n2"]
+    node.lead(None, 1)
+    early, late = node.peer(), node.peer()
+    node.send(early, "SET k 1")
+    node.send(early, "GET k")
     cluster.turn()
     cluster.pass_time(1.5)
-    bench.send(late, "GET k")
+    node.send(late, "GET k")
     cluster.turn()
     cluster.pass_time(1.0)
     assert texts(early.taken()) == ["CLUSTERDOWN The cluster has no leader"] * 2
@@ -154,14 +154,14 @@ def test_each_command_waiting_for_leader_times_out_separately_with_clusterdown()
     cluster.turn()
     assert error_of(late) is NoLeader
     assert cluster.log == []
-    assert bench.replica.forwarder.calls_pending == 0
+    assert node.replica.forwarder.calls_pending == 0
 
 
 def test_node_that_discovers_leader_on_failed_proposal_forwards_command() -> None:
     cluster = FakeCluster()
     cluster.elect("n1")
-    n2 = cluster.benches["n2"]
-    n2.node.is_leader, n2.node.leader_id, n2.node.term = False, "n1", 1
+    n2 = cluster.nodes["n2"]
+    n2.driver.is_leader, n2.driver.leader_id, n2.driver.term = False, "n1", 1
     peer = n2.peer()
     n2.send(peer, "SET k 1")
     n2.turn()
@@ -173,7 +173,7 @@ def test_follower_retries_failed_connection_to_leader() -> None:
     cluster = FakeCluster()
     cluster.elect("n1")
     cluster.tell_all()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k 1")
     for _ in range(5):
@@ -187,7 +187,7 @@ def test_follower_retries_failed_connection_to_leader() -> None:
 
 def test_malformed_forward_reply_closes_connection_to_leader() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     writer = n2.peer()
     for damage in (b"\xc1", b"\x93\x01\x02\x03"):
         n2.send(writer, "SET k 1")
@@ -205,7 +205,7 @@ def test_malformed_forward_reply_closes_connection_to_leader() -> None:
 
 def test_forward_reply_with_unknown_call_id_is_ignored() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     answer = raft_pb2.ForwardReply(call_id=99, replies=b"\x91\x01")
     link = link_from(cluster, "n2")
     n2.replica.forwarder.received(link, raft_pb2.ForwardResponse(replies=[answer]))

@@ -45,7 +45,7 @@ from tests.kvservice.fake_node import START_MS, resp, texts
 
 def test_follower_does_not_resend_forwarded_write_that_may_have_run() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "APPEND k x")
     link = link_from(cluster, "n2")
@@ -57,13 +57,13 @@ def test_follower_does_not_resend_forwarded_write_that_may_have_run() -> None:
     cluster.settle()
     cluster.pass_time(10)
     cluster.settle()
-    assert cluster.benches["n1"].machine.databases[0].get(b"k") == b"x"
+    assert cluster.nodes["n1"].machine.databases[0].get(b"k") == b"x"
     assert [entry.payload for entry in cluster.log if entry.payload] == [resp("APPEND k x")]
 
 
 def test_unsent_forwarded_command_is_sent_on_next_connection() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "APPEND k x")
     link_from(cluster, "n2").cut()
@@ -77,13 +77,13 @@ def test_forwarded_replies_reach_right_client_in_request_order() -> None:
     cluster = cluster_led_by_n1()
     peers = []
     for name in ("n2", "n3", "n1"):
-        bench = cluster.benches[name]
+        node = cluster.nodes[name]
         for _ in range(3):
-            peer = bench.peer()
+            peer = node.peer()
             peers.append(peer)
             # The ids of callers are the same on every node.
             for number in range(3):
-                bench.send(peer, f"SET {name}:{peer.id} {number}", f"GET {name}:{peer.id}")
+                node.send(peer, f"SET {name}:{peer.id} {number}", f"GET {name}:{peer.id}")
     cluster.settle()
     for peer in peers:
         assert peer.taken() == [OK, b"0", OK, b"1", OK, b"2"]
@@ -91,8 +91,8 @@ def test_forwarded_replies_reach_right_client_in_request_order() -> None:
 
 def test_new_leader_serves_no_read_before_its_noop_entry_commits() -> None:
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
-    writer, local, remote = n1.peer(), n2.peer(), cluster.benches["n3"].peer()
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
+    writer, local, remote = n1.peer(), n2.peer(), cluster.nodes["n3"].peer()
     n1.send(writer, "SET k new")
     cluster.turn()
     cluster.commit()
@@ -100,7 +100,7 @@ def test_new_leader_serves_no_read_before_its_noop_entry_commits() -> None:
     cluster.elect("n2")
     cluster.tell_all()
     n2.send(local, "GET k")
-    cluster.benches["n3"].send(remote, "GET k")
+    cluster.nodes["n3"].send(remote, "GET k")
     link = link_from(cluster, "n3")
     link.open()
     for _ in range(3):
@@ -113,7 +113,7 @@ def test_new_leader_serves_no_read_before_its_noop_entry_commits() -> None:
 
 def test_follower_that_has_applied_nothing_returns_current_data() -> None:
     cluster = cluster_led_by_n1()
-    n1, n3 = cluster.benches["n1"], cluster.benches["n3"]
+    n1, n3 = cluster.nodes["n1"], cluster.nodes["n3"]
     writer, reader = n1.peer(), n3.peer()
     n1.send(writer, "SET k v")
     cluster.turn()
@@ -131,7 +131,7 @@ def test_follower_that_has_applied_nothing_returns_current_data() -> None:
 def test_write_committed_by_next_leader_returns_its_normal_reply() -> None:
     """The leader that proposed the write lost its leadership before the commit, and the next leader has the entry."""
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     local, remote = n1.peer(), n2.peer()
     n1.send(local, "INCR a")
     n2.send(remote, "INCR b")
@@ -147,7 +147,7 @@ def test_write_committed_by_next_leader_returns_its_normal_reply() -> None:
 
 def test_write_discarded_in_failover_is_retried_on_next_leader_without_error() -> None:
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     local, remote = n1.peer(), n2.peer()
     n1.send(local, "INCR a")
     n2.send(remote, "INCR b")
@@ -161,7 +161,7 @@ def test_write_discarded_in_failover_is_retried_on_next_leader_without_error() -
 
 def test_after_leadership_loss_write_reports_unknown_outcome_and_read_is_retried() -> None:
     cluster = cluster_led_by_n1()
-    n1 = cluster.benches["n1"]
+    n1 = cluster.nodes["n1"]
     writer, reader = n1.peer(), n1.peer()
     n1.send(writer, "INCR a")
     n1.send(reader, "GET b")
@@ -182,7 +182,7 @@ def test_after_leadership_loss_write_reports_unknown_outcome_and_read_is_retried
 
 def test_follower_answers_connection_commands_locally_after_pending_commands() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k 1", "CLIENT SETNAME me", "CLIENT GETNAME", "GET k", "SELECT 3", "GET k")
     assert peer.taken() == []
@@ -193,7 +193,7 @@ def test_follower_answers_connection_commands_locally_after_pending_commands() -
 
 def test_client_pause_affects_only_clients_of_that_node() -> None:
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     local, remote = n1.peer(), n2.peer()
     n1.send(local, "CLIENT PAUSE 100000")
     n1.send(local, "SET a 1")
@@ -209,7 +209,7 @@ def test_client_pause_affects_only_clients_of_that_node() -> None:
 
 def test_follower_that_is_shutting_down_rejects_commands_instead_of_forwarding() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     n2.replica.drain()
     peer = n2.peer()
     n2.send(peer, "SET k 1")
@@ -219,7 +219,7 @@ def test_follower_that_is_shutting_down_rejects_commands_instead_of_forwarding()
 
 def test_errors_of_rejected_commands_keep_their_order_among_forwarded_commands() -> None:
     cluster = cluster_led_by_n1(key_bytes_max=16)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "NOSUCH")
     assert len(peer.taken()) == 1, "there is nothing to wait for"
@@ -237,7 +237,7 @@ def test_errors_of_rejected_commands_keep_their_order_among_forwarded_commands()
 
 def test_only_leader_enforces_maxmemory_for_forwarded_writes() -> None:
     cluster = cluster_led_by_n1(maxmemory=1)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k 1")
     cluster.settle()
@@ -247,7 +247,7 @@ def test_only_leader_enforces_maxmemory_for_forwarded_writes() -> None:
     assert peer.taken() == []
     cluster.settle()
     assert texts(peer.taken()) == ["OOM command not allowed when used memory > 'maxmemory'.", b"1"]
-    n1 = cluster.benches["n1"]
+    n1 = cluster.nodes["n1"]
     assert n1.run(n1.peer(), "CONFIG SET maxmemory 0") == [OK]
     n2.send(peer, "SET k 3")
     cluster.settle()
@@ -256,7 +256,7 @@ def test_only_leader_enforces_maxmemory_for_forwarded_writes() -> None:
 
 def test_maxmemory_set_on_follower_applies_everywhere_and_only_leader_evicts() -> None:
     cluster = cluster_led_by_n1(maxmemory_policy="allkeys-lru")
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k 1", "SET j 2")
     cluster.settle()
@@ -264,48 +264,48 @@ def test_maxmemory_set_on_follower_applies_everywhere_and_only_leader_evicts() -
     n2.send(peer, "CONFIG SET maxmemory 1")
     cluster.settle()
     assert peer.taken() == [OK]
-    assert {bench.config.maxmemory for bench in cluster.benches.values()} == {1}
-    assert n2.node.log == []
+    assert {node.config.maxmemory for node in cluster.nodes.values()} == {1}
+    assert n2.driver.log == []
     assert not n2.machine.databases[0].key_count
 
 
 def test_only_leader_proposes_entries_that_advance_log_time(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = cluster_led_by_n1()
-    for bench in cluster.benches.values():
-        bench.replica.router.move_time()
-    assert [len(bench.soon) for bench in cluster.benches.values()] == [1, 0, 0]
+    for node in cluster.nodes.values():
+        node.replica.router.move_time()
+    assert [len(node.soon) for node in cluster.nodes.values()] == [1, 0, 0]
     cluster.turn()
-    assert [len(bench.node.log) for bench in cluster.benches.values()] == [1, 0, 0]
-    peer = cluster.benches["n2"].peer()
-    cluster.benches["n2"].send(peer, "SET k v PX 500", "SET j w")
+    assert [len(node.driver.log) for node in cluster.nodes.values()] == [1, 0, 0]
+    peer = cluster.nodes["n2"].peer()
+    cluster.nodes["n2"].send(peer, "SET k v PX 500", "SET j w")
     cluster.settle()
     monkeypatch.setattr("kvservice.dispatch.runner.time_ns", lambda: (START_MS + 1000) * 1_000_000)
-    cluster.benches["n1"].node.now_ms = START_MS + 1000
-    cluster.benches["n2"].send(peer, "GET j", "GET k", "GET j")
+    cluster.nodes["n1"].driver.now_ms = START_MS + 1000
+    cluster.nodes["n2"].send(peer, "GET j", "GET k", "GET j")
     cluster.settle()
     assert peer.taken() == [OK, OK, b"w", None, b"w"]
 
 
 def test_ping_echo_and_time_are_answered_locally_even_without_leader() -> None:
     cluster = cluster_led_by_n1()
-    for name, bench in cluster.benches.items():
-        peer = bench.peer()
+    for name, node in cluster.nodes.items():
+        peer = node.peer()
         if name == "n3":
-            bench.lead(None, 1, is_leader=False)
-        bench.send(peer, "PING")
-        bench.send(peer, "PING", "ECHO x")
+            node.lead(None, 1, is_leader=False)
+        node.send(peer, "PING")
+        node.send(peer, "PING", "ECHO x")
         assert texts(peer.taken()) == ["PONG", "PONG", b"x"]
-        bench.send(peer, "TIME")
+        node.send(peer, "TIME")
         assert len(peer.taken()) == 1
-        assert bench.replica.forwarder.calls_pending == 0
+        assert node.replica.forwarder.calls_pending == 0
 
 
 def test_ping_reply_waits_for_earlier_commands_of_same_client() -> None:
     cluster = cluster_led_by_n1()
-    for bench in cluster.benches.values():
-        peer = bench.peer()
-        bench.send(peer, "SET k 1")
-        bench.send(peer, "PING")
+    for node in cluster.nodes.values():
+        peer = node.peer()
+        node.send(peer, "SET k 1")
+        node.send(peer, "PING")
         assert peer.taken() == []
         cluster.settle()
         assert texts(peer.taken()) == ["OK", "PONG"]
@@ -313,7 +313,7 @@ def test_ping_reply_waits_for_earlier_commands_of_same_client() -> None:
 
 def test_forwarded_linearizable_read_waits_for_read_index_despite_stale_default() -> None:
     cluster = cluster_led_by_n1(read_mode="stale")
-    leader, follower = cluster.benches["n1"], cluster.benches["n2"]
+    leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
     careful, usual = follower.peer(), follower.peer()
     careful.is_stale = False
     follower.send(careful, "GET k")

@@ -32,7 +32,7 @@ def cluster() -> FakeCluster:
 def sent_and_cut(cluster: FakeCluster, peer: Peer, *chunks: str) -> None:
     """Have the leader propose each chunk that a client of n2 sends, and then cut the link between the two nodes."""
     for chunk in chunks:
-        cluster.benches["n2"].send(peer, *chunk.split("; "))
+        cluster.nodes["n2"].send(peer, *chunk.split("; "))
     link = link_from(cluster, "n2")
     link.send()
     while link.requests:
@@ -42,8 +42,8 @@ def sent_and_cut(cluster: FakeCluster, peer: Peer, *chunks: str) -> None:
 
 
 def test_forwarded_write_that_survives_failover_returns_its_reply(cluster: FakeCluster) -> None:
-    other, peer = cluster.benches["n3"].peer(), cluster.benches["n2"].peer()
-    cluster.benches["n3"].send(other, "INCRBY k 11")
+    other, peer = cluster.nodes["n3"].peer(), cluster.nodes["n2"].peer()
+    cluster.nodes["n3"].send(other, "INCRBY k 11")
     link_from(cluster, "n3").carry()
     sent_and_cut(cluster, peer, "INCR k")
     assert peer.taken() == []
@@ -54,16 +54,16 @@ def test_forwarded_write_that_survives_failover_returns_its_reply(cluster: FakeC
 
 
 def test_forwarded_write_lost_in_failover_is_applied_once_by_next_leader(cluster: FakeCluster) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     sent_and_cut(cluster, peer, "INCR k", "INCR k")
     cluster.elect("n3", surviving=0)
     cluster.settle()
     assert peer.taken() == [1, 2]
-    assert cluster.benches["n1"].machine.databases[0].get(b"k") == 2
+    assert cluster.nodes["n1"].machine.databases[0].get(b"k") == 2
 
 
 def test_forwarded_reads_between_writes_return_correct_values_after_failover(cluster: FakeCluster) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     sent_and_cut(cluster, peer, "SET k 1; GET k", "GET k", "SELECT 3", "INCR k; GET k; INCR k", "GET k")
     cluster.elect("n3")
     cluster.settle()
@@ -71,10 +71,10 @@ def test_forwarded_reads_between_writes_return_correct_values_after_failover(clu
 
 
 def test_pipelined_read_and_write_split_by_leader_keep_their_order(cluster: FakeCluster) -> None:
-    peer = cluster.benches["n2"].peer()
-    cluster.benches["n2"].send(peer, "SET a text")
+    peer = cluster.nodes["n2"].peer()
+    cluster.nodes["n2"].send(peer, "SET a text")
     cluster.settle()
-    cluster.benches["n2"].send(peer, "GET a", "COPY a b")
+    cluster.nodes["n2"].send(peer, "GET a", "COPY a b")
     link = link_from(cluster, "n2")
     link.send()
     link.arrive()
@@ -84,30 +84,30 @@ def test_pipelined_read_and_write_split_by_leader_keep_their_order(cluster: Fake
     cluster.turn()
     cluster.commit()
     cluster.learn("n2")
-    assert cluster.benches["n2"].machine.databases[0].get(b"b") == b"text"
+    assert cluster.nodes["n2"].machine.databases[0].get(b"b") == b"text"
     cluster.settle()
     assert peer.taken() == [OK, b"text", 1]
 
 
 def test_entry_with_commands_from_several_nodes_applies_identically_after_failover(cluster: FakeCluster) -> None:
-    callers = [cluster.benches[name].peer() for name in ("n1", "n2", "n3", "n2")]
+    callers = [cluster.nodes[name].peer() for name in ("n1", "n2", "n3", "n2")]
     for number, peer in enumerate(callers):
         peer.db = number % 2
-        node = ("n1", "n2", "n3", "n2")[number]
-        cluster.benches[node].send(peer, "APPEND k a", f"APPEND k {number}", "SET j 1")
-        if node != "n1":
-            link_from(cluster, node).carry()
+        member = ("n1", "n2", "n3", "n2")[number]
+        cluster.nodes[member].send(peer, "APPEND k a", f"APPEND k {number}", "SET j 1")
+        if member != "n1":
+            link_from(cluster, member).carry()
     cluster.turn()
     link_from(cluster, "n2").cut()
     cluster.elect("n2")
     cluster.settle()
-    states = [bench.machine for bench in cluster.benches.values()]
+    states = [node.machine for node in cluster.nodes.values()]
     assert all(states[0].is_equal(other) for other in states[1:])
     assert [callers[1].taken(), callers[3].taken()] == [[1, 2, OK], [3, 4, OK]]
 
 
 def test_follower_recovers_forwarded_script_reply_from_log_after_failover(cluster: FakeCluster) -> None:
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.connections.submit(peer, [[b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"k"]], None)
     sent_and_cut(cluster, peer)
@@ -120,7 +120,7 @@ def test_forwarded_script_with_reply_too_large_for_log_is_unknown_after_failover
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvservice.dispatch.batch.ANSWER_BYTES_MAX", 10)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.connections.submit(peer, [[b"EVAL", b"redis.call('INCR', 'k') return 'eleven bytes'", b"0"]], None)
     sent_and_cut(cluster, peer)
@@ -132,7 +132,7 @@ def test_forwarded_script_with_reply_too_large_for_log_is_unknown_after_failover
 def test_forwarded_pipeline_partly_rejected_by_leader_is_unknown_after_failover() -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=1024)
     cluster.settle()
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     sent_and_cut(cluster, peer, "INCR k; SETRANGE k 2000 x", "INCR k")
     cluster.elect("n3")
     cluster.settle()
@@ -141,7 +141,7 @@ def test_forwarded_pipeline_partly_rejected_by_leader_is_unknown_after_failover(
 
 
 def test_forwarded_write_that_snapshot_may_contain_has_unknown_outcome(cluster: FakeCluster) -> None:
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     sent_and_cut(cluster, peer, "INCR k")
     n2.replica.runner.on_restore.append(lambda _snapshot: None)
@@ -151,7 +151,7 @@ def test_forwarded_write_that_snapshot_may_contain_has_unknown_outcome(cluster: 
 
 
 def test_leader_does_not_propose_queued_forwarded_write_in_later_term(cluster: FakeCluster) -> None:
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "GET k")
     n2.send(peer, "INCR k")
@@ -169,17 +169,17 @@ def test_leader_does_not_propose_queued_forwarded_write_in_later_term(cluster: F
 
 def test_log_entries_omit_origin_header_at_oldest_feature_level() -> None:
     cluster = FakeCluster(adds_origin_headers=True)
-    for bench in cluster.benches.values():
-        bench.machine.reported_level = OLDEST_LEVEL
+    for node in cluster.nodes.values():
+        node.machine.reported_level = OLDEST_LEVEL
     cluster.elect("n1")
     cluster.tell_all()
     cluster.settle()
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     for level in (OLDEST_LEVEL, NEWEST_LEVEL):
-        for bench in cluster.benches.values():
-            bench.machine.reported_level = level
+        for node in cluster.nodes.values():
+            node.machine.reported_level = level
         for _ in range(2):
-            cluster.benches["n2"].send(peer, "SET k v")
+            cluster.nodes["n2"].send(peer, "SET k v")
             cluster.settle()
     assert peer.taken() == [OK] * 4
     payloads = [entry.payload for entry in cluster.log if entry.payload]
@@ -190,7 +190,7 @@ def test_log_entries_omit_origin_header_at_oldest_feature_level() -> None:
 
 
 def test_forwarded_reply_is_delivered_once_when_log_arrives_before_leader_response(cluster: FakeCluster) -> None:
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k", "NOSUCH")
     link = link_from(cluster, "n2")
@@ -211,7 +211,7 @@ def log_comes_first(cluster: FakeCluster, peer: Peer, *chunks: list[list[bytes]]
     """Have n2 apply the entries for its client's commands before the leader's replies have been sent."""
     link = link_from(cluster, "n2")
     for chunk in chunks:
-        cluster.benches["n2"].connections.submit(peer, chunk, None)
+        cluster.nodes["n2"].connections.submit(peer, chunk, None)
         cluster.turn()
         link.send()
         link.arrive()
@@ -245,7 +245,7 @@ LONG_REPLY = b"x" * origins.ANSWER_BYTES_MAX
     ids=["long reply", "writes behind it", "scripts among writes", "many short replies"],
 )
 def test_reply_that_follower_cannot_derive_from_log_comes_from_leader(cluster: FakeCluster, chunks, replies) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     log_comes_first(cluster, peer, *chunks)
     cluster.settle()
     assert peer.taken() == replies
@@ -253,7 +253,7 @@ def test_reply_that_follower_cannot_derive_from_log_comes_from_leader(cluster: F
 
 @pytest.mark.parametrize("is_deposed", [False, True])
 def test_committed_forwarded_write_is_not_resent_when_its_reply_is_lost(cluster: FakeCluster, is_deposed: bool) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     link = log_comes_first(cluster, peer, [LONG_SCRIPT], [COUNT])
     assert peer.taken() == []
     link.cut()
@@ -262,7 +262,7 @@ def test_committed_forwarded_write_is_not_resent_when_its_reply_is_lost(cluster:
     cluster.settle()
     lost, count = peer.taken()
     assert (type(lost.cause), count) == (LeadershipLost, 2)
-    assert cluster.benches["n3"].machine.databases[0].get(b"k") == 2
+    assert cluster.nodes["n3"].machine.databases[0].get(b"k") == 2
 
 
 REFUSED_IN_PART = [COUNT, [b"SETRANGE", b"text", b"5000", b"x"]]
@@ -276,11 +276,11 @@ def test_reply_not_derivable_from_log_comes_from_old_leader_after_handover(
 ) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=4096)
     cluster.settle()
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     if is_committed_by_old_leader:
         log_comes_first(cluster, peer, commands)
     else:
-        cluster.benches["n2"].connections.submit(peer, commands, None)
+        cluster.nodes["n2"].connections.submit(peer, commands, None)
         cluster.turn()
         link = link_from(cluster, "n2")
         link.send()
@@ -291,7 +291,7 @@ def test_reply_not_derivable_from_log_comes_from_old_leader_after_handover(
     cluster.commit()
     cluster.learn("n2")
     cluster.turn()
-    cluster.benches["n2"].send(peer, "INCR k")
+    cluster.nodes["n2"].send(peer, "INCR k")
     assert peer.taken() == []
     cluster.settle()
     *replies, count = peer.taken()
@@ -300,7 +300,7 @@ def test_reply_not_derivable_from_log_comes_from_old_leader_after_handover(
 
 
 def test_follower_waits_only_briefly_for_reply_from_silent_old_leader(cluster: FakeCluster) -> None:
-    peer = cluster.benches["n2"].peer()
+    peer = cluster.nodes["n2"].peer()
     log_comes_first(cluster, peer, [LONG_SCRIPT])
     cluster.elect("n3")
     cluster.tell("n2")

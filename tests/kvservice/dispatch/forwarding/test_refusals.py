@@ -19,7 +19,7 @@ from tests.kvservice.dispatch.forwarding.fake_cluster import (
 
 def test_commands_forwarded_in_old_term_are_returned_and_resent_in_order() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k 1")
     n2.send(peer, "INCR k")
@@ -28,7 +28,7 @@ def test_commands_forwarded_in_old_term_are_returned_and_resent_in_order() -> No
     cluster.elect("n1")
     link.carry()
     assert peer.taken() == []
-    assert cluster.benches["n1"].node.log == []
+    assert cluster.nodes["n1"].driver.log == []
     assert n2.replica.forwarder.calls_returned == 2
     cluster.tell_all()
     cluster.settle()
@@ -37,7 +37,7 @@ def test_commands_forwarded_in_old_term_are_returned_and_resent_in_order() -> No
 
 def test_leader_that_stepped_down_returns_forwarded_commands_without_running_them() -> None:
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     reader, writer = n2.peer(), n2.peer()
     n2.send(reader, "GET j")
     n2.send(writer, "SET k 1")
@@ -46,7 +46,7 @@ def test_leader_that_stepped_down_returns_forwarded_commands_without_running_the
     n1.lead(None, 1)
     link.carry()
     n1.turn()
-    assert n1.node.log == []
+    assert n1.driver.log == []
     assert n1.replica.forwarder.calls_pending == 0
     assert n2.replica.forwarder.calls_returned == 2
     cluster.elect("n3")
@@ -58,7 +58,7 @@ def test_leader_that_stepped_down_returns_forwarded_commands_without_running_the
 def test_leader_rejects_all_later_calls_on_forwarding_stream_after_rejecting_one() -> None:
     """Else a later write of a caller would run before an earlier one, which its node sends again."""
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     peer = n2.peer()
     link = link_from(cluster, "n2")
     n2.send(peer, "APPEND k a")
@@ -71,18 +71,18 @@ def test_leader_rejects_all_later_calls_on_forwarding_stream_after_rejecting_one
     n1.replica.status.refusal = None
     link.arrive()
     n1.turn()
-    assert n1.node.log == []
+    assert n1.driver.log == []
     cluster.settle()
     assert peer.taken() == [1, 2]
 
 
 def test_leadership_transfer_delays_commands_without_failing_them() -> None:
     cluster = cluster_led_by_n1()
-    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     from_before, local, remote = n1.peer(), n1.peer(), n2.peer()
     n1.send(from_before, "APPEND k a")
     cluster.turn()
-    n1.node.refuses = handing_over()
+    n1.driver.refuses = handing_over()
     n1.send(from_before, "APPEND k b")
     n1.send(local, "INCR n")
     n2.send(remote, "INCR m")
@@ -94,21 +94,21 @@ def test_leadership_transfer_delays_commands_without_failing_them() -> None:
     assert (from_before.taken(), local.taken(), remote.taken()) == ([], [], [])
     cluster.elect("n3")
     cluster.tell_all()
-    n1.node.refuses = None
+    n1.driver.refuses = None
     cluster.settle()
     assert (from_before.taken(), local.taken(), remote.taken()) == ([1, 2], [1], [1])
 
 
 def test_old_leader_serves_waiting_commands_after_failed_leadership_transfer() -> None:
     cluster = cluster_led_by_n1()
-    n1 = cluster.benches["n1"]
+    n1 = cluster.nodes["n1"]
     peer = n1.peer()
-    n1.node.refuses = handing_over()
+    n1.driver.refuses = handing_over()
     n1.send(peer, "APPEND k a")
     n1.send(peer, "GET k")
     cluster.turn()
     assert peer.taken() == []
-    n1.node.refuses = None
+    n1.driver.refuses = None
     cluster.settle()
     assert peer.taken() == [1, b"a"]
     assert not n1.replica.router.is_forwarding
@@ -116,7 +116,7 @@ def test_old_leader_serves_waiting_commands_after_failed_leadership_transfer() -
 
 def test_writes_forwarded_to_silent_old_leader_end_unknown_and_reads_go_to_new_leader() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     writer, reader = n2.peer(), n2.peer()
     n2.send(writer, "SET k 1")
     n2.send(reader, "GET k")
@@ -143,7 +143,7 @@ def test_writes_forwarded_to_silent_old_leader_end_unknown_and_reads_go_to_new_l
 
 def test_follower_keeps_waiting_for_last_leaders_reply_while_no_leader_is_known() -> None:
     cluster = cluster_led_by_n1(outcome_timeout_ms=3000)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k")
     old = link_from(cluster, "n2")
@@ -162,7 +162,7 @@ def test_follower_keeps_waiting_for_last_leaders_reply_while_no_leader_is_known(
 
 def test_forwarded_write_times_out_as_unknown_while_no_leader_is_known() -> None:
     cluster = cluster_led_by_n1(outcome_timeout_ms=3000)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k")
     link_from(cluster, "n2").carry()
@@ -175,19 +175,19 @@ def test_forwarded_write_times_out_as_unknown_while_no_leader_is_known() -> None
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_read_pipelined_with_timed_out_write_fails_without_waiting_again(name: str) -> None:
     cluster = cluster_led_by_n1()
-    bench = cluster.benches[name]
-    peer = bench.peer()
-    bench.send(peer, "INCR k", "GET j")
+    node = cluster.nodes[name]
+    peer = node.peer()
+    node.send(peer, "INCR k", "GET j")
     if name == "n1":
-        bench.turn()
-        bench.lead(None, 2)
-        bench.refuse(OutcomeUnknown(1, 1, "the time is over"))
+        node.turn()
+        node.lead(None, 2)
+        node.refuse(OutcomeUnknown(1, 1, "the time is over"))
     else:
         link_from(cluster, "n2").carry()
-        bench.lead(None, 1)
+        node.lead(None, 1)
         cluster.pass_time(2.0)
     cluster.pass_time(0.1)
-    bench.turn()
+    node.turn()
     assert [type(reply.cause) for reply in peer.taken() if isinstance(reply, ErrorReply)] == [LeadershipLost, NoLeader]
 
 
@@ -197,28 +197,28 @@ def test_read_pipelined_with_timed_out_write_fails_without_waiting_again(name: s
 )
 def test_stalled_leader_answers_reads_that_wait_for_an_entry(name: str, lines: list[str], prefix: str) -> None:
     cluster = cluster_led_by_n1()
-    leader, bench = cluster.benches["n1"], cluster.benches[name]
+    leader, node = cluster.nodes["n1"], cluster.nodes[name]
     leader.run(leader.peer(), "SET due 1 PX 10")
-    leader.replica.runner.wall_clock_ms = lambda: leader.node.now_ms + 20
-    peer = bench.peer()
-    bench.send(peer, *lines)
+    leader.replica.runner.wall_clock_ms = lambda: leader.driver.now_ms + 20
+    peer = node.peer()
+    node.send(peer, *lines)
     link_from(cluster, "n2").carry()
     leader.turn()
     leader.end_round()
     leader.turn()
-    leader.node.is_stalled = True
+    leader.driver.is_stalled = True
     leader.refuse(OutcomeUnknown(2, 1, "the time is over"))
     leader.turn()
     link_from(cluster, "n2").carry()
     replies = peer.taken()
     assert len(replies) == len(lines)
     assert replies[0].cause.resp_prefix == prefix
-    assert not leader.node.queued
+    assert not leader.driver.queued
 
 
 def test_unknown_write_outcome_is_kept_when_follower_becomes_leader_and_runs_the_rest() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k", "GET j")
     link_from(cluster, "n2").carry()
@@ -232,7 +232,7 @@ def test_unknown_write_outcome_is_kept_when_follower_becomes_leader_and_runs_the
 
 def test_only_successful_write_clears_sessions_unknown_outcome_flag() -> None:
     cluster = cluster_led_by_n1(key_bytes_max=512, value_bytes_max=1024)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k")
     link = link_from(cluster, "n2")
@@ -249,7 +249,7 @@ def test_only_successful_write_clears_sessions_unknown_outcome_flag() -> None:
 
 def test_old_leader_can_still_deliver_reply_of_forwarded_write() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k")
     old = link_from(cluster, "n2")

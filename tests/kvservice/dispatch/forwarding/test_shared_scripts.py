@@ -19,14 +19,14 @@ def cluster():
 
 
 def connect(cluster, count):
-    peers = [cluster.benches["n2"].peer() for _ in range(count)]
+    peers = [cluster.nodes["n2"].peer() for _ in range(count)]
     for peer in peers:
         peer.is_connection = True
     return peers
 
 
 def submit(cluster, peer, *commands):
-    cluster.benches["n2"].connections.submit(peer, list(commands), None)
+    cluster.nodes["n2"].connections.submit(peer, list(commands), None)
 
 
 def propose(cluster):
@@ -76,7 +76,7 @@ def test_command_does_not_overtake_blpop_queued_behind_forwarded_scripts(cluster
 
 def test_scripts_forwarded_together_keep_each_connections_database_and_permissions(cluster):
     plain, selected, limited = connect(cluster, 3)
-    n2 = cluster.benches["n2"]
+    n2 = cluster.nodes["n2"]
     n2.send(plain, "ACL SETUSER ann on nopass ~* +@all -incr")
     cluster.settle()
     n2.send(selected, "SELECT 1")
@@ -128,7 +128,7 @@ def test_forwarded_scripts_lost_in_failover_run_once_and_in_order(cluster, next_
 
 
 def test_client_of_follower_receives_busy_while_another_clients_script_loops(cluster):
-    leader = cluster.benches["n1"]
+    leader = cluster.nodes["n1"]
     leader.replica.router.scripts.is_slice_over, leader.replica.router.scripts.pause_seconds = lambda: True, 0.001
     runaway, other = connect(cluster, 2)
     submit(cluster, runaway, [b"EVAL", b"while true do end", b"0"])

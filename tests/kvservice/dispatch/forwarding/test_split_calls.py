@@ -11,7 +11,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import decode_replies
 from redan.raft.v1 import raft_pb2
 from replication.errors import NotApplied, OutcomeUnknown
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 SCRIPT = "EVAL return(redis.call('INCR',KEYS[1])) 1 {}"
 REFUSED_SCRIPT = "EVAL {}"
@@ -22,9 +22,9 @@ class Leader:
     """A leader that gets the calls of one client of a follower. Each command has a key of its own."""
 
     def __init__(self):
-        self.bench = Bench()
-        self.bench.node.reads_at_once = False
-        self.stream = ForwardedStream(self.bench.replica, "n2", lambda: None)
+        self.node = FakeNode()
+        self.node.driver.reads_at_once = False
+        self.stream = ForwardedStream(self.node.replica, "n2", lambda: None)
         self.calls = []
 
     def receive(self, *commands):
@@ -35,12 +35,12 @@ class Leader:
         self.stream.received(raft_pb2.ForwardRequest(term=1, calls=[call], origin=b"n2"))
 
     def step_down(self):
-        self.bench.lead("n3", 2)
-        self.bench.refuse_reads()
-        self.bench.turn()
+        self.node.lead("n3", 2)
+        self.node.refuse_reads()
+        self.node.turn()
 
     def check_answers(self):
-        self.bench.turn()
+        self.node.turn()
         answers = [answer for response in iter(self.stream.next_response, None) for answer in response.replies]
         assert sorted(answer.call_id for answer in answers) == [*range(len(self.calls))]
         for answer in answers:
@@ -48,7 +48,7 @@ class Leader:
             refusals = [ErrorReply(NotAppliedError())] * len(commands)
             replies = refusals if answer.not_applied else decode_replies(answer.replies)
             for at, (command, reply) in enumerate(zip(commands, replies, strict=True)):
-                is_applied = self.bench.machine.databases[0].get(b"%d.%d" % (answer.call_id, at)) is not None
+                is_applied = self.node.machine.databases[0].get(b"%d.%d" % (answer.call_id, at)) is not None
                 if not isinstance(reply, ErrorReply):
                     assert (reply, is_applied) == ((1, True) if "INCR" in command else (None, False))
                 elif not isinstance(reply.cause, OutcomeUnknownError):
@@ -60,8 +60,8 @@ def test_partly_applied_forwarded_scripts_are_not_reported_as_not_applied():
     leader = Leader()
     leader.receive(SCRIPT)
     leader.receive(SCRIPT, REFUSED_SCRIPT, SCRIPT)
-    leader.bench.turn()
-    leader.bench.commit()
+    leader.node.turn()
+    leader.node.commit()
     leader.step_down()
     leader.check_answers()
 
@@ -70,17 +70,17 @@ def test_partly_applied_forwarded_scripts_are_not_reported_as_not_applied():
 def test_forwarded_replies_match_applied_writes_whenever_leadership_ends(commands):
     for seed in range(60):
         rng, leader = random.Random(seed), Leader()
-        bench = leader.bench
+        node = leader.node
         for _ in range(rng.randint(1, 5)):
             leader.receive(*rng.choices(commands, k=rng.randint(1, 3)))
-            for step in rng.choices([bench.turn, bench.replica.router.flush, bench.commit, bench.end_round], k=2):
+            for step in rng.choices([node.turn, node.replica.router.flush, node.commit, node.end_round], k=2):
                 step()
         leader.step_down()
-        bench.commit(rng.randint(0, len(bench.node.queued)))
-        for entry, _batch in [*bench.node.queued][: rng.randint(0, 3)]:
-            bench.refuse(OutcomeUnknown(entry.index, 1, "timed out"), 1)
-            bench.replica.runner.apply(entry, None)
-        bench.refuse(NotApplied(1, 1))
+        node.commit(rng.randint(0, len(node.driver.queued)))
+        for entry, _batch in [*node.driver.queued][: rng.randint(0, 3)]:
+            node.refuse(OutcomeUnknown(entry.index, 1, "timed out"), 1)
+            node.replica.runner.apply(entry, None)
+        node.refuse(NotApplied(1, 1))
         leader.check_answers()
 
 
@@ -88,19 +88,19 @@ def test_applied_forwarded_write_after_failed_read_is_not_reported_as_not_applie
     leader = Leader()
     for command in ("INCR {}", "GET {}", "INCR {}"):
         leader.receive(command)
-        leader.bench.replica.router.flush()
+        leader.node.replica.router.flush()
     leader.step_down()
-    leader.bench.commit(1)
-    for entry, _batch in [*leader.bench.node.queued]:
-        leader.bench.refuse(OutcomeUnknown(entry.index, 1, "timed out"), 1)
-        leader.bench.replica.runner.apply(entry, None)
+    leader.node.commit(1)
+    for entry, _batch in [*leader.node.driver.queued]:
+        leader.node.refuse(OutcomeUnknown(entry.index, 1, "timed out"), 1)
+        leader.node.replica.runner.apply(entry, None)
     leader.check_answers()
 
 
 def test_internal_error_on_leader_reports_pending_forwarded_calls_as_unknown(monkeypatch):
     leader = Leader()
     leader.receive("INCR {}")
-    monkeypatch.setattr(leader.bench.replica, "dispatch", lambda *_arguments: 1 / 0)
+    monkeypatch.setattr(leader.node.replica, "dispatch", lambda *_arguments: 1 / 0)
     leader.receive("INCR {}", "GET {}")
     replies = [decode_replies(answer.replies) for answer in leader.stream.next_response().replies]
     assert [[reply.cause.resp_prefix for reply in each] for each in replies] == [["UNKNOWN"], ["UNKNOWN"] * 2]

@@ -18,7 +18,7 @@ from replication.peer_link import LinkBroken
 from tests.harness.async_waiting import until
 from tests.harness.peer_nodes import PeerNode
 from tests.harness.peer_transports import each_transport  # noqa: F401
-from tests.kvservice.fake_node import Bench, Peer, texts
+from tests.kvservice.fake_node import FakeNode, Peer, texts
 
 pytestmark = pytest.mark.usefixtures("each_transport")
 
@@ -26,16 +26,16 @@ pytestmark = pytest.mark.usefixtures("each_transport")
 class Pair:
     """A leader n1 and a follower n2, on real streams, whose loops and consensus a test drives."""
 
-    def __init__(self, n1: PeerNode, n2: PeerNode, leader: Bench, follower: Bench) -> None:
+    def __init__(self, n1: PeerNode, n2: PeerNode, leader: FakeNode, follower: FakeNode) -> None:
         self.n1, self.n2 = n1, n2
         self.leader, self.follower = leader, follower
         self.is_committing = True
 
     def step(self) -> None:
         """Let everything go on that does not need the streams."""
-        for bench in (self.leader, self.follower):
-            bench.turn()
-            bench.fire_timers()
+        for node in (self.leader, self.follower):
+            node.turn()
+            node.fire_timers()
         if self.is_committing:
             self.leader.commit()
             self.leader.end_round()
@@ -58,8 +58,8 @@ class Pair:
 
 @asynccontextmanager
 async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
-    leader, follower = Bench(), Bench()
-    leader.node.reads_at_once = False
+    leader, follower = FakeNode(), FakeNode()
+    leader.driver.reads_at_once = False
     async with (
         PeerNode("n1", tmp_path / "1", forward=lambda stream: serve_forward(leader.replica, stream)) as n1,
         PeerNode("n2", tmp_path / "2") as n2,
@@ -68,7 +68,7 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
         n2.knows(n1)
         dial(follower.replica.forwarder, n2.peers.open_forward)
         leader.lead("n1", 1, is_leader=True)
-        follower.node.reads_at_once = False
+        follower.driver.reads_at_once = False
         follower.lead("n1", 1)
         nodes = Pair(n1, n2, leader, follower)
         await nodes.until(lambda: follower.replica.forwarder.is_linked)
@@ -114,7 +114,7 @@ async def test_forwarded_write_fails_promptly_when_leaders_server_stops(tmp_path
         peer = nodes.follower.peer()
         nodes.is_committing = False
         nodes.follower.send(peer, "SET k 1")
-        await nodes.until(lambda: nodes.leader.node.log)
+        await nodes.until(lambda: nodes.leader.driver.log)
         started = asyncio.get_running_loop().time()
         await nodes.n1.server.stop()
         await nodes.until(lambda: peer.replies)
@@ -129,7 +129,7 @@ async def test_forwarded_write_still_commits_after_follower_gives_up_on_it(tmp_p
         peer = nodes.follower.peer()
         nodes.is_committing = False
         nodes.follower.send(peer, "SET k 1")
-        await nodes.until(lambda: nodes.leader.node.log)
+        await nodes.until(lambda: nodes.leader.driver.log)
         nodes.follower.lead(None, 1)
         nodes.follower.replica.forwarder.outcome_timeout_s = 0.0
         nodes.follower.fire_timers()

@@ -23,139 +23,139 @@ from replication.errors import NotLeading
 from tests.kvservice.commands.hashes.test_field_expiry import ask, many, new_machine, write
 from tests.kvservice.dispatch.leader.test_expired_keys import hearing
 from tests.kvservice.dispatch.leader.test_expired_leases import pass_time
-from tests.kvservice.dispatch.slicing.long_work import assert_a_follower_agrees, finish, next_slices, pausing_bench
+from tests.kvservice.dispatch.slicing.long_work import assert_a_follower_agrees, finish, next_slices, pausing_node
 from tests.kvservice.dispatch.slicing.test_speculator import at_once, run_ahead
-from tests.kvservice.fake_node import START_MS, Bench, texts
+from tests.kvservice.fake_node import START_MS, FakeNode, texts
 from tests.kvservice.state_machine.test_draft import check_accounting
 
 
-def on_the_clock_of_its_node(bench):
-    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
-    return bench
+def on_the_clock_of_its_node(node):
+    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
+    return node
 
 
 @pytest.fixture
-def bench():
-    made = on_the_clock_of_its_node(Bench())
+def node():
+    made = on_the_clock_of_its_node(FakeNode())
     made.machine.tables.of(FeatureLevel).raise_to(3)
     return made
 
 
-def run(bench, *lines):
-    return texts(bench.run(bench.peer(), *lines))
+def run(node, *lines):
+    return texts(node.run(node.peer(), *lines))
 
 
-def info(bench):
-    return run(bench, "INFO stats keyspace")[0].text.decode()
+def info(node):
+    return run(node, "INFO stats keyspace")[0].text.decode()
 
 
-def stored_fields(bench):
-    return sum(len(value) for db in bench.machine.databases if db.key_count for _key, value in db.items())
+def stored_fields(node):
+    return sum(len(value) for db in node.machine.databases if db.key_count for _key, value in db.items())
 
 
-def test_hash_field_is_removed_at_its_deadline_with_one_keyspace_event(bench):
-    run(bench, "HSETEX h PX 30 FIELDS 2 a 1 b 2", "HSETEX h PX 70 FIELDS 1 c 3", "CONFIG SET notify-keyspace-events KA")
-    heard = hearing(bench.machine)
-    pass_time(bench, START_MS + 29)
+def test_hash_field_is_removed_at_its_deadline_with_one_keyspace_event(node):
+    run(node, "HSETEX h PX 30 FIELDS 2 a 1 b 2", "HSETEX h PX 70 FIELDS 1 c 3", "CONFIG SET notify-keyspace-events KA")
+    heard = hearing(node.machine)
+    pass_time(node, START_MS + 29)
     assert heard == []
-    pass_time(bench, START_MS + 30)
+    pass_time(node, START_MS + 30)
     assert heard == [(b"__keyspace@0__:h", b"hexpired")]
-    assert "subexpiry=1" in info(bench)
-    pass_time(bench, START_MS + 70)
+    assert "subexpiry=1" in info(node)
+    pass_time(node, START_MS + 70)
     assert [event for _channel, event in heard] == [b"hexpired", b"hexpired", b"del"]
-    entries = len(bench.node.log)
-    pass_time(bench, START_MS + 10_000)
-    bench.replica.field_expiry.tick()
-    assert (len(bench.node.log), bench.timers) == (entries, [])
-    assert "expired_subkeys:3" in info(bench)
-    run(bench, "CONFIG RESETSTAT")
-    assert "expired_subkeys:0" in info(bench)
+    entries = len(node.driver.log)
+    pass_time(node, START_MS + 10_000)
+    node.replica.field_expiry.tick()
+    assert (len(node.driver.log), node.timers) == (entries, [])
+    assert "expired_subkeys:3" in info(node)
+    run(node, "CONFIG RESETSTAT")
+    assert "expired_subkeys:0" in info(node)
 
 
-def test_hash_fields_expiring_close_together_share_log_entries(bench):
-    run(bench, *[f"HSETEX h PX {ms} FIELDS 1 f{ms} v" for ms in range(1, 101)])
-    entries = len(bench.node.log)
-    pass_time(bench, START_MS + 100 + PAUSE_MS)
-    assert stored_fields(bench) == 0
-    assert len(bench.node.log) - entries <= 100 // PAUSE_MS + 1
+def test_hash_fields_expiring_close_together_share_log_entries(node):
+    run(node, *[f"HSETEX h PX {ms} FIELDS 1 f{ms} v" for ms in range(1, 101)])
+    entries = len(node.driver.log)
+    pass_time(node, START_MS + 100 + PAUSE_MS)
+    assert stored_fields(node) == 0
+    assert len(node.driver.log) - entries <= 100 // PAUSE_MS + 1
 
 
-def test_read_of_expired_hash_field_commits_log_entry_instead_of_trusting_wall_clock(bench):
-    bench.stats.is_expiring_actively = False
-    run(bench, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
-    bench.node.now_ms += 30
-    entries = len(bench.node.log)
-    assert (run(bench, "HGET h b"), len(bench.node.log)) == ([b"2"], entries)
-    assert (run(bench, "HGET h a"), len(bench.node.log)) == ([None], entries + 1)
+def test_read_of_expired_hash_field_commits_log_entry_instead_of_trusting_wall_clock(node):
+    node.stats.is_expiring_actively = False
+    run(node, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
+    node.driver.now_ms += 30
+    entries = len(node.driver.log)
+    assert (run(node, "HGET h b"), len(node.driver.log)) == ([b"2"], entries)
+    assert (run(node, "HGET h a"), len(node.driver.log)) == ([None], entries + 1)
     # Because of that entry, a later leader whose clock is behind does not bring the field back.
-    bench.node.now_ms -= 30
-    assert run(bench, "HGET h a", "HLEN h", "HGETALL h") == [None, 1, {b"b": b"2"}]
-    assert stored_fields(bench) == 2
+    node.driver.now_ms -= 30
+    assert run(node, "HGET h a", "HLEN h", "HGETALL h") == [None, 1, {b"b": b"2"}]
+    assert stored_fields(node) == 2
 
 
 @pytest.mark.parametrize(("hashes", "fields"), [(1, 2400), (400, 1), (60, 40)])
-def test_hash_field_expiry_removes_bounded_number_of_fields_per_log_entry(bench, hashes, fields):
-    run(bench, *[f"HSETEX h{number} PX 5 {many(fields)}" for number in range(hashes)])
-    bench.node.now_ms += 5
-    db = bench.machine.databases[0]
-    assert run(bench, "HSET h0 f0 new", "HLEN h0") == [1, 1]
-    assert bench.machine.context.expired_fields <= UNNAMED_MAX + 1
+def test_hash_field_expiry_removes_bounded_number_of_fields_per_log_entry(node, hashes, fields):
+    run(node, *[f"HSETEX h{number} PX 5 {many(fields)}" for number in range(hashes)])
+    node.driver.now_ms += 5
+    db = node.machine.databases[0]
+    assert run(node, "HSET h0 f0 new", "HLEN h0") == [1, 1]
+    assert node.machine.context.expired_fields <= UNNAMED_MAX + 1
     for _ in range(20):
-        fields_before, keys_before = stored_fields(bench), db.key_count
-        bench.fire_timers()
-        bench.replica.field_expiry.tick()
-        bench.turn()
-        assert len(bench.node.queued) <= 1
-        bench.commit()
-        assert fields_before - stored_fields(bench) <= FIELDS_MAX
+        fields_before, keys_before = stored_fields(node), db.key_count
+        node.fire_timers()
+        node.replica.field_expiry.tick()
+        node.turn()
+        assert len(node.driver.queued) <= 1
+        node.commit()
+        assert fields_before - stored_fields(node) <= FIELDS_MAX
         assert keys_before - db.key_count <= KEYS_MAX
-    assert stored_fields(bench) == 1, "a backlog is worked off without pauses"
+    assert stored_fields(node) == 1, "a backlog is worked off without pauses"
 
 
-def test_hash_field_expiry_removes_fewer_fields_per_entry_from_huge_hash(bench):
-    run(bench, f"HSETEX h PX 5 {many(300)}", "HSET h large " + "x" * HUGE_BYTES)
-    bench.node.now_ms += 5
-    bench.fire_timers()
-    bench.turn()
-    bench.commit()
-    assert stored_fields(bench) == 301 - HUGE_FIELDS_MAX
+def test_hash_field_expiry_removes_fewer_fields_per_entry_from_huge_hash(node):
+    run(node, f"HSETEX h PX 5 {many(300)}", "HSET h large " + "x" * HUGE_BYTES)
+    node.driver.now_ms += 5
+    node.fire_timers()
+    node.turn()
+    node.commit()
+    assert stored_fields(node) == 301 - HUGE_FIELDS_MAX
 
 
-def test_field_expiry_of_large_hash_does_not_delay_other_hashes_or_databases(bench):
-    run(bench, f"HSETEX large PX 5 {many(2000)}", "HSETEX small PX 6 FIELDS 1 a 1")
-    run(bench, "SELECT 3", "HSETEX elsewhere PX 6 FIELDS 1 a 1")
-    bench.node.now_ms += 6
+def test_field_expiry_of_large_hash_does_not_delay_other_hashes_or_databases(node):
+    run(node, f"HSETEX large PX 5 {many(2000)}", "HSETEX small PX 6 FIELDS 1 a 1")
+    run(node, "SELECT 3", "HSETEX elsewhere PX 6 FIELDS 1 a 1")
+    node.driver.now_ms += 6
     for _ in range(2):
-        bench.fire_timers()
-        bench.turn()
-        bench.commit()
-    assert [bench.machine.databases[index].key_count for index in (0, 3)] == [1, 0]
+        node.fire_timers()
+        node.turn()
+        node.commit()
+    assert [node.machine.databases[index].key_count for index in (0, 3)] == [1, 0]
 
 
-def test_only_leader_proposes_hash_field_expiry(bench):
-    run(bench, "HSETEX h PX 5 FIELDS 1 a 1")
-    bench.node.now_ms += 5
-    bench.fire_timers()
-    bench.turn()
-    bench.lead("n2", 2)
-    bench.refuse(NotLeading("n2"))
-    bench.replica.field_expiry.tick()
-    assert not bench.node.queued
-    bench.lead("n1", 3, is_leader=True)
-    bench.replica.field_expiry.tick()
-    bench.turn()
-    bench.commit()
-    assert stored_fields(bench) == 0
+def test_only_leader_proposes_hash_field_expiry(node):
+    run(node, "HSETEX h PX 5 FIELDS 1 a 1")
+    node.driver.now_ms += 5
+    node.fire_timers()
+    node.turn()
+    node.lead("n2", 2)
+    node.refuse(NotLeading("n2"))
+    node.replica.field_expiry.tick()
+    assert not node.driver.queued
+    node.lead("n1", 3, is_leader=True)
+    node.replica.field_expiry.tick()
+    node.turn()
+    node.commit()
+    assert stored_fields(node) == 0
 
 
 @pytest.mark.parametrize("is_removed", [True, False])
 @pytest.mark.parametrize(("passed_ms", "expected"), [(29, ["OK"]), (30, None)])
-def test_expired_hash_field_aborts_watching_transaction(bench, is_removed, passed_ms, expected):
-    bench.stats.is_expiring_actively = is_removed
-    peer = bench.peer()
-    bench.run(peer, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2", "WATCH h")
-    pass_time(bench, START_MS + passed_ms)
-    reply = bench.run(peer, "MULTI", "SET k v", "EXEC")[-1]
+def test_expired_hash_field_aborts_watching_transaction(node, is_removed, passed_ms, expected):
+    node.stats.is_expiring_actively = is_removed
+    peer = node.peer()
+    node.run(peer, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2", "WATCH h")
+    pass_time(node, START_MS + passed_ms)
+    reply = node.run(peer, "MULTI", "SET k v", "EXEC")[-1]
     assert (texts(reply) if isinstance(reply, list) else None) == expected
 
 
@@ -188,108 +188,108 @@ def test_change_feed_reports_field_expiry_in_entry_that_removes_field():
 
 
 def test_evicted_hash_is_removed_from_field_expiry_index():
-    bench = Bench(maxmemory_policy="allkeys-random")
-    run(bench, *[f"HSETEX h{number} EX 1000 FIELDS 1 a {'v' * 4000}" for number in range(50)])
-    db = bench.machine.databases[0]
-    assert run(bench, "MEMORY USAGE h1")[0] > db.get(b"h1").fields.cost + db.get(b"h1").deadlines.cost
-    bench.limit.refresh()
-    run(bench, f"CONFIG SET maxmemory {bench.machine.memory.used_bytes - 20_000}")
-    run(bench, "HSETEX new EX 1000 FIELDS 1 a 1")
+    node = FakeNode(maxmemory_policy="allkeys-random")
+    run(node, *[f"HSETEX h{number} EX 1000 FIELDS 1 a {'v' * 4000}" for number in range(50)])
+    db = node.machine.databases[0]
+    assert run(node, "MEMORY USAGE h1")[0] > db.get(b"h1").fields.cost + db.get(b"h1").deadlines.cost
+    node.limit.refresh()
+    run(node, f"CONFIG SET maxmemory {node.machine.memory.used_bytes - 20_000}")
+    run(node, "HSETEX new EX 1000 FIELDS 1 a 1")
     assert len(db.expiring_hashes) == db.key_count < 50
-    check_accounting(bench.machine)
+    check_accounting(node.machine)
 
 
-def test_expired_hash_field_sends_tracking_invalidation(bench):
-    peer = bench.peer()
-    bench.run(peer, "HELLO 3", "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
-    bench.run(peer, "CLIENT TRACKING ON NOLOOP", "HGET h a")
-    pass_time(bench, START_MS + 30)
+def test_expired_hash_field_sends_tracking_invalidation(node):
+    peer = node.peer()
+    node.run(peer, "HELLO 3", "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
+    node.run(peer, "CLIENT TRACKING ON NOLOOP", "HGET h a")
+    pass_time(node, START_MS + 30)
     assert b"invalidate" in repr([getattr(push, "data", push) for push in peer.taken()]).encode()
 
 
-def test_script_does_not_see_expired_hash_field_and_its_expiry_is_counted_once(bench):
-    bench.stats.is_expiring_actively = False
-    run(bench, "HSETEX h PX 30 FIELDS 1 a 1")
-    bench.node.now_ms += 30
+def test_script_does_not_see_expired_hash_field_and_its_expiry_is_counted_once(node):
+    node.stats.is_expiring_actively = False
+    run(node, "HSETEX h PX 30 FIELDS 1 a 1")
+    node.driver.now_ms += 30
     script = (
         "return{redis.call('HLEN','h'),redis.call('HINCRBY','h','a',5),redis.call('HPEXPIRE','h',9,'FIELDS',1,'a')}"
     )
-    assert run(bench, f"EVAL {script} 1 h") == [[0, 5, [1]]]
-    assert bench.machine.context.expired_fields == 1
-    assert bench.machine.databases[0].expiring_hashes.items() == [(b"h", START_MS + 39)]
+    assert run(node, f"EVAL {script} 1 h") == [[0, 5, [1]]]
+    assert node.machine.context.expired_fields == 1
+    assert node.machine.databases[0].expiring_hashes.items() == [(b"h", START_MS + 39)]
 
 
 def test_hash_field_expiry_commands_are_rejected_below_feature_level_3():
-    bench = Bench()
-    bench.machine.reported_level = 2
-    run(bench, "HSET h a 1")
+    node = FakeNode()
+    node.machine.reported_level = 2
+    run(node, "HSET h a 1")
     for line in ("HEXPIRE h 1 FIELDS 1 a", "EVAL return(redis.call('HSETEX','h','EX',1,'FIELDS',1,'a',1)) 1 h"):
-        assert "newer version" in run(bench, line)[0]
-    assert type(bench.machine.databases[0].get(b"h")) is Hash
-    assert "subexpiry" not in info(bench)
+        assert "newer version" in run(node, line)[0]
+    assert type(node.machine.databases[0].get(b"h")) is Hash
+    assert "subexpiry" not in info(node)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("does_expire", [False, True])
 @pytest.mark.parametrize("line", ["HSET h {pairs}", "HDEL h {names}", "HPERSIST h FIELDS 6000 {names}"])
 def test_large_hash_write_uses_precomputed_result_unless_a_field_expires_meanwhile(line, does_expire):
-    bench = on_the_clock_of_its_node(pausing_bench())
-    bench.stats.is_expiring_actively = False
-    bench.send(bench.peer(), f"HSETEX h PX 50 {many(6000)}", "HSET h lasting v")
-    finish(bench)
-    peer, names = bench.peer(), [f"f{number}" for number in range(6000)]
-    bench.send(peer, line.format(names=" ".join(names), pairs=" w ".join(names) + " w"))
-    assert at_once(bench, "SET other 1", "HLEN h") == ["OK", 6001]
-    next_slices(bench)
-    bench.node.now_ms += 50 * does_expire
-    run_ahead(bench, peer)
-    assert (finish(bench)[1] > 15) == does_expire
+    node = on_the_clock_of_its_node(pausing_node())
+    node.stats.is_expiring_actively = False
+    node.send(node.peer(), f"HSETEX h PX 50 {many(6000)}", "HSET h lasting v")
+    finish(node)
+    peer, names = node.peer(), [f"f{number}" for number in range(6000)]
+    node.send(peer, line.format(names=" ".join(names), pairs=" w ".join(names) + " w"))
+    assert at_once(node, "SET other 1", "HLEN h") == ["OK", 6001]
+    next_slices(node)
+    node.driver.now_ms += 50 * does_expire
+    run_ahead(node, peer)
+    assert (finish(node)[1] > 15) == does_expire
     expected = {"HSET": [0, 6000], "HDEL": [6000, 0], "HPER": [[1] * 6000, [-2] * 6000]}[line[:4]][does_expire]
     assert peer.taken() == [expected]
-    while free_slice(bench.machine.databases, 1000):
+    while free_slice(node.machine.databases, 1000):
         pass
-    assert type(bench.machine.databases[0].get(b"h")) is not ExpiringHash
-    assert_a_follower_agrees(bench)
-    check_accounting(bench.machine)
-    assert not len(bench.machine.databases[0].expiring_hashes)
+    assert type(node.machine.databases[0].get(b"h")) is not ExpiringHash
+    assert_a_follower_agrees(node)
+    check_accounting(node.machine)
+    assert not len(node.machine.databases[0].expiring_hashes)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("factor_max", [1, FACTOR_MAX])
-def test_hash_field_expiry_keeps_up_with_heavy_write_load(bench, factor_max):
-    bench.replica.field_expiry._factor = WorkFactor(factor_max, KEYS_MAX)
-    peer, backlogs = bench.peer(), []
+def test_hash_field_expiry_keeps_up_with_heavy_write_load(node, factor_max):
+    node.replica.field_expiry._factor = WorkFactor(factor_max, KEYS_MAX)
+    peer, backlogs = node.peer(), []
     for number in range(40):
-        bench.send(peer, *[f"HSETEX h{number}:{each} PX 1 FIELDS 1 f v" for each in range(4 * KEYS_MAX)])
-        bench.node.now_ms += PAUSE_MS
-        bench.now_s += PAUSE_MS / 1000
-        bench.fire_timers()
-        bench.turn()
-        bench.commit()
-        backlogs.append(bench.machine.databases[0].key_count)
+        node.send(peer, *[f"HSETEX h{number}:{each} PX 1 FIELDS 1 f v" for each in range(4 * KEYS_MAX)])
+        node.driver.now_ms += PAUSE_MS
+        node.now_s += PAUSE_MS / 1000
+        node.fire_timers()
+        node.turn()
+        node.commit()
+        backlogs.append(node.machine.databases[0].key_count)
     assert len(peer.replies) >= 38 * 4 * KEYS_MAX
     assert max(backlogs[20:]) <= max(backlogs[:20]) < 40 * KEYS_MAX
 
 
 @pytest.mark.slow
-def test_field_expiry_entry_with_very_long_keys_stays_within_size_limit(bench):
-    bench.replica.field_expiry._factor.for_backlog = lambda _backlog, _writes: FACTOR_MAX
-    run(bench, *[f"HSETEX {number:060000} PX 5 FIELDS 1 f v" for number in range(300)])
-    before = len(bench.payloads())
-    pass_time(bench, START_MS + 5 + 4 * PAUSE_MS)
-    assert stored_fields(bench) == 0
-    assert max(map(len, bench.payloads()[before:])) <= NAMES_BYTES_MAX
+def test_field_expiry_entry_with_very_long_keys_stays_within_size_limit(node):
+    node.replica.field_expiry._factor.for_backlog = lambda _backlog, _writes: FACTOR_MAX
+    run(node, *[f"HSETEX {number:060000} PX 5 FIELDS 1 f v" for number in range(300)])
+    before = len(node.payloads())
+    pass_time(node, START_MS + 5 + 4 * PAUSE_MS)
+    assert stored_fields(node) == 0
+    assert max(map(len, node.payloads()[before:])) <= NAMES_BYTES_MAX
 
 
 def test_hrandfield_among_many_expired_fields_does_not_block_other_clients():
-    bench = on_the_clock_of_its_node(pausing_bench())
-    bench.stats.is_expiring_actively = False
-    bench.send(bench.peer(), "HSET h lasting v", f"HSETEX h PX 50 {many(6000)}")
-    finish(bench)
-    bench.node.now_ms += 50
-    at_once(bench, "SET time passes")
-    peer = bench.peer()
-    bench.send(peer, "HRANDFIELD h")
-    assert (at_once(bench, "HDEL h lasting", "HLEN h"), peer.replies) == ([1, 0], [])
-    finish(bench)
+    node = on_the_clock_of_its_node(pausing_node())
+    node.stats.is_expiring_actively = False
+    node.send(node.peer(), "HSET h lasting v", f"HSETEX h PX 50 {many(6000)}")
+    finish(node)
+    node.driver.now_ms += 50
+    at_once(node, "SET time passes")
+    peer = node.peer()
+    node.send(peer, "HRANDFIELD h")
+    assert (at_once(node, "HDEL h lasting", "HLEN h"), peer.replies) == ([1, 0], [])
+    finish(node)
     assert peer.taken() == [b"lasting"]

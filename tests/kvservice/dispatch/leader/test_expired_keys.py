@@ -20,9 +20,9 @@ def ticker(monkeypatch: pytest.MonkeyPatch) -> Ticker:
 
 def listen(ticker: Ticker, letters: str = "Ex") -> list[Heard]:
     """Let the cluster publish events; return where this node's subscribers hear them."""
-    bench = ticker.bench
-    assert bench.run(bench.peer(), f"CONFIG SET notify-keyspace-events {letters}") == [OK]
-    return hearing(bench.machine)
+    node = ticker.node
+    assert node.run(node.peer(), f"CONFIG SET notify-keyspace-events {letters}") == [OK]
+    return hearing(node.machine)
 
 
 def hearing(machine: Machine) -> list[Heard]:
@@ -38,45 +38,45 @@ def pass_ticks(ticker: Ticker, count: int) -> None:
 
 
 def test_key_expiry_publishes_one_event_promptly(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     heard = listen(ticker)
-    bench.run(bench.peer(), "SET k v PX 250", "SET j v")
+    node.run(node.peer(), "SET k v PX 250", "SET j v")
     pass_ticks(ticker, 2)
     assert heard == []
     pass_ticks(ticker, 3)
     assert heard == [(b"__keyevent@0__:expired", b"k")]
-    assert bench.machine.databases[0].key_count == 1
-    entries = len(bench.node.log)
+    assert node.machine.databases[0].key_count == 1
+    entries = len(node.driver.log)
     pass_ticks(ticker, 10)
     assert len(heard) == 1
-    assert len(bench.node.log) == entries, "a node with nothing to expire is quiet"
-    assert bench.stats.expired_keys == 1
+    assert len(node.driver.log) == entries, "a node with nothing to expire is quiet"
+    assert node.stats.expired_keys == 1
 
 
 def test_many_keys_expiring_together_are_removed_in_several_log_entries(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     heard = listen(ticker)
     count = 3 * KEYS_MAX + 7
-    bench.run(bench.peer(), *[f"SET k:{number} v PX 200" for number in range(count)])
-    entries = len(bench.node.log)
+    node.run(node.peer(), *[f"SET k:{number} v PX 200" for number in range(count)])
+    entries = len(node.driver.log)
     for _ in range(30):
         ticker.tick()
         ticker.settle()
-        for _seconds, act in bench.timers:
+        for _seconds, act in node.timers:
             act()
-        bench.timers.clear()
+        node.timers.clear()
     assert sorted(key for _, key in heard) == sorted(b"k:%d" % number for number in range(count))
-    assert len(bench.node.log) >= entries + 4
+    assert len(node.driver.log) >= entries + 4
 
 
 def test_write_to_expired_key_publishes_expired_event_first(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     heard = listen(ticker, "EA")
-    peer = bench.peer()
-    bench.run(peer, "SET a v PX 50", "SET b v PX 50", "SET c v PX 50")
+    peer = node.peer()
+    node.run(peer, "SET a v PX 50", "SET b v PX 50", "SET c v PX 50")
     heard.clear()
-    bench.node.now_ms += 100
-    bench.run(peer, "SET a 1", "INCR b", "DEL c")
+    node.driver.now_ms += 100
+    node.run(peer, "SET a 1", "INCR b", "DEL c")
     assert heard == [
         (b"__keyevent@0__:expired", b"a"),
         (b"__keyevent@0__:set", b"a"),
@@ -87,28 +87,28 @@ def test_write_to_expired_key_publishes_expired_event_first(ticker: Ticker) -> N
 
 
 def test_key_that_expired_before_notifications_were_enabled_publishes_no_event(ticker: Ticker) -> None:
-    bench = ticker.bench
-    bench.run(bench.peer(), "SET k v PX 50")
-    bench.node.now_ms += 100
+    node = ticker.node
+    node.run(node.peer(), "SET k v PX 50")
+    node.driver.now_ms += 100
     heard = listen(ticker)
     pass_ticks(ticker, 5)
     assert heard == []
-    assert bench.machine.databases[0].key_count == 0
+    assert node.machine.databases[0].key_count == 0
 
 
 def test_node_restored_from_snapshot_publishes_same_expired_events(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     heard = listen(ticker, "EA")
-    peer = bench.peer()
-    bench.run(peer, "SET a v PX 50", "SET b v PX 50")
-    bench.node.now_ms += 100
-    bench.run(peer, "SET other 1")
-    copy = copy_of(bench.machine)
+    peer = node.peer()
+    node.run(peer, "SET a v PX 50", "SET b v PX 50")
+    node.driver.now_ms += 100
+    node.run(peer, "SET other 1")
+    copy = copy_of(node.machine)
     told = hearing(copy)
     heard.clear()
-    index = bench.machine.index
+    index = node.machine.index
     pass_ticks(ticker, 5)
-    for entry in bench.node.log[index:]:
+    for entry in node.driver.log[index:]:
         copy.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         copy.replay(entry.payload)
         copy.end_entry()
@@ -117,10 +117,10 @@ def test_node_restored_from_snapshot_publishes_same_expired_events(ticker: Ticke
 
 
 def test_evicted_key_publishes_evicted_event_instead_of_del(ticker: Ticker) -> None:
-    bench = ticker.bench
+    node = ticker.node
     heard = listen(ticker, "Eeg")
-    peer = bench.peer()
-    bench.run(peer, *[f"SET k:{number} {'x' * 900}" for number in range(50)])
-    bench.run(peer, "CONFIG SET maxmemory 20000 maxmemory-policy allkeys-random")
+    peer = node.peer()
+    node.run(peer, *[f"SET k:{number} {'x' * 900}" for number in range(50)])
+    node.run(peer, "CONFIG SET maxmemory 20000 maxmemory-policy allkeys-random")
     pass_ticks(ticker, 3)
     assert {channel for channel, _ in heard} == {b"__keyevent@0__:evicted"}

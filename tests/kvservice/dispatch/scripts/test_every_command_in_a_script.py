@@ -15,15 +15,15 @@ from kvservice.protocol.table import CommandSpec
 from kvservice.scripting.values import from_lua
 from kvservice.structures import Collection
 from tests.kvservice.commands.strategies import stores_for
-from tests.kvservice.dispatch.test_every_command_inside import (
+from tests.kvservice.dispatch.test_every_command_in_multi import (
     LEAVES,
     STORES,
     TELLS_WHAT_PASSES,
     answer,
     calls_of,
-    new_bench,
+    new_node,
 )
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 FROM_SCRIPT = b"return redis.pcall(unpack(ARGV))"
 
@@ -41,11 +41,11 @@ def through_lua(reply: Reply) -> Reply:
     return from_lua(float(reply)) if type(reply) is int else reply
 
 
-def contents(bench: Bench) -> list[object]:
+def contents(node: FakeNode) -> list[object]:
     """Return the keys of all databases with their values, whose own comparison tells two collections apart."""
     return [
         (key, (value.encoding, value.items()) if isinstance(value, Collection) else value)
-        for db in bench.machine.databases
+        for db in node.machine.databases
         for key, value in db.items()
     ]
 
@@ -53,7 +53,7 @@ def contents(bench: Bench) -> list[object]:
 @pytest.mark.slow
 @pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
 def test_command_returns_same_reply_through_redis_call_as_directly(spec: CommandSpec) -> None:
-    outside, inside = new_bench(), new_bench()
+    outside, inside = new_node(), new_node()
     there, here = outside.peer(), inside.peer()
     for store in Random(1).sample(stores_for(spec.name), STORES):
         answer(outside, there, store)

@@ -8,7 +8,7 @@ from sys import getrefcount
 import pytest
 
 from kvservice.structures import LARGE_BYTES
-from tests.kvservice.dispatch.test_every_command_inside import answer, new_bench
+from tests.kvservice.dispatch.test_every_command_in_multi import answer, new_node
 
 CALL = b"return redis.call(unpack(ARGV))"
 NUMBERS = [[b"%d" % number for number in range(first, first + 400)] for first in range(0, 8000, 400)]
@@ -24,14 +24,14 @@ WRITES = {
 @pytest.mark.parametrize("events", [b"", b"KA"], ids=["redone", "replayed"])
 @pytest.mark.parametrize("kind", WRITES)
 def test_collection_copies_replaced_by_scripts_are_not_queued_for_lazy_free(kind: str, events: bytes) -> None:
-    bench = new_bench()
-    peer, db = bench.peer(), bench.machine.databases[0]
+    node = new_node()
+    peer, db = node.peer(), node.machine.databases[0]
     store, write = WRITES[kind]
-    answer(bench, peer, [b"CONFIG", b"SET", b"notify-keyspace-events", events], *[store + some for some in NUMBERS])
+    answer(node, peer, [b"CONFIG", b"SET", b"notify-keyspace-events", events], *[store + some for some in NUMBERS])
     assert db.get(b"k").cost > LARGE_BYTES
     for _ in range(5):
         before = db.get(b"k").digest()
-        answer(bench, peer, [b"EVAL", CALL, b"0", *write])
+        answer(node, peer, [b"EVAL", CALL, b"0", *write])
         assert db.get(b"k").digest() != before
         assert db.dropped == []
 
@@ -42,14 +42,14 @@ def test_collection_copies_replaced_by_scripts_are_not_queued_for_lazy_free(kind
     ids=["WRONGTYPE", "NOSCRIPT", "in a script", "arity"],
 )
 def test_failed_command_releases_its_arguments_without_garbage_collection(words: list[bytes]) -> None:
-    bench = new_bench()
-    peer, value = bench.peer(), bytes(2000)
-    answer(bench, peer, [b"SET", b"string", b"text"])
+    node = new_node()
+    peer, value = node.peer(), bytes(2000)
+    answer(node, peer, [b"SET", b"string", b"text"])
     gc.disable()
     try:
         before = getrefcount(value)
-        errors = [answer(bench, peer, [*words, value]).cause for _ in range(5)]
-        answer(bench, peer, [b"EVAL", b"return 1", b"0"], [b"SET", b"string", b"text"])
+        errors = [answer(node, peer, [*words, value]).cause for _ in range(5)]
+        answer(node, peer, [b"EVAL", b"return 1", b"0"], [b"SET", b"string", b"text"])
         assert getrefcount(value) == before
         assert all(error.__traceback__ is None for error in errors)
     finally:

@@ -18,7 +18,7 @@ from redan.raft.v1 import raft_pb2
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading, OutcomeUnknown, Overloaded
 from replication.feature_level import OLDEST_LEVEL
-from tests.kvservice.fake_node import Bench, Peer, resp, texts
+from tests.kvservice.fake_node import FakeNode, Peer, resp, texts
 
 
 def count_up(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
@@ -49,9 +49,9 @@ BODIES = {b"extend": extend, b"up": count_up, b"twice": count_twice, b"read": re
 class HeldEngine:
     """Runs Python functions in place of Lua. Each makes its calls and then stays paused until the test lets it end."""
 
-    def __init__(self, bench: Bench) -> None:
-        self._bench = bench
-        self._scripts = bench.replica.router.scripts
+    def __init__(self, node: FakeNode) -> None:
+        self._node = node
+        self._scripts = node.replica.router.scripts
         self._scripts.is_slice_over, self._scripts.pause_seconds = lambda: self._is_pausing, 0.001
         self._is_pausing = False
         self._may_end = 0
@@ -86,7 +86,7 @@ class HeldEngine:
         """Let `count` scripts of the running batch finish."""
         self._may_end = count
         while self._may_end and self._scripts.is_running:
-            self._bench.fire_timers()
+            self._node.fire_timers()
         self._may_end = 0
 
     def wait(self, seconds):
@@ -96,12 +96,12 @@ class HeldEngine:
 
     def stall(self, seconds):
         """Let time pass while the process is stopped."""
-        self._bench.now_s += seconds
+        self._node.now_s += seconds
         for _ in range(4):
-            self._bench.fire_timers()
+            self._node.fire_timers()
 
 
-class ScriptBench(Bench):
+class ScriptNode(FakeNode):
     """A fake node whose scripts are Python functions."""
 
     def __init__(self, **settings: object) -> None:
@@ -109,16 +109,16 @@ class ScriptBench(Bench):
         self.lua = self.connections.node_commands.scripts.engine = HeldEngine(self)
         for source in BODIES:
             self.run(self.peer(), f"SCRIPT LOAD {source.decode()}")
-        self.every_entry = [*self.node.log]
-        self.node.log.clear()
-        self.node.applied_index = 0
+        self.every_entry = [*self.driver.log]
+        self.driver.log.clear()
+        self.driver.applied_index = 0
 
     def run(self, peer: Peer, *lines: str) -> list[Reply]:
         """Submit commands, run all pending work, and return the replies."""
         self.send(peer, *lines)
         for _ in range(100):
             self.turn()
-            if not self.node.queued and not self.node.reads and not self.replica.router.scripts.is_running:
+            if not self.driver.queued and not self.driver.reads and not self.replica.router.scripts.is_running:
                 return peer.taken()
             self.lua.work()
             self.turn()
@@ -128,187 +128,187 @@ class ScriptBench(Bench):
 
 
 def test_log_contains_script_writes_instead_of_script() -> None:
-    bench = ScriptBench()
-    assert bench.run(bench.peer(), "EVAL twice 1 n") == [2]
-    assert bench.payloads() == [resp("INCR n", "INCR n")]
+    node = ScriptNode()
+    assert node.run(node.peer(), "EVAL twice 1 n") == [2]
+    assert node.payloads() == [resp("INCR n", "INCR n")]
 
 
 def test_scripts_in_one_loop_iteration_see_each_others_writes_and_share_log_entry() -> None:
-    bench = ScriptBench()
-    peers = [bench.peer() for _ in range(3)]
+    node = ScriptNode()
+    peers = [node.peer() for _ in range(3)]
     for peer in peers:
-        bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.lua.work()
-    assert bench.machine.databases[0].get(b"n") is None
+        node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.lua.work()
+    assert node.machine.databases[0].get(b"n") is None
     assert all(peer.replies == [] for peer in peers)
-    bench.commit()
+    node.commit()
     assert [peer.taken() for peer in peers] == [[1], [2], [3]]
-    assert bench.payloads() == [resp("INCR n", "INCR n", "INCR n")]
+    assert node.payloads() == [resp("INCR n", "INCR n", "INCR n")]
 
 
 def test_pipeline_with_script_runs_in_order_and_shares_log_entries() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    assert bench.run(peer, "SET n 5", "EVAL up 1 n", "GET n", "SELECT 1", "EVAL up 1 n", "SET m 1") == [
+    node = ScriptNode()
+    peer = node.peer()
+    assert node.run(peer, "SET n 5", "EVAL up 1 n", "GET n", "SELECT 1", "EVAL up 1 n", "SET m 1") == [
         OK, 6, b"6", OK, 1, OK,
     ]  # fmt: skip
-    assert bench.payloads() == [resp("SET n 5", "INCR n"), resp("SELECT 1", "INCR n", "SET m 1")]
+    assert node.payloads() == [resp("SET n 5", "INCR n"), resp("SELECT 1", "INCR n", "SET m 1")]
 
 
 def test_running_script_delays_writes_of_other_clients_but_not_reads() -> None:
-    bench = ScriptBench()
-    one, another, third = bench.peer(), bench.peer(), bench.peer()
-    bench.run(another, "SET n 1")
-    bench.send(one, "EVAL up 1 n")
-    bench.turn()
-    bench.send(another, "SET n 10")
-    bench.send(third, "GET n")
-    bench.turn()
+    node = ScriptNode()
+    one, another, third = node.peer(), node.peer(), node.peer()
+    node.run(another, "SET n 1")
+    node.send(one, "EVAL up 1 n")
+    node.turn()
+    node.send(another, "SET n 10")
+    node.send(third, "GET n")
+    node.turn()
     assert third.taken() == [b"1"]
-    assert bench.payloads()[1:] == []
-    bench.lua.work()
-    bench.turn()
-    bench.commit()
-    bench.turn()
-    bench.commit()
+    assert node.payloads()[1:] == []
+    node.lua.work()
+    node.turn()
+    node.commit()
+    node.turn()
+    node.commit()
     assert (one.taken(), another.taken()) == ([2], [OK])
-    assert bench.machine.databases[0].get(b"n") == 10
+    assert node.machine.databases[0].get(b"n") == 10
 
 
 @pytest.mark.parametrize("script", ["up", "read"])
 def test_continuous_scripts_do_not_starve_plain_write(script: str) -> None:
-    bench = ScriptBench()
-    writer = bench.peer()
-    bench.send(bench.peer(), f"EVAL {script} 1 n")
-    bench.turn()
-    bench.send(writer, "SET other 1")
+    node = ScriptNode()
+    writer = node.peer()
+    node.send(node.peer(), f"EVAL {script} 1 n")
+    node.turn()
+    node.send(writer, "SET other 1")
     for _ in range(3):
-        bench.send(bench.peer(), f"EVAL {script} 1 n")
-        bench.lua.work()
-        bench.turn()
-        bench.commit()
-        bench.fire_timers()
-        bench.turn()
+        node.send(node.peer(), f"EVAL {script} 1 n")
+        node.lua.work()
+        node.turn()
+        node.commit()
+        node.fire_timers()
+        node.turn()
     assert writer.taken() == [OK]
 
 
 def test_read_only_script_creates_no_log_entry() -> None:
-    bench = ScriptBench()
-    assert bench.run(bench.peer(), "EVAL read 1 n") == [None]
-    assert bench.payloads() == []
+    node = ScriptNode()
+    assert node.run(node.peer(), "EVAL read 1 n") == [None]
+    assert node.payloads() == []
 
 
 def test_script_log_entry_has_timestamp_of_script_start() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.run(peer, "SET n 5 PX 1000")
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    began_ms = bench.node.now_ms
-    bench.node.now_ms += 5000
-    bench.lua.work()
-    bench.turn()
-    assert bench.node.log[-1].stamp_ms == began_ms
-    bench.commit()
+    node = ScriptNode()
+    peer = node.peer()
+    node.run(peer, "SET n 5 PX 1000")
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    began_ms = node.driver.now_ms
+    node.driver.now_ms += 5000
+    node.lua.work()
+    node.turn()
+    assert node.driver.log[-1].stamp_ms == began_ms
+    node.commit()
     assert peer.taken() == [6]
 
 
 def test_killed_script_is_rolled_back_and_other_scripts_continue() -> None:
-    bench = ScriptBench()
-    one, another = bench.peer(), bench.peer()
-    bench.send(one, "EVAL up 1 n")
-    bench.send(another, "EVAL up 1 n")
-    bench.turn()
-    assert bench.run(bench.peer(), "SCRIPT KILL") == [OK]
+    node = ScriptNode()
+    one, another = node.peer(), node.peer()
+    node.send(one, "EVAL up 1 n")
+    node.send(another, "EVAL up 1 n")
+    node.turn()
+    assert node.run(node.peer(), "SCRIPT KILL") == [OK]
     assert texts(one.taken()) == ["ERR Script killed by user with SCRIPT KILL."]
     assert another.taken() == [1]
 
 
 def test_script_kill_returns_notbusy_when_no_script_runs() -> None:
-    bench = ScriptBench()
-    assert texts(bench.run(bench.peer(), "SCRIPT KILL")) == ["NOTBUSY No scripts in execution right now."]
+    node = ScriptNode()
+    assert texts(node.run(node.peer(), "SCRIPT KILL")) == ["NOTBUSY No scripts in execution right now."]
 
 
 def test_script_interrupted_by_leadership_loss_runs_again() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.lead("n2", 2)
-    assert not bench.replica.router.scripts.is_running
-    bench.lead(None, 3, is_leader=True)
-    bench.turn()
-    bench.lua.work()
-    bench.turn()
-    bench.commit()
+    node = ScriptNode()
+    peer = node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.lead("n2", 2)
+    assert not node.replica.router.scripts.is_running
+    node.lead(None, 3, is_leader=True)
+    node.turn()
+    node.lua.work()
+    node.turn()
+    node.commit()
     assert peer.taken() == [1]
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknown(1, 1, "gone"), NotLeading("n2")])
 def test_script_whose_entry_is_lost_reports_unknown_or_reruns_if_not_applied(error: Exception) -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.lua.work()
-    bench.turn()
-    bench.refuse(error)  # type: ignore[arg-type]
-    bench.node.log.pop()
-    bench.turn()
-    bench.fire_timers()
-    bench.turn()
-    bench.lua.work()
-    bench.turn()
-    bench.commit()
+    node = ScriptNode()
+    peer = node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.lua.work()
+    node.turn()
+    node.refuse(error)  # type: ignore[arg-type]
+    node.driver.log.pop()
+    node.turn()
+    node.fire_timers()
+    node.turn()
+    node.lua.work()
+    node.turn()
+    node.commit()
     [reply] = peer.taken()
     assert reply == 1 if isinstance(error, NotLeading) else texts([reply])[0].startswith("UNKNOWN")  # type: ignore[attr-defined]
 
 
 def test_long_script_causes_busy_errors_and_is_killed_at_time_limit() -> None:
-    bench = ScriptBench(busy_reply_threshold=1000, script_time_max=2000)
-    peer, another, third = bench.peer(), bench.peer(), bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.send(another, "SET n 10")
-    bench.lua.wait(1.5)
-    bench.send(third, "GET n")
+    node = ScriptNode(busy_reply_threshold=1000, script_time_max=2000)
+    peer, another, third = node.peer(), node.peer(), node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.send(another, "SET n 10")
+    node.lua.wait(1.5)
+    node.send(third, "GET n")
     for refused in (another, third):
         [reply] = refused.taken()
         assert texts([reply]) == [
             "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
         ]
-    bench.lua.wait(1)
-    bench.turn()
-    bench.end_round()
+    node.lua.wait(1)
+    node.turn()
+    node.end_round()
     assert texts(peer.taken()) == ["ERR the script ran longer than 2000 ms"]
-    assert bench.run(third, "GET n") == [None]
+    assert node.run(third, "GET n") == [None]
 
 
 def test_process_stall_does_not_count_toward_script_time_limit() -> None:
-    bench = ScriptBench(busy_reply_threshold=1000, script_time_max=2000)
-    peer, another = bench.peer(), bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.send(another, "INCR n")
-    bench.lua.stall(10)
-    bench.lua.wait(0.1)
+    node = ScriptNode(busy_reply_threshold=1000, script_time_max=2000)
+    peer, another = node.peer(), node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.send(another, "INCR n")
+    node.lua.stall(10)
+    node.lua.wait(0.1)
     assert peer.taken() == another.taken() == []
-    run_one_entry(bench)
+    run_one_entry(node)
     assert peer.taken() == [1]
 
 
 @pytest.mark.parametrize("inside", ["INCR x", "EVAL up 1 x"])
 @pytest.mark.parametrize("is_pipelined", [True, False])
 def test_transaction_waiting_for_long_script_is_aborted_with_busy(inside: str, is_pipelined: bool) -> None:
-    bench = ScriptBench(busy_reply_threshold=1500)
-    peer = bench.peer()
-    bench.send(bench.peer(), "EVAL up 1 n")
-    bench.turn()
+    node = ScriptNode(busy_reply_threshold=1500)
+    peer = node.peer()
+    node.send(node.peer(), "EVAL up 1 n")
+    node.turn()
     lines = ["MULTI", inside, "EXEC"]
     for some in [lines] if is_pipelined else [[line] for line in lines]:
-        bench.send(peer, *some)
-    bench.lua.wait(2)
+        node.send(peer, *some)
+    node.lua.wait(2)
     assert texts(peer.taken()) == [
         "OK",
         "QUEUED",
@@ -318,44 +318,44 @@ def test_transaction_waiting_for_long_script_is_aborted_with_busy(inside: str, i
 
 
 def test_busy_reply_threshold_of_zero_disables_busy_errors() -> None:
-    bench = ScriptBench(busy_reply_threshold=0)
-    peer, another = bench.peer(), bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.send(another, "INCR n")
-    bench.lua.wait(50)
-    run_one_entry(bench)
+    node = ScriptNode(busy_reply_threshold=0)
+    peer, another = node.peer(), node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.send(another, "INCR n")
+    node.lua.wait(50)
+    run_one_entry(node)
     assert (peer.taken(), another.taken()) == ([1], [2])
 
 
 def test_script_time_limit_excludes_time_of_earlier_scripts() -> None:
-    bench = ScriptBench(script_time_max=3_600_000)
-    peer = bench.peer()
-    bench.send(peer, "EVAL up 1 n", "EVAL up 1 n")
-    bench.turn()
-    bench.lua.wait(3000)
-    bench.lua.work(1)
-    bench.lua.wait(3000)
-    run_one_entry(bench)
+    node = ScriptNode(script_time_max=3_600_000)
+    peer = node.peer()
+    node.send(peer, "EVAL up 1 n", "EVAL up 1 n")
+    node.turn()
+    node.lua.wait(3000)
+    node.lua.work(1)
+    node.lua.wait(3000)
+    run_one_entry(node)
     assert peer.taken() == [1, 2]
 
 
 @pytest.mark.parametrize("lines", [["EVAL up 1 n"], ["FCALL f 0"], ["MULTI", "SET n 1", "EXEC"]])
 def test_scripts_and_transactions_are_rejected_at_oldest_feature_level(lines: list[str]) -> None:
-    bench = ScriptBench()
-    bench.run(bench.peer(), *lines)
-    logged = bench.payloads()
-    bench.machine.reported_level = OLDEST_LEVEL
-    refusals = str(texts(bench.run(bench.peer(), *lines)))
+    node = ScriptNode()
+    node.run(node.peer(), *lines)
+    logged = node.payloads()
+    node.machine.reported_level = OLDEST_LEVEL
+    refusals = str(texts(node.run(node.peer(), *lines)))
     assert "needs every member of the cluster to run a newer version" in refusals
-    assert not [payload for payload in bench.payloads()[len(logged) :] if payload != resp("SET n 1")]
+    assert not [payload for payload in node.payloads()[len(logged) :] if payload != resp("SET n 1")]
 
 
 def test_evalsha_with_unknown_sha_and_eval_with_bad_numkeys_fail_as_in_redis() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    assert bench.run(peer, f"EVALSHA {script_digest(b'up').decode().upper()} 1 n") == [1]
-    assert texts(bench.run(peer, "EVALSHA 00 0", "EVAL up 2 n", "EVAL up -1", "EVAL up x")) == [
+    node = ScriptNode()
+    peer = node.peer()
+    assert node.run(peer, f"EVALSHA {script_digest(b'up').decode().upper()} 1 n") == [1]
+    assert texts(node.run(peer, "EVALSHA 00 0", "EVAL up 2 n", "EVAL up -1", "EVAL up x")) == [
         "NOSCRIPT No matching script. Please use EVAL.",
         "ERR Number of keys can't be greater than number of args",
         "ERR Number of keys can't be negative",
@@ -364,136 +364,136 @@ def test_evalsha_with_unknown_sha_and_eval_with_bad_numkeys_fail_as_in_redis() -
 
 
 def test_transaction_with_scripts_logs_all_its_writes_in_one_entry() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
+    node = ScriptNode()
+    peer = node.peer()
     sent = ["MULTI", "SET n 5", "EVAL twice 1 n", "SELECT 1", "EVAL up 1 n", "EVALSHA 00 0", "GET n", "EXEC"]
-    *queued, reply = bench.run(peer, *sent)
+    *queued, reply = node.run(peer, *sent)
     assert texts(queued) == ["OK"] + ["QUEUED"] * 6
     assert isinstance(reply, list)
     assert texts(reply) == ["OK", 7, "OK", 1, "NOSCRIPT No matching script. Please use EVAL.", b"1"]
-    assert bench.payloads() == [resp("SET n 5", "INCR n", "INCR n", "SELECT 1", "INCR n")]
+    assert node.payloads() == [resp("SET n 5", "INCR n", "INCR n", "SELECT 1", "INCR n")]
 
 
-def replica_of(bench: ScriptBench) -> Machine:
+def replica_of(node: ScriptNode) -> Machine:
     """Return a machine that has applied the log."""
-    twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
-    for entry in [*bench.every_entry, *bench.node.log]:
-        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
-        twin.replay(entry.payload)
-        twin.end_entry()
-    return twin
+    mirror = Machine(node.machine.table, 16, node.machine.context._random_source_for)
+    for entry in [*node.every_entry, *node.driver.log]:
+        mirror.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        mirror.replay(entry.payload)
+        mirror.end_entry()
+    return mirror
 
 
 def test_replica_replaying_script_writes_reaches_same_state() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.run(peer, "SET n 5 PX 1000", "EVAL up 1 n", "EVAL twice 1 m")
-    bench.run(peer, "SCRIPT FLUSH", "SCRIPT LOAD up", "SELECT 3", "EVAL twice 1 m", "EVAL read 1 m")
-    twin = replica_of(bench)
-    assert twin.digests.state() == bench.machine.digests.state()
-    assert twin.tables.digest == bench.machine.tables.digest
+    node = ScriptNode()
+    peer = node.peer()
+    node.run(peer, "SET n 5 PX 1000", "EVAL up 1 n", "EVAL twice 1 m")
+    node.run(peer, "SCRIPT FLUSH", "SCRIPT LOAD up", "SELECT 3", "EVAL twice 1 m", "EVAL read 1 m")
+    mirror = replica_of(node)
+    assert mirror.digests.state() == node.machine.digests.state()
+    assert mirror.tables.digest == node.machine.tables.digest
 
 
 def test_scripts_with_same_request_id_run_once_even_in_same_batch() -> None:
-    bench = ScriptBench()
+    node = ScriptNode()
     script = [b"EVAL", b"up", b"1", b"n"]
-    peers = [bench.peer() for _ in range(3)]
+    peers = [node.peer() for _ in range(3)]
     for peer, request_id in zip(peers, (b"a", b"a", b"b"), strict=True):
         peer.is_trusted = True
-        bench.connections.submit(peer, [wrapped(bench.machine.table, request_id, script)], None)
-    bench.run(bench.peer(), "PING")
+        node.connections.submit(peer, [wrapped(node.machine.table, request_id, script)], None)
+    node.run(node.peer(), "PING")
     assert [peer.taken() for peer in peers] == [[1], [1], [2]]
-    twin = replica_of(bench)
-    assert twin.request_ids.digest == bench.machine.request_ids.digest != 0
-    assert twin.is_equal(bench.machine)
+    mirror = replica_of(node)
+    assert mirror.request_ids.digest == node.machine.request_ids.digest != 0
+    assert mirror.is_equal(node.machine)
 
 
 def test_killed_script_runs_when_retried_with_same_request_id() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
+    node = ScriptNode()
+    peer = node.peer()
     peer.is_trusted = True
-    script = wrapped(bench.machine.table, b"a", [b"EVAL", b"up", b"1", b"n"])
-    bench.connections.submit(peer, [script], None)
-    bench.turn()
-    bench.run(bench.peer(), "SCRIPT KILL")
+    script = wrapped(node.machine.table, b"a", [b"EVAL", b"up", b"1", b"n"])
+    node.connections.submit(peer, [script], None)
+    node.turn()
+    node.run(node.peer(), "SCRIPT KILL")
     assert texts(peer.taken()) == ["ERR Script killed by user with SCRIPT KILL."]
-    bench.connections.submit(peer, [script], None)
-    bench.run(bench.peer(), "PING")
+    node.connections.submit(peer, [script], None)
+    node.run(node.peer(), "PING")
     assert peer.taken() == [1]
 
 
 def test_script_write_to_watched_key_aborts_transaction_containing_script() -> None:
-    bench = ScriptBench()
-    one, another = bench.peer(), bench.peer()
+    node = ScriptNode()
+    one, another = node.peer(), node.peer()
     transaction = ["MULTI", "EVAL up 1 m", "SET k 1", "EXEC"]
-    bench.run(one, "WATCH n")
-    assert bench.run(one, *transaction)[-1] == [1, OK]
-    bench.run(one, "WATCH n")
-    bench.send(another, "EVAL up 1 n")
-    assert bench.run(one, *transaction)[-1] is NULL_ARRAY
-    assert bench.run(one, "GET m", *transaction)[::4] == [b"1", [2, OK]]
+    node.run(one, "WATCH n")
+    assert node.run(one, *transaction)[-1] == [1, OK]
+    node.run(one, "WATCH n")
+    node.send(another, "EVAL up 1 n")
+    assert node.run(one, *transaction)[-1] is NULL_ARRAY
+    assert node.run(one, "GET m", *transaction)[::4] == [b"1", [2, OK]]
 
 
 def test_script_write_to_watched_key_aborts_later_transaction_in_same_pipeline() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.run(peer, "WATCH n")
-    assert bench.run(peer, "EVAL up 1 n", "MULTI", "SET k 1", "EXEC")[-1] is NULL_ARRAY
-    assert bench.run(peer, "GET k") == [None]
+    node = ScriptNode()
+    peer = node.peer()
+    node.run(peer, "WATCH n")
+    assert node.run(peer, "EVAL up 1 n", "MULTI", "SET k 1", "EXEC")[-1] is NULL_ARRAY
+    assert node.run(peer, "GET k") == [None]
 
 
-def run_one_entry(bench: ScriptBench) -> None:
-    bench.turn()
-    bench.lua.work()
-    bench.turn()
-    bench.commit()
+def run_one_entry(node: ScriptNode) -> None:
+    node.turn()
+    node.lua.work()
+    node.turn()
+    node.commit()
 
 
 @pytest.mark.parametrize("has_next_begun", [False, True])
 def test_script_pipeline_spanning_several_entries_continues_after_failover(has_next_begun: bool) -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.send(peer, *["EVAL fill 1 n"] * 3)
-    bench.send(peer, "GET n")
-    run_one_entry(bench)
+    node = ScriptNode()
+    peer = node.peer()
+    node.send(peer, *["EVAL fill 1 n"] * 3)
+    node.send(peer, "GET n")
+    run_one_entry(node)
     if has_next_begun:
-        bench.fire_timers()
-        bench.turn()
-    bench.lead("n2", 2)
-    bench.fire_timers()
-    bench.lead(None, 3, is_leader=True)
+        node.fire_timers()
+        node.turn()
+    node.lead("n2", 2)
+    node.fire_timers()
+    node.lead(None, 3, is_leader=True)
     for _ in range(3):
-        run_one_entry(bench)
-        bench.fire_timers()
+        run_one_entry(node)
+        node.fire_timers()
     assert (peer.taken(), peer.pending) == ([1, 2, 3, b"3"], 0)
 
 
 @pytest.mark.parametrize("has_next_begun", [False, True])
 def test_partly_applied_forwarded_script_pipeline_is_not_reported_as_not_applied(has_next_begun: bool) -> None:
-    bench = ScriptBench()
-    stream = ForwardedStream(bench.replica, "n2", lambda: None)
+    node = ScriptNode()
+    stream = ForwardedStream(node.replica, "n2", lambda: None)
     call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp(*["EVAL fill 1 n"] * 2))
     stream.received(raft_pb2.ForwardRequest(term=1, calls=[call], origin=b"n2/1"))
-    run_one_entry(bench)
+    run_one_entry(node)
     if has_next_begun:
-        bench.fire_timers()
-        bench.turn()
-    bench.lead("n3", 2)
-    bench.lead(None, 3, is_leader=True)
-    bench.fire_timers()
-    run_one_entry(bench)
+        node.fire_timers()
+        node.turn()
+    node.lead("n3", 2)
+    node.lead(None, 3, is_leader=True)
+    node.fire_timers()
+    run_one_entry(node)
     response = stream.next_response()
     assert response is not None
     [answer] = response.replies
     assert not answer.not_applied
     first, second = texts(decode_replies(answer.replies))
     assert (first, str(second).split()[0]) == (1, "CLUSTERDOWN")
-    assert b"n2/1" in bench.payloads()[0]
-    assert bench.run(bench.peer(), "GET n") == [b"1"]
+    assert b"n2/1" in node.payloads()[0]
+    assert node.run(node.peer(), "GET n") == [b"1"]
 
 
 def test_memory_error_in_command_between_scripts_fails_only_that_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = ScriptBench()
+    node = ScriptNode()
 
     read = Draft.read
 
@@ -503,127 +503,127 @@ def test_memory_error_in_command_between_scripts_fails_only_that_command(monkeyp
         return read(draft, spec, args)
 
     monkeypatch.setattr(Draft, "read", failing)
-    peer = bench.peer()
-    bench.send(peer, "EVAL up 1 n", "GET n", "EVAL up 1 n")
-    run_one_entry(bench)
+    peer = node.peer()
+    node.send(peer, "EVAL up 1 n", "GET n", "EVAL up 1 n")
+    run_one_entry(node)
     assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError; the command was not applied", 2]
 
 
 def test_transaction_exceeding_script_write_limit_releases_its_watch() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.run(peer, "WATCH k")
-    bench.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n")
-    [refusal] = texts(bench.run(peer, "EXEC"))
+    node = ScriptNode()
+    peer = node.peer()
+    node.run(peer, "WATCH k")
+    node.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n")
+    [refusal] = texts(node.run(peer, "EXEC"))
     assert "writes more than 16777216 bytes" in str(refusal)
-    assert len(bench.machine.tables.of(WatchTable)) == 0
+    assert len(node.machine.tables.of(WatchTable)) == 0
 
 
 def test_uncommitted_script_writes_count_toward_maxmemory() -> None:
-    bench = ScriptBench(maxmemory=8 << 20)
-    writer = bench.peer()
-    bench.send(bench.peer(), "EVAL extend 1 a")
-    bench.turn()
-    bench.lua.work()
-    bench.send(writer, "SETRANGE b 9000000 x")
+    node = ScriptNode(maxmemory=8 << 20)
+    writer = node.peer()
+    node.send(node.peer(), "EVAL extend 1 a")
+    node.turn()
+    node.lua.work()
+    node.send(writer, "SETRANGE b 9000000 x")
     for _ in range(2):
-        run_one_entry(bench)
-        bench.fire_timers()
+        run_one_entry(node)
+        node.fire_timers()
     [refusal] = texts(writer.taken())
     assert str(refusal).startswith("OOM")
 
 
 def test_scripts_of_one_connection_join_next_batch_without_waiting_for_replies() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.lua.work()
+    node = ScriptNode()
+    peer = node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.lua.work()
     for lines in (["EVAL up 1 n"], ["EVAL up", "EVAL twice 1 n x"], ["EVAL up"], ["EVAL read 1 n"], ["SET n 0"]):
-        bench.send(peer, *lines)
-    bench.commit()
-    run_one_entry(bench)
+        node.send(peer, *lines)
+    node.commit()
+    run_one_entry(node)
     refusal = "ERR wrong number of arguments for 'eval' command"
     assert texts(peer.taken()) == [1, 2, refusal, 4, refusal, b"4"]
-    assert bench.run(peer, "GET n") == [OK, b"0"]
-    assert bench.payloads() == [resp("INCR n"), resp(*["INCR n"] * 3), resp("SET n 0")]
+    assert node.run(peer, "GET n") == [OK, b"0"]
+    assert node.payloads() == [resp("INCR n"), resp(*["INCR n"] * 3), resp("SET n 0")]
 
 
 def test_writing_script_waits_for_read_index_of_earlier_read_only_script() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.send(peer, "EVAL read 1 n")
-    bench.turn()
-    bench.lua.work()
-    bench.send(peer, "EVAL up 1 n")
-    run_one_entry(bench)
-    assert (peer.taken(), bench.payloads()) == ([], [])
-    bench.end_round()
-    run_one_entry(bench)
+    node = ScriptNode()
+    peer = node.peer()
+    node.send(peer, "EVAL read 1 n")
+    node.turn()
+    node.lua.work()
+    node.send(peer, "EVAL up 1 n")
+    run_one_entry(node)
+    assert (peer.taken(), node.payloads()) == ([], [])
+    node.end_round()
+    run_one_entry(node)
     assert peer.taken() == [None, 1]
 
 
 def test_script_sent_after_multi_entry_script_pipeline_keeps_its_order() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.send(peer, *["EVAL fill 1 n"] * 2)
-    bench.send(peer, "EVAL read 1 n")
+    node = ScriptNode()
+    peer = node.peer()
+    node.send(peer, *["EVAL fill 1 n"] * 2)
+    node.send(peer, "EVAL read 1 n")
     for _ in range(3):
-        run_one_entry(bench)
-        bench.end_round()
-        bench.fire_timers()
+        run_one_entry(node)
+        node.end_round()
+        node.fire_timers()
     assert (peer.taken(), peer.pending) == ([1, 2, b"2"], 0)
 
 
 def test_script_queued_behind_own_connections_running_script_does_not_get_busy() -> None:
-    bench = ScriptBench(busy_reply_threshold=1000)
-    peer = bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.send(peer, "EVAL up 1 n")
-    bench.lua.wait(2)
+    node = ScriptNode(busy_reply_threshold=1000)
+    peer = node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.send(peer, "EVAL up 1 n")
+    node.lua.wait(2)
     assert peer.taken() == []
     for _ in range(2):
-        run_one_entry(bench)
+        run_one_entry(node)
     assert peer.taken() == [1, 2]
 
 
 def test_log_entry_records_reply_of_each_forwarded_script() -> None:
-    bench = ScriptBench()
-    stream = ForwardedStream(bench.replica, "n2", lambda: None)
+    node = ScriptNode()
+    stream = ForwardedStream(node.replica, "n2", lambda: None)
     calls = [raft_pb2.ForwardCall(call_id=number, session_id=1, commands=resp("EVAL up 1 n")) for number in (7, 8)]
     stream.received(raft_pb2.ForwardRequest(term=1, calls=calls, origin=b"n2/1"))
-    run_one_entry(bench)
-    [payload] = bench.payloads()
+    run_one_entry(node)
+    [payload] = node.payloads()
     assert places_of(b"n2/1", payload) == [7, encode_replies([1]), 0, 8, encode_replies([2]), 0]
 
 
 def test_script_restarts_if_another_entry_is_applied_before_its_own() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
-    bench.send(peer, "EVAL up 1 n")
-    bench.turn()
-    bench.node.propose(EntryKind.COMMANDS, resp("SET n 10"), None)
-    bench.commit()
+    node = ScriptNode()
+    peer = node.peer()
+    node.send(peer, "EVAL up 1 n")
+    node.turn()
+    node.driver.propose(EntryKind.COMMANDS, resp("SET n 10"), None)
+    node.commit()
     for _ in range(2):
-        run_one_entry(bench)
+        run_one_entry(node)
     assert peer.taken() == [11]
 
 
 @pytest.mark.parametrize("call", ["call", "pcall"])
 @pytest.mark.parametrize("long_write", ["'ZUNIONSTORE','to',2,'z','z'", "'ZREMRANGEBYRANK','z',0,-2"])
 def test_script_kill_interrupts_long_running_command(call, long_write):
-    bench = Bench()
-    peer, scripts = bench.peer(), bench.replica.router.scripts
+    node = FakeNode()
+    peer, scripts = node.peer(), node.replica.router.scripts
     for first in range(0, 20_000, 2000):
-        bench.run(peer, "ZADD z " + " ".join(f"{number} m{number}" for number in range(first, first + 2000)))
-    used_bytes, checks = bench.machine.memory.used_bytes, []
+        node.run(peer, "ZADD z " + " ".join(f"{number} m{number}" for number in range(first, first + 2000)))
+    used_bytes, checks = node.machine.memory.used_bytes, []
     scripts.is_slice_over, scripts.pause_seconds = lambda: checks.append(None) or True, 0.001
-    bench.send(peer, f"EVAL redis.call('SET','k','v');redis.{call}({long_write});redis.call('SET','l','v') 0")
+    node.send(peer, f"EVAL redis.call('SET','k','v');redis.{call}({long_write});redis.call('SET','l','v') 0")
 
     def run_slice():
-        bench.turn()
-        bench.fire_timers()
+        node.turn()
+        node.fire_timers()
 
     for _ in range(5):
         run_slice()
@@ -634,26 +634,26 @@ def test_script_kill_interrupts_long_running_command(call, long_write):
         run_slice()
     assert len(checks) < 5, "the command has about forty pieces"
     scripts.is_slice_over = lambda: False
-    replies = bench.run(peer, "DBSIZE", "ZCARD z", "EVAL return(redis.call('ZSCORE','z','m7')) 0")
+    replies = node.run(peer, "DBSIZE", "ZCARD z", "EVAL return(redis.call('ZSCORE','z','m7')) 0")
     assert texts(replies[:1]) == ["ERR Script killed by user with SCRIPT KILL."]
     assert replies[1:] == [1, 20_000, b"7"]
-    assert bench.machine.memory.used_bytes == used_bytes
+    assert node.machine.memory.used_bytes == used_bytes
 
 
 def test_commands_queued_on_waiting_connection_share_one_log_entry_with_scripts() -> None:
-    bench = ScriptBench()
-    peer = bench.peer()
+    node = ScriptNode()
+    peer = node.peer()
     peer.is_connection = True
     for line in ("SET n 1", "EVAL up 1 n", "GET n", "SET n 5", "EVAL up 1 n", "GET n"):
-        bench.send(peer, line)
-    assert bench.run(peer, "INCR n") == [OK, 2, b"2", OK, 6, b"6", 7]
-    assert bench.payloads() == [resp("SET n 1"), resp("INCR n", "SET n 5", "INCR n", "INCR n")]
+        node.send(peer, line)
+    assert node.run(peer, "INCR n") == [OK, 2, b"2", OK, 6, b"6", 7]
+    assert node.payloads() == [resp("SET n 1"), resp("INCR n", "SET n 5", "INCR n", "INCR n")]
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
 def test_script_entry_is_held_back_only_until_queued_writes_are_proposed(is_refused, monkeypatch) -> None:
-    bench, waited = ScriptBench(), []
-    propose = bench.node.propose
+    node, waited = ScriptNode(), []
+    propose = node.driver.propose
 
     def noting(*arguments, waits=False):
         waited.append(waits)
@@ -661,9 +661,9 @@ def test_script_entry_is_held_back_only_until_queued_writes_are_proposed(is_refu
             raise Overloaded
         return propose(*arguments, waits=waits)
 
-    monkeypatch.setattr(bench.node, "propose", noting)
-    bench.send(bench.peer(), "EVAL up 1 n")
-    bench.send(bench.peer(), "SET k v")
-    bench.turn()
-    bench.lua.work()
-    assert (waited, len(bench.node.log), bench.node.is_entry_waiting) == ([True, False], 2 - is_refused, False)
+    monkeypatch.setattr(node.driver, "propose", noting)
+    node.send(node.peer(), "EVAL up 1 n")
+    node.send(node.peer(), "SET k v")
+    node.turn()
+    node.lua.work()
+    assert (waited, len(node.driver.log), node.driver.is_entry_waiting) == ([True, False], 2 - is_refused, False)

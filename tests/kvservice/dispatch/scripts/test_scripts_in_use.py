@@ -8,29 +8,29 @@ from kvservice.protocol.reply import Reply
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.scripts import PASSING_MAX, RECENT_MAX, script_digest
 from replication.feature_level import LEVEL_3
-from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.fake_node import FakeNode, texts
 
 SOURCE = "return'used'"
 DIGEST = script_digest(SOURCE.encode()).decode()
 NOSCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 
 
-def bench_at(level: int) -> Bench:
-    bench = Bench()
-    bench.machine.tables.of(FeatureLevel).raise_to(level)
-    return bench
+def node_at(level: int) -> FakeNode:
+    node = FakeNode()
+    node.machine.tables.of(FeatureLevel).raise_to(level)
+    return node
 
 
-def run(bench: Bench, *lines: str) -> list[Reply]:
+def run(node: FakeNode, *lines: str) -> list[Reply]:
     """Send commands as one pipeline, and return their replies."""
-    peer = bench.peer()
-    bench.send(peer, *lines)
+    peer = node.peer()
+    node.send(peer, *lines)
     while len(peer.replies) < len(lines):
-        assert bench.soon or bench.node.queued or bench.node.reads, "nothing is left that could answer"
-        while bench.soon:
-            bench.soon.popleft()()
-        bench.commit()
-        bench.end_round()
+        assert node.soon or node.driver.queued or node.driver.reads, "nothing is left that could answer"
+        while node.soon:
+            node.soon.popleft()()
+        node.commit()
+        node.end_round()
     return peer.taken()
 
 
@@ -40,43 +40,43 @@ def others(start: int, count: int) -> list[str]:
 
 @pytest.mark.parametrize("use", [f"EVALSHA {DIGEST} 0", f"EVALSHA_RO {DIGEST.upper()} 0", f"EVAL {SOURCE} 0"])
 def test_script_in_use_stays_cached_while_many_new_scripts_are_evaluated(use: str) -> None:
-    bench = bench_at(LEVEL_3)
+    node = node_at(LEVEL_3)
     lines = [line for start in range(0, 650, 50) for line in (use, *others(start, 50), f"SCRIPT EXISTS {DIGEST}")]
-    replies = run(bench, f"EVAL {SOURCE} 0", *lines)
+    replies = run(node, f"EVAL {SOURCE} 0", *lines)
     assert replies[1::52] == [b"used"] * 13
     assert replies[52::52] == [[1]] * 13
 
 
 @pytest.mark.parametrize("before", [RECENT_MAX - 1, RECENT_MAX])
 def test_unused_script_stays_cached_as_long_as_in_redis_and_is_then_evicted(before: int) -> None:
-    bench = bench_at(LEVEL_3)
-    run(bench, f"EVAL {SOURCE} 0", *others(0, before), f"EVALSHA {DIGEST} 0", *others(1000, PASSING_MAX))
-    assert run(bench, f"SCRIPT EXISTS {DIGEST}") == [[1]]
-    run(bench, *others(2000, RECENT_MAX))
-    assert texts(run(bench, f"EVALSHA {DIGEST} 0")) == [NOSCRIPT]
+    node = node_at(LEVEL_3)
+    run(node, f"EVAL {SOURCE} 0", *others(0, before), f"EVALSHA {DIGEST} 0", *others(1000, PASSING_MAX))
+    assert run(node, f"SCRIPT EXISTS {DIGEST}") == [[1]]
+    run(node, *others(2000, RECENT_MAX))
+    assert texts(run(node, f"EVALSHA {DIGEST} 0")) == [NOSCRIPT]
 
 
 def test_reusing_cached_scripts_creates_no_log_entries() -> None:
-    bench = bench_at(LEVEL_3)
+    node = node_at(LEVEL_3)
     many = others(0, 3 * RECENT_MAX)
     for _ in range(3):
-        run(bench, *many)
-    entries = len(bench.node.log)
-    run(bench, *many)
-    assert len(bench.node.log) == entries
+        run(node, *many)
+    entries = len(node.driver.log)
+    run(node, *many)
+    assert len(node.driver.log) == entries
 
 
 def test_use_of_cached_script_is_logged_only_once_per_many_new_scripts() -> None:
-    bench = bench_at(LEVEL_3)
-    run(bench, f"EVAL {SOURCE} 0", *(line for new in others(0, 250) for line in (new, f"EVALSHA {DIGEST} 0")))
-    assert b"".join(bench.payloads()).count(SOURCE.encode()) == 3
+    node = node_at(LEVEL_3)
+    run(node, f"EVAL {SOURCE} 0", *(line for new in others(0, 250) for line in (new, f"EVALSHA {DIGEST} 0")))
+    assert b"".join(node.payloads()).count(SOURCE.encode()) == 3
 
 
 def test_script_cache_evicts_oldest_script_despite_use_below_feature_level_3() -> None:
-    bench = bench_at(LEVEL_3 - 1)
+    node = node_at(LEVEL_3 - 1)
     keep_again = [b"REDAN.SCRIPT.KEEP", b"passing", SOURCE.encode()]
-    run(bench, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")
-    assert b"".join(bench.payloads()).count(SOURCE.encode()) == 1
+    run(node, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")
+    assert b"".join(node.payloads()).count(SOURCE.encode()) == 1
     # Released leaders log a script twice if two calls of one batch bring it.
-    bench.replica.client.ask(0, [keep_again], lambda _replies: None)
-    assert texts(run(bench, *others(1000, 1), f"EVALSHA {DIGEST} 0")) == [1000, NOSCRIPT]
+    node.replica.client.ask(0, [keep_again], lambda _replies: None)
+    assert texts(run(node, *others(1000, 1), f"EVALSHA {DIGEST} 0")) == [1000, NOSCRIPT]

@@ -28,15 +28,15 @@ def script(*calls, keys=()):
 
 class Client:
     def __init__(self, cluster, name, tracking=None):
-        self.cluster, self.bench = cluster, cluster.benches[name]
-        self.peer = self.bench.peer()
+        self.cluster, self.node = cluster, cluster.nodes[name]
+        self.peer = self.node.peer()
         self.peer.protocol = 3
         if tracking is not None:
             assert self.ask(f"CLIENT TRACKING ON {tracking}") == [OK]
 
     def send(self, *commands):
         commands = [each.encode().split() if isinstance(each, str) else each for each in commands]
-        self.bench.connections.submit(self.peer, commands, None)
+        self.node.connections.submit(self.peer, commands, None)
 
     def ask(self, *commands):
         if commands:
@@ -76,7 +76,7 @@ def test_client_tracking_follows_keys_script_reads_not_keys_it_declares(cluster,
     client = Client(cluster, name, "")
     assert len(client.ask(*sent)) == len(sent)
     assert hears_of(client, "declared", "other", "u", "u") == [invalidation("u")]
-    assert not client.bench.replica.forwarder._script_reads._sessions
+    assert not client.node.replica.forwarder._script_reads._sessions
 
 
 @NODES
@@ -168,7 +168,7 @@ def update_cache(cache, client, asked):
 @pytest.mark.parametrize("seed", range(60))
 def test_client_cache_of_script_reads_never_stays_stale_under_random_faults(cluster, seed):
     rng = random.Random(seed)
-    clients = [(Client(cluster, name, ""), {}, []) for name in cluster.benches]
+    clients = [(Client(cluster, name, ""), {}, []) for name in cluster.nodes]
     for number in range(400):
         client, cache, asked = rng.choice(clients)
         key, other = rng.choice("abc"), rng.choice("abc")

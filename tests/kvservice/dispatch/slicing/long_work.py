@@ -14,7 +14,7 @@ from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.long_calls import filling
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 SIZE = LONG_ELEMENTS + 333
 NAMES = " ".join(f"m{number}" for number in range(50, SIZE + 50))
@@ -129,49 +129,49 @@ def fill(machine: Machine) -> Machine:
     return machine
 
 
-def pausing_bench(**settings: object) -> Bench:
+def pausing_node(**settings: object) -> FakeNode:
     """Return a filled node on which every pause ends a slice."""
-    bench = Bench(**settings)
-    fill(bench.machine)
-    runner = bench.replica.runner
+    node = FakeNode(**settings)
+    fill(node.machine)
+    runner = node.replica.runner
     runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
-    bench.ends_long_entries = False
-    return bench
+    node.ends_long_entries = False
+    return node
 
 
-def next_slices(bench: Bench) -> None:
+def next_slices(node: FakeNode) -> None:
     """Let one turn of the event loop pass. Timers of a second and more do not come."""
-    due = [timer for timer in bench.timers if timer[0] < 1]
-    bench.timers[:] = [timer for timer in bench.timers if timer[0] >= 1]
+    due = [timer for timer in node.timers if timer[0] < 1]
+    node.timers[:] = [timer for timer in node.timers if timer[0] >= 1]
     for _seconds, act in due:
         act()
-    bench.turn()
+    node.turn()
 
 
-def finish(bench: Bench) -> tuple[int, int]:
+def finish(node: FakeNode) -> tuple[int, int]:
     """Let all happen; return how many turns there were before an entry, and within one."""
     ahead = within = 0
-    bench.turn()
-    while bench.node.queued or any(seconds < 1 for seconds, _act in bench.timers):
-        if bench.node.queued and not bench.machine.is_paused:
-            bench.commit(1)
-        within += bench.machine.is_paused
-        ahead += not bench.machine.is_paused
-        next_slices(bench)
+    node.turn()
+    while node.driver.queued or any(seconds < 1 for seconds, _act in node.timers):
+        if node.driver.queued and not node.machine.is_paused:
+            node.commit(1)
+        within += node.machine.is_paused
+        ahead += not node.machine.is_paused
+        next_slices(node)
         assert ahead + within < 5000, "the node does not come to rest"
     return ahead, within
 
 
-def assert_a_follower_agrees(bench: Bench) -> None:
+def assert_a_follower_agrees(node: FakeNode) -> None:
     """Apply the log of a node in one piece, and compare."""
     follower = fill(Machine(TABLE, 16, random.Random))
-    for entry in bench.node.log:
+    for entry in node.driver.log:
         follower.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         follower.replay(entry.payload)
         follower.end_entry()
-    assert follower.is_equal(bench.machine)
-    pairs = list(zip(follower.databases[:2], bench.machine.databases[:2], strict=True))
-    assert all(follower.has_same_slot(bench.machine, slot) for slot in range(SLOTS) if any(
+    assert follower.is_equal(node.machine)
+    pairs = list(zip(follower.databases[:2], node.machine.databases[:2], strict=True))
+    assert all(follower.has_same_slot(node.machine, slot) for slot in range(SLOTS) if any(
         db.values[slot] for pair in pairs for db in pair
     ))  # fmt: skip
     assert [(one.key_count, one.changes) for one, _ in pairs] == [

@@ -16,7 +16,7 @@ from kvservice.state_machine.machine import Machine
 ZEROS = Status(b"0" * 40)
 
 
-class Bench:
+class FakeNode:
     """A machine and timers that come due when a test says so."""
 
     def __init__(self) -> None:
@@ -52,37 +52,37 @@ class Bench:
         return replies[0]
 
 
-def filled(count: int = 2000) -> Bench:
-    bench = Bench()
+def filled(count: int = 2000) -> FakeNode:
+    node = FakeNode()
     for number in range(count):
-        bench.write(f"SET k{number} v{number}")
-    return bench
+        node.write(f"SET k{number} v{number}")
+    return node
 
 
 def test_debug_digest_is_unaffected_by_concurrent_writes() -> None:
     still = filled().digest()
-    bench = filled()
-    replies = bench.ask()
+    node = filled()
+    replies = node.ask()
     at = 0
     while not replies:
-        assert bench.machine.digesting is not None
-        bench.write(f"SET k{at} changed", f"DEL k{1999 - at}", f"SET new{at} 1")
+        assert node.machine.digesting is not None
+        node.write(f"SET k{at} changed", f"DEL k{1999 - at}", f"SET new{at} 1")
         if at == 3:
-            bench.write("SWAPDB 0 1", "FLUSHALL")
+            node.write("SWAPDB 0 1", "FLUSHALL")
         at += 1
-        bench.turn()
+        node.turn()
     assert at > 2000 // dataset_walks.SLICE_KEYS, "each turn does a part"
     assert replies == [still]
-    assert bench.machine.digesting is None
-    assert bench.digest() != still
+    assert node.machine.digesting is None
+    assert node.digest() != still
 
 
 def test_debug_digest_ignores_write_order_and_is_zero_for_empty_keyspace() -> None:
-    bench, other = Bench(), Bench()
-    assert bench.digest() == ZEROS
-    bench.write("SET a 1", "SET b 2")
+    node, other = FakeNode(), FakeNode()
+    assert node.digest() == ZEROS
+    node.write("SET a 1", "SET b 2")
     other.write("SET b 0", "SET a 1", "SET b 2", "SET c 3", "DEL c")
-    assert bench.digest() == other.digest() != ZEROS
+    assert node.digest() == other.digest() != ZEROS
     other.write("FLUSHALL")
     assert other.digest() == ZEROS
 
@@ -90,54 +90,54 @@ def test_debug_digest_ignores_write_order_and_is_zero_for_empty_keyspace() -> No
 def test_debug_digest_depends_on_key_value_ttl_and_database() -> None:
     found = set()
     for lines in (["SET a 1"], ["SET a 1 EX 100"], ["SET a 1", "MOVE a 1"], ["SET a 2"], ["SET b 1"]):
-        bench = Bench()
-        bench.write(*lines)
-        reply = bench.digest()
+        node = FakeNode()
+        node.write(*lines)
+        reply = node.digest()
         assert isinstance(reply, Status)
         found.add(reply.text)
     assert len(found) == 5
 
 
 def test_later_debug_digest_request_sees_later_writes() -> None:
-    bench = filled()
-    first = bench.ask()
-    bench.write("SET later 1")
-    second, third = bench.ask(), bench.ask()
+    node = filled()
+    first = node.ask()
+    node.write("SET later 1")
+    second, third = node.ask(), node.ask()
     while not third:
-        bench.turn()
+        node.turn()
     assert first != second == third
-    assert bench.digest() == second[0]
+    assert node.digest() == second[0]
 
 
 def test_snapshot_and_debug_digest_can_run_concurrently() -> None:
     still = filled().digest()
-    bench = filled()
-    walk = bench.machine.begin_walk()
-    replies = bench.ask()
+    node = filled()
+    walk = node.machine.begin_walk()
+    replies = node.ask()
     copy = Machine(TABLE, 16, random.Random)
     loader = copy.loader()
     at = 0
     while (chunk := walk.next_slice(100)) is not None:
         loader.load(chunk)
-        bench.write(f"SET k{at} changed", f"DEL k{1999 - at}")
+        node.write(f"SET k{at} changed", f"DEL k{1999 - at}")
         at += 1
-        bench.turn()
-    bench.machine.snapshot = None
+        node.turn()
+    node.machine.snapshot = None
     while not replies:
-        bench.turn()
+        node.turn()
     assert replies == [still]
     assert dict(copy.databases[0].items()) == dict(filled().machine.databases[0].items())
 
 
 def test_debug_digest_stops_when_all_its_clients_are_gone() -> None:
-    bench = filled()
+    node = filled()
     first, second = Pending(), Pending()
-    bench.walks.digest(first)
-    bench.turn()
-    bench.walks.digest(second)
+    node.walks.digest(first)
+    node.turn()
+    node.walks.digest(second)
     first.resolve(None)
     second.resolve(None)
-    bench.turn()
-    assert not bench.timers
-    assert bench.machine.digesting is None
-    assert bench.digest() != ZEROS
+    node.turn()
+    assert not node.timers
+    assert node.machine.digesting is None
+    assert node.digest() != ZEROS

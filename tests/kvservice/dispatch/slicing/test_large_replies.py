@@ -12,7 +12,7 @@ from kvservice.protocol.long_reply import LongReply
 from kvservice.state_machine import reply_budget
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from tests.kvservice.commands.long_calls import IN_ANY_ORDER, IN_ORDER, short
-from tests.kvservice.dispatch.slicing.long_work import SIZE, finish, model, pausing_bench
+from tests.kvservice.dispatch.slicing.long_work import SIZE, finish, model, pausing_node
 from tests.kvservice.fake_node import START_MS, resp
 
 WRITES = [
@@ -41,7 +41,7 @@ def test_large_array_reply_is_measured_and_delivered_in_pieces(lines: str, monke
     lengths = []
     monkeypatch.setattr(reply_budget, "size_of", lambda reply: lengths.append(longest_array(reply)) or 0)
     monkeypatch.setattr(long_replies, "AHEAD_BYTES_MAX", 0)
-    node = pausing_bench()
+    node = pausing_node()
     client = node.peer()
     client.fd = 9
     node.send(client, *lines.split(";"))
@@ -52,14 +52,14 @@ def test_large_array_reply_is_measured_and_delivered_in_pieces(lines: str, monke
 
 @pytest.mark.parametrize("line", WRITES)
 def test_follower_frees_large_reply_in_pieces(line: str, monkeypatch) -> None:
-    machine, replies = pausing_bench().machine, []
+    machine, replies = pausing_node().machine, []
     monkeypatch.setattr(type(machine.digests), "answered", lambda _digests, some: replies.extend(some))
     replay(machine, line)
     assert 0 < max(map(longest_array, replies)) < LONG_FROM
 
 
 def test_follower_keeps_large_reply_for_blocked_client() -> None:
-    machine, replies = pausing_bench().machine, {}
+    machine, replies = pausing_node().machine, {}
     machine.tables.of(BlockedClientTable).on_end = replies.__setitem__
     replay(machine, "REDAN.WAIT.XREADGROUP name 0 XREADGROUP GROUP fresh bob BLOCK 0 STREAMS stream >")
     assert longest_array(replies[b"name"]) == SIZE
@@ -67,7 +67,7 @@ def test_follower_keeps_large_reply_for_blocked_client() -> None:
 
 @pytest.mark.parametrize("line", ["XPENDING stream busy", "XINFO STREAM stream FULL"])
 def test_xpending_and_xinfo_with_many_consumers_yield_to_event_loop(line: str) -> None:
-    node = pausing_bench()
+    node = pausing_node()
     stream, client = node.machine.databases[0].get(b"stream"), node.peer()
     for number in range(SIZE):
         stream.add_consumer(stream.groups[b"busy"], b"%d" % number, 0)

@@ -25,9 +25,9 @@ from tests.kvservice.dispatch.slicing.long_work import (
     finish,
     model,
     next_slices,
-    pausing_bench,
+    pausing_node,
 )
-from tests.kvservice.fake_node import START_MS, Bench, resp
+from tests.kvservice.fake_node import START_MS, FakeNode, resp
 
 AT_THE_SPEED_OF_C = "It goes through strings or blocks at the speed of C: 3 to 110 ms for a million elements."
 OF_THE_NODE = "It goes through scripts, functions or channels, which are no collection."
@@ -55,10 +55,10 @@ def test_every_command_with_growing_cost_runs_incrementally_or_is_exempt() -> No
 
 
 @pytest.fixture
-def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
     """A leader that does not run long writes speculatively."""
     monkeypatch.setattr("kvservice.dispatch.slicing.speculator.Speculator.holds", lambda *_: False)
-    return pausing_bench()
+    return pausing_node()
 
 
 @pytest.fixture(scope="module")
@@ -78,11 +78,11 @@ def refill(redis: Oracle) -> None:
 
 
 @pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY, ids=short)
-def test_incrementally_executed_command_matches_redis(bench: Bench, redis: Oracle, line: str) -> None:
-    peer = bench.peer()
+def test_incrementally_executed_command_matches_redis(node: FakeNode, redis: Oracle, line: str) -> None:
+    peer = node.peer()
     peer.fd = 9
-    bench.send(peer, line)
-    assert finish(bench)[1] > 15
+    node.send(peer, line)
+    assert finish(node)[1] > 15
     refill(redis)
     assert [encode_resp2(peer.taken())] == redis.send([line.encode().split()])
     looks = [
@@ -98,7 +98,7 @@ def test_incrementally_executed_command_matches_redis(bench: Bench, redis: Oracl
         how = {b"+zset": "ZRANGE {} 0 -1 WITHSCORES", b"+set": "SORT_RO {} ALPHA", b"+list": "LRANGE {} 0 -1"}
         looks.append(how.get(kind.strip(), "TYPE {}").format(key))
     ours = InProcess()
-    ours.context.db = bench.machine.databases[0]
+    ours.context.db = node.machine.databases[0]
     # Sets of words and lists have no small encoding in Redis 7.0.
     for look in looks if line.startswith(("Z", "G", "H")) else looks[:1] + looks[2:]:
         args = look.encode().split()
@@ -107,128 +107,128 @@ def test_incrementally_executed_command_matches_redis(bench: Bench, redis: Oracl
 
 
 @pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY + UNLIKE_REDIS, ids=short)
-def test_incremental_execution_changes_neither_reply_nor_state(bench: Bench, line: str) -> None:
-    whole = pausing_bench()
+def test_incremental_execution_changes_neither_reply_nor_state(node: FakeNode, line: str) -> None:
+    whole = pausing_node()
     whole.replica.runner.long_entries.first_slice_ns = 1 << 60
-    paused_peer, whole_peer = bench.peer(), whole.peer()
+    paused_peer, whole_peer = node.peer(), whole.peer()
     paused_peer.fd, paused_peer.protocol = 9, 3
-    for node, peer in ((bench, paused_peer), (whole, whole_peer)):
-        node.replica.runner.wall_clock_ms = lambda: START_MS
-        node.send(peer, line)
-    assert (finish(bench)[1] > 15, finish(whole)[1]) == (True, 0)
+    for member, peer in ((node, paused_peer), (whole, whole_peer)):
+        member.replica.runner.wall_clock_ms = lambda: START_MS
+        member.send(peer, line)
+    assert (finish(node)[1] > 15, finish(whole)[1]) == (True, 0)
     assert encode_resp3(paused_peer.taken()) == encode_resp3(whole_peer.taken())
-    assert_a_follower_agrees(bench)
+    assert_a_follower_agrees(node)
 
 
 @pytest.mark.parametrize("key", ["hash", "list", "set", "zset", "stream"])
-def test_restore_command_yields_to_event_loop_for_every_collection_type(bench: Bench, key: str) -> None:
-    peer = bench.peer()
+def test_restore_command_yields_to_event_loop_for_every_collection_type(node: FakeNode, key: str) -> None:
+    peer = node.peer()
     payload = model().run(b"DUMP", key.encode())
-    bench.connections.submit(peer, [[b"RESTORE", b"to", b"5000", payload]], None)
-    assert finish(bench)[1] > 3
+    node.connections.submit(peer, [[b"RESTORE", b"to", b"5000", payload]], None)
+    assert finish(node)[1] > 3
     assert peer.taken() == [OK]
-    assert len(bench.machine.databases[0].get(b"to")) == len(model().databases[0].get(key.encode()))
+    assert len(node.machine.databases[0].get(b"to")) == len(model().databases[0].get(key.encode()))
 
 
 @pytest.mark.parametrize(
     "line", ["KEYS m*", "SCAN 0 COUNT 99999", "HGETALL hash", "DUMP zset", f"MGET {NAMES}"], ids=short
 )
-def test_long_read_only_transaction_yields_to_event_loop(bench: Bench, line: str) -> None:
-    peer = bench.peer()
-    bench.send(peer, "MULTI", line, "EXEC")
-    assert finish(bench)[1] > 15
+def test_long_read_only_transaction_yields_to_event_loop(node: FakeNode, line: str) -> None:
+    peer = node.peer()
+    node.send(peer, "MULTI", line, "EXEC")
+    assert finish(node)[1] > 15
     assert peer.taken()[-1] == [model().say(line)]
-    assert bench.payloads() == []
+    assert node.payloads() == []
 
 
-def begun(bench: Bench, *lines: str) -> None:
+def begun(node: FakeNode, *lines: str) -> None:
     """Start applying an entry with these commands, and leave it paused."""
-    bench.send(bench.peer(), *lines)
-    bench.turn()
-    bench.commit()
-    next_slices(bench)
-    assert bench.machine.is_paused
+    node.send(node.peer(), *lines)
+    node.turn()
+    node.commit()
+    next_slices(node)
+    assert node.machine.is_paused
 
 
 @pytest.mark.parametrize("lines", [[f"DEL {NAMES}"], ["MULTI", *[f"DEL {name}" for name in NAMES.split()], "EXEC"]])
-def test_paused_long_write_hides_partial_state_while_ping_is_still_answered(bench: Bench, lines: list[str]) -> None:
-    reader, writer, prober = bench.peer(), bench.peer(), bench.peer()
-    begun(bench, *lines)
-    assert bench.machine.databases[0].get(b"m60") is None
-    assert bench.machine.databases[0].get(b"m9000") is not None
-    bench.send(reader, "MGET m60 m9000", "PING")
-    bench.send(writer, "SETNX m9000 later")
-    bench.send(prober, "PING", "CLIENT UNPAUSE")
-    next_slices(bench)
+def test_paused_long_write_hides_partial_state_while_ping_is_still_answered(node: FakeNode, lines: list[str]) -> None:
+    reader, writer, prober = node.peer(), node.peer(), node.peer()
+    begun(node, *lines)
+    assert node.machine.databases[0].get(b"m60") is None
+    assert node.machine.databases[0].get(b"m9000") is not None
+    node.send(reader, "MGET m60 m9000", "PING")
+    node.send(writer, "SETNX m9000 later")
+    node.send(prober, "PING", "CLIENT UNPAUSE")
+    next_slices(node)
     assert (reader.taken(), writer.taken(), prober.taken()) == ([], [], [PONG, OK])
-    finish(bench)
+    finish(node)
     assert (reader.taken(), writer.taken()) == ([[None, None], PONG], [1])
-    assert not bench.replica.pauses.is_paused
+    assert not node.replica.pauses.is_paused
 
 
-def test_keys_started_before_long_delete_returns_keys_as_they_were(bench: Bench) -> None:
-    reader = bench.peer()
-    bench.send(reader, "KEYS m*")
-    begun(bench, f"DEL {NAMES}")
+def test_keys_started_before_long_delete_returns_keys_as_they_were(node: FakeNode) -> None:
+    reader = node.peer()
+    node.send(reader, "KEYS m*")
+    begun(node, f"DEL {NAMES}")
     assert reader.taken() == []
-    finish(bench)
+    finish(node)
     assert len(reader.taken()[0]) == SIZE
 
 
-def test_debug_digest_waits_for_paused_log_entry_to_finish(bench: Bench) -> None:
+def test_debug_digest_waits_for_paused_log_entry_to_finish(node: FakeNode) -> None:
     digests = []
-    begun(bench, f"DEL {NAMES}")
+    begun(node, f"DEL {NAMES}")
     for _ in range(2):
         pending = Pending()
         pending.then(digests.append)
-        bench.replica.dataset_walks.digest(pending)
-        finish(bench)
+        node.replica.dataset_walks.digest(pending)
+        finish(node)
     assert digests == [digests[1]] * 2
 
 
-def test_follower_applying_long_entry_keeps_forwarding_and_delays_only_stale_reads(bench: Bench) -> None:
-    bench.lead("n2", 2)
-    bench.node.reads_at_once = False
+def test_follower_applying_long_entry_keeps_forwarding_and_delays_only_stale_reads(node: FakeNode) -> None:
+    node.lead("n2", 2)
+    node.driver.reads_at_once = False
     entry = Entry(2, 1, EntryKind.COMMANDS, START_MS, resp("SUNIONSTORE set set set2"))
-    assert bench.replica.runner.apply(entry, None)
-    usual, stale = bench.peer(), bench.peer()
+    assert node.replica.runner.apply(entry, None)
+    usual, stale = node.peer(), node.peer()
     stale.is_stale = True
     stale.update_flags()
-    bench.send(usual, "SET a b", "GET a")
-    bench.send(stale, "SCARD set")
-    assert (bench.replica.forwarder.calls_pending, stale.taken()) == (1, [])
-    while bench.machine.is_paused:
-        next_slices(bench)
+    node.send(usual, "SET a b", "GET a")
+    node.send(stale, "SCARD set")
+    assert (node.replica.forwarder.calls_pending, stale.taken()) == (1, [])
+    while node.machine.is_paused:
+        next_slices(node)
     assert stale.taken() == [SIZE + 200]
 
 
-def test_blocked_client_is_served_even_if_its_pop_is_very_large(bench: Bench) -> None:
-    waiter = bench.peer()
-    bench.send(waiter, "BZMPOP 0 1 to MIN COUNT 99999")
-    bench.turn()
-    bench.commit()
-    bench.send(bench.peer(), "COPY zset to")
-    finish(bench)
+def test_blocked_client_is_served_even_if_its_pop_is_very_large(node: FakeNode) -> None:
+    waiter = node.peer()
+    node.send(waiter, "BZMPOP 0 1 to MIN COUNT 99999")
+    node.turn()
+    node.commit()
+    node.send(node.peer(), "COPY zset to")
+    finish(node)
     assert len(waiter.taken()[0][1]) == SIZE
 
 
-def test_end_of_long_entry_does_not_unblock_client_that_blocked_meanwhile(bench: Bench) -> None:
-    peer = bench.peer()
-    bench.node.reads_at_once = False
-    begun(bench, f"DEL {NAMES}")
-    bench.send(peer, "BLPOP queue 0", "PING")
-    bench.lead("n2", 2)
-    bench.replica.holds.release(peer, Hold.PAUSE)
-    while bench.machine.is_paused:
-        next_slices(bench)
+def test_end_of_long_entry_does_not_unblock_client_that_blocked_meanwhile(node: FakeNode) -> None:
+    peer = node.peer()
+    node.driver.reads_at_once = False
+    begun(node, f"DEL {NAMES}")
+    node.send(peer, "BLPOP queue 0", "PING")
+    node.lead("n2", 2)
+    node.replica.holds.release(peer, Hold.PAUSE)
+    while node.machine.is_paused:
+        next_slices(node)
     assert (peer.holds, [*peer.backlog]) == ((Hold.REPLY,), [[[b"PING"]]])
 
 
-def test_noloop_client_that_pings_during_paused_entry_still_gets_invalidation(bench: Bench) -> None:
-    caching = bench.peer()
+def test_noloop_client_that_pings_during_paused_entry_still_gets_invalidation(node: FakeNode) -> None:
+    caching = node.peer()
     caching.protocol = 3
-    bench.run(caching, "SET cached 1", "CLIENT TRACKING ON NOLOOP", "GET cached")
-    begun(bench, f"DEL {NAMES} cached")
-    bench.send(caching, "PING")
-    finish(bench)
+    node.run(caching, "SET cached 1", "CLIENT TRACKING ON NOLOOP", "GET cached")
+    begun(node, f"DEL {NAMES} cached")
+    node.send(caching, "PING")
+    finish(node)
     assert caching.taken()[-1] == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$6\r\ncached\r\n"

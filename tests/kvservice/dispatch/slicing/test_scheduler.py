@@ -9,7 +9,7 @@ import pytest
 
 from kvservice.dispatch.slicing.scheduler import BUDGET_NS, SliceScheduler, Task
 from kvservice.protocol.reply import Pending
-from tests.kvservice.dispatch.slicing.long_work import SIZE, finish, next_slices, pausing_bench
+from tests.kvservice.dispatch.slicing.long_work import SIZE, finish, next_slices, pausing_node
 
 STEP_NS = BUDGET_NS // 4
 
@@ -93,25 +93,25 @@ def test_scheduler_keeps_running_other_tasks_after_one_raises() -> None:
 
 @pytest.mark.slow
 def test_node_runs_all_six_kinds_of_background_work_from_one_timer() -> None:
-    bench = pausing_bench()
-    scheduler = bench.replica.runner.scheduler
-    peers = lister, reader, ranger, writer, deleter = [bench.peer() for _ in range(5)]
+    node = pausing_node()
+    scheduler = node.replica.runner.scheduler
+    peers = lister, reader, ranger, writer, deleter = [node.peer() for _ in range(5)]
     ranger.is_trusted = True
     digest = Pending()
-    bench.replica.dataset_walks.digest(digest)
-    bench.send(lister, "KEYS m*")
-    bench.send(reader, "LRANGE list 0 -1")
-    bench.send(ranger, "REDAN.ORDERED a z")
-    bench.send(writer, "SUNIONSTORE to set set2")
-    bench.send(deleter, "MULTI", *["INCR n", "GET n"] * SIZE, "EXEC")
-    bench.turn()
-    bench.commit()
+    node.replica.dataset_walks.digest(digest)
+    node.send(lister, "KEYS m*")
+    node.send(reader, "LRANGE list 0 -1")
+    node.send(ranger, "REDAN.ORDERED a z")
+    node.send(writer, "SUNIONSTORE to set set2")
+    node.send(deleter, "MULTI", *["INCR n", "GET n"] * SIZE, "EXEC")
+    node.turn()
+    node.commit()
     assert len(scheduler._queues) == 6
-    assert [seconds for seconds, _act in bench.timers].count(0) == 1
+    assert [seconds for seconds, _act in node.timers].count(0) == 1
     for _ in range(6):
-        next_slices(bench)
+        next_slices(node)
     assert not digest.is_resolved
     assert not any(peer.replies for peer in (lister, reader, ranger, writer))
-    finish(bench)
+    finish(node)
     assert digest.is_resolved
     assert all(peer.replies and not peer.pending for peer in peers)

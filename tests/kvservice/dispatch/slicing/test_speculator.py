@@ -16,54 +16,54 @@ from tests.kvservice.dispatch.slicing.long_work import (
     assert_a_follower_agrees,
     finish,
     next_slices,
-    pausing_bench,
+    pausing_node,
 )
-from tests.kvservice.fake_node import Bench, Peer, texts
+from tests.kvservice.fake_node import FakeNode, Peer, texts
 
 UNION = "SUNIONSTORE to set set2"
 UNITED = SIZE + 200
 
 
 @pytest.fixture
-def bench() -> Bench:
-    return pausing_bench()
+def node() -> FakeNode:
+    return pausing_node()
 
 
-def at_once(bench: Bench, *lines: str) -> list[object]:
+def at_once(node: FakeNode, *lines: str) -> list[object]:
     """Run short commands from another client, without running another slice of any long work."""
-    peer = bench.peer()
-    bench.send(peer, *lines)
-    bench.turn()
-    bench.commit()
+    peer = node.peer()
+    node.send(peer, *lines)
+    node.turn()
+    node.commit()
     return texts(peer.taken())
 
 
-def run_ahead(bench: Bench, peer: Peer) -> None:
+def run_ahead(node: FakeNode, peer: Peer) -> None:
     """Run slices until the client's command has finished its speculative run and is proposed."""
     while peer.holds:
-        next_slices(bench)
+        next_slices(node)
 
 
 @pytest.mark.parametrize("line", [*AHEAD, "ZUNIONSTORE to 2 zset zset2 AGGREGATE COUNT"], ids=short)
-def test_speculative_write_does_not_block_others_and_matches_normal_execution(bench: Bench, line: str) -> None:
-    peer, listener = bench.peer(), bench.peer()
-    at_once(bench, "CONFIG SET notify-keyspace-events KA")
-    bench.send(listener, "PSUBSCRIBE __keyspace@0__:[^o]*")
-    finish(bench)
-    bench.send(peer, line)
+def test_speculative_write_does_not_block_others_and_matches_normal_execution(node: FakeNode, line: str) -> None:
+    peer, listener = node.peer(), node.peer()
+    at_once(node, "CONFIG SET notify-keyspace-events KA")
+    node.send(listener, "PSUBSCRIBE __keyspace@0__:[^o]*")
+    finish(node)
+    node.send(peer, line)
     for count in range(1, 11):
-        assert at_once(bench, "INCR other", "GET other") == [count, b"%d" % count]
-        next_slices(bench)
+        assert at_once(node, "INCR other", "GET other") == [count, b"%d" % count]
+        next_slices(node)
     assert peer.taken() == []
-    run_ahead(bench, peer)
-    within = finish(bench)[1]
+    run_ahead(node, peer)
+    within = finish(node)[1]
     [reply] = peer.taken()
     # Only the digest of a long reply pauses.
     assert within == 0 or isinstance(reply, list)
-    assert not bench.machine.speculations
-    assert_a_follower_agrees(bench)
+    assert not node.machine.speculations
+    assert_a_follower_agrees(node)
 
-    usual = pausing_bench()
+    usual = pausing_node()
     usual.replica.speculator.holds = lambda *_: False
     usual_peer, usual_listener = usual.peer(), usual.peer()
     at_once(usual, "CONFIG SET notify-keyspace-events KA")
@@ -90,116 +90,116 @@ def test_speculative_write_does_not_block_others_and_matches_normal_execution(be
     ],
 )
 def test_speculative_write_runs_again_when_its_keys_change(
-    bench: Bench, change: str, members: int, is_finished: bool
+    node: FakeNode, change: str, members: int, is_finished: bool
 ) -> None:
-    peer = bench.peer()
-    bench.send(peer, UNION)
-    next_slices(bench)
+    peer = node.peer()
+    node.send(peer, UNION)
+    next_slices(node)
     if is_finished:
         # The change is proposed first, and is applied after the other command has finished its speculative run.
-        bench.send(bench.peer(), change)
-        bench.turn()
-        run_ahead(bench, peer)
+        node.send(node.peer(), change)
+        node.turn()
+        run_ahead(node, peer)
     else:
-        at_once(bench, change)
+        at_once(node, change)
     is_unread = change.startswith("SADD to") and not is_finished
-    assert (finish(bench)[1] > 15) is (members > 0 and not is_unread)
+    assert (finish(node)[1] > 15) is (members > 0 and not is_unread)
     assert peer.taken() == [members]
-    assert not bench.machine.speculations
-    assert_a_follower_agrees(bench)
+    assert not node.machine.speculations
+    assert_a_follower_agrees(node)
 
 
-def test_speculative_write_does_not_use_key_that_expires_before_its_entry(bench: Bench) -> None:
-    peer = bench.peer()
-    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
-    assert at_once(bench, "PEXPIRE set2 50") == [1]
-    bench.send(peer, UNION)
-    bench.node.now_ms += 50
-    finish(bench)
+def test_speculative_write_does_not_use_key_that_expires_before_its_entry(node: FakeNode) -> None:
+    peer = node.peer()
+    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
+    assert at_once(node, "PEXPIRE set2 50") == [1]
+    node.send(peer, UNION)
+    node.driver.now_ms += 50
+    finish(node)
     assert peer.taken() == [SIZE]
-    assert_a_follower_agrees(bench)
+    assert_a_follower_agrees(node)
 
 
-def test_speculative_write_sees_clients_earlier_writes_without_pausing_its_entry(bench: Bench) -> None:
-    peer = bench.peer()
-    bench.send(peer, "SADD set2 new", UNION, "SCARD to")
-    assert finish(bench)[1] == 0
+def test_speculative_write_sees_clients_earlier_writes_without_pausing_its_entry(node: FakeNode) -> None:
+    peer = node.peer()
+    node.send(peer, "SADD set2 new", UNION, "SCARD to")
+    assert finish(node)[1] == 0
     assert peer.taken() == [1, UNITED + 1, UNITED + 1]
 
 
 @pytest.mark.parametrize(("before", "members", "pauses"), [("INCR other", UNITED, False), ("DEL set2", SIZE, True)])
 def test_long_write_inside_transaction_runs_speculatively(
-    bench: Bench, before: str, members: int, pauses: bool
+    node: FakeNode, before: str, members: int, pauses: bool
 ) -> None:
-    peer = bench.peer()
-    bench.send(peer, "WATCH hash")
-    finish(bench)
-    bench.send(peer, "MULTI", before, UNION, "EXPIRE to 100", "EXEC")
-    ahead, within = finish(bench)
+    peer = node.peer()
+    node.send(peer, "WATCH hash")
+    finish(node)
+    node.send(peer, "MULTI", before, UNION, "EXPIRE to 100", "EXEC")
+    ahead, within = finish(node)
     assert (ahead > 15, within > 15) == (True, pauses)
     assert peer.taken()[-1] == [1, members, 1]
-    assert_a_follower_agrees(bench)
+    assert_a_follower_agrees(node)
 
 
-def test_long_write_with_request_id_runs_speculatively(bench: Bench) -> None:
-    peer = bench.peer()
+def test_long_write_with_request_id_runs_speculatively(node: FakeNode) -> None:
+    peer = node.peer()
     peer.is_trusted = True
-    bench.send(peer, f"{request_ids.GROWING.decode()} id {UNION}")
-    assert finish(bench)[1] == 0
+    node.send(peer, f"{request_ids.GROWING.decode()} id {UNION}")
+    assert finish(node)[1] == 0
     assert peer.taken() == [UNITED]
 
 
-def test_speculative_write_invalidates_watches_only_on_keys_it_changes(bench: Bench) -> None:
-    of_source, of_target, of_unchanged = bench.peer(), bench.peer(), bench.peer()
+def test_speculative_write_invalidates_watches_only_on_keys_it_changes(node: FakeNode) -> None:
+    of_source, of_target, of_unchanged = node.peer(), node.peer(), node.peer()
     for peer, key in ((of_source, "set"), (of_target, "to"), (of_unchanged, "set2")):
-        bench.send(peer, f"WATCH {key}")
-    bench.send(bench.peer(), UNION, f"SREM set2 {NAMES.replace('m', 'x')}")
-    assert finish(bench)[1] == 0
+        node.send(peer, f"WATCH {key}")
+    node.send(node.peer(), UNION, f"SREM set2 {NAMES.replace('m', 'x')}")
+    assert finish(node)[1] == 0
     for peer in (of_source, of_target, of_unchanged):
-        bench.send(peer, "MULTI", "SET a b", "EXEC")
-    finish(bench)
+        node.send(peer, "MULTI", "SET a b", "EXEC")
+    finish(node)
     assert [peer.taken()[-1] == [OK] for peer in (of_source, of_target, of_unchanged)] == [True, False, True]
-    assert_a_follower_agrees(bench)
+    assert_a_follower_agrees(node)
 
 
-def test_running_snapshot_keeps_collection_as_it_was_before_speculative_write(bench: Bench) -> None:
+def test_running_snapshot_keeps_collection_as_it_was_before_speculative_write(node: FakeNode) -> None:
     saved = []
-    peer, database = bench.peer(), bench.machine.databases[0]
+    peer, database = node.peer(), node.machine.databases[0]
 
     class Saver:
         def save_before(self, _slot: int) -> None:
             saved.append(len(database.get(b"set")))
 
-    bench.machine.snapshot = Saver()
-    bench.send(peer, f"SREM set {NAMES}")
-    finish(bench)
+    node.machine.snapshot = Saver()
+    node.send(peer, f"SREM set {NAMES}")
+    finish(node)
     assert (saved[0], len(database.get(b"set"))) == (SIZE, 50)
 
 
-def test_speculative_write_of_disconnected_client_stops_and_leaves_data_intact(bench: Bench) -> None:
-    peer = bench.peer()
-    bench.send(peer, UNION)
-    next_slices(bench)
+def test_speculative_write_of_disconnected_client_stops_and_leaves_data_intact(node: FakeNode) -> None:
+    peer = node.peer()
+    node.send(peer, UNION)
+    next_slices(node)
     peer.close()
-    assert finish(bench) == (1, 0)
-    for _seconds, act in bench.timers:
+    assert finish(node) == (1, 0)
+    for _seconds, act in node.timers:
         act()
-    while free_slice(bench.machine.databases, 1000):
+    while free_slice(node.machine.databases, 1000):
         pass
-    assert (bench.node.log, bench.machine.speculations, bench.machine.databases[0].saver) == ([], [], None)
-    assert at_once(bench, "SISMEMBER set m7", "SISMEMBER set2 m7000") == [1, 1]
+    assert (node.driver.log, node.machine.speculations, node.machine.databases[0].saver) == ([], [], None)
+    assert at_once(node, "SISMEMBER set m7", "SISMEMBER set2 m7000") == [1, 1]
 
 
-def test_speculative_write_is_forwarded_after_node_loses_leadership(bench: Bench) -> None:
-    peer = bench.peer()
-    bench.send(peer, UNION)
-    bench.lead("n2", 2)
-    next_slices(bench)
-    assert (peer.holds, bench.replica.forwarder.calls_pending, bench.node.log) == ((), 1, [])
+def test_speculative_write_is_forwarded_after_node_loses_leadership(node: FakeNode) -> None:
+    peer = node.peer()
+    node.send(peer, UNION)
+    node.lead("n2", 2)
+    next_slices(node)
+    assert (peer.holds, node.replica.forwarder.calls_pending, node.driver.log) == ((), 1, [])
 
 
-def test_follower_starts_new_forwarded_call_at_long_write(bench: Bench) -> None:
-    bench.lead("n2", 2)
-    bench.send(bench.peer(), "SET a b", UNION, "SET c d")
-    calls = [waiting.call for waiting in bench.replica.forwarder.waiting.values()]
+def test_follower_starts_new_forwarded_call_at_long_write(node: FakeNode) -> None:
+    node.lead("n2", 2)
+    node.send(node.peer(), "SET a b", UNION, "SET c d")
+    calls = [waiting.call for waiting in node.replica.forwarder.waiting.values()]
     assert [[spec.name for spec in call.specs] for call in calls] == [["set"], ["sunionstore", "set"]]

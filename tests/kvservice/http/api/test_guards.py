@@ -11,7 +11,7 @@ from kvservice.http.api import guards
 from kvservice.http.api.decoding import body_bytes_max
 from kvservice.http.api.errors import HttpError
 from kvservice.http.api.routes import ROUTES
-from kvservice.node.acl.users import FAILURES_FREE, Rights
+from kvservice.node.acl.users import FAILURES_FREE, Permissions
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
@@ -160,14 +160,14 @@ async def user_from(host, replica, *headers):
 
 
 def replica_with(refusal=None, **settings):
-    rights = Rights(Config(**settings), TABLE, UserTable(), list, str)
+    permissions = Permissions(Config(**settings), TABLE, UserTable(), list, str)
 
     def catch_up():
         caught_up = Pending()
         caught_up.resolve(None)
         return caught_up
 
-    status, this_node = SimpleNamespace(refusal=refusal), SimpleNamespace(rights=rights)
+    status, this_node = SimpleNamespace(refusal=refusal), SimpleNamespace(permissions=permissions)
     return SimpleNamespace(status=status, this_node=this_node, catch_up=catch_up)
 
 

@@ -9,7 +9,7 @@ from kvservice.node.components import MemberView, PeerView, Sighting
 from kvservice.observability.stats import PeerTraffic
 from kvservice.protocol.reply import Pending, Reply
 from kvservice.settings.config import Config
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 LEADER = MemberView("n1", True, "127.0.0.1:7001", "127.0.0.1:7201")
 FOLLOWER = MemberView("n2", True, "node2.example:7002", "node2.example:7202")
@@ -33,7 +33,7 @@ def leader(*members: MemberView) -> Caller:
 
 def follower(*members: MemberView) -> Caller:
     """Return a client of n1, a follower that sees n2 and n3 as up and n4 as down."""
-    node = FakeNode()
+    node = FakeThisNode()
     node.group.cluster_id = "c0ffee"
     node.group.all_members = list(members) or [LEADER, FOLLOWER, UNMET, LEARNER]
     node.group.sightings = {"n2": Sighting(True, 11), "n3": Sighting(True, 5), "n4": Sighting(False, 4)}

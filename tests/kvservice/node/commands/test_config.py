@@ -15,7 +15,7 @@ from kvservice.settings.redis_names import REDIS_SETTINGS
 from replication.feature_level import OLDEST_LEVEL
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of, parts_of
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 POLICIES = ", ".join(SETTINGS["maxmemory_policy"].choices)
 NAMES_THAT_TOOLS_SET = """
@@ -204,7 +204,7 @@ def test_config_set_replicates_cluster_wide_settings_in_one_log_entry() -> None:
 
 
 def test_config_set_to_empty_value_restores_local_setting() -> None:
-    caller = Caller(FakeNode(Config(maxmemory=5_000_000, maxmemory_samples=9)))
+    caller = Caller(FakeThisNode(Config(maxmemory=5_000_000, maxmemory_samples=9)))
     assert caller.text("CONFIG SET maxmemory 1mb maxmemory-samples 3 set-max-intset-entries 7") == "OK"
     assert caller.text("CONFIG SET maxmemory 2mb") == "OK"
     assert (

@@ -5,14 +5,14 @@ import pytest
 from kvservice.errors import NoAuthentication, WrongPassword
 from kvservice.protocol.reply import ErrorReply, Status
 from kvservice.settings.config import Config
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 PASSWORD = "correct horse"
 
 
 def guarded() -> Caller:
     """Return a caller of a node with a password, not authenticated yet."""
-    caller = Caller(FakeNode(Config(requirepass=PASSWORD)))
+    caller = Caller(FakeThisNode(Config(requirepass=PASSWORD)))
     caller.session.authenticated = False
     return caller
 
@@ -73,7 +73,7 @@ def test_hello_without_a_version_keeps_the_protocol() -> None:
 
 
 def test_select_switches_database_and_rejects_out_of_range_index() -> None:
-    caller = Caller(FakeNode(Config(databases=4)))
+    caller = Caller(FakeThisNode(Config(databases=4)))
     assert caller.text("SELECT 3") == "OK"
     assert caller.session.db == 3
     assert caller.text("SELECT 4") == "-ERR DB index is out of range"

@@ -20,7 +20,7 @@ from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Status
 from kvservice.settings.config import Config
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.resp2 import bulk_of, encode_reply
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 from tests.kvservice.commands.generated_collections import generated
 
 SAME = """
@@ -87,7 +87,7 @@ def permissive() -> Iterator[Oracle]:
 
 
 def caller(**settings_: object) -> Caller:
-    made = Caller(FakeNode(Config(enable_debug_command="yes", **settings_)))  # type: ignore[arg-type]
+    made = Caller(FakeThisNode(Config(enable_debug_command="yes", **settings_)))  # type: ignore[arg-type]
     made.node.machine.context.clock.now_ms = made.node.machine.context.clock.stamp_ms = 1_700_000_000_000
     return made
 
@@ -293,7 +293,7 @@ def test_debug_pause_cron_sets_and_clears_flag() -> None:
     "line", ["DIGEST", "POPULATE 1", "RELOAD", "OBJECT k", "DIGEST-VALUE k", "PAUSE-CRON 1", "HELP"]
 )
 def test_debug_subcommands_return_redis_error_when_debug_is_disabled(line: str, oracle: Oracle) -> None:
-    ours = Caller(FakeNode(Config()))
+    ours = Caller(FakeThisNode(Config()))
     words = words_of(f"DEBUG {line}")
     refused = ours.run(words)
     assert isinstance(refused, ErrorReply)

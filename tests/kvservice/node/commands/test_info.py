@@ -15,7 +15,7 @@ from kvservice.settings.config import Config
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 # What redis_exporter, RedisInsight, Sidekiq, arq and ioredis read.
 FIELDS_THAT_PROGRAMS_READ = """
@@ -87,7 +87,7 @@ def test_info_sections_can_be_selected_by_name(line: str, shown: set[str]) -> No
 
 
 def test_info_server_reports_version_pid_port_and_uptime(monkeypatch: pytest.MonkeyPatch) -> None:
-    caller = Caller(FakeNode(Config(name="n7", resp_addr="127.0.0.1:7001")))  # type: ignore[arg-type]
+    caller = Caller(FakeThisNode(Config(name="n7", resp_addr="127.0.0.1:7001")))  # type: ignore[arg-type]
     now_s = time.time()
     monkeypatch.setattr("kvservice.node.info_sample.time.time", lambda: now_s)
     caller.node.started_s = now_s - 90_000
@@ -224,7 +224,7 @@ def test_info_expired_stale_perc_is_share_of_expired_keys_not_yet_removed() -> N
 
 
 def test_info_memory_reports_used_peak_dataset_and_maxmemory() -> None:
-    caller = Caller(FakeNode(Config(maxmemory=200 * 1024)))
+    caller = Caller(FakeThisNode(Config(maxmemory=200 * 1024)))
     caller.node.machine.databases[0].set(b"key", b"x" * 1000)
     caller.node.machine.memory.used_bytes = 100 * 1024
     caller.node.stats.sample(0.0, 150 * 1024)
@@ -329,9 +329,9 @@ def test_info_latency_percentiles_follow_latency_tracking_settings() -> None:
 
 
 def test_info_counts_wrong_passwords_in_acl_access_denied_auth() -> None:
-    caller = Caller(FakeNode(Config(requirepass="right")))
+    caller = Caller(FakeThisNode(Config(requirepass="right")))
     for _ in range(2):
-        assert not caller.node.rights.log_in(caller.session, b"default", b"wrong")
+        assert not caller.node.permissions.log_in(caller.session, b"default", b"wrong")
     assert fields(caller)["acl_access_denied_auth"] == "2"
 
 

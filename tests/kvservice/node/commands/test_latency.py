@@ -4,7 +4,7 @@ import pytest
 
 from kvservice.observability.latency_monitor import EVENTS_MAX, SAMPLES_MAX, LatencyMonitor
 from kvservice.settings.config import Config
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 
 @pytest.fixture
@@ -16,7 +16,7 @@ def seconds(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 def watching() -> tuple[Caller, LatencyMonitor]:
-    caller = Caller(FakeNode(Config(latency_monitor_threshold=10)))
+    caller = Caller(FakeThisNode(Config(latency_monitor_threshold=10)))
     return caller, caller.node.stats.latency
 
 

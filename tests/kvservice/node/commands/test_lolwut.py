@@ -6,11 +6,11 @@ import pytest
 
 from kvservice.protocol.reply import Verbatim
 from kvservice.settings.config import Config
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 
 def lines_of(words: str) -> list[str]:
-    reply = Caller(FakeNode(Config())).run([b"LOLWUT", *words.encode().split()])
+    reply = Caller(FakeThisNode(Config())).run([b"LOLWUT", *words.encode().split()])
     assert isinstance(reply, Verbatim)
     return reply.text.decode().splitlines()
 

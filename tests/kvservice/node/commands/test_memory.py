@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.node.commands.memory import report
 from kvservice.settings.config import Config
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 MB = 1024 * 1024
 
@@ -72,7 +72,7 @@ def test_memory_stats_fields_are_consistent_with_each_other() -> None:
 def test_memory_doctor_reports_finding_that_matches_memory_state(
     used: int, peak: int, limit: int, rss: int, finding: str
 ) -> None:
-    node = FakeNode(Config(maxmemory=limit))
+    node = FakeThisNode(Config(maxmemory=limit))
     node.machine.memory.used_bytes = used
     node.stats.peak_memory_bytes = peak
     assert finding in report(node, rss)

@@ -6,11 +6,11 @@ import pytest
 
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.settings.config import Config
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 
 def debugging(mode: str = "yes", address: str = "127.0.0.1:50000") -> Caller:
-    return Caller(FakeNode(Config(enable_debug_command=mode)), address)  # type: ignore[arg-type]
+    return Caller(FakeThisNode(Config(enable_debug_command=mode)), address)  # type: ignore[arg-type]
 
 
 def replies_of(pending: Reply | Pending) -> list[Reply]:
@@ -89,7 +89,7 @@ def test_removed_node_reports_itself_as_disconnected_replica() -> None:
 
 @pytest.mark.parametrize(("fsync", "local"), [("always", 1), ("interval", 0), ("os", 0)])
 def test_waitaof_counts_local_disk_only_with_fsync_always(fsync: str, local: int) -> None:
-    caller = Caller(FakeNode(Config(fsync=fsync)))  # type: ignore[arg-type]
+    caller = Caller(FakeThisNode(Config(fsync=fsync)))  # type: ignore[arg-type]
     assert caller.array("WAITAOF 1 0 100") == [local, 0]
 
 

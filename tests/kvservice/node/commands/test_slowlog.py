@@ -6,14 +6,14 @@ from kvservice.observability.shown_commands import redacted
 from kvservice.observability.slowlog import ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, trimmed
 from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
-from tests.harness.server_plane import Caller, FakeNode
+from tests.harness.server_plane import Caller, FakeThisNode
 
 MINUTE_US = 60_000_000
 
 
 def watching(**settings: int) -> Caller:
     """Return a caller of a node that logs what took a minute: no command that a test runs."""
-    return Caller(FakeNode(Config(**{"slowlog_log_slower_than": MINUTE_US, **settings})))  # type: ignore[arg-type]
+    return Caller(FakeThisNode(Config(**{"slowlog_log_slower_than": MINUTE_US, **settings})))  # type: ignore[arg-type]
 
 
 def note(caller: Caller, *args: bytes, microseconds: int = MINUTE_US) -> None:
@@ -42,7 +42,7 @@ def test_slowlog_records_only_commands_at_or_above_threshold(threshold_us: int, 
 
 
 def test_slowlog_records_server_commands() -> None:
-    caller = Caller(FakeNode(Config(slowlog_log_slower_than=0)))
+    caller = Caller(FakeThisNode(Config(slowlog_log_slower_than=0)))
     for line in ("CLIENT ID", "INFO server", "OBJECT HELP", "MEMORY USAGE", "CONFIG SET timeout x", "WAIT 0 0"):
         caller.say(line)
     kept = [b" ".join(entry.args).decode() for entry in caller.node.stats.slowlog.newest(-1)]
@@ -53,7 +53,7 @@ def test_slowlog_duration_of_deferred_command_lasts_until_its_reply(monkeypatch:
     now_ns = [0]
     monkeypatch.setattr("kvservice.node.commands.timing.perf_counter_ns", lambda: now_ns[0])
     settings = {"slowlog_log_slower_than": 0, "latency_monitor_threshold": 1, "enable_debug_command": "yes"}
-    caller = Caller(FakeNode(Config(**settings)))  # type: ignore[arg-type]
+    caller = Caller(FakeThisNode(Config(**settings)))  # type: ignore[arg-type]
     assert isinstance(caller.say("DEBUG SLEEP 0.05"), Pending)
     assert caller.node.stats.slowlog.newest(-1) == []
     now_ns[0] = 50_000_000
@@ -64,7 +64,7 @@ def test_slowlog_duration_of_deferred_command_lasts_until_its_reply(monkeypatch:
 
 
 def test_slowlog_skips_commands_issued_by_the_node_itself() -> None:
-    caller = Caller(FakeNode(Config(slowlog_log_slower_than=0)))
+    caller = Caller(FakeThisNode(Config(slowlog_log_slower_than=0)))
     caller.session.address = ""
     note(caller, b"REDAN.INSPECT", b"k")
     assert caller.node.stats.slowlog.newest(-1) == []

@@ -7,7 +7,7 @@ import random
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK
 from kvservice.state_machine.machine import Machine
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 
 def copy_of(machine: Machine) -> Machine:
@@ -22,7 +22,7 @@ def copy_of(machine: Machine) -> Machine:
 
 
 def test_installed_snapshot_replaces_cluster_settings_or_restores_local_ones() -> None:
-    theirs, ours, empty = Bench(), Bench(maxmemory=5_000_000), Bench()
+    theirs, ours, empty = FakeNode(), FakeNode(maxmemory=5_000_000), FakeNode()
     line = "CONFIG SET maxmemory 9000000 maxmemory-policy allkeys-lru set-max-intset-entries 7"
     assert theirs.run(theirs.peer(), line) == [OK]
     ours.machine.replace_by(copy_of(theirs.machine))

@@ -14,7 +14,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables import history
 from kvservice.state_machine.tables.history import CHANGE_BYTES, SPARE_MIN, TEXT_BYTES_MAX, History, Other
 from tests.kvservice.commands.hearing import Hearing, conversation
-from tests.kvservice.commands.twins import in_python
+from tests.kvservice.commands.paired_machines import in_python
 
 
 def watched(kind: type[History] = History) -> tuple[Hearing, History]:

@@ -9,7 +9,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import leases
-from tests.kvservice.fake_node import Bench, Peer
+from tests.kvservice.fake_node import FakeNode, Peer
 from tests.kvservice.state_machine.tables.test_cluster_settings import copy_of
 
 TTL_MS = 10_000
@@ -18,9 +18,9 @@ TTL_MS = 10_000
 class Owner:
     """A caller inside the node, who may name the commands of nodes, and a lease of his."""
 
-    def __init__(self, bench: Bench, ttl_ms: int = TTL_MS) -> None:
-        self.bench = bench
-        self.peer: Peer = bench.peer()
+    def __init__(self, node: FakeNode, ttl_ms: int = TTL_MS) -> None:
+        self.node = node
+        self.peer: Peer = node.peer()
         self.peer.is_trusted = True
         [number] = self.run(f"REDAN.LEASE.GRANT {ttl_ms}")
         assert isinstance(number, int)
@@ -28,7 +28,7 @@ class Owner:
 
     def run(self, *lines: str) -> list[Reply]:
         """Run commands, in which # is the lease."""
-        return self.bench.run(self.peer, *(line.replace("#", str(getattr(self, "number", 0))) for line in lines))
+        return self.node.run(self.peer, *(line.replace("#", str(getattr(self, "number", 0))) for line in lines))
 
     def attach(self, key: str, text: str = "v") -> None:
         assert self.run(f"REDAN.LEASE.SET # {key} {text}") == [OK]
@@ -44,16 +44,16 @@ class Owner:
 
 @pytest.fixture
 def owner() -> Owner:
-    return Owner(Bench())
+    return Owner(FakeNode())
 
 
 def not_found(replies: list[Reply]) -> bool:
     return all(isinstance(reply, ErrorReply) and isinstance(reply.cause, LeaseNotFound) for reply in replies)
 
 
-def replayed(bench: Bench, copy: Machine, index: int) -> Machine:
+def replayed(node: FakeNode, copy: Machine, index: int) -> Machine:
     """Let a copy apply what the log has behind an entry."""
-    for entry in bench.node.log[index:]:
+    for entry in node.driver.log[index:]:
         copy.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         copy.replay(entry.payload)
         copy.end_entry()
@@ -65,11 +65,11 @@ def test_leased_keys_live_while_lease_is_renewed_and_expire_with_it(owner: Owner
     owner.run("SELECT 3")
     owner.attach("b")
     for _ in range(5):
-        owner.bench.node.now_ms += TTL_MS - 1
+        owner.node.driver.now_ms += TTL_MS - 1
         assert owner.run("REDAN.LEASE.KEEP #") == [TTL_MS]
     assert owner.attached() == [[0, b"a"], [3, b"b"]]
     assert owner.run("PTTL b") == [TTL_MS]
-    owner.bench.node.now_ms += TTL_MS
+    owner.node.driver.now_ms += TTL_MS
     assert owner.run("SET other 1", "EXISTS b", "SELECT 0", "EXISTS a") == [OK, 0, OK, 0]
     assert not_found(owner.run("REDAN.LEASE.KEEP #", "REDAN.LEASE.GET # 0", "REDAN.LEASE.SET # a v"))
 
@@ -105,7 +105,7 @@ def test_overwriting_moving_or_changing_ttl_detaches_key_from_lease(
     owner.run(line)
     assert owner.run(f"PTTL {key}") == [left_ms]
     assert [0, b"k"] not in owner.attached()
-    owner.bench.node.now_ms += 500
+    owner.node.driver.now_ms += 500
     owner.run("REDAN.LEASE.KEEP #")
     # Renewing moves it no more, and ending the lease does not remove it.
     assert owner.run(f"PTTL {key}") == [left_ms - 500 if left_ms > 0 else left_ms]
@@ -121,25 +121,25 @@ def test_overwriting_moving_or_changing_ttl_detaches_key_from_lease(
 def test_write_that_keeps_ttl_leaves_key_attached_to_lease(owner: Owner, line: str) -> None:
     owner.attach("k")
     owner.run(line)
-    owner.bench.node.now_ms += 5_000
+    owner.node.driver.now_ms += 5_000
     owner.run("REDAN.LEASE.KEEP #")
     assert owner.run("PTTL k") == [TTL_MS]
 
 
 def test_key_belongs_to_lease_it_was_most_recently_set_with(owner: Owner) -> None:
     # Both leases are of one millisecond, and so have one deadline.
-    other = Owner(owner.bench)
+    other = Owner(owner.node)
     owner.attach("k")
     other.attach("k")
     assert (owner.attached(), other.attached()) == ([], [[0, b"k"]])
-    owner.bench.node.now_ms += 5_000
+    owner.node.driver.now_ms += 5_000
     owner.run("REDAN.LEASE.KEEP #")
     assert owner.run("PTTL k") == [TTL_MS - 5_000]
     assert owner.run("REDAN.LEASE.REVOKE #", "EXISTS k") == [0, 1]
 
 
 def test_failed_conditional_set_leaves_key_attached_to_its_lease(owner: Owner) -> None:
-    other = Owner(owner.bench, 2 * TTL_MS)
+    other = Owner(owner.node, 2 * TTL_MS)
     owner.attach("k", "old")
     assert other.run("REDAN.LEASE.SET # k v NX", "REDAN.LEASE.SET # j v XX") == [None, None]
     assert other.run("REDAN.LEASE.SET # k v NX GET") == [b"old"]
@@ -152,26 +152,26 @@ def test_lease_renewal_triggers_no_keyspace_events_and_no_watch_abort(owner: Own
     owner.attach("k")
     heard: list[bytes] = []
     owner.run("CONFIG SET notify-keyspace-events KEA")
-    owner.bench.machine.context.publish = lambda _kind, channel, _message: heard.append(channel)
-    watching = owner.bench.peer()
-    owner.bench.run(watching, "WATCH k")
-    changes = owner.bench.machine.key_changes
-    owner.bench.node.now_ms += 5_000
+    owner.node.machine.context.publish = lambda _kind, channel, _message: heard.append(channel)
+    watching = owner.node.peer()
+    owner.node.run(watching, "WATCH k")
+    changes = owner.node.machine.key_changes
+    owner.node.driver.now_ms += 5_000
     owner.run("REDAN.LEASE.KEEP #")
-    assert owner.bench.machine.key_changes == changes
+    assert owner.node.machine.key_changes == changes
     assert heard == []
-    assert owner.bench.run(watching, "MULTI", "PTTL k", "EXEC")[-1] == [TTL_MS]
+    assert owner.node.run(watching, "MULTI", "PTTL k", "EXEC")[-1] == [TTL_MS]
     owner.run("REDAN.LEASE.REVOKE #")
     assert heard == [b"__keyspace@0__:k", b"__keyevent@0__:del"]
 
 
 def test_snapshot_has_lease_expiry_times_as_of_its_start(owner: Owner) -> None:
     owner.attach("k")
-    machine = owner.bench.machine
+    machine = owner.node.machine
     walk, deadline_ms = machine.begin_walk(), machine.databases[0].expiry_of(b"k")
-    owner.bench.node.now_ms += 5_000
+    owner.node.driver.now_ms += 5_000
     owner.run("REDAN.LEASE.KEEP #")
-    fresh = Bench().machine
+    fresh = FakeNode().machine
     loader = fresh.loader()
     while (chunk := walk.next_slice(1_000)) is not None:
         loader.load(chunk)
@@ -180,30 +180,30 @@ def test_snapshot_has_lease_expiry_times_as_of_its_start(owner: Owner) -> None:
 
 
 def test_replica_restored_from_snapshot_handles_leases_identically(owner: Owner) -> None:
-    other = Owner(owner.bench, 2 * TTL_MS)
+    other = Owner(owner.node, 2 * TTL_MS)
     for key in "abcd":
         owner.attach(key)
     other.attach("b")
     owner.run("DEL c")
-    copy, index = copy_of(owner.bench.machine), owner.bench.machine.index
-    assert copy.is_equal(owner.bench.machine)
-    owner.bench.node.now_ms += 5_000
+    copy, index = copy_of(owner.node.machine), owner.node.machine.index
+    assert copy.is_equal(owner.node.machine)
+    owner.node.driver.now_ms += 5_000
     owner.run("REDAN.LEASE.KEEP #", "SET c new")
     other.run("REDAN.LEASE.REVOKE #")
-    Owner(owner.bench)
-    replayed(owner.bench, copy, index)
-    assert copy.is_equal(owner.bench.machine)
-    assert copy_of(copy).is_equal(owner.bench.machine)
+    Owner(owner.node)
+    replayed(owner.node, copy, index)
+    assert copy.is_equal(owner.node.machine)
+    assert copy_of(copy).is_equal(owner.node.machine)
     assert next(copy.tables.of(leases.LeaseTable).behind(0)).number == owner.number
 
 
 def test_lease_table_digest_depends_only_on_its_content(owner: Owner) -> None:
     for key in "abc":
         owner.attach(key)
-    owner.bench.node.now_ms += 5_000
+    owner.node.driver.now_ms += 5_000
     owner.run("DEL b", "REDAN.LEASE.KEEP #")
-    Owner(owner.bench).run("REDAN.LEASE.REVOKE #")
-    table = owner.bench.machine.tables.of(leases.LeaseTable)
+    Owner(owner.node).run("REDAN.LEASE.REVOKE #")
+    table = owner.node.machine.tables.of(leases.LeaseTable)
     fresh = leases.LeaseTable()
     for record in table.records():
         fresh.load(record)
@@ -211,12 +211,12 @@ def test_lease_table_digest_depends_only_on_its_content(owner: Owner) -> None:
 
 
 def test_lease_ids_increase_and_are_listed_in_order(owner: Owner) -> None:
-    numbers = [owner.number] + [Owner(owner.bench).number for _ in range(5)]
+    numbers = [owner.number] + [Owner(owner.node).number for _ in range(5)]
     assert numbers == sorted(set(numbers))
-    assert numbers[0] >= owner.bench.node.now_ms
+    assert numbers[0] >= owner.node.driver.now_ms
     assert owner.run("REDAN.LEASE.LIST 0 4", f"REDAN.LEASE.LIST {numbers[3]} 4") == [numbers[:4], numbers[4:]]
     owner.run("REDAN.LEASE.REVOKE #")
-    assert Owner(owner.bench).number > numbers[-1]
+    assert Owner(owner.node).number > numbers[-1]
 
 
 def test_lease_count_key_count_and_memory_limits_return_specific_errors(
@@ -230,8 +230,8 @@ def test_lease_count_key_count_and_memory_limits_return_specific_errors(
     assert refused == [ErrorReply(LeaseFull("the lease has 2 keys, and more are not allowed")), 0]
     owner.run("DEL a")
     owner.attach("c")
-    monkeypatch.setattr(leases, "BYTES_MAX", owner.bench.machine.tables.of(leases.LeaseTable).bytes_used)
-    other = Owner(owner.bench)
+    monkeypatch.setattr(leases, "BYTES_MAX", owner.node.machine.tables.of(leases.LeaseTable).bytes_used)
+    other = Owner(owner.node)
     [refusal] = other.run("REDAN.LEASE.SET # d v")
     assert refusal == ErrorReply(Overloaded("too many keys of the cluster are attached to leases"))
     [refusal] = owner.run("REDAN.LEASE.GRANT 1000")

@@ -10,22 +10,22 @@ from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import locks
 from kvservice.state_machine.tables.leases import LeaseTable
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 from tests.kvservice.state_machine.tables.test_cluster_settings import copy_of
 from tests.kvservice.state_machine.tables.test_leases import TTL_MS, Owner, replayed
 
 
 @pytest.fixture
 def owners() -> list[Owner]:
-    bench = Bench()
-    return [Owner(bench) for _ in range(4)]
+    node = FakeNode()
+    return [Owner(node) for _ in range(4)]
 
 
 def ask(owner: Owner, *args: bytes) -> list[Reply]:
     """Run one command whose arguments may be empty."""
-    owner.bench.connections.submit(owner.peer, [[*args]], None)
-    owner.bench.turn()
-    owner.bench.commit()
+    owner.node.connections.submit(owner.peer, [[*args]], None)
+    owner.node.turn()
+    owner.node.commit()
     return owner.peer.taken()
 
 
@@ -56,7 +56,7 @@ def test_lock_holder_gets_same_token_again_and_other_leases_get_none(owners: lis
 
 
 def test_lock_passes_to_waiters_in_order_with_increasing_tokens(owners: list[Owner]) -> None:
-    ended = heard(owners[0].bench.machine)
+    ended = heard(owners[0].node.machine)
     tokens = [token_of(owners[0])]
     assert [locked(owner, call=name) for owner, name in zip(owners[1:], "abc", strict=True)] == [[WAITS]] * 3
     assert owners[0].run("REDAN.LOCK.GET l") == [[owners[0].number, tokens[0], 3]]
@@ -71,29 +71,29 @@ def test_lock_passes_to_waiters_in_order_with_increasing_tokens(owners: list[Own
 
 def test_lock_passes_on_when_holder_lease_expires_and_skips_expired_waiters(owners: list[Owner]) -> None:
     holder, late, last, _ = owners
-    ended = heard(holder.bench.machine)
+    ended = heard(holder.node.machine)
     token_of(holder)
     token_of(late, "another")
     locked(late, call="late")
     locked(last, call="last")
     locked(last, "another", call="second")
-    holder.bench.node.now_ms += TTL_MS - 1
+    holder.node.driver.now_ms += TTL_MS - 1
     last.run("REDAN.LEASE.KEEP #")
-    holder.bench.node.now_ms += 1
+    holder.node.driver.now_ms += 1
     assert last.run(f"REDAN.LEASE.PASSED {holder.number}") == [OK]
     [(late_call, reason), *got] = ended
     assert (late_call, reason) == (b"late", ErrorReply(LeaseNotFound()))
     assert [call for call, _ in got] == [b"last", b"second"]
     assert last.run("REDAN.LEASE.GET # 1")[0][3] == [b"l", b"another"]  # type: ignore[index,call-overload]
-    assert len(holder.bench.machine.tables.of(LeaseTable)) == 2
+    assert len(holder.node.machine.tables.of(LeaseTable)) == 2
 
 
 def test_lock_with_expired_lease_is_free(owners: list[Owner]) -> None:
     holder, other, *_ = owners
     token = token_of(holder)
-    holder.bench.node.now_ms += TTL_MS - 1
+    holder.node.driver.now_ms += TTL_MS - 1
     other.run("REDAN.LEASE.KEEP #")
-    holder.bench.node.now_ms += 1
+    holder.node.driver.now_ms += 1
     assert other.run("REDAN.LOCK.GET l") == [[0, 0, 0]]
     assert holder.run("REDAN.UNLOCK l #") == [0]
     assert token_of(other) > token
@@ -101,7 +101,7 @@ def test_lock_with_expired_lease_is_free(owners: list[Owner]) -> None:
 
 def test_lease_with_several_waiting_calls_stays_in_lock_queue_until_last_one_leaves(owners: list[Owner]) -> None:
     holder, twice, other, _ = owners
-    ended = heard(holder.bench.machine)
+    ended = heard(holder.node.machine)
     token_of(holder)
     for owner, call in ((twice, "a"), (other, "b"), (twice, "c"), (twice, "c")):
         assert locked(owner, call=call) == [WAITS]
@@ -115,7 +115,7 @@ def test_lease_with_several_waiting_calls_stays_in_lock_queue_until_last_one_lea
 
 def test_unlock_cancels_all_waiting_calls_of_that_lease_for_the_lock(owners: list[Owner]) -> None:
     holder, other, *_ = owners
-    ended = heard(holder.bench.machine)
+    ended = heard(holder.node.machine)
     token = token_of(holder)
     token_of(holder, "another")
     for name, call in (("l", "a"), ("l", "b"), ("another", "c")):
@@ -126,7 +126,7 @@ def test_unlock_cancels_all_waiting_calls_of_that_lease_for_the_lock(owners: lis
 
 
 def test_replica_restored_from_snapshot_hands_over_locks_identically(owners: list[Owner]) -> None:
-    machine = owners[0].bench.machine
+    machine = owners[0].node.machine
     for name in ("l", "m"):
         token_of(owners[0], name)
         for owner in owners[1:]:
@@ -137,7 +137,7 @@ def test_replica_restored_from_snapshot_hands_over_locks_identically(owners: lis
     owners[0].run("REDAN.UNLOCK m #", "REDAN.LEASE.REVOKE #")
     owners[2].run("REDAN.LEASE.REVOKE #")
     owners[1].run("REDAN.LEASE.REVOKE #")
-    replayed(owners[0].bench, copy, index)
+    replayed(owners[0].node, copy, index)
     assert copy.is_equal(machine)
     assert ours == theirs
     assert len(ours) == 6
@@ -186,6 +186,6 @@ def test_transaction_comparing_lock_token_runs_only_for_current_holder(owners: l
     first.run("REDAN.UNLOCK l #")
     new = token_of(second)
     assert (write(old), write(new), write(new + 1)) == ([0, []], [1, [OK]], [0, []])
-    second.bench.node.now_ms += TTL_MS
+    second.node.driver.now_ms += TTL_MS
     assert write(new) == [0, []], "the lease has passed"
     assert first.run("GET k") == [b"%d" % new]

@@ -17,7 +17,7 @@ from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.request_ids import Answer, prefix_for
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.harness.work import steps_of
-from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.fake_node import FakeNode, texts
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, keys_of
 
 needs_compiled = pytest.mark.skipif(wrappers._compiled is None, reason="the compiled modules are not in use")
@@ -72,12 +72,12 @@ def test_compiled_set_with_request_id_matches_python_state_and_replies(level, mo
 
 
 def outcome_of(lines, is_trusted, settings):
-    bench = Bench(**settings)
-    peer = bench.peer()
+    node = FakeNode(**settings)
+    peer = node.peer()
     peer.is_trusted = is_trusted
-    replies = texts(bench.run(peer, *[f"{GROWING.decode()} {line}" for line in lines]))
-    counts = [(spec.name, stats.calls, stats.failed) for spec, stats in bench.replica.stats.public_commands()]
-    return replies, bench.payloads(), counts
+    replies = texts(node.run(peer, *[f"{GROWING.decode()} {line}" for line in lines]))
+    counts = [(spec.name, stats.calls, stats.failed) for spec, stats in node.replica.stats.public_commands()]
+    return replies, node.payloads(), counts
 
 
 @pytest.mark.parametrize(
@@ -99,14 +99,14 @@ def test_batched_sets_with_request_ids_get_same_checks_and_stats_as_unbatched(la
 
 
 def steps_on_leader_and_follower(name):
-    bench, follower = Bench(), Machine(TABLE, 1, Random)
-    peer = bench.peer()
+    node, follower = FakeNode(), Machine(TABLE, 1, Random)
+    peer = node.peer()
     peer.is_trusted = True
     lines = [f"{GROWING.decode()} {number} {name} k v" for number in range(200)]
-    on_leader = steps_of(lambda: bench.run(peer, *lines))
+    on_leader = steps_of(lambda: node.run(peer, *lines))
     follower.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     follower.begin_entry(1, 1, START_MS, b"")
-    on_follower = steps_of(lambda: follower.replay(bench.payloads()[-1]))
+    on_follower = steps_of(lambda: follower.replay(node.payloads()[-1]))
     assert len(follower.request_ids) == 8
     return on_leader, on_follower
 

@@ -12,7 +12,7 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import versions
 from kvservice.state_machine.tables.versions import KEPT_MS, KEY_BYTES, RENEWED_MS, VersionTable
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 from tests.kvservice.state_machine.tables.test_cluster_settings import copy_of
 from tests.kvservice.state_machine.tables.test_leases import replayed
 
@@ -50,14 +50,14 @@ class Reader:
     """A trusted session inside the node, which may run internal commands."""
 
     def __init__(self) -> None:
-        self.bench = Bench()
-        self.bench.replica.runner.wall_clock_ms = lambda: self.bench.node.now_ms
-        self.peer = self.bench.peer()
+        self.node = FakeNode()
+        self.node.replica.runner.wall_clock_ms = lambda: self.node.driver.now_ms
+        self.peer = self.node.peer()
         self.peer.is_trusted = True
-        self.table = self.bench.machine.tables.of(VersionTable)
+        self.table = self.node.machine.tables.of(VersionTable)
 
     def run(self, lines: str) -> list[Reply]:
-        replies = self.bench.run(self.peer, *lines.split("; "))
+        replies = self.node.run(self.peer, *lines.split("; "))
         assert not any(isinstance(reply, ErrorReply) for reply in replies), replies
         return replies
 
@@ -89,7 +89,7 @@ def reader() -> Reader:
 
 def test_missing_key_has_version_0_and_no_version_table_entry(reader: Reader) -> None:
     assert (reader.version(), reader.holds(0), reader.holds(1)) == (0, True, False)
-    assert state_of(reader.bench.machine) == (0, [])
+    assert state_of(reader.node.machine) == (0, [])
     reader.run("SET k v")
     assert not reader.holds(0)
 
@@ -99,11 +99,11 @@ def test_every_key_change_increases_its_version_on_all_nodes(reader: Reader, kin
     reader.run(MAKERS[kind])
     before = reader.version()
     assert reader.holds(before)
-    index, copy = reader.bench.machine.index, copy_of(reader.bench.machine)
+    index, copy = reader.node.machine.index, copy_of(reader.node.machine)
     reader.run(change)
     assert not reader.holds(before)
     assert reader.version() > before
-    assert state_of(replayed(reader.bench, copy, index)) == state_of(reader.bench.machine)
+    assert state_of(replayed(reader.node, copy, index)) == state_of(reader.node.machine)
 
 
 @pytest.mark.parametrize(
@@ -120,37 +120,37 @@ def test_commands_that_do_not_change_a_key_keep_its_version(reader: Reader, line
 def test_key_versions_track_changes_in_every_database_while_watch_is_active(reader: Reader) -> None:
     reader.run("SET k 1; REDAN.WATCH n1/1/1 watched; REDAN.VERSION.GIVE k; SELECT 1; SET second 1")
     version = reader.version("second")
-    index, copy = reader.bench.machine.index, copy_of(reader.bench.machine)
+    index, copy = reader.node.machine.index, copy_of(reader.node.machine)
     reader.run("SET second 1; SET second 1; SET k 1")
     assert not reader.holds(version, b"second")
     assert len(reader.table) == 1
-    assert state_of(replayed(reader.bench, copy, index)) == state_of(reader.bench.machine)
+    assert state_of(replayed(reader.node, copy, index)) == state_of(reader.node.machine)
 
 
 def test_key_versions_match_on_nodes_that_remove_expired_key_at_different_times(reader: Reader) -> None:
-    machine = reader.bench.machine
+    machine = reader.node.machine
     reader.run("SET k 1 PX 100")
     before = reader.version()
     index, late = machine.index, copy_of(machine)
-    reader.bench.node.now_ms += 5_000
+    reader.node.driver.now_ms += 5_000
     assert (reader.holds(before), reader.holds(0), reader.version()) == (False, True, 0)
     assert expire_slice(machine.databases, machine.clock.stamp_ms, 10)[0] == 1
-    assert state_of(replayed(reader.bench, late, index)) == state_of(machine)
+    assert state_of(replayed(reader.node, late, index)) == state_of(machine)
     index = machine.index
     reader.run("INCR k")
     assert not reader.holds(before)
     assert reader.version() > before
-    assert state_of(replayed(reader.bench, late, index)) == state_of(machine)
+    assert state_of(replayed(reader.node, late, index)) == state_of(machine)
 
 
 def test_node_restored_from_snapshot_invalidates_key_version_on_change(reader: Reader) -> None:
     reader.run("SET k 1")
     version = reader.version()
-    other = Bench().machine
-    other.replace_by(copy_of(reader.bench.machine))
+    other = FakeNode().machine
+    other.replace_by(copy_of(reader.node.machine))
     assert other.tables.of(VersionTable).keys_in(0)[b"k"].version == version
     reader.run("SET k 1")
-    assert not replayed(reader.bench, other, other.index).tables.of(VersionTable).keys_in(0)
+    assert not replayed(reader.node, other, other.index).tables.of(VersionTable).keys_in(0)
 
 
 def test_cluster_restored_from_old_state_never_reuses_a_key_version(reader: Reader) -> None:
@@ -163,17 +163,17 @@ def test_cluster_restored_from_old_state_never_reuses_a_key_version(reader: Read
 
 
 def test_unread_key_version_expires_and_stops_adding_write_overhead(reader: Reader) -> None:
-    database = reader.bench.machine.databases[0]
+    database = reader.node.machine.databases[0]
     reader.run("SET k 1; SET other 1")
     assert database.saver is None
     unread, read = reader.version(), reader.version("other")
-    reader.bench.node.now_ms += RENEWED_MS + KEPT_MS - 1
+    reader.node.driver.now_ms += RENEWED_MS + KEPT_MS - 1
     assert reader.version("other", "REDAN.VERSION") is None
     assert (reader.version("other"), reader.holds(unread)) == (read, True)
-    reader.bench.node.now_ms += 1
+    reader.node.driver.now_ms += 1
     reader.run("SET third 1")
     assert (reader.holds(unread), reader.holds(read, b"other")) == (False, True)
-    reader.bench.node.now_ms += RENEWED_MS + KEPT_MS
+    reader.node.driver.now_ms += RENEWED_MS + KEPT_MS
     reader.run("SET third 1")
     assert (database.saver, database.watches) == (None, None)
     assert reader.version() > read
@@ -183,15 +183,15 @@ def test_full_version_table_evicts_least_recently_read_key_on_every_node(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(versions, "BYTES_MAX", 3 * (KEY_BYTES + 1))
-    machine = reader.bench.machine
+    machine = reader.node.machine
     # The leader first uses the databases in a different order than a node that loads its snapshot.
     reader.run("SELECT 1; SET a 1; REDAN.VERSION.GIVE a; SELECT 0; MSET b 1 c 1 d 1 e 1")
     given = {key: reader.version(key) for key in "bc"}
     index, copy = machine.index, copy_of(machine)
-    reader.bench.node.now_ms += 1
+    reader.node.driver.now_ms += 1
     for key in "bde":
         given[key] = reader.version(key)
-        assert state_of(replayed(reader.bench, copy, index)) == state_of(machine)
+        assert state_of(replayed(reader.node, copy, index)) == state_of(machine)
         index = machine.index
     assert [reader.holds(version, key.encode()) for key, version in given.items()] == [True, False, True, True]
     assert len(reader.table) == 3
@@ -212,12 +212,12 @@ def test_version_comparison_sees_uncommitted_changes_of_earlier_script_in_batch(
 ) -> None:
     reader.run("SET k 1")
     version = reader.version()
-    entries = len(reader.bench.node.log)
-    reader.bench.send(reader.bench.peer(), f"EVAL {earlier} 0")
+    entries = len(reader.node.driver.log)
+    reader.node.send(reader.node.peer(), f"EVAL {earlier} 0")
     script = [b"EVAL", b"return(redis.call('INCR','ran'))", b"0"]
     [reply] = reader.run(once + b" ".join(txn(VERSION, b"k", version, script)).decode())
     assert reply == ([1, [1]] if holds else [0, []])
-    assert len(reader.bench.node.log) == entries + 1, "both must have run on one draft"
+    assert len(reader.node.driver.log) == entries + 1, "both must have run on one draft"
     assert reader.holds(version) == holds
 
 

@@ -16,7 +16,7 @@ from kvservice.protocol.table import CommandSpec
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import EVERY_COMMAND, stores_for, whole_pool_of
-from tests.kvservice.fake_node import START_MS, Bench, Peer
+from tests.kvservice.fake_node import START_MS, FakeNode, Peer
 
 CALLS = 30
 STORES = 6
@@ -51,25 +51,25 @@ def calls_of(spec: CommandSpec) -> list[list[bytes]]:
     return [filled] if spec.arity_max == spec.arity_min else [filled, [*filled, b"1"]]
 
 
-def new_bench() -> Bench:
-    bench = Bench()
-    bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
-    bench.replica.runner.wall_clock_ms = lambda: START_MS
-    return bench
+def new_node() -> FakeNode:
+    node = FakeNode()
+    node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+    node.replica.runner.wall_clock_ms = lambda: START_MS
+    return node
 
 
-def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
+def answer(node: FakeNode, peer: Peer, *commands: list[bytes]) -> Reply:
     """Send commands one by one, run all pending work after each, and return the last reply."""
     for command in commands:
-        bench.connections.submit(peer, [command], None)
+        node.connections.submit(peer, [command], None)
         for _ in range(20):
-            bench.turn()
-            bench.end_round()
-            bench.commit()
+            node.turn()
+            node.end_round()
+            node.commit()
         if not peer.replies:
-            bench.now_s += 1
-            bench.fire_timers()
-            bench.turn()
+            node.now_s += 1
+            node.fire_timers()
+            node.turn()
     return peer.taken()[-1]
 
 
@@ -79,7 +79,7 @@ def test_command_returns_same_reply_inside_multi_as_outside(spec: CommandSpec) -
     name = spec.name.partition("|")[0]
     if name in ABOUT_THE_TRANSACTION:
         return
-    outside, inside = new_bench(), new_bench()
+    outside, inside = new_node(), new_node()
     there, here = outside.peer(), inside.peer()
     # In RESP2 a subscribed client may not send other commands.
     there.protocol = here.protocol = 3 if spec.group == "pubsub" else 2
@@ -109,4 +109,4 @@ def test_command_returns_same_reply_inside_multi_as_outside(spec: CommandSpec) -
             assert encode_resp2(reply) == encode_resp2([expected]), call
     if spec.group != "pubsub" and spec.name != "acl|setuser":
         # Subscriptions and ACL users are replicated, so those commands change the digest.
-        assert inside.machine.tables.digest == new_bench().machine.tables.digest
+        assert inside.machine.tables.digest == new_node().machine.tables.digest

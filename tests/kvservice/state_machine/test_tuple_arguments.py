@@ -12,7 +12,7 @@ from kvservice.protocol.encoding import encode_resp3
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
-from tests.kvservice.fake_node import START_MS, Bench
+from tests.kvservice.fake_node import START_MS, FakeNode
 
 CALLS = 40
 STORES = 25
@@ -20,7 +20,7 @@ STORES = 25
 
 def outcome(name: str, make: type) -> tuple[bytes, int]:
     """Run some calls of a command on some values; return what was answered, and a digest of what is left."""
-    machine = Bench().machine
+    machine = FakeNode().machine
     machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     rng = Random(name)
     commands = rng.sample(stores(), STORES) + rng.sample(whole_pool_of(name), CALLS)

@@ -27,8 +27,8 @@ def clients() -> Clients:
 def test_entry_delivered_to_disconnected_xreadgroup_client_stays_pending(clients: Clients) -> None:
     say(clients, "a> " + READ.format("ann"))
     peer = clients.peers["a"]
-    clients.bench.send(clients.bench.peer(), "XADD s 1-1 n 1")
-    clients.bench.turn()
+    clients.node.send(clients.node.peer(), "XADD s 1-1 n 1")
+    clients.node.turn()
     peer.close()
     clients.settle()
     assert say(clients, "d> XPENDING s g") == [[1, b"1-1", b"1-1", [[b"ann", b"1"]]]]
@@ -39,31 +39,31 @@ def test_entry_delivered_to_disconnected_xreadgroup_client_stays_pending(clients
 
 
 def test_entry_delivered_to_consumer_on_dead_node_stays_pending_and_is_not_redelivered(clients: Clients) -> None:
-    index = clients.bench.machine.index
+    index = clients.node.machine.index
     other_node(clients, b"REDAN.WAIT.XREADGROUP", b"n2/7/1", b"0", *READ.format("ann").encode().split())
     say(clients, "b> " + READ.format("bob"))
     say(clients, "d> XADD s 1-1 n 1")
     other_node(clients, UNWAIT_NODE, b"n2/7/", b"%d" % index)
     assert clients.peers["b"].taken() == []
     assert say(clients, "d> XPENDING s g") == [[1, b"1-1", b"1-1", [[b"ann", b"1"]]]]
-    assert b"n2/7/" not in waits_of(clients.bench).lives
+    assert b"n2/7/" not in waits_of(clients.node).lives
 
 
 def test_replicas_agree_on_outcomes_of_blocked_xreadgroup_clients(clients: Clients) -> None:
-    bench = clients.bench
+    node = clients.node
     say(clients, "a> " + READ.format("ann"))
     say(clients, "b> XREADGROUP GROUP g bob COUNT 1 BLOCK 0 STREAMS s >")
     say(clients, "c> " + READ.format("eve"))
     assert say(clients, "d> XADD s 1-1 n 1") == [b"1-1"]
     assert say(clients, "d> XADD s 1-2 n 2") == [b"1-2"]
-    peer = bench.peer()
-    bench.send(peer, "SET s text", "SET t text")
+    peer = node.peer()
+    node.send(peer, "SET s text", "SET t text")
     clients.settle()
     assert texts(clients.peers["c"].taken())[0] == ("WRONGTYPE Operation against a key holding the wrong kind of value")
-    twin = Machine(bench.machine.table, 16, random.Random)
-    twin.tables.of(FeatureLevel).raise_to(bench.machine.tables.level)
-    for entry in bench.node.log:
-        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
-        twin.replay(entry.payload)
-        twin.end_entry()
-    assert twin.is_equal(bench.machine)
+    mirror = Machine(node.machine.table, 16, random.Random)
+    mirror.tables.of(FeatureLevel).raise_to(node.machine.tables.level)
+    for entry in node.driver.log:
+        mirror.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        mirror.replay(entry.payload)
+        mirror.end_entry()
+    assert mirror.is_equal(node.machine)

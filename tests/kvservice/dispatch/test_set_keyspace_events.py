@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.state_machine.machine import fast_path
 from replication.core.messages import EntryKind
-from tests.kvservice.fake_node import Bench, resp
+from tests.kvservice.fake_node import FakeNode, resp
 
 KEYS = ["{t}a:1", "{t}a:2", "{t}b:1", "{t}b"]
 
@@ -29,18 +29,18 @@ KEYS = ["{t}a:1", "{t}a:2", "{t}b:1", "{t}b"]
 def test_set_publishes_keyspace_events_only_for_keys_with_subscribers(
     letters: str, subscription: str, heard: list[str], told: list[str]
 ) -> None:
-    bench = Bench()
-    writer, subscriber = bench.peer(), bench.peer()
-    bench.run(writer, f"CONFIG SET notify-keyspace-events {letters}", "SET {t}first v")
-    bench.run(subscriber, subscription)
-    notifications, happened = bench.machine.notifications, []
+    node = FakeNode()
+    writer, subscriber = node.peer(), node.peer()
+    node.run(writer, f"CONFIG SET notify-keyspace-events {letters}", "SET {t}first v")
+    node.run(subscriber, subscription)
+    notifications, happened = node.machine.notifications, []
     tell = notifications.happened
     notifications.happened = lambda *event: (happened.append(event[-1].decode()), tell(*event))
     # Replay stores SETs with the same compiled code as the front.
     payload = resp(*[f"SET {key} v" for key in KEYS])
-    bench.node.propose(EntryKind.COMMANDS, payload, None)
-    bench.commit()
-    bench.turn()
+    node.driver.propose(EntryKind.COMMANDS, payload, None)
+    node.commit()
+    node.turn()
     messages = b"".join(subscriber.taken())
     assert [key for key in KEYS if key.encode() + b"\r\n" in messages] == heard
     assert happened == (told if fast_path is not None else KEYS)

@@ -10,7 +10,7 @@ from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from replication.core.membership import Configuration
 from replication.core.messages import InstallSnapshot
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, error_of, link_from
-from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.fake_node import FakeNode, texts
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 
@@ -22,15 +22,15 @@ def cluster():
 
 
 def run(cluster, name, *lines):
-    peer = cluster.benches[name].peer()
-    cluster.benches[name].send(peer, *lines)
+    peer = cluster.nodes[name].peer()
+    cluster.nodes[name].send(peer, *lines)
     cluster.settle()
     return peer.taken()
 
 
 def run_on_leader(cluster, *lines):
     """Let the leader alone apply commands."""
-    leader = cluster.benches[cluster.leader]
+    leader = cluster.nodes[cluster.leader]
     peer = leader.peer()
     leader.send(peer, *lines)
     leader.turn()
@@ -40,15 +40,15 @@ def run_on_leader(cluster, *lines):
 
 def install_snapshot(cluster: FakeCluster, name):
     """Let a follower skip the entries that it has not applied."""
-    bench, leader = cluster.benches[name], cluster.benches[cluster.leader].machine
-    bench.replica.runner.on_restore.append(lambda _snapshot: bench.machine.replace_by(loaded_from(leader)))
-    bench.replica.runner.restore(InstallSnapshot(cluster.term, leader.index, leader.term, Configuration(("n1",))))
+    node, leader = cluster.nodes[name], cluster.nodes[cluster.leader].machine
+    node.replica.runner.on_restore.append(lambda _snapshot: node.machine.replace_by(loaded_from(leader)))
+    node.replica.runner.restore(InstallSnapshot(cluster.term, leader.index, leader.term, Configuration(("n1",))))
     cluster.applied[name] = len(cluster.log)
 
 
 @pytest.mark.parametrize("reads", [["GET k"], ["MGET k"], ["MULTI", "GET k", "EXEC"]])
 def test_read_after_delayed_write_on_deposed_leader_sees_new_value(cluster, reads):
-    old = cluster.benches["n1"]
+    old = cluster.nodes["n1"]
     assert run(cluster, "n1", "SET k old") == [OK]
     peer = old.peer()
     old.send(peer, "SET other 1")
@@ -66,11 +66,11 @@ def test_read_after_delayed_write_on_deposed_leader_sees_new_value(cluster, read
 
 
 def test_second_watch_does_not_revive_watch_that_leader_removed(cluster):
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     peer = follower.peer()
     follower.send(peer, "WATCH a")
     cluster.settle()
-    cluster.benches["n1"].replica.client.ask(0, [[UNWATCH_ALL, b"n2/", b""]], lambda _replies: None)
+    cluster.nodes["n1"].replica.client.ask(0, [[UNWATCH_ALL, b"n2/", b""]], lambda _replies: None)
     assert run(cluster, "n1", "SET a other") == [OK]
     follower.send(peer, "WATCH b", "MULTI", "SET a mine", "EXEC")
     cluster.settle()
@@ -79,7 +79,7 @@ def test_second_watch_does_not_revive_watch_that_leader_removed(cluster):
 
 
 def test_second_watch_on_follower_adds_to_watched_keys(cluster):
-    follower = cluster.benches["n2"]
+    follower = cluster.nodes["n2"]
     peer = follower.peer()
     for changed, reply in (("c", [OK]), ("a", NULL_ARRAY), ("b", NULL_ARRAY)):
         follower.send(peer, "WATCH a", "WATCH b")
@@ -91,8 +91,8 @@ def test_second_watch_on_follower_adds_to_watched_keys(cluster):
 
 
 def forward_and_apply_on_leader(cluster, *lines):
-    peer = cluster.benches["n2"].peer()
-    cluster.benches["n2"].send(peer, *lines)
+    peer = cluster.nodes["n2"].peer()
+    cluster.nodes["n2"].send(peer, *lines)
     link = link_from(cluster, "n2")
     link.send()
     link.arrive()
@@ -139,14 +139,14 @@ def test_client_still_blocked_after_snapshot_install_is_served_later(cluster):
 def test_lock_waiter_receives_lock_granted_in_entries_skipped_by_snapshot(cluster):
     def ask(*command):
         replies = []
-        cluster.benches["n1"].replica.client.ask(0, [command], replies.extend)
-        cluster.benches["n1"].turn()
+        cluster.nodes["n1"].replica.client.ask(0, [command], replies.extend)
+        cluster.nodes["n1"].turn()
         cluster.commit()
         return replies[0]
 
     first, second = (b"%d" % ask(b"REDAN.LEASE.GRANT", b"60000") for _ in range(2))
     ask(b"REDAN.LOCK", b"door", first, b"")
-    follower, tokens = cluster.benches["n2"], []
+    follower, tokens = cluster.nodes["n2"], []
     follower.replica.lock_calls.wait(follower.peer(), b"door", second).then(tokens.append)
     link = link_from(cluster, "n2")
     link.send()
@@ -161,7 +161,7 @@ def test_lock_waiter_receives_lock_granted_in_entries_skipped_by_snapshot(cluste
 
 @pytest.mark.parametrize("cause", ["rules of the user", "length of keys"])
 def test_follower_does_not_return_ok_for_set_that_leader_rejected(cluster, cause):
-    leader, follower = cluster.benches["n1"], cluster.benches["n2"]
+    leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
     peer = follower.peer()
     if cause == "rules of the user":
         run(cluster, "n1", "ACL SETUSER app on nopass +@all ~*")
@@ -186,26 +186,26 @@ def test_follower_does_not_return_ok_for_set_that_leader_rejected(cluster, cause
 
 
 def full_node(policy):
-    bench = Bench(maxmemory_policy=policy)
-    peer = bench.peer()
-    bench.run(peer, "SET order paid EX 60")
-    bench.run(peer, f"CONFIG SET maxmemory {bench.machine.memory.used_bytes + 5_000}")
-    assert bench.run(peer, f"SET filler {'x' * 10_000}") == [OK]
-    return bench, peer
+    node = FakeNode(maxmemory_policy=policy)
+    peer = node.peer()
+    node.run(peer, "SET order paid EX 60")
+    node.run(peer, f"CONFIG SET maxmemory {node.machine.memory.used_bytes + 5_000}")
+    assert node.run(peer, f"SET filler {'x' * 10_000}") == [OK]
+    return node, peer
 
 
 @pytest.mark.parametrize("policy", ["volatile-ttl", "volatile-lru", "volatile-random"])
 @pytest.mark.parametrize("keeping", ["PERSIST order", "GETEX order PERSIST"])
 def test_key_persisted_just_before_volatile_eviction_is_not_evicted(policy, keeping):
-    bench, peer = full_node(policy)
-    bench.send(peer, keeping)
-    bench.limit.tick()
-    assert texts(bench.run(peer, "GET order")) in ([1, b"paid"], [b"paid", b"paid"])
-    assert bench.stats.evicted_keys == 0
+    node, peer = full_node(policy)
+    node.send(peer, keeping)
+    node.limit.tick()
+    assert texts(node.run(peer, "GET order")) in ([1, b"paid"], [b"paid", b"paid"])
+    assert node.stats.evicted_keys == 0
 
 
 def test_no_key_is_evicted_after_entry_that_sets_noeviction():
-    bench, peer = full_node("allkeys-random")
-    bench.send(peer, "CONFIG SET maxmemory-policy noeviction")
-    bench.limit.tick()
-    assert bench.run(peer, "EXISTS order filler") == [OK, 2]
+    node, peer = full_node("allkeys-random")
+    node.send(peer, "CONFIG SET maxmemory-policy noeviction")
+    node.limit.tick()
+    assert node.run(peer, "EXISTS order filler") == [OK, 2]

@@ -120,7 +120,7 @@ class HeldReader:
         self.asked.append((from_index, to_index, done))
 
 
-class Bench:
+class FakeNode:
     """A node with everything around it in a test's hands."""
 
     def __init__(
@@ -147,7 +147,7 @@ class Bench:
         members = Configuration(tuple(f"n{number}" for number in range(1, voters + 1)))
         log = RaftLog(stored, term, applied, committed=max(applied, committed))
         raft = Raft("n1", Settings(), HardState(term, ""), members, log, lambda _count: 0)
-        self.node = Node(
+        self.driver = Node(
             raft,
             self.log,
             self.machine,
@@ -164,7 +164,7 @@ class Bench:
 
     def propose(self, payload: bytes = b"x") -> int:
         """Propose an entry whose batch is its payload as text."""
-        return self.node.propose(EntryKind.COMMANDS, payload, payload.decode())
+        return self.driver.propose(EntryKind.COMMANDS, payload, payload.decode())
 
     def report_all(self) -> None:
         """Report durable all that was appended, one report at a time."""
@@ -172,20 +172,20 @@ class Bench:
             if not self.log.appended:
                 return
             _hard_state, _entries, token = self.log.appended.pop(0)
-            self.node.durable(token)
+            self.driver.durable(token)
         raise AssertionError("the node appends for ever")
 
     def elect(self) -> None:
         """Win the election and forget how."""
-        self.node.start()
+        self.driver.start()
         self.report_all()
-        assert self.node.is_leader
+        assert self.driver.is_leader
         self.told.clear()
         self.machine.applied.clear()
 
     def hear(self, *messages: Message, sender: str = "n2") -> None:
         """Have messages of a peer arrive."""
-        self.node.receive(sender, 1, messages)
+        self.driver.receive(sender, 1, messages)
 
     @property
     def applied_indexes(self) -> list[int]:
@@ -207,35 +207,35 @@ def append(*entries: Entry, commit_index: int = 0, term: int = 1) -> AppendEntri
     return AppendEntries(term, previous, 1 if previous else 0, commit_index, list(entries), 0)
 
 
-def follower() -> Bench:
+def follower() -> FakeNode:
     """Return a follower of n2 in term 1 whose log is empty."""
-    bench = Bench(voters=3)
-    bench.node.start()
-    bench.hear(Heartbeat(1, 0, 0))
-    bench.report_all()
-    forget(bench)
-    return bench
+    node = FakeNode(voters=3)
+    node.driver.start()
+    node.hear(Heartbeat(1, 0, 0))
+    node.report_all()
+    forget(node)
+    return node
 
 
-def leader() -> Bench:
+def leader() -> FakeNode:
     """Return the leader of term 1, whose no-op is committed."""
-    bench = Bench(voters=3)
-    bench.node.start()
-    bench.node.raft.campaign()
-    bench.node.tick()
-    bench.hear(VoteReply(1, True, True))
-    bench.report_all()
-    bench.hear(VoteReply(1, True, False))
-    bench.report_all()
-    bench.hear(AppendReply(1, True, 1, 0, 0, 0))
-    assert bench.node.is_leader
-    assert bench.applied_indexes == [1]
-    forget(bench)
-    return bench
+    node = FakeNode(voters=3)
+    node.driver.start()
+    node.driver.raft.campaign()
+    node.driver.tick()
+    node.hear(VoteReply(1, True, True))
+    node.report_all()
+    node.hear(VoteReply(1, True, False))
+    node.report_all()
+    node.hear(AppendReply(1, True, 1, 0, 0, 0))
+    assert node.driver.is_leader
+    assert node.applied_indexes == [1]
+    forget(node)
+    return node
 
 
-def forget(bench: Bench) -> None:
+def forget(node: FakeNode) -> None:
     """Empty the diary."""
-    bench.told.clear()
-    bench.wire.sent.clear()
-    bench.machine.applied.clear()
+    node.told.clear()
+    node.wire.sent.clear()
+    node.machine.applied.clear()

@@ -1,4 +1,4 @@
-"""The Python twin of functions that a compiled module has taken the place of."""
+"""The Python fallback of functions that a compiled module has taken the place of."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def in_python(module: ModuleType) -> ModuleType:
     spec = spec_from_file_location(f"{module.__name__}_in_python", module.__file__)
     assert spec is not None
     assert spec.loader is not None
-    twin = module_from_spec(spec)
+    fallback = module_from_spec(spec)
     with patch("persistence.compiled.IS_WANTED", False):
-        spec.loader.exec_module(twin)
-    return twin
+        spec.loader.exec_module(fallback)
+    return fallback

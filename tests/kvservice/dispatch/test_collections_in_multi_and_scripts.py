@@ -78,7 +78,7 @@ def test_collection_commands_in_transactions_and_scripts_match_redis(inside: Cal
         return replies
 
     def set_time() -> None:
-        clients.bench.node.now_ms = int(time.time() * 1000)
+        clients.node.driver.now_ms = int(time.time() * 1000)
 
     stored = [call for kind in KINDS for call in stores(kind)]
     calls = [call for name in sorted(NAMES) for call in pool_of(name) if is_queued(call)]

@@ -14,7 +14,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.limits import Limits
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.fake_node import Bench
+from tests.kvservice.fake_node import FakeNode
 
 
 class CountingConnection(Connection):
@@ -56,7 +56,7 @@ class PythonClient(asyncio.Transport):
     def close(self):
         if not self._is_closed:
             self._is_closed = True
-            self._node.bench.soon.append(lambda: self.connection.connection_lost(None))
+            self._node.node.soon.append(lambda: self.connection.connection_lost(None))
 
     abort = close
 
@@ -107,19 +107,19 @@ class FrontClient:
 
 class SteppedNode:
     def __init__(self, *, has_front, level=NEWEST_LEVEL, **settings):
-        self.bench = bench = Bench(protected_mode=False, **settings)
-        bench.machine.reported_level = level
-        bench.machine.tables.of(FeatureLevel).raise_to(level)
-        bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
+        self.node = node = FakeNode(protected_mode=False, **settings)
+        node.machine.reported_level = level
+        node.machine.tables.of(FeatureLevel).raise_to(level)
+        node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
         self._loop = SimpleNamespace(
-            call_soon=bench.soon.append,
-            call_later=lambda seconds, act, *arguments: bench.timers.append((seconds, lambda: act(*arguments))),
+            call_soon=node.soon.append,
+            call_later=lambda seconds, act, *arguments: node.timers.append((seconds, lambda: act(*arguments))),
             call_exception_handler=self._fail,
             add_reader=lambda *_arguments: None,
             time=lambda: 0.0,
         )
-        self._limits, self._outbox = Limits(), Outbox(bench.soon.append)
-        self.gate = Gate(bench.connections, self._limits, self._loop) if has_front else None
+        self._limits, self._outbox = Limits(), Outbox(node.soon.append)
+        self.gate = Gate(node.connections, self._limits, self._loop) if has_front else None
         if self.gate is not None:
             self.gate.config_changed()
         self.clients = []
@@ -129,7 +129,7 @@ class SteppedNode:
         raise context["exception"]
 
     def connect(self):
-        connection = CountingConnection(self.bench.connections, self._limits, self._loop, self._outbox)
+        connection = CountingConnection(self.node.connections, self._limits, self._loop, self._outbox)
         self.clients.append((PythonClient if self.gate is None else FrontClient)(self, connection))
         return self.clients[-1]
 
@@ -137,18 +137,18 @@ class SteppedNode:
         """Run the event loop until it is idle."""
         if self.gate is not None:
             self.gate.flush()
-        while self.bench.soon:
-            self.bench.soon.popleft()()
-        self.bench.connections.check_invariants()
+        while self.node.soon:
+            self.node.soon.popleft()()
+        self.node.connections.check_invariants()
         if self.gate is not None:
             self.gate.check_invariants()
 
     def settle(self):
         """Commit entries and end rounds until there are no more."""
         self.turn()
-        while self.bench.node.queued or self.bench.node.reads:
-            self.bench.commit()
-            self.bench.end_round()
+        while self.node.driver.queued or self.node.driver.reads:
+            self.node.commit()
+            self.node.end_round()
             self.turn()
 
     def ask(self, client, *lines):

@@ -18,7 +18,7 @@ from kvservice.state_machine.tables.registry import FeatureLevel
 from persistence.compiled import load
 from replication.errors import OutcomeUnknown
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.gateway.twin_nodes import SteppedNode
+from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 pytestmark = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
@@ -81,44 +81,44 @@ def some_input(rng, pops):
     return [some(rng, WRITES), some(rng, WRITES + READS)]
 
 
-def run_story(node, seed):
+def run_story(member, seed):
     """Yield, after each step of random traffic, all that can be seen of a node."""
-    rng, bench, walk = Random(seed), node.bench, None
-    operator, subscriber, *clients = [node.connect() for _ in range(10)]
-    node.ask(operator, "APPEND grown a", "APPEND grown b", "RPUSH long" + " e" * 1100)
-    node.ask(subscriber, "PSUBSCRIBE __key*")
+    rng, node, walk = Random(seed), member.node, None
+    operator, subscriber, *clients = [member.connect() for _ in range(10)]
+    member.ask(operator, "APPEND grown a", "APPEND grown b", "RPUSH long" + " e" * 1100)
+    member.ask(subscriber, "PSUBSCRIBE __key*")
     for client in clients[::2]:
-        node.ask(client, "HELLO 3")
+        member.ask(client, "HELLO 3")
     for _ in range(150):
         idle = [client for client in clients if not client.connection.holds]
         senders = rng.sample(idle, min(len(idle), rng.randint(1, 3)))
         for client in senders:
             # A move that is refused uses up the name of a wait only in the front, and the logs would differ in that.
-            commands = some_input(rng, POPS if bench.config.maxmemory == 1 else POPS + MOVES)
+            commands = some_input(rng, POPS if node.config.maxmemory == 1 else POPS + MOVES)
             client.send(commands)
             if commands[0][0].upper().startswith(b"B") and rng.random() < 0.3:
                 client.leave() if rng.random() < 0.3 else client.send([[b"PING"]])
-        node.turn()
+        member.turn()
         if rng.random() < 0.1:
             # The proposed entry is applied all the same, but as ordinary calls.
-            bench.lead("n1", bench.node.term + 1, is_leader=True)
-        node.settle()
+            node.lead("n1", node.driver.term + 1, is_leader=True)
+        member.settle()
         snapshot = None
         if walk is None:
-            walk = bench.machine.begin_walk()
+            walk = node.machine.begin_walk()
         elif rng.random() < 0.2:
             while walk.next_slice(1000) is not None:
                 pass
-            snapshot, walk, bench.machine.snapshot = walk.digest, None, None
-        bench.node.now_ms += rng.choice([0, 10, 400])
-        node.ask(operator, "CONFIG SET " + rng.choice(SETTINGS) if rng.random() < 0.1 else "DEL none")
+            snapshot, walk, node.machine.snapshot = walk.digest, None, None
+        node.driver.now_ms += rng.choice([0, 10, 400])
+        member.ask(operator, "CONFIG SET " + rng.choice(SETTINGS) if rng.random() < 0.1 else "DEL none")
         received = [client.taken() for client in (subscriber, *clients)]
-        yield bench.node.log[-6:], received, bench.machine.digests.value, snapshot
-        clients = [node.connect() if client.connection.is_closed else client for client in clients]
+        yield node.driver.log[-6:], received, node.machine.digests.value, snapshot
+        clients = [member.connect() if client.connection.is_closed else client for client in clients]
 
 
 def counted(node):
-    stats = node.bench.stats.commands
+    stats = node.node.stats.commands
     return {spec.name: (each.calls, each.failed) for spec, each in stats.items() if each.calls and spec.is_data}
 
 
@@ -129,13 +129,13 @@ def test_compiled_and_python_resp_servers_give_same_log_and_replies_for_random_t
     for step, (ours, expected) in enumerate(zip(run_story(front, seed), run_story(python, seed), strict=True)):
         assert ours == expected, step
     assert counted(front) == counted(python)
-    follower = Machine(TABLE, len(front.bench.machine.databases), Random)
+    follower = Machine(TABLE, len(front.node.machine.databases), Random)
     follower.tables.of(FeatureLevel).raise_to(level)
-    for entry in front.bench.node.log:
+    for entry in front.node.driver.log:
         follower.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         follower.replay(entry.payload)
         follower.end_entry()
-    assert follower.is_equal(front.bench.machine)
+    assert follower.is_equal(front.node.machine)
 
 
 def run_scripts(node, seed):
@@ -155,7 +155,7 @@ def run_scripts(node, seed):
         for piece in filter(None, (data[:cut], data[cut:])):
             client.send_bytes(piece)
         node.settle()
-        yield node.bench.node.log[-3:], [each.taken() for each in clients]
+        yield node.node.driver.log[-3:], [each.taken() for each in clients]
 
 
 @pytest.mark.slow
@@ -180,7 +180,7 @@ def test_compiled_resp_server_handles_transactions_and_blocking_pops_without_pyt
     assert node.ask(client, "BRPOP q 2") == b"*2\r\n$1\r\nq\r\n$1\r\na\r\n"
     assert node.ask(client, "BZPOPMIN z 5") == b"*3\r\n$1\r\nz\r\n$1\r\nm\r\n$1\r\n7\r\n"
     assert client.connection.parsed_bytes == before
-    assert node.bench.machine.databases[db].key_count == 1
+    assert node.node.machine.databases[db].key_count == 1
 
 
 @pytest.mark.parametrize("level", [2, 3])
@@ -200,9 +200,9 @@ def test_compiled_resp_server_records_transaction_as_one_exec_in_slowlog(make_no
     node = make_node(has_front=True)
     client = node.connect()
     # Through its setting, a threshold this low would turn the fast path off.
-    meter, noted = node.bench.replica.runner.meter, []
+    meter, noted = node.node.replica.runner.meter, []
     meter.watched_ns = meter._slow_us = 0
-    node.bench.stats.slowlog.note = lambda args, *_rest: noted.append(b" ".join(args))
+    node.node.stats.slowlog.note = lambda args, *_rest: noted.append(b" ".join(args))
     node.ask(client, "MULTI", "INCR n", "GET n", "EXEC", "INCR m")
     assert (noted, client.connection.parsed_bytes) == ([b"EXEC INCR n GET n", b"INCR m"], 0)
 
@@ -222,24 +222,24 @@ def job(name):
 
 @pytest.mark.parametrize("fate", ["applied", "lost", "skipped by a snapshot"])
 def test_fast_path_brpop_with_unknown_outcome_is_retried_only_if_it_popped_nothing(make_node, fate):
-    node = make_node(has_front=True)
-    bench, worker = node.bench, pop_in_flight(node)
-    entry = bench.node.log[-1]
+    member = make_node(has_front=True)
+    node, worker = member.node, pop_in_flight(member)
+    entry = node.driver.log[-1]
     if fate == "skipped by a snapshot":
-        leader = loaded_from(bench.machine)
+        leader = loaded_from(node.machine)
         leader.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         leader.replay(entry.payload)
         leader.end_entry()
-        bench.machine.replace_by(leader)
-    bench.refuse(OutcomeUnknown(entry.index, entry.term, "a test"))
+        node.machine.replace_by(leader)
+    node.refuse(OutcomeUnknown(entry.index, entry.term, "a test"))
     if fate == "applied":
-        bench.replica.runner.apply(entry, None)
+        node.replica.runner.apply(entry, None)
     for _ in range(3):
-        node.settle()
-        bench.fire_timers()
+        member.settle()
+        node.fire_timers()
     reply = worker.taken()
     assert reply.startswith(b"-UNKNOWN") if fate == "skipped by a snapshot" else reply == job(b"first")
-    assert node.ask(worker, "LRANGE q 0 -1") == b"*1\r\n$6\r\nsecond\r\n"
+    assert member.ask(worker, "LRANGE q 0 -1") == b"*1\r\n$6\r\nsecond\r\n"
 
 
 def test_fast_path_transaction_clears_connections_unknown_outcome_flag(make_node):
@@ -247,9 +247,9 @@ def test_fast_path_transaction_clears_connections_unknown_outcome_flag(make_node
     client = node.connect()
     client.send([[b"SET", b"k", b"v"]])
     node.turn()
-    node.bench.refuse(OutcomeUnknown(1, 1, "a test"))
+    node.node.refuse(OutcomeUnknown(1, 1, "a test"))
     node.settle()
-    node.bench.fire_timers()
+    node.node.fire_timers()
     node.settle()
     assert client.taken().startswith(b"-UNKNOWN")
     assert client.connection.is_in_doubt
@@ -276,23 +276,23 @@ def test_in_flight_fast_path_brpop_fails_instead_of_blocking_during_shutdown(mak
     node = make_node(has_front=True)
     worker = node.connect()
     worker.send([[b"BRPOP", b"q", b"0"]])
-    node.bench.replica.drain()
+    node.node.replica.drain()
     node.settle()
     assert worker.taken().startswith(b"-")
-    assert not len(node.bench.machine.tables.of(BlockedClientTable))
+    assert not len(node.node.machine.tables.of(BlockedClientTable))
 
 
 def test_in_flight_fast_path_brpop_returns_noperm_if_user_lost_permission(make_node):
     node = make_node(has_front=True)
     operator, worker = node.connect(), node.connect()
     node.ask(operator, "ACL SETUSER worker on nopass ~q* +@all")
-    node.bench.fire_timers()
+    node.node.fire_timers()
     node.settle()
     node.ask(worker, "AUTH worker any")
     operator.send([b"ACL SETUSER worker -brpop".split()])
     worker.send([[b"BRPOP", b"q", b"0"]])
     node.settle()
-    node.bench.fire_timers()
+    node.node.fire_timers()
     node.settle()
     assert worker.taken().startswith(b"-NOPERM")
 
