@@ -57,7 +57,7 @@ def sources(*suffixes: str) -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.slow
-def test_python_code_invokes_command_handlers_only_in_machine_call() -> None:
+def test_python_code_invokes_command_handlers_from_only_one_method_of_state_machine() -> None:
     found = {f"{name}:{place}" for name, text in sources(".py") for place in uses(ast.parse(text))}
     assert found - WRAPPERS == {"state_machine/machine.py:Machine.call"}
 
@@ -85,10 +85,10 @@ def test_cython_code_invokes_command_handlers_in_exactly_two_places() -> None:
         ("thread.start()", []),
     ],
 )
-def test_call_site_check_detects_each_way_of_invoking_command_handler(body: str, expected: list[str]) -> None:
+def test_source_code_lint_detects_each_way_of_invoking_command_handler(body: str, expected: list[str]) -> None:
     assert list(uses(ast.parse(f"def f(given: CommandSpec): {body}"))) == expected
 
 
-def test_only_session_module_changes_pending_submission_count() -> None:
+def test_only_session_module_changes_count_of_unanswered_requests_of_client() -> None:
     change = re.compile(r"(?:session|caller)\.pending [-+]?= |self\.pending [-+]= ")
     assert {name for name, text in sources(".py", ".pyx", ".pxi") if change.search(text)} == {"protocol/session.py"}

@@ -306,7 +306,7 @@ def test_persistence_does_not_import_asyncio() -> None:
     assert wrong == []
 
 
-def test_only_portable_module_uses_linux_only_apis_or_fsync() -> None:
+def test_linux_only_apis_and_fsync_are_used_only_in_portability_module() -> None:
     names = {**LINUX_ONLY, "os": LINUX_ONLY["os"] + "|fsync"}
     uses = (rf"\b{module}\.({pattern})\b|^from {module} import .*\b({pattern})\b" for module, pattern in names.items())
     use = re.compile("|".join(uses), re.MULTILINE)
@@ -355,7 +355,7 @@ def test_code_that_reads_stored_expiry_times_does_not_use_the_wall_clock() -> No
     }
 
 
-def test_gateway_and_grpc_never_import_each_other() -> None:
+def test_http_api_and_grpc_api_packages_never_import_each_other() -> None:
     wrong = [
         f"{named(path)} imports {module}"
         for folder, other in (("kvservice/gateway", "kvservice.grpc"), ("kvservice/grpc", "kvservice.gateway"))

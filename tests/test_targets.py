@@ -49,7 +49,7 @@ def outcomes(folder: Path, part: str, no_skips: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("no_skips", "by_marker", "inside"), [("", "SKIPPED", "SKIPPED"), ("1", "ERROR", "FAILED")])
-def test_basic_suite_selects_tests_without_special_needs_and_can_fail_on_skips(
+def test_basic_test_suite_runs_only_ordinary_tests_and_can_treat_skips_as_failures(
     no_skips: str, by_marker: str, inside: str, tmp_path: Path
 ) -> None:
     assert outcomes(tmp_path, "basic", no_skips) == {
@@ -65,7 +65,7 @@ def test_basic_suite_selects_tests_without_special_needs_and_can_fail_on_skips(
 @pytest.mark.parametrize(
     ("job", "names"), [("server", ["marked", "other"]), ("deployment", ["in_folder"]), ("clients", ["framework"])]
 )
-def test_each_non_basic_test_runs_and_is_timed_in_exactly_one_ci_job(
+def test_each_test_outside_basic_suite_runs_and_is_timed_in_exactly_one_ci_job(
     job: str, names: list[str], tmp_path: Path
 ) -> None:
     assert outcomes(tmp_path, job, "1") == dict.fromkeys(names, "PASSED")

@@ -97,7 +97,7 @@ def test_only_database_module_modifies_database_internals() -> None:
         "PyDict_DelItem(<object>found.keys, key)",
     ],
 )
-def test_database_write_check_detects_each_form_of_direct_write(source: str) -> None:
+def test_source_code_lint_detects_each_form_of_direct_write_to_database_internals(source: str) -> None:
     assert len(writes(source)) == 1
 
 
@@ -112,5 +112,5 @@ def test_database_write_check_detects_each_form_of_direct_write(source: str) -> 
         "node.values.append(body)",
     ],
 )
-def test_database_write_check_ignores_reads_and_unrelated_objects(source: str) -> None:
+def test_lint_against_direct_database_writes_ignores_reads_and_unrelated_objects(source: str) -> None:
     assert writes(source) == []

@@ -94,7 +94,9 @@ def test_npm_installs_the_nodejs_client(source: str, repository: Path, tmp_path:
 
 
 @pytest.mark.parametrize("source", ["archive", "git"])
-def test_go_client_and_its_imports_resolve_from_archive_and_git(source: str, repository: Path, tmp_path: Path) -> None:
+def test_go_client_can_be_fetched_with_its_dependencies_from_archive_and_from_git(
+    source: str, repository: Path, tmp_path: Path
+) -> None:
     skip_without("go")
     go = os.environ.get("GO") or shutil.which("go") or "/usr/local/go/bin/go"
     module = f"{GO_REPOSITORY}/clients/go"

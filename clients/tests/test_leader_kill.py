@@ -74,7 +74,9 @@ def test_clients_lose_no_acknowledged_write_and_repeat_none_when_leader_fails(
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("how", ["killed", "paused"])
-def test_clients_receive_each_event_once_and_lock_tokens_increase_when_leader_fails(tmp_path: Path, how: str) -> None:
+def test_clients_see_each_key_change_once_and_get_rising_fencing_tokens_when_leader_fails(
+    tmp_path: Path, how: str
+) -> None:
     skip_without(*languages_with("coordinate"))
     with ClusterProcesses(tmp_path, 3) as cluster:
         addresses = [node.grpc_endpoint for node in cluster.nodes.values()]

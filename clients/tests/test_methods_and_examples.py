@@ -80,7 +80,7 @@ def test_client_readme_examples_print_the_output_given_in_their_comments(
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_method_test_suite_of_each_client_passes_on_real_cluster(
+def test_api_tests_of_each_client_library_pass_on_real_cluster(
     language: str, tmp_path: Path, cluster: ClusterProcesses
 ) -> None:
     skip_without(language)
@@ -110,7 +110,7 @@ def test_buf_curl_finds_methods_and_types_by_reflection(tmp_path: Path, cluster:
         assert curl("redan.cluster.v1.ClusterService/Status", {}, node)["node"] == node
 
 
-def test_retryable_command_list_of_each_client_matches_server_command_table() -> None:
+def test_each_client_library_agrees_with_server_on_which_commands_are_retryable() -> None:
     # A command is retryable if it only reads or if a request id makes it run once. Node-local commands are excluded.
     # So are blocking commands, because no node remembers their request ids.
     specs = [spec for spec in TABLE.specs if spec.is_data and spec.blocking is None]
@@ -127,7 +127,7 @@ def test_retryable_command_list_of_each_client_matches_server_command_table() ->
         assert set(re.findall(r"\b[A-Z]{3,}(?:_RO)?\b", listed)) == data, source
 
 
-def test_read_only_command_list_of_each_client_matches_server_command_table() -> None:
+def test_each_client_library_agrees_with_server_on_which_commands_are_read_only() -> None:
     for source, begin, end in (
         ("python/redan_client/requests.py", "READ_COMMANDS: Final = ", ".split()"),
         ("go/commands.go", "readCommands = wordsOf(`", "`"),
@@ -147,7 +147,7 @@ def test_read_only_command_list_of_each_client_matches_server_command_table() ->
         assert listed == reads, source
 
 
-def test_all_clients_agree_on_which_errors_resolve_an_unknown_write_outcome() -> None:
+def test_client_libraries_agree_on_which_errors_show_whether_retried_write_was_applied() -> None:
     found = {}
     for source in (
         "python/redan_client/policy.py",

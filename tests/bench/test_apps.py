@@ -35,7 +35,7 @@ def measured(name: str, deployment: Deployment) -> list[tables.Series]:
 
 
 @pytest.mark.parametrize("name", ["lock", "sessions", "leaderboard", "sidekiq"])
-def test_benchmark_workload_passes_its_reply_and_data_checks_on_redis(name: str, redis: Deployment) -> None:
+def test_benchmark_workload_gets_expected_replies_and_data_from_real_redis(name: str, redis: Deployment) -> None:
     [series] = measured(name, redis)
     assert len(series["rates"]) == len(series["cpu_us"]) == 2
 
@@ -82,7 +82,7 @@ def test_benchmark_adds_waitaof_only_to_write_steps() -> None:
     assert [waits(name) for name in ("lock", "sessions", "set-16", "get-16")] == [2, 1, 1, 0]
 
 
-def test_benchmark_run_with_restricting_options_is_not_marked_complete() -> None:
+def test_benchmark_run_is_not_marked_complete_when_options_shorten_or_narrow_it() -> None:
     assert parse(["--rounds", "7"]).is_complete
     for arguments in (
         "--quick",
@@ -98,7 +98,7 @@ def test_benchmark_run_with_restricting_options_is_not_marked_complete() -> None
         assert not parse(arguments.split()).is_complete
 
 
-def test_benchmark_table_shows_median_of_per_round_ratios() -> None:
+def test_benchmark_table_shows_median_over_rounds_of_throughput_ratio_between_servers() -> None:
     rounds = {"redis": [100, 200, 400], "baseline": [45, 10, 100], "redan": [90, 20, 300]}
     common = {"load": "lock", "nodes": 3, "route": "all", "is_limited": False, "cpu_us": [7] * 3, "snapshots": 0}
     result = {"series": [common | {"product": product, "rates": rates} for product, rates in rounds.items()]}

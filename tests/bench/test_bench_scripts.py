@@ -84,7 +84,7 @@ def test_redis_comparison_benchmark_records_one_value_per_server_and_round(secti
         assert len(figure["redis"]["values"]) == (0 if only_ours else 1), figure["name"]
 
 
-def test_every_application_benchmark_runs_on_every_product_and_renders(tmp_path: Path) -> None:
+def test_every_application_benchmark_runs_on_redis_valkey_and_redan_and_yields_a_table(tmp_path: Path) -> None:
     skip_without_bench_tools()
     command = [sys.executable, "-m", "bench.apps", "--quick", "--baseline", str(ROOT), "--load", *LOADS, "first-script"]
     content = ran([*command, "--product", "redis", "valkey", "redan"], tmp_path)
@@ -98,7 +98,7 @@ def test_every_application_benchmark_runs_on_every_product_and_renders(tmp_path:
         assert all("one client" in row for row in shown.splitlines() if "–" in row), "a figure is missing"
 
 
-def test_bench_pairs_reports_results_for_two_checkouts(tmp_path: Path) -> None:
+def test_benchmark_comparing_two_git_checkouts_reports_a_result_for_each(tmp_path: Path) -> None:
     skip_without_redis()
     other = tmp_path / "other"
     other.symlink_to(ROOT)

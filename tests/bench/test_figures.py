@@ -62,7 +62,7 @@ def one_figure(redis: list[float], redan: list[float]) -> dict[str, Any]:
     return figure
 
 
-def test_benchmark_ratio_is_computed_from_medians() -> None:
+def test_benchmark_compares_servers_by_ratio_of_their_median_results() -> None:
     figure = one_figure([100, 1, 110], [90, 88, 500])
     assert (figure["redis"]["median"], figure["redan"]["median"], figure["ratio"]) == (100, 90, 0.9)
 
@@ -116,7 +116,7 @@ def test_benchmark_rounding_and_percentile_helpers_return_expected_values() -> N
     assert [percentile(range(1, 101), percent) for percent in (0, 50, 99, 100)] == [1, 50, 99, 100]
 
 
-def test_benchmark_reports_highest_grown_histogram_bucket_as_largest_lag() -> None:
+def test_benchmark_reports_largest_lag_as_highest_histogram_bucket_with_new_samples() -> None:
     before = {0.001: 5.0, 0.01: 6.0, 1.0: 7.0, float("inf"): 7.0}
     assert largest_new_bucket(before, before) == 0
     assert largest_new_bucket(before, {0.001: 9.0, 0.01: 11.0, 1.0: 12.0, float("inf"): 12.0}) == 0.01
@@ -142,7 +142,7 @@ def test_redis_comparison_benchmark_reports_missing_redis_server(
     assert "redis-server" in capsys.readouterr().err
 
 
-def test_benchmark_renderer_changes_page_only_between_figure_markers(tmp_path: Path) -> None:
+def test_inserting_benchmark_results_into_docs_changes_only_text_between_markers(tmp_path: Path) -> None:
     tables = [{"title": "Speeds", "head": ["who", "ns"], "rows": [["it", 12.0], ["that", None]]}]
     (tmp_path / "speed.json").write_text(json.dumps({"name": "speed", "environment": environment(), "tables": tables}))
     page = (
@@ -157,7 +157,7 @@ def test_benchmark_renderer_changes_page_only_between_figure_markers(tmp_path: P
     assert render.render_page(filled, tmp_path) == filled
 
 
-def test_benchmark_renderer_turns_nested_results_into_one_column_per_metric() -> None:
+def test_benchmark_table_shows_nested_results_as_one_column_per_metric() -> None:
     content = {"name": "x", "environment": {}, "keys": 1000, "heap": {"new_key": {"ns": 5}}, "wheel": {"bytes": 7}}
     assert render.tables_of(content) == [
         {"title": "1,000 keys", "head": ["", "new key, ns", "bytes"], "rows": [["heap", 5, None], ["wheel", None, 7]]}
@@ -173,7 +173,7 @@ def test_every_stored_benchmark_result_appears_in_docs() -> None:
     assert [path.stem for path in RESULTS.glob("*.json") if f"<!-- figures: {path.stem} " not in pages] == []
 
 
-def test_benchmark_renderer_lists_results_measured_at_a_different_commit(tmp_path: Path) -> None:
+def test_benchmark_report_lists_results_that_were_measured_at_different_commits(tmp_path: Path) -> None:
     machine = environment() | {"busy_cores": 0}
     for name, commit in {"apps": "new", "backup": "old", "idle": "old"}.items():
         (tmp_path / f"{name}.json").write_text(json.dumps({"environment": machine | {"commit": commit}}))

@@ -20,9 +20,9 @@ def summary_of(*responses: str, frame_bytes: int = 1000) -> tuple[int, int]:
     return stream.summary
 
 
-def test_watch_benchmark_summary_is_independent_of_response_and_frame_boundaries() -> None:
+def test_summary_of_key_change_benchmark_does_not_depend_on_how_responses_are_split() -> None:
     assert summary_of("abc") == summary_of("", "a", "bc") == summary_of("ab", "", "c", frame_bytes=3)
 
 
-def test_watch_benchmark_summary_detects_missing_duplicate_or_reordered_changes() -> None:
+def test_key_change_benchmark_detects_missing_duplicate_or_reordered_changes() -> None:
     assert len({summary_of(*responses) for responses in (["abc"], ["ac"], ["ab", "bc"], ["acb"])}) == 4

@@ -26,7 +26,9 @@ pytestmark = pytest.mark.checkers
         ({"reads": 50, "writes": 1}, {"wipe": 9}, {"too few faults"}),
     ],
 )
-def test_checker_run_fails_with_too_few_operations_or_faults(tmp_path, operations, faults, kinds):
+def test_consistency_check_fails_if_it_ran_too_few_operations_or_injected_too_few_faults(
+    tmp_path, operations, faults, kinds
+):
     plan = Plan("histories", 10, ("wipe", "transfer"), seed=1)
     report = Report(plan, tmp_path, 10, Counter(operations), Counter(faults), digests={"n1": "a", "n2": "a"})
     report.require_effort({"reads": 5, "writes": 0})
@@ -35,18 +37,18 @@ def test_checker_run_fails_with_too_few_operations_or_faults(tmp_path, operation
 
 
 @pytest.mark.parametrize("digests", [{}, {"n1": "a", "n2": "b"}])
-def test_checker_run_fails_when_node_digests_are_missing_or_differ(tmp_path, digests):
+def test_consistency_check_fails_when_data_checksums_of_nodes_are_missing_or_differ(tmp_path, digests):
     assert not Report(Plan("histories", 10, (), seed=1), tmp_path, digests=digests).passed
 
 
 @pytest.mark.parametrize("event", ["state_diverged", "serving_stopped", "repair_started", "repair_finished"])
-def test_checker_treats_divergence_and_repair_events_as_defects_at_any_log_level(event):
+def test_consistency_checker_treats_replica_divergence_or_repair_as_bug_at_any_log_level(event):
     assert is_defect(json.dumps({"level": "info", "event": event}))
     assert not is_defect(json.dumps({"level": "error", "event": event}), may_diverge=True)
     assert is_defect(json.dumps({"level": "error", "event": "command_defect"}), may_diverge=True)
 
 
-def test_checker_treats_logged_errors_and_crashes_as_defects_unless_caused_by_fault():
+def test_consistency_checker_treats_errors_and_crashes_as_bugs_unless_caused_by_injected_fault():
     removed = json.dumps({"level": "error", "event": "removed_from_cluster"})
     assert is_defect(json.dumps({"level": "error", "event": "command_defect"}))
     assert is_defect("Fatal Python error: Segmentation fault")
@@ -55,12 +57,12 @@ def test_checker_treats_logged_errors_and_crashes_as_defects_unless_caused_by_fa
     assert not is_defect(json.dumps({"level": "warning", "event": "peer_lost"}))
 
 
-def test_long_checker_run_covers_every_checker_setup_and_fault():
+def test_long_consistency_check_covers_every_configuration_and_every_kind_of_fault():
     assert len(set(pair_up(list(CHECKERS), list(SETUPS), 36))) == len(CHECKERS) * len(SETUPS)
     assert {*choose_faults(FAULT_S * len(FAULTS), 12, Counter(), Random(1)), "clock"} == set(FAULTS)
 
 
-def test_short_checker_runs_together_cover_all_faults():
+def test_short_consistency_checks_together_cover_every_kind_of_fault():
     so_far = Counter()
     for runs_left in (4, 3, 2, 1):
         so_far.update(choose_faults(5, runs_left, so_far, Random(runs_left)))
@@ -76,7 +78,7 @@ def test_short_checker_runs_together_cover_all_faults():
         ("EXECABORT Transaction discarded because of previous errors.", False),
     ],
 )
-def test_redis_comparison_checker_tolerates_only_errors_caused_by_faults(text, is_excused):
+def test_comparison_with_redis_tolerates_only_errors_caused_by_injected_faults(text, is_excused):
     assert is_caused_by_a_fault(ErrorReply(text)) is is_excused
 
 
@@ -93,5 +95,5 @@ def test_redis_comparison_checker_tolerates_only_errors_caused_by_faults(text, i
         (ErrorReply("CLUSTERDOWN"), [b"a"], ["refused write applied"]),
     ],
 )
-def test_shared_connection_checker_reports_stored_data_that_contradicts_reply(reply, stored, kinds):
+def test_consistency_checker_detects_stored_data_that_contradicts_reply_on_shared_connection(reply, stored, kinds):
     assert [kind for kind, _text in violations_of(Caller("key", {b"a": reply}), stored)] == kinds

@@ -38,14 +38,14 @@ def failed_run(tmp_path):
     return make
 
 
-def test_history_checker_detects_stale_reads(failed_run):
+def test_linearizability_checker_detects_stale_reads(failed_run):
     at_the_end = {"not linearizable", "not serializable"}
     failed_run(
         "histories", read_mode="stale", faults=("isolate-follower",), until_found={"stale read"}, at_the_end=at_the_end
     )
 
 
-def test_history_checker_detects_lost_repeated_and_partial_writes(failed_run):
+def test_linearizability_checker_detects_lost_repeated_and_partial_writes(failed_run):
     at_once = {"wrong balances", "long write half done", "key expired late"}
     at_the_end = {"lost write", "write applied twice"}
     at_the_end |= {f"{name} {what} elements" for name in ("stream", "reliable queue") for what in ("loses", "repeats")}
@@ -53,31 +53,31 @@ def test_history_checker_detects_lost_repeated_and_partial_writes(failed_run):
     failed_run("histories", planted_bug=bug, uncompiled_nodes=3, until_found=at_once, at_the_end=at_the_end, seconds=5)
 
 
-def test_history_checker_detects_keys_lost_during_slot_migration(failed_run):
+def test_linearizability_checker_detects_keys_lost_during_slot_migration(failed_run):
     bug, kinds = "parcels_lose_the_first_string_of_a_slot", {"lost write", "wrong balances"}
     failed_run("histories", planted_bug=bug, shards=2, nodes=1, until_found=kinds, seconds=0)
 
 
-def test_late_read_checker_detects_stale_read_after_delayed_reply(failed_run):
+def test_consistency_checker_detects_stale_read_sent_while_earlier_reply_is_delayed(failed_run):
     kinds = {"stale read behind a late reply"}
     bug = "reads_join_proposed_entries"
     failed_run("late-reads", planted_bug=bug, faults=("pause-leader",), until_found=kinds)
 
 
-def test_redis_comparison_checker_detects_exec_that_watch_should_have_aborted(failed_run):
+def test_comparison_with_redis_detects_exec_that_watch_should_have_aborted(failed_run):
     kinds = {"differs from Redis"}
     report = failed_run("redis-comparison", planted_bug="watch_sees_no_changes", until_found=kinds, seconds=0)
     assert any("instead of all replies" in text for _kind, text in report.violations)
 
 
-def test_replica_equality_checker_detects_ttls_lost_by_snapshot(failed_run):
+def test_comparison_of_replicas_detects_ttls_lost_by_snapshot(failed_run):
     report = failed_run(
         "equality", planted_bug="snapshots_lose_deadlines", at_the_end={"keys differ after kill -9"}, seconds=1
     )
     assert "keys differ while running" not in report.kinds
 
 
-def test_coordination_checker_detects_repeated_writes_stale_tokens_and_lost_updates(failed_run):
+def test_consistency_checker_detects_repeated_writes_stale_fencing_tokens_and_lost_updates(failed_run):
     kinds = {"request id ran twice", "old token accepted", "lost update"}
     at_the_end = {"writes did not each count once"}
     failed_run(
@@ -85,16 +85,16 @@ def test_coordination_checker_detects_repeated_writes_stale_tokens_and_lost_upda
     )
 
 
-def test_checker_run_fails_when_a_node_logs_divergence(failed_run):
+def test_consistency_check_fails_when_a_node_logs_that_its_data_has_diverged(failed_run):
     bug = "one_node_diverges"
     report = failed_run("coordination", planted_bug=bug, uncompiled_nodes=3, until_found={DEFECT_IN_LOG}, seconds=0)
     assert any("state_diverged" in defect for defect in report.defects)
 
 
-def test_shared_connection_checker_detects_missing_reply(failed_run):
+def test_consistency_checker_detects_missing_reply_on_shared_connection(failed_run):
     failed_run("shared-connections", planted_bug="long_replies_never_end", at_the_end={"no reply"})
 
 
-def test_shared_connection_checker_detects_lost_and_repeated_writes(failed_run):
+def test_consistency_checker_detects_lost_and_repeated_writes_on_shared_connection(failed_run):
     kinds = {"wrong reply", "lost write", "write applied twice"}
     failed_run("shared-connections", planted_bug="writes_go_wrong", uncompiled_nodes=3, at_the_end=kinds)

@@ -72,6 +72,6 @@ def test_multi_client_comparison_with_redis_detects_injected_bug(tmp_path, bug, 
     assert re.search(difference, str(found.value), re.MULTILINE), found.value
 
 
-def test_every_difference_from_redis_tolerated_by_checker_is_documented():
+def test_every_difference_from_redis_that_consistency_checker_tolerates_is_documented():
     page = " ".join((ROOT / "docs" / "differences.md").read_text().split())
     assert [words for words in STATED.values() if words not in page] == []

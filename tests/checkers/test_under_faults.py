@@ -38,7 +38,7 @@ def test_histories_are_linearizable_while_shards_are_added_and_removed_under_fau
     assert_passes(Plan("histories", 8, ("kill-leader", "isolate-leader"), seed=7, shards=2))
 
 
-def test_reads_after_delayed_reply_are_not_stale_when_leader_pauses():
+def test_read_sent_while_earlier_reply_is_delayed_is_not_stale_when_leader_pauses():
     assert_passes(Plan("late-reads", 8, ("pause-leader",), seed=6))
 
 
@@ -51,7 +51,7 @@ def test_replicas_are_equal_after_restarts_and_a_restore():
     assert_passes(Plan("equality", 10, ("restart-follower", "kill-leader", "wipe"), seed=4, uncompiled_nodes=1))
 
 
-def test_leases_locks_request_ids_and_versions_stay_correct_under_faults():
+def test_leases_locks_idempotency_keys_and_key_versions_stay_correct_under_faults():
     assert_passes(Plan("coordination", 12, ("pause-leader", "kill-leader", "isolate-follower"), seed=5))
 
 

@@ -35,7 +35,7 @@ def test_longest_write_pause_includes_gaps_at_start_and_end_of_period(answers_s:
     ("arguments", "error"),
     [("typo", "no such situation"), ("--skip typo", "no such situation"), ("overload --side etcd", "nothing to run")],
 )
-def test_degraded_cluster_runner_rejects_unknown_or_empty_scenario_selection(
+def test_degraded_cluster_benchmark_rejects_unknown_or_empty_list_of_scenarios(
     arguments: str, error: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit):
@@ -44,7 +44,7 @@ def test_degraded_cluster_runner_rejects_unknown_or_empty_scenario_selection(
 
 
 @pytest.mark.slow
-def test_separate_degraded_cluster_runs_merge_into_one_table_with_their_commits(
+def test_results_of_separate_runs_of_degraded_cluster_benchmark_are_merged_into_one_table(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine = report.environment()
@@ -73,7 +73,7 @@ def test_injected_disk_hang_blocks_each_kind_of_sync_until_fault_ends(call: str,
 
 @pytest.mark.nightly
 @pytest.mark.usefixtures("as_root")
-def test_slow_disk_fault_raises_error_if_it_delayed_no_sync(tmp_path: Path) -> None:
+def test_injecting_slow_disk_fault_raises_error_if_no_fsync_was_delayed(tmp_path: Path) -> None:
     disk = Disk(tmp_path / "control")
     with pytest.raises(NoEffectError), disk.slow(1):
         subprocess.run([*disk.wrapper, "true"], check=True)
@@ -82,7 +82,7 @@ def test_slow_disk_fault_raises_error_if_it_delayed_no_sync(tmp_path: Path) -> N
 @pytest.mark.nightly
 @pytest.mark.usefixtures("as_root")
 @pytest.mark.parametrize("side", ["redan", "etcd"])
-def test_degraded_cluster_trial_reports_lost_write_node_exit_and_election(side: str) -> None:
+def test_degraded_cluster_benchmark_reports_lost_writes_exited_nodes_and_unexpected_elections(side: str) -> None:
     def go_wrong(trial: Trial) -> None:
         trial.cluster.delete(trial.leader, trial.writes[0].key)
         trial.cluster.kill(trial.leader)

@@ -175,7 +175,7 @@ def test_fuzzed_grpc_get_and_set_requests_cause_no_internal_error():
         fuzz("protobuf of Get and Set", inputs, is_answered)
 
 
-def test_fuzzed_wal_segment_recovers_a_prefix_or_raises_storage_error():
+def test_fuzzed_wal_segment_yields_its_first_entries_or_raises_storage_error():
     records = [entry(index, 30 * index) for index in range(1, 9)]
     disk = log_of(*records)
     [path] = segment_paths(disk)

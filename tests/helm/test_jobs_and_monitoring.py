@@ -105,7 +105,7 @@ def test_helm_secret_job_reports_kubernetes_api_error(api: FakeApi, capsys: pyte
     assert "the API answers 403: secrets is forbidden" in capsys.readouterr().err
 
 
-def test_helm_secret_job_runs_make_secret_script_with_valid_arguments() -> None:
+def test_helm_job_that_creates_secrets_passes_valid_arguments_to_its_script() -> None:
     (container,) = one("Job")["spec"]["template"]["spec"]["containers"]
     assert container["command"] == ["python", "-c", (CHART / "files" / "make_secret.py").read_text(encoding="utf-8")]
     code, text = ran(sys.executable, *container["command"][1:], *container["args"], "--help")

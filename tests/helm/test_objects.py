@@ -199,7 +199,7 @@ def test_helm_chart_spreads_nodes_over_machines_and_zones_as_configured(how: str
     assert {constraint["topologyKey"] for constraint in spread} == keys
 
 
-def test_helm_network_policy_opens_peer_port_only_to_nodes_and_check_hook() -> None:
+def test_helm_network_policy_opens_peer_port_only_to_nodes_and_pre_upgrade_hook() -> None:
     policy = one("NetworkPolicy")["spec"]
     labels = one("StatefulSet")["spec"]["template"]["metadata"]["labels"]
     assert policy["podSelector"]["matchLabels"].items() <= labels.items()
@@ -327,7 +327,7 @@ def test_helm_chart_disables_protected_mode_when_auth_is_disabled() -> None:
     assert "REDAN_REQUIREPASS_FILE" in variables()
 
 
-def test_helm_cluster_secret_is_mounted_only_in_nodes_and_credential_check() -> None:
+def test_helm_mounts_cluster_secret_only_in_nodes_and_in_hook_that_checks_credentials() -> None:
     spec = one("StatefulSet")["spec"]["template"]["spec"]
     (container,) = spec["containers"]
     variables = {variable["name"]: variable.get("value") for variable in container["env"]}

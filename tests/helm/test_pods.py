@@ -52,7 +52,7 @@ def test_helm_pod_anti_affinity_applies_only_to_node_pods() -> None:
     ]
 
 
-def test_helm_job_values_override_pod_values_only_for_jobs() -> None:
+def test_helm_values_for_jobs_override_general_pod_values_only_in_jobs() -> None:
     for name, pod in pods(*CUSTOM, "--set-json", 'jobs={"sidecars":[],"nodeSelector":{"pool":"jobs"}}').items():
         is_node = name == "keys-redan"
         assert ('"proxy"' in json.dumps(pod)) == is_node
@@ -79,7 +79,7 @@ def test_helm_chart_rejects_duplicate_env_vars_and_mounts_and_invalid_toleration
     assert "tolerations" in refusal(helm, "--set", "jobs.tolerations=none")
 
 
-def test_helm_first_backup_job_matches_scheduled_backup_and_runs_only_for_new_claim() -> None:
+def test_helm_initial_backup_job_runs_only_for_new_volume_and_uses_same_pod_as_scheduled_backup() -> None:
     found = pods(*CUSTOM)
     (first,) = [name for name in found if "-first-backup-" in name]
     assert found[first] == found["keys-redan-backup"]
@@ -88,6 +88,6 @@ def test_helm_first_backup_job_matches_scheduled_backup_and_runs_only_for_new_cl
         assert "first-backup" not in json.dumps(manifests(*CUSTOM, "--set", elsewhere))
 
 
-def test_helm_image_is_referenced_only_by_shared_pod_template() -> None:
+def test_helm_chart_references_container_image_in_only_one_template() -> None:
     texts = {path.name: path.read_text() for path in (CHART / "templates").rglob("*.*")}
     assert [name for name, text in texts.items() if 'include "redan.image"' in text] == ["_pods.tpl"]

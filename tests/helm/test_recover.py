@@ -40,7 +40,7 @@ def status(cluster, leader="", last_index=7):
         ("r-0", NEW, [], []),
     ],
 )
-def test_helm_pod_recovery_changes_volume_only_while_recovery_point_is_current(
+def test_helm_pod_changes_its_volume_in_disaster_recovery_only_if_request_is_not_outdated(
     name, own, answers, steps, tmp_path, monkeypatch
 ):
     done, slept, left, file = [], [], list(answers), tmp_path / "recover"
@@ -60,7 +60,7 @@ def test_helm_pod_recovery_changes_volume_only_while_recovery_point_is_current(
     assert (done, left) == (steps, [])
 
 
-def test_helm_pod_recovery_keeps_earlier_copy_when_moving_data_aside_twice(tmp_path):
+def test_helm_pod_keeps_earlier_copy_when_recovery_moves_its_data_aside_a_second_time(tmp_path):
     (tmp_path / "lost+found").mkdir()
     for text in ("first", "second"):
         (tmp_path / "wal").mkdir()
@@ -86,7 +86,7 @@ def restart_all(pods):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_helm_pods_recover_once_from_survivor_with_most_data(tmp_path):
+def test_helm_pods_rebuild_cluster_only_once_from_surviving_node_with_most_data(tmp_path):
     with PodSet(tmp_path) as pods:
         pods.scale(3)
         pods.wait_until_ready()

@@ -114,7 +114,7 @@ def test_helm_hook_rejects_credential_rotation_only_when_a_step_is_skipped(runni
                     prepare.main()
 
 
-def test_helm_check_hook_containers_share_volume_for_rejection_message():
+def test_containers_of_helm_pre_upgrade_hook_share_a_volume_to_pass_on_rejection_message():
     spec = one("Pod", "--set", "auth.enabled=false,clusterSecret.enabled=false", ends="-check")["spec"]
     (volume,) = [volume for volume in spec["volumes"] if "emptyDir" in volume]
     assert check_credentials.REFUSAL == prepare.REFUSAL
@@ -122,7 +122,7 @@ def test_helm_check_hook_containers_share_volume_for_rejection_message():
         assert {"name": volume["name"], "mountPath": str(prepare.REFUSAL.parent)} in container["volumeMounts"]
 
 
-def test_helm_secret_job_creates_alternate_secrets_but_not_existing_ones():
+def test_helm_job_creates_secrets_for_rotation_but_not_those_supplied_by_user():
     named = [
         f"{key}.existingSecret=mine,{key}.alternateSecret={key.lower()}" for key in ("auth", "clusterSecret", "peerTls")
     ]
@@ -135,7 +135,7 @@ def test_helm_secret_job_creates_alternate_secrets_but_not_existing_ones():
     }
 
 
-def test_helm_credential_check_is_skipped_with_older_image():
+def test_helm_hook_skips_checking_credentials_when_image_is_of_older_release():
     old = released_program("b11048f")
     (container,) = one("Pod", ends="-check")["spec"]["initContainers"]
     command = [sys.executable, *container["command"][1:], *container["args"]]

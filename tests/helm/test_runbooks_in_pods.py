@@ -28,7 +28,7 @@ def execute(pod, heading, folder):
     return [shell(line, folder) for line in lines][-1]
 
 
-def test_helm_runbooks_for_held_upgrade_password_reset_and_flushall_undo_work(tmp_path):
+def test_helm_runbooks_work_for_postponing_upgrade_resetting_password_and_undoing_flushall(tmp_path):
     hold, finish = (line.split()[-2:] for line in commands(README, "Hold an upgrade"))
     with PodSet(tmp_path, *hold) as pods:
         pods.scale(1)
@@ -51,7 +51,7 @@ def test_helm_runbooks_for_held_upgrade_password_reset_and_flushall_undo_work(tm
         assert keys_of(node) == set(KEYS)
 
 
-def test_helm_pods_recover_from_quarantined_survivor_with_damaged_log(tmp_path):
+def test_helm_pods_rebuild_cluster_from_only_surviving_node_even_if_its_log_is_damaged(tmp_path):
     with PodSet(tmp_path) as pods:
         pods.scale(3)
         pods.wait_until_ready()

@@ -56,7 +56,7 @@ def test_helm_services_and_network_policy_select_nodes_of_all_shards_but_no_jobs
     assert selected_by(policy["ingress"][0]["from"][0]["podSelector"]["matchLabels"]) == SETS
 
 
-def test_helm_single_shard_services_also_select_pods_of_older_chart():
+def test_helm_services_of_unsharded_release_also_select_pods_created_by_older_chart_version():
     assert all("redan/role" not in each["spec"]["selector"] for each in of_kind("Service").values())
 
 
@@ -80,7 +80,7 @@ def test_helm_chart_rejects_invalid_shard_values(values, words):
     assert (code, words in text) == (1, True), text
 
 
-def test_helm_single_shard_manifests_mention_only_role_label_and_cluster_port():
+def test_unsharded_helm_release_has_no_sharding_settings_except_role_label_and_cluster_port():
     def texts(value):
         """Yield all keys and values, but not the scripts."""
         if isinstance(value, dict | list):
@@ -94,7 +94,7 @@ def test_helm_single_shard_manifests_mention_only_role_label_and_cluster_port():
     assert found == {("StatefulSet", "redan/role"), ("NetworkPolicy", "6390")}
 
 
-def test_helm_hook_rejects_second_shard_while_a_pod_has_no_cluster_port(monkeypatch):
+def test_helm_hook_rejects_second_shard_while_a_pod_does_not_listen_on_redis_cluster_port(monkeypatch):
     def connect(address, _timeout):
         if address == ("keys-redan-1.peers", 6390):
             raise ConnectionRefusedError
@@ -152,7 +152,7 @@ def test_helm_hook_allows_shard_count_change_only_when_safe_and_confirmed(states
     assert (bool(said), words in said) == (bool(words), True), said
 
 
-def test_helm_hook_adds_inactive_shards_and_never_removes_one():
+def test_helm_hook_adds_missing_or_retired_shards_and_refuses_to_remove_active_ones():
     listed = {
         "shards": [
             {"number": 0, "state": "active"},

@@ -35,7 +35,7 @@ def founding(*ordinals: int) -> list[str]:
         (0, 1, None, []),
     ],
 )
-def test_helm_pod_chooses_join_or_bootstrap_flags_from_members_and_ordinal(
+def test_helm_pod_decides_to_join_or_bootstrap_based_on_existing_members_and_its_ordinal(
     ordinal: int, replicas: int, members: set[str] | None, wanted: list[str]
 ) -> None:
     assert start.flags(f"r-{ordinal}", replicas, DOMAIN, members) == wanted
@@ -47,7 +47,7 @@ def test_helm_pod_lists_initial_members_in_numeric_order() -> None:
     ]
 
 
-def test_helm_pod_treats_data_directory_as_used_only_if_it_has_a_wal_segment(tmp_path: Path) -> None:
+def test_helm_pod_considers_data_directory_initialized_only_if_it_has_a_wal_segment(tmp_path: Path) -> None:
     assert not start.has_log(tmp_path)
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "wal").mkdir()

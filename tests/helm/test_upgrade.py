@@ -78,7 +78,7 @@ def test_helm_hook_removes_voters_only_if_majority_of_remaining_nodes_is_ready(
 
 
 @pytest.mark.parametrize(("pods", "named"), [(0, ""), (3, ""), (5, "n-3, n-4")])
-def test_helm_hook_rejects_scale_down_of_existing_pods_without_leader(
+def test_helm_hook_rejects_scale_down_while_cluster_has_no_leader(
     monkeypatch: pytest.MonkeyPatch, pods: int, named: str
 ) -> None:
     hosts = [f"n-{ordinal}.peers" for ordinal in range(pods)]
@@ -88,7 +88,7 @@ def test_helm_hook_rejects_scale_down_of_existing_pods_without_leader(
     assert "n-3, n-4, n-5, n-6," in prepare.leaderless_refusal(release(3), 7), "a pending pod has no address"
 
 
-def test_helm_hook_uses_leaders_view_of_membership() -> None:
+def test_helm_hook_takes_list_of_members_from_leader() -> None:
     seen = [
         {"name": "leads", "answers": True, "role": "leader", "voter": False},
         {"name": "removed", "answers": True, "role": "follower", "voter": True},
@@ -209,12 +209,12 @@ def test_helm_hooks_do_not_depend_on_objects_created_later_in_first_install() ->
         assert needed <= {"password", "cluster-secret"}
 
 
-def test_helm_hook_pod_limit_matches_maximum_replica_count_in_schema() -> None:
+def test_helm_hook_and_values_schema_agree_on_maximum_number_of_pods() -> None:
     schema = yaml.safe_load((CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert max(schema["properties"]["replicaCount"]["enum"]) == prepare.PODS_MAX
 
 
-def test_helm_settings_and_entry_point_are_stored_only_in_pod_template() -> None:
+def test_helm_upgrade_of_node_settings_changes_nothing_outside_pod_template() -> None:
     """A restarting pod of the old revision would see anything that an upgrade changes outside the pod template."""
 
     def outside(size: str) -> list[dict[str, object]]:

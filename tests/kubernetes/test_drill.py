@@ -12,7 +12,7 @@ from tests.kubernetes.drill import summary
 from tests.kubernetes.namespace import wait_until
 
 
-def test_kubernetes_drill_ignores_kubeconfig_environment_variable(
+def test_kubernetes_failure_test_ignores_kubeconfig_environment_variable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "config").touch()
@@ -31,7 +31,7 @@ def test_kubernetes_drill_ignores_kubeconfig_environment_variable(
         ("gorw", "no such step: gorw"),
     ],
 )
-def test_kubernetes_drill_rejects_incomplete_arguments(
+def test_kubernetes_failure_test_rejects_incomplete_arguments(
     words: str, complaint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "config").touch()
@@ -49,12 +49,14 @@ def test_kubernetes_drill_rejects_incomplete_arguments(
         ([1], [], "nobody served for 4.00 s (LONG for a planned step), one client for 5.00 s"),
     ],
 )
-def test_kubernetes_drill_counts_outage_at_start_and_end_of_run(a: list[float], b: list[float], expected: str) -> None:
+def test_kubernetes_failure_test_counts_outage_at_start_and_end_of_run(
+    a: list[float], b: list[float], expected: str
+) -> None:
     acknowledged = {"a": [(at, "key") for at in a], "b": [(at, "key") for at in b]}
     assert summary({"seconds": 5, "acknowledged": acknowledged, "errors": []}, True) == [f"took 5 s; {expected}"]
 
 
-def test_kubernetes_drill_clients_detect_lost_and_changed_writes(
+def test_kubernetes_failure_test_detects_lost_and_changed_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with NodeProcess(tmp_path) as node, node.client() as client:

@@ -28,7 +28,7 @@ def open_real(path: Path) -> DataDir:
     return DataDir.open(path, RealDisk(), identity=b"n1", make_salt=lambda: SALT)
 
 
-def test_data_dir_keeps_its_original_identity_and_salt_after_power_loss() -> None:
+def test_data_dir_keeps_its_identity_and_checksum_salt_after_power_loss() -> None:
     disk = FaultyDisk()
     open_dir(disk, b"first").close()
     again = open_dir(disk.after_power_cut(), b"second", b"otherone")
@@ -36,7 +36,7 @@ def test_data_dir_keeps_its_original_identity_and_salt_after_power_loss() -> Non
     assert (again.wal, again.snapshots) == (PATH / "wal", PATH / "snapshots")
 
 
-def test_data_dir_log_created_flag_survives_power_loss() -> None:
+def test_data_dir_remembers_after_power_loss_that_its_wal_was_created() -> None:
     disk = FaultyDisk()
     data_dir = open_dir(disk)
     data_dir.mark_log_created()
@@ -46,7 +46,7 @@ def test_data_dir_log_created_flag_survives_power_loss() -> None:
     assert open_dir(disk.after_power_cut()).log_created
 
 
-def test_data_dir_cluster_metadata_is_durable_and_written_with_log_created_flag() -> None:
+def test_cluster_metadata_in_data_dir_survives_power_loss() -> None:
     disk = FaultyDisk()
     data_dir = open_dir(disk)
     assert data_dir.cluster_meta == b""
@@ -88,7 +88,7 @@ def test_data_dir_can_move_single_damaged_file_aside(tmp_path: Path) -> None:
         assert [path.name for path in data_dir.snapshots.iterdir()] == ["a.snap"]
 
 
-def test_data_dir_start_number_increases_even_if_clock_goes_back() -> None:
+def test_startup_counter_in_data_dir_increases_even_if_clock_goes_back() -> None:
     disk = FaultyDisk()
     numbers = [open_dir(disk).count_start(least) for least in (1000, 2000, 500)]
     numbers.append(open_dir(disk.after_power_cut()).count_start(0))

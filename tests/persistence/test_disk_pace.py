@@ -32,7 +32,7 @@ def test_disk_counts_as_fast_only_after_several_fast_writes() -> None:
     assert writes_until(DiskPace(), is_quick=True, seconds=QUICK) > 1
 
 
-def test_stall_marks_disk_slow_at_once_and_longer_stall_takes_longer_to_clear() -> None:
+def test_disk_is_considered_slow_after_one_stall_and_for_longer_after_longer_stall() -> None:
     pace = DiskPace()
     needed = []
     for stall_seconds in (SLOW_SECONDS_MAX, 10 * SLOW_SECONDS_MAX, SLOW_SECONDS_KEPT, 1000 * SLOW_SECONDS_KEPT):

@@ -40,7 +40,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 @needs_the_flag
 @pytest.mark.parametrize("magic", HONOURED_BY)
-def test_rwf_dsync_is_probed_on_file_systems_known_to_honor_it(
+def test_rwf_dsync_support_is_checked_on_file_systems_known_to_honor_it(
     magic: int, tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: magic)
@@ -50,7 +50,7 @@ def test_rwf_dsync_is_probed_on_file_systems_known_to_honor_it(
 
 
 @pytest.mark.parametrize("magic", [FUSE, V9FS, OVERLAY, 0])
-def test_rwf_dsync_is_not_probed_on_file_systems_that_may_ignore_it(
+def test_rwf_dsync_is_not_tried_on_file_systems_that_may_ignore_it(
     magic: int, tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: magic)

@@ -31,13 +31,13 @@ def live_from(wal: Wal, from_index: int) -> list[WalRecord]:
     return [record for record in live if record.index >= from_index]
 
 
-def test_wal_read_from_index_yields_that_entry_and_all_later_ones() -> None:
+def test_reading_wal_from_given_index_yields_that_entry_and_all_later_ones() -> None:
     wal = filled(80)
     for from_index in range(1, 82):
         assert [record.index for record in live_from(wal, from_index)] == list(range(from_index, 81))
 
 
-def test_wal_read_from_index_starts_close_to_that_entry() -> None:
+def test_reading_wal_from_given_index_seeks_close_to_that_entry() -> None:
     wal = filled(80)
     for from_index in (30, 60, 80):
         first = next(iter(wal.records(from_index)))
@@ -60,7 +60,7 @@ def test_reopened_wal_rebuilds_its_seek_index_on_first_full_read() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_wal_read_from_index_reflects_overwritten_log_tails(seed: int) -> None:
+def test_reading_wal_from_given_index_reflects_entries_that_were_overwritten(seed: int) -> None:
     rng = random.Random(seed)
     wal, _ = open_log(FaultyDisk(), LARGE)
     model: list[WalRecord] = []
@@ -73,14 +73,14 @@ def test_wal_read_from_index_reflects_overwritten_log_tails(seed: int) -> None:
         assert live_from(wal, from_index) == model[from_index - 1 :]
 
 
-def test_wal_read_from_index_works_after_old_segments_are_purged() -> None:
+def test_reading_wal_from_given_index_works_after_old_segments_are_purged() -> None:
     wal = filled(80)
     wal.purge(60)
     assert [record.index for record in live_from(wal, 60)] == list(range(60, 81))
     assert live_from(wal, wal.first_index)[0].index == wal.first_index
 
 
-def test_wal_seek_index_records_one_position_per_interval() -> None:
+def test_wal_remembers_file_offsets_of_entries_at_regular_intervals() -> None:
     index = FrameIndex()
     assert not index.wants(1, STEP_BYTES - 8)
     assert index.wants(1, STEP_BYTES)

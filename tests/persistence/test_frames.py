@@ -31,7 +31,7 @@ def encode(payload: bytes, offset: int, previous_crc: int = 7, synced: int = 0, 
 
 
 @given(RECORDS)
-def test_wal_records_round_trip_through_padded_payload(records: list[WalRecord]) -> None:
+def test_wal_records_decode_unchanged_after_being_padded(records: list[WalRecord]) -> None:
     payload = padded(encode_records(records))
     assert len(payload) % FRAME_ALIGNMENT == 0
     assert decode_records(payload) == records
@@ -89,7 +89,7 @@ def test_wal_payload_truncated_inside_record_is_rejected() -> None:
             decode_records(payload[:size])
 
 
-def test_wal_control_frame_size_matches_reserved_space() -> None:
+def test_space_reserved_for_wal_bookkeeping_frame_matches_its_actual_size() -> None:
     assert len(encode(encode_control(KIND_SEAL, 2**64 - 1), 64)) == CONTROL_FRAME_BYTES
 
 

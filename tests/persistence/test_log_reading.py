@@ -42,7 +42,7 @@ def test_offline_wal_reader_yields_every_record_with_segment_and_offset() -> Non
     assert {(path, offset) for path, offset, _ in found} <= set(places)
 
 
-def test_offline_wal_reader_hides_control_records() -> None:
+def test_offline_wal_reader_omits_internal_bookkeeping_records() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, entry(1))

@@ -47,7 +47,7 @@ def resident_pages(handle: int, size: int) -> int:
     return sum([byte & 1 for byte in found])
 
 
-def test_drop_cached_evicts_file_from_page_cache_and_keeps_its_content(tmp_path: Path) -> None:
+def test_file_evicted_from_page_cache_keeps_its_content(tmp_path: Path) -> None:
     if subprocess.check_output(["stat", "-f", "-c", "%T", tmp_path], text=True).strip() == "tmpfs":
         pytest.skip("a file system in memory has no other place for it")
     disk = RealDisk()
@@ -140,7 +140,7 @@ def test_disk_error_after_rename_reports_new_file_name(tmp_path: Path) -> None:
         disk.fsync(handle)
 
 
-def test_write_zeros_fills_exactly_the_given_range(tmp_path: Path) -> None:
+def test_zeroing_part_of_file_fills_exactly_the_given_range(tmp_path: Path) -> None:
     disk = RealDisk()
     handle = disk.open(tmp_path / "file", "create")
     disk.pwritev(handle, (b"x" * 1_500_000,), 0)

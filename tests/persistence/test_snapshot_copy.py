@@ -17,7 +17,7 @@ def snapshot_with(members: bytes, folder: Path) -> bytes:
     return writer.path.read_bytes()
 
 
-def test_snapshot_copied_with_new_members_equals_one_written_with_them(tmp_path: Path) -> None:
+def test_copying_snapshot_with_changed_member_list_equals_writing_it_with_that_list(tmp_path: Path) -> None:
     old, new = snapshot_with(b"three members", tmp_path), snapshot_with(b"one", tmp_path)
     for length in range(1, len(old) + 1):
         copy = SnapshotCopy(b"one")

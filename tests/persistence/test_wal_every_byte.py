@@ -98,7 +98,7 @@ def test_wal_bit_flip_is_reported_as_corruption_except_in_last_frame(bit: int) -
 
 
 @pytest.mark.parametrize("end", ["mark", "seal"])
-def test_bit_flip_in_any_record_of_sealed_or_idle_marked_wal_is_detected(end: str) -> None:
+def test_bit_flip_in_any_wal_record_is_detected_after_clean_close_or_idle_period(end: str) -> None:
     records = [entry(1), entry(2, 37), entry(3, 100)]
     disk = FaultyDisk()
     wal, _ = open_log(disk)

@@ -48,7 +48,7 @@ def refuse(disk: FaultyDisk, match: str) -> Damaged:
     return caught.value
 
 
-def test_wal_recovery_case_a_sealed_log_is_a_clean_shutdown() -> None:
+def test_wal_recovery_recognizes_clean_shutdown() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, THREE)
@@ -60,13 +60,13 @@ def test_wal_recovery_case_a_sealed_log_is_a_clean_shutdown() -> None:
     assert read_back(disk) == [*THREE, entry(4)]
 
 
-def test_wal_recovery_case_b_unsealed_log_ending_in_zeros_keeps_all_entries() -> None:
+def test_wal_recovery_after_crash_keeps_all_entries_if_log_ends_in_zeros() -> None:
     disk = log_of(*THREE)
     assert open_log(disk)[1].case == "B"
     assert read_back(disk) == THREE
 
 
-def test_wal_recovery_case_c_torn_last_frame_is_durably_truncated_and_reported() -> None:
+def test_wal_recovery_durably_truncates_and_reports_torn_last_frame() -> None:
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     last = frames_of(disk, path)[-1]
@@ -82,7 +82,7 @@ def test_wal_recovery_case_c_torn_last_frame_is_durably_truncated_and_reported()
     assert list(wal.records()) == [*THREE[:2], WalRecord(1, 3, b"again")]
 
 
-def test_wal_recovery_case_c_drops_unsynced_frames_after_a_lost_sector() -> None:
+def test_wal_recovery_drops_unsynced_frames_after_a_lost_sector() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk, INTERVAL)
     write_each(wal, [entry(index, 2000) for index in range(1, 6)])
@@ -93,7 +93,7 @@ def test_wal_recovery_case_c_drops_unsynced_frames_after_a_lost_sector() -> None
     assert read_back(after, INTERVAL) == [entry(1, 2000)]
 
 
-def test_wal_recovery_case_d_rejects_corrupt_frame_known_to_be_durable() -> None:
+def test_wal_recovery_rejects_corrupt_frame_known_to_be_durable() -> None:
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     second, third = frames_of(disk, path)[1:]
@@ -102,7 +102,7 @@ def test_wal_recovery_case_d_rejects_corrupt_frame_known_to_be_durable() -> None
     assert (error.file, error.offset) == (str(path), second.offset)
 
 
-def test_wal_recovery_case_d_rejects_corrupt_last_frame_before_idle_mark() -> None:
+def test_wal_recovery_rejects_corrupt_last_frame_if_log_was_idle_before_crash() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, THREE)
@@ -116,7 +116,7 @@ def test_wal_recovery_case_d_rejects_corrupt_last_frame_before_idle_mark() -> No
     refuse(disk, "was durable")
 
 
-def test_wal_recovery_case_d_rejects_corrupt_last_frame_of_sealed_log() -> None:
+def test_wal_recovery_rejects_corrupt_last_frame_after_clean_shutdown() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, THREE)
@@ -126,7 +126,7 @@ def test_wal_recovery_case_d_rejects_corrupt_last_frame_of_sealed_log() -> None:
     refuse(disk, "was durable")
 
 
-def test_wal_recovery_case_d_rejects_corrupt_synced_frame_with_fsync_interval() -> None:
+def test_wal_recovery_rejects_corrupt_frame_that_periodic_fsync_had_synced() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk, INTERVAL)
     write_each(wal, THREE)
@@ -138,7 +138,7 @@ def test_wal_recovery_case_d_rejects_corrupt_synced_frame_with_fsync_interval() 
     refuse(disk, "was durable")
 
 
-def test_wal_recovery_case_e_rejects_valid_frame_that_breaks_checksum_chain() -> None:
+def test_wal_recovery_rejects_valid_frame_that_breaks_checksum_chain() -> None:
     disk, other = log_of(*THREE), log_of(entry(1), entry(2, 2001), entry(3))
     path = segment_paths(disk)[0]
     last = frames_of(disk, path)[-1]
@@ -166,7 +166,7 @@ def switch_cut_at(step: str) -> FaultyDisk:
     return disk.after_power_cut()
 
 
-def test_wal_recovery_case_f_completes_interrupted_segment_switch() -> None:
+def test_wal_recovery_completes_interrupted_switch_to_next_segment() -> None:
     disk = switch_cut_at("rename")
     assert prepared_path(DIRECTORY, 2) in disk.files()
     wal, report = open_log(disk)
@@ -177,21 +177,21 @@ def test_wal_recovery_case_f_completes_interrupted_segment_switch() -> None:
     assert read_back(disk.after_power_cut()) == [hard_state(3), entry(1, 60_000), entry(2)]
 
 
-def test_wal_recovery_case_f_rejects_prepared_segment_that_does_not_continue_log() -> None:
+def test_wal_recovery_rejects_preallocated_segment_that_does_not_continue_log() -> None:
     disk = switch_cut_at("rename")
     header = encode_header(SALT, 2, 2, 64 * 1024, 0xBAD, [])
     disk.put(prepared_path(DIRECTORY, 2), header.ljust(64 * 1024, b"\0"))
     refuse(disk, "outdated or was replaced")
 
 
-def test_wal_recovery_case_g_rejects_log_with_missing_last_segment() -> None:
+def test_wal_recovery_rejects_log_with_missing_last_segment() -> None:
     disk = three_segments()
     disk.remove(segment_paths(disk)[-1])
     refuse(disk, "segment 0000000000000003, which follows this one, is missing")
 
 
 @pytest.mark.parametrize("size", [0, 1, 63])
-def test_wal_recovery_case_h_recreates_first_segment_with_truncated_header(size: int) -> None:
+def test_wal_recovery_recreates_first_segment_if_its_header_is_truncated(size: int) -> None:
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     disk.put(path, disk.content(path)[:size])
@@ -201,7 +201,7 @@ def test_wal_recovery_case_h_recreates_first_segment_with_truncated_header(size:
     assert read_back(disk.after_power_cut()) == [entry(1)]
 
 
-def test_wal_recovery_case_i_rejects_bit_flip_in_any_segment_header_byte() -> None:
+def test_wal_recovery_rejects_bit_flip_in_any_byte_of_segment_header() -> None:
     disk = three_segments()
     for path in segment_paths(disk):
         for offset in range(64):
@@ -210,7 +210,7 @@ def test_wal_recovery_case_i_rejects_bit_flip_in_any_segment_header_byte() -> No
             refuse(flipped, "magic number|checksum|ends inside")
 
 
-def test_wal_recovery_case_i_rejects_bit_flip_in_vote_stored_in_segment_header() -> None:
+def test_wal_recovery_rejects_bit_flip_in_vote_stored_in_segment_header() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, hard_state(9))
@@ -222,19 +222,19 @@ def test_wal_recovery_case_i_rejects_bit_flip_in_vote_stored_in_segment_header()
 
 
 @pytest.mark.parametrize("position", [1, 2])
-def test_wal_recovery_case_i_rejects_later_segment_with_truncated_header(position: int) -> None:
+def test_wal_recovery_rejects_truncated_header_in_segment_other_than_the_first(position: int) -> None:
     disk = three_segments()
     path = segment_paths(disk)[position]
     disk.put(path, disk.content(path)[:40])
     refuse(disk, "ends inside the segment header")
 
 
-def test_wal_recovery_case_i_rejects_segment_of_another_log() -> None:
+def test_wal_recovery_rejects_segment_of_another_log() -> None:
     with pytest.raises(Damaged, match="another log"):
         Wal.open(DIRECTORY, log_of(*THREE), SMALL, salt=b"anothers")
 
 
-def test_wal_recovery_case_i_rejects_segment_with_wrong_file_name() -> None:
+def test_wal_recovery_rejects_segment_with_wrong_file_name() -> None:
     disk = log_of(*THREE)
     [path] = segment_paths(disk)
     disk.put(DIRECTORY / "0000000000000001-0000000000000002.wal", disk.content(path))
@@ -295,7 +295,7 @@ def unseal(disk: FaultyDisk) -> None:
         ("L", stale, "outdated or was replaced"),
     ],
 )
-def test_wal_recovery_cases_i_to_l_reject_missing_duplicate_swapped_or_stale_segments(
+def test_wal_recovery_rejects_missing_duplicate_swapped_or_outdated_segments(
     case: str, harm: Callable[[FaultyDisk], None], match: str
 ) -> None:
     disk = three_segments()
@@ -303,7 +303,7 @@ def test_wal_recovery_cases_i_to_l_reject_missing_duplicate_swapped_or_stale_seg
     refuse(disk, match)
 
 
-def test_wal_recovery_case_k_rejects_truncated_earlier_segment() -> None:
+def test_wal_recovery_rejects_truncated_segment_that_is_not_the_last() -> None:
     disk = three_segments()
     path = segment_paths(disk)[0]
     disk.put(path, disk.content(path)[: frames_of(disk, path)[-1].end - 1])
@@ -316,7 +316,7 @@ def test_wal_segment_missing_only_trailing_zeros_loses_no_entries() -> None:
     assert len(read_back(disk)) == 149
 
 
-def test_wal_recovery_cases_m_and_n_reject_missing_log_only_if_it_must_exist() -> None:
+def test_wal_recovery_rejects_missing_log_only_if_one_was_created_before() -> None:
     disk = FaultyDisk()
     assert open_log(disk)[1].case == "N"
     for path in segment_paths(disk):
@@ -326,7 +326,7 @@ def test_wal_recovery_cases_m_and_n_reject_missing_log_only_if_it_must_exist() -
     assert open_log(disk)[1].case == "N"
 
 
-def test_wal_recovery_removes_leftover_prepared_segment_and_keeps_unrelated_files() -> None:
+def test_wal_recovery_removes_leftover_preallocated_segment_and_keeps_unrelated_files() -> None:
     disk = log_of(*THREE)
     foreign = DIRECTORY / "notes.txt"
     disk.put(foreign, b"mine")

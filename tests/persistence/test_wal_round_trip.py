@@ -151,7 +151,7 @@ def test_wal_returns_overwritten_entries_and_replacements_in_write_order() -> No
     assert open_log(disk)[1].last_index == 3
 
 
-def test_wal_read_from_index_skips_only_whole_segments() -> None:
+def test_reading_wal_from_given_index_skips_only_whole_segments() -> None:
     disk = log_of(*[entry(index, 500) for index in range(1, 600)])
     wal, _ = open_log(disk)
     for from_index in (1, 2, 128, 129, 300, 599, 600, 1000):
@@ -190,7 +190,7 @@ def test_wal_purge_keeps_entries_that_overwrote_older_ones() -> None:
         assert all(live[index] == expected[index] for index in range(before_index, 400))
 
 
-def test_wal_purge_keeps_newest_hard_state_and_other_non_entry_records() -> None:
+def test_wal_purge_keeps_latest_term_vote_and_other_metadata() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, hard_state(1), WalRecord(7, 0, b"seven"))
@@ -202,7 +202,7 @@ def test_wal_purge_keeps_newest_hard_state_and_other_non_entry_records() -> None
     assert found == [hard_state(2), WalRecord(7, 0, b"seven")]
 
 
-def test_new_wal_segment_header_carries_only_hard_state_that_is_already_durable() -> None:
+def test_header_of_new_wal_segment_contains_only_term_and_vote_that_are_already_durable() -> None:
     """The batch that makes the log switch holds a vote; the power fails after the switch, before the batch."""
     disk = FaultyDisk()
     wal, _ = open_log(disk)

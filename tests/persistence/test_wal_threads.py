@@ -114,7 +114,7 @@ def test_acknowledged_wal_entries_survive_power_loss_with_fsync_always(
     assert len(records) >= reported
 
 
-def test_wal_entry_becomes_durable_after_timer_with_fsync_interval(
+def test_wal_entry_becomes_durable_at_next_periodic_fsync(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     options = SMALL._replace(fsync="interval", fsync_interval_ms=10)
@@ -124,7 +124,7 @@ def test_wal_entry_becomes_durable_after_timer_with_fsync_interval(
     until(lambda: read_back(disk.after_power_cut(), options) == [entry(1)])
 
 
-def test_continuously_written_wal_is_still_synced_with_fsync_interval(
+def test_periodic_fsync_still_happens_while_wal_is_written_continuously(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     _, wal = started(SMALL._replace(fsync="interval", fsync_interval_ms=5))
@@ -137,7 +137,7 @@ def test_continuously_written_wal_is_still_synced_with_fsync_interval(
         reports.wait_for_token(index)
 
 
-def test_wal_with_fsync_os_is_synced_only_on_close(
+def test_wal_is_synced_only_on_close_when_fsync_is_left_to_operating_system(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     options = SMALL._replace(fsync="os", idle_mark_ms=1, fsync_interval_ms=1)
@@ -215,7 +215,7 @@ def test_next_wal_segment_is_preallocated_and_removed_on_close_if_unused(
     assert [path.suffix for path in disk.files()] == [".wal"], "what nobody took is removed"
 
 
-def test_full_wal_segment_leaves_page_cache_before_next_preallocation(reports: Reports) -> None:
+def test_full_wal_segment_is_evicted_from_page_cache_before_another_is_preallocated(reports: Reports) -> None:
     happened: list[tuple[str, str]] = []
 
     class Noting(FaultyDisk):
@@ -325,7 +325,7 @@ def test_failure_to_delete_purged_segment_stops_wal(
         reports.append(wal, [entry(4)], 4)
 
 
-def test_wal_segment_request_after_preallocation_thread_failed_raises_instead_of_hanging() -> None:
+def test_waiting_for_next_wal_segment_raises_instead_of_hanging_if_preallocation_failed() -> None:
     failures: list[DiskFailed] = []
     disk = FaultyDisk()
     disk.make_dirs(DIRECTORY)

@@ -14,7 +14,7 @@ from tests.released.releases import LEVELS, level_of
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
-def test_only_stale_backup_works_while_a_member_runs_release_without_backup_support(tmp_path: Path) -> None:
+def test_backup_needs_flag_allowing_stale_data_while_a_node_runs_release_without_backups(tmp_path: Path) -> None:
     cluster, target = ClusterProcesses(tmp_path, 2), tmp_path / "target"
     released_program("7aa5e95").is_run_by(cluster["n1"])
     with cluster:

@@ -85,13 +85,13 @@ def check_answers_before_and_after_a_restart(node: NodeProcess, archive: Path) -
 
 
 @each_archive_of_one
-def test_redan_verify_accepts_single_node_data_of_every_release(archive: Path, tmp_path: Path) -> None:
+def test_verify_command_accepts_single_node_data_of_every_release(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     assert run_command(["verify", str(tmp_path / "data")]) == EXIT_CLEAN
 
 
 @each_archive_of_three
-def test_redan_verify_accepts_cluster_member_data_of_every_release(archive: Path, tmp_path: Path) -> None:
+def test_verify_command_accepts_cluster_member_data_of_every_release(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     members = sorted(tmp_path.iterdir())
     assert [run_command(["verify", str(member)]) for member in members] == [EXIT_CLEAN] * len(PEER_PORTS)
@@ -141,7 +141,7 @@ def test_cluster_opens_data_of_older_release_and_keeps_it_with_new_writes(
 
 @with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", [archive for archive in archives(1) if questions(archive)], ids=label)
-def test_node_on_data_of_older_release_returns_the_recorded_replies(
+def test_node_started_on_data_of_older_release_replies_as_that_release_did(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
     unpack(archive, tmp_path)
@@ -153,7 +153,7 @@ def test_node_on_data_of_older_release_returns_the_recorded_replies(
 @with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", [archive for archive in archives(3) if questions(archive)], ids=label)
 @pytest.mark.usefixtures("_own_ports")
-def test_every_member_on_data_of_older_release_returns_the_recorded_replies(
+def test_every_cluster_member_started_on_data_of_older_release_replies_as_that_release_did(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
     with unpacked_cluster(archive, compiled, tmp_path) as cluster:

@@ -46,7 +46,7 @@ def use_features_of_the_newest_level(node: NodeProcess) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_node_downgrades_while_feature_level_is_capped_and_later_only_by_restore(tmp_path):
+def test_node_can_be_downgraded_while_cluster_version_is_pinned_and_later_only_from_backup(tmp_path):
     old, target = released_program(LATEST), tmp_path / "backups"
     with released_node(LATEST, tmp_path) as node:
         restart(node, TODAY, is_held=True)
@@ -71,7 +71,7 @@ def test_node_downgrades_while_feature_level_is_capped_and_later_only_by_restore
 
 
 @pytest.mark.slow
-def test_feature_level_max_on_one_member_caps_cluster_but_never_lowers_its_level(tmp_path):
+def test_pinning_cluster_version_on_one_node_stops_it_from_rising_but_never_lowers_it(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     holder, leader = cluster["n3"], cluster["n1"]
     holder.environment["REDAN_FEATURE_LEVEL_MAX"] = str(LEVEL)
@@ -89,7 +89,7 @@ def test_feature_level_max_on_one_member_caps_cluster_but_never_lowers_its_level
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_capped_cluster_upgrade_can_be_rolled_back_and_then_finished_under_writes(tmp_path):
+def test_upgrade_with_pinned_cluster_version_can_be_rolled_back_and_redone_under_writes(tmp_path):
     old = released_program(LATEST)
     with ShardProcesses(tmp_path, 1, 3, program=old) as shards, Writer(cluster := shards[0], pause_s=0.02) as writer:
         for program, is_held in ((TODAY, True), (old, False), (TODAY, True), (TODAY, False)):
@@ -106,7 +106,7 @@ def test_capped_cluster_upgrade_can_be_rolled_back_and_then_finished_under_write
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_shards_with_capped_feature_level_can_move_slots_and_be_downgraded(tmp_path):
+def test_shards_with_pinned_cluster_version_can_move_slots_and_be_downgraded(tmp_path):
     old, keys = released_program(LATEST), [f"key:{number}" for number in range(50)]
     with ShardProcesses(tmp_path, 2, program=old) as cluster:
         home = cluster.nodes()[0]

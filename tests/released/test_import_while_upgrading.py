@@ -16,7 +16,7 @@ from tests.released.programs import TODAY, released_program
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
-def test_import_into_mixed_version_cluster_lists_keys_that_need_feature_level_3(tmp_path: Path) -> None:
+def test_import_into_cluster_with_older_nodes_lists_keys_that_they_cannot_store(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 2, "--enable-debug-command", "yes", "--election-timeout-ms", "2000")
     released_program("b11048f").is_run_by(cluster["n1"])
     commands = """MSETEX 2 a 1 b 2 NX PXAT 4000000000000; HSETEX h KEEPTTL FIELDS 1 f 1.5;
@@ -44,7 +44,9 @@ def test_import_into_mixed_version_cluster_lists_keys_that_need_feature_level_3(
 
 
 @pytest.mark.parametrize("released", ["leader", "import"])
-def test_live_import_works_when_leader_or_importer_runs_release_0_2_0(tmp_path: Path, released: str) -> None:
+def test_import_from_running_redis_works_when_leader_or_import_tool_runs_release_0_2_0(
+    tmp_path: Path, released: str
+) -> None:
     program = released_program("9c89d4b")
     cluster = ClusterProcesses(tmp_path, 2, "--election-timeout-ms", "2000", "--cluster-enabled", "never")
     if released == "leader":

@@ -61,7 +61,7 @@ for table in TABLE_FORMATS.values():
 """
 
 
-def test_new_commands_and_tables_do_not_use_already_released_feature_level():
+def test_new_commands_and_metadata_require_cluster_version_above_that_of_last_release():
     """A new one with an old level would enter the log while nodes of the release, which cannot read it, still run."""
     levels = {spec.name: spec.level for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs)}
     levels |= {f"table {table.code}": table.level for table in TABLE_FORMATS.values()}
@@ -73,7 +73,7 @@ def test_new_commands_and_tables_do_not_use_already_released_feature_level():
 
 @pytest.mark.parametrize(("commit", "level"), [*LEVELS.items()][1:])
 @pytest.mark.slow
-def test_random_log_produces_same_digests_as_earlier_release_after_every_entry(commit, level):
+def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_entry(commit, level):
     machine = Machine(TABLE, 16, Random)
     entries, log, digests = (EntriesOfLevel4 if level >= LEVEL_4 else Entries)(machine, level), [], []
     commands = [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
@@ -90,7 +90,7 @@ def test_random_log_produces_same_digests_as_earlier_release_after_every_entry(c
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("commit", "level"), [("b11048f", 2)])
-def test_new_options_at_old_feature_level_give_same_replies_and_digests_as_old_release(commit, level):
+def test_new_command_options_behave_as_in_older_release_until_all_nodes_are_upgraded(commit, level):
     """A node of the release logs any option, and the reply to a call with a request id is part of the state."""
     rng, log = Random(level), [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for name in NEWER:

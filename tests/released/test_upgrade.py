@@ -71,7 +71,7 @@ def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL])
-def test_old_version_refuses_to_replay_log_of_newer_feature_level(commit, tmp_path):
+def test_older_release_refuses_to_replay_log_written_after_cluster_was_upgraded(commit, tmp_path):
     node = NodeProcess(tmp_path).start()
     node.kill()
     released_program(commit).is_run_by(node)

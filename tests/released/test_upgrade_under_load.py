@@ -147,7 +147,7 @@ def check_log(node: ClusterNode) -> None:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", ["followers", "leader"])
 @upgraded_from(level_min=2)
-def test_rolling_upgrade_loses_or_repeats_no_job_or_transaction_and_keeps_replicas_equal(
+def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(
     commit: str, first: str, tmp_path: Path
 ) -> None:
     cluster = ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes")

@@ -156,7 +156,7 @@ def test_deposed_leader_acknowledges_write_that_new_leader_commits() -> None:
     assert cluster.values("a") == ["kept"] * 3
 
 
-def test_write_on_isolated_leader_fails_as_outcome_unknown_after_timeout() -> None:
+def test_write_on_isolated_leader_times_out_with_error_that_it_may_have_been_applied() -> None:
     cluster = led()
     cluster.isolate("n1")
     write = cluster.write("a=?", at=cluster["n1"])
@@ -170,7 +170,7 @@ def test_write_on_isolated_leader_fails_as_outcome_unknown_after_timeout() -> No
     cluster.check()
 
 
-def test_pending_write_fails_as_outcome_unknown_when_snapshot_covers_its_index() -> None:
+def test_write_on_deposed_leader_is_reported_as_possibly_applied_if_snapshot_covers_its_index() -> None:
     cluster = led()
     cluster.isolate("n1")
     write = cluster.write("a=?", at=cluster["n1"])
@@ -186,7 +186,7 @@ def test_pending_write_fails_as_outcome_unknown_when_snapshot_covers_its_index()
     cluster.check()
 
 
-def test_raft_follower_rejects_writes_and_reads_with_not_leading() -> None:
+def test_raft_follower_rejects_writes_and_reads_with_not_leader_error() -> None:
     cluster = led()
     with pytest.raises(NotLeading) as refused:
         cluster.write("a=1", at=cluster["n2"])
@@ -211,7 +211,7 @@ def test_a_read_sees_every_write_that_was_answered_before_it() -> None:
         assert read.value == str(number)
 
 
-def test_read_on_isolated_leader_waits_then_fails_with_not_leading() -> None:
+def test_read_on_isolated_leader_waits_then_fails_with_not_leader_error() -> None:
     cluster = led()
     cluster.isolate("n1")
     read = cluster.read("a", at=cluster["n1"])

@@ -22,7 +22,7 @@ def contained(**settings):
     return raft
 
 
-def test_diverged_node_still_votes_and_acknowledges_appends():
+def test_node_with_diverged_data_still_votes_and_acknowledges_appends():
     raft = contained()
     raft.step("n2", RequestVote(1, 0, 0, False, False))
     assert turn(raft) == [("n2", VoteReply(1, True, False))]
@@ -30,7 +30,7 @@ def test_diverged_node_still_votes_and_acknowledges_appends():
     assert turn(raft) == [("n2", AppendReply(1, True, 1, 0, 0, 0))]
 
 
-def test_diverged_node_does_not_campaign_on_timeout_now_or_lost_leader():
+def test_node_with_diverged_data_does_not_campaign_when_told_to_or_when_leader_disconnects():
     raft = contained(term=1)
     for _ in range(2 * LAST_RESORT_TIMEOUTS):
         raft.step("n2", Heartbeat(1, 0, 0))
@@ -41,13 +41,13 @@ def test_diverged_node_does_not_campaign_on_timeout_now_or_lost_leader():
         assert (raft.role, raft.term) == (Role.FOLLOWER, 1)
 
 
-def test_diverged_node_campaigns_only_after_long_time_without_leader():
+def test_node_with_diverged_data_campaigns_only_after_long_time_without_leader():
     raft = contained(terms=[1])
     for _ in range(2):
         assert ticks_until_term_grows(raft) >= LAST_RESORT_TIMEOUTS * PLAIN.election_ticks_min
 
 
-def test_diverged_leader_sends_no_snapshot():
+def test_leader_with_diverged_data_sends_no_snapshot():
     for is_contained in (False, True):
         raft = established(node(terms=[1, 1, 1]))
         raft.is_contained = is_contained

@@ -81,7 +81,7 @@ def test_threaded_log_reader_delivers_results_in_request_order() -> None:
     assert got == [[start, start + 1, start + 2] for start in range(1, 9)]
 
 
-def test_threaded_log_reader_sleeps_during_long_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_thread_sleeps_at_intervals_while_reading_many_log_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
     monkeypatch.setattr("replication.entry_reader.PAUSE_ENTRIES", 4)
     monkeypatch.setattr("replication.threaded_reader.sleep", pauses.append)
@@ -93,7 +93,7 @@ def test_threaded_log_reader_sleeps_during_long_read(monkeypatch: pytest.MonkeyP
     assert len(pauses) == 2
 
 
-def test_inline_log_reader_delivers_result_synchronously() -> None:
+def test_log_reader_without_thread_delivers_entries_before_it_returns() -> None:
     got: list[list[int]] = []
     InlineReader(TenEntries()).read(2, 4, 1000, lambda found: got.append(indexes(found)))
     assert got == [[2, 3, 4]]

@@ -26,7 +26,7 @@ def test_raft_scenario_script_produces_its_recorded_output(path: Path) -> None:
         assert happened.split("\n") == told.split("\n")
 
 
-def test_number_of_raft_scenario_scripts_is_at_least_expected_minimum() -> None:
+def test_directory_of_raft_scenario_scripts_has_not_shrunk_below_minimum_count() -> None:
     assert len(SCRIPTS) >= STORIES_MIN
 
 
@@ -34,7 +34,7 @@ def test_every_raft_scenario_script_starts_with_comment() -> None:
     assert [path.name for path in SCRIPTS if not path.read_text(encoding="utf-8").startswith("# ")] == []
 
 
-def test_every_scenario_command_is_used_by_some_raft_script() -> None:
+def test_every_command_of_raft_scenario_language_is_used_by_some_script() -> None:
     used = {
         cut(line[2:].removeprefix("quietly ")).name
         for path in SCRIPTS

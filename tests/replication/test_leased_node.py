@@ -26,7 +26,7 @@ def has_lease(cluster: Cluster, name: str = "n1") -> bool:
     return cluster[name].node.reads_at_once
 
 
-def test_a_leader_has_no_lease_before_a_majority_has_answered_a_round() -> None:
+def test_leader_has_no_lease_until_majority_has_answered_its_heartbeat() -> None:
     cluster = Cluster(settings=Settings(read_lease=True))
     cluster.elect("n1")
     assert not has_lease(cluster)
@@ -92,7 +92,7 @@ def test_followers_losing_connection_do_not_depose_live_leader_in_lease_mode() -
     assert has_lease(cluster)
 
 
-def test_leader_has_no_lease_after_failed_leadership_transfer_in_same_term() -> None:
+def test_leader_does_not_regain_lease_after_its_leadership_transfer_fails() -> None:
     cluster = led()
     cluster["n2"].is_disk_stalled = True
     cluster.write("a=1")
@@ -196,7 +196,7 @@ def test_leader_has_no_lease_when_voters_run_without_lease_mode() -> None:
         assert led_by, "within what would be the lease"
 
 
-def test_change_in_lease_support_of_voter_is_reported_once() -> None:
+def test_voter_that_starts_or_stops_supporting_leader_leases_is_reported_once() -> None:
     node = led()["n1"].node
     assert isinstance(node, LeasedNode)
     promises_ms = (0, 0, 390, 390, 400, 500, 0)

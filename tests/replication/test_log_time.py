@@ -44,7 +44,7 @@ class Clocks:
         return self.time.last_ms
 
 
-def test_log_time_follows_wall_clock() -> None:
+def test_timestamps_of_log_entries_follow_wall_clock() -> None:
     clocks = Clocks()
     assert clocks.stamp() == clocks.right_ms
     assert clocks.write_for(5_000) == clocks.right_ms
@@ -52,7 +52,7 @@ def test_log_time_follows_wall_clock() -> None:
     assert clocks.stamp() == clocks.right_ms + AHEAD_MS, "a small step is taken at once"
 
 
-def test_log_time_ignores_brief_forward_jump_of_wall_clock() -> None:
+def test_timestamps_of_log_entries_ignore_brief_forward_jump_of_wall_clock() -> None:
     clocks = Clocks()
     clocks.write_for(1_000)
     clocks.error_ms = HOUR_MS
@@ -61,7 +61,7 @@ def test_log_time_ignores_brief_forward_jump_of_wall_clock() -> None:
     assert clocks.write_for(2_000) == clocks.right_ms
 
 
-def test_log_time_accepts_lasting_forward_jump_of_wall_clock() -> None:
+def test_timestamps_of_log_entries_follow_lasting_forward_jump_of_wall_clock() -> None:
     clocks = Clocks()
     clocks.write_for(1_000)
     clocks.error_ms = HOUR_MS
@@ -69,7 +69,7 @@ def test_log_time_accepts_lasting_forward_jump_of_wall_clock() -> None:
 
 
 @pytest.mark.parametrize("every_ms", [1, 7, 1_000])
-def test_log_time_ahead_of_wall_clock_runs_slower_until_they_match(every_ms: int) -> None:
+def test_timestamps_of_log_entries_that_are_ahead_of_wall_clock_slow_down_until_it_catches_up(every_ms: int) -> None:
     clocks = Clocks(last_ms=START_MS + 5_000 + 60_000)
     first_ms = clocks.stamp()
     assert clocks.write_for(2_100, every_ms) - first_ms == pytest.approx(0.99 * (clocks.steady_ms - 5_000), abs=2)
@@ -79,7 +79,7 @@ def test_log_time_ahead_of_wall_clock_runs_slower_until_they_match(every_ms: int
     assert clocks.steady_ms > 95 * 60_000
 
 
-def test_log_time_keeps_advancing_after_clock_is_set_back_and_after_restart() -> None:
+def test_timestamps_of_log_entries_keep_advancing_after_clock_is_set_back_and_after_restart() -> None:
     clocks = Clocks()
     last_ms = clocks.write_for(1_000)
     clocks.error_ms = -HOUR_MS
@@ -89,7 +89,7 @@ def test_log_time_keeps_advancing_after_clock_is_set_back_and_after_restart() ->
     assert clocks.write_for(10_000) - last_ms == pytest.approx(9_900, abs=2)
 
 
-def test_reading_log_time_while_clock_is_wrong_does_not_affect_later_timestamps() -> None:
+def test_reading_the_time_while_clock_is_wrong_does_not_affect_timestamps_of_later_log_entries() -> None:
     """A follower reads the time for each message, and its own clock must not move the log time."""
     clocks = Clocks()
     clocks.write_for(1_000)
@@ -103,7 +103,7 @@ def test_reading_log_time_while_clock_is_wrong_does_not_affect_later_timestamps(
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_log_timestamps_keep_advancing_under_random_clock_jumps(seed: int) -> None:
+def test_timestamps_of_log_entries_keep_advancing_under_random_clock_jumps(seed: int) -> None:
     rng = random.Random(seed)
     clocks = Clocks()
     last_ms = clocks.stamp()
@@ -127,7 +127,7 @@ def stamps(cluster: Cluster, leader: Member, ticks: int) -> list[int]:
     return written
 
 
-def test_log_time_keeps_advancing_after_transfer_from_leader_with_fast_clock() -> None:
+def test_timestamps_of_log_entries_keep_advancing_after_leader_whose_clock_is_ahead_is_replaced() -> None:
     cluster = Cluster()
     bad = cluster["n1"]
     bad.clock_error_ms = HOUR_MS

@@ -192,7 +192,7 @@ EXPECTED_REFUSALS: list[tuple[Refusal, Callable[[], object]]] = [
 ]
 
 
-def test_member_address_change_leaves_rest_of_configuration_unchanged() -> None:
+def test_changing_address_of_member_leaves_rest_of_configuration_unchanged() -> None:
     moved = simple(WITH_LEARNER, [Change(CHANGE_ADDRESS, "n2", "new:1"), Change(CHANGE_ADDRESS, "n4", "new:2")])
     assert moved == WITH_LEARNER._replace(addresses={**WITH_LEARNER.addresses, "n2": "new:1", "n4": "new:2"})
 
@@ -228,7 +228,7 @@ def test_raft_configuration_encoding_is_independent_of_order_of_changes() -> Non
     assert encode(simple(THREE, steps)) == encode(simple(THREE, steps[::-1]))
 
 
-def test_corrupt_raft_configuration_decodes_validly_or_raises_value_error() -> None:
+def test_decoding_corrupt_raft_configuration_gives_valid_one_or_raises_value_error() -> None:
     payload = encode(JOINT)
     damaged = [payload[:end] for end in range(len(payload))]
     damaged += [

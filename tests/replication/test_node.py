@@ -54,7 +54,7 @@ def test_term_and_vote_are_durable_before_the_node_leads() -> None:
     assert [(entry.kind, entry.term, entry.index) for entry in entries] == [(EntryKind.NOOP, 4, 1)]
 
 
-def test_disk_completion_covers_all_earlier_log_writes() -> None:
+def test_confirming_one_log_write_as_durable_also_confirms_all_earlier_ones() -> None:
     node = FakeNode()
     node.elect()
     for number in range(4):
@@ -70,14 +70,14 @@ def test_disk_completion_covers_all_earlier_log_writes() -> None:
     assert node.applied_indexes == [2, 3, 4, 5]
 
 
-def test_disk_completion_for_no_pending_write_applies_nothing() -> None:
+def test_confirming_disk_write_that_was_never_started_applies_no_entry() -> None:
     node = FakeNode()
     node.elect()
     node.driver.durable(0)
     assert node.machine.applied == []
 
 
-def test_entries_are_applied_once_in_order_despite_late_or_repeated_disk_completions() -> None:
+def test_entries_are_applied_once_and_in_order_when_disk_confirms_writes_late_or_twice() -> None:
     for seed in range(200):
         rng = random.Random(seed)
         node = FakeNode()
@@ -142,7 +142,7 @@ def test_entries_from_before_restart_are_replayed_before_new_ones() -> None:
     assert node.driver.applied_index == 7
 
 
-def test_repeated_log_replay_calls_start_no_second_election() -> None:
+def test_node_starts_only_one_election_while_replaying_its_log_in_several_steps() -> None:
     node = FakeNode(stored=5, term=1)
     node.driver.start()
     for _ in range(10):
@@ -153,7 +153,7 @@ def test_repeated_log_replay_calls_start_no_second_election() -> None:
     assert node.applied_indexes == [1, 2, 3, 4, 5, 6]
 
 
-def test_log_replay_resumes_where_its_deadline_interrupted_it() -> None:
+def test_log_replay_resumes_where_it_stopped_when_its_time_slice_ran_out() -> None:
     node = FakeNode(stored=5, term=1)
     node.driver.start()
     node.report_all()
@@ -213,7 +213,7 @@ def test_disk_failure_during_election_stops_node() -> None:
     assert not node.driver.is_leader
 
 
-def test_pending_bytes_count_proposed_entries_until_applied() -> None:
+def test_proposed_entries_count_towards_size_of_backlog_until_they_are_applied() -> None:
     node = FakeNode()
     node.elect()
     node.propose(b"12345")

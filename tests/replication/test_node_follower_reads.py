@@ -7,14 +7,14 @@ from replication.core.messages import AppendReply, EntryKind, Heartbeat
 from tests.replication.fake_node import append, entry, follower, leader
 
 
-def test_follower_applies_entry_immediately_on_commit_notice() -> None:
+def test_follower_applies_entry_as_soon_as_it_learns_that_leader_committed_it() -> None:
     node = follower()
     node.hear(append(entry(1), entry(2)))
     node.driver.leader_committed(1, 1)
     assert node.applied_indexes == [1]
 
 
-def test_commit_notice_received_before_its_entry_takes_effect_when_entry_arrives() -> None:
+def test_follower_that_learns_of_commit_before_receiving_entry_applies_it_on_arrival() -> None:
     node = follower()
     node.driver.leader_committed(1, 2)
     node.driver.read_at(2, "reads")
@@ -28,7 +28,7 @@ def test_commit_notice_received_before_its_entry_takes_effect_when_entry_arrives
     ]
 
 
-def test_commit_notice_does_not_commit_entry_of_another_term() -> None:
+def test_follower_does_not_apply_its_entry_when_leader_of_another_term_commits_that_index() -> None:
     node = follower()
     node.hear(append(entry(1), entry(2)))
     node.hear(Heartbeat(2, 0, 0), sender="n3")
@@ -56,7 +56,7 @@ def test_follower_read_needs_heartbeat_round_unless_leader_and_follower_are_majo
         assert not node.confirms_reads_of("n2")
 
 
-def test_follower_read_needs_heartbeat_round_after_data_loss_or_before_first_commit() -> None:
+def test_follower_read_needs_heartbeat_round_if_follower_lost_data_or_leader_has_not_committed_yet() -> None:
     node = leader()
     node.hear(AppendReply(1, False, 0, 0, 0, 0, lost=True))
     assert (node.driver.confirms_reads_of("n2"), node.driver.confirms_reads_of("n3")) == (False, True)
@@ -64,7 +64,7 @@ def test_follower_read_needs_heartbeat_round_after_data_loss_or_before_first_com
     assert not node.driver.confirms_reads_of("n3")
 
 
-def test_leader_sends_commit_immediately_only_to_peer_that_waits_for_it() -> None:
+def test_leader_sends_new_commit_index_at_once_only_to_follower_that_waits_for_it() -> None:
     node = leader()
     node.driver.raft.awaits_commits = lambda peer: peer == "n3"
     node.hear(AppendReply(1, True, 1, 0, 0, 0), sender="n3")

@@ -22,7 +22,7 @@ ROOM_BYTES = 1 << 30
 # -- entries of earlier runs -------------------------------------------------------------------------------------------
 
 
-def test_known_committed_entries_are_replayed_at_startup_without_leader() -> None:
+def test_entries_known_to_be_committed_are_replayed_at_startup_without_leader() -> None:
     node = FakeNode(voters=3, stored=5, term=1, committed=3)
     node.driver.start()
     assert (node.driver.is_replayed, node.driver.replay_remaining) == (False, 3)
@@ -136,7 +136,7 @@ def test_committed_entries_are_read_from_disk_once_despite_further_appends() -> 
     assert node.applied_indexes == [1, 2, 3, 4]
 
 
-def test_log_read_result_is_dropped_after_node_stop_or_snapshot_install() -> None:
+def test_entries_read_from_disk_are_ignored_if_node_stopped_or_installed_snapshot_meanwhile() -> None:
     node, reader = reading_the_rest()
     node.driver.stop()
     reader.asked[0][2](Damaged("wal", 0, "flipped"))
@@ -193,7 +193,7 @@ def test_failed_read_of_purged_entries_is_not_reported_as_corruption() -> None:
     assert node.damage == []
 
 
-def test_log_read_started_in_earlier_term_is_dropped() -> None:
+def test_leader_ignores_result_of_log_read_that_it_started_in_earlier_term() -> None:
     node = leader_with_old_entries()
     forget(node)
     node.driver._fetched(1, Fetch("n2", 1, 5), Damaged("wal", 0, "flipped"))

@@ -91,7 +91,7 @@ def test_commit_index_is_persisted_with_entries_unless_node_is_sole_voter() -> N
     assert set(alone.log.marks) == {0}
 
 
-def test_follower_log_time_is_not_earlier_than_its_received_entries() -> None:
+def test_current_time_on_follower_is_never_before_timestamp_of_entries_it_received() -> None:
     node = follower()
     node.now_ms = 100
     node.hear(append(entry(1)))
@@ -200,7 +200,7 @@ def test_a_follower_acknowledges_before_it_applies_large_entries() -> None:
     assert node.applied_indexes == [1, 2], "nothing is on its way to the disk"
 
 
-def test_follower_applies_large_entries_after_two_ticks_despite_slow_disk() -> None:
+def test_follower_waits_at_most_two_ticks_for_slow_disk_before_applying_large_entries() -> None:
     node = follower_of_large_entries()
     node.hear(append(entry(2, payload=LARGE), commit_index=1))
     node.driver.tick()
@@ -255,7 +255,7 @@ def test_received_snapshot_resets_log_and_then_restores_state_machine() -> None:
     assert node.applied_indexes == [51]
 
 
-def test_a_newer_snapshot_is_restored_after_the_one_that_is_being_loaded() -> None:
+def test_second_received_snapshot_is_loaded_only_after_first_has_finished_loading() -> None:
     node = follower()
     node.driver.snapshot_received("n2", received(50))
     node.report_all()

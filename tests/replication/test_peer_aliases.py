@@ -80,7 +80,7 @@ async def calls_of_every_kind_arrive(n1: PeerNode, n2: PeerNode) -> None:
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("cached", ["no address", "a closed port", "lost packets", "another cluster"])
-async def test_peer_is_reached_through_dns_alias_when_its_own_name_is_stale(
+async def test_peer_is_reached_through_dns_alias_when_its_hostname_resolves_to_wrong_or_no_address(
     tmp_path: Path, names: Names, cached: str
 ) -> None:
     names.update({ALIAS: HERE} | ({} if cached == "no address" else {NAME: WRONG}))
@@ -149,7 +149,7 @@ async def test_hanging_connect_attempt_does_not_delay_connecting_to_new_peer_add
         await until(lambda: asyncio.all_tasks() == {asyncio.current_task()}, "the other attempts end")
 
 
-async def test_connect_failure_reports_error_for_peer_name_instead_of_its_dns_alias(names: Names) -> None:
+async def test_failure_to_connect_to_peer_is_reported_with_its_hostname_rather_than_its_dns_alias(names: Names) -> None:
     names[NAME] = HERE
     with socket.socket() as closed:
         closed.bind((HERE, 0))

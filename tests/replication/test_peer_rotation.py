@@ -31,7 +31,7 @@ def secret_of(letters):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
-async def test_peers_connect_only_with_shared_secret_or_if_missing_secret_is_optional(tmp_path):
+async def test_peers_connect_only_if_they_share_a_secret_or_both_allow_connecting_without_one(tmp_path):
     for own, theirs in product(("-", "a", "b", "ab", "ba", "bc", "a-", "c-"), repeat=2):
         shared = set(own) & set(theirs)
         expected = bool(shared - {"-"} or (shared and "-" in (own, theirs)))
@@ -75,7 +75,7 @@ async def test_node_with_optional_peer_tls_works_with_plaintext_and_tls_peers(tm
 
 
 @NEEDS_COMPILED
-async def test_optional_peer_tls_reports_tls_error_when_plaintext_also_fails(tmp_path, pems):
+async def test_node_with_optional_peer_tls_reports_tls_error_when_plaintext_also_fails(tmp_path, pems):
     async with (
         PeerNode("n1", tmp_path / "1", tls=pems[0]._replace(is_optional=True), is_compiled=True) as n1,
         PeerNode("n2", tmp_path / "2", tls=pems[1]) as n2,

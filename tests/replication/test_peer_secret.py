@@ -163,7 +163,9 @@ async def test_peers_connect_after_restart_with_correct_cluster_secret(tmp_path:
 
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.usefixtures("each_transport")
-async def test_peer_rpc_is_rejected_with_missing_or_replayed_secret_proof(tmp_path: Path, method: str) -> None:
+async def test_peer_rpc_is_rejected_when_proof_of_cluster_secret_is_missing_or_replayed(
+    tmp_path: Path, method: str
+) -> None:
     async with PeerNode("n1", tmp_path / "1", secret=SECRET) as n1, grpc.aio.insecure_channel(n1.address) as channel:
 
         async def refusal(metadata: tuple[tuple[str, str | bytes], ...]) -> str:
@@ -214,7 +216,7 @@ def test_cluster_secret_nonce_expires_after_one_minute(monkeypatch: pytest.Monke
         secret.accept(late)
 
 
-def test_oldest_pending_cluster_secret_nonce_is_evicted_at_limit() -> None:
+def test_oldest_nonce_for_peer_authentication_is_dropped_when_too_many_are_unused() -> None:
     secret = ClusterSecret(SECRET)
     first = answered(secret)
     others = [answered(secret) for _ in range(peer_secret.ISSUED_MAX)]

@@ -52,7 +52,7 @@ async def test_peer_is_unavailable_until_it_has_joined_cluster(tmp_path: Path) -
         await n1.has_opened(n2)
 
 
-async def test_peer_rejects_second_process_of_running_node_and_outdated_process(tmp_path: Path) -> None:
+async def test_peer_rejects_duplicate_or_outdated_process_that_uses_name_of_running_node(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, PeerNode("n1", tmp_path / "b", incarnation=6) as new:
         async with PeerNode("n1", tmp_path / "a", incarnation=5) as old:
             old.knows(n2)
@@ -93,7 +93,7 @@ async def test_clone_of_member_that_connects_first_does_not_lock_out_real_member
         await member.has_opened(n2)
 
 
-async def test_stale_peer_stream_is_replaced_only_by_restart_at_same_address(
+async def test_dead_connection_of_peer_is_replaced_only_if_peer_restarts_at_same_address(
     tmp_path: Path,
 ) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, PeerNode("n1", tmp_path / "a", incarnation=5) as old:
@@ -116,7 +116,7 @@ async def test_stale_peer_stream_is_replaced_only_by_restart_at_same_address(
             assert n2.listener.received == [("n1", 6, HEARTBEAT)]
 
 
-async def test_second_stream_of_same_process_replaces_first_without_reporting_peer_lost(tmp_path: Path) -> None:
+async def test_peer_that_reconnects_replaces_its_old_stream_and_is_not_reported_as_lost(tmp_path: Path) -> None:
     async with (
         PeerNode("n2", tmp_path / "2") as n2,
         PeerNode("n1", tmp_path / "a", incarnation=5) as first,
@@ -132,7 +132,7 @@ async def test_second_stream_of_same_process_replaces_first_without_reporting_pe
         await first.peers.stop()
 
 
-async def test_node_dials_back_unknown_peer_only_while_that_peer_is_connected(tmp_path: Path) -> None:
+async def test_node_connects_back_to_unknown_peer_only_while_that_peer_is_connected(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2") as joining:
         async with PeerNode("n1", tmp_path / "1") as leader:
             leader.knows(joining)
@@ -143,7 +143,7 @@ async def test_node_dials_back_unknown_peer_only_while_that_peer_is_connected(tm
         await until(lambda: "n1" not in joining.peers.links)
 
 
-async def test_dial_back_links_do_not_keep_each_other_open_after_peer_removal(tmp_path: Path) -> None:
+async def test_connections_in_both_directions_close_after_peer_is_removed(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n2.has_opened(n1)
@@ -213,7 +213,7 @@ async def test_malformed_raft_message_ends_its_stream_with_error_and_is_not_deli
         assert [sender for sender, _, _ in n2.listener.received] == ["n1"]
 
 
-async def test_exception_while_handling_peer_message_is_reported_as_defect(tmp_path: Path) -> None:
+async def test_exception_while_handling_peer_message_is_reported_as_internal_error(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -226,7 +226,7 @@ async def test_exception_while_handling_peer_message_is_reported_as_defect(tmp_p
 # -- calls -------------------------------------------------------------------------------------------------------------
 
 
-async def test_introduce_rpc_works_before_node_has_joined_cluster(tmp_path: Path) -> None:
+async def test_node_tells_its_name_to_peer_even_before_it_has_joined_cluster(tmp_path: Path) -> None:
     async with (
         PeerNode("n1", tmp_path / "1") as n1,
         PeerNode("n2", tmp_path / "2", cluster_id="", attached=False) as n2,
@@ -235,7 +235,7 @@ async def test_introduce_rpc_works_before_node_has_joined_cluster(tmp_path: Path
         assert (response.name, response.cluster_id, response.leader) == ("n2", "", "n1")
 
 
-async def test_join_rpc_is_accepted_with_node_name_and_rejected_without(tmp_path: Path) -> None:
+async def test_request_to_join_cluster_is_accepted_only_if_it_has_node_name(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         response = await n1.peers.join(n2.address, raft_pb2.JoinRequest(name="n1"), 5)
         assert (response.accepted, response.leader) == (True, "n2")
@@ -245,7 +245,7 @@ async def test_join_rpc_is_accepted_with_node_name_and_rejected_without(tmp_path
         assert caught.value.details() == "who joins has a name"
 
 
-async def test_forwarded_commands_are_answered_in_order_on_forward_stream(tmp_path: Path) -> None:
+async def test_commands_forwarded_to_peer_are_answered_in_order(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         async with await n1.forwarding("n2") as stream:
@@ -256,7 +256,7 @@ async def test_forwarded_commands_are_answered_in_order_on_forward_stream(tmp_pa
         assert [response.replies[0].replies for response in responses if response] == [b"0", b"1", b"2"]
 
 
-async def test_broken_forward_stream_ends_on_both_sides(tmp_path: Path) -> None:
+async def test_stream_of_forwarded_commands_ends_on_both_sides_when_connection_breaks(tmp_path: Path) -> None:
     ended: list[str] = []
 
     async def serve(stream: ForwardStream) -> None:
@@ -281,7 +281,7 @@ async def test_broken_forward_stream_ends_on_both_sides(tmp_path: Path) -> None:
             assert await stream.read() is None
 
 
-async def test_forward_stream_ends_on_leader_when_follower_closes_it(tmp_path: Path) -> None:
+async def test_stream_of_forwarded_commands_ends_on_leader_when_follower_closes_it(tmp_path: Path) -> None:
     ended: list[str] = []
 
     async def serve(stream: ForwardStream) -> None:
@@ -297,7 +297,7 @@ async def test_forward_stream_ends_on_leader_when_follower_closes_it(tmp_path: P
         await until(lambda: ended == ["n1"])
 
 
-async def test_opening_forward_stream_to_unknown_or_unreachable_peer_fails_with_reason(tmp_path: Path) -> None:
+async def test_forwarding_commands_to_unknown_or_unreachable_peer_fails_with_reason(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         with pytest.raises(LinkBroken, match="the address of n2 is unknown"):
             await n1.peers.open_forward("n2")
@@ -338,7 +338,9 @@ async def test_peer_stream_without_handshake_ends_with_deadline_exceeded(
 
 
 @pytest.mark.parametrize("method", ["Introduce", "Join"])
-async def test_malformed_introduce_or_join_request_is_rejected(tmp_path: Path, method: str) -> None:
+async def test_peer_port_rejects_malformed_request_to_identify_node_or_join_cluster(
+    tmp_path: Path, method: str
+) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, grpc.aio.insecure_channel(n2.address) as channel:
         path = f"/redan.raft.v1.RaftService/{method}"
         ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(path)

@@ -79,7 +79,7 @@ def append(payload: bytes, index: int = 100) -> AppendEntries:
 @pytest.mark.slow
 @PAIRS
 @pytest.mark.parametrize("secret", ["", SECRET], ids=["no secret", "secret"])
-async def test_every_peer_rpc_works_between_compiled_and_grpc_aio_transports(
+async def test_every_peer_rpc_works_between_c_extension_and_python_grpc_library(
     tmp_path: Path, client: bool, server: bool, tls: PeerTls | None, secret: str
 ) -> None:
     async with linked(tmp_path, client, server, tls=tls, secret=secret) as (n1, n2):
@@ -101,7 +101,9 @@ async def test_every_peer_rpc_works_between_compiled_and_grpc_aio_transports(
 
 
 @PAIRS
-async def test_peer_rejection_text_arrives_intact_on_each_transport(tmp_path: Path, client: bool, server: bool) -> None:
+async def test_reason_for_rejecting_peer_arrives_intact_with_c_extension_and_python_grpc_library(
+    tmp_path: Path, client: bool, server: bool
+) -> None:
     async with (
         PeerNode("n1", tmp_path / "1", is_compiled=client) as n1,
         PeerNode("n2", tmp_path / "2", is_compiled=server, cluster_id="größer %41") as n2,
@@ -254,7 +256,7 @@ async def test_peer_with_blocked_event_loop_is_reported_busy_and_loses_no_messag
             assert n1.peers.links["n2"].counts.losses == 0
 
 
-async def test_compiled_peer_link_survives_gil_being_held_longer_than_keepalive(
+async def test_peer_connection_in_c_extension_survives_gil_being_held_longer_than_keepalive(
     tmp_path: Path, tls: PeerTls | None
 ) -> None:
     async with linked(tmp_path, True, True, tls=tls, options=QUICK._replace(keepalive_seconds=0.2)) as (n1, n2):
@@ -350,7 +352,7 @@ async def test_peer_tls_accepts_root_intermediate_or_leaf_certificate_as_ca(
     ],
     ids=["short key", "not marked as a CA", "only for servers"],
 )
-async def test_both_peer_transports_trust_ca_with_short_key_or_unusual_extensions(
+async def test_peer_tls_trusts_ca_with_short_key_or_unusual_x509_extensions(
     tmp_path: Path, key_bits: int, extension: x509.ExtensionType
 ) -> None:
     root = authority(tmp_path, "root", key=rsa.generate_private_key(65537, key_bits), extension=extension)

@@ -30,7 +30,7 @@ def append(size: int, index: int = 100) -> AppendEntries:
     return AppendEntries(3, index - 1, 3, 98, [Entry(3, index, EntryKind.COMMANDS, 1000, b"x" * size)], 7)
 
 
-async def test_peer_messages_arrive_intact_in_order_with_sender_incarnation(tmp_path: Path) -> None:
+async def test_peer_messages_arrive_intact_and_in_order_and_identify_sending_process(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1", incarnation=7) as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -43,7 +43,7 @@ async def test_peer_messages_arrive_intact_in_order_with_sender_incarnation(tmp_
         assert n2.peers.introductions["n1"].incarnation == 7
 
 
-async def test_compiled_peer_transport_sends_immediately_and_python_fallback_batches(tmp_path: Path) -> None:
+async def test_c_extension_sends_peer_messages_at_once_while_python_version_batches_them(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
@@ -92,7 +92,7 @@ async def test_only_newest_messages_are_queued_for_unreachable_peer(tmp_path: Pa
             assert [message for _, _, message in n2.listener.received] == sent[-HELD_MESSAGES_MAX:]
 
 
-async def test_peer_receives_only_latest_queued_state_digest(tmp_path: Path) -> None:
+async def test_only_newest_data_checksum_is_sent_when_several_are_queued_for_peer(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         # While the link connects, the later digest replaces the earlier one.
@@ -192,7 +192,7 @@ async def test_reset_peer_connection_is_reported_promptly_on_both_sides_and_reop
         await until(lambda: n2.listener.received)
 
 
-async def test_each_refused_dial_reports_peer_lost_but_is_logged_once(tmp_path: Path) -> None:
+async def test_peer_that_refuses_connections_is_treated_as_lost_each_time_but_logged_once(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         n1.peers.peers_changed(Configuration(("n1", "n2"), addresses={"n2": f"127.0.0.1:{closed_port()}"}))
         await until(lambda: len(n1.listener.lost) >= 4)
@@ -202,7 +202,9 @@ async def test_each_refused_dial_reports_peer_lost_but_is_logged_once(tmp_path: 
         assert "UNAVAILABLE" in n1.peers.links["n2"].problem
 
 
-async def test_refused_dial_does_not_report_peer_lost_while_its_inbound_stream_is_open(tmp_path: Path) -> None:
+async def test_peer_that_refuses_connections_is_not_treated_as_lost_while_it_is_connected_to_this_node(
+    tmp_path: Path,
+) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
         n2.knows(n1)
         await n2.has_opened(n1)

@@ -80,7 +80,7 @@ def test_replication_stays_paused_if_acknowledgement_frees_too_few_inflight_byte
     assert may_send(progress)
 
 
-def test_full_inflight_window_allows_one_empty_append_per_heartbeat_reply() -> None:
+def test_peer_at_inflight_limit_is_sent_one_empty_append_per_heartbeat_reply() -> None:
     progress = streaming(messages_max=1)
     progress.sent(6, BYTES)
     progress.resume()

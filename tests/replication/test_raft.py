@@ -74,7 +74,7 @@ def test_own_vote_alone_does_not_elect_candidate_among_three_voters() -> None:
     assert raft.role is Role.CANDIDATE
 
 
-def test_disk_completion_from_earlier_term_does_not_elect_candidate() -> None:
+def test_vote_persisted_in_earlier_term_does_not_elect_candidate() -> None:
     raft = new_raft(term=3)
     raft.campaign()
     raft.ready()
@@ -93,7 +93,7 @@ def test_a_candidate_that_campaigns_again_needs_a_vote_of_the_new_term() -> None
     assert raft.role is Role.LEADER
 
 
-def test_disk_completion_does_not_change_role_or_commit_index_of_follower() -> None:
+def test_finished_disk_write_does_not_change_role_or_commit_index_of_follower() -> None:
     raft = new_raft(last_index=5, term=2)
     raft.persisted(2, 5, STAMP_MS)
     assert (raft.role, raft.log.committed) == (Role.FOLLOWER, 5)
@@ -136,7 +136,7 @@ def test_proposal_is_rejected_before_election_is_won() -> None:
     assert raft.log.last_index == 0
 
 
-def test_not_leading_error_names_known_leader() -> None:
+def test_error_of_node_that_is_not_leader_names_the_leader() -> None:
     assert "leader: n2" in str(NotLeading("n2"))
 
 
@@ -152,7 +152,7 @@ def test_a_proposal_is_committed_only_when_it_is_durable() -> None:
     assert raft.take_committed() == []
 
 
-def test_partial_disk_completion_commits_only_durable_entries() -> None:
+def test_leader_commits_only_the_entries_that_have_reached_its_disk() -> None:
     raft = new_leader()
     entries = [raft.propose(EntryKind.COMMANDS, STAMP_MS, b"%d" % number) for number in range(5)]
     raft.ready()
@@ -162,7 +162,7 @@ def test_partial_disk_completion_commits_only_durable_entries() -> None:
     assert raft.take_committed() == entries[3:]
 
 
-def test_late_disk_completion_does_not_lower_commit_index() -> None:
+def test_late_confirmation_of_earlier_disk_write_does_not_lower_commit_index() -> None:
     raft = new_leader()
     for number in range(3):
         raft.propose(EntryKind.COMMANDS, STAMP_MS, b"%d" % number)
@@ -216,7 +216,7 @@ def test_raft_log_asserts_on_applied_index_beyond_last_index() -> None:
         RaftLog(5, 3, 6)
 
 
-def test_new_committed_entries_are_withheld_until_older_ones_are_replayed() -> None:
+def test_newly_committed_entries_are_not_applied_until_those_from_before_restart_are_replayed() -> None:
     log = RaftLog(5, 3, 2)
     log.append(Entry(3, 6, 0, 0, b"x"))
     log.commit(6)

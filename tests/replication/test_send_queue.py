@@ -28,7 +28,7 @@ def drain(queue, reader):
 
 
 @pytest.mark.slow
-def test_heartbeats_and_digests_wait_for_only_one_chunk_of_64_mib_entry():
+def test_heartbeats_and_data_checksums_wait_for_only_one_chunk_of_64_mib_entry():
     queue, reader = connected(PeerOptions())
     large = append(Random(1).randbytes(1 << 20) * 64)
     queue.add([large])
@@ -41,7 +41,7 @@ def test_heartbeats_and_digests_wait_for_only_one_chunk_of_64_mib_entry():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_send_queue_delivers_appends_and_heartbeats_once_and_each_in_order(seed):
+def test_queued_appends_and_heartbeats_reach_peer_once_and_in_order_within_each_kind(seed):
     random = Random(seed)
     queue, reader = connected(SMALL)
     sent, received = [], []
@@ -59,7 +59,7 @@ def test_send_queue_delivers_appends_and_heartbeats_once_and_each_in_order(seed)
     assert (queue.size_bytes, queue.dropped, queue.messages_sent) == (0, 0, 300)
 
 
-def test_send_queue_drops_entries_of_deposed_leader():
+def test_entries_queued_for_peer_are_dropped_when_leader_is_deposed():
     queue, reader = connected(SMALL)
     queue.add([append(bytes(9000)), append(bytes(9000))])
     reader.read(queue.next_request())
@@ -68,7 +68,7 @@ def test_send_queue_drops_entries_of_deposed_leader():
     assert drain(queue, reader) == [vote, AppendPiece(2), later]
 
 
-def test_send_queue_does_not_split_requests_for_peer_of_older_version():
+def test_large_requests_are_not_split_into_chunks_for_peer_of_older_release():
     queue = SendQueue(SMALL)
     queue.add([large := append(bytes(9000))])
     assert decode_request(queue.next_request()).messages == [large]

@@ -59,7 +59,9 @@ async def dialed(
 
 @each_transport
 @pytest.mark.parametrize("closer", [0, 1], ids=["dialer closes", "acceptor closes"])
-async def test_shard_stream_delivers_messages_in_order_until_one_side_closes(options: PeerOptions, closer: int) -> None:
+async def test_stream_between_shards_delivers_messages_in_order_until_one_side_closes(
+    options: PeerOptions, closer: int
+) -> None:
     messages = [b"first", bytes(3_000_000), b"", b"last"]
     async with dialed(options, "right") as ends:
         for sender, receiver in (ends, ends[::-1]):
@@ -73,7 +75,7 @@ async def test_shard_stream_delivers_messages_in_order_until_one_side_closes(opt
 
 
 @each_transport
-async def test_shard_stream_with_wrong_cluster_secret_delivers_nothing(options: PeerOptions) -> None:
+async def test_stream_between_shards_delivers_nothing_if_cluster_secret_is_wrong(options: PeerOptions) -> None:
     async with dialed(options, "wrong") as (ours, theirs):
         ours.stream.send(b"first")
         assert "cluster secret does not match" in await ours.get()
@@ -82,7 +84,7 @@ async def test_shard_stream_with_wrong_cluster_secret_delivers_nothing(options: 
 
 @each_transport
 @pytest.mark.parametrize("signer", ["ours", "foreign"])
-async def test_shard_stream_connects_through_dns_alias_only_with_trusted_certificate(options, signer, names, tmp_path):  # noqa: F811
+async def test_shards_connect_through_dns_alias_only_with_trusted_certificate(options, signer, names, tmp_path):  # noqa: F811
     names[ALIAS] = "127.0.0.1"
     signers = {name: authority(tmp_path, name) for name in {"ours", signer}}
     dialer = PeerTls(*certificate(tmp_path, "a", signers[signer])[:2], signers["ours"])

@@ -32,7 +32,7 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
 
 
 @pytest.mark.parametrize("secret", SECRETS, ids=["no secret", "secret"])
-async def test_forward_stream_to_slow_leader_opens_on_retry_and_timeout_is_reported_once(
+async def test_follower_retries_connecting_to_slow_leader_and_reports_timeout_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, secret: str
 ) -> None:
     slow_down(monkeypatch, "_forward")

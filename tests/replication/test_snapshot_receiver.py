@@ -142,7 +142,7 @@ async def test_snapshot_transfer_from_older_term_does_not_replace_one_from_newer
     await node.receiver.stop()
 
 
-async def test_same_snapshot_transfer_resumes_at_file_end_and_new_one_starts_at_zero() -> None:
+async def test_retried_snapshot_transfer_resumes_where_it_stopped_but_new_one_starts_from_beginning() -> None:
     content = source()
     node = Received(FaultyDisk())
     first = Conversation(node.receiver, header(content))
@@ -209,7 +209,7 @@ async def test_any_disk_error_fails_snapshot_transfer_and_retry_succeeds() -> No
             await node.receiver.stop()
 
 
-async def test_received_snapshot_survives_power_loss_once_reported() -> None:
+async def test_snapshot_survives_power_loss_once_it_is_reported_as_received() -> None:
     content = source()
     node = Received(FaultyDisk())
     await receive_whole(node, content)

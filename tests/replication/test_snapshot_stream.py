@@ -157,7 +157,9 @@ async def test_snapshot_transfer_to_unreachable_peer_fails_as_unavailable(tmp_pa
             await n1.sender.send("n2", address, wanted())
 
 
-async def test_snapshot_transfer_to_removed_peer_is_cancelled_without_result(tmp_path: Path) -> None:
+async def test_snapshot_transfer_is_cancelled_silently_when_its_receiver_is_removed_from_cluster(
+    tmp_path: Path,
+) -> None:
     options = QUICK._replace(snapshot_bytes_per_second=1024 * 1024)
     async with PeerNode("n1", tmp_path / "1", options=options) as n1, PeerNode("n2", tmp_path / "2") as n2:
         write_snapshot(n1.directory, n1.disk)

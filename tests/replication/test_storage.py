@@ -168,7 +168,9 @@ def test_overwritten_log_entries_are_not_returned_before_restart() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 12), st.integers(1, 5)), min_size=1, max_size=12))
-def test_recovered_log_matches_list_model_after_random_overwrites(steps: list[tuple[int, int]]) -> None:
+def test_log_recovered_after_random_overwrites_has_only_latest_version_of_each_entry(
+    steps: list[tuple[int, int]],
+) -> None:
     model: list[Entry] = []
     groups: list[list[Entry]] = []
     for term, (start, count) in enumerate(steps, 1):
@@ -198,7 +200,7 @@ def restart(index: int, term: int) -> WalRecord:
     return record
 
 
-def test_log_entry_overwritten_and_restored_is_read_once() -> None:
+def test_log_entry_that_is_overwritten_and_then_written_back_is_read_only_once() -> None:
     first = [entry(index, term=1) for index in range(1, 6)]
     storage = opened(written(first, [entry(2, term=2)], first[1:4], [entry(5, term=4)]))
     end = storage.recover(0, 0)
@@ -236,7 +238,7 @@ def test_commit_index_is_recovered_from_wal_after_restart() -> None:
     assert marks == [3], "a mark that says nothing new is not written"
 
 
-def test_commit_record_survives_purge_of_its_wal_segment() -> None:
+def test_commit_index_stays_in_wal_after_segment_that_recorded_it_is_purged() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     for index in range(1, 100):
@@ -253,7 +255,7 @@ def test_wal_recovery_reports_log_ending_before_commit_index_as_corruption() -> 
         storage.recover(0, 0)
 
 
-def test_wal_continues_after_received_snapshot_and_recovery_requires_that_snapshot() -> None:
+def test_wal_written_after_receiving_snapshot_can_be_recovered_only_with_that_snapshot() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(None, [entry(index) for index in range(1, 51)], 0, 1)
@@ -313,7 +315,7 @@ def test_log_started_from_received_snapshot_recovers_after_its_first_segment_is_
     assert [found.index for found in again.entries(91, 99)] == list(range(91, 100))
 
 
-def test_overwritten_log_tail_stays_discarded_when_snapshot_covers_overwrite() -> None:
+def test_overwritten_log_entries_do_not_reappear_when_snapshot_includes_their_replacements() -> None:
     old = [entry(index, term=1) for index in range(1, 121)]
     new = [entry(index, term=2) for index in range(90, 111)]
     assert opened(written(old, new)).recover(110, 2)[:2] == (110, 2)
@@ -327,7 +329,7 @@ def test_wal_recovery_returns_membership_changes_after_snapshot() -> None:
     assert opened(written(log)).recover(4, 7).configurations == ()
 
 
-def test_log_size_from_given_index_shrinks_as_index_grows() -> None:
+def test_reported_size_of_log_counts_fewer_bytes_from_later_start_index() -> None:
     storage = opened(FaultyDisk())
     for index in range(1, 100):
         storage.append(None, [entry(index, size=8000)], 0, 0)

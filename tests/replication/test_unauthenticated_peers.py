@@ -108,7 +108,7 @@ def test_challenge_flood_from_one_host_does_not_evict_nonce_of_another(monkeypat
         secret.accept(((NONCE_KEY, nonce), (PROOF_KEY, b"")))
 
 
-def test_unauthenticated_connection_limit_closes_oldest_of_host_with_most():
+def test_at_limit_of_unauthenticated_connections_busiest_host_loses_its_oldest_one():
     closed = []
     held = Unauthenticated(closed.append)
     for name in ("a1", "b1", "b2", "b3", "c1"):

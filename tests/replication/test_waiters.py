@@ -25,7 +25,7 @@ def fates(refused: list[Refusal]) -> list[tuple[object, str]]:
     return [(refusal.batch, type(refusal.error).__name__) for refusal in refused]
 
 
-def test_proposal_of_deposed_leader_is_resolved_when_its_entry_is_applied() -> None:
+def test_proposal_of_deposed_leader_succeeds_when_its_entry_is_applied() -> None:
     waiting = displaced((5, 2), (6, 2))
     own, refused = waiting.settle(entry(5, 2))
     assert own is not None
@@ -34,14 +34,14 @@ def test_proposal_of_deposed_leader_is_resolved_when_its_entry_is_applied() -> N
     assert len(waiting) == 1
 
 
-def test_earlier_entry_of_same_or_older_term_leaves_proposals_pending() -> None:
+def test_proposals_keep_waiting_when_entry_with_lower_index_and_no_higher_term_is_applied() -> None:
     waiting = displaced((5, 2), (6, 2))
     assert waiting.settle(entry(4, 2)) == (None, [])
     assert waiting.settle(entry(4, 1)) == (None, [])
     assert len(waiting) == 2
 
 
-def test_conflicting_entry_fails_proposal_and_later_ones_of_its_term_as_not_applied() -> None:
+def test_proposal_and_later_ones_of_its_term_fail_when_another_entry_takes_its_index() -> None:
     waiting = displaced((5, 2), (6, 2), (7, 2))
     own, refused = waiting.settle(entry(5, 3))
     assert own is None
@@ -49,7 +49,7 @@ def test_conflicting_entry_fails_proposal_and_later_ones_of_its_term_as_not_appl
     assert not waiting.are_displaced
 
 
-def test_earlier_entry_of_higher_term_fails_pending_proposals_as_not_applied() -> None:
+def test_proposals_fail_when_entry_with_lower_index_and_higher_term_is_applied() -> None:
     waiting = displaced((5, 2), (6, 2), (4, 4))
     assert fates(waiting.settle(entry(3, 3))[1]) == [((5, 2), "NotApplied"), ((6, 2), "NotApplied")]
     own, refused = waiting.settle(entry(4, 4))
@@ -57,7 +57,7 @@ def test_earlier_entry_of_higher_term_fails_pending_proposals_as_not_applied() -
     assert refused == []
 
 
-def test_applied_entry_of_older_term_fails_only_newer_proposal_at_same_index() -> None:
+def test_of_two_proposals_for_same_index_only_the_one_with_term_of_applied_entry_succeeds() -> None:
     waiting = displaced((5, 2), (5, 4))
     own, refused = waiting.settle(entry(5, 2))
     assert own is not None
@@ -65,13 +65,13 @@ def test_applied_entry_of_older_term_fails_only_newer_proposal_at_same_index() -
     assert fates(refused) == [((5, 4), "NotApplied")]
 
 
-def test_snapshot_makes_outcome_of_proposals_up_to_its_index_unknown() -> None:
+def test_proposals_covered_by_received_snapshot_are_reported_as_possibly_applied() -> None:
     waiting = displaced((5, 2), (8, 2), (9, 3))
     assert fates(waiting.passed_by_snapshot(7, 3)) == [((5, 2), "OutcomeUnknown"), ((8, 2), "NotApplied")]
     assert len(waiting) == 1
 
 
-def test_proposal_of_deposed_leader_times_out_as_outcome_unknown() -> None:
+def test_proposal_of_deposed_leader_times_out_and_is_reported_as_possibly_applied() -> None:
     waiting = displaced((5, 2))
     waiting.current.append((9, 4, 1, "later"))
     waiting.displace(200)
@@ -80,7 +80,7 @@ def test_proposal_of_deposed_leader_times_out_as_outcome_unknown() -> None:
     assert fates(waiting.expired(200)) == [("later", "OutcomeUnknown")]
 
 
-def test_outcomes_of_pending_proposals_match_randomly_generated_applied_log() -> None:
+def test_proposals_are_reported_as_applied_exactly_when_random_log_contains_them() -> None:
     for seed in range(300):
         rng = random.Random(seed)
         log: list[Entry] = []
@@ -112,7 +112,7 @@ def test_outcomes_of_pending_proposals_match_randomly_generated_applied_log() ->
                 assert fate in ("open", "NotApplied"), (seed, place)
 
 
-def test_confirmed_reads_are_released_in_order_once_their_index_is_applied() -> None:
+def test_reads_confirmed_by_quorum_run_in_order_once_their_read_index_is_applied() -> None:
     reads = Reads()
     numbers = [reads.add(name) for name in "abcd"]
     assert reads.take(100) == []

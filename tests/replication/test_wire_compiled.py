@@ -46,7 +46,7 @@ def message(random):
     return kind(*[random.random() < 0.5 if field in flags else number(random) for field in kind._fields])
 
 
-def test_compiled_raft_codec_matches_protobuf_and_round_trips_random_messages():
+def test_c_extension_encodes_and_decodes_random_raft_messages_same_as_protobuf():
     random = Random(1)
     for _ in range(3000):
         messages = [message(random) for _ in range(random.randint(1, 4))]
@@ -56,7 +56,7 @@ def test_compiled_raft_codec_matches_protobuf_and_round_trips_random_messages():
         assert repr(compiled.decode(raw)) == repr(messages)
 
 
-def test_compiled_raft_codec_matches_protobuf_for_long_append_with_maximum_numbers():
+def test_c_extension_encodes_long_append_with_maximum_numbers_same_as_protobuf():
     most = NUMBER_MAX
     entries = [Entry(most, most - left, EntryKind.COMMANDS, most, b"x" * 200) for left in range(999, -1, -1)]
     messages = [AppendEntries(most, most - len(entries), most, most, entries, most, True)]
@@ -66,7 +66,7 @@ def test_compiled_raft_codec_matches_protobuf_for_long_append_with_maximum_numbe
 
 
 @pytest.mark.slow
-def test_compiled_raft_codec_accepts_corrupted_bytes_only_if_protobuf_agrees():
+def test_c_extension_accepts_corrupted_raft_message_only_if_protobuf_decodes_it_the_same():
     random = Random(2)
     accepted = 0
     for _ in range(3000):
@@ -84,7 +84,7 @@ def test_compiled_raft_codec_accepts_corrupted_bytes_only_if_protobuf_agrees():
     assert accepted > 1000
 
 
-def test_compiled_raft_codec_leaves_timeout_now_and_digests_to_protobuf():
+def test_c_extension_leaves_encoding_of_timeout_now_and_data_checksums_to_protobuf():
     heartbeat = Heartbeat(1, 2, 3)
     assert compiled.encode([heartbeat, TimeoutNow(1)]) is None
     assert compiled.decode(_encode_with_protobuf([heartbeat, TimeoutNow(1)], None)) is None

@@ -84,7 +84,7 @@ def test_scripts_sort_and_transactions_cannot_bypass_acl_key_patterns(admin, ann
 
 
 @pytest.mark.parametrize("command", [f"EVAL {READ} 0", "SORT own:list GET other:*"])
-def test_command_with_request_id_cannot_bypass_acl_key_patterns(stub, node, command):
+def test_command_with_idempotency_key_cannot_bypass_acl_key_patterns(stub, node, command):
     request = kv_pb2.ExecuteRequest(args=map(str.encode, shlex.split(command)), request_id=node.name + command[:4])
     with pytest.raises(grpc.RpcError, match="ACL"):
         stub.Execute(request, TIMEOUT_S, AS_ANN)
@@ -136,7 +136,7 @@ def test_a_blocked_subscriber_gets_no_message_after_it_has_lost_the_channel(admi
 
 
 @pytest.mark.parametrize("change", ["ACL SETUSER ann -config", "AUTH nobody word"])
-def test_each_node_command_of_a_transaction_is_checked_when_it_runs(admin, ann, change):
+def test_acl_change_inside_transaction_applies_to_later_config_get_in_that_transaction(admin, ann, change):
     say(admin, "ACL SETUSER ann +@all;ACL SETUSER nobody on >word")
     assert say(ann, f"MULTI;{change};CONFIG GET maxmemory;EXEC")[-1].startswith(b"*2\r\n+OK\r\n-NOPERM")
 
@@ -150,7 +150,7 @@ def test_acl_deluser_on_lagging_follower_deletes_newly_created_user(cluster):
         assert say(follower, "ACL DELUSER new0") == [b":0\r\n"]
 
 
-def test_invalidations_cannot_be_redirected_to_a_grpc_pipeline(admin, ann, stub):
+def test_client_tracking_cannot_redirect_invalidations_to_grpc_stream(admin, ann, stub):
     batches = queue.Queue()
     batches.put(kv_pb2.PipelineRequest(commands=[{"args": [b"PING"]}]))
     stream = stub.Pipeline(iter(batches.get, None), TIMEOUT_S)
@@ -163,7 +163,7 @@ def test_invalidations_cannot_be_redirected_to_a_grpc_pipeline(admin, ann, stub)
         list(stream)
 
 
-def test_only_a_user_who_may_restore_every_key_can_advance_an_import(node, admin):
+def test_user_with_restricted_keys_may_not_apply_commands_imported_from_redis(node, admin):
     request = migration_pb2.ApplyCommandsRequest(importer="import", request_id="apply")
     with channel_of(node.addresses["grpc"]) as channel, pytest.raises(grpc.RpcError) as refused:
         migration_pb2_grpc.MigrationServiceStub(channel).ApplyCommands(request, TIMEOUT_S, AS_ANN)

@@ -107,7 +107,9 @@ async def test_transaction_runs_only_if_acl_rules_allow_all_its_commands(node: L
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
-async def test_commands_allowed_by_key_prefix_skip_python_acl_check(node: LocalServer, monkeypatch) -> None:
+async def test_c_extension_allows_commands_on_permitted_key_prefix_without_python_acl_check(
+    node: LocalServer, monkeypatch
+) -> None:
     reader, writer = await logged_in(node, RULES[0])
     looked_at = []
     monkeypatch.setattr("kvservice.node.acl.users.denial", lambda *asked: looked_at.append(asked[3]) or denial(*asked))

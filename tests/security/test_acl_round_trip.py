@@ -87,7 +87,7 @@ def test_damaged_stored_acl_rules_keep_only_unambiguous_permissions(stored, kept
         (HEAD + b"resetchannels -@all +select|0 x >password", False),
     ],
 )
-def test_damaged_aclfile_rules_are_accepted_only_at_startup_and_typos_never(tmp_path, rules, starts):
+def test_aclfile_with_damaged_rules_loads_only_at_startup_and_one_with_typos_never_loads(tmp_path, rules, starts):
     path = tmp_path / "users.acl"
     path.write_bytes(b"user v %b\n" % rules)
     with pytest.raises(BadUserFile):

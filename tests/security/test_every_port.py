@@ -152,7 +152,7 @@ def test_endless_unauthenticated_request_is_not_buffered_in_memory(node, files, 
                 pass
 
 
-def test_https_connections_that_do_not_finish_closing_are_bounded(node, files):
+def test_number_of_https_connections_that_never_finish_closing_is_limited(node, files):
     with ExitStack() as stack:
         callers = []
         for _ in range(CONNECTIONS_MAX + SPARE_CONNECTIONS + 5):

@@ -41,7 +41,7 @@ def test_helm_chart_enables_cluster_secret_and_no_documented_install_disables_it
 @pytest.mark.root
 @pytest.mark.skipif(not has_namespaces(), reason="an open port needs a network namespace, and root")
 @pytest.mark.parametrize("secret", ["", "a-secret-of-the-cluster"])
-def test_unprotected_peer_port_is_reported_in_log_console_and_ctl_status(tmp_path, secret):
+def test_unprotected_peer_port_is_reported_in_log_web_console_and_cli_status(tmp_path, secret):
     with (
         NamespaceLinks(["server"]) as links,
         inside(links.namespace("server")),

@@ -61,7 +61,7 @@ def observed(node):
 
 
 @pytest.mark.parametrize("line", ["SET k v", "DEL k", "BLPOP list 0.001", "EVAL return 0"])
-def test_command_with_request_id_appears_unchanged_in_monitor_and_slowlog(node, stub, line):
+def test_command_with_idempotency_key_appears_unchanged_in_monitor_and_slowlog(node, stub, line):
     with observed(node) as (monitored, logged):
         stub.Execute(kv_pb2.ExecuteRequest(args=line.encode().split(), request_id=line), TIMEOUT_S)
     assert (monitored, logged) == ([line], [line])

@@ -133,7 +133,7 @@ def listening(node):
     until(lambda: node.read_addresses() or "resp" in node.addresses)
 
 
-def test_node_requires_cached_passwords_before_it_has_loaded_its_log(tmp_path):
+def test_node_enforces_previously_saved_passwords_before_it_has_loaded_its_log(tmp_path):
     with NodeProcess(tmp_path) as node:
         assert first_words(node, "ACL SETUSER default >word") == [b"+OK"]
         until((node.data_dir / "USERS").exists)

@@ -147,7 +147,7 @@ def test_sort_by_pattern_is_denied_for_user_with_restricted_keys(ours: Connectio
 
 
 @pytest.mark.parametrize("command", [b"GET k", b"SET k v", b"MGET k", b"HGET h f", b"LPUSH l v"])
-def test_revoked_permission_also_applies_to_fast_path_commands(
+def test_revoked_permission_also_applies_to_commands_run_by_c_extension(
     ours: Connection, node: NodeProcess, command: bytes
 ) -> None:
     ours.send([b"ACL SETUSER fast on nopass ~* &* +@all".split()])

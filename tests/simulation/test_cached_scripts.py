@@ -22,7 +22,7 @@ def test_client_side_cache_of_script_reads_is_invalidated_under_faults(first_lev
 
 
 @pytest.mark.nightly
-def test_simulator_detects_follower_that_does_not_track_script_reads(monkeypatch):
+def test_simulator_detects_missing_cache_invalidation_for_key_read_by_script_on_follower(monkeypatch):
     monkeypatch.setattr(ForwardedReads, "received", lambda _self, _report: None)
     failure = simulate(1, 15.0, CACHING).failure
     assert failure is not None

@@ -180,7 +180,7 @@ def test_directory_rename_keeps_files_and_survives_simulated_power_cut() -> None
     assert disk.paths() == []
 
 
-def test_closing_handle_from_before_simulated_disk_wipe_affects_no_new_file() -> None:
+def test_closing_file_opened_before_simulated_disk_was_wiped_does_not_affect_new_file() -> None:
     disk, old = disk_with_a_file(b"a")
     disk.wipe()
     disk.make_dirs(FOLDER)

@@ -39,7 +39,7 @@ def test_hash_field_expiry_is_linearizable_under_simulated_faults(name, monkeypa
     assert hashes.undecided == 0
 
 
-def test_field_expiry_simulation_passes_when_feature_level_never_allows_hashes():
+def test_hash_field_expiry_simulation_uses_no_hashes_in_cluster_with_older_nodes():
     world = World(2, FIELDS._replace(faults=("transfer",), pause_us=2_000_000, first_level=1))
     world.run(15.0)
     assert {host.cluster_level for host in world.hosts.values()} == {1}
@@ -47,7 +47,7 @@ def test_field_expiry_simulation_passes_when_feature_level_never_allows_hashes()
 
 
 @pytest.mark.tools
-def test_field_expiry_model_returns_same_replies_as_redis():
+def test_simulator_model_of_hash_field_expiry_returns_same_replies_as_redis():
     random, numbers, state, asked = Random(1), count(), None, set()
     with Oracle(server=REDIS_8_8) as oracle:
         start_ms = int(told(oracle.send([[b"TIME"]])[0])[0]) * 1000
@@ -85,18 +85,18 @@ def is_linearizable(*lines):
 SET = (100, True), ("HSETEX k PX 10 FIELDS 1 f v", 1)
 
 
-def test_expiry_model_keeps_hash_field_until_log_time_reaches_its_deadline():
+def test_consistency_checker_expects_hash_field_to_expire_when_leader_timestamp_reaches_deadline():
     assert is_linearizable(*SET, (109, False), ("HGET k f", b"v"), (110, False), ("HGET k f", None))
     assert not is_linearizable(*SET, (109, False), ("HGET k f", None))
     assert not is_linearizable(*SET, (110, False), ("HGET k f", b"v"))
 
 
-def test_expiry_model_rejects_read_after_deadline_if_log_time_did_not_advance():
+def test_consistency_checker_rejects_read_after_field_expiry_if_leader_timestamp_did_not_advance():
     assert not is_linearizable(*SET, ("HGET k f", b"v", 110))
     assert not is_linearizable(*SET, ("HGET k f", None, 110))
 
 
-def test_expiry_model_dates_write_of_unknown_outcome_by_entries_that_name_its_key():
+def test_consistency_checker_counts_ttl_of_unanswered_write_from_any_log_entry_with_its_key():
     lost = ("HSETEX k PX 10 FIELDS 1 f v", ...), (100, True), (101, False), (102, True), (103, False)
     possible = [ms for ms in range(105, 120) if is_linearizable(*lost, ("HPEXPIRETIME k FIELDS 1 f", (ms,)))]
     assert possible == [110, 112]

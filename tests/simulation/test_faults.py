@@ -29,7 +29,7 @@ def test_simulated_disk_data_loss_is_detected_and_restored_from_replicas(kind: s
     assert quarantines > 10
 
 
-def test_end_of_already_healed_simulated_partition_does_not_reopen_links_cut_later() -> None:
+def test_timer_of_already_healed_simulated_partition_does_not_reconnect_links_cut_later() -> None:
     world = World(1, Conditions(3))
     names = sorted(world.hosts)
     links = [world.network.connection(one, other) for one, other in permutations(names, 2)]

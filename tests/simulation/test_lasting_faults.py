@@ -43,7 +43,7 @@ def test_five_nodes_in_lease_mode_make_progress_under_each_pair_of_lasting_fault
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_leader_does_not_hand_over_when_disks_of_a_majority_hang_together(seed):
+def test_leader_keeps_leadership_when_disks_of_majority_hang_at_same_time(seed):
     with patch.object(fitness, "log") as log:
         check_progress(seed, "hung majority")
     assert Event.LEADER_UNFIT not in [call.args[0] for call in log.warning.call_args_list]

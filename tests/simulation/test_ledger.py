@@ -29,7 +29,7 @@ def settle(ledger: Ledger, memory: Memory) -> None:
 
 
 @TYPES
-def test_simulator_history_check_accepts_correct_store(workloads: tuple[Workload, ...]) -> None:
+def test_consistency_checker_of_simulator_accepts_correct_store(workloads: tuple[Workload, ...]) -> None:
     random = Random(1)
     ledger, memory = Ledger(random, workloads), Memory()
     acknowledged = 0
@@ -71,12 +71,14 @@ def finds_a_write_that_vanished(after: int, workloads: tuple[Workload, ...]) -> 
 
 
 @TYPES
-def test_simulator_history_check_detects_lost_writes_that_are_observable(workloads: tuple[Workload, ...]) -> None:
+def test_consistency_checker_of_simulator_detects_lost_writes_that_clients_can_observe(
+    workloads: tuple[Workload, ...],
+) -> None:
     # About half of all writes are overwritten before anybody reads them.
     assert sum(finds_a_write_that_vanished(after, workloads) for after in range(100, 160)) > 20
 
 
-def test_simulator_retries_failed_final_read_of_history_check() -> None:
+def test_simulator_retries_failed_read_of_final_key_values() -> None:
     ledger, memory = Ledger(Random(1)), Memory()
     asked = ledger.next("c")
     ledger.answered(asked, memory.do(asked))
@@ -91,7 +93,7 @@ def test_simulator_retries_failed_final_read_of_history_check() -> None:
     assert ledger.is_settled
 
 
-def test_simulator_issues_final_read_only_after_pending_operations_complete() -> None:
+def test_simulator_reads_final_key_values_only_after_pending_operations_complete() -> None:
     ledger, memory = Ledger(Random(1)), Memory()
     asked = ledger.next("c")
     ledger.close_all()
@@ -100,7 +102,7 @@ def test_simulator_issues_final_read_only_after_pending_operations_complete() ->
     assert ledger.last_read("r") is not None
 
 
-def test_simulated_read_only_client_reads_all_keys_of_key_group() -> None:
+def test_simulated_read_only_client_reads_all_keys_that_are_checked_together() -> None:
     ledger = Ledger(Random(2))
     for _ in range(200):
         asked = ledger.next("c", only_reads=True)
@@ -109,7 +111,7 @@ def test_simulated_read_only_client_reads_all_keys_of_key_group() -> None:
         ledger.answered(asked, [None] * len(asked.commands))
 
 
-def test_simulated_read_only_list_client_reads_each_key_of_key_group() -> None:
+def test_simulated_read_only_client_reads_both_lists_that_are_checked_together() -> None:
     ledger = Ledger(Random(2), [WORKLOADS["list"]])
     read = {ledger.next("c", only_reads=True).args[1] for _ in range(200)}
     assert any(key.endswith(b"a") for key in read)

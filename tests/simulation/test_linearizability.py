@@ -189,14 +189,14 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_checker_accepts_linearizable_history(name: str) -> None:
+def test_consistency_checker_accepts_linearizable_history(name: str) -> None:
     verdict = check(history(GOOD[name]))
     assert verdict.violations == ()
     assert verdict.undecided == ()
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_checker_rejects_non_linearizable_history(name: str) -> None:
+def test_consistency_checker_rejects_non_linearizable_history(name: str) -> None:
     verdict = check(history(BAD[name]))
     assert len(verdict.violations) == 1
     assert verdict.undecided == ()
@@ -279,14 +279,14 @@ def test_linearizability_checker_reports_undecided_at_search_limit() -> None:
     assert verdict.violations == ()
 
 
-def test_linearizability_checker_decides_many_unknown_increments_within_search_limit() -> None:
+def test_linearizability_checker_reaches_verdict_despite_many_unanswered_increments() -> None:
     operations = [Operation(f"c{n}", n, None, ((b"INCR", b"k"),), None) for n in range(1, 200)]
     operations.append(Operation("r", 300, 301, ((b"GET", b"k"),), (b"150",)))
     assert check(operations, configurations_max=1000).undecided == ()
     assert not check(operations).violations
 
 
-def test_recorded_history_keeps_unknown_operations_and_drops_not_applied_ones() -> None:
+def test_recorded_history_keeps_operations_that_may_have_been_applied_and_drops_rejected_ones() -> None:
     record = History()
     first = record.called("a", [(b"SET", b"k", b"1")], 1)
     second = record.called("b", [(b"SET", b"k", b"2")], 2)

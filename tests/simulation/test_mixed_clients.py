@@ -15,7 +15,9 @@ from kvservice.simulation.world import World
 from tests.simulation.planted_bugs import EVICTING, JOBS
 
 
-def test_simulated_mixed_pipelines_exercise_every_check_and_sending_mode(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulated_clients_with_mixed_pipelines_use_every_way_of_sending_commands(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     seen: Counter[str] = Counter()
     read_from, send, evicted, take = Process.read_from, Client._send, MemoryLimit.evicted, Mixer._take
 

@@ -54,14 +54,14 @@ def test_simulator_command_models_return_same_replies_as_redis(type_name: str, o
     assert asked - READS
 
 
-def test_simulator_workloads_use_every_command_model_except_listed_ones() -> None:
+def test_simulator_workloads_send_every_modelled_command_except_four_known_ones() -> None:
     random, asked = Random(1), set()
     for workload in WORKLOADS.values():
         asked |= {workload.choose(random, KEYS[0], KEYS, lambda: b"1")[0] for _ in range(1000)}
     assert set(STEPS) - asked == {b"EXISTS", b"STRLEN", b"GETDEL", b"INCRBY"}
 
 
-def test_simulator_background_collection_commands_are_valid_in_redis(oracle: Oracle) -> None:
+def test_random_collection_commands_of_simulator_have_valid_redis_syntax(oracle: Oracle) -> None:
     random = Random(1)
     refusals = {
         str(reply)

@@ -22,7 +22,7 @@ from kvservice.simulation.thresholds import SMALL_VALUES, replaced
 from kvservice.state_machine.machine import Machine
 
 
-def test_simulator_seeds_vary_every_condition_and_threshold():
+def test_simulator_seeds_vary_every_simulation_setting_and_server_limit():
     drawn = [conditions_of(seed) for seed in range(200)]
     unused = {name for name, usual in ANY._asdict().items() if all(getattr(each, name) == usual for each in drawn)}
     drawn_by_the_world = {"nodes", "fault_mean_us", "fault_seconds", "pause_us", "first_level"}
@@ -31,7 +31,7 @@ def test_simulator_seeds_vary_every_condition_and_threshold():
     assert {name for each in drawn for name, _ in each.thresholds} == SMALL_VALUES.keys()
 
 
-def test_simulator_threshold_overrides_reach_importing_modules_and_are_restored():
+def test_constants_overridden_by_simulator_change_in_every_module_and_are_restored_afterwards():
     usual = sliced_reads.LONG_FROM
     with replaced((name, 7) for name in SMALL_VALUES):
         assert sliced_reads.LONG_FROM == positions.LONG_FROM == 7
@@ -39,7 +39,7 @@ def test_simulator_threshold_overrides_reach_importing_modules_and_are_restored(
 
 
 @pytest.mark.parametrize("event", [Event.COMMAND_DEFECT, Event.DEFECT_FOUND, Event.REPLY_FAILED])
-def test_logged_defect_fails_simulation_even_if_exceptions_are_caught(event, monkeypatch):
+def test_logged_internal_error_fails_simulation_even_if_exceptions_are_caught(event, monkeypatch):
     def log_defect(_state):
         with suppress(Exception):
             Log("server").error(event, error="planted")
@@ -61,7 +61,7 @@ def test_broken_invariant_fails_simulation(owner, monkeypatch):
 
 
 @pytest.mark.parametrize(("unknown", "is_lost"), [(b"last", False), (b"earlier", True), (b"other", True)])
-def test_simulator_excuses_missing_queue_element_only_if_its_last_pop_is_unknown(unknown, is_lost):
+def test_simulator_tolerates_missing_queue_element_only_if_its_last_pop_may_have_been_applied(unknown, is_lost):
     queue = Queue(b"queue")
     queue.pushed.add(b"1")
     queue.pops[b"1"] = [(5, b"earlier"), (9, b"last")]

@@ -64,7 +64,7 @@ def test_planted_bug_that_only_raises_type_error_does_not_count_as_detected(monk
 
 
 @pytest.mark.nightly
-def test_planted_bug_search_counts_failure_only_if_seed_passes_without_bug() -> None:
+def test_planted_bug_counts_as_found_only_if_same_seed_passes_without_it() -> None:
     plant = PLANTED_BUGS["acknowledges alone"]
     progress, unplanted = search({"bug": Bug(plant, "quorum")}, range(3), 300, 1)
     assert progress["bug"].found
@@ -75,7 +75,7 @@ def test_planted_bug_search_counts_failure_only_if_seed_passes_without_bug() -> 
     assert unplanted
 
 
-def test_every_planted_bug_applies_to_current_code_and_stale_patch_fails() -> None:
+def test_every_patch_that_plants_a_bug_still_applies_to_current_code() -> None:
     for plant in (*PLANTED_BUGS.values(), *(mistake.plant for mistake in MISTAKES.values())):
         with plant():
             pass

@@ -63,6 +63,6 @@ class GrowingWorld(World):
 
 
 @pytest.mark.nightly
-def test_auto_promotion_succeeds_under_faults_and_never_goes_from_one_voter_to_two():
+def test_learners_are_promoted_automatically_under_faults_but_never_from_one_voter_to_two():
     counts = sum((GrowingWorld(seed).grow() for seed in range(SEEDS)), Counter())
     assert counts["joint configurations"]

@@ -173,7 +173,7 @@ def machine_after(*commands: bytes) -> Machine:
     return machine
 
 
-def test_simulator_state_digest_differs_for_different_keys_values_and_ttls() -> None:
+def test_data_checksum_of_simulator_differs_for_different_keys_values_and_ttls() -> None:
     machines = [
         machine_after(*commands)
         for commands in (
@@ -190,18 +190,18 @@ def test_simulator_state_digest_differs_for_different_keys_values_and_ttls() -> 
     assert len(set(digests)) == len(digests)
 
 
-def test_simulator_state_digest_ignores_key_order_within_slot() -> None:
+def test_data_checksum_of_simulator_ignores_key_order_within_slot() -> None:
     one, other = machine_after(b"SET {k}a 1", b"SET {k}b 1"), machine_after(b"SET {k}b 1", b"SET {k}a 1")
     assert digest_of(one.databases, 1000) == digest_of(other.databases, 1000)
 
 
-def test_simulator_state_digest_ignores_expired_keys() -> None:
+def test_data_checksum_of_simulator_ignores_expired_keys() -> None:
     kept, gone = machine_after(b"SET k 1 PX 5000"), machine_after()
     assert digest_of(kept.databases, 5999) != digest_of(gone.databases, 5999)
     assert digest_of(kept.databases, 6000) == digest_of(gone.databases, 6000)
 
 
-def test_simulator_detects_different_state_digests_at_same_index() -> None:
+def test_simulator_detects_nodes_with_different_data_at_same_log_index() -> None:
     rules = three()
     rules.state("a", 64, 5)
     rules.state("b", 64, 5)

@@ -76,7 +76,7 @@ def test_transactions_stay_atomic_and_isolated_under_simulated_faults(faults: tu
     ids=["transactions", "leased", "events", "ranges"],
 )
 @pytest.mark.slow
-def test_simulation_finds_no_violation_when_entries_pause_during_apply(
+def test_simulation_finds_no_violation_when_long_writes_are_applied_in_steps(
     conditions: Conditions, faults: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses = []
@@ -127,7 +127,7 @@ def test_fencing_token_lets_only_lock_holder_write_under_simulated_faults(faults
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keys_at_once", [0, 5_000])
-def test_key_range_reads_and_deletes_are_atomic_with_and_without_sorted_key_index(
+def test_reading_and_deleting_range_of_keys_is_atomic_with_and_without_sorted_index(
     keys_at_once: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_ranges, "AT_ONCE_KEYS", keys_at_once)
@@ -150,7 +150,7 @@ def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, i
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
-def test_simulation_with_compiled_resp_server_runs_batches_and_is_deterministic() -> None:
+def test_simulation_that_uses_c_extension_for_redis_protocol_is_deterministic() -> None:
     conditions = SHARED._replace(fault_mean_us=500_000, pause_us=200_000, fault_seconds=5)
     with closing(World(2, conditions)) as world:
         world.run(1)
@@ -175,7 +175,7 @@ def test_skipping_idle_ticks_does_not_change_simulation(
     assert [trace_of(seed, conditions) for seed in seeds] == slept
 
 
-def test_simulator_seeds_vary_threshold_for_acknowledging_before_applying() -> None:
+def test_simulator_seeds_vary_size_at_which_entry_counts_as_large() -> None:
     assert min(World(seed).large_bytes for seed in SEEDS) == 0
     assert max(World(seed).large_bytes for seed in SEEDS) == replication.node.LARGE_BYTES
 
@@ -216,13 +216,13 @@ def levels_of(world: World) -> set[int]:
     return {host.process.state.machine.level for host in world.hosts.values() if host.process is not None}
 
 
-def test_simulator_seeds_start_at_every_feature_level() -> None:
+def test_simulator_seeds_cover_every_initial_cluster_version() -> None:
     assert {World(seed).first_level for seed in SEEDS} == set(range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
-def test_simulated_rolling_upgrade_reaches_newest_feature_level(level: int) -> None:
+def test_simulated_rolling_upgrade_reaches_newest_cluster_version(level: int) -> None:
     world = World(6, RENEWED._replace(first_level=level))
     assert {host.feature_level for host in world.hosts.values()} == {level}
     assert levels_of(world) == {OLDEST_LEVEL}
@@ -233,7 +233,9 @@ def test_simulated_rolling_upgrade_reaches_newest_feature_level(level: int) -> N
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
-def test_simulator_detects_feature_level_raised_too_early(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_cluster_version_raised_before_all_nodes_are_upgraded(
+    level: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     look = Levels.check
 
     def believe_all(levels: Levels, node: Node) -> None:

@@ -56,7 +56,7 @@ FAILING = ("kill", "partition", "snapshot", "cut between shards", "kill in a mov
 
 
 @pytest.mark.slow
-def test_queues_stay_exact_and_fencing_tokens_increase_during_slot_moves():
+def test_queues_lose_or_repeat_nothing_and_fencing_tokens_increase_while_slots_move():
     clients = run_with(faults=TAKER_FAULTS, takers=3, lockers=3)
     assert len(clients["w0"].queue.taken) > 10
     assert len(register_of(clients.values()).holders) > 1
@@ -83,7 +83,7 @@ def test_consumer_group_survives_slot_moves_and_no_message_arrives_twice():
 
 
 @pytest.mark.slow
-def test_idempotent_stream_jobs_and_compare_and_set_survive_slot_moves():
+def test_job_queue_on_stream_and_compare_and_set_lock_stay_correct_while_slots_move():
     clients = run_with(faults=FAILING, stream_workers=3, swappers=3)
     assert len(clients["xw0"].jobs.finished) > 3
     assert clients["cas0"].known.handovers > 3

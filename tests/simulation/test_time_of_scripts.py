@@ -13,7 +13,7 @@ from kvservice.simulation.world import World
     [(b"SET k v PX 20", b"'GET', 'k'"), (b"HSETEX k PX 20 FIELDS 1 f v", b"'HGET', 'k', 'f'")],
     ids=["key", "field"],
 )
-def test_read_only_script_that_sees_expiry_replies_only_after_log_time_reaches_it(write, read):
+def test_read_only_script_reports_key_as_expired_only_after_leader_timestamp_passes_its_expiry(write, read):
     world = World(0, Conditions(3, pause_us=1 << 40))
     world.clock.run_until(5_000_000)
     host = world.leader()

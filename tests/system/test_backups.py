@@ -100,7 +100,7 @@ def known_backups(node: NodeProcess) -> Any:
         return json.load(response)["backups"]
 
 
-def test_point_in_time_restore_matches_model_for_backup_taken_across_failover(tmp_path: Path) -> None:
+def test_point_in_time_restore_gives_expected_data_from_backup_taken_across_failover(tmp_path: Path) -> None:
     model, target, output = Model(), tmp_path / "target", tmp_path / "follow.log"
     with ClusterProcesses(tmp_path, 3, *CALM) as cluster:
         leader = cluster.leader()
@@ -326,7 +326,7 @@ def test_backup_rejects_node_rolled_back_to_older_copy_of_its_disk(tmp_path: Pat
         assert "log differs" in back_up(target, other, code=2)
 
 
-def test_backup_requires_full_permissions_and_restores_users_but_not_blocked_clients(
+def test_backup_made_with_full_permissions_restores_users_but_not_blocked_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target, signer = tmp_path / "target", authority(tmp_path, "ca")

@@ -114,7 +114,7 @@ def test_client_tracking_redirect_to_client_of_another_node_is_rejected(whole):
         Connection(whole["n1"]).ask("CLIENT", "TRACKING", "ON", "REDIRECT", Connection(whole["n2"]).id)
 
 
-def test_client_list_and_kill_filters_cover_all_nodes_with_cluster_scope(whole):
+def test_client_list_and_kill_filters_cover_all_nodes_when_configured_as_cluster_wide(whole):
     caller, subscriber, other = (Connection(node) for node in whole.running())
     subscriber.ask("SUBSCRIBE", "listed")
     until(lambda: all(map(caller.lists, (caller, subscriber, other))), "all to be listed")
@@ -134,7 +134,7 @@ def test_client_list_and_kill_filters_cover_all_nodes_with_cluster_scope(whole):
     until(is_killed_by_address, "the connection to be closed")
 
 
-def test_client_pause_and_unpause_affect_all_nodes_with_cluster_scope(whole):
+def test_client_pause_and_unpause_affect_all_nodes_when_configured_as_cluster_wide(whole):
     first, second, writer = (Connection(node) for node in whole.running())
     first.answer("CLIENT", "PAUSE", 600_000, "WRITE")
     writer.raw.send_command("SET", "paused", 1)
@@ -158,7 +158,7 @@ def test_permissions_and_deleted_users_apply_across_nodes(whole):
     until(limited.is_closed, "the user's connection to be closed")
 
 
-def test_subscribers_of_all_nodes_are_counted_and_monitor_stays_per_node(whole):
+def test_pubsub_commands_count_subscribers_of_all_nodes(whole):
     subscribers = [Connection(node) for node in whole.running()]
     for number, subscriber in enumerate(subscribers):
         for words in (("SUBSCRIBE", "counted"), ("SSUBSCRIBE", "counted"), ("PSUBSCRIBE", f"count*{number}")):
@@ -184,7 +184,7 @@ def test_info_role_and_wait_report_two_replicas_on_every_node(whole):
         until(lambda: client.info("replication")["connected_slaves"] == len(client.role()[2]) == 2, "two replicas")  # noqa: B023
 
 
-def test_client_list_skips_paused_node_which_closes_its_subscribers_on_resume(tmp_path):
+def test_client_list_omits_clients_of_frozen_node(tmp_path):
     options = ("--cut-off-after-ms", "2000", "--fsync", "os", *OF_THE_CLUSTER)
     with ClusterProcesses(tmp_path, 3, *options) as cluster:
         silent, other = cluster.followers()

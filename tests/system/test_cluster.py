@@ -84,7 +84,7 @@ def test_leader_transfers_leadership_before_graceful_shutdown(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_node_with_lost_disk_rejoins_in_quarantine_and_catches_up(tmp_path: Path) -> None:
+def test_node_that_lost_its_disk_rejoins_and_does_not_vote_until_caught_up(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         writer.wait_for(100)
         for node in (cluster.followers()[0], cluster.leader()):
@@ -245,7 +245,7 @@ def test_node_exits_with_code_1_when_peer_address_is_in_use(tmp_path: Path) -> N
         assert second.has_said("listen_failed")
 
 
-def test_initial_member_that_crashed_during_bootstrap_starts_without_quarantine(tmp_path: Path) -> None:
+def test_member_that_crashed_during_bootstrap_is_not_treated_as_having_lost_its_data(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         late = cluster.followers()[0]
         late.kill()

@@ -127,7 +127,9 @@ def test_wait_command_completes_across_leader_change(lasting: ClusterProcesses) 
     assert answers == [2]
 
 
-def test_write_with_request_id_runs_once_despite_retries_on_other_nodes_and_restarts(cluster: ClusterProcesses) -> None:
+def test_write_with_idempotency_key_runs_once_despite_retries_on_other_nodes_and_restarts(
+    cluster: ClusterProcesses,
+) -> None:
     for node in cluster.nodes.values():
         assert increment(node, b"n", "first") == 1
     leader = cluster.leader()
@@ -149,7 +151,7 @@ def has_on_disk(node: ClusterNode, text: str) -> bool:
     return any(text.encode() in segment.read_bytes() for segment in (node.data_dir / "wal").glob("*.wal"))
 
 
-def test_retried_write_with_request_id_runs_once_when_leader_died_before_replying(tmp_path: Path) -> None:
+def test_retried_write_with_idempotency_key_runs_once_when_leader_died_before_replying(tmp_path: Path) -> None:
     """Two of four nodes have the write, so it is not answered. The next leader needs the vote of one that has it."""
     request_id = "the only increment"
     # The long timeout keeps the leader from stepping down without a majority before the write has reached it.
@@ -217,7 +219,7 @@ async def write_all(stream: Any, batches: list[list[str]]) -> None:
         await stream.write(kv_pb2.PipelineRequest(batch_id=number, commands=commands))
 
 
-def test_replies_for_request_ids_survive_restart_from_snapshot(cluster: ClusterProcesses) -> None:
+def test_retry_with_idempotency_key_gets_original_reply_after_restart_from_snapshot(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     assert increment(leader, b"n", "first") == 1
     for node in cluster.nodes.values():
@@ -231,7 +233,7 @@ def test_replies_for_request_ids_survive_restart_from_snapshot(cluster: ClusterP
         assert increment(node, b"n", "first") == 1
 
 
-def test_all_nodes_report_equal_state_digests(lasting: ClusterProcesses) -> None:
+def test_all_nodes_report_equal_data_checksums(lasting: ClusterProcesses) -> None:
     client = lasting["n1"].client()
 
     def all_agree() -> bool:

@@ -50,7 +50,7 @@ def moved(cluster, number, key, plane="cluster"):
 
 
 @pytest.mark.parametrize(("here", "there"), [(0, 1), (1, 0)])
-def test_cluster_port_returns_moved_for_key_of_another_shard(cluster, here, there):
+def test_port_for_cluster_clients_returns_moved_for_key_of_another_shard(cluster, here, there):
     own, foreign = cluster.key_on(here), cluster.key_on(there)
     redirected = moved(cluster, there, foreign)
     with connect(cluster, here) as client:
@@ -81,7 +81,7 @@ def test_moved_reply_to_tls_client_names_tls_port(cluster, certificates):
         assert client.say(f"GET {key}") == [moved(cluster, 1, key, "cluster_tls")]
 
 
-def test_countkeysinslot_is_local_on_cluster_port_and_relayed_on_regular_port(cluster):
+def test_countkeysinslot_is_forwarded_to_owning_shard_except_on_port_for_cluster_clients(cluster):
     key = cluster.key_on(1, "counted")
     count = f"CLUSTER COUNTKEYSINSLOT {slot_of(key.encode())}"
     with connect(cluster, 1) as owner, connect(cluster, 0) as other, connect(cluster, 0, "resp") as plain:
@@ -131,7 +131,7 @@ def test_moved_reply_names_new_leader_of_owning_shard(tmp_path):
 
 
 @pytest.mark.parametrize("compiled", ["yes", "no"])
-def test_cluster_port_opens_after_shard_prepare_and_again_after_restart(tmp_path, compiled):
+def test_port_for_cluster_clients_opens_once_sharding_is_enabled_and_again_after_restart(tmp_path, compiled):
     [port] = free_ports(1)
     node = NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}")
     node.environment = {} if compiled == "yes" else {"REDAN_COMPILED": "no"}
@@ -145,7 +145,7 @@ def test_cluster_port_opens_after_shard_prepare_and_again_after_restart(tmp_path
         assert cluster_port_client(node).get("key") == b"value"
 
 
-def test_node_keeps_serving_when_cluster_port_is_already_in_use(tmp_path):
+def test_node_keeps_serving_when_its_port_for_cluster_clients_is_already_in_use(tmp_path):
     [port] = free_ports(1)
     with (
         NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}") as node,

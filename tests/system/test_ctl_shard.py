@@ -35,7 +35,7 @@ def refusal(cluster, *arguments):
     return str(raised.value)
 
 
-def test_shard_add_matches_dry_run_skips_large_slot_and_remove_moves_keys_back(tmp_path):
+def test_adding_shard_moves_the_slots_and_keys_that_dry_run_predicted(tmp_path):
     assert slot_of(LARGE.encode()) >= SLOTS // 2, "an even goal takes the last slots"
     with ShardProcesses(tmp_path) as cluster:
         with cluster.nodes()[0].client() as client:

@@ -96,7 +96,7 @@ def test_partitioned_node_keeps_serving_readers_in_stale_read_mode(tmp_path):
     ("settings", "expected_ms"),
     [({}, 5000), ({"leader_wait_ms": 30_000}, 30_000), ({"cut_off_after_ms": 0}, None)],
 )
-def test_partition_detection_delay_follows_cut_off_and_leader_wait_settings(settings, expected_ms):
+def test_time_until_node_considers_itself_partitioned_follows_configured_timeouts(settings, expected_ms):
     status, now_ms, calls = ReplicaStatus(), 0, []
     status.node, detector = Mock(leader_id=None), CutOffDetector(status, Config(**settings))
     status.on_cut_off.append(lambda: calls.append(now_ms))

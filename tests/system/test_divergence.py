@@ -242,7 +242,7 @@ def _check_that_it_refuses(node, channel):
         assert (response.code, REFUSAL in response.read().decode()) == (503, True)
 
 
-def test_ctl_diff_and_repair_require_full_permissions_and_repair_rejects_non_member(tmp_path):
+def test_cli_diff_and_repair_commands_require_full_permissions(tmp_path):
     with ClusterProcesses(tmp_path, 1) as cluster:
         node = cluster["n1"]
         node.client().execute_command("ACL", "SETUSER", "app", "on", ">secret", "+@all", "~app:*")
@@ -276,7 +276,7 @@ def test_divergence_repair_survives_kill_at_each_step(tmp_path):
 
 
 @pytest.mark.slow
-def test_with_three_different_states_followers_stop_serving_until_operator_picks_one(tmp_path):
+def test_when_all_three_nodes_have_different_data_followers_stop_serving_until_manual_repair(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, (second, third) = cluster.leader(), cluster.followers()
         leader.client().set("key", "10")
@@ -300,7 +300,7 @@ def test_with_three_different_states_followers_stop_serving_until_operator_picks
 
 
 @pytest.mark.slow
-def test_divergence_between_two_voters_needs_manual_repair_that_includes_learner(tmp_path):
+def test_two_voters_with_different_data_need_manual_repair_which_also_repairs_learner(tmp_path):
     with ClusterProcesses(tmp_path, 2) as cluster:
         leader, [odd] = cluster.leader(), cluster.followers()
         leader.client().set("key", "1")

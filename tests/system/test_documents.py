@@ -55,7 +55,7 @@ def test_readme_quickstart_commands_print_documented_output(tmp_path: Path) -> N
             assert output_of("redis-cli", "--no-raw", "-p", port, *shlex.split(command)) == shown
 
 
-def test_readme_quickstart_works_with_redan_ctl_instead_of_redis_cli(tmp_path: Path) -> None:
+def test_readme_quickstart_works_with_redan_cli_instead_of_redis_cli(tmp_path: Path) -> None:
     commands = [shlex.split(command) for command in WITHOUT_REDIS_CLI.findall(first_section())]
     assert len(commands) == 2
     with NodeProcess(tmp_path) as node:

@@ -126,7 +126,7 @@ def test_five_nodes_stay_linearizable_under_double_failures_and_membership_chang
 @pytest.mark.nightly
 @pytest.mark.root
 @needs_namespaces
-def test_five_nodes_stay_linearizable_under_split_and_overlapping_random_faults(tmp_path: Path) -> None:
+def test_five_nodes_stay_linearizable_under_partitions_and_overlapping_random_faults(tmp_path: Path) -> None:
     cluster = NamespaceCluster(tmp_path, 5, *SMALL)
     faults = {
         "killed": kill,
@@ -223,5 +223,5 @@ def test_history_checker_detects_stale_replies_from_second_server() -> None:
         (b"2,1,4,", "out of order: [2, 1, 4]"),
     ],
 )
-def test_append_history_check_reports_missing_repeated_rejected_or_reordered_writes(value: bytes, fault: str) -> None:
+def test_consistency_checker_reports_missing_repeated_rejected_or_reordered_appends(value: bytes, fault: str) -> None:
     assert Entries(acknowledged=[1, 2, 4], refused=[3]).fault_of(value, known=3) == fault

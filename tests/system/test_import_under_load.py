@@ -104,7 +104,7 @@ def mixed_load(source: Server, keys: int) -> Iterator[None]:
         pytest.param(KEYS, id="large", marks=[pytest.mark.nightly, pytest.mark.timeout(0)]),
     ],
 )
-def test_import_from_redis_survives_kills_and_verify_reports_only_injected_difference(
+def test_import_from_redis_under_load_copies_all_data_despite_killed_processes(
     tmp_path: Path, way: str, keys: int
 ) -> None:
     began_s = time.monotonic()

@@ -46,7 +46,7 @@ def wait_until_blocked(control: redis.Redis, count: int) -> None:
         time.sleep(0.01)
 
 
-def test_sigterm_saves_snapshot_and_seals_wal_so_restart_needs_no_replay(tmp_path: Path) -> None:
+def test_sigterm_saves_snapshot_so_that_restart_needs_no_log_replay(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path)
     try:
         node.start()
@@ -260,7 +260,7 @@ def loading_replies(node: NodeProcess) -> list[bytes]:
     return told
 
 
-def test_shutdown_command_seals_wal_and_exits_cleanly(tmp_path: Path) -> None:
+def test_shutdown_command_marks_wal_as_complete_and_exits_cleanly(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         with node.client() as client:
             client.set("k", "v")

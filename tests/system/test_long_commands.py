@@ -99,7 +99,9 @@ def test_script_kill_interrupts_long_command_inside_script(cluster: ClusterProce
     assert asking.eval("return redis.call('ZSCORE', 'scripted', 'm7')", 0) == b"7"
 
 
-def test_killed_follower_replays_long_command_to_same_state(cluster: ClusterProcesses) -> None:
+def test_follower_has_same_data_as_other_nodes_after_crash_and_replay_of_long_command(
+    cluster: ClusterProcesses,
+) -> None:
     follower = cluster.followers()[0]
     assert patient(cluster.leader()).zunionstore("again", ["zset"] * 5) == SIZE
     follower.kill()

@@ -107,5 +107,5 @@ async def test_lagging_follower_loading_snapshot_stays_below_pod_memory_limit(cl
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
 @pytest.mark.parametrize("name", GRPC)
-async def test_load_on_grpc_aio_server_stays_below_pod_memory_limit(aio_cluster, name, through):
+async def test_node_using_python_grpc_server_stays_below_pod_memory_limit_under_load(aio_cluster, name, through):
     await check_load(aio_cluster, name, through)

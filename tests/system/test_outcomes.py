@@ -70,7 +70,7 @@ def forwarded(node: ClusterNode) -> int:
     return int(float(line.split()[-1]))
 
 
-def test_write_without_quorum_returns_unknown_before_redis_py_would_retry_it(tmp_path: Path) -> None:
+def test_write_without_quorum_returns_unknown_error_before_redis_py_would_retry_it(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as running:
         leader, (follower, other) = running.leader(), running.followers()
         host, port = leader.addresses["resp"]
@@ -92,7 +92,7 @@ def test_write_without_quorum_returns_unknown_before_redis_py_would_retry_it(tmp
             assert int(follower.client().get("count") or 0) <= 1
 
 
-async def test_follower_that_loses_leader_distinguishes_unknown_from_not_applied_writes(
+async def test_follower_that_loses_leader_tells_clients_whether_their_writes_may_have_been_applied(
     cluster: ClusterProcesses,
 ) -> None:
     leader, (node, other) = cluster.leader(), cluster.followers()
@@ -121,7 +121,7 @@ async def test_follower_that_loses_leader_distinguishes_unknown_from_not_applied
         assert resp.send([[b"GET", b"by resp"], [b"GET", b"by grpc"]]) == [b"$-1\r\n"] * 2, "they died with the leader"
 
 
-async def test_leader_without_quorum_returns_unknown_for_pending_writes_and_rejects_new_ones(
+async def test_leader_without_quorum_reports_unfinished_writes_as_possibly_applied_and_rejects_new_ones(
     cluster: ClusterProcesses,
 ) -> None:
     leader, others = cluster.leader(), cluster.followers()

@@ -74,7 +74,7 @@ def in_one_batch(node: ClusterNode, *commands: tuple[str, str]) -> list[kv_pb2.V
 
 
 @pytest.mark.parametrize("command", ["SPOP jobs", "SPOP jobs 2", "INCR jobs"])
-def test_write_with_request_id_pipelined_with_script_runs_once(node: ClusterNode, command: str) -> None:
+def test_write_with_idempotency_key_pipelined_with_script_runs_once(node: ClusterNode, command: str) -> None:
     send(node, "SADD jobs a b c d e f g h")
     write = (command, f"{node.name} {command}")
     _, first = in_one_batch(node, (SCRIPT, ""), write)

@@ -28,7 +28,7 @@ def wait_until_recovered(cluster):
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to delay syncs")
-def test_hung_disk_raises_alarm_and_fails_readiness_only_while_others_can_serve(tmp_path, capsys):
+def test_hung_disk_makes_node_unready_only_while_other_nodes_can_serve(tmp_path, capsys):
     cluster = ClusterProcesses(tmp_path, 3, *STEADY)
     disks = {name: Disk(tmp_path / f"{name}.disk") for name in cluster.nodes}
     for name, disk in disks.items():

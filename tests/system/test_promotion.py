@@ -22,7 +22,7 @@ def not_ready(node: ClusterNode) -> list[str] | None:
     return list(node.status().not_ready) if "grpc" in node.addresses else None
 
 
-def test_auto_promotion_goes_from_one_voter_to_three_and_skips_learners_without_flag(tmp_path: Path) -> None:
+def test_automatic_promotion_goes_from_one_voter_straight_to_three_and_skips_ordinary_learners(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         first, second = cluster["n1"], cluster.joining("n2", *PROMOTED)
         second.launch()
@@ -58,7 +58,7 @@ def test_removed_node_rejoins_as_voter_with_old_data_only_after_being_added(tmp_
 
 
 @pytest.mark.nightly
-def test_learner_is_ready_under_old_version_leader_and_promoted_by_upgraded_one(tmp_path: Path) -> None:
+def test_learner_is_promoted_automatically_only_once_leader_is_upgraded_from_old_release(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 2)
     for node in cluster.nodes.values():
         released_program("b11048f").is_run_by(node)

@@ -20,7 +20,7 @@ def endpoints_of(cluster: ClusterProcesses) -> list[str]:
     return [node.grpc_endpoint for node in cluster.nodes.values()]
 
 
-def test_key_range_read_completes_across_failover_and_delete_reaches_every_node(tmp_path: Path) -> None:
+def test_reading_range_of_keys_returns_all_of_them_despite_failover(tmp_path: Path) -> None:
     names = [f"k{number:05}" for number in range(COUNT)]
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         cluster.leader().client().mset(dict.fromkeys(names, "v"))
@@ -42,7 +42,7 @@ def test_key_range_read_completes_across_failover_and_delete_reaches_every_node(
                 assert left == [name for name in names if not name.startswith("k1")]
 
 
-def test_ctl_watch_prints_every_change_in_order_across_failover(tmp_path: Path) -> None:
+def test_cli_watch_prints_every_change_in_order_across_failover(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         endpoints = [word for endpoint in endpoints_of(cluster) for word in ("--endpoint", endpoint)]
         watch = [sys.executable, "-m", "kvservice", "ctl", "watch", "--prefix", "w", "--json", *endpoints]

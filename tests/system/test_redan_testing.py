@@ -41,7 +41,7 @@ def processes_in(folder):
     return found
 
 
-def test_documented_redan_testing_examples_pass_and_leave_no_process_or_file(tmp_path, temporary):
+def test_documented_examples_that_start_test_clusters_pass_and_leave_no_process_or_file(tmp_path, temporary):
     assert len(FIXTURE_EXAMPLE.splitlines()) <= 15
     (tmp_path / "test_queue.py").write_text(FIXTURE_EXAMPLE)
     for arguments, expected in (
@@ -54,7 +54,7 @@ def test_documented_redan_testing_examples_pass_and_leave_no_process_or_file(tmp
 
 
 @pytest.mark.parametrize("moment", ["starting", "ready"])
-def test_redan_testing_leaves_no_process_or_file_when_test_run_is_killed(temporary, moment):
+def test_library_for_test_clusters_leaves_no_process_or_file_when_test_run_is_killed(temporary, moment):
     program = "import redan_testing, time; cluster = redan_testing.Cluster(3); print(flush=True); time.sleep(300)"
     deadline = time.monotonic() + 2 * TIMEOUT_S
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, start_new_session=True) as run:
@@ -72,7 +72,7 @@ def test_redan_testing_leaves_no_process_or_file_when_test_run_is_killed(tempora
     assert list(temporary.iterdir()) == []
 
 
-def test_redan_testing_node_keeps_data_and_address_across_restart(temporary):
+def test_node_of_test_cluster_keeps_data_and_address_across_restart(temporary):
     with Cluster(1, requirepass="secret") as cluster:
         [node] = cluster.nodes
         with redis.Redis(node.host, node.port, password="secret") as client:
@@ -91,7 +91,7 @@ def logged_in_user(url):
         return client.acl_whoami()
 
 
-def test_urls_log_in_with_special_characters_and_over_tls(tmp_path):
+def test_redis_urls_of_test_cluster_work_over_tls_and_with_special_characters_in_password(tmp_path):
     own = Certificates(tmp_path).good
     files = {"tls_cert": own.certificate, "tls_key": own.key, "tls_ca": own.authority}
     with Cluster(2, requirepass="p@ss:w/rd %41?#é", **files) as cluster:
@@ -99,7 +99,7 @@ def test_urls_log_in_with_special_characters_and_over_tls(tmp_path):
             assert logged_in_user(node.redis_url) == logged_in_user(node.redis_tls_url) == "default"
 
 
-def test_urls_log_in_as_a_user_if_the_default_user_is_off():
+def test_redis_url_of_test_cluster_logs_in_as_another_user_if_default_user_is_off():
     users = "user default off\nuser app on >a@b/c ~* +@all\nuser other on >secret ~* +@all"
     with Cluster(1, acl_users=users) as cluster:
         [node] = cluster.nodes
@@ -109,13 +109,13 @@ def test_urls_log_in_as_a_user_if_the_default_user_is_off():
             logged_in_user(node.redis_tls_url)
 
 
-def test_redan_testing_cluster_error_names_invalid_setting(temporary):
+def test_starting_test_cluster_with_invalid_setting_raises_error_that_names_it(temporary):
     with pytest.raises(ClusterError, match="maxmemory"):
         Cluster(1, maxmemory="plenty")
     assert (processes_in(temporary), list(temporary.iterdir())) == ([], [])
 
 
-def test_redan_testing_and_sync_command_neither_fork_nor_import_from_user_project(tmp_path, monkeypatch):
+def test_starting_test_cluster_and_running_sync_neither_fork_nor_import_modules_of_user_project(tmp_path, monkeypatch):
     for name in ("kvservice", "persistence", "replication", "redan_testing"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text("raise SystemExit('imported from the project')")

@@ -242,7 +242,7 @@ def test_aof_import_routes_commands_to_shards_and_rejects_cross_slot_commands(
         assert (ended.code, "is not within one slot" in ended.said, node("DBSIZE")) == (1, True, 2), ended
 
 
-def test_import_release_deadlines_restores_key_expiry_on_all_shards(node: Node, shards: ShardProcesses) -> None:
+def test_cli_reactivates_ttls_suspended_during_import_on_all_shards(node: Node, shards: ShardProcesses) -> None:
     keys = [shards.key_on(number, "held") for number in (0, 1)]
     for process, key in zip(shards.nodes(), keys, strict=True):
         record = b"\xfc%b\0%c%b\x01v" % ((4_000_000_000_000).to_bytes(8, "little"), len(key), key.encode())
@@ -252,7 +252,7 @@ def test_import_release_deadlines_restores_key_expiry_on_all_shards(node: Node, 
     assert [node("PEXPIRETIME", key) for key in keys] == [4_000_000_000_000] * 2
 
 
-def test_live_import_works_into_one_shard_but_is_rejected_with_two(node: Node, tmp_path: Path) -> None:
+def test_live_import_from_redis_works_with_one_shard_but_is_rejected_with_two(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path / "source") as source, ShardProcesses(tmp_path) as cluster:
         ended = node.redan("import", source.url, "--flush")
         assert (ended.code, "only into one shard" in ended.said) == (1, True), ended
@@ -282,7 +282,7 @@ def test_live_import_works_into_one_shard_but_is_rejected_with_two(node: Node, t
 
 
 @pytest.mark.nightly
-def test_live_import_started_before_shard_prepare_blocks_rebalance(tmp_path: Path) -> None:
+def test_live_import_from_redis_started_before_sharding_is_enabled_blocks_rebalance(tmp_path: Path) -> None:
     with (
         redis_server(tmp_path / "source") as source,
         ShardProcesses(tmp_path) as cluster,
@@ -300,7 +300,7 @@ def test_live_import_started_before_shard_prepare_blocks_rebalance(tmp_path: Pat
 
 
 @pytest.mark.nightly
-def test_live_import_into_shard_applies_each_command_once_across_failover(tmp_path: Path) -> None:
+def test_live_import_from_redis_into_shard_applies_each_command_once_across_failover(tmp_path: Path) -> None:
     writes = "INCR rounds;RPUSH list{k} {n};SET text{k} {n} EX 9000;MULTI;INCR one;INCR other;EXEC"
     with (
         redis_server(tmp_path / "source") as source,

@@ -81,7 +81,7 @@ def test_connected_clients_see_no_error_and_lose_no_write_when_cluster_is_sharde
             assert waiting.result().acquired
 
 
-def test_commands_are_relayed_between_shards_through_followers_and_node_failures(tmp_path):
+def test_commands_are_forwarded_to_other_shards_through_followers_and_despite_node_failures(tmp_path):
     """One test, because starting six nodes is most of its time."""
     options = ("--leader-wait-ms", "60000", "--outcome-timeout-ms", "60000")
     with ShardProcesses(tmp_path, shards=1, nodes=3, options=options) as cluster:

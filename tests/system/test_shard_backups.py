@@ -150,7 +150,7 @@ def test_continuous_backup_of_shards_to_s3_over_tls_survives_failovers(tmp_path:
     assert restored_keys(target, tmp_path / "new") == keys
 
 
-def test_import_renews_slot_move_lock_and_import_or_export_fails_if_slots_move(
+def test_import_or_export_fails_if_slots_move_between_shards_while_it_runs(
     cluster: ShardProcesses, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home, file = cluster.nodes()[0], tmp_path / "dump.rdb"

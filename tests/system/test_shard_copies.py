@@ -167,7 +167,7 @@ def test_shards_restored_one_by_one_form_cluster_separate_from_original(
 
 
 @pytest.mark.parametrize("lost", [pytest.param(0, marks=pytest.mark.nightly), 1])
-def test_restored_shard_is_adopted_only_if_its_slot_ownership_is_current(
+def test_restored_shard_replaces_lost_one_only_if_no_slots_moved_since_backup(
     cluster: ShardProcesses, tmp_path: Path, lost: int
 ) -> None:
     nodes, key = cluster.nodes(), cluster.key_on(lost)
@@ -203,7 +203,7 @@ def test_restored_shard_is_adopted_only_if_its_slot_ownership_is_current(
 
 
 @pytest.mark.nightly
-def test_shard_after_redan_recover_serves_only_once_adopted(cluster: ShardProcesses) -> None:
+def test_recovered_shard_serves_only_after_operator_accepts_it_back_into_cluster(cluster: ShardProcesses) -> None:
     (home, other), key = cluster.nodes(), cluster.key_on(1)
     other.kill()
     redan("recover", other.data_dir, "--name", other.name, "--yes")
@@ -214,7 +214,9 @@ def test_shard_after_redan_recover_serves_only_once_adopted(cluster: ShardProces
     assert sorted(keys_of(home)) == sorted(KEYS)
 
 
-def test_shard_restarted_alone_serves_only_after_ctl_serve_or_contact_with_another(cluster: ShardProcesses) -> None:
+def test_shard_restarted_alone_serves_only_after_reaching_another_shard_or_operator_override(
+    cluster: ShardProcesses,
+) -> None:
     (home, other), key = cluster.nodes(), cluster.key_on(1)
     for way in ("operator", "another shard"):
         home.kill()
@@ -270,7 +272,7 @@ def test_rdb_files_of_several_primaries_are_split_across_shards_and_exported_as_
             assert node.redan("import", loaded.url, "--verify")[:2] == (0, "")
 
 
-def test_import_lock_blocks_slot_moves_and_shard_rejects_keys_it_does_not_own(cluster: ShardProcesses) -> None:
+def test_slots_cannot_move_between_shards_while_import_holds_lock_on_slot_map(cluster: ShardProcesses) -> None:
     home = cluster.nodes()[0]
     version = int(json.loads(ctl(home, "list", "-o", "json"))["goal_version"])
     with Target([endpoint_of(home)]) as target:

@@ -112,7 +112,7 @@ def test_sharded_transactions_need_one_slot_but_pipelines_do_not(client, plain):
     assert client.pipeline().increment("{b}t1").increment("{a}t1").execute() == [2, 1]
 
 
-def test_sharded_lease_accepts_only_keys_with_home_hash_tag(client):
+def test_lease_in_sharded_cluster_accepts_only_keys_whose_hash_tag_is_the_word_home(client):
     with client.lease(300) as lease:
         client.set("{home}leased", "v", lease_id=lease.id)
         with pytest.raises(RequestError, match=r"hash tag \{home}"):
@@ -144,7 +144,7 @@ def test_lock_is_exclusive_across_clients_of_all_shards(cluster, client):
         fenced_set("{a}fenced", waiter.token)
 
 
-def test_scan_covers_all_shards_but_key_range_needs_hash_tag(cluster, client, plain):
+def test_scan_covers_all_shards_but_grpc_range_rpc_needs_hash_tag(cluster, client, plain):
     keys = {b"scan:%d" % number for number in range(50)}
     for key in [*keys, "{b}range:1", "{b}range:2"]:
         client.set(key, "v")

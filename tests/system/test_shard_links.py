@@ -11,7 +11,7 @@ from tests.harness.shard_processes import ShardProcesses
 
 
 @pytest.mark.slow
-def test_shard_reconnects_to_shard_0_after_its_failover(tmp_path: Path) -> None:
+def test_shard_reconnects_to_first_shard_after_leader_of_first_shard_is_killed(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("a secret that is long enough")
     options = ("--cluster-secret-file", str(secret), "--election-timeout-ms", "2000")

@@ -160,7 +160,7 @@ def has_report_of(node, name):
         return any(member["name"] == name and member["version"] for member in json.load(answer)["members"])
 
 
-def test_slot_move_waits_for_member_with_too_few_databases_which_later_fails_to_start(tmp_path):
+def test_slot_move_waits_while_member_of_target_shard_has_too_few_databases(tmp_path):
     with ShardProcesses(tmp_path) as cluster:
         cluster.prepare()
         cluster.start(1)

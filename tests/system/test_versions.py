@@ -47,7 +47,7 @@ def version_at(cluster: ClusterProcesses, node: ClusterNode, key: bytes) -> int:
     return found[0].version
 
 
-def test_compare_and_set_by_key_version_counts_exactly_across_failover(tmp_path: Path) -> None:
+def test_compare_and_set_by_key_version_loses_or_repeats_no_increment_across_failover(tmp_path: Path) -> None:
     is_killed = Event()
     with ClusterProcesses(tmp_path, 3) as cluster, Client(endpoints_of(cluster), settings=PATIENT) as client:
         client.hash_set("quiet", {"f": "v"})

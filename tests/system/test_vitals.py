@@ -69,7 +69,7 @@ def commands_in(history):
     return tuple(round(history["series"][name][-1] * history["step_s"]) for name in ("reads", "writes"))
 
 
-def test_history_endpoint_of_every_node_counts_each_cluster_command_once(cluster):
+def test_metrics_history_on_every_node_counts_each_command_sent_to_any_node_once(cluster):
     # At a new cluster's first entry, followers reopen their stream to the leader, and a read in flight runs twice.
     cluster.leader().client().config_set("maxmemory", "1gb")
     cluster.until_all_applied()

@@ -133,7 +133,7 @@ def test_blocked_xread_clients_receive_each_entry_once_across_failover(tmp_path:
         other.close()
 
 
-def test_blocking_pop_with_request_id_pops_once_when_retried_after_its_node_dies(tmp_path: Path) -> None:
+def test_blocking_pop_with_idempotency_key_pops_once_when_retried_after_its_node_dies(tmp_path: Path) -> None:
     """The first job is given to the wait of the dead node, or to the repetition if that wait has ended before."""
     request = kv_pb2.ListPopRequest(keys=[b"jobs"], wait={"seconds": 600}, request_id="one")
     with ClusterProcesses(tmp_path, 3, *CALM) as cluster:

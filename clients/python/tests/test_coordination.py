@@ -46,7 +46,7 @@ def page(*keys: bytes, more: str = "") -> kv_pb2.RangeResponse:
     return kv_pb2.RangeResponse(entries=entries, next_page_token=more)
 
 
-def test_client_range_reads_all_pages_and_retries_failed_calls(node: Node) -> None:
+def test_client_listing_of_keys_reads_all_pages_and_retries_failed_requests(node: Node) -> None:
     node.answers = [page(b"a", b"b", more="2"), unknown(), page(more="3"), not_applied(), page(b"c")]
     with Client(node.address, settings=QUICK) as client:
         found = list(client.range(prefix="", page_size=2, keys_only=True, reverse=True, read_mode="stale"))
@@ -65,7 +65,7 @@ def refused() -> Any:
 
 
 @pytest.mark.parametrize(("limit", "pages"), [(1, 1), (2, 1), (3, 2), (0, 2)])
-def test_client_range_stops_fetching_pages_at_its_limit(node: Node, limit: int, pages: int) -> None:
+def test_client_listing_of_keys_stops_fetching_pages_at_requested_limit(node: Node, limit: int, pages: int) -> None:
     node.answers = [page(b"a", b"b", more="2"), page(b"c", b"d")]
     with Client(node.address, settings=QUICK) as client:
         found = list(client.range(start="a", end="x", limit=limit))
@@ -101,7 +101,7 @@ def told(index: int, *values: int) -> kv_pb2.WatchResponse:
     [not_applied("SHUTTING_DOWN"), Refusal(grpc.StatusCode.UNAVAILABLE), None],
     ids=["shutting down", "connection lost", "ended in order"],
 )
-def test_client_watch_resumes_on_another_node_from_its_last_position(
+def test_client_resumes_watching_keys_on_another_node_where_it_left_off(
     node: Node, other: Node, end: Refusal | None
 ) -> None:
     node.answers = [[told(5), told(6, 1, 2), told(8, 3), end]]
@@ -117,7 +117,7 @@ def compacted(first: int) -> Refusal:
     return Refusal(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED", outcome="rejected", first_index=str(first))
 
 
-def test_client_watch_raises_compacted_error_only_when_all_nodes_lack_the_changes(node: Node, other: Node) -> None:
+def test_client_watching_keys_raises_compacted_error_only_if_no_node_has_the_changes(node: Node, other: Node) -> None:
     node.answers = [[told(5), told(6, 1), Refusal(grpc.StatusCode.UNAVAILABLE)], [compacted(9)]]
     other.answers = [[told(7), told(8, 2), Refusal(grpc.StatusCode.UNAVAILABLE)], [compacted(20)]]
     with Client([node.address, other.address], settings=QUICK) as client, client.watch("k") as watch:
@@ -127,7 +127,7 @@ def test_client_watch_raises_compacted_error_only_when_all_nodes_lack_the_change
                 next(watch)
 
 
-def test_client_watch_switches_away_from_node_that_has_no_leader(node: Node, other: Node) -> None:
+def test_client_watching_keys_switches_away_from_node_that_has_no_leader(node: Node, other: Node) -> None:
     quiet = told(5)
     node.answers = [[quiet, quiet, quiet]]
     other.answers = [[told(5), told(6, 1)]]
@@ -137,14 +137,14 @@ def test_client_watch_switches_away_from_node_that_has_no_leader(node: Node, oth
         assert next(watch).value == b"1"
 
 
-def test_client_watch_works_without_permission_for_status_rpc(node: Node) -> None:
+def test_client_can_watch_keys_without_permission_to_read_cluster_status(node: Node) -> None:
     node.answers = [[told(5), told(5), told(6, 1)]]
     node.status = refused
     with Client(node.address, settings=QUICK) as client, client.watch("k") as watch:
         assert next(watch).value == b"1"
 
 
-def test_client_watch_fails_when_no_node_is_available_and_can_be_retried(node: Node) -> None:
+def test_watching_keys_fails_when_no_node_is_available_and_can_be_retried(node: Node) -> None:
     node.answers = [[told(5), Refusal(grpc.StatusCode.UNAVAILABLE)], [Refusal(grpc.StatusCode.UNAVAILABLE)]]
     with Client(node.address, settings=SHORT) as client, client.watch("k") as watch:
         with pytest.raises(NotAppliedError):
@@ -167,7 +167,7 @@ def test_client_reports_lease_lost_after_ttl_when_keep_alives_fail(node: Node) -
     assert {method for method, _ in node.asked} == {"LeaseGrant", "LeaseKeepAlive"}
 
 
-def test_client_reports_lease_lost_immediately_on_lease_not_found(node: Node) -> None:
+def test_client_reports_lease_as_lost_as_soon_as_server_does_not_find_it(node: Node) -> None:
     node.answers = [kv_pb2.LeaseGrantResponse(lease_id=7, ttl=Duration(seconds=3)), GONE]
     with Client(node.address, settings=QUICK) as client:
         lease = client.lease(3)
@@ -220,7 +220,7 @@ def test_client_retries_lock_request_with_same_lease_id(node: Node) -> None:
     assert {request.lease_id for request in asked} == {7}
 
 
-def test_client_retries_transaction_with_same_request_id(node: Node) -> None:
+def test_client_retries_transaction_with_same_idempotency_key(node: Node) -> None:
     node.answers = [unknown(), kv_pb2.TxnResponse(succeeded=True, values=[kv_pb2.Value(integer=1)])]
     with Client(node.address, settings=QUICK) as client:
         transaction = client.transaction()
@@ -243,7 +243,7 @@ def keys_streamed(key: bytes, token: str) -> kv_pb2.ScanStreamResponse:
     return kv_pb2.ScanStreamResponse(entries=[kv_pb2.ScanEntry(key=key)], next_page_token=token)
 
 
-def test_client_scan_stream_resumes_from_last_page_token(node: Node) -> None:
+def test_client_resumes_interrupted_scan_from_last_page_token(node: Node) -> None:
     node.answers = [
         [keys_streamed(b"a", "1"), Refusal(grpc.StatusCode.UNAVAILABLE)],
         [not_applied()],
@@ -256,7 +256,7 @@ def test_client_scan_stream_resumes_from_last_page_token(node: Node) -> None:
     assert {(request.match, request.read_mode) for request in node.requests()} == {(b"*", kv_pb2.READ_MODE_STALE)}
 
 
-def test_client_scan_stream_fails_when_no_node_can_resume_it(node: Node) -> None:
+def test_client_fails_interrupted_scan_when_no_node_can_resume_it(node: Node) -> None:
     node.answers = [[keys_streamed(b"a", "1"), unknown()], [unknown()]]
     with Client(node.address, settings=SHORT) as client:
         keys = client.scan_stream()

@@ -63,7 +63,7 @@ def outcome(owner: str, method: str, **given: Any) -> str:
 @pytest.mark.parametrize(
     ("owner", "method", "name", "hint"), [one for one in parameters() if one[2] in ("ttl", "wait", "timeout")]
 )
-def test_timedelta_means_the_same_as_seconds(owner: str, method: str, name: str, hint: Any) -> None:
+def test_client_treats_timedelta_like_the_same_number_of_seconds(owner: str, method: str, name: str, hint: Any) -> None:
     assert timedelta in get_args(hint)
     if (method, name) == ("lock", "wait"):
         assert Client(ADDRESS).lock("l", wait=timedelta(minutes=2))._wait == 120
@@ -75,7 +75,7 @@ def test_timedelta_means_the_same_as_seconds(owner: str, method: str, name: str,
         outcome(owner, method, **{name: "2m"})
 
 
-def test_settings_and_wait_lost_take_a_timedelta() -> None:
+def test_client_accepts_timedelta_in_settings_and_as_timeout_of_waiting_for_lock_loss() -> None:
     assert Settings(*[timedelta(milliseconds=1500)] * 4) == Settings(1.5, 1.5, 1.5, 1.5)
     assert not Client(ADDRESS).lock("l").wait_lost(timedelta())
 

@@ -71,7 +71,7 @@ def test_client_splits_large_pipeline_into_several_messages(node: Node) -> None:
     assert max(len(request.commands) for request in node.requests()) == COMMANDS_PER_MESSAGE
 
 
-def test_client_pipeline_resends_unanswered_commands_with_same_request_ids(node: Node) -> None:
+def test_client_pipeline_resends_unanswered_commands_with_same_idempotency_keys(node: Node) -> None:
     node.answers = [all_ok, Refusal(grpc.StatusCode.UNAVAILABLE), all_ok]
     with Client(node.address, settings=QUICK) as client:
         pipeline = client.pipeline()
@@ -102,7 +102,7 @@ def test_client_pipeline_resends_only_commands_that_failed_with_retryable_errors
     assert names(node.requests()[1]) == [b"b", b"d"]
 
 
-def test_broken_pipeline_stream_without_request_ids_reports_unknown_outcome(node: Node) -> None:
+def test_broken_pipeline_without_idempotency_keys_reports_that_writes_may_have_been_applied(node: Node) -> None:
     node.answers = [all_ok, Refusal(grpc.StatusCode.UNAVAILABLE)]
     with Client(node.address, settings=QUICK, request_ids=False) as client:
         pipeline = client.pipeline()
@@ -121,7 +121,9 @@ NOT_THE_ANSWERS: dict[str, Answer] = {
 
 
 @pytest.mark.parametrize("answer", NOT_THE_ANSWERS.values(), ids=NOT_THE_ANSWERS)
-def test_pipeline_message_with_missing_or_mismatched_response_has_unknown_outcome(node: Node, answer: Answer) -> None:
+def test_client_reports_that_writes_may_have_been_applied_if_pipeline_reply_is_missing_or_wrong(
+    node: Node, answer: Answer
+) -> None:
     node.answers = [answer]
     with Client(node.address, settings=QUICK, request_ids=False) as client:
         results = client.pipeline().increment("a").increment("b").execute(raise_errors=False)
@@ -140,7 +142,7 @@ async def test_pipeline_message_with_missing_or_mismatched_response_is_resent_un
     assert lost == again
 
 
-def test_pipelined_command_keeps_unknown_outcome_when_its_retry_is_refused(node: Node) -> None:
+def test_pipelined_write_that_may_have_been_applied_is_still_reported_so_after_refused_retry(node: Node) -> None:
     lost = failed("LEADERSHIP_LOST", kv_pb2.OUTCOME_UNKNOWN)
     refused = failed("OUT_OF_MEMORY", kv_pb2.OUTCOME_NOT_APPLIED)
     wrong = failed("WRONG_TYPE", kv_pb2.OUTCOME_REJECTED)
@@ -161,7 +163,7 @@ def test_pipelined_command_keeps_unknown_outcome_when_its_retry_is_refused(node:
     [lambda _: Refusal(grpc.StatusCode.UNAVAILABLE), *NOT_THE_ANSWERS.values()],
     ids=["the connection breaks", *NOT_THE_ANSWERS],
 )
-def test_commands_of_lost_pipeline_message_keep_unknown_outcome_when_retry_is_refused(
+def test_writes_in_lost_pipeline_message_are_reported_as_possibly_applied_after_refused_retry(
     node: Node, broken: Callable[[kv_pb2.PipelineRequest], object]
 ) -> None:
     refused = failed("OUT_OF_MEMORY", kv_pb2.OUTCOME_NOT_APPLIED)

@@ -41,7 +41,7 @@ async def awaited() -> AsyncIterator[AsyncClient]:
         yield one
 
 
-def test_client_reads_key_ranges_in_order_and_deletes_them(client: Client) -> None:
+def test_client_lists_and_deletes_keys_between_two_bounds_in_sorted_order(client: Client) -> None:
     client.set_many({f"user:{number:03}": number for number in range(100)})
     client.hash_set("user:h", {"f": 1})
     client.set("v", "behind")
@@ -97,7 +97,7 @@ def test_client_reads_accept_linearizable_and_stale_read_modes(client: Client) -
     assert client.execute("GET", "none", read_mode="stale") is None
 
 
-def test_client_watch_reports_new_changes_and_can_start_from_a_position(client: Client) -> None:
+def test_client_watching_keys_receives_new_changes_and_can_start_from_earlier_ones(client: Client) -> None:
     client.set("user:1", "old")
     with client.watch(prefix="user:", with_previous=True) as watch, client.watch("user:2") as one:
         client.set("other", 1)
@@ -120,7 +120,7 @@ def test_client_watch_reports_new_changes_and_can_start_from_a_position(client: 
         assert next(behind).key == b"user:3"
 
 
-def test_closing_client_watch_ends_iteration_in_another_thread(client: Client) -> None:
+def test_closing_a_key_change_stream_ends_its_iteration_in_another_thread(client: Client) -> None:
     told: Queue[bytes | None] = Queue()
     with client.watch("k") as watch, ThreadPoolExecutor() as threads:
         reading = threads.submit(lambda: [told.put(change.value) for change in watch])
@@ -130,7 +130,9 @@ def test_closing_client_watch_ends_iteration_in_another_thread(client: Client) -
         assert reading.result(30) == [None]
 
 
-async def test_cancelled_wait_on_async_client_watch_loses_no_changes(awaited: AsyncClient) -> None:
+async def test_async_client_loses_no_key_changes_when_waiting_for_the_next_one_is_cancelled(
+    awaited: AsyncClient,
+) -> None:
     async with awaited.watch("k") as watch:
         for number in range(5):
             with pytest.raises(TimeoutError):
@@ -140,7 +142,7 @@ async def test_cancelled_wait_on_async_client_watch_loses_no_changes(awaited: As
             assert (await anext(watch)).value == str(number).encode()
 
 
-async def test_client_watch_from_compacted_position_raises_compacted_error(awaited: AsyncClient) -> None:
+async def test_watching_keys_from_compacted_log_position_raises_compacted_error(awaited: AsyncClient) -> None:
     async with awaited.watch("k"):
         with pytest.raises(CompactedError) as raised:
             await anext(awaited.watch("k", position=Position(1, 0)))
@@ -181,7 +183,7 @@ async def test_client_reports_externally_revoked_lease_as_lost(awaited: AsyncCli
     await lock.__aexit__(ValueError, ValueError(), None)
 
 
-async def test_client_lock_has_one_holder_at_a_time_with_increasing_tokens(awaited: AsyncClient) -> None:
+async def test_client_lock_has_one_holder_at_a_time_with_increasing_fencing_tokens(awaited: AsyncClient) -> None:
     tokens: list[int] = []
     inside = 0
 

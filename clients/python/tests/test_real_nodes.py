@@ -42,7 +42,7 @@ def test_client_string_methods_support_conditional_set_swap_and_increment(client
     assert raised.value.metadata["outcome"] == "rejected"
 
 
-def test_client_sets_keeps_and_removes_key_ttl(client: Client) -> None:
+def test_client_can_set_keep_and_remove_ttl_of_key(client: Client) -> None:
     tomorrow = datetime.now(UTC) + timedelta(days=1)
     assert client.ttl("k") is None
     client.set("k", "v", ttl=1000.5)
@@ -73,7 +73,7 @@ def test_client_multi_key_methods_and_paged_scans_return_all_keys(client: Client
     assert list(client.scan_stream("key:*", with_values=True, page_size=20)) == found
 
 
-def test_client_reads_key_versions_and_transactions_compare_them(client: Client) -> None:
+def test_client_transaction_can_be_conditional_on_version_of_key_read_earlier(client: Client) -> None:
     def holds(version: int) -> bool:
         transaction = client.transaction().expect_version("k", version)
         transaction.success.set("k", "v")
@@ -117,7 +117,7 @@ def test_client_pipeline_executes_more_commands_than_fit_in_one_rpc() -> None:
         assert big.execute()[-1] == sum(range(11_000))
 
 
-def test_client_status_reports_a_member_as_leader(client: Client) -> None:
+def test_cluster_status_read_by_client_names_a_member_as_leader(client: Client) -> None:
     status = client.status()
     assert status.leader in {member.name for member in status.members}
 
@@ -134,7 +134,7 @@ async def test_async_client_has_same_methods_as_sync_client() -> None:
         assert {name for name in dir(Client) if name[0] != "_"} == {name for name in dir(client) if name[0] != "_"}
 
 
-def test_client_sets_reads_and_removes_hash_field_ttls(client: Client) -> None:
+def test_client_can_set_read_and_remove_ttls_of_hash_fields(client: Client) -> None:
     assert client.hash_set_with_expiry("e", {"a": 1, "b": 2, "c": 3}, ttl=1000)
     assert not client.hash_set_with_expiry("e", {"a": 9, "d": 9}, keep_ttl=True, condition="if_absent")
     assert client.hash_persist("e", "b", "none") == [True, False]

@@ -49,7 +49,7 @@ def client_of(*nodes: Node, **options: Any) -> Client:
     ],
     ids=["no leader", "overloaded", "leadership lost", "connection lost", "stream reset"],
 )
-def test_client_retries_write_with_same_request_id(node: Node, failure: Refusal) -> None:
+def test_client_retries_write_with_same_idempotency_key(node: Node, failure: Refusal) -> None:
     node.answers = [failure, failure, SUM]
     with client_of(node) as client:
         assert client.increment("n") == 7
@@ -59,7 +59,7 @@ def test_client_retries_write_with_same_request_id(node: Node, failure: Refusal)
     assert ids[0]
 
 
-def test_client_uses_different_request_id_for_each_write(node: Node) -> None:
+def test_client_uses_different_idempotency_key_for_each_write(node: Node) -> None:
     node.answers = [SUM]
     with client_of(node) as client:
         client.increment("n")
@@ -69,14 +69,16 @@ def test_client_uses_different_request_id_for_each_write(node: Node) -> None:
 
 
 @pytest.mark.parametrize("failure", [unknown(), Refusal(grpc.StatusCode.UNAVAILABLE)])
-def test_client_without_request_ids_does_not_retry_write_of_unknown_outcome(node: Node, failure: Refusal) -> None:
+def test_client_without_idempotency_keys_does_not_retry_write_that_may_have_been_applied(
+    node: Node, failure: Refusal
+) -> None:
     node.answers = [failure, SUM]
     with client_of(node, request_ids=False) as client, pytest.raises(OutcomeUnknownError):
         client.increment("n")
     assert [request.request_id for request in node.requests()] == [""]
 
 
-def test_client_without_request_ids_retries_write_that_was_not_applied(node: Node) -> None:
+def test_client_without_idempotency_keys_retries_write_that_was_not_applied(node: Node) -> None:
     node.answers = [not_applied(), SUM]
     with client_of(node, request_ids=False) as client:
         assert client.increment("n") == 7
@@ -92,7 +94,7 @@ def test_client_raises_not_applied_error_when_connection_is_refused() -> None:
                     ask()
 
 
-def test_client_retries_read_even_after_unknown_outcome(node: Node) -> None:
+def test_client_retries_read_even_if_first_attempt_may_have_been_executed(node: Node) -> None:
     node.answers = [unknown(), Refusal(grpc.StatusCode.UNAVAILABLE), kv_pb2.GetResponse(value=b"v")]
     with client_of(node, request_ids=False) as client:
         assert client.get("k") == b"v"
@@ -111,7 +113,9 @@ def test_client_retries_read_even_after_unknown_outcome(node: Node) -> None:
     ],
     ids=lambda failure: failure.code.name,
 )
-async def test_client_reports_failed_read_as_not_applied_never_as_unknown(node: Node, failure: Refusal) -> None:
+async def test_client_reports_failed_read_as_not_applied_never_as_possibly_applied(
+    node: Node, failure: Refusal
+) -> None:
     node.answers = [failure]
     with client_of(node, settings=SHORT) as client:
         for ask in (
@@ -171,7 +175,7 @@ def test_client_does_not_retry_permanent_errors(
     ],
     ids=["out of memory", "rejected", "wrong password"],
 )
-def test_client_write_keeps_unknown_outcome_when_its_retry_is_refused(
+def test_client_still_reports_that_write_may_have_been_applied_when_its_retry_is_refused(
     node: Node, before: Refusal, refused: Refusal
 ) -> None:
     node.answers = [before, not_applied(), refused]
@@ -181,20 +185,22 @@ def test_client_write_keeps_unknown_outcome_when_its_retry_is_refused(
     assert len(node.asked) == 3
 
 
-def test_client_write_keeps_unknown_outcome_when_retries_time_out(node: Node) -> None:
+def test_client_still_reports_that_write_may_have_been_applied_when_its_retries_time_out(node: Node) -> None:
     node.answers = [unknown(), not_applied()]
     with client_of(node, settings=SHORT) as client, pytest.raises(OutcomeUnknownError):
         client.increment("n")
 
 
-def test_client_reports_command_error_from_retry_instead_of_unknown_outcome(node: Node) -> None:
+def test_client_raises_wrongtype_error_from_retry_of_write_that_may_have_been_applied(node: Node) -> None:
     node.answers = [unknown(), rejected()]
     with client_of(node) as client, pytest.raises(RequestError, match="because of WRONG_TYPE"):
         client.increment("n")
 
 
 @pytest.mark.parametrize(("name", "times"), [("GET", 2), ("incr", 2), ("SHUTDOWN", 1), ("CONFIG", 1)])
-def test_client_does_not_retry_node_local_command_of_unknown_outcome(node: Node, name: str, times: int) -> None:
+def test_client_does_not_retry_unreplicated_command_that_may_have_been_executed(
+    node: Node, name: str, times: int
+) -> None:
     node.answers = [Refusal(grpc.StatusCode.UNAVAILABLE), rejected()]
     with client_of(node) as client, pytest.raises(RedanError):
         client.execute(name, "x")
@@ -265,7 +271,7 @@ def test_client_sends_user_and_password_as_basic_authorization(node: Node) -> No
     assert (scheme, b64decode(named).decode()) == ("Basic", "ann:grün")
 
 
-async def test_async_client_retries_transient_errors_with_same_request_id(node: Node) -> None:
+async def test_async_client_retries_transient_errors_with_same_idempotency_key(node: Node) -> None:
     node.answers = [unknown(), not_applied(), SUM]
     async with AsyncClient(node.address, settings=QUICK) as client:
         assert await client.increment("n") == 7
@@ -306,7 +312,7 @@ def test_client_rejects_invalid_address(addresses: Any) -> None:
 
 
 @pytest.mark.parametrize("password", ["grün", "se\ncret", "se\x01cret"])
-def test_client_rejects_password_invalid_in_grpc_metadata_without_revealing_it(password: str) -> None:
+def test_client_rejects_password_that_grpc_metadata_cannot_carry_without_revealing_it(password: str) -> None:
     with pytest.raises(ValueError, match="the password has characters that gRPC") as caught:
         Client("127.0.0.1:1", password=password)
     assert password not in str(caught.value)

@@ -22,7 +22,7 @@ def needed(history: History) -> list[int]:
     return [time for time in range(5, 100, 10) if history.needed_at(time) == [ONE]]
 
 
-def test_restore_needs_shard_only_for_times_between_its_registration_and_retirement() -> None:
+def test_point_in_time_restore_needs_backup_of_shard_only_for_times_when_shard_existed() -> None:
     history = History(10)
     history.note(plan(1, ShardState.REGISTERED), 20, 21)
     history.note(plan(2, ShardState.ACTIVE), 40, 41)
@@ -33,7 +33,7 @@ def test_restore_needs_shard_only_for_times_between_its_registration_and_retirem
     assert (needed(history), history.current, history.known_ms) == ([25, 35, 45, 55, 65], [], 80)
 
 
-def test_restore_needs_shard_that_was_added_and_removed_between_two_backups() -> None:
+def test_restore_needs_backup_of_shard_that_was_added_and_removed_between_two_backups() -> None:
     history = History(10)
     history.note(plan(1, None), 20, 21)
     history.note(plan(3, ShardState.RETIRED), 40, 41)
@@ -55,7 +55,9 @@ def test_restore_needs_shard_that_was_added_and_removed_between_two_backups() ->
         ("outbox 6", "given 7", False),
     ],
 )
-def test_restored_shards_are_consistent_only_if_slot_owner_has_highest_epoch(new: str, other: str, agree: bool) -> None:
+def test_restored_shards_are_consistent_only_if_each_slot_is_owned_by_shard_with_highest_epoch(
+    new: str, other: str, agree: bool
+) -> None:
     def slots(text: str) -> list[SlotRange]:
         state, epoch = text.split()
         return [SlotRange(first=7, last=7, epoch=int(epoch), owned=state == "owned", in_outbox=state == "outbox")]

@@ -132,7 +132,9 @@ def test_restore_with_invalid_options_creates_no_data_directory(
     assert not new.exists()
 
 
-def test_restore_accepts_first_and_last_listed_restorable_time(original: Path, tmp_path: Path) -> None:
+def test_restore_accepts_earliest_and_latest_time_that_backup_lists_as_restorable(
+    original: Path, tmp_path: Path
+) -> None:
     [span] = listed(original)["restorable"]
     for end in ("first", "last"):
         said = redan("restore", original, "--data-dir", tmp_path / end, "--to-time", span[f"{end}_time"])
@@ -165,7 +167,7 @@ def test_killed_restore_blocks_node_start_until_restore_is_run_again(target: Pat
         assert node.client().get("count") == b"3"
 
 
-def test_backup_prune_keeps_newest_snapshots_their_log_and_unrelated_files(target: Path) -> None:
+def test_pruning_backup_keeps_newest_snapshots_the_log_after_them_and_unrelated_files(target: Path) -> None:
     before = listed(target)
     (notes := target / "log" / "notes.txt").write_text("mine")
     redan("backups", "prune", target, "--keep", 2)
@@ -207,7 +209,7 @@ def test_invalid_backup_target_is_rejected_and_left_unchanged(node: NodeProcess,
     assert list(tmp_path.iterdir()) == [letter]
 
 
-async def test_backup_requires_newest_feature_level_only_after_entry_that_raises_it(tmp_path: Path) -> None:
+async def test_backup_requires_newest_release_only_once_it_contains_upgrade_of_cluster_version(tmp_path: Path) -> None:
     levels = []
     for index, command in enumerate([[b"PING"], raising(NEWEST_LEVEL), [b"PING"]], 1):
         written = archive.Archive(DirectoryStore(tmp_path))

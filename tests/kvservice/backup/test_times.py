@@ -64,6 +64,6 @@ def test_duration_parser_defaults_to_seconds_and_rejects_negative_value() -> Non
             parse_duration(text)
 
 
-def test_restore_time_is_absolute_only_with_date_and_time_zone() -> None:
+def test_restore_time_counts_as_absolute_only_if_it_has_date_and_time_zone() -> None:
     assert all(map(is_absolute, ("2026-03-01T08:30:00Z", "2026-03-01 09:30 +01:00", "1772375400")))
     assert not any(map(is_absolute, ("10m ago", "-1h", "9:30", "08:30 utc", "yesterday 08:30Z", "2026-03-01 09:30")))

@@ -51,7 +51,7 @@ def ctl(line: str, *more: str) -> int:
     return run_command(["ctl", *line.split(), *more])
 
 
-def test_ctl_commands_work_with_client_certificate_and_named_user(nodes: Nodes, capsys: Capture) -> None:
+def test_cli_commands_work_with_client_certificate_and_named_user(nodes: Nodes, capsys: Capture) -> None:
     options = f"--endpoint {address_of(nodes['mutual'])} {MUTUAL} --user {USER} --password-file password".split()
     assert ctl("lease grant 600 -o json", *options) == 0
     lease = json.loads(capsys.readouterr().out)["lease"]
@@ -64,7 +64,7 @@ def test_ctl_commands_work_with_client_certificate_and_named_user(nodes: Nodes, 
     assert nodes["mutual"].client().get("k") == b"w"
 
 
-def test_ctl_reads_options_from_environment_and_flags_override_them(
+def test_cli_reads_options_from_environment_and_flags_override_them(
     nodes: Nodes, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     variables = {
@@ -94,7 +94,7 @@ def test_ctl_reads_options_from_environment_and_flags_override_them(
         ("mutual", "--cacert windows-ca.pem --cert windows-good.crt --key windows-good.key"),
     ],
 )
-def test_ctl_tls_works_with_system_cas_server_name_and_windows_pem_files(
+def test_cli_connects_over_tls_with_system_cas_custom_server_name_and_windows_pem_files(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, node: str, options: str
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", "ca.pem")
@@ -117,7 +117,7 @@ def test_ctl_tls_works_with_system_cas_server_name_and_windows_pem_files(
         ("mutual", "resp_tls", MUTUAL, "speaks TLS, but not gRPC"),
     ],
 )
-def test_ctl_reports_cause_of_failed_tls_handshake(
+def test_cli_reports_cause_of_failed_tls_handshake(
     nodes: Nodes, capsys: Capture, node: str, plane: str, options: str, cause: str
 ) -> None:
     endpoint = address_of(nodes[node], plane)
@@ -128,7 +128,7 @@ def test_ctl_reports_cause_of_failed_tls_handshake(
         assert cause in line
 
 
-def test_ctl_suppresses_grpc_log_output_on_failed_tls_handshake(
+def test_cli_suppresses_grpc_log_output_on_failed_tls_handshake(
     nodes: Nodes, made: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("GRPC_VERBOSITY", raising=False)
@@ -151,7 +151,7 @@ def test_ctl_suppresses_grpc_log_output_on_failed_tls_handshake(
         ("--user app:secret", "--user takes only a name"),
     ],
 )
-def test_ctl_reports_invalid_tls_files_and_options_as_usage_errors(
+def test_cli_reports_invalid_tls_files_and_options_as_usage_errors(
     nodes: Nodes, capsys: Capture, options: str, cause: str
 ) -> None:
     assert ctl(f"members {options} --endpoint", address_of(nodes["open"])) == 2
@@ -160,7 +160,7 @@ def test_ctl_reports_invalid_tls_files_and_options_as_usage_errors(
     assert "secret" not in said
 
 
-def test_ctl_escapes_terminal_control_characters_in_keys_and_values(nodes: Nodes, capsys: Capture) -> None:
+def test_cli_escapes_terminal_control_characters_in_keys_and_values(nodes: Nodes, capsys: Capture) -> None:
     text = "text\x1b[2J\x9b\x7f\u202e"
     nodes["open"].client().set(text, text)
     nodes["open"].client().hset(f"{text}h", text, text)
@@ -172,7 +172,7 @@ def test_ctl_escapes_terminal_control_characters_in_keys_and_values(nodes: Nodes
             assert said.replace("\n", "").isprintable()
 
 
-def test_ctl_status_and_transfer_reach_other_nodes_over_tls(
+def test_cli_reaches_other_nodes_over_tls_to_show_status_and_transfer_leadership(
     tmp_path: Path, made: Certificates, capsys: Capture
 ) -> None:
     with ClusterProcesses(tmp_path, 2, *tls_options(made.good)) as cluster:

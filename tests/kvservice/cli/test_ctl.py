@@ -31,7 +31,7 @@ async def ctl(*arguments: str) -> int:
     return await asyncio.to_thread(run_command, ["ctl", *arguments])
 
 
-async def test_ctl_status_shows_single_node_as_leader(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_status_shows_single_node_as_leader(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         assert await ctl("status", "--endpoint", str(node.api.address)) == 0
         heading, columns, row = capsys.readouterr().out.splitlines()
@@ -47,7 +47,7 @@ async def test_ctl_status_shows_single_node_as_leader(capsys: pytest.CaptureFixt
         assert "n1 is not ready: draining" in capsys.readouterr().err
 
 
-async def test_ctl_prints_members_as_table_or_json_and_transfer_result_as_json(
+async def test_cli_prints_member_list_as_table_or_json_and_result_of_leadership_transfer_as_json(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async with serving() as (node, _):
@@ -61,7 +61,7 @@ async def test_ctl_prints_members_as_table_or_json_and_transfer_result_as_json(
         assert json.loads(capsys.readouterr().out)["leader"] == "n1"
 
 
-async def test_ctl_reports_rejected_membership_change_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_reports_rejected_membership_change_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         endpoint = ("--endpoint", str(node.api.address))
         for arguments, text in (
@@ -76,7 +76,7 @@ async def test_ctl_reports_rejected_membership_change_in_one_line(capsys: pytest
             assert text in line
 
 
-async def test_ctl_reads_password_from_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_reads_password_from_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "password").write_bytes("\ufeffsecret \r\n".encode())
     async with serving(requirepass="secret") as (node, _):
         endpoint = ("--endpoint", str(node.api.address))
@@ -87,7 +87,7 @@ async def test_ctl_reads_password_from_file(tmp_path: Path, capsys: pytest.Captu
 
 
 @pytest.mark.parametrize("password", ["grün".encode(), b"se\x01cret", b"se\ncret"])
-def test_ctl_rejects_password_invalid_in_grpc_metadata_without_revealing_it(
+def test_cli_rejects_password_that_grpc_metadata_cannot_carry_without_revealing_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], password: bytes
 ) -> None:
     (tmp_path / "password").write_bytes(password)
@@ -97,7 +97,7 @@ def test_ctl_rejects_password_invalid_in_grpc_metadata_without_revealing_it(
         assert capsys.readouterr().err == said
 
 
-def test_ctl_rejects_utf16_password_file_and_names_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_rejects_utf16_password_file_and_names_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "password").write_text("secret", encoding="utf-16")
     assert run_command(["ctl", "members", "--password-file", str(tmp_path / "password")]) == 2
     said = f"redan: {tmp_path}/password does not hold a password: it is in UTF-16; save it as UTF-8\n"
@@ -115,14 +115,14 @@ def test_ctl_rejects_utf16_password_file_and_names_it(tmp_path: Path, capsys: py
         ("nothing",),
     ],
 )
-def test_ctl_cluster_commands_exit_with_code_2_on_invalid_arguments(
+def test_cli_cluster_commands_exit_with_code_2_on_invalid_arguments(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", *arguments]) == 2
     assert capsys.readouterr().err
 
 
-def test_ctl_members_error_names_unreachable_endpoint(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_names_unreachable_endpoint_when_listing_members_fails(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "members", "--timeout", "0.3", "--endpoint", CLOSED]) == 1
     assert f"redan: {CLOSED}: cannot be reached" in capsys.readouterr().err
 
@@ -166,7 +166,7 @@ def refusal(reason: str, **metadata: str) -> status_pb2.Status:
     return status
 
 
-async def test_ctl_follows_not_leader_redirect_to_leader(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_follows_redirect_from_follower_to_leader(capsys: pytest.CaptureFixture[str]) -> None:
     asked: list[tuple[str, str]] = []
 
     def added(request: cluster_pb2.AddMemberRequest) -> cluster_pb2.AddMemberResponse:
@@ -182,13 +182,13 @@ async def test_ctl_follows_not_leader_redirect_to_leader(capsys: pytest.CaptureF
     assert capsys.readouterr().out.split()[5:8] == ["n4", "learner", "h:1"]
 
 
-async def test_ctl_reports_endpoint_that_is_not_a_redan_node(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_reports_endpoint_that_is_not_a_redan_node(capsys: pytest.CaptureFixture[str]) -> None:
     async with stand_in(ListMembers=lambda _: cluster_pb2.ListMembersResponse()) as elsewhere:
         assert await ctl("transfer", "--endpoint", elsewhere) == 1
     assert f"redan: {elsewhere}: not the gRPC address of a node" in capsys.readouterr().err
 
 
-async def test_ctl_retries_while_no_leader_is_known(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_retries_while_no_leader_is_known(capsys: pytest.CaptureFixture[str]) -> None:
     answers: list[Any] = [refusal("NOT_LEADER")] * 3
     answers.append(cluster_pb2.TransferLeadershipResponse(leader="n2", term=7))
     async with stand_in(TransferLeadership=lambda _: answers.pop(0)) as node:
@@ -197,7 +197,7 @@ async def test_ctl_retries_while_no_leader_is_known(capsys: pytest.CaptureFixtur
 
 
 @pytest.mark.parametrize("command", [("transfer",), ("remove", "n3"), ("add", "n4", "h:1"), ("promote", "n3")])
-async def test_ctl_without_leader_gives_up_and_reports_that_nothing_was_changed(
+async def test_cli_without_leader_gives_up_and_reports_that_nothing_was_changed(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
 ) -> None:
     monkeypatch.setattr(client, "LEADER_SECONDS", 0.3)
@@ -210,7 +210,7 @@ async def test_ctl_without_leader_gives_up_and_reports_that_nothing_was_changed(
     assert capsys.readouterr().err == f"redan: {node}: {said}\n"
 
 
-async def test_ctl_warns_that_unanswered_attempt_may_have_been_applied(
+async def test_cli_warns_that_unanswered_attempt_may_have_been_applied(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "LEADER_SECONDS", 0.0)
@@ -221,7 +221,7 @@ async def test_ctl_warns_that_unanswered_attempt_may_have_been_applied(
     assert "nothing was changed; but an earlier attempt got no reply; check the member list" in capsys.readouterr().err
 
 
-async def test_ctl_status_reports_unreachable_and_diverged_members(
+async def test_cli_status_reports_unreachable_and_diverged_members(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     members = [
@@ -249,7 +249,7 @@ async def test_ctl_status_reports_unreachable_and_diverged_members(
         (False, cluster_pb2.DIGEST_STATE_DIVERGED, ("-", "diverged")),
     ],
 )
-def test_ctl_status_hides_stale_lag_of_inactive_member_but_shows_divergence(
+def test_cli_status_hides_outdated_lag_of_inactive_member_but_shows_that_its_data_diverged(
     is_active: bool, digest: cluster_pb2.DigestState, shown: tuple[str, str]
 ) -> None:
     peer = cluster_pb2.Peer(name="n2", lag_entries=3, digest=digest, active=is_active)
@@ -268,7 +268,7 @@ class Foreign(grpc.GenericRpcHandler):
 
 
 @pytest.mark.parametrize("command", [("members",), ("status",), ("get", "k"), ("put", "k", "v")])
-def test_ctl_escapes_terminal_control_characters_in_server_error_messages(
+def test_cli_escapes_terminal_control_characters_in_server_error_messages(
     command: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     server = grpc.server(ThreadPoolExecutor(2), handlers=[Foreign()])

@@ -89,7 +89,7 @@ def test_cli_version_flags_print_same_text_as_version_command(capsys: pytest.Cap
     assert printed(capsys, "--version") == printed(capsys, "-v") == printed(capsys, "version")
 
 
-def test_serve_help_lists_ten_common_settings_first(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_of_serve_command_lists_ten_common_settings_first(capsys: pytest.CaptureFixture[str]) -> None:
     flags = re.findall(r"^  (--[a-z-]+)", printed(capsys, "serve", "-h"), re.MULTILINE)
     flags.remove("--requirepass-file")
     assert flags[:10] == [SETTINGS[field].flag for field in COMMON_SETTINGS]

@@ -42,7 +42,7 @@ def test_cli_help_imports_neither_client_nor_server_modules():
     assert not among(modules, *OF_A_SERVER, "asyncio", "ssl", "grpc", "redan_client", "kvservice.cli.keys")
 
 
-def test_node_and_ctl_get_import_only_the_modules_they_need(tmp_path):
+def test_server_and_cli_get_command_import_only_the_python_modules_they_need(tmp_path):
     node = NodeProcess(tmp_path)
     node.environment |= VERBOSE
     with node:

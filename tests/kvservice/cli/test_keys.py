@@ -18,7 +18,7 @@ BINARY = b"\x00\xff\n"
 BINARY_ARGUMENT = os.fsdecode(b"\xff\n")
 
 
-async def test_ctl_puts_gets_scans_and_deletes_a_key(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_puts_gets_scans_and_deletes_a_key(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         terminal = Terminal(node.api.address, capsys)
         assert await terminal.run("put", "greeting", "hello world") == "stored\n"
@@ -34,7 +34,7 @@ async def test_ctl_puts_gets_scans_and_deletes_a_key(capsys: pytest.CaptureFixtu
         assert await terminal.json("del", "a") == {"deleted": 0}
 
 
-async def test_ctl_prints_binary_data_escaped_in_tables_and_as_base64_in_json(
+async def test_cli_prints_binary_data_escaped_in_tables_and_as_base64_in_json(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "value").write_bytes(BINARY)
@@ -48,12 +48,12 @@ async def test_ctl_prints_binary_data_escaped_in_tables_and_as_base64_in_json(
         assert await terminal.json("scan", "--values") == [{**expected, "value_omitted": False}]
 
 
-def test_ctl_output_escapes_backslashes_and_control_characters_unambiguously() -> None:
+def test_cli_output_escapes_backslashes_and_control_characters_unambiguously() -> None:
     assert escaped(b"a\\n\n\xc3\xa4\xe2\x80\xae\x1b[2J") == "a\\\\n\\nä\\u202e\\x1b[2J"
     assert as_json("key", "ä\n".encode()) == {"key": "ä\n", "key_encoding": "utf-8"}
 
 
-async def test_ctl_put_exits_with_code_1_when_condition_fails(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_put_exits_with_code_1_when_condition_fails(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         assert await terminal.run("put", "k", "1", "--if-present", code=1) == "not stored\n"
@@ -97,7 +97,7 @@ async def test_ctl_put_exits_with_code_1_when_condition_fails(capsys: pytest.Cap
         ),
     ],
 )
-async def test_ctl_show_prints_contents_of_every_key_type(
+async def test_cli_show_command_prints_contents_of_every_key_type(
     command: str, table: str, elements: list[object], capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with serving() as (node, client):
@@ -108,7 +108,7 @@ async def test_ctl_show_prints_contents_of_every_key_type(
         assert (await terminal.json("show", "k"))["elements"] == elements
 
 
-async def test_ctl_show_prints_hash_field_ttls(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_show_command_prints_ttls_of_hash_fields(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         await client.execute(b"HSET", b"k", b"a", b"1", b"b", b"2")
@@ -118,7 +118,9 @@ async def test_ctl_show_prints_hash_field_ttls(capsys: pytest.CaptureFixture[str
         assert ttls == ["inf", pytest.approx(8500, abs=500)]
 
 
-async def test_ctl_show_prints_hash_without_hpttl_at_old_feature_level(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_shows_hash_without_calling_hpttl_in_cluster_with_older_nodes(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async with serving() as (node, client):
         await client.execute(b"HSET", b"k", b"a", b"1")
         node.machine.reported_level = 2
@@ -127,7 +129,7 @@ async def test_ctl_show_prints_hash_without_hpttl_at_old_feature_level(capsys: p
         assert "hpttl" not in str(await client.execute(b"INFO", b"commandstats"))
 
 
-async def test_ctl_show_truncates_list_at_limit(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_show_command_truncates_list_at_requested_limit(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"RPUSH", b"k", *(b"%d" % number for number in range(5)))
         terminal = Terminal(node.api.address, capsys)
@@ -135,7 +137,7 @@ async def test_ctl_show_truncates_list_at_limit(capsys: pytest.CaptureFixture[st
         assert len((await terminal.json("show", "k", "--limit", "0"))["elements"]) == 5
 
 
-async def test_ctl_scan_uses_selected_database_and_warns_when_limit_truncates_output(
+async def test_cli_scan_uses_selected_database_and_warns_when_limit_truncates_output(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async with serving() as (node, _):
@@ -152,7 +154,7 @@ async def test_ctl_scan_uses_selected_database_and_warns_when_limit_truncates_ou
         assert shown.err == "redan: there are more than 2 keys; --limit 0 lists all\n"
 
 
-async def test_ctl_get_reports_authentication_and_database_errors(
+async def test_cli_get_reports_authentication_and_database_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "password").write_text("secret\n")
@@ -165,7 +167,7 @@ async def test_ctl_get_reports_authentication_and_database_errors(
         assert said.startswith("redan: database: 16 is out of range")
 
 
-def test_ctl_get_error_names_unreachable_endpoint(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_get_command_names_unreachable_endpoint_in_its_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "get", "k", "--timeout", "0.3", "--endpoint", CLOSED]) == 1
     said = capsys.readouterr().err
     # The time limit may end the last attempt before the system has refused the connection.
@@ -187,7 +189,7 @@ def test_ctl_get_error_names_unreachable_endpoint(capsys: pytest.CaptureFixture[
         ("get", "k", "--password-file", "/nowhere/at/all"),
     ],
 )
-def test_ctl_key_commands_exit_with_code_2_on_invalid_arguments(
+def test_cli_key_commands_exit_with_code_2_on_invalid_arguments(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", *arguments]) == 2
@@ -195,7 +197,7 @@ def test_ctl_key_commands_exit_with_code_2_on_invalid_arguments(
 
 
 @pytest.mark.parametrize("ttl", ["inf", "1e+20", "0"])
-def test_ctl_put_rejects_invalid_ttl_and_prints_allowed_range(ttl: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_put_rejects_invalid_ttl_and_prints_allowed_range(ttl: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "put", "k", "v", "--ttl", ttl]) == 2
     said = " ".join(capsys.readouterr().err.replace("│", " ").split())
     assert f"'{ttl}' is out of range; it must be from 1ms to 3652500d" in said

@@ -60,7 +60,7 @@ def holder(node: LocalNode) -> int:
     return 0 if held is None else held.token
 
 
-async def test_ctl_grants_shows_renews_and_revokes_a_lease(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_can_grant_show_renew_and_revoke_a_lease(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node, capsys)
         number, *words = (await terminal.run("lease", "grant", "60")).split()
@@ -93,7 +93,7 @@ async def test_ctl_grants_shows_renews_and_revokes_a_lease(capsys: pytest.Captur
         ("put", "k", "v", "--ttl", "5", "--lease", "7"),
     ],
 )
-def test_ctl_lease_and_lock_commands_exit_with_code_2_on_invalid_arguments(
+def test_cli_lease_and_lock_commands_exit_with_code_2_on_invalid_arguments(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", *arguments]) == 2
@@ -101,7 +101,7 @@ def test_ctl_lease_and_lock_commands_exit_with_code_2_on_invalid_arguments(
 
 
 @pytest.mark.slow
-async def test_ctl_lock_runs_command_while_holding_lock_and_returns_its_exit_code(
+async def test_cli_lock_command_runs_program_while_holding_lock_and_returns_its_exit_code(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async with serving() as (node, _):
@@ -120,7 +120,7 @@ async def test_ctl_lock_runs_command_while_holding_lock_and_returns_its_exit_cod
 
 
 @pytest.mark.slow
-async def test_ctl_lease_keep_alive_runs_until_interrupted_or_lease_is_revoked(
+async def test_cli_keeps_renewing_lease_until_interrupted_or_lease_is_revoked(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async with serving() as (node, client):
@@ -140,7 +140,9 @@ async def test_ctl_lease_keep_alive_runs_until_interrupted_or_lease_is_revoked(
             assert (code, "there is no such lease" in complaint) == (int(is_revoked), is_revoked)
 
 
-async def test_ctl_lock_reports_command_that_cannot_start_and_releases_lock(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_lock_command_reports_program_that_cannot_start_and_releases_lock(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async with serving() as (node, _):
         code, _, complaint = await ended(await Terminal(node, capsys).begin(command=("/nowhere/at/all",)))
         assert (code, complaint) == (127, "redan: /nowhere/at/all cannot be started: No such file or directory\n")
@@ -148,7 +150,7 @@ async def test_ctl_lock_reports_command_that_cannot_start_and_releases_lock(caps
 
 
 @pytest.mark.slow
-async def test_ctl_lock_without_command_holds_lock_until_signal(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_lock_command_without_program_holds_lock_until_signal(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         terminal = Terminal(node, capsys)
         first = await terminal.begin()
@@ -165,7 +167,7 @@ async def test_ctl_lock_without_command_holds_lock_until_signal(capsys: pytest.C
         assert (await ended(second))[0] == 0
 
 
-async def test_ctl_lock_stops_command_when_lock_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_lock_command_stops_program_when_lock_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         process = await Terminal(node, capsys).begin("--ttl", "6", command=("sleep", "600"))
         await until(lambda: holder(node) > 0)

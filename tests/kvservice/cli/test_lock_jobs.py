@@ -105,7 +105,7 @@ def lock(node: NodeProcess, tmp_path: Path) -> Iterator[Lock]:
             os.kill(pid, signal.SIGKILL)
 
 
-def test_revoked_lease_ends_every_process_of_the_job(lock: Lock) -> None:
+def test_revoking_lease_ends_every_process_that_cli_runs_under_the_lock(lock: Lock) -> None:
     ctl = lock.start(FAMILY, 6, ttl="9s")
     until(lambda: "T" in map(state_of, lock.pids()), "a stopped process")
     lock.client._run(lock.client._requests.revoke_lease(lock.client.get_lock(lock.name).lease_id))
@@ -115,7 +115,7 @@ def test_revoked_lease_ends_every_process_of_the_job(lock: Lock) -> None:
     assert "it was revoked" in lock.errors()
 
 
-def test_job_of_suspended_ctl_lock_ends_before_next_holder_gets_lock(lock: Lock) -> None:
+def test_program_run_under_lock_ends_before_next_holder_gets_lock_even_if_cli_is_suspended(lock: Lock) -> None:
     ctl = lock.start(f"{SLEEPER} | {SLEEPER}", 2, ttl="8s")
     ctl.send_signal(signal.SIGSTOP)
     with lock.client.lock(lock.name, ttl=600, wait=TIMEOUT_S):
@@ -125,7 +125,7 @@ def test_job_of_suspended_ctl_lock_ends_before_next_holder_gets_lock(lock: Lock)
     assert "not kept alive in time" in lock.errors()
 
 
-def test_ctl_lock_job_ends_when_node_stops_responding(lock: Lock, node: NodeProcess) -> None:
+def test_program_run_under_lock_ends_when_node_stops_responding(lock: Lock, node: NodeProcess) -> None:
     ctl = lock.start(f"trap '' TERM; {SLEEPER} | {SLEEPER}", 2, ttl="6s")
     os.kill(node.pid, signal.SIGSTOP)
     try:
@@ -136,24 +136,24 @@ def test_ctl_lock_job_ends_when_node_stops_responding(lock: Lock, node: NodeProc
     assert "not kept alive in time" in lock.errors()
 
 
-def test_ctl_lock_job_runs_longer_than_ttl_while_lease_is_renewed(lock: Lock) -> None:
+def test_program_run_under_lock_can_outlast_ttl_while_lease_is_renewed(lock: Lock) -> None:
     assert lock.start("sleep 7; exit 7", 0, ttl="6s").wait(TIMEOUT_S) == 7
 
 
 @pytest.mark.parametrize("ttl", [1, 10, 3600])
-def test_ctl_lock_sends_sigterm_and_sigkill_before_lease_expires(ttl: float) -> None:
+def test_program_run_under_lock_gets_sigterm_and_sigkill_before_lease_expires(ttl: float) -> None:
     terminate, kill = deadlines_of(10_000, ttl)
     assert 10_000 - ttl / 3 < terminate < kill < 10_000
     assert kill - terminate <= GRACE_SECONDS
 
 
-def test_job_ends_while_the_lock_is_still_held_if_ctl_is_killed(lock: Lock) -> None:
+def test_program_run_under_lock_ends_before_lock_is_released_if_cli_is_killed(lock: Lock) -> None:
     lock.start(FAMILY, 6, ttl="10m").kill()
     until(lambda: not lock.running(), "the end of the job")
     assert lock.is_held()
 
 
-def test_ctl_lock_job_ends_if_its_supervisor_is_killed(lock: Lock) -> None:
+def test_program_run_under_lock_ends_if_its_supervisor_process_is_killed(lock: Lock) -> None:
     ctl = lock.start(f"echo $PPID >>pids\n{FAMILY}", 7)
     os.kill(lock.pids()[0], signal.SIGKILL)
     assert ctl.wait(TIMEOUT_S) == 1
@@ -161,24 +161,24 @@ def test_ctl_lock_job_ends_if_its_supervisor_is_killed(lock: Lock) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_signal_to_ctl_lock_ends_shell_and_its_children(lock: Lock, number: int) -> None:
+def test_signal_to_cli_ends_shell_run_under_lock_and_its_children(lock: Lock, number: int) -> None:
     ctl = lock.start(f"{SLEEPER} | {SLEEPER}", 2)
     ctl.send_signal(number)
     assert ctl.wait(TIMEOUT_S) == 128 + number
     assert (lock.running(), lock.is_held()) == ([], False)
 
 
-def test_lock_token_variable_is_not_rejected_as_unknown_setting() -> None:
+def test_environment_variable_with_lock_token_is_not_rejected_as_unknown_setting() -> None:
     load_config({}, {TOKEN_VARIABLE: "7"}, None)
     with pytest.raises(ConfigError):
         load_config({}, {f"{TOKEN_VARIABLE}S": "7"}, None)
 
 
-def test_ctl_lock_job_ignores_sighup_under_nohup(lock: Lock) -> None:
+def test_program_run_under_lock_ignores_sighup_with_nohup(lock: Lock) -> None:
     assert lock.start("kill -HUP $$; exit 7", 0, before=("nohup",)).wait(TIMEOUT_S) == 7
 
 
-def test_ctl_lock_ends_children_that_outlive_its_command_except_daemons(lock: Lock) -> None:
+def test_cli_ends_leftover_children_of_program_run_under_lock_except_daemons(lock: Lock) -> None:
     script = f"""
         setsid {SLEEPER} &
         until [ -s pids ]; do sleep 0.05; done
@@ -191,7 +191,9 @@ def test_ctl_lock_ends_children_that_outlive_its_command_except_daemons(lock: Lo
     assert "ended 1 process that sh had left running" in lock.errors()
 
 
-def test_ctl_lock_finds_descendants_without_proc(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_cli_finds_its_descendant_processes_without_proc_filesystem(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     (tmp_path / "ps").write_text(f"#!/bin/sh\necho ' 8 7'; echo '7 {os.getpid()}'; echo '9 1'; echo $$ {os.getpid()}")
     (tmp_path / "ps").chmod(0o700)
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -244,7 +246,7 @@ WAYS: dict[str, Callable[[str], str]] = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_terminal_input_ctrl_z_and_ctrl_c_reach_ctl_lock_job(lock: Lock, way: str) -> None:
+def test_terminal_input_ctrl_z_and_ctrl_c_reach_program_run_under_lock(lock: Lock, way: str) -> None:
     shell = Shell(lock)
     shell.type("set -b\n" + WAYS[way](shlex.join(lock.command(ECHO))) + "\n")
     until(lock.pids, "the start of the job")
@@ -264,13 +266,13 @@ def test_terminal_input_ctrl_z_and_ctrl_c_reach_ctl_lock_job(lock: Lock, way: st
     shell.expect("code 130")
 
 
-def test_ctl_lock_passes_piped_stdin_to_its_job(lock: Lock) -> None:
+def test_cli_passes_piped_stdin_to_program_run_under_lock(lock: Lock) -> None:
     command = lock.command("tr a-z A-Z; yes | head -1")
     ran = subprocess.run(command, cwd=lock.folder, input="abc\n", capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "ABC\ny\n", "")
 
 
-def test_suspended_job_is_ended_when_its_lease_runs_out(lock: Lock) -> None:
+def test_suspended_program_run_under_lock_is_ended_when_its_lease_runs_out(lock: Lock) -> None:
     shell = Shell(lock)
     shell.type(shlex.join(lock.command(f"{SLEEPER} | {SLEEPER}", ttl="6s")) + "\n")
     until(lambda: len(lock.pids()) == 2, "the start of the job")
@@ -282,7 +284,7 @@ def test_suspended_job_is_ended_when_its_lease_runs_out(lock: Lock) -> None:
     shell.expect("code 1\r")
 
 
-def test_closing_terminal_ends_ctl_lock_job_and_releases_lock(lock: Lock) -> None:
+def test_closing_terminal_ends_program_run_under_lock_and_releases_lock(lock: Lock) -> None:
     shell = Shell(lock)
     shell.type(shlex.join(lock.command(f"nohup {SLEEPER} | {SLEEPER}", ttl="10m")) + "\n")
     until(lambda: len(lock.pids()) == 2, "the start of the job")

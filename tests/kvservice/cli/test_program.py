@@ -72,7 +72,9 @@ def run_program(*arguments: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-def test_cli_log_prints_commands_with_redis_cli_quoting(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_prints_commands_of_raft_log_quoted_as_in_redis_cli(
+    data_dir: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run_command(["log", str(data_dir)]) == 0
     assert capsys.readouterr().out.splitlines() == [
         '0 term=1 hard-state - "n1"',
@@ -85,12 +87,12 @@ def test_cli_log_prints_commands_with_redis_cli_quoting(data_dir: Path, capsys: 
     ]
 
 
-def test_cli_log_starts_at_requested_index(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_prints_raft_log_starting_at_requested_index(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["log", str(data_dir), "--from", "3"]) == 0
     assert capsys.readouterr().out.startswith("3 term=1 commands")
 
 
-def test_cli_log_json_prints_one_untruncated_object_per_command(
+def test_cli_prints_raft_log_as_one_untruncated_json_object_per_command(
     data_dir: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["log", str(data_dir), "--json", "--from", "1"]) == 0
@@ -104,7 +106,9 @@ def test_cli_log_json_prints_one_untruncated_object_per_command(
     ]
 
 
-def test_cli_log_escapes_terminal_control_characters(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_escapes_terminal_control_characters_when_printing_raft_log(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     key = "\x1b[2J\x7f\u0085\u009b31m\u2028\u202eback\U000e0041 grün"
     write_log(tmp_path / "data", [[commands_entry(1, [b"SET", key.encode(), b"1"])]])
     assert run_command(["log", str(tmp_path / "data"), "--json"]) == 0
@@ -124,7 +128,9 @@ def test_cli_verify_accepts_cleanly_closed_data_directory(data_dir: Path, capsys
     assert "entries 1 to 3" in out
 
 
-def test_cli_verify_and_log_exit_with_code_3_on_corrupt_wal(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_exits_with_code_3_when_verifying_or_printing_corrupt_wal(
+    data_dir: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (segment,) = (data_dir / "wal").glob("*.wal")
     content = bytearray(segment.read_bytes())
     content[content.index(b"long") + 1] ^= 1
@@ -139,7 +145,7 @@ def test_cli_verify_and_log_exit_with_code_3_on_corrupt_wal(data_dir: Path, caps
     assert "is damaged at offset" in captured.err
 
 
-def test_cli_verify_reports_missing_log_prefix_without_snapshot(
+def test_cli_verify_reports_that_start_of_log_is_missing_if_no_snapshot_covers_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     write_log(tmp_path / "late", [[commands_entry(7, [b"SET", b"a", b"1"])]])
@@ -159,7 +165,7 @@ def test_cli_verify_reports_damaged_snapshot_and_missing_meta_file(
 
 
 @pytest.mark.parametrize("command", ["verify", "log"])
-def test_cli_verify_and_log_reject_path_that_is_not_a_data_directory(
+def test_cli_refuses_to_verify_or_print_log_of_path_that_is_not_a_data_directory(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command([command, str(tmp_path / "absent")]) == 2
@@ -168,7 +174,7 @@ def test_cli_verify_and_log_reject_path_that_is_not_a_data_directory(
 
 
 @pytest.mark.usefixtures("redan_variables_unset")
-def test_config_print_shows_where_each_setting_came_from(
+def test_printed_configuration_shows_where_each_setting_came_from(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("REDAN_TIMEOUT", "7")
@@ -206,7 +212,7 @@ def test_cli_subprocess_exits_with_code_2_on_usage_error_and_0_on_success() -> N
     assert (version.returncode, version.stdout.split()[0]) == (0, "redan")
 
 
-def test_serve_help_lists_every_setting() -> None:
+def test_help_of_serve_command_lists_every_setting() -> None:
     # From Python 3.13 on, a flag that has an alias is followed by a comma.
     words = run_program("serve", "--help").stdout.replace(",", " ").split()
     assert [setting.flag for setting in SETTINGS.values() if setting.flag not in words] == []
@@ -218,7 +224,7 @@ def test_cli_client_modules_do_not_import_pydantic() -> None:
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False, timeout=30).returncode == 0
 
 
-def test_cli_log_exits_quietly_on_broken_pipe(tmp_path: Path) -> None:
+def test_cli_exits_quietly_on_broken_pipe_when_printing_raft_log(tmp_path: Path) -> None:
     entries = [commands_entry(index, [b"SET", b"k", b"v" * 100]) for index in range(1, 2000)]
     write_log(tmp_path / "data", [entries])
     ended = subprocess.run(
@@ -230,7 +236,7 @@ def test_cli_log_exits_quietly_on_broken_pipe(tmp_path: Path) -> None:
 
 
 @given(st.binary(max_size=64))
-def test_cli_log_argument_quoting_round_trips(argument: bytes) -> None:
+def test_argument_quoted_in_printed_raft_log_parses_back_to_original(argument: bytes) -> None:
     text = quote(argument)
     assert text.isascii()
     assert text.isprintable()
@@ -238,23 +244,23 @@ def test_cli_log_argument_quoting_round_trips(argument: bytes) -> None:
 
 
 @given(st.lists(st.lists(st.binary(max_size=20), min_size=1, max_size=4), max_size=6))
-def test_cli_log_decodes_entry_payload_into_original_commands(commands: list[list[bytes]]) -> None:
+def test_cli_decodes_raft_log_entry_into_original_commands(commands: list[list[bytes]]) -> None:
     plain = [command for command in commands if command[0].upper() != b"SELECT"]
     assert list(commands_of(encode_commands(plain))) == [LoggedCommand(0, command) for command in plain]
 
 
-def test_cli_log_rejects_malformed_entry_payload() -> None:
+def test_cli_rejects_malformed_raft_log_entry() -> None:
     for payload in (b"*1\r\n$3\r\nab\r\n", b"hello", b"*1\r\n"):
         with pytest.raises(ValueError, match="stored commands"):
             list(commands_of(payload))
 
 
-def test_cli_log_truncates_long_argument_list_and_prints_its_length() -> None:
+def test_cli_truncates_long_argument_list_in_printed_raft_log_and_shows_its_length() -> None:
     line = command_line(LoggedCommand(0, [b"DEL", *(b"%d" % number for number in range(1000))]))
     assert line.endswith("…(1000 arguments)")
     assert len(line) < 500
 
 
-def test_cli_log_prints_dash_for_missing_timestamp() -> None:
+def test_cli_prints_dash_for_raft_log_entry_without_timestamp() -> None:
     assert stamp(0) == "-"
     assert stamp(1) == "1970-01-01T00:00:00.001Z"

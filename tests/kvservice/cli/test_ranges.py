@@ -18,7 +18,7 @@ async def store(client: Client, *names: bytes) -> None:
     await client.kv.MultiSet(kv_pb2.MultiSetRequest(entries=entries))
 
 
-async def test_ctl_range_lists_keys_in_order(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_range_command_lists_keys_in_sorted_order(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         await store(client, b"b:2", b"b:1", b"a", b"c\x00\xff")
@@ -32,7 +32,7 @@ async def test_ctl_range_lists_keys_in_order(capsys: pytest.CaptureFixture[str])
         assert len(await terminal.json("range", "--limit", "2")) == 2
 
 
-async def test_ctl_del_prefix_deletes_all_matching_keys_across_several_batches(
+async def test_cli_deletes_all_keys_with_given_prefix_across_several_batches(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvservice.commands.internal.key_ranges.DELETED_MAX", 10)
@@ -46,7 +46,7 @@ async def test_ctl_del_prefix_deletes_all_matching_keys_across_several_batches(
         assert (await client.execute(b"DBSIZE")).integer == 2
 
 
-async def test_ctl_watch_prints_changes_after_given_position(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_watch_prints_key_changes_after_given_log_position(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         stream = client.kv.Watch(kv_pb2.WatchRequest(prefix=b""))
@@ -76,7 +76,7 @@ async def test_ctl_watch_prints_changes_after_given_position(capsys: pytest.Capt
         assert (shown[0]["index"], shown[0]["place"]) == (int(seen.split(":")[0]) + 1, 0)
 
 
-async def test_ctl_watch_fails_when_start_position_is_compacted(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_watch_fails_when_log_at_its_start_position_is_compacted(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"SET", b"x", b"1")
         said = await Terminal(node.api.address, capsys).run("watch", "x", "--after", "1:0", "--timeout", "1", code=1)
@@ -97,7 +97,7 @@ async def test_ctl_watch_fails_when_start_position_is_compacted(capsys: pytest.C
         ("watch", "a", "--after", "7"),
     ],
 )
-def test_ctl_range_del_and_watch_exit_with_code_2_on_invalid_arguments(
+def test_cli_commands_range_del_and_watch_exit_with_code_2_on_invalid_arguments(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", *arguments]) == 2

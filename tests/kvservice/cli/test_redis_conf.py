@@ -162,7 +162,9 @@ def test_default_user_line_written_by_config_rewrite_is_treated_as_requirepass(t
         assert passwords_accepted(node, "pw", "other") == ["other"]
 
 
-def test_rewritten_default_user_in_redis_conf_replaces_only_users_loaded_from_file(tmp_path: Path) -> None:
+def test_redis_conf_with_only_default_user_removes_users_loaded_from_file_but_not_from_acl_setuser(
+    tmp_path: Path,
+) -> None:
     rewritten = "requirepass pw\nuser default on >pw ~* &* +@all\n"
     assert "nopass" not in load(f"{rewritten}user app on >x")[0].acl_users
     kept = tmp_path / "data" / KEPT_NAME
@@ -195,7 +197,7 @@ def test_redis_conf_users_are_loaded_and_removed_when_their_line_is_deleted(tmp_
         assert passwords_accepted(node, *logins) == ["new"]
 
 
-def test_redis_conf_directives_of_newer_servers_are_applied_or_explained() -> None:
+def test_directives_of_newer_redis_versions_are_applied_or_reported_with_explanation() -> None:
     text = "commandlog-slow-execution-max-len 7\nmaxmemory-policy allkeys-lrm\ntls-auth-clients-user CN"
     config, notes = load(text)
     assert (config.slowlog_max_len, config.maxmemory_policy) == (7, "allkeys-lru")
@@ -205,7 +207,7 @@ def test_redis_conf_directives_of_newer_servers_are_applied_or_explained() -> No
 
 @pytest.mark.tools
 @pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
-def test_redis_conf_with_every_setting_of_newer_server_loads(server: Server) -> None:
+def test_redis_conf_with_every_setting_of_newer_redis_version_can_be_loaded(server: Server) -> None:
     with Oracle(server=server) as oracle:
         texts = [bulk_of(part).decode() for part in parts_of(oracle.send([[b"CONFIG", b"GET", b"*"]])[0])]
     lines = [f"{name} {value or repr('')}" for name, value in zip(texts[::2], texts[1::2], strict=True)]
@@ -220,7 +222,7 @@ def test_redis_conf_port_0_is_rejected_even_with_address_in_environment() -> Non
         load_redis_conf(FILE, {}, {"REDAN_RESP_ADDR": "[::]:6379"})
 
 
-def test_redis_conf_notes_list_ignored_overridden_and_less_durable_directives() -> None:
+def test_loading_redis_conf_warns_of_directives_that_are_ignored_overridden_or_reduce_durability() -> None:
     text = "masterauth hunter2\nnewer-thing 1\nbind 127.0.0.1\nappendonly yes\nappendfsync no\nloadmodule x.so"
     _, notes = load(text, resp_addr="127.0.0.2:1")
     assert "not taken: masterauth, newer-thing, appendonly\n" in notes

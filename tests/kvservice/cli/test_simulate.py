@@ -11,7 +11,7 @@ from tests.simulation.planted_bugs import PLANTED_BUGS
 from tests.simulation.planted_in_shards import MISTAKES
 
 
-def test_simulate_prints_one_summary_line_per_run(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cluster_simulator_prints_one_summary_line_per_run(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["simulate", "--seed", "9", "--hours", "0.001"]) == 0
     out = capsys.readouterr().out
     assert out.count("\n") == 1
@@ -22,7 +22,7 @@ def test_simulate_prints_one_summary_line_per_run(capsys: pytest.CaptureFixture[
     assert re.fullmatch(pattern, out), out
 
 
-def test_simulate_prints_total_after_several_runs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cluster_simulator_prints_total_after_several_runs(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["simulate", "--seed", "9", "--hours", "0.001", "--runs", "2"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line.split(":")[0] for line in lines] == ["seed 9", "seed 10", "total"]
@@ -30,7 +30,9 @@ def test_simulate_prints_total_after_several_runs(capsys: pytest.CaptureFixture[
 
 
 @pytest.mark.slow
-def test_simulate_stops_at_first_failure_and_prints_replay_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cluster_simulator_stops_at_first_failure_and_prints_command_to_reproduce_it(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with PLANTED_BUGS["acknowledges alone"]():
         code = run_command(["simulate", "--seed", "0", "--hours", "0.01", "--runs", "30", "--trace", "5"])
     out, err = capsys.readouterr()
@@ -44,7 +46,7 @@ def test_simulate_stops_at_first_failure_and_prints_replay_command(capsys: pytes
     assert len(lines) <= 7
 
 
-def test_simulate_reports_unexpected_exception_and_exits_with_code_1(
+def test_cluster_simulator_reports_unexpected_exception_and_exits_with_code_1(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvservice.simulation.process.Process.deliver", None)
@@ -53,13 +55,15 @@ def test_simulate_reports_unexpected_exception_and_exits_with_code_1(
 
 
 @pytest.mark.parametrize(("option", "value"), [("--seed", "x"), ("--seed", "-1"), ("--hours", "0"), ("--runs", "0")])
-def test_simulate_rejects_invalid_option_values(capsys: pytest.CaptureFixture[str], option: str, value: str) -> None:
+def test_cluster_simulator_rejects_invalid_option_values(
+    capsys: pytest.CaptureFixture[str], option: str, value: str
+) -> None:
     assert run_command(["simulate", option, value]) == 2
     assert f"Invalid value for '{option}'" in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_simulate_replay_command_includes_shards_option(capsys):
+def test_command_printed_to_reproduce_failed_simulation_includes_number_of_shards(capsys):
     with MISTAKES["retires a shard on its own word"].plant():
         assert run_command(["simulate", "--seed", "0", "--hours", "0.01", "--runs", "30", "--shards", "2"]) == 1
     assert capsys.readouterr().err.endswith("--hours 0.01 --shards 2\n")

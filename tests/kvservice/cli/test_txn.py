@@ -14,7 +14,9 @@ from tests.kvservice.cli.terminal import Terminal
 from tests.kvservice.grpc.local_node import serving
 
 
-async def test_ctl_txn_runs_then_or_else_commands_depending_on_condition(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_transaction_runs_success_or_failure_branch_depending_on_condition(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)
         lines = ("if greeting missing", 'then SET greeting "good bye"', "then incr changes", "else GET greeting")
@@ -44,7 +46,7 @@ async def test_ctl_txn_runs_then_or_else_commands_depending_on_condition(capsys:
         ("if version = 5", False),
     ],
 )
-async def test_ctl_txn_evaluates_value_existence_lock_and_version_conditions(
+async def test_cli_transaction_supports_conditions_on_value_existence_lock_and_key_version(
     condition: str, holds: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with serving() as (node, client):
@@ -53,7 +55,9 @@ async def test_ctl_txn_evaluates_value_existence_lock_and_version_conditions(
         assert await terminal.json("txn", condition, code=int(not holds)) == {"succeeded": holds, "replies": []}
 
 
-async def test_ctl_txn_version_condition_holds_until_key_changes(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_transaction_condition_on_key_version_holds_until_key_changes(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async with serving() as (node, client):
         await client.execute(b"SET", b"k", b"v")
         await client.execute(b"SADD", b"set", b"m")
@@ -67,7 +71,7 @@ async def test_ctl_txn_version_condition_holds_until_key_changes(capsys: pytest.
         await terminal.run("txn", *lines, code=1)
 
 
-async def test_ctl_txn_reads_lines_from_file_and_prints_lossless_json_replies(
+async def test_cli_reads_transaction_from_file_and_prints_replies_as_lossless_json(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "lines"
@@ -96,14 +100,14 @@ async def test_ctl_txn_reads_lines_from_file_and_prints_lossless_json_replies(
         (("then GET a", "--file", "x"), "lines exclude --file"),
     ],
 )
-def test_ctl_txn_reports_syntax_errors_as_usage_errors(
+def test_cli_reports_syntax_error_in_transaction_as_usage_error(
     lines: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_command(["ctl", "txn", *lines]) == 2
     assert capsys.readouterr().err.startswith(f"redan: {said}")
 
 
-def test_ctl_escaped_output_parses_back_to_original_bytes() -> None:
+def test_output_escaped_by_cli_parses_back_to_original_bytes() -> None:
     for content in (
         bytes(range(256)),
         "ä\x85\xa0\xad\u202e\U000e0001€".encode(),

@@ -81,7 +81,7 @@ def test_formatted_duration_parses_back_to_same_value(text: str) -> None:
 
 
 @pytest.mark.slow
-def test_every_help_has_plain_placeholders(capsys: Capture) -> None:
+def test_help_of_every_command_shows_placeholders_as_plain_uppercase_words(capsys: Capture) -> None:
     for path in COMMANDS:
         text = printed(capsys, *path, "--help").partition("Examples:")[0 if path not in OWN_PARSERS else 2]
         assert not re.findall(r"<[a-z][^>]*>|\{(?!home)\S*\}|\[\[|\]\]|x[<>]=|\.\.\.\]?\.\.\.", text), path
@@ -93,12 +93,12 @@ def test_every_help_has_plain_placeholders(capsys: Capture) -> None:
     assert "Usage: redan ctl put [OPTIONS] KEY [VALUE] " in printed(capsys, "ctl", "put", "--help")
 
 
-def test_every_option_that_most_ctl_commands_share_is_global() -> None:
+def test_every_option_that_most_cli_commands_share_is_global() -> None:
     flags = [flag for path in CTL_COMMANDS for one in COMMANDS[path].params for flag in one.opts]
     assert {flag for flag in flags if flags.count(flag) > len(CTL_COMMANDS) / 2} - {"-h", "--help"} <= {*GLOBAL_OPTIONS}
 
 
-def test_global_options_before_the_command_reach_every_ctl_command(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_global_options_before_the_command_reach_every_cli_command(monkeypatch: pytest.MonkeyPatch) -> None:
     received: list[list[str]] = []
 
     def record(_command: Any, context: Any, arguments: list[str]) -> None:
@@ -114,7 +114,7 @@ def test_global_options_before_the_command_reach_every_ctl_command(monkeypatch: 
             assert received.pop() == [*options, "last"]
 
 
-def test_ctl_set_and_get_accept_options_before_the_command(node: NodeProcess, capsys: Capture) -> None:
+def test_cli_set_and_get_accept_options_before_the_command(node: NodeProcess, capsys: Capture) -> None:
     ctl = ("ctl", "--endpoint", address_of(node, "grpc"), "--database", "3", "--timeout", "1m")
     assert printed(capsys, *ctl, "set", "a", "b", "--ttl", "5m") == "stored\n"
     assert json.loads(printed(capsys, *ctl, "-o", "json", "get", "a"))[0]["value"] == "b"
@@ -125,7 +125,7 @@ def test_ctl_set_and_get_accept_options_before_the_command(node: NodeProcess, ca
 
 @pytest.mark.parametrize(("port", "name"), [("resp", "the Redis port"), ("admin", "the admin port")])
 @pytest.mark.parametrize("command", ["status", "get k", "watch k", "lock l"])
-def test_ctl_reports_redis_or_admin_port_given_as_endpoint(
+def test_cli_reports_redis_or_admin_port_given_as_endpoint(
     node: NodeProcess, port: str, name: str, command: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(handshakes, "PROBE_SECONDS", TIMEOUT_S)
@@ -134,7 +134,7 @@ def test_ctl_reports_redis_or_admin_port_given_as_endpoint(
     assert re.search(f"this is {name}.*, not the gRPC port", capsys.readouterr().err)
 
 
-def test_every_flag_of_redis_server_is_accepted_or_gets_advice() -> None:
+def test_every_flag_of_redis_server_is_accepted_or_answered_with_a_hint() -> None:
     parser = serve_parser()
     known = parser._option_string_actions
     flags = {
@@ -149,7 +149,7 @@ def test_every_flag_of_redis_server_is_accepted_or_gets_advice() -> None:
 
 
 @pytest.mark.slow
-def test_every_flag_of_redis_cli_is_accepted_or_gets_advice(capsys: Capture) -> None:
+def test_every_flag_of_redis_cli_is_accepted_or_answered_with_a_hint(capsys: Capture) -> None:
     usage = subprocess.run(["redis-cli", "--help"], capture_output=True, text=True, check=True)
     flags = {*re.findall(r"^  (-[-\w]+)", usage.stdout + usage.stderr, re.MULTILINE)} - {
         *GLOBAL_OPTIONS,
@@ -165,7 +165,9 @@ def test_every_flag_of_redis_cli_is_accepted_or_gets_advice(capsys: Capture) -> 
 @pytest.mark.parametrize(
     ("line", "is_noted"), [("-h db1 get k", True), ("get k -h db1", True), ("get -h", False), ("-h get", False)]
 )
-def test_host_flag_of_redis_cli_prints_the_help_and_a_note(line: str, is_noted: bool, capsys: Capture) -> None:
+def test_cli_prints_help_and_a_hint_when_dash_h_is_used_for_host_as_in_redis_cli(
+    line: str, is_noted: bool, capsys: Capture
+) -> None:
     assert run_command(["ctl", *line.split()]) == 0
     assert ("use --endpoint HOST:PORT" in capsys.readouterr().err) == is_noted
 
@@ -178,6 +180,8 @@ def test_host_flag_of_redis_cli_prints_the_help_and_a_note(line: str, is_noted: 
         ("--resp-addr 127.0.0.1:6380", "--resp-addr: 3 nodes cannot share one value"),
     ],
 )
-def test_dev_rejects_flags_before_it_creates_anything(flags: str, error: str, tmp_path: Path, capsys: Capture) -> None:
+def test_dev_cluster_rejects_invalid_flags_before_creating_any_files(
+    flags: str, error: str, tmp_path: Path, capsys: Capture
+) -> None:
     assert error in refusal(capsys, "dev", "--dir", str(tmp_path / "cluster"), *flags.split())
     assert list(tmp_path.iterdir()) == []

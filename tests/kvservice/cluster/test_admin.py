@@ -105,7 +105,7 @@ def setting(monkeypatch: pytest.MonkeyPatch) -> Setting:
     return Setting()
 
 
-async def test_add_member_adds_new_node_as_learner_and_updates_address_of_inactive_member(setting: Setting) -> None:
+async def test_adding_member_makes_new_node_a_learner_or_updates_address_of_inactive_member(setting: Setting) -> None:
     await setting.admin.add("n5", "n5:7401")
     await setting.admin.add("n2", "n2:7401")
     setting.node.raft.progress["n2"].recent_active = False
@@ -125,7 +125,7 @@ async def test_add_member_adds_new_node_as_learner_and_updates_address_of_inacti
         ("n4", "n9:7401", "n4 answers at n4:7401: stop it first, or start it with advertise_peer_addr = n9:7401"),
     ],
 )
-async def test_add_member_rejects_address_in_use_or_move_of_active_member(
+async def test_adding_member_is_rejected_if_address_is_taken_or_member_is_active_at_another_address(
     setting: Setting, name: str, address: str, told: str
 ) -> None:
     with pytest.raises(ChangeRefused, match=f"^{told}$"):
@@ -133,7 +133,7 @@ async def test_add_member_rejects_address_in_use_or_move_of_active_member(
     assert setting.node.changes == []
 
 
-async def test_add_member_accepts_new_address_that_active_member_advertises(setting: Setting) -> None:
+async def test_adding_active_member_again_is_accepted_with_new_address_that_it_advertises(setting: Setting) -> None:
     setting.members.met("n2", Addresses("host2:7401"))
     await setting.admin.add("n2", "host2:7401")
     setting.members.own = Addresses("host1:7401")
@@ -161,7 +161,7 @@ async def test_add_member_is_rejected_when_leader_advertises_wildcard_address(se
     assert setting.node.changes == []
 
 
-async def test_membership_change_returns_only_after_following_noop_entry_commits(
+async def test_membership_change_returns_only_once_a_noop_entry_after_it_is_committed(
     setting: Setting,
 ) -> None:
     await setting.admin.add("n5", "n5:7401")
@@ -228,7 +228,9 @@ async def test_membership_change_on_follower_fails_and_names_leader(setting: Set
 
 
 @pytest.mark.parametrize("call", ["promote", "remove", "transfer"])
-async def test_promote_remove_and_transfer_reject_unknown_member(setting: Setting, call: str) -> None:
+async def test_promoting_removing_or_transferring_leadership_to_unknown_member_is_rejected(
+    setting: Setting, call: str
+) -> None:
     with pytest.raises(UnknownMemberError, match="'n9' is not a member; members are n1, n2, n3, n4"):
         await getattr(setting.admin, call)("n9")
 
@@ -254,7 +256,7 @@ async def test_raft_errors_of_membership_change_are_translated_to_service_errors
         await setting.admin.add("n5", "n5:1")
 
 
-async def test_membership_change_not_committed_in_time_has_unknown_outcome(setting: Setting) -> None:
+async def test_membership_change_not_committed_in_time_is_reported_as_possibly_applied(setting: Setting) -> None:
     setting.node.is_silent = True
     with pytest.raises(CommitTimeout, match="may still be"):
         await setting.admin.add("n5", "n5:1")

@@ -63,7 +63,7 @@ def test_late_initial_member_bootstraps_with_same_metadata_as_others() -> None:
     assert decided(settled("n1"), fresh("n3")) == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
 
 
-def test_late_initial_member_waits_for_all_peers_then_starts_quarantined_if_leader_exists() -> None:
+def test_late_founding_member_waits_for_peers_then_starts_non_voting_if_cluster_has_leader() -> None:
     assert decided(settled("n1"), None) is None
     assert decided(settled("n1", leader=""), None, waited_seconds=1000) is None
     cluster_meta = decided(settled("n1"), None, waited_seconds=module.LATE_SECONDS)
@@ -77,7 +77,9 @@ def test_bootstrap_is_rejected_when_initial_cluster_differs_from_actual_founders
 
 
 @pytest.mark.parametrize("others", [(settled("n1", {**FOUNDERS, "n2": "gone"}), None), (settled("n1"), "n3-differs")])
-def test_member_with_replaced_data_directory_starts_quarantined(others: tuple[Answer, Answer | str | None]) -> None:
+def test_member_with_replaced_data_directory_starts_non_voting_until_caught_up(
+    others: tuple[Answer, Answer | str | None],
+) -> None:
     first, second = others
     last = settled("n3", {**FOUNDERS, "n2": "gone"}) if second == "n3-differs" else None
     if last is None:
@@ -88,7 +90,7 @@ def test_member_with_replaced_data_directory_starts_quarantined(others: tuple[An
     assert (cluster_meta.cluster_id, cluster_meta.configuration, cluster_meta.term) == ("id-n1", FIRST, 4)
 
 
-def test_member_with_unreadable_data_directory_starts_quarantined() -> None:
+def test_member_with_unreadable_data_directory_starts_non_voting_until_caught_up() -> None:
     cluster_meta = decided(settled("n1"), settled("n3"), newcomer=ME._replace(may_found=False))
     assert cluster_meta is not None
     assert cluster_meta.is_quarantined
@@ -198,7 +200,7 @@ async def test_single_node_bootstraps_without_contacting_peers(nodes: Nodes) -> 
     assert nodes.asked == []
 
 
-async def test_joining_node_follows_redirect_to_leader_and_starts_quarantined(nodes: Nodes) -> None:
+async def test_joining_node_follows_redirect_to_leader_and_starts_non_voting_until_caught_up(nodes: Nodes) -> None:
     grown = Configuration(("n1", "n3"), learners=("n2",))
     nodes.joins["n3:7401"] = [OSError("refused"), raft_pb2.JoinResponse(leader="n1", leader_address="n1:7401")]
     nodes.joins["n1:7401"] = [

@@ -102,7 +102,7 @@ class Member:
         return self.containment.status.is_repairing
 
 
-def test_node_reports_digest_of_last_applied_entry_once_log_is_idle():
+def test_node_reports_data_checksum_as_of_last_applied_entry_once_writes_stop():
     member, told = Member(), []
     assert member.containment.digest()[:2] == NO_DIGEST[:2]
     for index in (1, 2):
@@ -129,7 +129,9 @@ def test_node_reports_digest_of_last_applied_entry_once_log_is_idle():
         (5, {"n2": SAME, "n3": 1, "n4": 1, "n5": 2}, True, True),
     ],
 )
-def test_node_stops_serving_when_digest_differs_from_majority_or_else_from_leader(size, states, at_once, in_the_end):
+def test_node_stops_serving_when_its_data_differs_from_majority_or_if_undecided_from_leader(
+    size, states, at_once, in_the_end
+):
     member = Member(size).second(**states)
     assert member.serves is at_once
     for _ in range(LEADER_CHECKS):
@@ -137,13 +139,13 @@ def test_node_stops_serving_when_digest_differs_from_majority_or_else_from_leade
     assert member.serves is in_the_end
 
 
-def test_learner_digests_do_not_count_toward_divergence_majority():
+def test_learners_do_not_count_in_majority_that_decides_which_node_has_diverged():
     member = Member()
     member.raft.use_configuration(Configuration(("n1", "n2", "n3"), ("n4", "n5")))
     assert member.second(n3=1, n4=1, n5=1).serves
 
 
-def test_diverged_node_serves_again_only_after_newer_matching_digest_not_after_restart():
+def test_diverged_node_refuses_clients_even_after_restart_until_its_data_matches_a_peer_again():
     member = Member().second(n2=SAME, n3=SAME)
     for _ in range(LEADER_CHECKS + 1):
         member.second(n2=1)
@@ -154,7 +156,7 @@ def test_diverged_node_serves_again_only_after_newer_matching_digest_not_after_r
     assert member.restarted().serves
 
 
-def test_corrupt_divergence_record_stops_node_from_serving_until_digests_match():
+def test_node_with_corrupt_divergence_marker_file_refuses_clients_until_its_data_matches_a_peer():
     disk = Member().disk
     write_file_atomically(disk, Path("/n1") / RECORD, b'{"is_cont')
     member = Member(disk=disk)
@@ -162,13 +164,13 @@ def test_corrupt_divergence_record_stops_node_from_serving_until_digests_match()
     assert member.second(n2=SAME).serves
 
 
-def test_diverged_node_repairs_itself_if_its_last_write_preceded_matching_digests():
+def test_diverged_node_repairs_itself_if_its_data_still_matched_peers_after_its_last_write():
     member = Member()
     member.answer_a_write()
     assert member.second(n2=SAME, n3=SAME).second(n2=1, n3=1).begins_repair
 
 
-def test_diverged_node_does_not_self_repair_if_it_handled_write_since_digests_matched():
+def test_diverged_node_does_not_repair_itself_if_it_handled_write_since_it_last_matched_peers():
     for do_it in (Member.answer_a_write, lambda member: setattr(member.node, "proposed_index", 2)):
         member = Member().second(n2=SAME, n3=SAME)
         do_it(member)
@@ -177,7 +179,7 @@ def test_diverged_node_does_not_self_repair_if_it_handled_write_since_digests_ma
         assert not member.restarted().second(n2=1, n3=1).begins_repair
 
 
-def test_diverged_node_does_not_self_repair_at_old_feature_level():
+def test_diverged_node_does_not_repair_itself_in_cluster_with_older_nodes():
     assert not Member(level=2).second(n2=1, n3=1).begins_repair
 
 
@@ -195,7 +197,7 @@ def test_diverged_node_does_not_self_repair_while_a_voter_is_silent():
     assert (member.begins_repair, member.repair.obstacle()) == (False, "n3 does not answer")
 
 
-def test_self_repair_needs_new_matching_digest_after_crash_but_not_after_clean_stop():
+def test_diverged_node_repairs_itself_after_crash_only_if_it_has_matched_peers_since_restart():
     member = Member().second(n2=SAME, n3=SAME)
     assert not member.restarted().second(n2=1, n3=1).begins_repair
     assert member.restarted().second(n2=SAME, n3=SAME).second(n2=1, n3=1).begins_repair
@@ -204,13 +206,13 @@ def test_self_repair_needs_new_matching_digest_after_crash_but_not_after_clean_s
     assert member.restarted().second(n2=1, n3=1).begins_repair
 
 
-def test_clean_stop_permits_self_repair_only_during_next_run():
+def test_diverged_node_does_not_repair_itself_if_it_crashed_after_its_last_clean_shutdown():
     member = Member().second(n2=SAME, n3=SAME)
     member.containment.stopped()
     assert not member.restarted().restarted().second(n2=1, n3=1).begins_repair
 
 
-def test_self_repair_does_not_overwrite_state_chosen_by_operator():
+def test_automatic_repair_of_diverged_node_does_not_overwrite_data_chosen_by_operator():
     member = Member().second(n2=SAME, n3=SAME)
     member.containment.contain("an operator trusts a learner")
     member.replica.divergence.state_replaced()

@@ -12,7 +12,7 @@ from persistence.snapshot_files import TEMPORARY_SUFFIX
 
 
 @pytest.mark.parametrize("grown_bytes", [0, MARGIN_BYTES_MAX])
-async def test_disk_space_measurement_is_discarded_if_snapshot_grew_meanwhile(
+async def test_measurement_of_free_disk_space_is_discarded_if_snapshot_grew_during_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, grown_bytes: int
 ) -> None:
     disk, replica, wal = RealDisk(), Mock(), Mock()

@@ -37,7 +37,7 @@ class Setting:
         return self.node.payloads()
 
 
-def test_leader_raises_feature_level_once_after_all_members_support_it() -> None:
+def test_leader_raises_cluster_version_once_after_all_members_support_it() -> None:
     setting = Setting(n2=0, n3=OLDEST_LEVEL)
     assert setting.check() == []
     setting.said["n2"] = NEWEST_LEVEL
@@ -53,7 +53,7 @@ def test_leader_raises_feature_level_once_after_all_members_support_it() -> None
     assert setting.check() == [RAISED], "it never falls"
 
 
-def test_cluster_database_count_is_minimum_over_all_members() -> None:
+def test_cluster_uses_smallest_number_of_databases_configured_on_any_member() -> None:
     setting = Setting(n2=NEWEST_LEVEL, n3=NEWEST_LEVEL)
     counts = []
     for said in ({"n2": 8, "n3": 32}, {"n3": 32}, {"n2": 32, "n3": 32}, {"n2": 32, "n3": 4}):
@@ -63,7 +63,7 @@ def test_cluster_database_count_is_minimum_over_all_members() -> None:
     assert counts == [8, 8, 16, 4]
 
 
-def test_feature_level_raise_is_not_proposed_again_while_uncommitted() -> None:
+def test_leader_does_not_propose_new_cluster_version_again_while_first_proposal_is_uncommitted() -> None:
     setting = Setting(n2=NEWEST_LEVEL)
     for _ in range(3):
         setting.levels.check(setting.driver)
@@ -71,7 +71,7 @@ def test_feature_level_raise_is_not_proposed_again_while_uncommitted() -> None:
     assert setting.node.payloads() == [RAISED]
 
 
-async def test_single_node_reaches_newest_feature_level_before_serving() -> None:
+async def test_single_node_reaches_newest_cluster_version_before_serving() -> None:
     setting = Setting()
     setting.node.replica.status.refusal = Loading()
     settling = asyncio.ensure_future(setting.levels.settle(setting.driver))
@@ -84,7 +84,7 @@ async def test_single_node_reaches_newest_feature_level_before_serving() -> None
 
 
 @pytest.mark.parametrize(("said", "told"), [(OLDEST_LEVEL, OLDEST_LEVEL), (NEWEST_LEVEL, NEWEST_LEVEL)])
-async def test_starting_follower_waits_only_until_a_peer_reports_feature_level(said: int, told: int) -> None:
+async def test_starting_follower_waits_only_until_a_peer_reports_cluster_version(said: int, told: int) -> None:
     setting = Setting(n2=0)
     setting.driver.is_leader = False
     settling = asyncio.ensure_future(setting.levels.settle(setting.driver))
@@ -95,14 +95,16 @@ async def test_starting_follower_waits_only_until_a_peer_reports_feature_level(s
     assert setting.node.machine.level == told
 
 
-async def test_starting_member_stops_waiting_for_feature_level_after_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_starting_member_stops_waiting_to_learn_cluster_version_after_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(levels, "SETTLE_SECONDS", 0.01)
     setting = Setting(n2=0)
     await asyncio.wait_for(setting.levels.settle(setting.driver), 2)
     assert setting.node.machine.level == OLDEST_LEVEL
 
 
-def test_peer_handshake_rejects_and_names_node_too_old_for_feature_level() -> None:
+def test_peer_handshake_rejects_and_names_node_too_old_for_cluster_version() -> None:
     ours, theirs = NodeIdentity("n1", 1), NodeIdentity("n2", 1)
     ours.cluster_level = lambda: NEWEST_LEVEL
     assert ours.accept(theirs.greeting("n1")).feature_level == NEWEST_LEVEL

@@ -14,7 +14,7 @@ THROTTLED = Condition(is_starved=True, cores=0.1, sync_ms=0)
     ("better", "worse"),
     [(HEALTHY, THROTTLED), (HEALTHY, Condition(sync_ms=1000)), (THROTTLED, FULL), (FULL, Condition(is_disk_hung=True))],
 )
-def test_node_is_preferred_as_leader_over_one_with_worse_fault(better, worse):
+def test_much_healthier_node_is_preferred_as_leader_over_less_healthy_one(better, worse):
     assert is_far_better(better, worse)
     assert not is_far_better(worse, better)
 

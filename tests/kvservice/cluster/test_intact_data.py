@@ -65,12 +65,12 @@ def move_aside(path: Path) -> None:
         ("1.1 2.1 2.2! 3.2 3.3", "1.1 2.1", True),
     ],
 )
-def test_log_salvage_joins_entries_across_damage_only_if_they_were_consecutive(tmp_path, frames, entries, is_loss):
+def test_recovery_of_damaged_log_keeps_entries_after_damage_only_if_none_is_missing(tmp_path, frames, entries, is_loss):
     write_log(tmp_path, frames)
     assert rebuilt(tmp_path) == (entries, is_loss)
 
 
-def test_log_salvage_joins_segments_and_reports_missing_last_segment_as_loss(tmp_path, monkeypatch):
+def test_recovery_of_damaged_log_reports_data_loss_when_last_segment_is_missing(tmp_path, monkeypatch):
     monkeypatch.setattr(intact_data, "BATCH_BYTES", 50_000)
     write_log(tmp_path, "1.1 2.2 3.3", padding=40_000)
     assert rebuilt(tmp_path) == ("1.1 2.2 3.3", False)
@@ -78,14 +78,14 @@ def test_log_salvage_joins_segments_and_reports_missing_last_segment_as_loss(tmp
     assert rebuilt(tmp_path) == ("1.1 2.2", True)
 
 
-def test_log_salvage_loses_no_entry_when_only_segment_header_is_damaged(tmp_path):
+def test_recovery_of_damaged_log_loses_no_entry_when_only_segment_header_is_damaged(tmp_path):
     write_log(tmp_path, "1.1 2.1")
     with min(tmp_path.glob("wal/*.wal")).open("r+b") as file:
         file.write(b"?")
     assert rebuilt(tmp_path) == ("1.1 2.1", False)
 
 
-def test_log_salvage_uses_data_moved_aside_until_quarantine_ends(tmp_path, monkeypatch):
+def test_recovery_uses_old_copy_of_log_as_long_as_node_that_lost_its_data_has_not_caught_up(tmp_path, monkeypatch):
     monkeypatch.setattr(intact_data, "time_ns", lambda: 0)
     write_log(tmp_path, "1.5 2.5 3.5")
     for frames in ("1.5", ""):

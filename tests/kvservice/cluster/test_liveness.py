@@ -14,7 +14,7 @@ class Ear:
         self.liveness = PeerLiveness(lambda peer: peer in self.streams, lambda: self.now_s)
 
 
-def test_connected_peer_counts_as_up_before_its_first_digest() -> None:
+def test_connected_peer_counts_as_up_before_it_first_reports_its_data_checksum() -> None:
     ear = Ear()
     ear.now_s += 100 * SILENT_SECONDS
     assert ear.liveness.is_up("n2")
@@ -22,7 +22,7 @@ def test_connected_peer_counts_as_up_before_its_first_digest() -> None:
     assert not ear.liveness.is_up("n4")
 
 
-def test_silent_peer_counts_as_down_until_its_next_digest() -> None:
+def test_silent_peer_counts_as_down_until_it_next_reports_its_data_checksum() -> None:
     ear = Ear()
     ear.liveness.digest_received("n2", 7)
     ear.now_s += SILENT_SECONDS - 0.001
@@ -43,7 +43,7 @@ def test_peer_counts_as_down_as_soon_as_its_stream_closes() -> None:
     assert ear.liveness.index_of("n2") == 7
 
 
-def test_peer_liveness_state_is_reset_when_peer_reconnects() -> None:
+def test_silent_peer_counts_as_up_again_when_it_reconnects() -> None:
     ear = Ear()
     ear.liveness.digest_received("n2", 7)
     ear.now_s += SILENT_SECONDS
@@ -52,7 +52,7 @@ def test_peer_liveness_state_is_reset_when_peer_reconnects() -> None:
     assert ear.liveness.index_of("n2") == 0
 
 
-def test_peer_liveness_forgets_removed_members() -> None:
+def test_node_stops_tracking_liveness_of_removed_members() -> None:
     ear = Ear()
     ear.liveness.digest_received("n2", 7)
     ear.liveness.digest_received("n3", 8)

@@ -74,7 +74,7 @@ def test_peer_with_incompatible_lease_settings_is_logged_once_with_both_settings
     assert len(said) == 3, "a node that needs no leases does not ask for them"
 
 
-async def test_peer_reported_index_is_kept_until_it_reconnects_or_is_removed(tmp_path: Path) -> None:
+async def test_log_index_reported_by_peer_is_forgotten_when_that_peer_reconnects_or_is_removed(tmp_path: Path) -> None:
     plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     for name in ("n2", "n3", "n4"):
         plane.liveness.digest_received(name, 7)

@@ -72,14 +72,14 @@ def test_follower_readiness_ignores_commit_index_of_previous_leader() -> None:
     assert reasons_of(node.driver) == []
 
 
-def test_lagging_follower_that_loses_leader_reports_only_no_leader() -> None:
+def test_lagging_follower_without_leader_gives_only_missing_leader_as_reason_for_not_being_ready() -> None:
     node = follower()
     node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
     node.driver.peer_lost("n2")
     assert reasons_of(node.driver) == ["no leader"]
 
 
-def test_readiness_reports_quarantine_together_with_other_reasons() -> None:
+def test_readiness_check_reports_that_node_may_not_vote_yet_together_with_other_reasons() -> None:
     node = follower()
     node.driver.raft.is_quarantined = True
     assert reasons_of(node.driver) == ["no leader", "quarantined"]

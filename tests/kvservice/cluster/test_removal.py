@@ -90,7 +90,7 @@ def test_removed_node_serves_again_once_it_has_leader_and_is_member_again(settin
     assert setting.replica.status.refusal is None
 
 
-def test_node_removal_and_rejoin_do_not_override_loading_error(setting: Setting) -> None:
+def test_node_loading_its_data_keeps_returning_loading_error_when_removed_and_added_again(setting: Setting) -> None:
     loading = setting.replica.status.refusal = Loading()
     setting.removal.answered(setting.node, is_removed=True)
     assert setting.replica.status.refusal is loading

@@ -87,7 +87,7 @@ def test_raft_timer_ticks_every_10_ms_while_work_is_due() -> None:
     assert counted.loop.now == pytest.approx(101.0)
 
 
-def test_leader_tick_timer_sleeps_until_next_heartbeat() -> None:
+def test_raft_timer_of_leader_sleeps_until_next_heartbeat() -> None:
     counted = Counted(until_due=10)
     for _ in range(11):
         counted.loop.reach()
@@ -95,7 +95,7 @@ def test_leader_tick_timer_sleeps_until_next_heartbeat() -> None:
     assert counted.loop.now == pytest.approx(101.01)
 
 
-def test_follower_counts_last_ticks_before_election_timeout_one_by_one() -> None:
+def test_raft_timer_of_follower_wakes_for_every_tick_shortly_before_election_timeout() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.until_due = LISTENING_TICKS
@@ -107,7 +107,7 @@ def test_follower_counts_last_ticks_before_election_timeout_one_by_one() -> None
     assert counted.loop.now == pytest.approx(100.51)
 
 
-def test_event_on_sleeping_node_first_accounts_for_elapsed_ticks() -> None:
+def test_idle_node_counts_raft_ticks_that_it_slept_through_when_it_is_woken() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.happens(0.234)
@@ -119,7 +119,7 @@ def test_event_on_sleeping_node_first_accounts_for_elapsed_ticks() -> None:
     assert counted.told == counted.count == 54
 
 
-def test_leader_change_wakes_tick_timer_at_next_tick() -> None:
+def test_sleeping_raft_timer_wakes_at_next_tick_when_leader_changes() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.happens(0.1)
@@ -128,7 +128,7 @@ def test_leader_change_wakes_tick_timer_at_next_tick() -> None:
     assert counted.loop.due == pytest.approx(counted.loop.now + 0.01)
 
 
-def test_tick_timer_wakes_earlier_when_event_advances_next_deadline() -> None:
+def test_sleeping_raft_timer_wakes_earlier_when_its_next_deadline_moves_closer() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.until_due = 3
@@ -139,7 +139,7 @@ def test_tick_timer_wakes_earlier_when_event_advances_next_deadline() -> None:
     assert counted.count == 1 + 20 + 3
 
 
-def test_busy_node_reschedules_tick_timer_only_a_few_times_per_tick() -> None:
+def test_busy_node_reschedules_raft_timer_only_a_few_times_per_tick() -> None:
     counted = Counted(until_due=10)
     counted.loop.reach()
     for number in range(1, 9):
@@ -152,7 +152,7 @@ def test_busy_node_reschedules_tick_timer_only_a_few_times_per_tick() -> None:
     assert counted.count == 2
 
 
-def test_busy_node_ticks_continuously_for_a_while_and_then_sleeps_again() -> None:
+def test_raft_timer_of_busy_node_fires_every_tick_for_a_while_and_then_sleeps_again() -> None:
     counted = Counted(until_due=10)
     counted.loop.reach()
     for _ in range(EVENTS_A_TICK + 1):
@@ -167,7 +167,7 @@ def test_busy_node_ticks_continuously_for_a_while_and_then_sleeps_again() -> Non
     assert counted.loop.due == pytest.approx(counted.loop.now + 0.1)
 
 
-def test_tick_timer_catches_up_missed_ticks_after_short_delay() -> None:
+def test_raft_timer_catches_up_on_missed_ticks_after_short_delay() -> None:
     counted = Counted()
     counted.loop.reach(late=0.035)
     assert counted.count == 4
@@ -176,7 +176,7 @@ def test_tick_timer_catches_up_missed_ticks_after_short_delay() -> None:
     assert counted.loop.now == pytest.approx(100.05)
 
 
-def test_tick_timer_does_not_catch_up_missed_ticks_with_leader_leases() -> None:
+def test_raft_timer_does_not_catch_up_on_missed_ticks_when_leader_leases_are_enabled() -> None:
     counted = Counted(has_leases=True)
     counted.loop.reach(late=0.035)
     assert counted.count == 1
@@ -186,7 +186,7 @@ def test_tick_timer_does_not_catch_up_missed_ticks_with_leader_leases() -> None:
 
 
 @pytest.mark.parametrize(("until_due", "is_leader", "count"), [(1, False, 2), (50, False, 2), (10, True, 11)])
-def test_long_process_stall_counts_as_one_tick_and_is_logged(
+def test_long_process_stall_counts_as_one_raft_tick_and_is_logged(
     until_due: int, is_leader: bool, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leader also counts the ticks that it slept through, because they end with a heartbeat that peers expect."""
@@ -201,7 +201,7 @@ def test_long_process_stall_counts_as_one_tick_and_is_logged(
     assert said == [("ticks_late", {"seconds": 5.0})]
 
 
-def test_long_process_stall_ended_by_message_counts_as_one_tick() -> None:
+def test_long_process_stall_counts_as_one_raft_tick_even_if_message_arrives_before_timer_fires() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()
     counted.happens(7.0)
@@ -213,7 +213,7 @@ def test_long_process_stall_ended_by_message_counts_as_one_tick() -> None:
     assert counted.count == 2 + 50 - LISTENING_TICKS
 
 
-def test_stopped_tick_timer_delivers_no_more_ticks() -> None:
+def test_stopped_raft_timer_delivers_no_more_ticks() -> None:
     counted = Counted(until_due=50)
     counted.loop.reach()
     counted.happens(0.3)

@@ -23,7 +23,7 @@ def view_of(node: object, name: str, *streams: str) -> tuple[GroupView, PeerLive
     return GroupView(cast("Any", replica), Members(name, Addresses("")), liveness), liveness
 
 
-def test_leader_derives_peer_status_from_follower_acknowledgements() -> None:
+def test_leader_considers_follower_up_only_while_it_acknowledges_messages() -> None:
     cluster = Cluster()
     node = cluster.elect("n1").node
     view, _liveness = view_of(node, "n1")
@@ -35,7 +35,7 @@ def test_leader_derives_peer_status_from_follower_acknowledgements() -> None:
     assert view.sighting("n9") == SILENT
 
 
-def test_follower_judges_leader_by_election_timeout_and_other_peers_by_connection() -> None:
+def test_follower_considers_leader_up_until_election_timeout_and_other_peers_while_connected() -> None:
     cluster = Cluster()
     leader = cluster.elect("n1").node
     cluster.tick(Settings().heartbeat_ticks)
@@ -50,7 +50,7 @@ def test_follower_judges_leader_by_election_timeout_and_other_peers_by_connectio
     assert view.sighting("n1") == Sighting(False, leader.commit_index)
 
 
-def test_node_without_leader_derives_peer_status_from_connections_only() -> None:
+def test_node_without_leader_considers_peers_up_only_while_they_are_connected() -> None:
     cluster = Cluster()
     view, _liveness = view_of(cluster["n1"].node, "n1", "n2")
     assert (view.sighting("n2"), view.sighting("n3")) == (Sighting(True, 0), SILENT)

@@ -75,7 +75,7 @@ def replies_of(calls, compiled: str):
 
 @pytest.mark.slow
 @pytest.mark.skipif(implementation() != "compiled", reason="the compiled modules are not in use")
-def test_compiled_and_python_builds_reply_differently_only_for_declared_commands() -> None:
+def test_c_extension_and_python_version_reply_differently_only_to_node_dependent_commands() -> None:
     calls = [*all_calls()]
     (one_build, ones), (other_build, others) = replies_of(calls, "yes"), replies_of(calls, "no")
     assert (one_build, other_build) == ("compiled", "python")
@@ -87,7 +87,7 @@ def test_compiled_and_python_builds_reply_differently_only_for_declared_commands
 
 
 @pytest.mark.parametrize("read", [[b"DUMP", b"k"], [b"FUNCTION", b"DUMP"]])
-def test_retryable_transaction_with_dump_replicates_its_reply_instead_of_dump_command(read) -> None:
+def test_transaction_with_idempotency_key_replicates_reply_of_dump_instead_of_the_command(read) -> None:
     commands = [[b"INCR", b"n"], read]
     whole = txn.composed([], [*map(TABLE.spec_for, commands)], commands, [])
     request = [*request_ids.wrapped(TABLE, b"id", whole)]

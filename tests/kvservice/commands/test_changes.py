@@ -80,7 +80,7 @@ def changes_of(oracle: Oracle) -> int:
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_each_set_in_a_batch_counts_as_one_key_change(count: int) -> None:
+def test_each_set_command_in_a_batch_counts_as_one_key_change(count: int) -> None:
     machine = Machine(TABLE, 1, random.Random)
     spec = TABLE.find(b"set")
     assert spec is not None

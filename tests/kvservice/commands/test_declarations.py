@@ -93,7 +93,7 @@ def test_command_accesses_only_keys_and_database_that_it_declares(spec) -> None:
     check_declared_keys(spec)
 
 
-def test_declared_keys_check_detects_key_mistaken_for_option() -> None:
+def test_check_that_commands_declare_their_keys_detects_key_mistaken_for_sort_option() -> None:
     bug = rewritten(sort.keys_of, "type(args[at]) is ReleasedStore", 'word == b"STORE"')
     with bug, pytest.raises(AssertionError, match=r"does not declare|depend on their names"):
         check_declared_keys(TABLE.by_name[b"SORT"])
@@ -128,12 +128,12 @@ def test_command_is_deterministic_across_nodes_unless_declared_otherwise(spec) -
         assert content(one) == content(other), call
 
 
-def test_no_command_option_needs_higher_feature_level_than_fast_paths_assume() -> None:
+def test_constant_for_newest_cluster_version_needed_by_any_command_option_is_up_to_date() -> None:
     levels = {spec.level_for(call) for spec in SPECS if spec.find_level for call in calls_of(spec)}
     assert max(levels) == NEWEST_OPTIONS_LEVEL
 
 
-def test_sort_keeps_legacy_key_extraction_at_older_feature_levels() -> None:
+def test_sort_finds_its_key_arguments_as_older_release_did_in_cluster_with_older_nodes() -> None:
     call = b"SORT {by}l STORE by STORE far".split()
     spec = TABLE.spec_for(call)
     assert (spec.keys_of(call), keys_at_level_2(spec.keys_of, call)) == ([b"{by}l", b"far"], [b"{by}l", b"by"])

@@ -13,7 +13,7 @@ def frob(_ctx, _args):
     """
 
 
-def test_command_spec_is_derived_from_its_declaration() -> None:
+def test_command_metadata_is_derived_from_its_declaration() -> None:
     command = CommandGroup("hash")
     declare = command("frob key:0 field+", "write fast", keys="RW delete", since="8.0.0", level=3, tips="a b")
     assert declare(frob) is frob
@@ -62,7 +62,7 @@ def test_incomplete_command_declaration_is_rejected(run, syntax, options, messag
         CommandGroup().add(run, syntax, "write", since="8.0.0", **options)
 
 
-def test_subcommand_is_registered_before_help_and_duplicates_are_rejected() -> None:
+def test_new_subcommand_is_listed_before_help_and_cannot_be_registered_twice() -> None:
     command = CommandGroup("server", plane=Plane.SERVER)
     command.container("box", "Holds commands.", "FROB", since="8.0.0")
     command.add(frob, "box|frob value", "", since="8.0.0")

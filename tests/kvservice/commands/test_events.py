@@ -114,7 +114,7 @@ ABOUT_DELIVERIES = ("xreadgroup", "xack", "xclaim", "xautoclaim")
 
 
 @pytest.mark.slow
-def test_every_key_change_by_write_command_appears_in_change_feed() -> None:
+def test_every_key_changed_by_write_command_is_reported_to_clients_watching_for_changes() -> None:
     hearing, rng = Hearing(""), Random(1)
     hearing.apply([WATCH])
     machine = hearing.machine

@@ -141,7 +141,7 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_compiled_fast_paths_match_python_fallback_for_random_commands(seed: int) -> None:
+def test_commands_in_c_extension_match_python_version_on_random_input(seed: int) -> None:
     """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
     rng = random.Random(seed)
     worlds = InProcess(TABLE), InProcess(FALLBACKS)
@@ -174,7 +174,7 @@ def test_compiled_fast_paths_match_python_fallback_for_random_commands(seed: int
 
 
 @pytest.mark.parametrize("line", ["HGETALL h", "ZRANGE z 0 -1", "ZREVRANGE z 0 -1", "ZRANGEBYSCORE z 0 1 WITHSCORES"])
-def test_compiled_fast_path_builds_large_reply_incrementally_and_counts_one_hit(line: str) -> None:
+def test_read_in_c_extension_builds_large_reply_in_steps_and_counts_one_keyspace_hit(line: str) -> None:
     world, args = InProcess(), line.encode().split()
     for number in range(LONG_FROM):
         world.say(f"HSET h {number} v")
@@ -183,7 +183,7 @@ def test_compiled_fast_path_builds_large_reply_incrementally_and_counts_one_hit(
     assert world.context.hits == 1
 
 
-def test_compiled_fast_path_stores_any_key_in_correct_hash_slot() -> None:
+def test_c_extension_stores_any_key_in_correct_hash_slot() -> None:
     world, rng = InProcess(), random.Random(0)
     for key in [rng.randbytes(number % 40) for number in range(1000)]:
         world.run(b"INCR", key)
@@ -198,7 +198,7 @@ def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() ->
 
 
 @pytest.mark.slow
-def test_compiled_and_python_set_renew_many_keys_with_same_ttl_identically() -> None:
+def test_overwriting_many_keys_with_same_ttl_gives_same_state_in_c_extension_and_python() -> None:
     worlds = InProcess(TABLE), InProcess(FALLBACKS)
     for world in worlds:
         for number in range(30_000):
@@ -208,7 +208,7 @@ def test_compiled_and_python_set_renew_many_keys_with_same_ttl_identically() -> 
     assert deadlines_of(worlds[0]) == deadlines_of(worlds[1])
 
 
-def test_common_commands_use_compiled_fast_path_without_python_fallback() -> None:
+def test_common_commands_run_in_c_extension_without_falling_back_to_python() -> None:
     world = InProcess()
     long = "x" * 70
     world.say("XADD x * f v")

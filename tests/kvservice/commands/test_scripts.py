@@ -14,14 +14,14 @@ FILES = scripts_in(SCRIPTS)
 
 
 @pytest.mark.parametrize("path", FILES)
-def test_commands_return_replies_expected_by_transcript(ours: InProcess, path: Path) -> None:
+def test_commands_return_replies_recorded_in_transcript_files(ours: InProcess, path: Path) -> None:
     steps = steps_of(path.read_text())
     for step, reply in zip(steps, replies_to(steps, ours), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
 
 @pytest.mark.parametrize("path", scripts_in(SCRIPTS, for_their_servers=True))
-def test_real_redis_returns_replies_expected_by_command_transcript(path: Path) -> None:
+def test_real_redis_returns_replies_recorded_in_command_transcript_files(path: Path) -> None:
     steps = steps_of(path.read_text())
     with Oracle(server=server_of(path)) as oracle:
         replies = replies_to(steps, oracle)

@@ -78,7 +78,7 @@ def outcome(oracle, ours, call, rng):
     ],
     ids=lambda line: line[:24],
 )
-def test_no_op_write_invalidates_watch_only_when_replayed_at_feature_level_2(level, stored, same, other):
+def test_write_that_changes_nothing_invalidates_watch_only_in_logs_of_older_releases(level, stored, same, other):
     def has_run(write):
         machine = Machine(TABLE, 1, Random)
         lines = [f"REDAN.NEEDS.NEWER.VERSION {level}", stored, "REDAN.WATCH w k", write, "REDAN.EXEC w 3 SET ran 1"]

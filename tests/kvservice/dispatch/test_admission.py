@@ -42,7 +42,7 @@ def refused(line: str, *, authenticated: bool = True, node: RedanError | None = 
         ("MSET a waytoolongvalue", True, False, ""),
     ],
 )
-def test_command_checks_report_first_failure_in_same_order_as_redis(
+def test_command_with_several_errors_reports_the_same_one_as_redis(
     line: str, authenticated: bool, is_loading: bool, prefix: str
 ) -> None:
     told = refused(line, authenticated=authenticated, node=Loading() if is_loading else None)

@@ -38,7 +38,7 @@ def outcome(*commands):
 
 
 @pytest.mark.parametrize("text", [b"1", b"16", b"9" * 11, b"", *spellings_of(b"1")], ids=lambda text: repr(text[:12]))
-def test_select_parses_its_argument_same_alone_in_transaction_and_in_script(text: bytes) -> None:
+def test_select_accepts_same_arguments_inside_and_outside_transactions_and_scripts(text: bytes) -> None:
     select = [b"SELECT", text]
     expected = outcome(select, SET)
     assert expected[1] == [1 if text == b"1" else 0]
@@ -47,7 +47,7 @@ def test_select_parses_its_argument_same_alone_in_transaction_and_in_script(text
     assert outcome([b"EVAL", SELECT_AND_SET, b"0", text]) == expected
 
 
-def test_select_in_transaction_is_not_revalidated_after_commands_run() -> None:
+def test_select_in_transaction_succeeds_even_if_later_command_empties_out_of_range_database() -> None:
     node = FakeNode()
     # A database beyond the cluster's count can be selected only while it has keys.
     node.machine.tables.of(DatabaseCount).value = 2
@@ -76,7 +76,7 @@ def parsers_of(spec):
 
 
 @pytest.mark.parametrize("spec", [*filter(parsers_of, SPECS)], ids=lambda spec: spec.name)
-def test_command_declaration_accepts_every_number_format_that_command_accepts(spec) -> None:
+def test_key_lookup_and_argument_parsers_accept_every_number_format_that_the_command_accepts(spec) -> None:
     node = InProcess()
     for write in stores_before(spec, Random(spec.name)):
         node.run(*write)

@@ -33,7 +33,7 @@ def test_node_over_maxmemory_rejects_conditional_writes_but_allows_conditional_d
     assert run(node, release) == [1]
 
 
-def test_increx_retried_with_request_id_returns_same_exact_digits() -> None:
+def test_increx_retried_with_same_idempotency_key_returns_exactly_the_same_number() -> None:
     node = node_with()
     peer = node.peer()
     peer.is_trusted = True
@@ -42,7 +42,7 @@ def test_increx_retried_with_request_id_returns_same_exact_digits() -> None:
         assert encode_resp3(replies) == b"*2\r\n,9007199254740993\r\n,9007199254740993\r\n"
 
 
-def test_increx_counts_as_one_change() -> None:
+def test_increx_counts_as_one_key_change_even_if_it_also_sets_ttl() -> None:
     node = node_with()
     run(node, "INCREX n EX 100", "INCREX n PERSIST", "INCREX n")
     assert node.machine.key_changes == 3

@@ -50,7 +50,7 @@ def theirs() -> Replica:
     return Replica()
 
 
-def test_nodes_with_same_state_report_equal_digests(ours: Replica, theirs: Replica) -> None:
+def test_nodes_with_same_data_report_equal_data_checksums(ours: Replica, theirs: Replica) -> None:
     assert (ours.found, ours.divergence.agreement) == (PeerDigest(), Agreement.UNKNOWN)
     for index in range(1, 5):
         ours.apply(index)
@@ -61,7 +61,9 @@ def test_nodes_with_same_state_report_equal_digests(ours: Replica, theirs: Repli
 
 
 @pytest.mark.parametrize("lag", [0, 3, 200])
-def test_digest_of_lagging_peer_is_compared_at_its_own_index(ours: Replica, theirs: Replica, lag: int) -> None:
+def test_data_checksum_of_lagging_peer_is_compared_with_local_one_at_same_log_index(
+    ours: Replica, theirs: Replica, lag: int
+) -> None:
     for index in range(1, 300):
         ours.apply(index)
         if index <= 299 - lag:
@@ -70,7 +72,9 @@ def test_digest_of_lagging_peer_is_compared_at_its_own_index(ours: Replica, thei
     assert ours.found == PeerDigest(Agreement.DIVERGED, 299 - lag)
 
 
-def test_digest_of_peer_that_is_ahead_is_compared_after_catching_up(ours: Replica, theirs: Replica) -> None:
+def test_data_checksum_of_peer_that_is_ahead_is_verified_once_this_node_catches_up(
+    ours: Replica, theirs: Replica
+) -> None:
     for index in range(1, 7):
         theirs.apply(index, "INCR k" if index != 4 else "DECR k")
         theirs.tell(ours)
@@ -80,7 +84,7 @@ def test_digest_of_peer_that_is_ahead_is_compared_after_catching_up(ours: Replic
         assert ours.found == PeerDigest(Agreement.EQUAL if index < 4 else Agreement.DIVERGED, index)
 
 
-def test_queue_of_pending_peer_digests_is_bounded(ours: Replica, theirs: Replica) -> None:
+def test_number_of_peer_checksums_waiting_to_be_verified_is_limited(ours: Replica, theirs: Replica) -> None:
     for index in range(1, 10 * AHEAD_MAX):
         theirs.apply(index)
         theirs.tell(ours)
@@ -94,7 +98,9 @@ def test_queue_of_pending_peer_digests_is_bounded(ours: Replica, theirs: Replica
     assert not waiting
 
 
-def test_diverged_peer_stays_diverged_until_it_installs_correct_snapshot(ours: Replica, theirs: Replica) -> None:
+def test_peer_with_different_data_is_reported_as_diverged_until_it_installs_correct_snapshot(
+    ours: Replica, theirs: Replica
+) -> None:
     ours.apply(1)
     theirs.apply(1, "INCR other")
     theirs.tell(ours)
@@ -115,7 +121,7 @@ def test_diverged_peer_stays_diverged_until_it_installs_correct_snapshot(ours: R
     assert ours.found == PeerDigest(Agreement.EQUAL, 5)
 
 
-def test_late_older_peer_digest_is_ignored(ours: Replica, theirs: Replica) -> None:
+def test_data_checksum_from_peer_is_ignored_if_it_arrives_after_a_later_one(ours: Replica, theirs: Replica) -> None:
     ours.apply(1)
     theirs.apply(1, "INCR other")
     late = theirs.machine.digests.checkpoint()
@@ -129,7 +135,7 @@ def test_late_older_peer_digest_is_ignored(ours: Replica, theirs: Replica) -> No
     assert ours.found == found
 
 
-def test_one_diverged_peer_makes_overall_digest_state_diverged(ours: Replica, theirs: Replica) -> None:
+def test_cluster_is_reported_as_diverged_if_data_checksum_of_one_peer_differs(ours: Replica, theirs: Replica) -> None:
     ours.apply(1)
     theirs.apply(1, "DECR k")
     theirs.tell(ours)

@@ -383,7 +383,7 @@ def test_huge_or_deeply_nested_script_reply_is_delivered_or_fails_only_its_own_c
     check_extreme_reply(source, [kind for kind in ROUTES if kind is not Front])
 
 
-def test_extreme_reply_check_detects_reply_that_cannot_be_encoded_for_follower(monkeypatch) -> None:
+def test_helper_of_tests_detects_deeply_nested_reply_that_cannot_be_sent_to_follower(monkeypatch) -> None:
     monkeypatch.setattr(reply_codec, "_FRAMES_MAX", 10_000)
     check_extreme_reply(EXTREME_REPLIES[0], [Follower, Relay])
     monkeypatch.setattr(batch, "encode_for_peer", lambda replies, _peer: reply_codec.encode_replies(replies))

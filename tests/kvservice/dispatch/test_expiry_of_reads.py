@@ -44,7 +44,7 @@ def reply_at(node: InProcess, call, stamp_ms: int, now_ms: int) -> bytes:
 
 
 @pytest.mark.parametrize("spec", [spec for spec in SPECS if not spec.is_write], ids=lambda spec: spec.name)
-def test_read_affected_by_expiry_after_last_log_timestamp_requests_new_timestamp(spec) -> None:
+def test_read_whose_result_depends_on_a_recent_expiry_requires_new_timestamp_in_raft_log(spec) -> None:
     node, rng = InProcess(), Random(spec.name)
     for number, call in enumerate(calls_of(spec)[:8]):
         node.flush()
@@ -62,7 +62,7 @@ def test_read_affected_by_expiry_after_last_log_timestamp_requests_new_timestamp
                 reply_at(node, call, EXPIRY_MS - 1, EXPIRY_MS)
 
 
-def test_every_read_with_special_execution_path_has_an_expiry_test_case() -> None:
+def test_expiry_tests_cover_every_read_command_that_has_its_own_implementation() -> None:
     specs = [leaf for spec in TABLE.specs for leaf in spec.subcommands.values() or [spec]]
     names = {
         spec.name for spec in specs if spec.begin or (not spec.is_data and "readonly" in spec.flags and spec.keys.first)
@@ -72,7 +72,7 @@ def test_every_read_with_special_execution_path_has_an_expiry_test_case() -> Non
 
 @pytest.mark.parametrize("reads_at_once", [True, False])
 @pytest.mark.parametrize("name", [*SLICED_READS, *OTHER_READS])
-def test_read_with_special_execution_path_waits_for_log_before_reporting_expiry(name: str, reads_at_once: bool) -> None:
+def test_reads_do_not_treat_key_as_expired_until_a_later_timestamp_is_committed(name: str, reads_at_once: bool) -> None:
     line, expected = (SLICED_READS | OTHER_READS)[name]
     node = FakeNode()
     reader, writer, db = node.peer(), node.peer(), node.machine.databases[0]
@@ -104,7 +104,7 @@ def test_read_with_special_execution_path_waits_for_log_before_reporting_expiry(
     assert (reader.pending, node.machine.has_readers) == (0, False)
 
 
-def test_scripted_txn_that_may_have_seen_lease_expire_logs_its_timestamp() -> None:
+def test_transaction_with_script_that_finds_lease_expired_commits_current_time_to_raft_log() -> None:
     node = FakeNode()
     client = node.peer()
     client.is_trusted = True
@@ -117,7 +117,7 @@ def test_scripted_txn_that_may_have_seen_lease_expire_logs_its_timestamp() -> No
     assert node.machine.clock.stamp_ms == EXPIRY_MS
 
 
-def test_memory_usage_of_expiring_key_waits_for_log_in_transaction_but_not_in_script() -> None:
+def test_memory_usage_sees_just_expired_key_as_gone_in_transaction_but_not_in_script() -> None:
     node = FakeNode()
     client = node.peer()
     node.run(client, f"SET kk v PXAT {EXPIRY_MS}")

@@ -41,13 +41,15 @@ def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
         ["EVAL redis.pcall('NEWER','k');return(redis.pcall('NEWER','k')) 0"],
     ],
 )
-def test_newer_command_or_option_is_rejected_until_feature_level_is_raised(node: FakeNode, lines: list[str]) -> None:
+def test_command_or_option_unknown_to_older_nodes_is_rejected_until_all_nodes_are_upgraded(
+    node: FakeNode, lines: list[str]
+) -> None:
     assert str(texts(run(node, *lines))).count(TOO_NEW) == 1
     node.machine.reported_level = 3
     assert "ERR" not in str(texts(run(node, *lines)))
 
 
-def test_key_named_like_newer_option_is_accepted_at_old_feature_level(node: FakeNode) -> None:
+def test_key_named_like_an_option_that_older_nodes_lack_is_accepted_before_upgrade(node: FakeNode) -> None:
     assert run(node, "OLDER NEW old") == [OK]
 
 
@@ -66,7 +68,7 @@ def test_key_named_like_newer_option_is_accepted_at_old_feature_level(node: Fake
         "HSCAN h 0 novalues",
     ],
 )
-def test_newer_option_in_log_at_old_feature_level_gives_syntax_error(line: str) -> None:
+def test_option_unknown_to_older_release_gives_syntax_error_in_logs_of_that_release(line: str) -> None:
     node = FakeNode()
     level = node.machine.tables.of(FeatureLevel)
     level.raise_to(2)
@@ -81,11 +83,13 @@ def test_newer_option_in_log_at_old_feature_level_gives_syntax_error(line: str) 
 @pytest.mark.parametrize(
     "line", ["SET ifeq ifeq", "BITOP OR one diff", "ZUNION 2 aggregate count", "ZSCAN noscores 0 MATCH noscores"]
 )
-def test_arguments_resembling_newer_options_are_accepted_at_old_feature_level(node: FakeNode, line: str) -> None:
+def test_arguments_that_only_look_like_options_that_older_nodes_lack_are_accepted_before_upgrade(
+    node: FakeNode, line: str
+) -> None:
     assert "ERR" not in str(texts(run(node, line)))
 
 
-def test_acl_rule_needs_feature_level_3_only_if_old_release_lacks_its_command() -> None:
+def test_acl_rule_requires_upgraded_cluster_only_if_older_release_lacks_its_command() -> None:
     def is_refused(rule: str) -> bool:
         try:
             User.read(TABLE, rule.encode()).check_level(2)
@@ -100,13 +104,13 @@ def test_acl_rule_needs_feature_level_3_only_if_old_release_lacks_its_command() 
     assert not is_refused("~+digest +@string +select|digest")
 
 
-def test_acl_setuser_with_newer_command_is_rejected_at_old_feature_level(node: FakeNode) -> None:
+def test_acl_setuser_is_rejected_if_it_names_a_command_that_older_nodes_lack(node: FakeNode) -> None:
     assert "newer version" in str(texts(run(node, "ACL SETUSER app on +delex")))
     assert node.payloads() == []
 
 
 @pytest.mark.parametrize(("level", "version"), [(2, b"7.2.5"), (3, b"7.4.5")])
-def test_reported_redis_version_follows_feature_level(node: FakeNode, level: int, version: bytes) -> None:
+def test_redis_version_in_hello_and_info_depends_on_cluster_version(node: FakeNode, level: int, version: bytes) -> None:
     node.machine.reported_level = level
     hello, info = run(node, "HELLO", "INFO server")
     assert hello[b"version"] == version

@@ -31,7 +31,7 @@ def rounds(node: FakeNode) -> list[int]:
     return [len(batch.calls) for batch in node.driver.reads]  # type: ignore[attr-defined]
 
 
-def test_read_index_round_waits_for_most_clients_of_previous_round() -> None:
+def test_batch_of_reads_waits_until_most_clients_of_previous_batch_have_sent_another_read() -> None:
     node, callers = readers(16)
     for caller in callers[:13]:
         ask(node, [caller])
@@ -46,7 +46,7 @@ def test_read_index_round_waits_for_most_clients_of_previous_round() -> None:
     assert rounds(node) == [15]
 
 
-def test_read_index_round_starts_when_batching_window_expires() -> None:
+def test_waiting_reads_start_read_index_round_when_batching_delay_ends() -> None:
     node, callers = readers(4)
     ask(node, callers[:3])
     assert rounds(node) == []
@@ -55,14 +55,14 @@ def test_read_index_round_starts_when_batching_window_expires() -> None:
     assert rounds(node) == [3]
 
 
-def test_single_client_never_waits_for_read_batching_window() -> None:
+def test_reads_of_a_single_client_are_never_delayed_for_batching() -> None:
     node, callers = readers(1)
     assert not node.timers
     ask(node, callers)
     assert rounds(node) == [1]
 
 
-def test_timer_of_closed_read_batching_window_is_ignored() -> None:
+def test_timer_left_from_earlier_batch_of_reads_does_not_start_next_batch_early() -> None:
     node, callers = readers(2)
     timers, node.timers = node.timers, []
     ask(node, callers)
@@ -74,7 +74,7 @@ def test_timer_of_closed_read_batching_window_is_ignored() -> None:
     assert rounds(node) == []
 
 
-def test_write_starts_read_index_round_for_waiting_reads_immediately() -> None:
+def test_arriving_write_ends_the_batching_delay_of_waiting_reads() -> None:
     node, callers = readers(4)
     ask(node, callers[:1])
     assert rounds(node) == []
@@ -117,7 +117,7 @@ def test_failed_read_index_round_does_not_delay_next_round() -> None:
     assert rounds(node) == [1]
 
 
-def test_shutdown_flushes_reads_waiting_in_batching_window() -> None:
+def test_shutdown_answers_reads_that_are_waiting_to_be_batched() -> None:
     node, callers = readers(4)
     ask(node, callers[:1])
     assert rounds(node) == []
@@ -128,7 +128,7 @@ def test_shutdown_flushes_reads_waiting_in_batching_window() -> None:
     assert texts(callers[0].taken()) == ["CLUSTERDOWN The node is shutting down"]
 
 
-def test_read_batching_window_backs_off_while_it_does_not_fill() -> None:
+def test_reads_are_delayed_for_batching_less_often_while_batches_do_not_fill() -> None:
     timers = []
     window = ReadWindow(lambda _seconds, act: timers.append(act), lambda: 0)
     opened = []

@@ -52,7 +52,7 @@ def reasons(replies):
 
 
 @pytest.mark.parametrize("line", READS + WRITES)
-def test_transaction_over_reply_size_limit_applies_writes_and_returns_errors_for_excess(node, line):
+def test_transaction_whose_replies_exceed_size_limit_still_applies_its_writes(node, line):
     replies, peak = peak_of(lambda: node.run(node.peer(), "MULTI", "SET a 1", *[line] * COUNT, "INCR a", "EXEC")[-1])
     assert peak < BUDGET + 6 * MB
     assert (replies[0], replies[-1], len(replies)) == (OK, 2, COUNT + 2)
@@ -93,7 +93,7 @@ def test_value_requested_many_times_by_one_command_is_copied_once(node, line):
     assert peak < 3 * MB
 
 
-def test_log_replay_stores_read_results_in_reply_cached_for_request_id(node):
+def test_replaying_raft_log_restores_the_full_reply_stored_for_an_idempotency_key(node):
     inside = [[b"INCR", b"n"], [b"STRLEN", b"big"]]
     whole = composed(b"", map(TABLE.spec_for, inside), inside)
     replies = []
@@ -112,7 +112,7 @@ def test_read_that_runs_out_of_memory_in_transaction_returns_oom_error(node, mon
     assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
 
 
-def test_reply_size_limit_still_applies_across_pauses_of_long_entry(node):
+def test_reply_size_limit_also_applies_to_long_transaction_that_runs_in_steps(node):
     runner = node.replica.runner
     runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
     pauses = []

@@ -17,7 +17,7 @@ def one_turn(node: FakeNode) -> None:
         node.soon.popleft()()
 
 
-def test_write_batch_is_proposed_after_loop_iteration_without_new_commands() -> None:
+def test_batch_of_writes_is_proposed_as_soon_as_no_more_commands_arrive() -> None:
     node = FakeNode()
     peers = [node.peer() for _ in range(3)]
     for number, peer in enumerate(peers):
@@ -31,7 +31,7 @@ def test_write_batch_is_proposed_after_loop_iteration_without_new_commands() -> 
     assert [peer.taken() for peer in peers] == [[OK]] * 3
 
 
-def test_router_counts_calls_as_open_until_their_batch_is_proposed() -> None:
+def test_writes_are_counted_as_waiting_until_their_batch_is_proposed() -> None:
     node = FakeNode()
     one, another = node.peer(), node.peer()
     assert node.replica.router.calls_open == 0
@@ -47,7 +47,7 @@ def test_router_counts_calls_as_open_until_their_batch_is_proposed() -> None:
     assert (node.replica.router.calls_open, len(node.driver.log)) == (0, 2)
 
 
-def test_continuous_new_writes_delay_batch_only_for_bounded_loop_iterations() -> None:
+def test_steady_stream_of_writes_cannot_delay_their_batch_indefinitely() -> None:
     node = FakeNode()
     turns = 0
     while not node.driver.log:
@@ -112,7 +112,7 @@ def test_write_batch_is_proposed_after_timeout_if_previous_entry_is_slow() -> No
     ("calls", "seconds"),
     [(1, APPLY_SECONDS), (4, APPLY_SECONDS), (10, 10 * APPLY_SECONDS_PER_CALL), (60, APPLY_SECONDS_MAX)],
 )
-def test_write_batch_timeout_grows_with_size_of_previous_batch(calls: int, seconds: float) -> None:
+def test_batch_of_writes_may_wait_longer_when_previous_batch_was_larger(calls: int, seconds: float) -> None:
     node = FakeNode()
     for number in range(calls):
         node.send(node.peer(), f"SET k{number} v")
@@ -137,7 +137,7 @@ def test_read_index_round_does_not_wait_for_writes_of_other_clients() -> None:
     assert len(node.driver.log) == 1
 
 
-def test_unproposed_writes_survive_leadership_loss() -> None:
+def test_writes_not_yet_proposed_are_still_applied_after_leadership_is_lost_and_regained() -> None:
     node = FakeNode()
     first, second = node.peer(), node.peer()
     node.send(first, "SET k 1")
@@ -154,7 +154,7 @@ def test_unproposed_writes_survive_leadership_loss() -> None:
     assert (first.taken(), second.taken()) == ([OK], [2])
 
 
-def test_router_flush_proposes_batch_immediately() -> None:
+def test_flushing_a_batch_of_writes_proposes_it_immediately() -> None:
     node = FakeNode()
     for number in range(2):
         node.send(node.peer(), f"SET k{number} v")

@@ -78,7 +78,7 @@ def test_replayed_entries_are_applied_but_not_counted_in_commandstats() -> None:
     assert not node.machine.context.applying
 
 
-def test_entry_with_earlier_timestamp_does_not_move_log_time_back() -> None:
+def test_log_entry_with_earlier_timestamp_does_not_move_state_machine_clock_back() -> None:
     node = FakeNode()
     node.replica.runner.apply(Entry(1, 1, EntryKind.NOOP, START_MS, b""), None)
     node.replica.runner.apply(Entry(1, 2, EntryKind.NOOP, START_MS - 1000, b""), None)
@@ -102,7 +102,7 @@ LONG = "MGET MSET MSETNX DEL UNLINK EXISTS TOUCH APPEND GETRANGE SUBSTR SETRANGE
 
 
 @pytest.mark.parametrize(("names", "is_quick"), [(QUICK, True), (LONG, False)], ids=["quick", "long"])
-def test_only_commands_independent_of_data_size_are_flagged_as_quick(names: str, is_quick: bool) -> None:
+def test_only_commands_whose_cost_is_independent_of_data_size_are_flagged_as_quick(names: str, is_quick: bool) -> None:
     assert {name: TABLE.by_name[name.encode()].is_quick for name in names.split()} == dict.fromkeys(
         names.split(), is_quick
     )
@@ -152,7 +152,7 @@ def test_internal_error_in_command_affects_only_its_own_reply(monkeypatch: pytes
     assert counted(node, "pexpiretime") == (1, 0, 1)
 
 
-def test_executed_commands_are_reported_to_key_access_tracking() -> None:
+def test_executed_reads_and_writes_mark_their_keys_as_accessed() -> None:
     node = FakeNode()
     peer = node.peer()
     touched: list[Args] = []
@@ -177,7 +177,7 @@ def test_write_interrupted_by_internal_error_is_not_reported_as_success(monkeypa
     assert node.machine.context.write_defect_ms == START_MS
 
 
-def test_removing_key_while_log_entry_is_paused_raises_assertion() -> None:
+def test_removing_key_while_long_write_is_half_applied_raises_assertion_error() -> None:
     node = FakeNode()
     node.run(node.peer(), "SET a 1 PX 10", "RPUSH l x")
     machine, db = node.machine, node.machine.databases[0]

@@ -138,7 +138,7 @@ def must_wait(spec) -> bool:
     return not spec.name.endswith("|help") and not WAITING.isdisjoint({spec.name, spec.name.partition("|")[0]})
 
 
-def test_pipeline_test_tables_name_only_existing_commands():
+def test_command_lists_used_by_pipeline_tests_contain_only_existing_commands():
     assert {spec.name for spec in TABLE.with_subcommands()} >= WAITING | LINES.keys()
 
 
@@ -187,7 +187,7 @@ def test_pipeline_gets_same_replies_and_pubsub_messages_as_separate_commands(nod
 
 @pytest.mark.parametrize("count", ["publish x m", "pubsub numsub x", "multi;pubsub numsub x;exec"])
 @pytest.mark.parametrize("is_one_read", [True, False])
-def test_pipelined_subscription_is_counted_although_a_later_one_of_its_node_commits_first(count, is_one_read):
+def test_subscriber_count_includes_pipelined_subscribe_even_if_another_client_overtakes_it(count, is_one_read):
     cluster = Cluster()
     peer, other = cluster.client("n2"), cluster.client("n2")
     connections = cluster.nodes["n2"].connections
@@ -208,7 +208,7 @@ def test_resp2_subscribe_restricts_later_commands_in_same_pipeline():
     assert rest == [[b"pong", b""], [[b"unsubscribe", b"a", 0]], b"v", "PONG"]
 
 
-def test_forwarded_subscription_is_not_confirmed_before_its_node_has_applied_it():
+def test_follower_confirms_subscribe_only_after_applying_it_locally():
     cluster = Cluster(sends_batches=False)
     peer = cluster.client("n2")
     cluster.nodes["n1"].send(cluster.client("n1"), "publish a early")
@@ -233,7 +233,7 @@ def test_forwarded_commands_keep_their_selected_database_while_queued_on_leader(
     assert [databases[number].get(b"k") for number in range(4)] == [None, b"a", b"b", None]
 
 
-def test_pipelined_dump_of_large_value_still_runs_incrementally():
+def test_pipelined_dumps_of_large_value_are_not_batched_into_one_log_entry():
     cluster = Cluster()
     peer = cluster.client("n1")
     cluster.run("n1", peer, [[b"rpush", b"long", *[b"x"] * (LONG_FROM + 1)], [b"set", b"short", b"x"]])
@@ -241,7 +241,7 @@ def test_pipelined_dump_of_large_value_still_runs_incrementally():
     assert cluster.run("n1", peer, commands_of("dump long;dump long;dump long")) == 3
 
 
-def test_pipelined_select_starts_new_log_entry_at_old_feature_level():
+def test_pipelined_select_starts_new_log_entry_in_cluster_with_older_nodes():
     cluster = Cluster(LEVEL_4)
     assert cluster.run("n2", cluster.client("n2"), commands_of("set k 0;select 1;set k 1;select 2;set k 2")) == 3
 

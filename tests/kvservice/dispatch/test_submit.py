@@ -38,7 +38,7 @@ def test_write_is_acknowledged_only_after_it_is_applied() -> None:
     assert peer.pending == 0
 
 
-def test_read_of_idle_client_on_single_node_is_answered_immediately() -> None:
+def test_read_on_single_node_is_answered_immediately_if_client_has_no_pending_commands() -> None:
     node = FakeNode()
     peer = node.peer()
     node.send(peer, "GET k")
@@ -222,7 +222,7 @@ def test_random_pipelines_of_several_clients_are_answered_in_order() -> None:
 # -- time --------------------------------------------------------------------------------------------------------------
 
 
-def test_read_of_expired_key_waits_for_noop_entry_that_advances_log_time(wall_clock: list[int]) -> None:
+def test_read_of_just_expired_key_waits_until_noop_entry_commits_current_time(wall_clock: list[int]) -> None:
     node = FakeNode()
     peer = node.peer()
     node.run(peer, "SET k v PX 500", "SET j w")
@@ -241,7 +241,7 @@ def test_read_of_expired_key_waits_for_noop_entry_that_advances_log_time(wall_cl
     assert peer.taken() == [None, b"w"]
 
 
-def test_read_waiting_for_log_time_delays_later_commands_of_same_client(wall_clock: list[int]) -> None:
+def test_read_waiting_for_key_expiry_to_commit_delays_later_commands_of_same_client(wall_clock: list[int]) -> None:
     node = FakeNode()
     peer = node.peer()
     node.run(peer, "SET k v PX 500", "SET j w")
@@ -265,7 +265,7 @@ def test_expired_key_stays_expired_when_wall_clock_steps_back(wall_clock: list[i
     assert node.run(peer, "GET k", "EXISTS k", "PTTL k") == [None, 0, -2]
 
 
-def test_no_noop_entry_is_proposed_when_write_already_advances_log_time() -> None:
+def test_no_noop_entry_is_proposed_to_commit_current_time_if_a_write_already_does_so() -> None:
     node = FakeNode()
     node.replica.router.move_time()
     node.replica.router.move_time()

@@ -84,7 +84,7 @@ def test_reads_of_failed_read_index_round_are_retried_and_counted_once() -> None
     assert (node.machine.context.hits, node.machine.context.misses) == (2, 0)
 
 
-def test_reads_of_all_clients_in_one_loop_iteration_share_read_index_round() -> None:
+def test_reads_that_arrive_together_from_several_clients_share_one_read_index_round() -> None:
     node = leader_of_several()
     peers = [node.peer() for _ in range(5)]
     for peer in peers:
@@ -128,7 +128,7 @@ def test_reads_arriving_during_read_index_round_join_next_round() -> None:
     assert peer.taken() == [0, 0]
 
 
-def test_read_after_own_unproposed_write_is_served_with_its_entry_without_read_index() -> None:
+def test_read_pipelined_after_write_is_answered_with_that_write_and_needs_no_read_index() -> None:
     node = leader_of_several()
     peer = node.peer()
     node.send(peer, "SET k 1")
@@ -154,7 +154,7 @@ def test_pipeline_of_reads_and_writes_waits_for_earlier_read_of_same_client() ->
     ]  # fmt: skip
 
 
-def test_invalid_command_of_idle_client_is_rejected_without_read_index_round() -> None:
+def test_invalid_command_is_rejected_without_waiting_for_read_index_round() -> None:
     node = leader_of_several()
     peer = node.peer()
     node.send(peer, "NOSUCH", "GET")
@@ -173,7 +173,9 @@ def test_read_is_immediate_under_leader_lease_and_waits_after_lease_ends() -> No
     assert peer.taken() == []
 
 
-def test_read_of_expired_key_waits_for_log_time_after_read_index_and_keeps_order(wall_clock: list[int]) -> None:
+def test_replies_stay_in_order_when_read_waits_for_read_index_and_then_for_expiry_to_commit(
+    wall_clock: list[int],
+) -> None:
     node = leader_of_several()
     peer = node.peer()
     node.run(peer, "SET k v PX 500", "SET j w")
@@ -200,7 +202,7 @@ def test_read_of_expired_key_waits_for_log_time_after_read_index_and_keeps_order
     assert peer.taken() == [OK]
 
 
-def test_read_waiting_for_log_time_does_not_delay_other_clients(wall_clock: list[int]) -> None:
+def test_read_waiting_for_key_expiry_to_commit_does_not_delay_other_clients(wall_clock: list[int]) -> None:
     node = leader_of_several()
     peers = [node.peer() for _ in range(4)]
     node.run(peers[0], "SET k v PX 500", "SET j w")
@@ -233,7 +235,7 @@ def test_stale_read_is_answered_immediately_as_of_last_applied_entry(wall_clock:
 
 
 @pytest.mark.parametrize("reads_at_once", [True, False])
-def test_read_after_uncommitted_write_does_not_see_key_that_expired_since(reads_at_once: bool) -> None:
+def test_read_queued_behind_uncommitted_write_does_not_see_key_that_expired_in_between(reads_at_once: bool) -> None:
     node = leader_of_several()
     node.driver.reads_at_once = reads_at_once
     node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
@@ -311,7 +313,7 @@ def stale_leader() -> FakeNode:
     return leader_of_several(read_mode="stale")
 
 
-def test_linearizable_client_waits_for_read_index_when_default_mode_is_stale() -> None:
+def test_client_that_asks_for_linearizable_reads_gets_them_when_default_is_stale_reads() -> None:
     node = stale_leader()
     reader, careful = node.peer(), node.peer()
     careful.is_stale = False
@@ -328,7 +330,7 @@ def test_linearizable_client_waits_for_read_index_when_default_mode_is_stale() -
     assert careful.taken() == [None, None, 0]
 
 
-def test_linearizable_client_sees_key_expiry_that_stale_client_does_not(wall_clock: list[int]) -> None:
+def test_linearizable_read_sees_key_as_expired_while_stale_read_still_returns_it(wall_clock: list[int]) -> None:
     node = stale_leader()
     node.driver.reads_at_once = True
     reader, careful = node.peer(), node.peer()

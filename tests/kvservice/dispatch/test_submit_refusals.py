@@ -121,7 +121,7 @@ def test_value_size_limit_ignores_length_of_expired_value() -> None:
     assert node.payloads()[1:] == [resp("APPEND k x")]
 
 
-def test_disk_backlog_rejects_writes_as_overloaded_but_serves_reads() -> None:
+def test_node_whose_disk_falls_behind_rejects_writes_as_overloaded_but_serves_reads() -> None:
     node = FakeNode()
     peer = node.peer()
     node.driver.bytes_pending = 1 << 40
@@ -194,7 +194,9 @@ EXEC_ABORT = (
 
 
 @pytest.mark.parametrize("in_pieces", [False, True])
-def test_transaction_is_aborted_at_oldest_feature_level(monkeypatch: pytest.MonkeyPatch, *, in_pieces: bool) -> None:
+def test_transaction_is_aborted_in_cluster_with_nodes_of_oldest_release(
+    monkeypatch: pytest.MonkeyPatch, *, in_pieces: bool
+) -> None:
     monkeypatch.setattr(Machine, "level", OLDEST_LEVEL)
     node = FakeNode()
     peer = node.peer()
@@ -223,7 +225,7 @@ def test_command_too_large_to_replicate_is_rejected_until_cluster_is_upgraded(mo
     assert texts(node.run(peer, long)) == ["OK"]
 
 
-def test_command_above_cluster_feature_level_is_rejected_and_never_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_unknown_to_older_nodes_is_rejected_and_never_enters_raft_log(monkeypatch: pytest.MonkeyPatch) -> None:
     spec = CommandSpec("newer", lambda _context, _args: OK, 1, flags("write"), level=NEWEST_LEVEL)
     monkeypatch.setitem(TABLE.by_name, b"NEWER", spec)
     node = FakeNode()

@@ -90,7 +90,7 @@ async def test_writer_is_not_throttled_while_commits_keep_up(node):
 
 
 @pytest.mark.parametrize("text", [LONG_SET, resp("MULTI") + SET * 80 + resp("EXEC")], ids=["value", "transaction"])
-async def test_large_requests_exceeding_shared_input_budget_are_read_one_after_another(node, text):
+async def test_large_requests_that_together_exceed_input_buffer_limit_are_read_one_after_another(node, text):
     writers = [Client(node, text) for _ in range(6)]
     await run(node, writers, 500)
     assert [(writer.connection.is_closed, writer.sent[-5:]) for writer in writers] == [(False, OK)] * 6
@@ -116,7 +116,7 @@ async def test_slow_uploads_do_not_delay_a_request_of_medium_size(node, monkeypa
     assert [client.sent for client in (*uploaders, writer)] == [b"", b"", OK]
 
 
-async def test_commands_queued_behind_blpop_count_as_buffers_and_do_not_throttle_others(node):
+async def test_commands_queued_behind_blpop_do_not_cause_other_clients_to_be_throttled(node):
     blocked, writer = Client(node, resp("BLPOP list 0") + SET * 20), Client(node, SET * 50)
     await run(node, [blocked, writer], 100)
     assert (blocked.sent, writer.sent) == (b"", OK * 50)
@@ -133,7 +133,7 @@ async def test_throttled_input_of_disconnected_client_is_dropped(node):
 
 
 @pytest.mark.parametrize(("resident_mb", "kept"), [(700, 13), (900, 6)])
-async def test_client_buffer_budget_shrinks_near_process_memory_limit(resident_mb, kept):
+async def test_memory_allowed_for_client_buffers_shrinks_near_process_memory_limit(resident_mb, kept):
     node = FakeNode(process_memory_max="1gb", maxmemory="512mb")
     member = node.replica.this_node
     member.budget.read_resident_bytes = lambda: resident_mb << 20

@@ -26,7 +26,7 @@ def test_gracefully_closed_connection_closes_after_its_pending_reply(node):
     assert (client.taken(), client.connection.is_closed) == (b":1\r\n", True)
 
 
-def test_gracefully_closed_connection_stays_open_until_all_its_waits_end(node):
+def test_gracefully_closed_connection_stays_open_while_it_still_waits_for_anything(node):
     holds = node.node.replica.holds
     for first, second in permutations(Hold, 2):
         connection = node.connect().connection
@@ -48,7 +48,7 @@ def test_gracefully_closed_blocked_connection_is_closed_after_timeout(node):
     assert client.connection.is_closed
 
 
-def test_connection_resumes_reading_after_its_backlog_is_submitted():
+def test_node_resumes_reading_from_connection_once_its_queued_commands_are_submitted():
     node = SteppedNode(has_front=False)
     client = node.connect()
     client.send([[b"EVAL", b"return 1", b"0"]])

@@ -101,7 +101,7 @@ def test_oversized_value_is_rejected_and_logged_with_client_address(
 
 
 @pytest.mark.parametrize("begun", [b"*3\r\n", b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\n", b"GE"])
-def test_compiled_fast_path_is_disabled_while_command_is_partly_received(
+def test_c_extension_does_not_take_over_connection_while_a_command_is_partly_received(
     loop: asyncio.AbstractEventLoop, begun: bytes
 ) -> None:
     connection, _wire = connected(FakeNode(), loop)

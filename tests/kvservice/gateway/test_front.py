@@ -191,7 +191,7 @@ async def test_client_still_sending_oversized_value_can_read_protocol_error(node
     await writer.wait_closed()
 
 
-async def test_slowlog_records_slow_command_between_fast_path_commands(tmp_path: Path) -> None:
+async def test_slowlog_records_slow_command_pipelined_between_two_gets(tmp_path: Path) -> None:
     node = LocalServer(tmp_path, slowlog_log_slower_than=1000)
     reader, writer = await node.connect()
     last = 16 * 1024 * 1024 - 1
@@ -208,7 +208,7 @@ async def test_slowlog_records_slow_command_between_fast_path_commands(tmp_path:
 
 
 @pytest.mark.parametrize("unusual", [[b"GET", b"appended"], [b"LRANGE", b"list", b"0", b"-1"]])
-async def test_writes_after_non_fast_path_read_are_applied_in_log_order(
+async def test_writes_are_applied_in_log_order_when_c_extension_passes_a_read_between_them_to_python(
     node: LocalServer, unusual: list[bytes]
 ) -> None:
     (first_reader, first), (second_reader, second) = await node.connect(), await node.connect()

@@ -184,7 +184,7 @@ def test_compiled_resp_server_handles_transactions_and_blocking_pops_without_pyt
 
 
 @pytest.mark.parametrize("level", [2, 3])
-def test_compiled_resp_server_handles_commands_at_older_feature_level(make_node, level):
+def test_compiled_resp_server_also_handles_commands_in_cluster_with_older_nodes(make_node, level):
     node = make_node(has_front=True, level=level)
     client = node.connect()
     assert node.ask(client, "HSET h f v", "LPUSH q a") == b":1\r\n:1\r\n"
@@ -221,7 +221,7 @@ def job(name):
 
 
 @pytest.mark.parametrize("fate", ["applied", "lost", "skipped by a snapshot"])
-def test_fast_path_brpop_with_unknown_outcome_is_retried_only_if_it_popped_nothing(make_node, fate):
+def test_brpop_in_c_extension_is_retried_after_uncertain_commit_only_if_it_popped_nothing(make_node, fate):
     member = make_node(has_front=True)
     node, worker = member.node, pop_in_flight(member)
     entry = node.driver.log[-1]
@@ -242,7 +242,7 @@ def test_fast_path_brpop_with_unknown_outcome_is_retried_only_if_it_popped_nothi
     assert member.ask(worker, "LRANGE q 0 -1") == b"*1\r\n$6\r\nsecond\r\n"
 
 
-def test_fast_path_transaction_clears_connections_unknown_outcome_flag(make_node):
+def test_connection_forgets_earlier_uncertain_write_once_transaction_in_c_extension_succeeds(make_node):
     node = make_node(has_front=True)
     client = node.connect()
     client.send([[b"SET", b"k", b"v"]])
@@ -257,14 +257,14 @@ def test_fast_path_transaction_clears_connections_unknown_outcome_flag(make_node
     assert not client.connection.is_in_doubt
 
 
-def test_fast_path_brpop_pushes_element_back_if_client_disconnected(make_node):
+def test_brpop_in_c_extension_pushes_element_back_if_client_disconnected(make_node):
     node = make_node(has_front=True)
     pop_in_flight(node).connection.close(after_replies=False)
     node.settle()
     assert node.ask(node.connect(), "BRPOP q 0") == job(b"first")
 
 
-def test_fast_path_rejects_brpoplpush_over_maxmemory_but_allows_brpop(make_node):
+def test_c_extension_rejects_brpoplpush_over_maxmemory_but_allows_brpop(make_node):
     node = make_node(has_front=True)
     worker = node.connect()
     node.ask(worker, "LPUSH q first second", "CONFIG SET maxmemory 1")
@@ -272,7 +272,7 @@ def test_fast_path_rejects_brpoplpush_over_maxmemory_but_allows_brpop(make_node)
     assert node.ask(worker, "BRPOP q 0") == job(b"first")
 
 
-def test_in_flight_fast_path_brpop_fails_instead_of_blocking_during_shutdown(make_node):
+def test_brpop_in_c_extension_fails_instead_of_blocking_if_node_starts_to_shut_down(make_node):
     node = make_node(has_front=True)
     worker = node.connect()
     worker.send([[b"BRPOP", b"q", b"0"]])
@@ -282,7 +282,7 @@ def test_in_flight_fast_path_brpop_fails_instead_of_blocking_during_shutdown(mak
     assert not len(node.node.machine.tables.of(BlockedClientTable))
 
 
-def test_in_flight_fast_path_brpop_returns_noperm_if_user_lost_permission(make_node):
+def test_brpop_in_c_extension_returns_noperm_if_user_loses_permission_while_it_runs(make_node):
     node = make_node(has_front=True)
     operator, worker = node.connect(), node.connect()
     node.ask(operator, "ACL SETUSER worker on nopass ~q* +@all")

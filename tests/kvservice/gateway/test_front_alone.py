@@ -101,7 +101,7 @@ def node() -> Iterator[FakeNode]:
     assert node.errors == []
 
 
-def test_compiled_resp_server_answers_reads_in_same_poll(node: FakeNode) -> None:
+def test_compiled_resp_server_answers_reads_as_soon_as_it_receives_them(node: FakeNode) -> None:
     client = Client(node)
     node.db.set(b"a", b"one")
     client.ask(b"GET", b"a")
@@ -126,7 +126,7 @@ def test_compiled_resp_server_batches_writes_of_all_clients_into_one_payload(nod
     assert (first.socket.recv(99), second.socket.recv(99)) == (b"+OK\r\n", b"+OK\r\n$1\r\n2\r\n")
 
 
-def test_compiled_resp_server_delays_write_until_clients_read_index_round_ends(node: FakeNode) -> None:
+def test_compiled_resp_server_delays_write_until_earlier_read_of_same_client_is_served(node: FakeNode) -> None:
     client = Client(node)
     client.ask(b"GET", b"a")
     _, reads, _, _ = node.poll(front_module.IN_ROUNDS)
@@ -140,7 +140,7 @@ def test_compiled_resp_server_delays_write_until_clients_read_index_round_ends(n
     assert client.socket.recv(99) == b"+OK\r\n"
 
 
-def test_compiled_resp_server_marks_writes_pending_when_passing_next_command_to_python(node: FakeNode) -> None:
+def test_compiled_resp_server_tells_python_about_unfinished_writes_when_handing_over_a_client(node: FakeNode) -> None:
     client = Client(node)
     client.ask(b"SET", b"a", b"1")
     writes, _, _, _ = node.poll(front_module.AT_ONCE)
@@ -151,7 +151,7 @@ def test_compiled_resp_server_marks_writes_pending_when_passing_next_command_to_
     assert node.run(writes) == ([], [client])
 
 
-def test_compiled_resp_server_returns_dissolved_batch_without_running_it(node: FakeNode) -> None:
+def test_compiled_resp_server_can_hand_a_batch_to_python_without_running_it(node: FakeNode) -> None:
     client, other = Client(node), Client(node)
     client.ask(b"SET", b"a", b"1")
     other.ask(b"GET", b"a")
@@ -186,7 +186,7 @@ def test_compiled_resp_server_passes_unsupported_command_and_later_input_to_pyth
         assert client.handed_over == odd
 
 
-def test_compiled_resp_server_leaves_get_of_mutable_string_to_python(node: FakeNode) -> None:
+def test_compiled_resp_server_passes_get_to_python_if_value_is_stored_as_bytearray(node: FakeNode) -> None:
     client = Client(node)
     node.db.put(b"grown", bytearray(b"x"))
     client.ask(b"SET", b"a", b"1")
@@ -198,7 +198,7 @@ def test_compiled_resp_server_leaves_get_of_mutable_string_to_python(node: FakeN
     assert client.socket.recv(99) == b"+OK\r\n"
 
 
-def test_compiled_resp_server_resumes_waiting_client_when_its_batch_is_dissolved(node: FakeNode) -> None:
+def test_compiled_resp_server_resumes_waiting_client_when_its_batch_is_handed_to_python(node: FakeNode) -> None:
     client = Client(node)
     client.ask(b"GET", b"a")
     _, reads, _, _ = node.poll(front_module.IN_ROUNDS)

@@ -33,7 +33,7 @@ def caller_of(node):
     return connection, wire
 
 
-async def test_input_before_login_is_parsed_in_small_parts_and_disconnects_no_other_client():
+async def test_input_of_unauthenticated_client_is_parsed_in_small_parts_and_uses_no_shared_buffer():
     node = FakeNode(requirepass="a-long-password")
     connection, _wire = caller_of(node)
     connection.data_received(b"x\n" * 8000)

@@ -24,7 +24,7 @@ class Noting:
             raise self._error
 
 
-def test_outbox_flushes_each_connection_once_at_end_of_loop_iteration() -> None:
+def test_buffered_replies_are_sent_once_per_connection_at_end_of_event_loop_iteration() -> None:
     soon: deque[Callable[[], object]] = deque()
     outbox = Outbox(soon.append)
     writers = [Noting() for _ in range(3)]
@@ -36,7 +36,7 @@ def test_outbox_flushes_each_connection_once_at_end_of_loop_iteration() -> None:
     assert [writer.flushes for writer in writers] == [1, 1, 1]
 
 
-def test_outbox_flushes_immediately_on_request_and_later_replies_at_end_of_iteration() -> None:
+def test_explicit_flush_sends_buffered_replies_at_once_and_later_replies_are_still_sent() -> None:
     soon: deque[Callable[[], object]] = deque()
     outbox = Outbox(soon.append)
     first, second = Noting(), Noting()
@@ -49,7 +49,7 @@ def test_outbox_flushes_immediately_on_request_and_later_replies_at_end_of_itera
     assert (first.flushes, second.flushes) == (1, 1)
 
 
-def test_outbox_flush_error_does_not_affect_other_connections_and_reaches_event_loop() -> None:
+def test_error_while_sending_replies_to_one_connection_does_not_affect_the_others() -> None:
     soon: deque[Callable[[], object]] = deque()
     outbox = Outbox(soon.append)
     writers = [Noting(), Noting(ZeroDivisionError("it broke")), Noting()]

@@ -101,7 +101,7 @@ def test_scripts_arriving_during_commit_are_batched_and_counted_individually(new
     assert counted(node)[start[0].decode().lower()] == (5, 0)
 
 
-def test_runaway_script_in_batch_causes_busy_and_script_kill_undoes_only_that_script(new_node):
+def test_script_kill_undoes_only_the_runaway_script_of_a_batch(new_node):
     node = new_node(busy_reply_threshold=1000)
     node.node.replica.router.scripts.is_slice_over = lambda: True
     node.node.replica.router.scripts.pause_seconds = 0.001
@@ -145,7 +145,7 @@ def test_slowlog_names_client_of_each_batched_script(new_node):
     assert sorted(logged) == [(name, name) for name in clients]
 
 
-def test_unknown_outcome_of_script_batch_affects_only_clients_in_that_entry(new_node):
+def test_commit_timeout_in_batch_of_scripts_fails_only_clients_of_the_affected_log_entry(new_node):
     node = new_node()
     clients = [node.connect() for _ in range(2)]
     for client in clients:
@@ -173,7 +173,7 @@ def test_queued_script_runs_with_latest_permissions_and_acl_log_names_its_client
     assert b"name=worker" in node.ask(admin, "ACL LOG 1")
 
 
-def test_large_script_reply_keeps_its_order_among_clients_short_replies(new_node):
+def test_large_script_reply_stays_in_order_with_short_replies_to_same_client(new_node):
     node = new_node()
     client, other = node.connect(), node.connect()
     for sender, source in ((client, b"return string.rep('x', 150000)"), (other, COUNT), (client, COUNT)):

@@ -132,7 +132,7 @@ def test_client_is_closed_when_its_push_message_cannot_be_encoded(monkeypatch, r
     assert connection.is_closed
 
 
-def test_too_many_pending_invalidations_are_replaced_by_full_invalidation(monkeypatch):
+def test_too_many_unsent_tracking_invalidations_are_replaced_by_one_that_covers_all_keys(monkeypatch):
     monkeypatch.setattr(tracking, "OWED_BYTES_MAX", 1000, raising=False)
     node = FakeNode()
     connection, wire = connected(node, b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n")
@@ -172,7 +172,7 @@ def passed_on(stream):
     return [reply for response in responses for answer in response.replies for reply in decode_replies(answer.replies)]
 
 
-def test_buffered_replies_of_forwarded_call_are_counted_and_bounded():
+def test_leader_limits_memory_of_replies_buffered_for_commands_forwarded_by_follower():
     buffers, stream, session = forwarded_call(11)
     for _ in range(10):
         session.deliver([bytes(300_000)])

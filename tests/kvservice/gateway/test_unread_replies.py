@@ -129,7 +129,7 @@ def test_large_replies_are_not_built_for_client_above_output_buffer_limit(node):
 
 
 @pytest.mark.parametrize("command", [b"GET wide\r\n" * 12, b"HMGET hash" + b" field" * 12 + b"\r\n"])
-def test_slow_clients_within_own_limit_are_closed_when_shared_buffer_budget_is_full(node, command):
+def test_slow_clients_are_closed_when_their_buffers_together_exceed_node_wide_limit(node, command):
     with ExitStack() as stack, node.client() as client:
         client.set("wide", BIG[:900_000])
         client.hset("hash", "field", BIG[:900_000])
@@ -144,7 +144,7 @@ def test_slow_clients_within_own_limit_are_closed_when_shared_buffer_budget_is_f
     [b"SUBSCRIBE news\r\n", b"MONITOR\r\n", b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n"],
     ids=["messages", "monitor", "invalidations"],
 )
-def test_unread_push_messages_count_toward_shared_buffer_budget(node, request_bytes):
+def test_unread_push_messages_count_toward_node_wide_buffer_limit(node, request_bytes):
     text = b"x" * 50_000
     with ExitStack() as stack, node.client() as client:
         for _ in range(30):
@@ -179,7 +179,7 @@ def grpc_node(shared_grpc_node):
 
 
 @pytest.mark.parametrize("kind", UNREAD_CALLS)
-def test_unread_grpc_responses_count_toward_buffer_budget_until_client_disconnects(grpc_node, kind):
+def test_unread_grpc_responses_count_toward_node_wide_buffer_limit_until_client_disconnects(grpc_node, kind):
     address = "{}:{}".format(*grpc_node.addresses["grpc"])
     with grpc_node.client() as client, grpc.insecure_channel(address, [("grpc.max_receive_message_length", -1)]) as to:
         stub = kv_pb2_grpc.KVServiceStub(to)
@@ -211,7 +211,7 @@ def http_request(*command):
     return head + b"content-length: %d\r\n\r\n%b" % (len(body), body)
 
 
-def test_unread_http_responses_count_toward_buffer_budget_and_reader_is_still_served(node):
+def test_unread_http_responses_count_toward_node_wide_buffer_limit(node):
     with ExitStack() as stack, node.client() as client:
         client.mset({f"zeros{number}": bytes(MB) for number in range(4)})  # six times as long in JSON
         request, stuck = http_request("MGET", *[f"zeros{number}" for number in range(4)]), []
@@ -228,7 +228,7 @@ def test_unread_http_responses_count_toward_buffer_budget_and_reader_is_still_se
 
 
 @pytest.mark.slow
-def test_forwarded_replies_stay_within_buffer_budget_and_oversized_one_is_an_error(tmp_path):
+def test_replies_to_forwarded_commands_stay_within_node_wide_buffer_limit(tmp_path):
     with ClusterProcesses(tmp_path, 3, *LIMITS, "--election-timeout-ms", "2000") as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         with follower.client() as client:

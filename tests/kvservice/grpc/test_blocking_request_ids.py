@@ -34,7 +34,7 @@ async def test_retried_blocking_pop_that_did_not_wait_returns_original_value(nod
     assert (await failure_of(client.kv.ListPop(other))).reason == "REQUEST_ID_REUSED"
 
 
-async def test_blocked_pops_with_same_request_id_get_same_value_after_snapshot_restore(node: Node) -> None:
+async def test_blocked_pops_with_same_idempotency_key_get_same_value_after_snapshot_restore(node: Node) -> None:
     running, client = node
     calls = []
     for count, request in enumerate((POP, kv_pb2.ListPopRequest(keys=[b"l"], wait=LONG, request_id="two"), POP), 1):
@@ -55,7 +55,7 @@ async def test_blocked_pops_with_same_request_id_get_same_value_after_snapshot_r
     assert await content(client, b"l") == [b"3"]
 
 
-async def test_cancelled_blocking_pop_can_be_retried_with_same_request_id(node: Node) -> None:
+async def test_cancelled_blocking_pop_can_be_retried_with_same_idempotency_key(node: Node) -> None:
     running, client = node
     call = client.kv.ListPop(POP)
     await waits(running, 1)
@@ -76,7 +76,7 @@ async def test_retry_of_timed_out_blocking_pop_consumes_nothing(node: Node) -> N
     assert await content(client, b"l") == [b"1"]
 
 
-async def test_blocking_move_zpop_and_xreadgroup_are_applied_once_per_request_id(node: Node) -> None:
+async def test_blocking_move_zpop_and_xreadgroup_are_applied_once_per_idempotency_key(node: Node) -> None:
     running, client = node
     await client.execute(b"XGROUP", b"CREATE", b"s", b"g", b"$", b"MKSTREAM")
     move = kv_pb2.ListMoveRequest(source=b"l", destination=b"m", wait=LONG, request_id="move")

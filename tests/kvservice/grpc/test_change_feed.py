@@ -172,7 +172,7 @@ async def test_slow_grpc_watch_client_receives_gapless_changes_and_then_compacte
     assert 0 < len(read) < 200
 
 
-async def test_slot_migration_ends_grpc_watches_of_moved_slot_and_of_multi_slot_ranges(node: Node) -> None:
+async def test_slot_migration_ends_grpc_watches_that_could_include_keys_of_the_moved_slot(node: Node) -> None:
     running, client = node
 
     async def run(*words: object) -> None:
@@ -205,7 +205,7 @@ async def test_slot_migration_ends_grpc_watches_of_moved_slot_and_of_multi_slot_
     assert (await failure_of(Stream(client, key=b"a", start=foreign_start).read())).reason == "COMPACTED"
 
 
-async def test_grpc_watch_progress_responses_advance_position_without_changes(node: Node) -> None:
+async def test_grpc_watch_advances_its_resume_position_even_if_no_watched_key_changes(node: Node) -> None:
     _, client = node
     stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))
     before = stream.next.index
@@ -227,7 +227,7 @@ async def test_grpc_watch_reports_flushall_and_swapdb_as_single_changes(node: No
     assert (swapped.kind, swapped.event) == (kv_pb2.CHANGE_KIND_SWAPPED, "swapdb")
 
 
-async def test_change_history_is_not_recorded_before_first_grpc_watch(node: Node) -> None:
+async def test_history_of_key_changes_is_not_recorded_before_first_grpc_watch(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", b"1")
     assert running.machine.context.on_event is None
@@ -253,7 +253,9 @@ async def test_grpc_watch_error_names_invalid_request_field(node: Node) -> None:
 @pytest.mark.parametrize(
     ("prefix", "behind"), [(b"a", b"b"), (b"a\xff", b"b"), (b"", None), (b"\xff\xff", None), (b"az", b"a{")]
 )
-def test_prefix_end_is_smallest_key_after_all_keys_with_prefix(prefix: bytes, behind: bytes | None) -> None:
+def test_upper_bound_of_key_prefix_is_smallest_key_after_all_keys_with_that_prefix(
+    prefix: bytes, behind: bytes | None
+) -> None:
     assert prefix_end(prefix) == behind
 
 
@@ -338,7 +340,7 @@ async def test_identical_grpc_watches_resuming_together_share_encoded_responses(
     await until(lambda: not watchers._shared)
 
 
-async def test_grpc_watch_progress_does_not_skip_changes_delayed_for_batching(
+async def test_resume_position_of_grpc_watch_never_moves_past_changes_not_yet_sent(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, client = node

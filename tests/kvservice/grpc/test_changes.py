@@ -21,7 +21,7 @@ OF_ALL_KEYS = st.builds(
 
 @pytest.mark.skipif(encoded is encoded_in_python, reason="the module is not compiled, or not wanted")
 @given(st.lists(OF_A_KEY | OF_ALL_KEYS, max_size=6), st.booleans(), st.integers(1, 400) | st.just(1 << 20))
-def test_compiled_watch_response_encoder_matches_protobuf(
+def test_compiled_encoder_of_grpc_watch_responses_matches_protobuf_library(
     changes: list[Change], with_previous: bool, enough_bytes: int
 ) -> None:
     for index_base in (0, 31 << 48):

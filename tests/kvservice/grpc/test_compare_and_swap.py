@@ -62,7 +62,7 @@ async def test_grpc_compare_and_swap_sets_keeps_or_clears_ttl_as_requested(node:
     assert (await client.execute(b"PTTL", b"k")).integer == -1
 
 
-async def test_grpc_compare_and_swap_retried_with_request_id_returns_original_result(node: Node) -> None:
+async def test_grpc_compare_and_swap_retried_with_same_idempotency_key_returns_original_result(node: Node) -> None:
     _, client = node
     assert await swap(client, value=b"1", request_id="a") == (True, None)
     assert await swap(client, value=b"2", request_id="b") == (False, b"1")

@@ -56,7 +56,7 @@ def test_protobuf_reply_encoder_handles_lengths_at_varint_boundaries() -> None:
 
 @pytest.mark.slow
 @given(st.lists(replies, min_size=1, max_size=10))
-def test_reply_size_estimate_is_not_far_below_protobuf_size(batch: list[Reply]) -> None:
+def test_estimated_size_of_reply_is_not_far_below_its_real_protobuf_size(batch: list[Reply]) -> None:
     assert to_value(batch).ByteSize() <= size_of(batch) + 64
 
 
@@ -96,7 +96,7 @@ def test_every_reply_type_converts_to_matching_protobuf_value_kind() -> None:
     assert [to_value(reply).WhichOneof("kind") for reply, _ in expected] == [kind for _, kind in expected]
 
 
-def test_error_reply_converts_to_protobuf_with_code_reason_and_outcome() -> None:
+def test_error_reply_converted_to_protobuf_says_why_it_failed_and_whether_write_was_applied() -> None:
     error = to_value(ErrorReply(WrongType())).error
     assert (error.code, error.reason, error.outcome) == (9, "WRONG_TYPE", kv_pb2.OUTCOME_REJECTED)
     assert f"{error.prefix} {error.message}" == WrongType().line

@@ -61,7 +61,7 @@ async def test_grpc_write_cancelled_while_waiting_for_leader_is_not_applied() ->
         assert (await client.execute(b"DBSIZE")).integer == 0
 
 
-async def test_batched_grpc_sets_time_out_and_cancel_independently() -> None:
+async def test_grpc_set_calls_in_one_batch_time_out_and_are_cancelled_independently() -> None:
     """Plain Set calls of many clients are batched, even while they wait for a leader."""
     async with serving(leader_wait_ms=PATIENCE_MS) as (node, client):
         await client.kv.Get(kv_pb2.GetRequest())

@@ -44,7 +44,7 @@ def test_every_error_class_has_grpc_status_code_and_reason() -> None:
         assert found.reason != "UNSPECIFIED"
 
 
-def test_grpc_outcome_is_derived_from_error_base_class() -> None:
+def test_base_class_of_error_decides_whether_grpc_reports_write_as_possibly_applied() -> None:
     assert outcome_of(RequestError("x")) == kv_pb2.OUTCOME_REJECTED
     assert outcome_of(NotAppliedError("x")) == kv_pb2.OUTCOME_NOT_APPLIED
     assert outcome_of(OutcomeUnknownError("x")) == kv_pb2.OUTCOME_UNKNOWN
@@ -70,7 +70,7 @@ async def test_long_non_ascii_grpc_error_text_reaches_client(node: Node) -> None
     assert len(status_of(error).SerializeToString()) < 2048
 
 
-async def test_grpc_command_error_includes_reason_outcome_and_resp_prefix(node: Node) -> None:
+async def test_grpc_error_says_why_command_failed_and_whether_it_was_applied(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"text", b"abc")
     failure = await failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=b"text")))
@@ -189,7 +189,7 @@ async def test_grpc_execute_rejects_commands_that_need_redis_connection(node: No
     assert "needs a Redis connection" in failure.message
 
 
-async def test_loading_node_returns_grpc_unavailable_and_not_applied(node: Node) -> None:
+async def test_loading_node_rejects_grpc_call_as_unavailable_and_says_it_was_not_applied(node: Node) -> None:
     running, client = node
     running.replica.status.refusal = Loading()
     failure = await failure_of(client.kv.Get(kv_pb2.GetRequest(key=b"k")))
@@ -197,7 +197,7 @@ async def test_loading_node_returns_grpc_unavailable_and_not_applied(node: Node)
     assert failure.has_retry_delay
 
 
-async def test_node_shutting_down_returns_grpc_unavailable_and_not_applied(node: Node) -> None:
+async def test_stopping_node_rejects_grpc_call_as_unavailable_and_says_it_was_not_applied(node: Node) -> None:
     running, client = node
     running.replica.drain()
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
@@ -217,7 +217,7 @@ async def test_grpc_write_over_maxmemory_returns_resource_exhausted(node: Node) 
     )
 
 
-async def test_grpc_write_in_flight_when_node_stops_has_unknown_outcome(node: Node) -> None:
+async def test_grpc_write_in_flight_when_node_stops_is_reported_as_possibly_applied(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))
@@ -327,5 +327,5 @@ async def test_every_grpc_call_requires_password_when_requirepass_is_set() -> No
         assert running.machine.databases[0].key_count == 1
 
 
-def test_invalid_field_error_text_starts_with_field_name() -> None:
+def test_error_message_for_invalid_field_starts_with_the_field_name() -> None:
     assert str(InvalidField("page_size", "is too large")) == "page_size: is too large"

@@ -50,11 +50,11 @@ async def told_otherwise(client: Client, rows: Iterable[Row]) -> list[str]:
     return wrong
 
 
-def test_valid_request_table_covers_every_grpc_method() -> None:
+def test_every_grpc_method_has_a_valid_sample_request_in_the_tests() -> None:
     assert set(RIGHT) == set(METHODS)
 
 
-async def test_every_kv_rpc_response_has_header_with_node_term_and_index(node: Node) -> None:
+async def test_every_response_of_grpc_key_value_service_includes_node_id_term_and_log_index(node: Node) -> None:
     running, client = node
     for name, method in METHODS.items():
         if method.containing_service.name != "KVService":

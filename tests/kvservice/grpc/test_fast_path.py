@@ -71,7 +71,7 @@ async def test_concurrent_grpc_gets_and_sets_are_batched(node: Node, groups: Gro
     assert max(groups.sizes) > 1
 
 
-async def test_grpc_sets_with_request_ids_are_batched_and_applied_once(node: Node, groups: Groups) -> None:
+async def test_grpc_set_calls_with_idempotency_keys_are_batched_and_applied_once(node: Node, groups: Groups) -> None:
     _, client = node
     requests = [kv_pb2.SetRequest(key=b"k%d" % at, value=b"first", request_id=f"id{at}") for at in range(100)]
     await asyncio.gather(*map(client.kv.Set, requests))
@@ -84,7 +84,7 @@ async def test_grpc_sets_with_request_ids_are_batched_and_applied_once(node: Nod
 
 
 @pytest.mark.parametrize("size", [0, 1, 127, 128, 16_000, 16_384, 20_000, 70_000])
-async def test_grpc_fast_path_round_trips_values_of_various_sizes(node: Node, size: int) -> None:
+async def test_compiled_grpc_server_stores_and_returns_values_of_various_sizes(node: Node, size: int) -> None:
     _, client = node
     await client.kv.Set(set_request(value=bytes(size)))
     answer = await client.kv.Get(kv_pb2.GetRequest(key=b"k"))
@@ -140,7 +140,7 @@ async def outcome_of(client: Client, method: str, request: Any) -> object:
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-async def test_grpc_fast_path_returns_same_result_as_regular_handler(name: str) -> None:
+async def test_compiled_grpc_server_returns_same_result_as_python_handler(name: str) -> None:
     method, request = REQUESTS[name]
     async with serving(key_bytes_max=100, value_bytes_max=1024) as (running, client), running.channel() as channel:
         for command in (b"SET text hello", b"SET number 7", b"RPUSH list a", b"RPUSH other-list a"):
@@ -151,7 +151,7 @@ async def test_grpc_fast_path_returns_same_result_as_regular_handler(name: str) 
         assert await outcome_of(client, method, request) == expected
 
 
-async def test_grpc_fast_path_rejects_old_password_after_requirepass_changes(groups: Groups) -> None:
+async def test_compiled_grpc_server_rejects_old_password_after_requirepass_changes(groups: Groups) -> None:
     async with serving(requirepass="first") as (running, client):
         first, second = ((("authorization", f"Bearer {word}"),) for word in ("first", "second"))
         await become_known(client, metadata=first)
@@ -187,7 +187,7 @@ async def test_draining_node_rejects_grpc_set_as_unavailable(node: Node, groups:
     assert groups.sizes == []
 
 
-async def test_grpc_fast_path_rejects_writes_but_serves_reads_at_maxmemory(node: Node, groups: Groups) -> None:
+async def test_compiled_grpc_server_rejects_writes_but_serves_reads_at_maxmemory(node: Node, groups: Groups) -> None:
     running, client = node
     running.replica.make_room = lambda _commands, _bytes: False
     change_redis_settings(running.config, [("maxmemory", "1mb")])
@@ -198,7 +198,7 @@ async def test_grpc_fast_path_rejects_writes_but_serves_reads_at_maxmemory(node:
     assert groups.sizes == [1, 1]
 
 
-async def test_expired_grpc_deadline_does_not_affect_other_pending_set(node: Node) -> None:
+async def test_expired_deadline_of_one_grpc_set_call_does_not_affect_another(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     patient = asyncio.ensure_future(client.kv.Set(set_request(), timeout=60))
@@ -221,7 +221,7 @@ async def test_grpc_server_enforces_grpc_timeout_header(node: Node) -> None:
     assert (await failure_of(call)).code is grpc.StatusCode.DEADLINE_EXCEEDED
 
 
-async def test_pending_grpc_set_reports_unknown_outcome_when_server_stops(node: Node) -> None:
+async def test_unfinished_grpc_set_call_is_reported_as_possibly_applied_when_server_stops(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     waiting = asyncio.ensure_future(failure_of(client.kv.Set(set_request())))
@@ -231,7 +231,7 @@ async def test_pending_grpc_set_reports_unknown_outcome_when_server_stops(node: 
     assert (failure.code, failure.reason, failure.outcome) == (grpc.StatusCode.ABORTED, "SESSION_ENDED", "unknown")
 
 
-async def test_grpc_fast_path_calls_are_counted_in_call_statistics(node: Node) -> None:
+async def test_calls_handled_by_compiled_grpc_server_are_counted_in_statistics(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     gate = running.api.gate

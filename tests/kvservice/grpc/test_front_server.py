@@ -58,7 +58,7 @@ def opened(method: str, *more: tuple[bytes, bytes]) -> bytes:
 
 
 @pytest.mark.parametrize("is_wanted", [True, False])
-async def test_setting_selects_grpc_server_implementation_and_info_reports_it(is_wanted: bool) -> None:
+async def test_configured_grpc_server_implementation_is_used_and_shown_in_info(is_wanted: bool) -> None:
     async with serving(grpc_front=is_wanted) as (_, client):
         told = (await client.execute(b"INFO", b"server")).verbatim.text
         served_by = b"compiled" if is_wanted and is_built() else b"grpc.aio"
@@ -230,7 +230,7 @@ async def test_unread_grpc_responses_are_limited_by_output_buffer_size(method: s
 
 
 @needs_front
-async def test_grpc_output_buffer_errors_report_whether_call_may_have_run(node: Node) -> None:
+async def test_grpc_error_for_full_output_buffer_says_whether_call_may_have_run(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", bytes(10_000))
     running.log.is_held = True

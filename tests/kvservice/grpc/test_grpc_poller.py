@@ -24,12 +24,12 @@ def complaints(environ: dict[str, str]) -> str:
     return run.stderr
 
 
-def test_grpc_library_recognizes_poller_setting() -> None:
+def test_grpc_library_recognizes_the_environment_setting_that_selects_its_io_poller() -> None:
     assert complaints({}) == ""
     assert "Unknown experiment" in complaints({VARIABLE: "-no_such_thing"})
 
 
-def test_grpc_poller_defaults_do_not_override_existing_environment_variables() -> None:
+def test_defaults_for_grpc_library_do_not_override_existing_environment_variables() -> None:
     environ: dict[str, str] = {}
     prefer_poller(environ)
     keep_quiet(environ)

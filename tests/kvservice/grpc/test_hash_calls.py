@@ -53,7 +53,7 @@ async def test_grpc_hash_set_if_absent_keeps_existing_field(client: Client) -> N
     assert failure.fields == {"if_absent": "requires exactly one entry"}
 
 
-async def test_grpc_hash_increment_is_applied_once_per_request_id(client: Client) -> None:
+async def test_grpc_hash_increment_is_applied_once_per_idempotency_key(client: Client) -> None:
     request = kv_pb2.HashIncrementRequest(key=b"h", field=b"n", delta=-5, request_id="one")
     assert [(await client.kv.HashIncrement(request)).value for _ in range(2)] == [-5, -5]
     assert (await client.kv.HashIncrement(kv_pb2.HashIncrementRequest(key=b"h", field=b"n"))).value == -4
@@ -146,7 +146,7 @@ async def test_grpc_hash_set_with_expiry_sets_all_fields_or_none(client: Client)
     assert await all_fields(client, b"h") == {b"b": b"3"}
 
 
-async def test_grpc_hash_get_and_expire_sets_ttl_and_get_and_delete_is_idempotent(client: Client) -> None:
+async def test_grpc_can_read_hash_fields_and_expire_or_delete_them_in_one_call(client: Client) -> None:
     await set_fields(client, b"h", {b"a": b"1", b"b": b""})
     renewed = await client.kv.HashGetAndExpire(kv_pb2.HashGetAndExpireRequest(key=b"h", fields=[b"a", b"x"], ttl=HOUR))
     assert list(renewed.lookups) == [kv_pb2.Lookup(value=b"1"), kv_pb2.Lookup()]

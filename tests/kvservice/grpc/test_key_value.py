@@ -44,7 +44,7 @@ async def test_grpc_get_distinguishes_empty_value_from_missing_key(node: Node) -
     assert await get(client, b"absent") is None
 
 
-async def test_grpc_response_header_has_cluster_id_node_term_and_index(node: Node) -> None:
+async def test_grpc_response_header_contains_ids_of_cluster_and_node_and_raft_term_and_index(node: Node) -> None:
     running, client = node
     first = (await set_key(client, b"k", b"1")).header
     second = (await set_key(client, b"k", b"2")).header

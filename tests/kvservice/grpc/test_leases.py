@@ -79,7 +79,7 @@ async def test_expired_lease_deletes_its_attached_keys(node: Node) -> None:
     assert not (await client.kv.Exists(kv_pb2.ExistsRequest(keys=[b"k"]))).count
 
 
-async def test_grpc_set_with_lease_honors_conditions_and_request_id(node: Node) -> None:
+async def test_grpc_set_with_lease_honors_conditions_and_idempotency_key(node: Node) -> None:
     _, client = node
     lease_id = await lease_of(client)
     absent, present = kv_pb2.SET_CONDITION_IF_ABSENT, kv_pb2.SET_CONDITION_IF_PRESENT
@@ -99,7 +99,7 @@ async def test_grpc_compare_and_swap_attaches_key_to_lease(node: Node) -> None:
     assert (await client.kv.LeaseRevoke(kv_pb2.LeaseRevokeRequest(lease_id=lease_id))).deleted == 1
 
 
-async def test_grpc_lease_grant_and_revoke_are_applied_once_per_request_id(node: Node) -> None:
+async def test_grpc_lease_grant_and_revoke_are_applied_once_per_idempotency_key(node: Node) -> None:
     _, client = node
     lease_id, again = [await lease_of(client, request_id="grant") for _ in range(2)]
     assert lease_id == again

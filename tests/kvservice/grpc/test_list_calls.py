@@ -104,7 +104,7 @@ async def test_grpc_list_range_and_trim_stop_at_end_of_list_by_default(client: C
     assert (await client.kv.ListLength(kv_pb2.ListLengthRequest(key=b"l"))).length == 3
 
 
-async def test_grpc_list_pop_is_applied_once_per_request_id(client: Client) -> None:
+async def test_grpc_list_pop_is_applied_once_per_idempotency_key(client: Client) -> None:
     await push(client, b"l", b"1", b"2", b"3")
     request = kv_pb2.ListPopRequest(keys=[b"l"], request_id="one")
     assert [[*(await client.kv.ListPop(request)).values] for _ in range(2)] == [[b"1"], [b"1"]]

@@ -39,7 +39,7 @@ def waiting_at(node: LocalNode) -> int:
     return node.machine.tables.of(LeaseTable).locks.count_waiting(b"l")
 
 
-async def test_grpc_lock_passes_to_waiter_with_higher_token_after_unlock(node: Node) -> None:
+async def test_unlocked_grpc_lock_passes_to_next_waiter_with_increased_fencing_token(node: Node) -> None:
     running, client = node
     first, second = await lease_of(client), await lease_of(client)
     held = await lock(client, first)

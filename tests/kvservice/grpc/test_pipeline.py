@@ -82,7 +82,7 @@ async def test_failing_command_in_grpc_pipeline_does_not_affect_other_commands(n
     assert response.values[1].error.outcome == kv_pb2.OUTCOME_REJECTED
 
 
-async def test_grpc_pipeline_returns_per_command_error_for_connection_commands(node: Node) -> None:
+async def test_grpc_pipeline_rejects_each_command_that_needs_a_redis_connection(node: Node) -> None:
     _, client = node
     request = batch(1, "SELECT 3", "SET k 1", [], "quit", "CLIENT REPLY OFF", "GET k")
     [response] = await converse(client, request)
@@ -219,7 +219,7 @@ async def test_grpc_pipeline_applies_backpressure_when_client_does_not_read(node
     assert not running.replica.this_node.sessions
 
 
-async def test_grpc_pipeline_limits_bytes_of_pending_batches(node: Node) -> None:
+async def test_grpc_pipeline_limits_total_size_of_unanswered_batches(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Pipeline()
@@ -291,7 +291,7 @@ async def test_client_kill_ends_grpc_pipeline_whose_client_is_not_reading(node: 
     assert (failure.code.name, failure.reason) == ("ABORTED", "SESSION_ENDED")
 
 
-async def test_killed_grpc_pipeline_with_pending_writes_reports_unknown_outcome(node: Node) -> None:
+async def test_killed_grpc_pipeline_reports_unfinished_writes_as_possibly_applied(node: Node) -> None:
     running, client = node
     running.log.is_held = True
     call = client.kv.Pipeline()

@@ -53,7 +53,7 @@ KEYS = [b"", b"\x00", b"a", b"a\x00", b"a\xff", b"a\xff\xff", b"b", b"b:1", b"b:
 
 
 @pytest.mark.parametrize("limit", [0, 1, 2, 5])
-async def test_grpc_range_returns_keys_in_byte_order_forward_and_reverse(node: Node, limit: int) -> None:
+async def test_grpc_range_rpc_returns_keys_in_ascending_or_descending_byte_order(node: Node, limit: int) -> None:
     _, client = node
     await store(client, *reversed(KEYS))
     ranges: list[tuple[dict[str, Any], list[bytes]]] = [
@@ -89,7 +89,7 @@ async def test_grpc_range_returns_type_of_every_key_and_value_only_for_strings(n
     assert [(one.type, one.HasField("value")) for one in bare.entries][-1] == ("string", False)
 
 
-async def test_grpc_range_limits_page_bytes_and_omits_oversized_values(node: Node) -> None:
+async def test_grpc_range_rpc_limits_size_of_page_and_omits_oversized_values(node: Node) -> None:
     _, client = node
     for number in range(4):
         await store(client, b"%d" % number, value=b"x" * (PAGE_BYTES_MAX // 2 - 10))
@@ -112,7 +112,7 @@ async def test_grpc_range_skips_expired_keys(node: Node) -> None:
     assert await keys_of(client, limit=1) == [b"a", b"c", b"d"]
 
 
-async def test_grpc_range_returns_stable_keys_once_despite_writes_between_pages(node: Node) -> None:
+async def test_grpc_range_rpc_returns_each_untouched_key_once_despite_writes_between_pages(node: Node) -> None:
     _, client = node
     staying = [b"key:%03d" % number for number in range(300)]
     await store(client, *staying)
@@ -165,7 +165,7 @@ async def test_grpc_range_waits_for_sorted_key_index_to_be_built_while_writes_co
 
 
 @pytest.mark.parametrize("count", [50, MANY])
-async def test_grpc_delete_range_deletes_keys_by_prefix_range_and_limit(node: Node, count: int) -> None:
+async def test_grpc_delete_range_deletes_keys_by_prefix_or_between_bounds_up_to_a_limit(node: Node, count: int) -> None:
     running, client = node
     database = running.machine.databases[0]
     keys = [b"a%05d" % number for number in range(count)]

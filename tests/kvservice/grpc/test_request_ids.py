@@ -63,7 +63,7 @@ def without_header(response: object) -> str:
 
 
 @pytest.mark.parametrize("name", CALLS)
-async def test_grpc_write_retried_with_same_request_id_returns_original_response(node: Node, name: str) -> None:
+async def test_grpc_write_retried_with_same_idempotency_key_returns_original_response(node: Node, name: str) -> None:
     _, client = node
     await client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"old", ttl=Duration(seconds=100)))
     first, second, other = [
@@ -73,7 +73,7 @@ async def test_grpc_write_retried_with_same_request_id_returns_original_response
     assert first != other, "another id is another write"
 
 
-async def test_grpc_pipeline_deduplicates_each_command_by_its_request_id(node: Node) -> None:
+async def test_grpc_pipeline_deduplicates_each_command_by_its_idempotency_key(node: Node) -> None:
     _, client = node
     commands = [
         kv_pb2.Command(args=[b"INCR", b"n"], request_id=request_id) for request_id in ("a", "", "b", "a", "", "b")
@@ -83,14 +83,14 @@ async def test_grpc_pipeline_deduplicates_each_command_by_its_request_id(node: N
     assert values == [[1, 2, 3, 1, 4, 3], [1, 5, 3, 1, 6, 3]]
 
 
-async def test_grpc_request_id_reused_for_different_command_is_rejected(node: Node) -> None:
+async def test_grpc_idempotency_key_reused_for_different_command_is_rejected(node: Node) -> None:
     _, client = node
     await client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", request_id="a"))
     failure = await failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", delta=2, request_id="a")))
     assert (failure.code, failure.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "REQUEST_ID_REUSED")
 
 
-async def test_grpc_retry_with_same_request_id_returns_original_error(node: Node) -> None:
+async def test_grpc_retry_with_same_idempotency_key_returns_original_error(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"n", b"text")
     for _ in range(2):
@@ -109,7 +109,7 @@ async def test_retry_of_script_that_failed_after_writing_does_not_write_again(no
     assert (await client.kv.Get(kv_pb2.GetRequest(key=b"n"))).value == b"1"
 
 
-async def test_request_id_is_ignored_for_reads_and_invalid_commands(node: Node) -> None:
+async def test_idempotency_key_is_ignored_for_reads_and_invalid_commands(node: Node) -> None:
     local, client = node
     await client.execute(b"SET", b"k", b"1")
     for value in (b"1", b"2"):
@@ -130,7 +130,7 @@ async def _outcome(client: Client, args: list[bytes], request_id: str) -> str:
     return str(response.value)
 
 
-async def test_too_long_grpc_request_id_is_rejected(node: Node) -> None:
+async def test_too_long_grpc_idempotency_key_is_rejected(node: Node) -> None:
     _, client = node
     failure = await failure_of(client.kv.Increment(kv_pb2.IncrementRequest(key=b"n", request_id="x" * 65)))
     assert (failure.code, failure.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_FIELD")
@@ -141,7 +141,7 @@ async def test_too_long_grpc_request_id_is_rejected(node: Node) -> None:
 
 
 @pytest.mark.slow
-async def test_grpc_clients_cannot_run_internal_log_commands(node: Node) -> None:
+async def test_grpc_clients_cannot_run_internal_commands_reserved_for_raft_log(node: Node) -> None:
     _, client = node
     table = node[0].replica.table
     names = [row.name.encode() for row in table._internal.values()]

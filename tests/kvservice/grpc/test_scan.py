@@ -93,7 +93,7 @@ async def test_grpc_scan_omits_and_flags_values_that_exceed_page_size(node: Node
     assert all(entry.HasField("value") != entry.value_omitted for entry in page.entries)
 
 
-async def test_grpc_scan_limits_page_bytes_for_long_keys(node: Node) -> None:
+async def test_grpc_scan_limits_size_of_page_when_keys_are_long(node: Node) -> None:
     _, client = node
     keys = [b"%04d" % number + b"k" * 60_000 for number in range(100)]
     for start in range(0, 100, 25):
@@ -103,7 +103,7 @@ async def test_grpc_scan_limits_page_bytes_for_long_keys(node: Node) -> None:
     assert max(page.ByteSize() for page in found) <= PAGE_BYTES + 10_000
 
 
-async def test_grpc_scan_returns_all_stable_keys_despite_writes_between_pages(node: Node) -> None:
+async def test_grpc_scan_returns_all_untouched_keys_despite_writes_between_pages(node: Node) -> None:
     _, client = node
     await store(client, KEYS)
     seen: set[bytes] = set()
@@ -198,7 +198,7 @@ async def test_grpc_scan_returns_only_keys_of_requested_database(node: Node) -> 
     assert not (await pages(client))[0].entries
 
 
-async def test_grpc_scan_accepts_old_page_token_format_and_issues_it_until_upgrade_ends(node: Node) -> None:
+async def test_grpc_scan_keeps_using_old_page_token_format_until_all_nodes_are_upgraded(node: Node) -> None:
     running, client = node
     await store(client, KEYS)
     running.machine.reported_level = OLDEST_LEVEL

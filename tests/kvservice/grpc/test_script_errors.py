@@ -16,7 +16,9 @@ def script(first: bytes, ending: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize(("ending", "prefix"), list(zip(ENDINGS, PREFIXES, strict=True)))
-async def test_grpc_reports_failed_script_as_rejected_only_if_it_did_not_write(ending: bytes, prefix: str) -> None:
+async def test_grpc_reports_failed_script_as_having_had_no_effect_only_if_it_did_not_write(
+    ending: bytes, prefix: str
+) -> None:
     async with serving() as (_node, client):
         await client.execute(b"SET", b"k", b"1")
         reading, writing = [
@@ -29,7 +31,7 @@ async def test_grpc_reports_failed_script_as_rejected_only_if_it_did_not_write(e
         assert (await client.kv.Get(kv_pb2.GetRequest(key=b"k"))).value == b"2"
 
 
-async def test_grpc_txn_reports_separate_outcome_for_each_failed_script() -> None:
+async def test_grpc_txn_reports_for_each_failed_script_whether_it_may_have_written() -> None:
     async with serving() as (_node, client):
         commands = [kv_pb2.Command(args=script(first, ENDINGS[0])) for first in (b"INCR", b"GET")]
         response = await client.kv.Txn(kv_pb2.TxnRequest(success=commands))

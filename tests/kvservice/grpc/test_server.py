@@ -59,7 +59,7 @@ async def test_grpc_health_reports_serving_for_all_services_on_ready_leader(node
         assert await health_of(client, name) == SERVING, name
 
 
-async def test_grpc_health_of_unready_node_is_serving_only_for_liveness_and_cluster_service(node: Node) -> None:
+async def test_grpc_health_check_of_unready_node_passes_only_for_liveness_and_cluster_management(node: Node) -> None:
     running, client = node
     running.health.reasons = ["loading"]
     for name in ("", "readiness", "leader", "redan.kv.v1.KVService"):

@@ -25,7 +25,7 @@ async def members_of(client: Client, key: bytes) -> set[bytes]:
     return {*(await client.kv.SetMembers(kv_pb2.SetMembersRequest(key=key))).members}
 
 
-async def test_grpc_set_members_can_be_added_checked_and_removed(client: Client) -> None:
+async def test_members_of_a_set_can_be_added_checked_and_removed_over_grpc(client: Client) -> None:
     assert await add(client, b"s", b"a", b"a", b"", b"\xff") == 3
     assert await add(client, b"s", b"a", b"b") == 1
     asked = kv_pb2.SetContainsRequest(key=b"s", members=[b"a", b"none", b""])
@@ -36,7 +36,7 @@ async def test_grpc_set_members_can_be_added_checked_and_removed(client: Client)
     assert await members_of(client, b"none") == set()
 
 
-async def test_grpc_set_pop_is_applied_once_per_request_id(client: Client) -> None:
+async def test_grpc_pop_from_a_set_is_applied_once_per_idempotency_key(client: Client) -> None:
     await add(client, b"s", *(b"%d" % number for number in range(10)))
     request = kv_pb2.SetPopRequest(key=b"s", count=3, request_id="one")
     first, again = [{*(await client.kv.SetPop(request)).members} for _ in range(2)]
@@ -55,7 +55,7 @@ async def test_grpc_set_pop_is_applied_once_per_request_id(client: Client) -> No
         (kv_pb2.SET_OPERATION_DIFFERENCE, {b"1"}),
     ],
 )
-async def test_grpc_set_combine_returns_or_stores_union_intersection_and_difference(
+async def test_grpc_returns_or_stores_union_intersection_and_difference_of_sets(
     client: Client, operation: kv_pb2.SetOperation, expected: set[bytes]
 ) -> None:
     await add(client, b"a", b"1", b"2")
@@ -69,7 +69,7 @@ async def test_grpc_set_combine_returns_or_stores_union_intersection_and_differe
     assert await members_of(client, b"to") == expected
 
 
-async def test_grpc_set_scan_returns_all_members_in_pages(client: Client) -> None:
+async def test_grpc_scan_of_a_set_returns_all_members_in_pages(client: Client) -> None:
     members = {b"member:%d" % number for number in range(2_000)}
     await add(client, b"s", *members)
     found: set[bytes] = set()
@@ -84,7 +84,7 @@ async def test_grpc_set_scan_returns_all_members_in_pages(client: Client) -> Non
     assert found == members
 
 
-async def test_grpc_set_type_calls_name_the_invalid_field(client: Client) -> None:
+async def test_errors_of_grpc_calls_on_sets_name_the_invalid_field(client: Client) -> None:
     assert "members" in (await failure_of(add(client, b"s"))).fields
     assert "keys" in (await failure_of(client.kv.SetCombine(kv_pb2.SetCombineRequest()))).fields
     assert "key" in (await failure_of(client.kv.SetPop(kv_pb2.SetPopRequest()))).fields

@@ -77,7 +77,7 @@ async def test_changing_lease_requires_write_permission_on_keys_of_its_owner(use
             assert result == (DENIED if user == "bob" and name != "LeaseGet" else "OK"), (name, user)
 
 
-async def test_users_can_share_lease_for_common_keys_but_not_for_locks(users):
+async def test_two_users_can_share_a_lease_for_keys_both_may_write_but_not_for_locks(users):
     lease = await users.grant("ann", b"both:1")
     assert await users.call("bob", "Set", key=b"both:2", lease_id=lease) == "OK"
     assert await users.call("bob", "LeaseKeepAlive", lease_id=lease) == "OK"
@@ -100,7 +100,7 @@ async def test_attaching_first_key_to_lease_does_not_grant_permission_to_revoke_
     assert ([*loaded.behind(0)], loaded.digest) == ([*table.behind(0)], table.digest)
 
 
-async def test_lease_owner_can_renew_but_not_list_or_revoke_lease_with_forbidden_key(users):
+async def test_owner_cannot_inspect_or_revoke_own_lease_if_it_holds_a_key_the_owner_may_not_access(users):
     lease = await users.grant("ann")
     assert await users.call("deputy", "Set", key=b"deputy:1", lease_id=lease) == "OK"
     for name in methods_with("lease_id"):
@@ -129,7 +129,7 @@ def test_acl_check_detects_whether_user_can_write_all_keys_of_another_user(own, 
     assert may_set_keys_of(*(User.read(TABLE, b"+set " + rules.encode()) for rules in (own, other))) is expected
 
 
-async def test_request_ids_are_scoped_per_user_in_every_grpc_method(users):
+async def test_idempotency_keys_are_separate_for_each_user_in_every_grpc_method(users):
     answers, remembered = users.node.machine.request_ids, 0
     for name in methods_with("request_id"):
         before = len(answers)
@@ -164,11 +164,11 @@ async def test_request_retried_across_upgrade_is_applied_once(users, levels):
     assert [response.values for response in await asyncio.gather(*pops)] == [[b"job"]] * 2
 
 
-def test_owner_is_stripped_from_commands_sent_to_shard_that_is_not_upgraded():
+def test_user_identity_is_removed_from_commands_sent_to_shard_that_is_not_upgraded():
     assert without_owner([ONCE, prefix_for(b"ann") + b"id", GRANT, b"1000", b"ann"]) == [ONCE, b"id", GRANT, b"1000"]
 
 
-async def test_blocking_pops_of_two_users_with_same_request_id_get_different_elements(users):
+async def test_blocking_pops_of_two_users_with_same_idempotency_key_get_different_elements(users):
     request = kv_pb2.ListPopRequest(keys=[b"both:list"], wait={"seconds": 30}, request_id="pop")
     pops = [users.client.kv.ListPop(request, metadata=basic(user)) for user in ("ann", "bob")]
     await until(lambda: users.waits() == 2)

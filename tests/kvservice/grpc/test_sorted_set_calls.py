@@ -66,7 +66,7 @@ async def test_grpc_sorted_set_add_honors_score_condition(
     assert dict(await in_order(client, b"z")) == after
 
 
-async def test_grpc_sorted_set_increment_is_applied_once_per_request_id(client: Client) -> None:
+async def test_grpc_sorted_set_increment_is_applied_once_per_idempotency_key(client: Client) -> None:
     request = kv_pb2.SortedSetIncrementRequest(key=b"z", member=b"a", delta=0.5, request_id="one")
     assert [(await client.kv.SortedSetIncrement(request)).score for _ in range(2)] == [0.5, 0.5]
     plain = kv_pb2.SortedSetIncrementRequest(key=b"z", member=b"a")

@@ -61,7 +61,7 @@ async def test_grpc_call_over_maxclients_returns_overloaded_with_error_details(n
         watch.cancel()
 
 
-async def test_oversized_grpc_message_is_rejected_with_details_only_on_compiled_server(node: Node) -> None:
+async def test_oversized_grpc_message_is_rejected_and_only_compiled_server_adds_error_details(node: Node) -> None:
     running, client = node
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v" * 70_000)))
     assert failure.code.name == "RESOURCE_EXHAUSTED"

@@ -45,7 +45,7 @@ async def test_grpc_txn_runs_success_branch_only_if_value_matches(node: Node) ->
     assert plain(await client.kv.Txn(swap)) == (False, [b"new"])
 
 
-async def test_grpc_txn_with_script_is_one_log_entry_and_applied_once_per_request_id(node: Node) -> None:
+async def test_grpc_txn_with_script_is_one_log_entry_and_applied_once_per_idempotency_key(node: Node) -> None:
     local, client = node
     request = request_of(kv_pb2.Compare(key=b"n", exists=False), success=("SET n 5",), request_id="a")
     request.success.append(kv_pb2.Command(args=[b"EVAL", b"return redis.call('INCR', 'n')", b"0"]))
@@ -112,7 +112,7 @@ async def test_failing_command_in_grpc_txn_does_not_stop_other_commands(node: No
     assert response.values[1].error.prefix == "ERR"
 
 
-async def test_grpc_txn_retried_with_same_request_id_returns_original_response(node: Node) -> None:
+async def test_grpc_txn_retried_with_same_idempotency_key_returns_original_response(node: Node) -> None:
     _, client = node
     request = request_of(
         kv_pb2.Compare(key=b"k", exists=False), success=("INCR k", "DBSIZE", "GET none"), request_id="one"

@@ -154,7 +154,9 @@ async def test_health_watch_of_authenticated_grpc_client_is_not_evicted():
 
 
 @both_servers
-async def test_unauthenticated_grpc_call_with_unread_reply_counts_toward_quota_until_evicted(has_front, monkeypatch):
+async def test_unauthenticated_grpc_call_that_does_not_read_its_reply_cannot_lock_out_other_clients(
+    has_front, monkeypatch
+):
     monkeypatch.setattr(unauthenticated, "CALLS_MAX", 1)
     request = reflection_pb2.ServerReflectionRequest(file_containing_symbol="redan.kv.v1.KVService")
     async with (
@@ -230,7 +232,7 @@ async def test_unauthenticated_grpc_connection_without_active_call_is_closed(las
 
 
 @needs_front
-async def test_incomplete_non_grpc_requests_close_unauthenticated_connection():
+async def test_unauthenticated_connection_to_grpc_port_is_closed_after_many_incomplete_http_requests():
     headers = header_block((b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/"), (b":authority", b"test"))
     async with serving(requirepass="secret") as (node, _), Http2Client.connected(node.api.address.port) as client:
         await received(client, b"".join(frame(HEADERS, END_HEADERS, stream, headers) for stream in range(1, 35, 2)))
@@ -298,7 +300,7 @@ async def test_grpc_timeout_starts_when_request_headers_arrive():
 
 @both_servers
 @pytest.mark.parametrize(("body", "is_served"), [(b"", True), (gzip.compress(GET) * 2, False)], ids=["empty", "two"])
-async def test_compressed_grpc_message_is_accepted_if_empty_and_rejected_with_two_gzip_members(
+async def test_gzipped_grpc_message_may_be_empty_but_may_not_be_two_concatenated_gzip_streams(
     has_front, body, is_served
 ):
     async with serving(grpc_front=has_front) as (node, _), Http2Client.connected(node.api.address.port) as client:
@@ -307,7 +309,7 @@ async def test_compressed_grpc_message_is_accepted_if_empty_and_rejected_with_tw
 
 
 @both_servers
-async def test_streaming_grpc_request_counts_toward_request_buffer_until_call_ends(has_front):
+async def test_request_of_streaming_grpc_call_counts_toward_buffer_limit_until_call_ends(has_front):
     padded = kv_pb2.WatchRequest(key=b"k").SerializeToString() + b"\xfa\x7f\x80\x40" + bytes(8192)
     async with serving(grpc_front=has_front) as (node, client):
         watch = client.channel.unary_stream("/redan.kv.v1.KVService/Watch")(padded)

@@ -73,7 +73,9 @@ async def test_grpc_calls_are_denied_for_user_without_command_permissions(node: 
     assert allowed == ["Pipeline", "Txn"]
 
 
-async def test_calls_that_send_no_request_do_not_hold_up_other_users(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_grpc_calls_that_never_send_their_request_do_not_delay_other_users(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(request_memory, "TURN_SECONDS", 3600)
     monkeypatch.setattr(request_memory, "UNSEEN_BYTES", 1 << 60)
     async with serving(grpc_front=False) as (running, client):
@@ -108,7 +110,7 @@ async def test_acl_key_patterns_apply_to_grpc_ranges_watches_and_transactions(no
         assert (name, await told(client, name, request, basic("ann"))) == (name, "PERMISSION_DENIED")
 
 
-async def test_delete_range_needs_only_write_permission_and_builds_no_index_if_denied(node: Node) -> None:
+async def test_grpc_delete_range_needs_write_permission_but_not_read_permission(node: Node) -> None:
     running, client = node
     database = running.machine.databases[0]
     for number in range(AT_ONCE_KEYS + 1):

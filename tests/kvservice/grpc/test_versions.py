@@ -50,7 +50,7 @@ async def test_grpc_get_returns_collection_with_version_that_txn_can_compare(
     assert [plain(await client.kv.Txn(delete)) for _ in range(2)] == [(True, [1]), (False, [])]
 
 
-async def test_only_first_versioned_get_after_key_change_writes_to_raft_log(node: Node) -> None:
+async def test_reading_version_of_key_writes_to_raft_log_only_the_first_time_after_key_changes(node: Node) -> None:
     running, client = node
     index = running.machine.index
     absent = await client.kv.Get(WITH_CONTENT)
@@ -62,7 +62,7 @@ async def test_only_first_versioned_get_after_key_change_writes_to_raft_log(node
     assert running.machine.index == index + 2
 
 
-async def test_retried_txn_with_version_comparison_returns_original_response(node: Node) -> None:
+async def test_retried_grpc_txn_that_checks_version_of_key_returns_original_response(node: Node) -> None:
     _, client = node
     await client.execute(b"SET", b"k", b"1")
     seen = kv_pb2.Compare(key=b"k", version=(await client.kv.Get(WITH_CONTENT)).version)
@@ -75,7 +75,7 @@ async def test_retried_txn_with_version_comparison_returns_original_response(nod
     assert plain(await client.kv.Txn(request_of(seen))) == (True, [])
 
 
-async def test_versioned_get_returns_new_content_if_key_changes_during_the_call(
+async def test_grpc_get_with_key_version_returns_new_content_if_key_changes_during_the_call(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, client = node
@@ -95,7 +95,7 @@ async def test_versioned_get_returns_new_content_if_key_changes_during_the_call(
     assert found.version > before
 
 
-async def test_key_version_needs_get_permission_and_content_needs_its_read_command(node: Node) -> None:
+async def test_acl_permissions_for_version_of_key_and_for_its_content_are_checked_separately(node: Node) -> None:
     running, client = node
     await client.execute(b"HSET", b"k", b"f", b"v")
     compare = request_of(kv_pb2.Compare(key=b"k", version=1))
@@ -111,7 +111,7 @@ async def test_key_version_needs_get_permission_and_content_needs_its_read_comma
         assert (name, [await told(client, *call, basic(name)) for call in calls]) == (name, expected)
 
 
-async def test_versioned_get_is_rejected_while_a_member_runs_previous_release(node: Node) -> None:
+async def test_grpc_get_with_key_version_is_rejected_until_all_nodes_are_upgraded(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", b"v")
     running.machine.reported_level = OLDEST_LEVEL

@@ -112,11 +112,11 @@ VERDICTS = [
 
 
 @pytest.mark.parametrize(("scene", "state", "headline", "spare"), VERDICTS)
-def test_health_verdict_reports_cluster_state_and_remaining_fault_tolerance(scene, state, headline, spare):
+def test_health_summary_reports_cluster_state_and_how_many_more_nodes_may_fail(scene, state, headline, spare):
     assert verdict_of(facts(**scene), lasting(60, **scene))[:3] == (state, headline, spare)
 
 
-def test_short_election_changes_health_verdict_but_raises_no_alarm():
+def test_short_election_is_shown_in_health_summary_but_raises_no_alarm():
     scene = {"gone": "n3", "leader": None}
     assert lasting(3, **scene) == []
     assert verdict_of(facts(**scene), []).headline == "Electing a new leader"
@@ -220,7 +220,7 @@ def test_helm_chart_has_alert_for_every_kind_of_health_alarm():
     assert set(ALERTS_ON_OTHER_METRICS.values()) <= {rule["alert"] for rule in group["rules"]}
 
 
-def test_health_verdict_and_alarm_advice_name_the_shard():
+def test_health_summary_and_alarms_name_the_affected_shard():
     spare = verdict_of(facts(**with_shard(to_move=1200, own=1)), []).spare
     assert spare.endswith(". This is shard 1, with 8,192 slots; 2 shards are active. 1,200 slots have yet to move.")
     for directory, unit in {"redan": "redan", "redan-0": "redan@0", "redan-12": "redan@12"}.items():
@@ -245,7 +245,7 @@ def test_every_kind_of_alarm_has_test_case_and_troubleshooting_section():
         ({"KUBERNETES_SERVICE_HOST": "api", "HOSTNAME": "workspace"}, ["redan ctl remove n3 --endpoint h:7400"]),
     ],
 )
-def test_alarm_advice_for_stopped_node_matches_its_process_supervisor(environment, commands):
+def test_alarm_for_stopped_node_suggests_command_that_fits_its_process_supervisor(environment, commands):
     [alarm] = lasting(REMOVAL_SECONDS, gone="n3", supervisor=supervisor_of("n1", environment))
     assert alarm.commands == commands
     assert ("pod" if "kubectl" in commands[0] else "on n3's machine") in alarm.text
@@ -263,7 +263,7 @@ def test_alarms_suggest_no_systemd_commands_to_node_without_systemd(supervisor):
     assert not re.search("systemctl|journalctl", " ".join(command for alarm in alarms for command in alarm.commands))
 
 
-def test_lost_majority_alarm_names_survivor_with_newest_log():
+def test_alarm_for_lost_majority_names_the_surviving_node_with_newest_log():
     def logs(**entries):
         reports = {name: Report(not_ready=["no leader"], last_entry=entry) for name, entry in entries.items()}
         (alarm,) = lasting(60, count=5, gone="n3 n4 n5", leader=None, cluster_id="c", **reports)
@@ -309,7 +309,7 @@ SPEEDS = [
 
 
 @pytest.mark.parametrize(("scene", "words"), SPEEDS)
-def test_health_latency_summary_names_likely_cause_of_slowness(scene, words):
+def test_health_report_names_likely_cause_of_high_latency(scene, words):
     assert words in speed_in_words(facts(**scene))
 
 

@@ -26,18 +26,18 @@ from tests.released.programs import released_program
         ("0.0.0.0", "0.0.0.0:7401", ""),
     ],
 )
-def test_admin_address_is_reported_only_if_it_leads_to_the_node(bound, peer, address):
+def test_node_advertises_its_admin_address_only_if_others_can_reach_it_there(bound, peer, address):
     assert admin_address_of(HostPort(bound, 7402), peer) == address
 
 
-def test_console_with_tls_links_to_no_console_without_it():
+def test_web_console_served_over_tls_never_links_to_plain_http_console_of_another_node():
     plain, tls = {"admin_address": "h:1"}, {"admin_tls_address": "h:2"}
     reports = [Report(), Report(**plain), Report(**tls), Report(**plain, **tls)]
     assert [one.console_url(is_tls=True) for one in reports] == [None, None, "https://h:2/", "https://h:2/"]
     assert [one.console_url(is_tls=False) for one in reports] == [None, "http://h:1/", "https://h:2/", "http://h:1/"]
 
 
-def test_silent_members_and_broken_links_are_unreachable():
+def test_member_is_reported_unreachable_if_it_is_silent_or_the_link_to_it_is_broken():
     seen = facts(4, gone="n4", n1=Report(hears=["n2", "n3"]), n2=Report(hears=["n1", "n3"]), **cut("n2 n3"))
     assert [seen.unreachable_from(member) for member in seen.members] == [["n4"], ["n3", "n4"], None, None]
 

@@ -43,7 +43,7 @@ def test_fault_tolerance_and_readiness_account_for_hung_disks_and_broken_links(s
     assert (facts(**scene).may_fail, facts(**scene).reasons_to_avoid) == (may_fail, reasons)
 
 
-def test_slow_disks_make_at_most_one_of_three_nodes_unready_despite_stale_reports():
+def test_slow_disks_make_at_most_one_of_three_nodes_unready_even_if_peer_status_is_outdated():
     def syncing(age_s):
         return waiting(sync_age_s=max(0, age_s), is_disk_hung=age_s >= 5)
 
@@ -110,7 +110,7 @@ def test_peer_link_error_is_shown_without_paths_or_control_characters(error, sho
 
 @pytest.mark.parametrize("scene", [{"gone": "n3"}, {"gone": "n2 n3", "leader": None}])
 @pytest.mark.parametrize("answers", [True, False])
-def test_ctl_status_advises_starting_member_only_if_it_does_not_respond(scene, answers):
+def test_cli_status_advises_starting_member_only_if_it_does_not_respond(scene, answers):
     [alarm] = lasting(60, n1=waiting(link_errors={"n3": "refused"}), supervisor="systemd", **scene)
     verdict = cluster_pb2.Verdict(alarms=[{key: getattr(alarm, key) for key in ("kind", "node", "text", "commands")}])
     state = cluster_pb2.StatusResponse()
@@ -119,12 +119,12 @@ def test_ctl_status_advises_starting_member_only_if_it_does_not_respond(scene, a
     assert verdict.alarms[0].text.count("n1 cannot reach n3: refused.") == 1
 
 
-def test_stalled_writes_is_only_alarm_that_changes_ctl_status_exit_code():
+def test_only_the_alarm_for_stalled_writes_changes_exit_code_of_cli_status():
     verdict = cluster_pb2.Verdict(alarms=[{"kind": kind, "title": kind} for kind in KINDS])
     assert _problems(Overview("c", "n1", {}, {}, {}, [], verdict)) == ["writes_stalled"]
 
 
-def test_ctl_status_shows_leader_verdict_unless_follower_reports_stalled_writes():
+def test_cli_status_shows_health_as_seen_by_leader_unless_a_follower_reports_stalled_writes():
     leader, cut_off, stalled = (
         cluster_pb2.Verdict(alarms=[{"kind": kind}]) for kind in ("slow", "no_majority", "writes_stalled")
     )

@@ -54,14 +54,14 @@ def test_forwarded_command_is_counted_once_with_latency_seen_by_client(forwarded
     [(1, 1, 105, 5), (1, 1, 100, 0), (1, 1, 3, 0), (60, 555, 3, 3), (600, 1, 9999, 0)],
     ids=["more", "idle", "reset", "restarted", "long silence"],
 )
-def test_only_traffic_since_previous_health_report_is_counted(after_s, started_s, reads, counted):
+def test_traffic_statistics_add_only_what_a_member_served_since_its_previous_report(after_s, started_s, reads, counted):
     roster = Roster("n1", 500, lambda _name: True)
     assert roster.received("n2", msgpack.encode(Report(started_s=1, traffic=Traffic(reads=100))), 0) == NO_TRAFFIC
     report = Report(started_s=started_s, traffic=Traffic(reads=reads))
     assert roster.received("n2", msgpack.encode(report), after_s).reads == counted
 
 
-def test_traffic_in_first_report_is_counted_if_member_started_with_this_node():
+def test_first_traffic_report_of_member_is_counted_in_full_if_it_started_with_this_node():
     report = Report(started_s=499, traffic=Traffic(writes=181))
     assert Roster("n1", 500, lambda _name: True).received("n2", msgpack.encode(report), 0).writes == 181
 

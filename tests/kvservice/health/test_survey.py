@@ -23,7 +23,7 @@ def machine():
     return machine
 
 
-def test_keyspace_survey_finds_largest_keys_and_frequent_prefixes(machine):
+def test_keyspace_analysis_finds_largest_keys_and_frequent_prefixes(machine):
     machine.databases[1].set_until(b"expired", b"x" * 99_999, 5)
     machine.clock.stamp_ms = 5
     walk = KeyWalk(machine)
@@ -37,7 +37,7 @@ def test_keyspace_survey_finds_largest_keys_and_frequent_prefixes(machine):
 
 
 @pytest.mark.parametrize("steps", [1, 30_000])
-def test_keyspace_survey_runs_incrementally_and_survives_flushdb(machine, monkeypatch, steps):
+def test_keyspace_analysis_runs_in_steps_and_survives_flushdb(machine, monkeypatch, steps):
     monkeypatch.setattr(survey, "SLICE_SECONDS", 0)
     walk = KeyWalk(machine)
     for _ in range(steps):
@@ -49,7 +49,7 @@ def test_keyspace_survey_runs_incrementally_and_survives_flushdb(machine, monkey
     assert {key.db for key in walk.result().big} == {1}
 
 
-async def test_keyspace_survey_pauses_when_not_polled_and_resumes_on_next_request(machine, monkeypatch):
+async def test_keyspace_analysis_pauses_when_not_polled_and_resumes_on_next_request(machine, monkeypatch):
     now_s = 0.0
     monkeypatch.setattr(survey, "monotonic", lambda: now_s)
     monkeypatch.setattr(survey, "SLICE_SECONDS", 0)

@@ -75,7 +75,9 @@ async def test_metrics_endpoint_returns_prometheus_text_format(client: httpx.Asy
     assert "# HELP redan_tries_total Tries.\n# TYPE redan_tries_total counter\nredan_tries_total 3.0\n" in answer.text
 
 
-async def test_metric_family_rendered_in_chunks_has_one_header_and_all_samples(client: httpx.AsyncClient) -> None:
+async def test_prometheus_metric_with_many_samples_is_output_completely_under_one_header(
+    client: httpx.AsyncClient,
+) -> None:
     lines = [line for line in (await client.get("/metrics")).text.splitlines() if "redan_turns_total" in line]
     assert lines[:2] == ["# HELP redan_turns_total Turns.", "# TYPE redan_turns_total counter"]
     assert lines[2:] == [f'redan_turns_total{{wheel="{wheel}"}} {wheel}.0' for wheel in range(3 * SAMPLES_A_SLICE)]

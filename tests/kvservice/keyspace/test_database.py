@@ -49,7 +49,7 @@ LINES = (
 @given(
     st.lists(st.tuples(st.sampled_from(LINES), st.integers(0, 5), st.integers(0, 5), st.integers(0, 2)), max_size=30)
 )
-def test_database_key_expiry_and_byte_counters_match_contents_after_random_commands(
+def test_counters_of_keys_ttls_and_bytes_match_database_contents_after_random_commands(
     steps: list[tuple[str, int, int, int]],
 ) -> None:
     ours = InProcess()
@@ -60,7 +60,7 @@ def test_database_key_expiry_and_byte_counters_match_contents_after_random_comma
         check(db)
 
 
-def test_large_slot_index_stays_consistent_through_writes_deletes_and_swapdb(ours: InProcess) -> None:
+def test_index_of_slot_with_many_keys_stays_consistent_through_writes_deletes_and_swapdb(ours: InProcess) -> None:
     rng = random.Random(1)
     db = ours.databases[0]
     for number in range(LARGE_SLOT_KEYS):
@@ -81,7 +81,7 @@ def test_large_slot_index_stays_consistent_through_writes_deletes_and_swapdb(our
     check(ours.databases[5])
 
 
-def test_large_slot_index_stays_complete_when_slot_shrinks_by_half(ours: InProcess) -> None:
+def test_index_of_slot_with_many_keys_stays_complete_when_half_of_them_are_deleted(ours: InProcess) -> None:
     for number in range(LARGE_SLOT_KEYS + 1):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
     for number in range(LARGE_SLOT_KEYS // 2):

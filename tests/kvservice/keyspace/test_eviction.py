@@ -86,7 +86,9 @@ def test_eviction_frees_about_the_requested_number_of_bytes(policy: str, ours: I
 
 
 @pytest.mark.parametrize("policy", ["allkeys-random", "allkeys-lru"])
-def test_eviction_limits_keys_per_call_and_does_not_reselect_pending_keys(policy: str, ours: InProcess) -> None:
+def test_eviction_does_not_select_keys_again_that_are_already_waiting_to_be_deleted(
+    policy: str, ours: InProcess
+) -> None:
     for number in range(5 * VICTIMS_MAX):
         ours.run(b"SET", b"key:%d" % number, b"1")
     evictor = evictor_of(ours, policy)
@@ -138,7 +140,7 @@ def test_lru_eviction_spares_recently_accessed_keys(ours: InProcess) -> None:
     assert len(gone & set(keys[:100])) <= 3
 
 
-def test_lru_eviction_spares_pooled_candidate_that_is_accessed_again(ours: InProcess) -> None:
+def test_lru_eviction_spares_key_that_is_accessed_after_it_became_a_candidate(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lru", samples=64)
     keys = fill(ours, evictor, 10)
     assert evict(ours, evictor, 1) == keys[:1]
@@ -263,7 +265,7 @@ def test_key_idle_time_counts_from_start_of_tracking_or_last_access() -> None:
     assert 1_000 <= access.idle_ms(b"a", START_MS + 6_000) < 1_064
 
 
-def test_growing_key_access_table_preserves_idle_times() -> None:
+def test_idle_times_of_keys_are_preserved_when_the_table_that_stores_them_grows() -> None:
     access = table()
     keys = [b"key:%d" % number for number in range(100)]
     for number, key in enumerate(keys):

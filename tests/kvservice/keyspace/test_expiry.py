@@ -92,7 +92,7 @@ def test_work_per_active_expiry_step_is_independent_of_key_count(name: bytes, sp
     assert db.key_count == 0
 
 
-def test_outdated_expiry_index_entries_are_corrected_incrementally() -> None:
+def test_outdated_entries_in_expiry_index_are_corrected_in_small_steps() -> None:
     names = [b"key:%d" % number for number in range(5000)]
     db = database(dict.fromkeys(names, START_MS) | {b"due": START_MS + 1})
     for name in names:

@@ -31,7 +31,7 @@ def assert_same(table, plain, rng):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names", [3, 70, 300, 3000])
-def test_expiry_time_table_matches_dict_under_random_changes(kind, names, monkeypatch):
+def test_table_of_expiry_times_behaves_like_dict_under_random_changes(kind, names, monkeypatch):
     monkeypatch.setattr(expiry_times, "SEARCHED_KEYS_MAX", 100)
     rng, table, plain = random.Random(names), kind(), {}
     for step in range(20_000):
@@ -66,7 +66,7 @@ def test_expiry_time_table_raises_for_missing_or_unhashable_key(kind):
         table[bytearray(b"key")] = 1
 
 
-def test_expiry_time_table_keeps_first_key_object_and_leaks_no_references(kind):
+def test_table_of_expiry_times_leaks_no_references_to_keys(kind):
     key, equal = (bytes(bytearray(b"a key")) for _ in range(2))
     before = sys.getrefcount(key), sys.getrefcount(equal)
     table = kind()

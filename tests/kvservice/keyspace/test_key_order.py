@@ -111,7 +111,7 @@ def test_sorted_key_index_build_finishes_despite_heavy_writes() -> None:
     check(db)
 
 
-def test_sorted_key_index_build_keeps_partitions_small_for_skewed_keys() -> None:
+def test_sorted_key_index_is_built_in_small_parts_even_if_keys_are_unevenly_distributed() -> None:
     db = FakeNode().machine.databases[0]
     rng = Random(1)
     for number in range(20_000):

@@ -121,7 +121,7 @@ def test_snapshot_chunks_of_large_list_are_limited_in_bytes(ours: InProcess) -> 
     assert loaded(chunks).get(b"texts").items() == texts.items()  # type: ignore[union-attr]
 
 
-def test_snapshot_loader_rejects_malformed_or_mismatched_collection_piece() -> None:
+def test_snapshot_loader_rejects_malformed_or_mismatched_piece_of_large_collection() -> None:
     code = type_of(List()).code
     for others in (
         [[b"a", code, [0, [b"x"]]]],
@@ -199,7 +199,7 @@ def test_small_collection_is_freed_immediately_on_delete(ours: InProcess) -> Non
     assert not ours.databases[0].dropped
 
 
-def test_slot_comparison_detects_different_collection_content_or_encoding() -> None:
+def test_comparing_two_databases_detects_collection_with_different_content_or_encoding() -> None:
     ours, same, other = (Database(0, Clock()) for _ in range(3))
     fill(ours)
     fill(same)

@@ -59,7 +59,7 @@ def test_lazy_free_releases_flushed_values_and_keeps_new_keys(ours: InProcess) -
     assert not ours.databases[0].retired
 
 
-def test_lazy_free_step_frees_about_its_key_budget(ours: InProcess) -> None:
+def test_each_step_of_lazy_free_releases_about_the_requested_number_of_keys(ours: InProcess) -> None:
     for number in range(5_000):
         ours.run(b"SET", b"key:%d" % number, b"1", b"EX", b"%d" % (100 + number))
     ours.say("FLUSHALL")
@@ -99,7 +99,7 @@ def test_lazy_free_after_flushall_keeps_data_needed_by_running_snapshot(ours: In
     assert node.say("TTL key:7") == 100
 
 
-def test_repeated_flushdb_keeps_bounded_number_of_keyspaces_awaiting_free(ours: InProcess) -> None:
+def test_repeated_flushdb_leaves_only_limited_number_of_old_keyspaces_waiting_to_be_freed(ours: InProcess) -> None:
     for _ in range(2 * RETIRED_MAX):
         ours.say("SET a 1")
         ours.say("FLUSHDB")

@@ -35,7 +35,7 @@ def test_memory_accounting_is_within_15_percent_of_process_growth(workload: str)
     assert 0.85 < counted / grown < 1.15
 
 
-def test_used_memory_counts_values_immediately_and_dict_overhead_on_refresh(ours: InProcess) -> None:
+def test_used_memory_includes_new_values_at_once_and_hash_table_overhead_when_remeasured(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     assert meter.used_bytes == 0
     ours.run(b"SET", b"a", bytes(1000))
@@ -69,7 +69,7 @@ def test_dict_overhead_is_remeasured_even_if_key_count_is_unchanged(ours: InProc
 
 
 @pytest.mark.slow
-def test_slot_dicts_shrink_after_most_keys_are_deleted(ours: InProcess) -> None:
+def test_hash_tables_of_slots_shrink_after_most_keys_are_deleted(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     for number in range(100_000):
         ours.run(b"SET", b"{%d}%d" % (number % 50, number), b"1", b"EX", b"100")
@@ -85,7 +85,7 @@ def test_slot_dicts_shrink_after_most_keys_are_deleted(ours: InProcess) -> None:
     assert ours.say("TTL {49}99999") == 100
 
 
-def test_slot_dicts_enlarged_by_key_churn_are_compacted(ours: InProcess) -> None:
+def test_hash_tables_enlarged_by_repeatedly_adding_and_deleting_keys_are_compacted(ours: InProcess) -> None:
     meter, db = MemoryMeter(ours.databases), ours.databases[0]
     tags = [tag for tag in range(5000) if slot_of(b"%d" % tag) < SLOTS_PER_RANGE]
     for tag, number in product(tags, range(60)):
@@ -102,7 +102,7 @@ def test_slot_dicts_enlarged_by_key_churn_are_compacted(ours: InProcess) -> None
     assert list(db.items()) == kept
 
 
-def test_key_access_table_is_counted_in_used_memory(ours: InProcess) -> None:
+def test_table_of_key_access_times_is_counted_in_used_memory(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     ours.databases[0].access = AccessTable(0)
     assert meter.used_bytes == ours.databases[0].access.bytes_used > 0

@@ -77,7 +77,7 @@ def dataset_digest(machine):
     return digest.total()
 
 
-def test_paged_string_behaves_like_bytearray():
+def test_large_string_stored_in_pages_behaves_like_bytearray():
     rng = Random(1)
     ours, model, copies = raw_string(TEXT), bytearray(TEXT), []
     for step in range(400):
@@ -96,7 +96,7 @@ def test_paged_string_behaves_like_bytearray():
     assert all(bytes(copy) == text for copy, text in copies)
 
 
-def test_paged_string_shares_zero_pages_and_copies_on_write():
+def test_zero_filled_large_string_and_its_copy_use_memory_only_for_written_pages():
     tracemalloc.start()
     try:
         value = raw_string(b"", 128 << 20)
@@ -114,7 +114,7 @@ def test_paged_string_shares_zero_pages_and_copies_on_write():
 
 @pytest.mark.parametrize("is_watched", [False, True])
 @pytest.mark.slow
-def test_every_command_gives_same_result_on_paged_and_plain_strings(is_watched):
+def test_every_command_gives_same_result_whether_string_is_stored_in_pages_or_in_one_piece(is_watched):
     pair, rng, met = Pair(), Random(2), 0
     for node in (pair.plain, pair.paged) * is_watched:
         node.apply([b"REDAN.WATCHED"])
@@ -164,7 +164,7 @@ def random_bit_command(rng):
 
 
 @pytest.mark.slow
-def test_bit_commands_at_page_boundaries_match_plain_strings():
+def test_bit_commands_give_correct_results_at_page_boundaries_of_large_string():
     pair, rng, met = Pair(), Random(3), 0
     for step in range(1500):
         pair.run(*random_bit_command(rng))
@@ -175,7 +175,7 @@ def test_bit_commands_at_page_boundaries_match_plain_strings():
 
 
 @pytest.mark.parametrize("text", [TEXT, bytes(LENGTH), bytes(PIECE_BYTES) + TEXT], ids=["random", "zeros", "both"])
-def test_dump_of_large_paged_string_can_be_restored(text, monkeypatch):
+def test_dump_of_large_string_stored_in_pages_can_be_restored(text, monkeypatch):
     monkeypatch.setattr(dump, "WHOLE_STRING_BYTES_MAX", PAGED_FROM)
     node = Hearing("")
     node.run([b"SETRANGE", b"k", b"0", text])
@@ -183,7 +183,7 @@ def test_dump_of_large_paged_string_can_be_restored(text, monkeypatch):
     assert bytes(node.run([b"GET", b"again"])) == text
 
 
-def test_snapshot_splits_large_strings_only_from_feature_level_4():
+def test_snapshot_splits_large_strings_only_after_all_nodes_are_upgraded():
     node = Hearing("")
     node.run([b"SETRANGE", b"k", b"0", TEXT])
     node.run([b"PEXPIRE", b"k", b"5000"])
@@ -197,7 +197,7 @@ def test_snapshot_splits_large_strings_only_from_feature_level_4():
     assert loaded.databases[0].bytes_used == node.machine.databases[0].bytes_used
 
 
-def test_digests_of_paged_string_detect_change_in_first_or_last_byte():
+def test_data_checksums_detect_change_in_first_or_last_byte_of_large_string():
     def digests(text):
         node, keys = Hearing(""), KeyDigests(0, ())
         node.run([b"SETRANGE", b"k", b"0", text])

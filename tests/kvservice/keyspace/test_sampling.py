@@ -39,7 +39,7 @@ def test_key_sampling_returns_only_existing_keys(ours: InProcess) -> None:
     assert draw_key(values, rng.randrange) is None
 
 
-def test_key_sampling_of_very_large_slot_draws_only_from_both_ends(ours: InProcess) -> None:
+def test_sampling_keys_of_very_large_slot_picks_only_from_its_first_and_last_keys(ours: InProcess) -> None:
     count = 3 * WALK_MAX
     for number in range(count):
         ours.databases[0].set(b"{tag}%d" % number, 1)

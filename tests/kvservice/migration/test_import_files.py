@@ -41,7 +41,7 @@ def expected(name: str) -> dict[str, Any]:
         ("append-only-7.2-commands/appendonlydir", "append-only-7.2-commands/expected.json.gz"),
     ],
 )
-def test_recorded_redis_files_are_imported_and_redis_loads_the_export(
+def test_files_saved_by_redis_can_be_imported_and_exported_back_to_redis(
     node: Node, tmp_path: Path, path: str, answer: str
 ) -> None:
     ended = node.redan("import", RECORDED / path)

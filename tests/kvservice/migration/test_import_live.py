@@ -99,7 +99,7 @@ def test_import_batch_sent_twice_is_applied_once(
     assert node("DEBUG DIGEST") == source("DEBUG DIGEST")
 
 
-def test_wait_on_source_redis_confirms_that_live_import_applied_the_write(
+def test_wait_command_on_source_redis_confirms_that_live_import_applied_the_write(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
     source("CONFIG SET repl-diskless-sync no")
@@ -121,7 +121,9 @@ def test_wait_on_source_redis_confirms_that_live_import_applied_the_write(
     assert node("DEL copy") == 1
 
 
-def test_expiring_keys_on_source_do_not_delay_import_switchover(node: Node, source: Server, tmp_path: Path) -> None:
+def test_keys_expiring_on_source_redis_do_not_delay_final_cutover_of_import(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     source("EVAL", "for i = 1, 20000 do redis.call('SET', i, 1, 'PX', i * 10) end", 0)
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -263,7 +265,7 @@ def test_migration_walkthrough_in_manual_prints_documented_output(
         assert varying.sub("", printed) == varying.sub("", shown)
 
 
-def test_live_import_replays_all_writes_that_redis_replicates_for_test_scripts(
+def test_live_import_keeps_data_equal_to_source_redis_for_all_commands_of_test_suite(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
     # Redis does not replicate a BITFIELD that only creates its key. Stored distances and cached counts differ anyway.

@@ -59,7 +59,7 @@ def test_internal_commands_that_change_data_are_flagged_as_such() -> None:
     assert all(TABLE.find_any(name).changes_data for name in (b"REDAN.LEASE.SET", b"REDAN.DELETERANGE"))
 
 
-def test_import_state_survives_snapshot_restart_and_failover_on_every_node(tmp_path: Path) -> None:
+def test_unfinished_import_survives_snapshot_restart_and_failover_on_every_node(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes") as cluster:
         with Target([each.grpc_endpoint for each in cluster.running()]) as target:
             record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
@@ -88,7 +88,7 @@ def test_import_state_survives_snapshot_restart_and_failover_on_every_node(tmp_p
                 assert node("INCR a") > 7
 
 
-def test_ctl_status_shows_running_import_without_changing_exit_code(node: Node) -> None:
+def test_cli_status_shows_running_import_without_changing_exit_code(node: Node) -> None:
     with Target([node.endpoint]) as target:
         before = node.redan("ctl", "status")
         record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
@@ -104,7 +104,7 @@ def test_http_write_is_rejected_during_import(node: Node, node_process: NodeProc
     assert (response.is_client_error, "READONLY" in response.text, node("DBSIZE")) == (True, True, 0)
 
 
-def test_restored_backup_keeps_import_state_and_rejects_old_importer(tmp_path: Path) -> None:
+def test_cluster_restored_from_backup_taken_during_import_rejects_the_original_importer(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as process, Target([endpoint_of(process)]) as target:
         record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
         replay(target, "one", "SET old 1 PXAT 5")
@@ -179,7 +179,7 @@ def replica_of(source: Server, folder: Path) -> Iterator[Server]:
 @pytest.mark.parametrize(
     ("command", "told"), [("REPLICAOF NO ONE", "has become a primary"), ("FAILOVER", "has become a replica")]
 )
-def test_import_switchover_fails_after_source_failover_and_resumes_from_new_primary(
+def test_final_cutover_of_import_fails_after_source_failover_and_resumes_from_new_primary(
     node: Node, source: Server, tmp_path: Path, command: str, told: str
 ) -> None:
     source("CONFIG SET repl-ping-replica-period 3600")

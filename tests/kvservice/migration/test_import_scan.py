@@ -52,7 +52,7 @@ def stopped(following: Following) -> Iterator[None]:
     following.send_signal(signal.SIGCONT)
 
 
-def test_scan_based_import_follows_changes_in_all_databases(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_by_scan_copies_ongoing_changes_in_all_databases(node: Node, source: Server, tmp_path: Path) -> None:
     run(source, "MSET same 0 deleted 1 moved 1 renamed 1; SET persisted 1 EX 9000; SELECT 1; MSET same 1 deleted 1")
     with followed(tmp_path, node, source) as following:
         assert "unknown command 'PSYNC'; scanning its keys instead" in following.said
@@ -65,7 +65,7 @@ def test_scan_based_import_follows_changes_in_all_databases(node: Node, source: 
     assert "keys: 7," in following.said
 
 
-def test_scan_based_import_follows_consumer_group_changes(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_by_scan_copies_ongoing_changes_to_consumer_groups(node: Node, source: Server, tmp_path: Path) -> None:
     source("EVAL", "for i = 1, 3000 do redis.call('XADD', 'large', i .. '-1', 'f', redis.sha1hex(i)) end", 0)
     run(source, "XADD small 1-1 f a; XADD small 2-1 f b; XGROUP CREATE small g 0; XGROUP CREATE large g 0")
     with followed(tmp_path, node, source):
@@ -78,7 +78,7 @@ def test_scan_based_import_follows_consumer_group_changes(node: Node, source: Se
         run(source, "XACK small g 2-1; XCLAIM large g bob 0 2-1; XGROUP CREATE small other $")
 
 
-def test_scan_based_import_rescans_only_the_flushed_database(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_by_scan_rescans_only_the_database_that_was_flushed(node: Node, source: Server, tmp_path: Path) -> None:
     run(source, "MSET a 1 b 2 c 3 d 4; SELECT 1; MSET a 1 b 2")
     with followed(tmp_path, node, source) as following:
         with stopped(following):
@@ -86,13 +86,15 @@ def test_scan_based_import_rescans_only_the_flushed_database(node: Node, source:
         following.until_it_says("flushed; scanning db1 again")
 
 
-def test_scan_based_import_follows_swapdb_as_read_only_user(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_by_scan_picks_up_swapdb_on_source_even_as_read_only_user(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     run(source, f"{READER}; SET a 1; SELECT 1; SET b 2")
     with followed(tmp_path, node, source, source.url.replace("//", "//reader:secret@")):
         source("SWAPDB 0 1")
 
 
-def test_scan_based_import_works_if_source_info_lacks_write_and_command_counters(
+def test_import_by_scan_works_if_info_of_source_redis_has_no_write_or_command_counters(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     info, say = Pipeline.info, Display.say
@@ -116,7 +118,7 @@ def test_scan_based_import_works_if_source_info_lacks_write_and_command_counters
     assert node.content() == source.content()
 
 
-def test_scan_based_import_switchover_fails_if_source_replica_was_promoted(node: Node, tmp_path: Path) -> None:
+def test_final_cutover_of_import_by_scan_fails_if_source_replica_was_promoted(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path) as source:
         source(READER)
         with redis_server(tmp_path / "replica", "--replicaof", "127.0.0.1", str(source.port)) as replica:
@@ -129,7 +131,9 @@ def test_scan_based_import_switchover_fails_if_source_replica_was_promoted(node:
                 following.ends_with(1, "has become a primary")
 
 
-def test_scan_based_import_picks_up_changes_made_while_disconnected(node: Node, source: Server, tmp_path: Path) -> None:
+def test_import_by_scan_picks_up_changes_made_while_it_was_disconnected(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     source("MSET a 1 b 2")
     with followed(tmp_path, node, source) as following:
         with stopped(following):
@@ -137,7 +141,7 @@ def test_scan_based_import_picks_up_changes_made_while_disconnected(node: Node, 
         following.until_it_says("connected again")
 
 
-def test_scan_based_import_fails_and_keeps_keys_if_source_restarts_empty(
+def test_import_by_scan_fails_and_keeps_imported_keys_if_source_restarts_empty(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
     source("SET a 1")
@@ -150,7 +154,9 @@ def test_scan_based_import_fails_and_keeps_keys_if_source_restarts_empty(
     assert node("GET a") == "1"
 
 
-def test_killed_scan_based_import_matches_source_after_rerun(node: Node, source: Server, tmp_path: Path) -> None:
+def test_killed_import_by_scan_produces_same_data_as_source_when_run_again(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
     run(source, "MSET a 1 b 2; SET c 3 EX 9000")
     with Following(tmp_path, node, source.url) as following:
         following.until_it_says("in sync")
@@ -159,7 +165,7 @@ def test_killed_scan_based_import_matches_source_after_rerun(node: Node, source:
         assert node.redan("import", source.url, "--verify")[:2] == (0, "")
 
 
-def test_scan_based_import_switchover_waits_until_source_writes_stop(
+def test_final_cutover_of_import_by_scan_waits_until_writes_to_source_stop(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
     with Following(tmp_path, node, source.url) as following:
@@ -171,9 +177,7 @@ def test_scan_based_import_switchover_waits_until_source_writes_stop(
     assert node("GET counter") == source("GET counter")
 
 
-def test_scan_based_import_reports_and_copies_large_key_that_changes(
-    node: Node, source: Server, tmp_path: Path
-) -> None:
+def test_import_by_scan_reports_and_copies_large_key_that_changes(node: Node, source: Server, tmp_path: Path) -> None:
     source("EVAL", "for i = 1, 30000 do redis.call('SADD', 'large', redis.sha1hex(i)) end", 0)
     with followed(tmp_path, node, source) as following:
         source("SPOP large")
@@ -181,7 +185,7 @@ def test_scan_based_import_reports_and_copies_large_key_that_changes(
         source("SPOP large")
 
 
-def test_scan_based_import_rejects_only_keys_of_database_that_cluster_lacks(
+def test_import_by_scan_rejects_only_keys_of_a_database_that_the_cluster_lacks(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
     run(source, "SELECT 19; SET beyond 1; SELECT 0")
@@ -206,7 +210,7 @@ def test_import_falls_back_to_scanning_if_source_user_may_not_replicate(
         assert node.content() == source.content()
 
 
-def test_source_without_client_tracking_can_be_imported_only_with_no_follow(node: Node, source: Server) -> None:
+def test_redis_without_client_tracking_can_be_imported_only_as_one_time_copy(node: Node, source: Server) -> None:
     run(source, f"{READER} -client; SET a 1")
     node("SET mine 1")
     url = source.url.replace("//", "//reader:secret@")

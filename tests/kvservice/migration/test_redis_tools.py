@@ -27,7 +27,7 @@ def save_rdb(port, path, *options):
 
 
 @pytest.mark.slow
-def test_redis_cli_rdb_from_follower_contains_every_acknowledged_write(tmp_path):
+def test_rdb_downloaded_from_follower_by_redis_cli_contains_every_acknowledged_write(tmp_path):
     (tmp_path / "redis").mkdir()
     with ClusterProcesses(tmp_path, 3) as cluster, closing(Node(cluster.leader())) as leader:
         port = cluster.followers()[0].addresses["resp"][1]
@@ -89,7 +89,7 @@ def test_migrate_command_moves_keys_from_redis_cluster_to_redan(node, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--cluster-enabled", "never")])
-def test_unset_cluster_enabled_causes_warning_at_startup_and_during_import(tmp_path, source, options):
+def test_warning_is_shown_at_startup_and_during_import_if_cluster_enabled_is_not_set(tmp_path, source, options):
     fill(source)
     source("SAVE")
     with ClusterProcesses(tmp_path, 2, *options) as cluster, closing(Node(cluster.leader())) as node:

@@ -192,7 +192,9 @@ def test_live_and_aof_import_of_random_commands_match_real_redis_replica(
 
 
 @each_server
-def test_scan_based_import_of_random_commands_matches_source(node: Node, tmp_path: Path, server: oracle.Server) -> None:
+def test_import_by_scan_produces_same_data_as_source_redis_under_random_commands(
+    node: Node, tmp_path: Path, server: oracle.Server
+) -> None:
     """A command that changes a key without an invalidation would leave an outdated copy."""
     with redis_server(tmp_path, *WITHOUT_REPLICATION, program=server.path) as source:
         fill(source, SEED + 1)

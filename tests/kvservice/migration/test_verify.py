@@ -67,18 +67,24 @@ def check_cases(node: Node, source: Server, cases: dict[str, tuple[str, str, str
     assert (node.content(), source.content()) == before
 
 
-def test_import_verify_lists_every_kind_of_difference_and_changes_nothing(node: Node, source: Server) -> None:
+def test_verifying_import_lists_every_kind_of_difference_from_source_and_changes_nothing(
+    node: Node, source: Server
+) -> None:
     check_cases(node, source, CASES)
 
 
 @pytest.mark.tools
 @pytest.mark.parametrize("program", [REDIS_8_8.path, VALKEY_9_1.path], ids=["redis", "valkey"])
-def test_import_verify_lists_differences_from_redis_8_and_valkey_9(node: Node, tmp_path: Path, program: Path) -> None:
+def test_verifying_import_lists_differences_from_redis_8_and_valkey_9(
+    node: Node, tmp_path: Path, program: Path
+) -> None:
     with redis_server(tmp_path, program=program) as source:
         check_cases(node, source, CASES | FIELD_CASES)
 
 
-def test_import_verify_counts_but_does_not_list_unreplicated_consumer_group_state(node: Node, source: Server) -> None:
+def test_verifying_import_tolerates_consumer_group_state_that_redis_does_not_replicate(
+    node: Node, source: Server
+) -> None:
     run(source, STREAM.format("jobs"))
     assert node.redan("import", source.url, "--no-follow").code == 0
     run(source, "XREADGROUP GROUP g ann STREAMS jobs 0; XREADGROUP GROUP g bob STREAMS jobs 0")
@@ -87,7 +93,7 @@ def test_import_verify_counts_but_does_not_list_unreplicated_consumer_group_stat
     assert (ended[:2], "consumer): 1\n" in ended.said, "no other difference" in ended.said) == ((0, ""), True, True)
 
 
-def test_import_verify_compares_function_libraries(node: Node, source: Server) -> None:
+def test_verifying_import_compares_function_libraries_with_source(node: Node, source: Server) -> None:
     source("FUNCTION LOAD", LIBRARY)
     assert node.redan("import", source.url, "--verify")[:2] == (4, '"shop": only in the source (a library)\n')
     node("FUNCTION LOAD", LIBRARY.replace("1", "2"))
@@ -99,7 +105,7 @@ def test_import_verify_compares_function_libraries(node: Node, source: Server) -
     assert (ended.code, "libraries cannot be read" in ended.listed) == (4, True), ended
 
 
-def test_import_verify_ignores_encoding_differences(node: Node, source: Server) -> None:
+def test_verifying_import_ignores_encoding_differences(node: Node, source: Server) -> None:
     for name in ("hash-max-listpack-entries", "zset-max-listpack-entries", "set-max-intset-entries"):
         source("CONFIG SET", name, 0)
     source("CONFIG SET hll-sparse-max-bytes 0 list-max-listpack-size 1 stream-node-max-entries 1")
@@ -110,7 +116,7 @@ def test_import_verify_ignores_encoding_differences(node: Node, source: Server) 
     assert node.redan("import", source.url, "--verify")[:2] == (0, "")
 
 
-def test_import_verify_finds_one_changed_element_in_large_collection(node: Node, source: Server) -> None:
+def test_verifying_import_finds_one_changed_element_in_large_collection(node: Node, source: Server) -> None:
     source("EVAL", LARGE, 0)
     assert node.redan("import", source.url, "--no-follow").code == 0
     assert node.redan("import", source.url, "--verify")[:2] == (0, "")
@@ -123,7 +129,7 @@ def test_import_verify_finds_one_changed_element_in_large_collection(node: Node,
 
 
 @pytest.mark.tools
-def test_import_verify_ignores_keys_and_fields_that_expire_during_comparison(
+def test_verifying_import_ignores_keys_and_fields_that_expire_meanwhile(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_file = verifier.write_file
@@ -141,7 +147,9 @@ def test_import_verify_ignores_keys_and_fields_that_expire_during_comparison(
         assert node.redan("import", source.url, "--verify")[:2] == (0, "")
 
 
-def test_import_verify_tolerates_small_ttl_difference_if_source_lacks_pexpiretime(node: Node, tmp_path: Path) -> None:
+def test_verifying_import_tolerates_small_ttl_difference_if_source_lacks_pexpiretime(
+    node: Node, tmp_path: Path
+) -> None:
     with redis_server(tmp_path, "--rename-command", "PEXPIRETIME", "") as source:
         run(source, f"SET same 1 PXAT {FAR_MS}; SET other 1 PXAT {FAR_MS}")
         run(node, f"SET same 1 PXAT {FAR_MS + 1}; SET other 1 PXAT {FAR_MS + 5000}")
@@ -149,7 +157,7 @@ def test_import_verify_tolerates_small_ttl_difference_if_source_lacks_pexpiretim
         assert line.startswith('db0 "other": expires')
 
 
-def test_import_verify_compares_rdb_file_but_rejects_aof_with_commands(node: Node) -> None:
+def test_import_can_be_verified_against_rdb_file_but_not_against_aof_with_commands(node: Node) -> None:
     path = RECORDED / "all-types-7.2.rdb"
     refused = node.redan("import", path).listed.count("\n")
     ended = node.redan("import", path, "--verify")
@@ -160,7 +168,9 @@ def test_import_verify_compares_rdb_file_but_rejects_aof_with_commands(node: Nod
     assert (ended.code, "it has commands" in ended.said) == (1, True), ended
 
 
-def test_import_verify_fails_without_full_read_access_or_with_conflicting_options(node: Node, source: Server) -> None:
+def test_verifying_import_fails_without_full_read_access_or_with_conflicting_options(
+    node: Node, source: Server
+) -> None:
     source("ACL SETUSER some on >secret ~mine:* +@all")
     ended = node.redan("import", source.url.replace("//", "//some:secret@"), "--verify")
     assert (ended.code, "refuses DUMP" in ended.said, "no difference" in ended.said) == (1, True, False), ended

@@ -52,7 +52,7 @@ def moved(caller, slot):
 
 
 @pytest.mark.parametrize(("is_tls", "port"), [(False, 6390), (True, 6391)])
-def test_cluster_slots_and_moved_name_cluster_port_of_each_shard_leader(is_tls, port):
+def test_cluster_slots_and_moved_point_to_cluster_mode_port_of_shard_leader(is_tls, port):
     caller = caller_of_shard_0()
     caller.session.is_tls = is_tls
     report(caller, 1)
@@ -60,13 +60,13 @@ def test_cluster_slots_and_moved_name_cluster_port_of_each_shard_leader(is_tls, 
     assert moved(caller, HALF) == f"MOVED {HALF} s1-2:{port}"
 
 
-def test_moved_uses_plain_port_of_member_without_cluster_port():
+def test_moved_points_to_regular_port_if_node_has_no_cluster_mode_port():
     caller = caller_of_shard_0()
     report(caller, 1, MemberView("n2", True, "[::1]:6379", "[::1]:7401"))
     assert moved(caller, HALF) == f"MOVED {HALF} ::1:6379"
 
 
-def test_cluster_nodes_and_shards_list_empty_shard_but_not_retired_shard():
+def test_cluster_nodes_and_cluster_shards_include_empty_shard_but_not_removed_shard():
     caller = caller_of_shard_0(ShardState.REGISTERED, ShardState.RETIRED)
     for number in (1, 2, 3):
         report(caller, number)
@@ -87,7 +87,7 @@ def test_cluster_nodes_and_shards_list_empty_shard_but_not_retired_shard():
     assert {"cluster_known_nodes:5", "cluster_size:2"} <= set(caller.text("CLUSTER INFO").split())
 
 
-def test_slots_of_never_contacted_shard_are_listed_as_local_and_return_clusterdown():
+def test_slots_of_shard_that_was_never_reached_are_listed_as_local_and_return_clusterdown():
     caller = caller_of_shard_0()
     assert masters(caller) == [(0, SLOTS - 1, b"s0", 6390)]
     assert moved(caller, HALF).startswith("CLUSTERDOWN ")
@@ -109,7 +109,7 @@ def test_moved_never_redirects_to_own_shard(goal, error):
 
 
 @pytest.mark.parametrize(("routing", "is_cluster"), [(Routing.RELAYED, False), (Routing.REDIRECTED, True)])
-def test_cluster_enabled_never_reports_cluster_mode_only_on_cluster_port(routing, is_cluster):
+def test_only_dedicated_port_reports_cluster_mode_when_cluster_enabled_is_set_to_never(routing, is_cluster):
     caller = caller_of_shard_0(cluster_enabled="never")
     caller.session.routing = routing
     assert caller.map("HELLO")[b"mode"] == (b"cluster" if is_cluster else b"standalone")

@@ -52,7 +52,7 @@ def scraped() -> Scraped:
     return Scraped()
 
 
-def test_metrics_count_commands_by_name_and_outcome(scraped: Scraped) -> None:
+def test_metrics_count_total_failed_and_rejected_calls_of_each_command(scraped: Scraped) -> None:
     stats = scraped.node.stats
     stats.ran(spec(b"GET"), 5, 2_000_000, 100)
     stats.failed(spec(b"GET"), WrongType())
@@ -167,7 +167,7 @@ def test_metrics_include_process_memory_cpu_and_open_files(scraped: Scraped) -> 
     assert isinstance(scraped.registry, CollectorRegistry)
 
 
-def test_leader_metrics_report_peer_progress_and_divergence(scraped: Scraped) -> None:
+def test_leader_metrics_show_lag_of_each_follower_and_whether_its_data_differs(scraped: Scraped) -> None:
     group = scraped.node.group
     group.all_members = [MemberView(name, name != "n3", "h:1", "h:2") for name in ("n1", "n2", "n3")]
     group.all_peers = [
@@ -184,7 +184,7 @@ def test_leader_metrics_report_peer_progress_and_divergence(scraped: Scraped) ->
     assert (samples[("redan_raft_peer_active", "n2")], samples[("redan_raft_peer_active", "n3")]) == (1, 0)
 
 
-def test_metrics_report_calls_forwarded_to_leader(scraped: Scraped) -> None:
+def test_metrics_count_requests_forwarded_to_leader(scraped: Scraped) -> None:
     samples = scraped.samples()
     calls = [samples[f"redan_forwarded_calls{word}_total",] for word in ("", "_returned", "_lost")]
     assert calls == [5, 2, 1]
@@ -199,7 +199,7 @@ def test_follower_metrics_omit_peer_match_index(scraped: Scraped) -> None:
     assert "redan_raft_peer_match_index" not in families
 
 
-def test_metric_reports_running_import(scraped: Scraped) -> None:
+def test_metrics_show_that_a_data_import_is_running(scraped: Scraped) -> None:
     assert scraped.samples()["redan_import_running",] == 0
     scraped.node.machine.context.tables.of(ImportTable).running = RunningImport(b"id", b"host:6379", b"", b"", 0, 0)
     assert scraped.samples()["redan_import_running",] == 1

@@ -20,7 +20,7 @@ def labels_of(node):
     return {sample.labels.get("shard") for family in families for sample in family.samples}
 
 
-def test_info_and_metrics_show_shards_only_after_sharding_is_prepared():
+def test_info_and_metrics_show_shards_only_after_sharding_is_enabled():
     network = Network()
     assert (figures_of(network.home), labels_of(network.home)) == ({}, {None})
     network.prepare()

@@ -26,7 +26,7 @@ HIDDEN = """
 """
 
 
-def test_slowlog_unwraps_shows_or_deliberately_hides_every_internal_command():
+def test_every_internal_command_has_a_rule_for_whether_and_how_slowlog_shows_it():
     for spec in TABLE.internal_specs:
         name = spec.name.upper().encode()
         args = [name, b"argument"]
@@ -41,7 +41,7 @@ def test_slowlog_unwraps_shows_or_deliberately_hides_every_internal_command():
 
 
 @pytest.mark.parametrize("wrapper", [[], [b"REDAN.ONCE", b"id"]])
-def test_monitor_shows_txn_with_its_comparisons_and_both_branches(wrapper):
+def test_monitor_shows_conditional_transaction_with_its_conditions_and_both_branches(wrapper):
     args = txn.composed([txn.Comparison(txn.EQUAL, b"k", b"v")], [], [[b"GET", b"a"]], [[b"GET", b"b"]])
     shown = [b" ".join(command) for command in client_commands(TABLE, [*wrapper, *args])]
     assert shown == [b"MULTI", b"REDAN.IF k = v", b"GET a", b"REDAN.ELSE", b"GET b", b"EXEC"]

@@ -136,7 +136,9 @@ def test_repeated_log_events_are_rate_limited_and_counted(lines: Lines) -> None:
     assert again["event"] == "authentication_failed"
 
 
-def test_count_of_rate_limited_log_lines_is_reported_without_further_events(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_suppressed_log_lines_is_reported_even_if_nothing_else_is_logged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(log_limit, "WINDOW_SECONDS", 0.5)
     told: SimpleQueue[int] = SimpleQueue()
     limit = log_limit.LogLimit(lambda _kind, count: told.put(count))
@@ -189,6 +191,6 @@ def test_logging_to_full_or_closed_stream_does_not_raise(lines: Lines) -> None:
     assert lines.getvalue() == ""
 
 
-def test_log_event_values_are_lowercase_constant_names() -> None:
+def test_event_names_in_log_lines_are_lowercase_constants() -> None:
     assert [event for event in Event if event.value != event.name.lower()] == []
     assert logs.LEVELS.keys() == {"debug", "info", "warning", "error"}

@@ -30,7 +30,7 @@ async def work_and_sleep() -> None:
     assert meter.read()[0] > turns
 
 
-def test_event_loop_meter_counts_iterations_and_busy_time_but_not_sleep() -> None:
+def test_event_loop_stats_count_iterations_and_busy_time_but_not_sleep() -> None:
     uvloop.run(work_and_sleep())
 
 
@@ -40,7 +40,7 @@ async def nothing() -> None:
     assert meter.read() == (0, 0)
 
 
-def test_event_loop_meter_reports_zero_without_libuv(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_loop_stats_are_zero_without_libuv(monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(nothing())
     monkeypatch.setattr(uvloop.loop, "__file__", "/nowhere/loop.so")
     uvloop.run(nothing())

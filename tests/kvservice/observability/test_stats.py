@@ -93,7 +93,7 @@ def test_stats_reset_clears_counters_but_keeps_slowlog_and_peak_memory() -> None
     assert (len(stats.slowlog), stats.peak_memory_bytes) == (1, 1234)
 
 
-def test_event_loop_and_peer_stats_are_reported_since_last_reset_and_as_rates() -> None:
+def test_event_loop_and_peer_traffic_stats_give_rates_and_totals_since_last_reset() -> None:
     stats = Stats(Config())
     turns, peers = (10, 5_000_000), PeerTraffic(100, 200, 1, 4, 50)
     stats.loop_counts = lambda: turns
@@ -124,7 +124,7 @@ def test_every_command_and_subcommand_has_a_summary() -> None:
     assert [told.name for top in TABLE.specs for told in (top, *top.subcommands.values()) if not told.summary] == []
 
 
-def test_custom_script_error_prefixes_count_as_other_and_never_displace_builtin_ones():
+def test_errors_with_prefix_invented_by_script_are_counted_under_other_in_error_stats():
     source = "".join(path.read_text() for path in (ROOT / "kvservice").rglob("*.py"))
     declared = set(re.findall(r'resp_prefix = "(\w+)"', source))
     stats = Stats(Config())

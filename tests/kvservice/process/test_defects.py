@@ -36,7 +36,7 @@ def logged() -> StringIO:
 
 
 @pytest.mark.parametrize(("defect", "is_broken"), [(two_leaders_in_one_term, True), (an_error_elsewhere, False)])
-async def test_callback_exception_is_logged_and_stops_node_only_if_raised_in_raft_core(
+async def test_uncaught_exception_is_logged_and_stops_node_only_if_it_comes_from_raft(
     logged: StringIO, defect: Callable[[], None], is_broken: bool
 ) -> None:
     loop = asyncio.get_running_loop()
@@ -58,7 +58,7 @@ async def test_connection_timeout_is_not_logged_as_a_bug(logged: StringIO) -> No
     assert message in logged.getvalue()
 
 
-async def test_raft_core_exception_in_abandoned_task_does_not_stop_node(logged: StringIO) -> None:
+async def test_raft_exception_in_task_that_nobody_awaits_does_not_stop_node(logged: StringIO) -> None:
     broken: list[bool] = []
     loop = asyncio.get_running_loop()
     watch_loop(loop, lambda: broken.append(True), lambda: None)
@@ -73,7 +73,9 @@ async def test_raft_core_exception_in_abandoned_task_does_not_stop_node(logged: 
     assert broken == []
 
 
-async def test_exception_in_raft_driver_exits_with_code_1_and_loses_no_data(tmp_path: Path, logged: StringIO) -> None:
+async def test_exception_in_raft_loop_makes_node_exit_with_code_1_without_losing_data(
+    tmp_path: Path, logged: StringIO
+) -> None:
     here = LocalServer(tmp_path / "data")
     reader, writer = await here.connect()
     writer.write(b"SET k v\r\n")

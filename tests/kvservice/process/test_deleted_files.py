@@ -49,7 +49,7 @@ def test_stopping_node_writes_nothing_into_a_directory_that_has_replaced_its_own
 
 
 @pytest.mark.parametrize("ending", ["stop", "kill"])
-def test_deleted_snapshots_are_replaced_before_the_next_start(tmp_path: Path, ending: str) -> None:
+def test_node_keeps_its_data_across_restart_after_its_snapshots_were_deleted(tmp_path: Path, ending: str) -> None:
     with NodeProcess(tmp_path, "--wal-segment-bytes", "64kb") as node, node.client() as client:
         for number in range(6):
             client.set(f"key{number}", bytes(50_000))

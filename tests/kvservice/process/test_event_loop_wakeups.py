@@ -26,7 +26,7 @@ uvloop.run(count_iterations(), loop_factory=EventLoop)
 """
 
 
-def test_grpc_aio_delivers_many_events_per_event_loop_iteration():
+def test_async_grpc_handles_many_completed_operations_in_one_event_loop_iteration():
     command = [sys.executable, "-c", PROGRAM]
     iterations = int(subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, timeout=100).stdout)
     # With one event per iteration, after the few hundred that fit into the socket, it would take over 1,500.

@@ -40,7 +40,7 @@ def settled() -> Iterator[None]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("running", [0, 50, 1000])
-def test_gc_policy_keeps_uncollected_reference_cycles_bounded(running: int) -> None:
+def test_number_of_objects_awaiting_garbage_collection_stays_bounded_under_load(running: int) -> None:
     calls: deque[Call] = deque(maxlen=running)
     most = 0
     for _ in range(100_000):
@@ -50,7 +50,7 @@ def test_gc_policy_keeps_uncollected_reference_cycles_bounded(running: int) -> N
     assert most <= 1.1 * gc_policy.YOUNG_THRESHOLD + running * (gc_policy.MIDDLE_THRESHOLD + 3)
 
 
-def test_suspended_gc_policy_collects_nothing() -> None:
+def test_garbage_collection_frees_nothing_while_suspended() -> None:
     gc_policy.suspend()
     for _ in range(50_000):
         Call()

@@ -92,7 +92,7 @@ def ticker(monkeypatch: pytest.MonkeyPatch) -> Ticker:
     return Ticker(monkeypatch)
 
 
-def test_expired_key_is_removed_after_noop_entry_advances_log_time(ticker: Ticker) -> None:
+def test_idle_leader_appends_noop_entry_so_that_expired_key_is_removed(ticker: Ticker) -> None:
     node = ticker.node
     node.run(node.peer(), "SET k v PX 250", "SET j v")
     ticker.tick()
@@ -202,7 +202,7 @@ def test_debug_pause_cron_suspends_all_housekeeping(ticker: Ticker) -> None:
     assert node.machine.databases[0].key_count == 0
 
 
-def test_housekeeping_runs_hooks_every_tick_and_idle_check_every_tenth(ticker: Ticker) -> None:
+def test_background_tasks_run_every_tick_and_idle_clients_are_checked_every_tenth_tick(ticker: Ticker) -> None:
     calls: list[str] = []
     ticker.housekeeping.each_tick += [lambda: calls.append("a"), lambda: calls.append("b")]
     for _ in range(20):
@@ -211,7 +211,7 @@ def test_housekeeping_runs_hooks_every_tick_and_idle_check_every_tenth(ticker: T
     assert ticker.listener.looks == 2
 
 
-def test_housekeeping_reports_longest_fsync_since_last_tick_to_latency_monitor(ticker: Ticker) -> None:
+def test_longest_recent_fsync_is_reported_to_latency_monitor(ticker: Ticker) -> None:
     node = ticker.node
     wal = WalStats()
     node.replica.this_node.wal_stats = wal
@@ -235,7 +235,7 @@ def test_housekeeping_can_be_stopped_before_start() -> None:
     Housekeeping(node.connections, cast(Listener, FakeListener()), loop).stop()
 
 
-def test_expiring_key_is_saved_for_running_snapshot_before_removal(ticker: Ticker) -> None:
+def test_key_that_expires_during_snapshot_is_saved_before_it_is_removed(ticker: Ticker) -> None:
     node = ticker.node
     node.run(node.peer(), "SET k v PX 100")
     saved: list[int] = []
@@ -302,7 +302,7 @@ def test_housekeeping_keeps_normal_interval_while_node_has_work(ticker: Ticker, 
     assert rest(ticker) == TICK_SECONDS
 
 
-def test_idle_node_keeps_measuring_memory_until_all_slot_ranges_are_covered(ticker: Ticker) -> None:
+def test_idle_node_keeps_updating_memory_usage_until_every_slot_is_measured(ticker: Ticker) -> None:
     measured: list[int] = []
     ticker.node.machine.memory.refresh_range = lambda: measured.append(1)  # type: ignore[method-assign]
     for _ in range(SETTLED_TICKS):

@@ -22,7 +22,7 @@ def test_memory_of_values_deleted_during_snapshot_is_returned_to_os_afterwards(m
     assert calls
 
 
-def test_free_pages_are_returned_again_until_the_process_has_shrunk(monkeypatch):
+def test_returning_free_memory_to_os_is_retried_until_process_shrinks(monkeypatch):
     calls, now_s, resident = [], [0.0], [1_000_000]
     monkeypatch.setattr(allocator, "give_back", lambda: calls.append(now_s[0]))
     monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)

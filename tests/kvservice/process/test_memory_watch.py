@@ -22,7 +22,7 @@ from tests.kvservice.fake_node import FakeNode
         (GB, {"maxmemory": 2 * GB, "value_bytes_max": 64 * MB}, (4, 32, 65)),
     ],
 )
-def test_memory_budget_is_derived_from_process_limit_and_maxmemory(
+def test_buffer_size_limits_are_derived_from_process_memory_limit_and_maxmemory(
     monkeypatch, system_bytes, settings, queued_log_buffer_mb
 ):
     monkeypatch.setattr(memory_budget, "process_memory_bytes", lambda: system_bytes)
@@ -31,7 +31,7 @@ def test_memory_budget_is_derived_from_process_limit_and_maxmemory(
     assert tuple(share // MB for share in shares) == queued_log_buffer_mb
 
 
-def test_memory_budget_lowers_default_limit_but_not_explicit_setting():
+def test_low_process_memory_lowers_script_memory_limit_unless_it_is_set_explicitly():
     assert MemoryBudget(Config(process_memory_max=GB)).bounded("script_memory_max") // MB == 69
     assert MemoryBudget(Config(process_memory_max=GB, script_memory_max=GB)).bounded("script_memory_max") == GB
 

@@ -85,7 +85,7 @@ async def test_clock_set_back_across_restart_neither_revives_keys_nor_stalls_exp
     assert await again.stopped() == 0
 
 
-async def test_forward_clock_jump_expires_keys_only_after_confirmation_period(tmp_path: Path, clocks: Clocks) -> None:
+async def test_keys_expire_only_after_a_delay_when_clock_jumps_forward(tmp_path: Path, clocks: Clocks) -> None:
     node = LocalServer(tmp_path / "data")
     await said(node, "SET soon v EX 1000", "SET late v EX 10000")
     clocks.wall_ms += HOUR_MS
@@ -182,7 +182,9 @@ def test_node_exits_with_code_3_if_data_directory_cannot_be_created(
     assert "data_directory_refused" in captured.out + captured.err
 
 
-def test_crash_point_kills_process_only_on_configured_occurrence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_injected_crash_happens_only_when_chosen_code_is_reached_for_the_nth_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     killed: list[tuple[int, int]] = []
     monkeypatch.setattr("kvservice.process.server.os.kill", lambda pid, number: killed.append((pid, number)))
     monkeypatch.delenv("REDAN_CRASH_POINT", raising=False)

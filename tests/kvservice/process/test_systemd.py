@@ -58,7 +58,7 @@ def test_systemd_notification_to_missing_socket_is_dropped_without_error(
         assert listener.recv(100, socket.MSG_DONTWAIT) == b"STOPPING=1"
 
 
-def test_systemd_shard_template_differs_from_unit_only_in_instance_specific_lines() -> None:
+def test_systemd_template_for_shards_matches_single_node_unit_except_for_names_and_paths() -> None:
     unit, template = (path.read_text().partition("[Unit]")[2].splitlines() for path in (UNIT, TEMPLATE))
     template = [line for line in template if "CORES=" not in line and "A core that" not in line]
     own = [(ours, line) for ours, line in zip(template, unit, strict=True) if ours != line]
@@ -88,7 +88,7 @@ def start_instance(stack: ExitStack, root: Path, number: int, core: int) -> subp
 
 
 @pytest.mark.slow
-def test_two_systemd_shard_instances_from_manual_split_slots_and_use_one_core_each(tmp_path: Path) -> None:
+def test_documented_systemd_setup_runs_two_shards_on_one_cpu_core_each(tmp_path: Path) -> None:
     files = re.findall(
         r"^# /etc/redan/(shard-\d.toml)\n(.*?)^```", (ROOT / "docs/run.md").read_text(), re.MULTILINE | re.DOTALL
     )

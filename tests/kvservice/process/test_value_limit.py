@@ -12,7 +12,7 @@ EVENT = "value_limit_not_carried"
 HELD_WITH_A_HIGH_LIMIT = ("--value-bytes-max", "512mb", "--feature-level-max", "4")
 
 
-def test_cluster_below_feature_level_5_warns_and_rejects_value_over_32mb(tmp_path: Path) -> None:
+def test_cluster_with_older_nodes_rejects_value_over_32mb(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, *HELD_WITH_A_HIGH_LIMIT) as cluster:
         node = cluster.followers()[0]
         [warning] = node.wait_for_events(EVENT)

@@ -41,7 +41,7 @@ def test_compiled_and_python_reply_encoders_give_same_bytes(values) -> None:
 
 
 @given(st.lists(st.binary(max_size=12) | st.sampled_from(FRAGMENTS), min_size=1, max_size=30))
-def test_compiled_parser_accepts_chunk_only_if_it_is_exactly_one_command(args: list[bytes]) -> None:
+def test_c_parser_for_single_commands_accepts_input_only_if_it_is_exactly_one_command(args: list[bytes]) -> None:
     chunk = plain_encoding(args)
     assert compiled.one_command(chunk) == args
     assert compiled.one_command(chunk + chunk) is None
@@ -50,7 +50,7 @@ def test_compiled_parser_accepts_chunk_only_if_it_is_exactly_one_command(args: l
         assert decode_commands(chunk) == [args]
 
 
-def test_compiled_parser_accepts_mutated_command_only_if_it_is_canonical_resp() -> None:
+def test_c_parser_accepts_randomly_altered_command_only_if_it_is_canonical_resp() -> None:
     chunk = plain_encoding([b"SET", b"", b"0123456789\r\n"])
     for place in range(len(chunk) + 1):
         for text in (b"", b"9" * 20, *(bytes([code]) for code in range(256))):

@@ -50,7 +50,7 @@ def example_of(kind):
 
 @pytest.mark.parametrize("encoder", ENCODERS)
 @pytest.mark.parametrize("is_nested", [False, True])
-def test_each_reply_encoder_raises_type_error_for_exactly_its_unsupported_types(encoder, is_nested):
+def test_reply_encoders_raise_type_error_only_for_types_they_do_not_support(encoder, is_nested):
     refused = set()
     for kind in [*TYPES, *ONLY_FOR]:
         try:

@@ -52,7 +52,9 @@ def parsed(pieces: list[bytes], limits: Limits = LIMITS) -> tuple[list[list[byte
 @example(b"PING\r\n" + b"a" * 65_537 + b"\r\n", [])
 @example(b"PING\na\vb\nPOST\n", [])
 @example(b"*1\r\n$14\r\n*1\r\n$4\r\nPING\r\n\r\n", [])
-def test_fast_resp_parser_matches_strict_parser_on_any_input_and_split(stream: bytes, offsets: list[int]) -> None:
+def test_optimized_resp_parser_matches_reference_parser_however_input_is_split(
+    stream: bytes, offsets: list[int]
+) -> None:
     expected = walked([stream])
     assert parsed([stream]) == expected
     assert parsed(cut(stream, offsets)) == expected
@@ -61,7 +63,7 @@ def test_fast_resp_parser_matches_strict_parser_on_any_input_and_split(stream: b
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fragment", FRAGMENTS)
-def test_fast_resp_parser_matches_strict_parser_on_malformed_fragments(fragment: bytes) -> None:
+def test_optimized_resp_parser_matches_reference_parser_on_malformed_input(fragment: bytes) -> None:
     for before in (b"", GET, GET + b"*2\r\n", GET + b"*2\r\n$3\r\nGETxx"):
         for behind in (b"", GET, GET[:9], b"$1\r\nk\r\n" + GET):
             stream = before + fragment + behind
@@ -73,7 +75,7 @@ def test_fast_resp_parser_matches_strict_parser_on_malformed_fragments(fragment:
 @pytest.mark.parametrize(
     "text", [b"1\r\n", b"3\r\nabc\r\n", b"7\r\ntxt:abc\r\n", b"1\r\n$1\r\na\r\n$1\r\nb\r\n", b"\r\n", b"t\r\n"]
 )
-def test_fast_resp_parser_does_not_accept_other_resp_types_as_bulk_strings(text: bytes) -> None:
+def test_optimized_resp_parser_does_not_accept_other_resp_types_as_bulk_strings(text: bytes) -> None:
     for code in range(256):
         typed = bytes([code]) + text
         for stream in (typed, GET + typed + GET, b"*1\r\n" + typed, b"*2\r\n$3\r\nabcXX" + typed):
@@ -87,7 +89,7 @@ def test_resp_parser_returns_raw_bytes_along_with_complete_commands(commands: li
     assert (list(map(list, result.commands)), result.raw, result.error) == (commands, encoded, None)
 
 
-def test_long_command_fast_path_requires_one_complete_command_within_limits():
+def test_long_command_is_parsed_in_one_step_only_if_complete_alone_and_within_limits():
     command = [b"SET", b"k", b"*3\r\n" * 10_000]
     chunk = encode_command(command)
     result = Parser(Limits()).read_long_command(chunk)
@@ -101,7 +103,7 @@ def test_long_command_fast_path_requires_one_complete_command_within_limits():
     assert within_a_command.read_long_command(chunk) is None
 
 
-def test_resp_parser_fast_paths_handle_single_pipelined_and_partial_chunks() -> None:
+def test_resp_parser_reads_single_commands_pipelines_and_input_that_ends_mid_command() -> None:
     short, many, marked = GET, GET * 20, encode_command([b"SET", b"k", b"a=b"]) * 20
     parser = Parser(Limits())
     assert parser_module._read_one(short) == [b"GET", b"key"]
@@ -115,7 +117,7 @@ def test_resp_parser_fast_paths_handle_single_pipelined_and_partial_chunks() -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", [b"a=b", b"a=b\r\n", b"", b"\r\n+", b">" * 70])
-def test_fast_resp_parser_matches_strict_parser_on_corrupted_uniform_pipeline(text: bytes) -> None:
+def test_optimized_resp_parser_matches_reference_parser_on_corrupted_pipeline(text: bytes) -> None:
     stream = encode_commands([[b"SET", b"k=%d" % number, text] for number in range(9)])
     for place in range(len(stream)):
         assert parsed(cut(stream, [place])) == walked([stream])
@@ -125,7 +127,7 @@ def test_fast_resp_parser_matches_strict_parser_on_corrupted_uniform_pipeline(te
 
 
 @pytest.mark.parametrize("first", [[b"GET", b"x"], [b"SET", b"x", b"1"], [b"SET", b"k=00", b"v" * 20]])
-def test_split_command_before_uniform_pipeline_is_parsed_correctly(first: list[bytes]) -> None:
+def test_pipeline_is_parsed_correctly_when_its_first_command_arrives_in_two_parts(first: list[bytes]) -> None:
     commands = [first, *([b"APPEND", b"k=%02d" % number, b"v" * 20] for number in range(16))]
     stream = encode_commands(commands)
     for offset in range(1, 40):
@@ -154,7 +156,7 @@ def test_pipelines_of_same_length_commands_parse_correctly_in_any_split(
     assert parsed(cut(encode_commands(commands), offsets)) == (commands, None)
 
 
-def test_resp_parser_detects_array_lengths_too_large_for_the_chunk() -> None:
+def test_resp_parser_detects_array_that_declares_more_elements_than_have_arrived() -> None:
     assert not parser_module._claims_too_much([b"40000", b"60000"], 600)
     assert not parser_module._claims_too_much([b"100000", b"100000"], 600_000)
     assert parser_module._claims_too_much([b"100000", b"100000"], 599_000)
@@ -200,7 +202,7 @@ def test_client_authenticated_mid_command_may_send_large_argument() -> None:
     assert parser.feed(b"k" * 20_000 + b"\r\n").commands == [[b"GET", b"k" * 20_000]]
 
 
-def test_both_resp_parsers_enforce_query_buffer_limit() -> None:
+def test_optimized_and_reference_resp_parsers_enforce_query_buffer_limit() -> None:
     limits = Limits(1 << 20, 1 << 20)
     many = encode_command([b"x"] * 30_000)
     assert walked([many], limits) == parsed([many], limits) == ([], "")

@@ -79,14 +79,14 @@ def same(left: Reply, right: Reply) -> bool:
 
 @pytest.mark.slow
 @given(st.lists(replies, max_size=6))
-def test_peer_reply_codec_round_trips_any_reply(values: list[Reply]) -> None:
+def test_any_reply_sent_between_nodes_decodes_to_the_original(values: list[Reply]) -> None:
     got = decode_replies(encode_replies(values))
     assert len(got) == len(values)
     assert all(map(same, values, got))
 
 
 @pytest.mark.parametrize("kind", ERRORS)
-def test_peer_reply_codec_preserves_class_text_and_reason_of_every_error(kind: type[RedanError]) -> None:
+def test_error_sent_between_nodes_keeps_its_class_text_and_reason(kind: type[RedanError]) -> None:
     for error in (kind(), kind("a text of its own\r\n\udcff")):
         [got] = decode_replies(encode_replies([ErrorReply(error)]))
         assert isinstance(got, ErrorReply)
@@ -95,7 +95,7 @@ def test_peer_reply_codec_preserves_class_text_and_reason_of_every_error(kind: t
         assert (got.cause.reason, got.cause.grpc_status) == (kind.reason, kind.grpc_status)
 
 
-def test_peer_reply_codec_covers_every_reply_class() -> None:
+def test_every_reply_type_can_be_sent_between_nodes() -> None:
     classes = {
         kind
         for kind in vars(reply_module).values()
@@ -113,7 +113,7 @@ def test_peer_reply_codec_covers_every_reply_class() -> None:
         encode_replies([reply_module.Pending()])  # type: ignore[list-item]  # it stands for a reply that comes later
 
 
-def test_peer_reply_codec_preserves_text_and_status_of_unknown_error_class() -> None:
+def test_error_of_unknown_class_sent_between_nodes_keeps_its_text_and_status() -> None:
     class Newer(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
         resp_prefix = "NEWER"
         reason = "NEWER_REASON"
@@ -126,21 +126,21 @@ def test_peer_reply_codec_preserves_text_and_status_of_unknown_error_class() -> 
         assert (got.cause.reason, got.cause.grpc_status) == (error.reason, error.grpc_status)
 
 
-def test_peer_reply_codec_decodes_ok_as_the_shared_singleton() -> None:
+def test_ok_reply_from_another_node_decodes_to_the_shared_ok_object() -> None:
     conversations: list[list[Reply]] = [[OK], [OK, b"x"], [[OK]]]
     for values in conversations:
         [first, *_] = decode_replies(encode_replies(values))
         assert (first[0] if isinstance(first, list) else first) is OK
 
 
-def test_peer_reply_codec_preserves_nan() -> None:
+def test_nan_is_preserved_in_reply_sent_between_nodes() -> None:
     [got] = decode_replies(encode_replies([math.nan]))
     assert isinstance(got, float)
     assert math.isnan(got)
 
 
 @given(st.binary(max_size=60))
-def test_peer_reply_codec_decodes_or_cleanly_rejects_random_bytes(encoded: bytes) -> None:
+def test_random_bytes_as_reply_from_another_node_are_decoded_or_cleanly_rejected(encoded: bytes) -> None:
     try:
         got = decode_replies(encoded)
     except RepliesDamaged:
@@ -163,7 +163,7 @@ def test_peer_reply_codec_decodes_or_cleanly_rejects_random_bytes(encoded: bytes
         b"\x91" * 5000 + b"\x90",
     ],
 )
-def test_peer_reply_codec_rejects_malformed_input(encoded: bytes) -> None:
+def test_malformed_reply_from_another_node_is_rejected(encoded: bytes) -> None:
     with pytest.raises(RepliesDamaged):
         decode_replies(encoded)
 
@@ -179,7 +179,7 @@ def test_peer_reply_codec_rejects_malformed_input(encoded: bytes) -> None:
     ],
     ids=["array", "map", "set", "array of a map"],
 )
-def test_peer_reply_codec_turns_too_deeply_nested_reply_into_error(wrap, levels_max):
+def test_too_deeply_nested_reply_is_sent_to_another_node_as_an_error(wrap, levels_max):
     reply = OK
     for levels in range(1, 450):
         reply = wrap(reply)

@@ -34,17 +34,19 @@ def walked(
 
 
 @given(COMMANDS, strategies.lists(strategies.integers(0, 400)))
-def test_strict_resp_parser_reads_commands_split_at_any_offset(commands: list[list[bytes]], offsets: list[int]) -> None:
+def test_reference_resp_parser_reads_commands_split_at_any_offset(
+    commands: list[list[bytes]], offsets: list[int]
+) -> None:
     assert walked(cut(encode_commands(commands), offsets)) == (commands, None)
 
 
 @given(STREAMS)
-def test_strict_resp_parser_gives_same_result_whole_and_byte_by_byte(stream: bytes) -> None:
+def test_reference_resp_parser_gives_same_result_for_whole_and_byte_by_byte_input(stream: bytes) -> None:
     assert walked([stream]) == walked(cut(stream, range(len(stream))))
 
 
 @pytest.mark.parametrize("fragment", FRAGMENTS)
-def test_strict_resp_parser_result_for_malformed_fragment_is_independent_of_split(fragment: bytes) -> None:
+def test_reference_resp_parser_gives_same_result_however_malformed_input_is_split(fragment: bytes) -> None:
     stream = b"*1\r\n$4\r\nPING\r\n" + fragment + b"*2\r\n$4\r\nECHO\r\n$1\r\nx\r\n"
     whole = walked([stream])
     for offset in range(1, len(stream)):
@@ -161,7 +163,7 @@ def test_parse_integer_rejects_non_canonical_and_out_of_range_text(text: bytes) 
     assert parse_integer(text) is None
 
 
-def test_strict_resp_parser_does_not_preallocate_declared_lengths() -> None:
+def test_reference_resp_parser_does_not_preallocate_declared_lengths() -> None:
     tracemalloc.start()
     try:
         strict_parsers = [StrictParser(Limits()) for _ in range(100)]
@@ -185,7 +187,7 @@ def test_strict_resp_parser_does_not_preallocate_declared_lengths() -> None:
     ids=["long argument", "long line", "many arguments", "long header"],
 )
 @pytest.mark.slow
-def test_strict_resp_parser_does_linear_work_on_byte_by_byte_input(stream: bytes) -> None:
+def test_reference_resp_parser_does_linear_work_on_byte_by_byte_input(stream: bytes) -> None:
     """A strict parser that searched again what it has searched would touch each byte thousands of times."""
     strict_parser, buffer = StrictParser(Limits()), CountedBuffer()
     strict_parser._buffer = buffer

@@ -91,7 +91,7 @@ def test_every_rdb_type_of_hash_with_field_ttls_is_restored_imported_and_dumped(
 
 
 @each_type
-def test_rdb_hash_with_field_ttls_is_rejected_below_feature_level_3(version: int, body: bytes) -> None:
+def test_restoring_hash_with_field_ttls_is_rejected_in_cluster_with_older_nodes(version: int, body: bytes) -> None:
     ours = InProcess(level=2)
     replies = [
         ours.run(b"RESTORE", b"h", 0, payload(version, body)),
@@ -126,7 +126,7 @@ def test_restore_rejects_hash_with_mismatched_rdb_version_or_duplicate_field(ver
     assert InProcess().run(b"RESTORE", b"h", 0, payload(version, body)).text == f"ERR {BAD_FORMAT}".encode()
 
 
-def test_dump_keeps_field_ttls_of_large_hash_and_uses_old_rdb_version_without_them() -> None:
+def test_dump_of_hash_keeps_field_ttls_and_uses_older_rdb_version_if_there_are_none() -> None:
     ours = InProcess()
     fields = {b"%d" % number: number % 3 and DUE - number for number in range(1200)} | {b"far": 1 << 60}
     assert imported(ours, KEYS, 0, record_of(fields)) == [0, []]
@@ -138,7 +138,7 @@ def test_dump_keeps_field_ttls_of_large_hash_and_uses_old_rdb_version_without_th
     assert ours.say("DUMP small")[-10] == 10
 
 
-def test_imported_hash_with_only_expired_fields_is_counted_but_not_stored() -> None:
+def test_imported_hash_is_not_stored_if_all_its_fields_have_expired() -> None:
     ours = InProcess()
     assert imported(ours, KEYS, 0, record_of({b"a": 5, b"b": START_MS})) == [1, []]
     assert ours.say("DBSIZE") == 0
@@ -154,7 +154,7 @@ def test_hash_imported_in_pieces_keeps_later_fields_if_earlier_ones_expire() -> 
     assert ours.say("HPEXPIRETIME h FIELDS 1 d")[0] >= like_held
 
 
-def test_hash_field_ttls_suspended_by_import_are_restored_in_bounded_steps() -> None:
+def test_hash_field_ttls_are_paused_during_import_and_reactivated_in_small_batches() -> None:
     ours = InProcess()
     fields = {b"a": 5, b"b": DUE, b"c": 0} | {b"%d" % number: DUE + 1 for number in range(RELEASED_KEYS_MAX)}
     assert imported(ours, KEYS, HOLD, record_of(fields)) == [0, []]

@@ -54,7 +54,7 @@ def test_unusual_rdb_streams_written_by_redis_load_with_same_entries(lines: list
     assert holding(bulk_of(dumped)[:-FOOTER_BYTES]).send(RANGE) == [entries]
 
 
-def test_wrong_stream_length_in_rdb_is_replaced_by_actual_entry_count() -> None:
+def test_stream_with_wrong_length_in_rdb_file_is_loaded_with_its_actual_length() -> None:
     *nodes, state = stream_pieces(made_by(ENTRIES))
     body = b"".join([*nodes, b"\x05", state[1:]])
     with Oracle() as redis:

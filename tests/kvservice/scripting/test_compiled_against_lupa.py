@@ -196,7 +196,7 @@ return {all(ok, value), try(function() return (cjson.encode(value)) end), cmsgpa
 
 
 @pytest.mark.slow
-def test_compiled_cjson_and_cmsgpack_match_lua_fallback_on_random_input(engines):
+def test_cjson_and_cmsgpack_in_c_match_their_lua_versions_on_random_input(engines):
     rng = random.Random(2)
     decoded = 0
     for _ in range(400):
@@ -225,7 +225,7 @@ def test_compiled_cjson_and_cmsgpack_match_lua_fallback_on_random_input(engines)
         "cjson.encode_max_depth(2) and nested(3)", "setmetatable({1}, {__index = type})",
     ],
 )  # fmt: skip
-def test_compiled_cjson_and_cmsgpack_match_lua_fallback_on_unusual_values(engines, value):
+def test_cjson_and_cmsgpack_in_c_match_their_lua_versions_on_unusual_values(engines, value):
     source = f"""{SHOW}
         local function nested(depth) return depth == 0 and 1 or {{nested(depth - 1)}} end
         local function long(length) local t = {{}} for i = 1, length do t[i] = i % 7 end return t end
@@ -261,7 +261,7 @@ def exactly(reply):
     return type(reply), reply.text if isinstance(reply, Verbatim) else repr(reply)
 
 
-def test_compiled_lua_host_and_lupa_fallback_convert_replies_identically(engines):
+def test_c_and_python_lua_bindings_convert_replies_identically(engines):
     rng = random.Random(3)
     source = SHOW + "redis.setresp(ARGV[1] + 0) local reply = redis.pcall('X') return {show(reply), reply}"
     for _ in range(1500):
@@ -308,7 +308,7 @@ def test_compiled_lua_struct_library_matches_lua_fallback(engines):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 3000])
-def test_similar_long_lua_strings_get_different_hashes_in_compiled_host(size):
+def test_similar_long_lua_strings_rarely_collide_as_table_keys(size):
     """`pairs` lists keys that share a hash in the reverse of the order in which they were added."""
     if "-DREDAN_STATIC_LUA" not in make_plan().flags.get("kvservice.scripting.host_compiled", []):
         pytest.skip("needs the static library of Lua 5.1.5")

@@ -22,7 +22,7 @@ STUBBORN = (
 )
 
 
-def test_redis_call_passes_string_arguments_and_script_resp_version(engine):
+def test_redis_call_passes_arguments_as_strings_and_uses_resp_version_chosen_by_script(engine):
     calls = []
     source = "redis.call('SET', ARGV[1], -12, 0.1, 2^53, -0.0) redis.setresp(3) return redis.call('GET', '')"
     assert evaluate(engine, source, b"\0\xff", call=lambda *given: calls.append(given) or OK) == OK
@@ -111,14 +111,14 @@ def test_lua_garbage_does_not_count_toward_script_memory_limit(engine):
         "local t = {} for i = 1, 100 do t[i] = ARGV[1] end return redis.call('SET', unpack(t))",
     ],
 )
-def test_shared_lua_string_counts_toward_memory_limit_each_time_it_is_passed(engine, source):
+def test_lua_string_referenced_many_times_counts_toward_memory_limit_each_time(engine, source):
     large = b"x" * (1 << 20)
     reply = evaluate(engine, source, large, call=lambda command, protocol: [large] * 100 if len(command) == 1 else 1)
     assert reply == NO_MEMORY
     assert is_stopped(reply)
 
 
-def test_lua_error_with_out_of_memory_text_is_not_treated_as_forced_stop(engine):
+def test_script_raising_not_enough_memory_itself_is_not_treated_as_exceeding_memory_limit(engine):
     assert not is_stopped(evaluate(engine, "error('not enough memory')"))
 
 

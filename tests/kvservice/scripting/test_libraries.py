@@ -67,7 +67,7 @@ def test_error_while_registering_functions_fails_library_load(engine: Engine, bo
 
 
 @pytest.mark.parametrize("name", ["math", "string", "cjson", "os", "pairs", "pcall", "_G", "redis.REPL_ALL"])
-def test_library_using_globals_at_load_time_is_rejected_but_runs_if_already_stored(engine: Engine, name: str) -> None:
+def test_library_using_globals_at_load_time_is_rejected_unless_it_was_stored_earlier(engine: Engine, name: str) -> None:
     source = b"#!lua name=a\nlocal x = %b redis.register_function('f', function() return x and math.floor(1.5) end)"
     source %= name.encode()
     with pytest.raises(RequestError) as refused:

@@ -10,7 +10,7 @@ from kvservice.security.admin_reset import PREFIX, read_requests, write_request
 from persistence.reserve import META_BYTES, RESERVE
 
 
-def test_admin_reset_ignores_links_pipes_and_incomplete_files(tmp_path):
+def test_admin_password_reset_ignores_request_files_that_are_links_pipes_or_incomplete(tmp_path):
     (tmp_path / "META").touch()
     request = write_request(tmp_path, b"admin", b"secret")
     for name, link in (("symbolic", os.symlink), ("hard", os.link)):
@@ -23,14 +23,14 @@ def test_admin_reset_ignores_links_pipes_and_incomplete_files(tmp_path):
 
 
 @pytest.mark.parametrize("name", [b"", b"two words", b"line\nbreak", b"x" * 1025], ids=len)
-def test_admin_reset_rejects_invalid_user_name(tmp_path, name):
+def test_admin_password_reset_rejects_invalid_user_name(tmp_path, name):
     with pytest.raises(ValueError, match="name of a user"):
         write_request(tmp_path, name, b"secret")
 
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner needs root")
-def test_admin_reset_accepts_file_written_by_root_but_not_by_other_user(tmp_path):
+def test_admin_password_reset_accepts_request_file_from_root_but_not_from_other_user(tmp_path):
     (tmp_path / "META").touch()
     os.chown(tmp_path / "META", 10001, -1)
     request = write_request(tmp_path, b"admin", b"secret")
@@ -39,7 +39,7 @@ def test_admin_reset_accepts_file_written_by_root_but_not_by_other_user(tmp_path
     assert read_requests(tmp_path) == []
 
 
-def test_reset_admin_uses_reserved_space_when_disk_is_full(tmp_path, monkeypatch):
+def test_admin_password_reset_uses_reserved_space_when_disk_is_full(tmp_path, monkeypatch):
     (tmp_path / "META").touch()
     (tmp_path / RESERVE).write_bytes(bytes(META_BYTES))
     real_open = os.open

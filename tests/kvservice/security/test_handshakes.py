@@ -61,7 +61,7 @@ async def started_by_turn(monkeypatch, turn_seconds, staying, leaving=0):
     return list(started.values())
 
 
-async def test_more_tls_handshakes_start_per_event_loop_iteration_when_iterations_are_slow(monkeypatch):
+async def test_busy_event_loop_starts_more_tls_handshakes_at_a_time_than_idle_one(monkeypatch):
     assert await started_by_turn(monkeypatch, 0.0001, 10) == [1] * 10
     assert await started_by_turn(monkeypatch, 1.0, 65) == [1, 32, 32]
 

@@ -68,7 +68,7 @@ def gate(**settings: Any) -> Gate:
     return Gate(config, node.permissions, Pending, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
 
 
-def test_protected_mode_rejects_remote_grpc_call_and_suggests_both_remedies() -> None:
+def test_protected_mode_rejects_remote_grpc_call_and_explains_how_to_allow_it() -> None:
     with pytest.raises(ProtectedMode) as refused:
         asyncio.run(gate().admit(called_from("ipv4:10.1.2.3:40000")))
     assert (refused.value.grpc_status, refused.value.reason) == ("PERMISSION_DENIED", "PROTECTED_MODE")

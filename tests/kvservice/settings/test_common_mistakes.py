@@ -60,7 +60,7 @@ def test_path_settings_expand_tilde_and_strip_quotes(home: Path, written: str) -
 
 
 @pytest.mark.parametrize("written", ["~/data", '"data"', "data\r", "C:\temp\new", "$HOME/data"])
-def test_existing_data_dir_with_literal_unexpanded_name_is_used_with_warning(home: Path, written: str) -> None:
+def test_data_dir_path_is_not_expanded_if_directory_with_that_literal_name_exists(home: Path, written: str) -> None:
     Path(written).mkdir(parents=True)
     loaded = load_config({}, {"REDAN_DATA_DIR": written})
     assert loaded.config.data_dir == Path(written)
@@ -162,7 +162,7 @@ def printed_after_sourcing(text: str) -> int:
         ("REDAN_REQUIREPASS=secret\rREDAN_NAME=a\r", 2, "REDAN_REQUIREPASS: it holds further lines"),
     ],
 )
-def test_config_print_reports_env_file_variables_lost_by_shell_sourcing(
+def test_config_print_warns_about_variables_that_were_lost_when_shell_sourced_env_file(
     home: Path, capsys: pytest.CaptureFixture[str], text: str, code: int, said: str
 ) -> None:
     assert printed_after_sourcing(text) == code

@@ -106,7 +106,7 @@ def test_join_and_advertise_addresses_reject_wildcard_host_and_port_zero(setting
             Config.model_validate({setting: unreachable})
 
 
-def test_peer_alias_domain_requires_valid_domain_and_qualified_advertise_host() -> None:
+def test_peer_alias_domain_setting_must_be_a_domain_and_needs_fully_qualified_peer_address() -> None:
     named = {"advertise_peer_addr": "n1.pods.test:7401"}
     config = Config.model_validate({**named, "peer_alias_domain": "services.test."})
     assert (config.peer_domain, config.peer_alias_domain) == ("pods.test", "services.test.")

@@ -35,18 +35,18 @@ def limits_in_mib(config):
         ({"script_write_bytes_max": "512mb", "grpc_max_message_bytes": "4mb"}, (64, 512, 256, 4)),
     ],
 )
-def test_unset_size_limits_are_derived_from_other_limits_and_memory_budget(settings, expected):
+def test_size_limits_that_are_not_set_are_derived_from_other_limits_and_available_memory(settings, expected):
     assert limits_in_mib(config_of(settings)) == expected
 
 
-def test_unrelated_config_change_keeps_size_limits_derived_from_memory_budget():
+def test_changing_unrelated_setting_does_not_alter_automatically_chosen_size_limits():
     config = config_of(CHART)
     config.change({"timeout": 5})
     assert limits_in_mib(config) == (24, 36, 64, 64)
     assert "value_bytes_max" not in config.model_fields_set, "that would turn large bitmaps off"
 
 
-def test_derived_size_limits_follow_raised_and_lowered_value_bytes_max():
+def test_changing_maximum_value_size_adjusts_the_size_limits_that_depend_on_it():
     config = config_of({})
     config.change({"value_bytes_max": "512mb"})
     assert limits_in_mib(config) == (512, 768, 513, 513)

@@ -43,7 +43,7 @@ def restart(node: Node) -> None:
     node.shards.start()
 
 
-def test_partitioned_shard_stops_serving_and_persists_plan_on_learning_it_was_replaced(network: Network) -> None:
+def test_shard_stops_serving_when_it_learns_it_was_replaced_during_network_partition(network: Network) -> None:
     old = network.nodes["b:1"]
     network.silent.add("a:1")
     adopt(network.home, plan := naming(old.table.plan, "new", 1))
@@ -58,7 +58,7 @@ def test_partitioned_shard_stops_serving_and_persists_plan_on_learning_it_was_re
     assert old.say("GET k", 0.1) == [b"2"]
 
 
-def test_follower_of_replaced_shard_stops_serving_before_new_plan_is_committed(network: Network) -> None:
+def test_follower_of_replaced_shard_stops_serving_without_waiting_for_its_leader(network: Network) -> None:
     old = network.nodes["b:1"]
     before, old.driver.is_leader = old.table.plan, False
     adopt(network.home, naming(before, "new", 1))
@@ -66,7 +66,7 @@ def test_follower_of_replaced_shard_stops_serving_before_new_plan_is_committed(n
     assert ("was replaced" in old.replica.status.refusal.text, old.table.plan) == (True, before)
 
 
-def test_outdated_shard_plan_does_not_stop_more_recently_adopted_shard(network: Network) -> None:
+def test_shard_keeps_serving_when_outdated_slot_map_says_it_was_replaced(network: Network) -> None:
     one = network.nodes["b:1"]
     plan = one.table.plan
     adopt(one, naming(plan, "one", 2))
@@ -136,11 +136,11 @@ def test_node_rejoining_a_serving_shard_serves_without_reaching_other_shards(net
 
 
 @pytest.mark.parametrize("network", [{"shard_waits_at_start": False}], indirect=True)
-def test_isolated_shard_serves_after_restart_if_shard_waits_at_start_is_off(network: Network) -> None:
+def test_isolated_shard_serves_after_restart_if_configured_not_to_wait_for_other_shards(network: Network) -> None:
     assert restart_alone(network).say("SET k 2", 0.1) == [OK]
 
 
-def test_only_active_shard_serves_immediately_after_restart() -> None:
+def test_restarted_shard_serves_immediately_if_no_other_shard_owns_slots() -> None:
     network = Network()
     network.prepare()
     network.add(1, "one", "b:1")
@@ -150,7 +150,7 @@ def test_only_active_shard_serves_immediately_after_restart() -> None:
     assert network.home.say("SET k 1") == [OK]
 
 
-def test_new_shard_node_serves_without_inbound_links_from_other_shards() -> None:
+def test_new_shard_serves_even_if_other_shards_cannot_connect_to_it() -> None:
     network = Network()
     network.prepare()
     network.silent.add("b:1")

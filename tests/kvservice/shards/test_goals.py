@@ -56,12 +56,12 @@ def test_impossible_rebalancing_goal_is_rejected_with_reason(active, pinned, cau
         even_goal(plan_of(owners), owners, active, pinned)
 
 
-def test_slot_move_activates_target_shard_and_skips_pinned_slots():
+def test_moving_all_slots_to_another_shard_leaves_pinned_slots_in_place():
     goal = goal_with_move(plan_of(), range(SLOTS), 2, [5])
     assert [slot for slot in range(SLOTS) if goal.by_slot[slot] == 0] == [5, HOME_SLOT]
     assert goal.active == {0, 2}
 
 
-def test_stopping_rebalance_keeps_leaving_shard_active_if_it_still_owns_slots():
+def test_stopping_rebalance_keeps_shard_that_was_being_removed_if_it_still_owns_slots():
     owners = b"\3" + bytes(SLOTS - 1)
     assert goal_of_stop(plan_of(), owners) == (owners, {0, 3})

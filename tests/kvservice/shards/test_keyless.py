@@ -34,7 +34,7 @@ def ask(client, *args, seconds=0.0):
     return reply
 
 
-def test_dbsize_and_keys_cover_all_shards_on_plain_port_but_one_on_cluster_port(cluster):
+def test_dbsize_and_keys_cover_all_shards_on_regular_port_but_one_on_cluster_mode_port(cluster):
     client = cluster.client(1)
     size, keys, some = client("DBSIZE", "KEYS *", "KEYS {c}*")
     assert (size, sorted(keys), some) == (4, [b"a", b"b", b"c", b"{c}2"], [b"{c}2"])
@@ -50,7 +50,7 @@ def test_flushdb_and_flushall_empty_all_shards(cluster, name):
     assert cluster.client(2)(f"{name} NOW", "SET b 5", name, "DBSIZE") == ["ERR", OK, OK, 0]
 
 
-def test_flushdb_with_request_id_runs_once_on_each_shard(cluster):
+def test_flushdb_with_idempotency_key_runs_once_on_each_shard(cluster):
     client, flush = cluster.client(), wrapped(TABLE, b"id", [b"FLUSHDB"])
     client.session.is_trusted = True
     assert ask(client, *flush) == OK
@@ -79,7 +79,7 @@ def test_scan_across_shards_returns_every_key_once_while_slots_move(cluster):
     assert client("SCAN x", f"SCAN {SLOTS << 32}", "SCAN 0 COUNT 0") == ["ERR", [b"0", []], "ERR"]
 
 
-def test_key_in_slot_returns_a_key_that_hashes_to_each_slot():
+def test_sample_key_generated_for_each_slot_hashes_to_that_slot():
     assert [slot_of(key_in_slot(slot)) for slot in range(SLOTS)] == [*range(SLOTS)]
 
 
@@ -112,7 +112,7 @@ def test_shard_without_slots_forwards_function_commands_to_shard_0():
     assert (cluster.count(Libraries), cluster.client(1)("FCALL f 0")) == ([1, 0, 0], [b"none"])
 
 
-def test_write_that_reaches_only_some_shards_returns_unknown_and_can_be_retried(cluster):
+def test_write_that_reaches_only_some_shards_is_reported_as_partly_applied_and_can_be_retried(cluster):
     client, last = cluster.client(), cluster.by_number[2]
     assert ask(client, b"FUNCTION", b"LOAD", LIBRARY) == b"l"
     del cluster.nodes["c:1"]
@@ -127,7 +127,7 @@ def test_write_that_reaches_only_some_shards_returns_unknown_and_can_be_retried(
 
 
 @pytest.mark.parametrize("is_sharded", [False, True], ids=["prepared", "sharded"])
-def test_plain_port_rejects_tracking_keyspace_events_and_dbsize_in_multi_with_shards(is_sharded):
+def test_commands_that_see_only_one_shard_are_rejected_unless_sent_to_cluster_mode_port(is_sharded):
     cluster = Cluster(is_sharded=is_sharded)
     for line in "CLIENT TRACKING ON", "SUBSCRIBE c __keyevent@0__:expired", "PSUBSCRIBE __key*__:*":
         assert b"cluster port" in ask(cluster.client(), *line.encode().split()).text
@@ -141,7 +141,7 @@ def test_plain_port_rejects_tracking_keyspace_events_and_dbsize_in_multi_with_sh
 
 
 @pytest.mark.parametrize("line", ["DBSIZE", "FLUSHALL"])
-def test_transaction_with_keyless_command_queued_before_sharding_is_aborted(line):
+def test_exec_aborts_if_sharding_was_enabled_after_command_without_keys_was_queued(line):
     network = Network()
     client = Client(network.home, Routing.RELAYED)
     assert client("SET a 1", "MULTI", line) == [OK, OK, QUEUED]
@@ -149,7 +149,7 @@ def test_transaction_with_keyless_command_queued_before_sharding_is_aborted(line
     assert client("EXEC", "GET a") == ["EXECABORT", b"1"]
 
 
-def test_all_shard_commands_work_once_move_is_done_even_if_plan_copies_lag(cluster):
+def test_keys_and_flushdb_work_after_slot_move_before_every_shard_learns_that_it_ended(cluster):
     client, flush = cluster.client(), wrapped(TABLE, b"id", [b"FLUSHDB"])
     client.session.is_trusted = True
     cluster.by_number[1].replica.status.refusal = ShuttingDown()
@@ -165,7 +165,7 @@ def test_all_shard_commands_work_once_move_is_done_even_if_plan_copies_lag(clust
     assert (client("KEYS b"), ask(client, *flush), client("DBSIZE")) == ([[b"b"]], OK, [0])
 
 
-def test_rejection_during_slot_move_is_not_cached_under_request_id(cluster):
+def test_flushdb_rejected_during_slot_move_succeeds_on_retry_with_same_idempotency_key(cluster):
     client = cluster.client(0, Routing.REDIRECTED)
     client.session.is_trusted = True
     commands = [[b"FLUSHDB"], [b"FUNCTION", b"LOAD", LIBRARY]]
@@ -190,7 +190,7 @@ def test_dbsize_and_flushall_do_not_silently_miss_keys_that_move_between_shards(
     assert client() == [reply]
 
 
-def test_dbsize_does_not_wait_for_shard_that_retires_during_the_command(cluster):
+def test_dbsize_does_not_wait_for_shard_that_is_removed_while_it_runs(cluster):
     client, link, late = cluster.client(), cluster.home.shards.links.to(1), []
     cluster.goal[slot_of(b"c")] = 0
     cluster.by_number[2].replica.status.refusal = ShuttingDown()

@@ -45,7 +45,7 @@ def test_unsharded_cluster_starts_no_shard_timers_or_connections() -> None:
     assert network.dialed == []
 
 
-def test_new_shard_rejects_commands_until_shard_0_is_prepared() -> None:
+def test_new_shard_rejects_commands_until_sharding_is_enabled_on_shard_0() -> None:
     network = Network()
     new = network.add(1, "one", "b:1")
     assert texts(new.say("SET k v", 3)) == [
@@ -69,7 +69,7 @@ def test_every_shard_connects_to_all_others_and_knows_their_leaders(network: Net
     assert network.home.table.plan.is_done
 
 
-def test_cross_shard_call_fails_as_unreachable_without_link_and_unknown_if_link_drops(network: Network) -> None:
+def test_request_to_other_shard_reports_whether_it_was_never_sent_or_may_have_been_applied(network: Network) -> None:
     one = network.nodes["b:1"]
     assert one.ask(b"SET", b"k", b"v", shard=0) == OK
     assert isinstance(one.ask(b"PING", shard=3).cause, ShardUnreachable)
@@ -87,7 +87,9 @@ def test_cross_shard_call_fails_as_unreachable_without_link_and_unknown_if_link_
 
 
 @pytest.mark.parametrize("fault", ["no leader", "no service"])
-def test_shard_link_is_closed_if_remote_node_is_leaderless_or_draining(network: Network, fault: str) -> None:
+def test_connection_between_shards_is_closed_if_remote_node_is_leaderless_or_draining(
+    network: Network, fault: str
+) -> None:
     two, link = network.nodes["c:1"], network.home.shards.links.to(2)
     if fault == "no leader":
         two.driver.leader_id = None
@@ -100,7 +102,9 @@ def test_shard_link_is_closed_if_remote_node_is_leaderless_or_draining(network: 
 
 
 @pytest.mark.parametrize(("silent", "reached"), [(set(), "c"), ({"c:1"}, "f")])
-def test_follower_redirects_incoming_shard_link_to_its_leader_if_reachable(network: Network, silent, reached) -> None:
+def test_follower_redirects_connection_from_other_shard_to_its_leader_if_reachable(
+    network: Network, silent, reached
+) -> None:
     two, follower = network.nodes["c:1"], network.add(2, "two", "f:1")
     follower.table.take(two.table)
     follower.driver.is_leader, follower.driver.leader_id = False, "c"
@@ -128,7 +132,7 @@ def test_slot_in_transit_is_mapped_to_target_shard_on_every_node(network: Networ
     assert not one.table.plan.is_done
 
 
-def test_new_cluster_cannot_register_with_number_of_active_shard(network: Network) -> None:
+def test_new_shard_cannot_register_with_number_that_another_shard_is_using(network: Network) -> None:
     second = network.add(1, "another", "d:1")
     network.run(2)
     assert second.table.plan is None
@@ -145,7 +149,7 @@ def test_replaced_shard_connects_to_no_other_shard_and_cannot_reclaim_its_number
     assert (reached_by(old), reached_by(new)) == ([], [0, 1])
 
 
-def test_shard_link_to_different_cluster_at_same_address_is_rejected(network: Network) -> None:
+def test_shard_refuses_to_connect_to_different_cluster_at_address_of_known_shard(network: Network) -> None:
     network.nodes["c:1"].shards.stop()
     network.add(2, "impostor", "c:1")
     network.run(3)
@@ -153,7 +157,7 @@ def test_shard_link_to_different_cluster_at_same_address_is_rejected(network: Ne
     assert "the cluster impostor" in network.home.map.problems[2]
 
 
-def test_shard_with_new_peer_address_updates_it_in_shard_plan(network: Network) -> None:
+def test_other_shards_reconnect_to_shard_whose_address_changed(network: Network) -> None:
     two = network.nodes["e:1"] = network.nodes.pop("c:1")
     two.members = [two.members[0]._replace(peer_address="e:1")]
     for link in two.shards.links.inbound:
@@ -163,7 +167,7 @@ def test_shard_with_new_peer_address_updates_it_in_shard_plan(network: Network) 
     assert reached_by(network.nodes["b:1"]) == [0, 2]
 
 
-def test_shard_plan_is_not_done_until_every_shard_reports_reaching_current_goal(network: Network) -> None:
+def test_rebalancing_is_not_finished_until_every_shard_confirms_latest_slot_map(network: Network) -> None:
     network.nodes["c:1"].driver.is_leader = False
     network.set_goal(ALL_AT_HOME, 0, 1)
     network.run(2)
@@ -182,7 +186,7 @@ def test_slot_maps_of_all_shards_are_updated_after_slot_move(network: Network) -
     assert all(node.map.owners == goal for node in network.nodes.values())
 
 
-def test_disabling_sharding_closes_shard_links_and_clears_reports() -> None:
+def test_disabling_sharding_closes_connections_between_shards_and_forgets_their_status() -> None:
     network = Network()
     network.prepare()
     new = network.add(1, "one", "b:1")
@@ -200,7 +204,9 @@ def test_node_started_with_data_of_another_shard_rejects_commands(network: Netwo
 
 
 @pytest.mark.parametrize("address", ["a:1", "b:1"])
-def test_separately_recovered_shard_has_no_links_to_other_shards(network: Network, address: str) -> None:
+def test_shard_recovered_as_separate_cluster_does_not_connect_to_its_former_peers(
+    network: Network, address: str
+) -> None:
     old = network.nodes[address]
     old.shards.stop()
     recovered = network.add(old.config.shard, "recovered", address)
@@ -213,7 +219,9 @@ def test_separately_recovered_shard_has_no_links_to_other_shards(network: Networ
 
 
 @pytest.mark.parametrize(("behind_ms", "waits"), [(0, False), (500, True), (5000, False)])
-def test_shard_delays_copying_plan_only_while_its_clock_is_slightly_behind(network: Network, behind_ms, waits) -> None:
+def test_shard_waits_to_apply_new_slot_map_only_while_its_clock_is_slightly_behind(
+    network: Network, behind_ms, waits
+) -> None:
     home, one = network.home, network.nodes["b:1"]
     one.replica.runner.wall_clock_ms = lambda: home.machine.clock.stamp_ms - behind_ms
     network.set_goal(ALL_AT_HOME, 0, 1)
@@ -246,7 +254,7 @@ def test_acl_and_config_changes_reach_every_shard_before_reply(network: Network)
     assert not any(node.replica.this_node.permissions.find(b"app") for node in network.nodes.values())
 
 
-def test_acl_change_missing_on_one_shard_returns_unknown_and_arrives_later(network: Network) -> None:
+def test_acl_change_that_misses_one_shard_returns_error_and_reaches_that_shard_later(network: Network) -> None:
     two = network.nodes["c:1"]
     two.driver.is_leader = False
     [error] = texts(network.home.say("ACL SETUSER app on", 6))
@@ -256,7 +264,7 @@ def test_acl_change_missing_on_one_shard_returns_unknown_and_arrives_later(netwo
     assert two.replica.this_node.permissions.find(b"app")
 
 
-def test_node_with_outdated_acl_users_does_not_relay_commands_to_other_shards(network: Network) -> None:
+def test_node_with_outdated_acl_users_does_not_forward_commands_to_other_shards(network: Network) -> None:
     stale = network.add(3, "three", "d:1")
     network.run(1)
     assert network.home.say("ACL SETUSER app on >secret +@all ~* &*", 0.3) == [OK]
@@ -273,7 +281,7 @@ def test_node_with_outdated_acl_users_does_not_relay_commands_to_other_shards(ne
     assert network.home.ask(b"GET", b"k") == b"1"
 
 
-def test_unidentified_shard_connection_is_closed_even_without_shard_plan() -> None:
+def test_connection_to_peer_port_that_never_identifies_its_shard_is_closed() -> None:
     network, receiver = Network(), Mock()
     network.dial("a:1", receiver)
     network.run(11)

@@ -43,7 +43,7 @@ def shards_that_both_have_slots():
 
 
 @pytest.mark.parametrize("line", ["REDAN.DELETERANGE {a} {a~ 0", "SPUBLISH a message"])
-def test_cached_request_id_reply_moves_with_slot_that_routes_its_command(line):
+def test_reply_saved_for_idempotency_key_moves_to_new_shard_with_its_slot(line):
     shards = shards_that_both_have_slots()
     source, target = shards
     source.say("SET {a}old 1")
@@ -57,7 +57,7 @@ def test_cached_request_id_reply_moves_with_slot_that_routes_its_command(line):
     assert target.say("GET {a}n") == [b"2"]
 
 
-def test_old_request_ids_arriving_with_moved_slot_do_not_evict_recent_ones(monkeypatch):
+def test_old_idempotency_keys_arriving_with_moved_slot_do_not_evict_recent_ones(monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 5)
     shards = shards_that_both_have_slots()
     source, target = shards
@@ -86,7 +86,7 @@ def test_slot_move_waits_if_any_member_has_unsafe_fsync_or_too_few_databases(sha
     assert reason in shards.movers[0].waiting_for
 
 
-def test_member_with_too_few_databases_stops_on_moved_slot_or_transaction():
+def test_node_stops_if_moved_slot_or_transaction_uses_database_that_it_lacks():
     shards = Shards()
     source = shards[0]
     source.say("SELECT 5", "SET a 1")
@@ -101,14 +101,14 @@ def test_member_with_too_few_databases_stops_on_moved_slot_or_transaction():
             apply(member, *commands)
 
 
-def test_feature_level_2_transaction_on_missing_database_replays_as_in_old_release():
+def test_transaction_on_missing_database_in_log_of_older_release_replays_as_it_did_then():
     member = Machine(TABLE, 4, Random)
     apply(member, raising(2))
     apply(member, encoded("REDAN.EXEC", "", 3, "SET", "a", 1, 2, "SELECT", 5, 3, "SET", "b", 1), encoded("SET", "c", 1))
     assert sorted(key for key, _value in member.databases[0].items()) == [b"a", b"c"]
 
 
-def test_relayed_transaction_is_rejected_if_owner_shard_lacks_the_database():
+def test_transaction_forwarded_to_other_shard_is_rejected_if_that_shard_lacks_the_database():
     network = Network()
     network.prepare()
     other = network.add(1, "one", "b:1", databases=32)
@@ -170,7 +170,7 @@ def test_shard_node_with_outdated_acl_users_cannot_change_users_or_settings():
     assert texts(client.taken()) == ["CLUSTERDOWN this node does not have the users of shard 0 yet"] * 2
 
 
-def test_shard_is_not_retired_on_report_older_than_its_last_slot_transfer():
+def test_shard_is_not_removed_until_it_confirms_that_its_last_slot_transfer_finished():
     network = Network()
     network.prepare()
     slow, leaving = network.add(1, "one", "b:1"), network.add(2, "two", "c:1")

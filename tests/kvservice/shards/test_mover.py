@@ -183,7 +183,7 @@ def test_slot_move_preserves_every_data_type_ttl_and_database_in_both_directions
         assert follower.has_same_slot(shard.machine, SLOT)
 
 
-def test_slot_transfer_data_is_identical_despite_key_order_and_expired_keys():
+def test_data_sent_for_moved_slot_does_not_depend_on_key_order_or_expired_keys():
     parcels_given = []
     for removes in (False, True):
         shards = Shards()
@@ -197,7 +197,7 @@ def test_slot_transfer_data_is_identical_despite_key_order_and_expired_keys():
     assert parcels_given[0] == parcels_given[1]
 
 
-def test_exception_while_encoding_slot_transfer_loses_no_keys_or_request_ids():
+def test_exception_while_encoding_moved_slot_loses_no_data_or_idempotency_keys():
     shards = Shards()
     source, target = shards
     source.say(*EVERY_TYPE)
@@ -243,7 +243,7 @@ def test_large_slot_is_exported_and_imported_incrementally(monkeypatch):
     assert len(target.machine.databases[0].large_slots) == 1
 
 
-def test_slot_handover_is_rejected_for_wrong_plan_owner_or_pending_transfer():
+def test_slot_move_is_rejected_if_it_contradicts_slot_map_or_another_move_is_running():
     shards = Shards(3)
     shards.plan({SLOT: 1, SLOT + 1: 1})
     source = shards[0]
@@ -289,7 +289,7 @@ def test_late_duplicate_or_mismatched_slot_transfer_chunks_change_nothing():
     assert (target.table.has_slots, source.say("GET a")) == (False, [b"newer"])
 
 
-def test_slot_move_never_makes_log_time_go_backwards_for_the_slot():
+def test_shard_does_not_take_over_slot_until_its_clock_reaches_that_of_previous_owner():
     shards = Shards()
     source, target = shards
     shards.plan({SLOT: 1})
@@ -339,7 +339,7 @@ def test_retry_after_slot_move_returns_original_reply_even_from_before_sharding(
         assert target.machine.tables.of(table).records() == source.machine.tables.of(table).records() != []
 
 
-def test_slot_handover_ends_watches_blocked_pops_subscriptions_and_client_caches():
+def test_moving_a_slot_ends_watches_blocked_pops_subscriptions_and_tracking_of_its_keys():
     shards = Shards(is_prepared=False)
     source = shards[0]
     mover_peer, popper, subscriber, tracker = (source.peer() for _ in range(4))
@@ -445,7 +445,7 @@ def test_slot_transfer_respects_size_limits_unless_it_has_only_one_slot():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_counters_stay_exact_across_slot_moves_with_lost_duplicate_and_late_calls(seed):
+def test_incr_counts_stay_exact_when_slot_move_messages_are_lost_duplicated_or_late(seed):
     rng, shards = Random(seed), Shards(3)
     keys = [f"k{number}" for number in range(6)]
     counts, old_calls = dict.fromkeys(keys, 0), []

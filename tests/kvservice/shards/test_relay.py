@@ -137,7 +137,7 @@ def test_commands_sent_after_cross_shard_command_wait_and_stay_in_order(cluster:
     assert client() == [OK, None, 2, b"x"]
 
 
-def test_command_relaying_is_enabled_only_while_several_shards_are_active() -> None:
+def test_commands_are_forwarded_between_shards_only_while_several_shards_are_active() -> None:
     cluster = Cluster(is_sharded=False)
     assert not cluster.home.replica.connections.has_other_shards
     cluster.move(b=1)
@@ -166,7 +166,7 @@ def test_incr_is_applied_exactly_once_while_its_slot_moves(cluster: Cluster, num
     assert replies == [*range(1, sent + 1)]
 
 
-def test_relayed_command_is_not_retried_after_later_command_on_same_slot_ran(cluster: Cluster) -> None:
+def test_forwarded_command_is_not_retried_once_later_command_on_same_slot_has_run(cluster: Cluster) -> None:
     relay, moved, answers = cluster.home.shards.relay, ErrorReply(Moved(str(slot_of(b"b")))), []
     table = cluster.home.machine.table
     relay.send = lambda _round, _shard, _commands, answered: answered([moved, OK])
@@ -176,7 +176,9 @@ def test_relayed_command_is_not_retried_after_later_command_on_same_slot_ran(clu
     assert [answers[0].cause.resp_prefix, answers[1]] == ["TRYAGAIN", OK]
 
 
-def test_shard_link_loss_makes_writes_unknown_and_retries_reads(cluster: Cluster) -> None:
+def test_losing_connection_to_other_shard_retries_reads_and_reports_writes_as_possibly_applied(
+    cluster: Cluster,
+) -> None:
     client = cluster.client()
     client.send("INCR b", "GET b", "INCR c")
     cluster.cut(1)
@@ -192,7 +194,7 @@ def test_unreachable_shard_fails_only_commands_on_its_keys(cluster: Cluster) -> 
     assert client(seconds=2) == ["CLUSTERDOWN", OK]
 
 
-def test_relayed_transaction_waits_until_owner_shard_serves_again(cluster: Cluster) -> None:
+def test_transaction_forwarded_to_unavailable_shard_waits_until_it_serves_again(cluster: Cluster) -> None:
     client, status = cluster.client(), cluster.by_number[1].replica.status
     status.refusal = ShuttingDown()
     assert client("MULTI", "INCR b", "EXEC", seconds=0.3) == []
@@ -212,7 +214,9 @@ def test_exec_on_any_shard_runs_only_if_watched_key_is_unchanged(cluster: Cluste
 
 
 @pytest.mark.parametrize("event", ["cut", "move", "move and back", "cut and watch more"])
-def test_exec_aborts_if_shard_link_dropped_or_slot_moved_after_watch(cluster: Cluster, event: str) -> None:
+def test_exec_aborts_if_connection_to_other_shard_dropped_or_slot_moved_after_watch(
+    cluster: Cluster, event: str
+) -> None:
     client = cluster.client()
     client("WATCH b")
     if event.startswith("cut"):
@@ -296,7 +300,7 @@ def test_blocked_client_survives_repeated_short_outages_of_owner_shard(cluster: 
     assert client() == [[b"b", b"x"]]
 
 
-def test_blocking_xread_misses_no_entry_added_while_shard_link_is_down(cluster: Cluster) -> None:
+def test_blocking_xread_misses_no_entry_added_while_shards_are_disconnected(cluster: Cluster) -> None:
     reader = cluster.client()
     cluster.client(1)("XADD b 1 f old")
     reader("XREAD BLOCK 0 STREAMS b $")
@@ -311,7 +315,7 @@ def test_blocking_xread_misses_no_entry_added_while_shard_link_is_down(cluster: 
 
 @pytest.mark.parametrize("key", "ab")
 @pytest.mark.parametrize(("how", "reply"), [("TIMEOUT", NULL_ARRAY), ("ERROR", "UNBLOCKED")])
-def test_client_unblock_ends_blpop_relayed_to_another_shard(
+def test_client_unblock_ends_blpop_forwarded_to_other_shard(
     cluster: Cluster, key: str, how: str, reply: object
 ) -> None:
     client = cluster.client()
@@ -329,7 +333,9 @@ def test_element_popped_on_other_shard_before_client_unblock_is_delivered(cluste
 
 
 @pytest.mark.parametrize("event", ["disconnect", "cut"])
-def test_relayed_blpop_consumes_nothing_after_disconnect_or_link_loss(cluster: Cluster, event: str) -> None:
+def test_blpop_forwarded_to_other_shard_pops_nothing_after_client_or_shard_disconnects(
+    cluster: Cluster, event: str
+) -> None:
     client = cluster.client()
     client("BLPOP b 0")
     if event == "cut":
@@ -364,7 +370,7 @@ def test_popped_element_is_put_back_if_client_disconnects_before_delivery(
     assert (client(), any(cluster.home.shards.relay._sent.values())) == ([], False)
 
 
-def test_elements_popped_for_clients_of_unreachable_relay_node_are_put_back(cluster: Cluster) -> None:
+def test_popped_elements_are_put_back_if_node_that_forwarded_the_blpop_is_unreachable(cluster: Cluster) -> None:
     clients, owner = [cluster.client(), cluster.client()], cluster.client(1)
     assert [client("BLPOP b 0") for client in clients] == [[], []]
     cluster.silent.add("b:1")
@@ -402,7 +408,7 @@ def test_blocking_command_timeout_keeps_counting_across_slot_moves(line: str) ->
         assert 100_000 - (cluster.home.now_s - since_s) * 1000 <= left_ms <= 100_001 - waited_ms
 
 
-def test_write_in_flight_to_retiring_shard_is_resent_to_new_owner(cluster: Cluster) -> None:
+def test_write_in_flight_to_shard_being_removed_is_resent_to_new_owner_of_its_slot(cluster: Cluster) -> None:
     client, links, late = cluster.client(), cluster.home.shards.links, []
     link = links.to(2)
     send, link.send = link.send, lambda *it: late.append(it) if it[0] == REQUEST else send(*it)
@@ -416,7 +422,7 @@ def test_write_in_flight_to_retiring_shard_is_resent_to_new_owner(cluster: Clust
     assert (links.to(2), cluster.home.map.problems) == (None, {})
 
 
-def test_request_id_is_applied_once_across_shard_nodes_and_slot_moves(cluster: Cluster) -> None:
+def test_write_with_idempotency_key_is_applied_once_when_retried_across_shards_and_slot_moves(cluster: Cluster) -> None:
     table = cluster.home.machine.table
     command = request_ids.wrapped(table, b"id", [b"INCR", b"b"])
     for number in range(3):
@@ -427,7 +433,7 @@ def test_request_id_is_applied_once_across_shard_nodes_and_slot_moves(cluster: C
         cluster.move(b=number)
 
 
-def test_relayed_script_runs_with_permissions_and_database_of_its_caller(cluster: Cluster) -> None:
+def test_script_forwarded_to_other_shard_runs_with_permissions_and_database_of_its_caller(cluster: Cluster) -> None:
     client = cluster.client(2)
     assert cluster.client()("ACL SETUSER reader on nopass ~* +@all -set", seconds=1) == [OK]
     client("AUTH reader x", "SELECT 4", "INCR b")
@@ -437,7 +443,7 @@ def test_relayed_script_runs_with_permissions_and_database_of_its_caller(cluster
     assert cluster.by_number[1].machine.databases[4].get(b"b") == 1
 
 
-def test_relayed_blpop_fails_with_noperm_when_permission_is_revoked(cluster: Cluster) -> None:
+def test_blpop_forwarded_to_other_shard_fails_with_noperm_when_permission_is_revoked(cluster: Cluster) -> None:
     admin, client = cluster.client(), cluster.client(2)
     admin("ACL SETUSER worker on nopass ~* +@all", seconds=1)
     assert client("AUTH worker x", "BLPOP b 0") == [OK]
@@ -468,7 +474,7 @@ def test_client_with_tracked_keys_is_disconnected_when_cluster_becomes_sharded(
     assert client.session.is_closed == is_closed
 
 
-def test_tracking_optin_on_sharded_plain_port_works_until_client_caching_yes(cluster: Cluster) -> None:
+def test_sharded_cluster_disconnects_non_cluster_client_that_opts_in_to_caching_a_key(cluster: Cluster) -> None:
     client = cluster.client()
     assert client("CLIENT TRACKING ON BCAST PREFIX optin") == ["ERR"]
     assert client("CLIENT TRACKING ON OPTIN", "SET b 1", "GET b") == [OK, OK, b"1"]
@@ -476,7 +482,7 @@ def test_tracking_optin_on_sharded_plain_port_works_until_client_caching_yes(clu
     assert client.session.is_closed
 
 
-def test_relayed_stale_read_needs_no_leader_on_owner_shard(cluster: Cluster) -> None:
+def test_stale_read_forwarded_to_other_shard_works_while_that_shard_has_no_leader(cluster: Cluster) -> None:
     client = cluster.client()
     client("SET b 1")
     cluster.by_number[1].driver.reads_at_once = False
@@ -487,7 +493,7 @@ def test_relayed_stale_read_needs_no_leader_on_owner_shard(cluster: Cluster) -> 
 
 
 @pytest.mark.parametrize(("stale_shard", "replies"), [(0, [b"1"]), (1, [])])
-def test_relayed_read_uses_read_mode_of_node_that_client_is_connected_to(
+def test_read_forwarded_to_other_shard_uses_consistency_setting_of_forwarding_node(
     cluster: Cluster, stale_shard: int, replies
 ) -> None:
     cluster.client()("SET b 1")
@@ -505,7 +511,7 @@ def test_shard_at_maxmemory_rejects_only_writes_to_its_own_keys(cluster: Cluster
     assert cluster.client()("SET a 1", "SET b 1") == cluster.client(2)("SET a 1", "SET b 1") == ["OOM", OK]
 
 
-def test_command_is_not_relayed_to_other_shard_after_its_deadline(cluster: Cluster) -> None:
+def test_command_is_not_forwarded_to_other_shard_after_its_deadline(cluster: Cluster) -> None:
     client, status = cluster.client(), cluster.by_number[1].replica.status
     client.session.due_s, status.refusal = cluster.home.now_s + 0.2, ShuttingDown()
     assert client("SET b 1", "SET c 1", seconds=0.5) == [DeadlinePassed.resp_prefix, OK]
@@ -521,14 +527,14 @@ def test_grpc_batch_partly_applied_by_one_shard_is_not_resubmitted() -> None:
     assert batch._resubmit.called
 
 
-def test_large_relayed_commands_and_replies_are_sent_in_pieces(
+def test_large_commands_and_replies_are_sent_between_shards_in_pieces(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(relay_messages, "PIECE_BYTES", 7)
     assert cluster.client()(f"SET b {'x' * 100}", "GET b") == [OK, b"x" * 100]
 
 
-def test_relayed_reply_exceeding_client_memory_of_owner_shard_returns_unknown(
+def test_forwarded_command_returns_error_if_its_reply_exceeds_buffer_limit_of_other_shard(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ClientBuffers, "bytes_max", 5000)
@@ -539,19 +545,19 @@ def test_relayed_reply_exceeding_client_memory_of_owner_shard_returns_unknown(
     assert client("GET b", "INCR {b}2") == ["UNKNOWN", 2]
 
 
-def test_unencodable_relayed_reply_fails_only_its_own_request(cluster: Cluster) -> None:
+def test_reply_that_cannot_be_encoded_for_other_shard_fails_only_its_own_request(cluster: Cluster) -> None:
     client = cluster.client()
     script = b"redis.call('INCR', KEYS[1]) local t = 1 for i = 1, 5000 do t = {map = {a = t}} end return t"
     cluster.home.connections.submit(client.session, [[b"EVAL", script, b"1", b"b"]], None)
     assert client("GET b", seconds=0.1) == ["UNKNOWN", b"1"]
 
 
-def test_shard_link_with_full_send_queue_returns_tryagain(cluster: Cluster) -> None:
+def test_command_returns_tryagain_when_send_queue_to_other_shard_is_full(cluster: Cluster) -> None:
     cluster.home.shards.links.to(1).stream.queued_bytes = relay_messages.QUEUED_BYTES_MAX + 1
     assert cluster.client()("SET b 1", "SET c 1") == ["TRYAGAIN", OK]
 
 
-def test_cluster_port_serves_own_slots_and_returns_moved_for_others(cluster: Cluster) -> None:
+def test_cluster_mode_port_serves_own_slots_and_returns_moved_for_others(cluster: Cluster) -> None:
     client = cluster.client(1, Routing.REDIRECTED)
     assert client("SET b 1", "SET a 1", "GET b", "MULTI", "GET c", "EXEC") == [
         OK,
@@ -563,7 +569,7 @@ def test_cluster_port_serves_own_slots_and_returns_moved_for_others(cluster: Clu
     ]
 
 
-def test_cluster_port_holds_command_for_slot_that_is_about_to_arrive(cluster: Cluster) -> None:
+def test_command_on_cluster_mode_port_waits_if_its_slot_is_about_to_move_to_this_shard(cluster: Cluster) -> None:
     source, client = cluster.by_number[1], cluster.client(2, Routing.REDIRECTED)
     source.replica.status.refusal = ShuttingDown()
     cluster.plan(b=2)

@@ -22,11 +22,11 @@ def map_of_shard_1() -> tuple[ShardTable, ShardMap]:
     return table, shard_map
 
 
-def test_unclaimed_slots_are_mapped_by_plan_but_never_to_local_shard() -> None:
+def test_slot_with_no_announced_owner_is_routed_by_slot_map_but_never_to_local_shard() -> None:
     assert [*map_of_shard_1()[1].owners[:5]] == [0, 0, 2, 2, 0]
 
 
-def test_slot_claim_with_highest_epoch_wins_in_any_arrival_order() -> None:
+def test_announcement_of_slot_owner_with_highest_epoch_wins_in_any_arrival_order() -> None:
     news = [(0, [Claim(0, SLOTS - 1, 0, 5)]), (2, [Claim(2, 3, 2, 6)]), (0, [Claim(3, 4, 0, 7), Claim(0, 0, 1, 8)])]
     for order in permutations(news):
         _table, shard_map = map_of_shard_1()
@@ -35,7 +35,7 @@ def test_slot_claim_with_highest_epoch_wins_in_any_arrival_order() -> None:
         assert [*shard_map.owners[:5]] == [1, 0, 2, 0, 0]
 
 
-def test_late_slot_claim_does_not_restore_slot_that_local_shard_gave_away() -> None:
+def test_delayed_announcement_of_slot_owner_does_not_return_slot_to_shard_that_gave_it_away() -> None:
     table, shard_map = map_of_shard_1()
     table.owned[2], table.epochs[2] = 1, 6
     table.changed()
@@ -46,7 +46,7 @@ def test_late_slot_claim_does_not_restore_slot_that_local_shard_gave_away() -> N
     assert shard_map.owner_of(2) == 2
 
 
-def test_slot_claim_counts_only_while_its_shards_are_in_the_plan() -> None:
+def test_announcement_of_slot_owner_is_ignored_if_it_involves_unknown_or_replaced_shard() -> None:
     table, shard_map = map_of_shard_1()
     shard_map.claimed(2, [Claim(9, 9, 3, 6), Claim(10, 10, 2, 6)])
     assert [*shard_map.owners[9:11]] == [0, 2]

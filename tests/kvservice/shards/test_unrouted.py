@@ -81,14 +81,14 @@ class Lagging(Cluster):
     ],
     ids=["keys", "wrapped", "dbsize", "keys of all", "flush", "script"],
 )
-def test_follower_with_outdated_shard_plan_serves_commands_for_all_shards(
+def test_follower_with_outdated_slot_map_serves_commands_for_all_shards(
     known: str, lines: list[str], replies: list
 ) -> None:
     cluster = Lagging()
     assert cluster.replies_to(cluster.lag_behind_an_add(known), *lines) == replies
 
 
-def test_commands_before_a_select_are_repeated_in_their_own_database() -> None:
+def test_pipelined_commands_rerouted_to_new_shard_run_in_database_selected_when_sent() -> None:
     cluster = Lagging()
     client = cluster.lag_behind_an_add("one shard")
     lines = ["INCR b", "SELECT 1", "INCR c", "SELECT 2", "GET b"]
@@ -105,7 +105,7 @@ def test_flushdb_before_a_select_empties_only_its_own_database() -> None:
     assert cluster.client()("GET a", "GET b", "SELECT 1", "GET a", "GET b") == [None, None, OK, b"4", b"5"]
 
 
-def test_scan_through_follower_with_outdated_shard_plan_finds_every_key() -> None:
+def test_scan_through_follower_with_outdated_slot_map_finds_every_key() -> None:
     cluster = Lagging()
     client, cursor, found = cluster.lag_behind_an_add("one shard"), b"", []
     while cursor != b"0":
@@ -115,18 +115,18 @@ def test_scan_through_follower_with_outdated_shard_plan_finds_every_key() -> Non
 
 
 @pytest.mark.parametrize(("line", "error"), [("FLUSHALL", "UNKNOWN"), ("DBSIZE", "TRYAGAIN")])
-def test_all_shard_command_is_not_retried_after_later_write_has_run(line: str, error: str) -> None:
+def test_command_spanning_all_shards_is_not_retried_once_later_pipelined_write_has_run(line: str, error: str) -> None:
     cluster = Lagging()
     assert cluster.replies_to(cluster.lag_behind_an_add("one shard"), line, "SET {a}2 5") == [error, OK]
     assert cluster.client()("GET {a}2") == [b"5"]
 
 
-def test_follower_that_never_receives_shard_plan_returns_tryagain() -> None:
+def test_follower_that_never_receives_slot_map_returns_tryagain() -> None:
     client = Lagging().lag_behind_an_add("no plan")
     assert client("INCR b", "INCR a", seconds=3) == ["TRYAGAIN", 2]
 
 
-def test_client_waiting_for_shard_plan_does_not_disturb_replies_of_other_client() -> None:
+def test_client_waiting_for_slot_map_does_not_disturb_replies_of_other_client() -> None:
     cluster = Lagging()
     assert cluster.lag_behind_an_add("no plan")("INCR b") == []
     assert Client(cluster.follower, Routing.RELAYED)("ECHO x", "SELECT 1") == [b"x", OK]
@@ -144,7 +144,7 @@ def test_lagging_follower_returns_moved_only_once_it_knows_the_slot_owner() -> N
     assert (type(moved.cause), value) == (Moved, b"1")
 
 
-def test_reads_pending_while_shard_is_added_cover_all_shards() -> None:
+def test_reads_that_are_waiting_while_shard_is_added_still_see_keys_of_all_shards() -> None:
     cluster = Cluster(is_sharded=False)
     client, node = cluster.client(), cluster.home.driver
     client("SET a 1", "SET b 2")
@@ -158,7 +158,9 @@ def test_reads_pending_while_shard_is_added_cover_all_shards() -> None:
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
-def test_writes_batched_by_compiled_resp_server_are_rerouted_after_slot_move(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_queued_by_c_extension_reach_new_owner_if_their_slot_moves_before_they_run(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = Cluster()
     monkeypatch.setattr(connection, "denies", lambda _config, _address: False)
     monkeypatch.setattr(paired_nodes, "FakeNode", lambda **_settings: cluster.home)

@@ -134,7 +134,7 @@ async def test_debug_reload_fails_if_reloaded_ttl_differs() -> None:
     assert isinstance(replies[0], ErrorReply)
 
 
-async def test_debug_reload_fails_if_state_digests_differ() -> None:
+async def test_debug_reload_fails_if_data_checksum_differs_after_reload() -> None:
     node = ReloadNode()
     node.write("SET k text")
 
@@ -149,7 +149,7 @@ async def test_debug_reload_fails_if_state_digests_differ() -> None:
     assert "digests" in str(replies[0].cause)
 
 
-async def test_debug_reload_fails_if_state_is_replaced_during_reload() -> None:
+async def test_debug_reload_fails_if_snapshot_from_leader_replaces_data_meanwhile() -> None:
     node = ReloadNode()
     node.write("SET k text")
 

@@ -86,7 +86,7 @@ async def test_recovery_loads_newest_snapshot_and_removes_unfinished_ones() -> N
     assert leftover not in disk.files()
 
 
-async def test_snapshot_restores_membership_request_ids_and_digest() -> None:
+async def test_snapshot_restores_membership_idempotency_keys_and_data_checksum() -> None:
     disk = FaultyDisk()
     ours = filled(10)
     ours.configuration = b"members"
@@ -107,7 +107,7 @@ async def test_snapshot_restores_membership_request_ids_and_digest() -> None:
     assert machine.digests.checkpoint() == ours.digests.checkpoint()
 
 
-async def test_snapshot_with_wrong_content_digest_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_snapshot_with_wrong_content_checksum_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = FaultyDisk()
     with monkeypatch.context() as patch:
         patch.setattr(SnapshotWalk, "digest", property(lambda _walk: 1, lambda _walk, _value: None), raising=False)
@@ -205,7 +205,7 @@ class Replaying:
             await asyncio.sleep(0)
 
 
-async def test_single_node_log_replay_returns_once_it_is_leader_and_all_is_applied(
+async def test_single_node_finishes_startup_once_it_is_leader_and_has_applied_whole_log(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(recovery, "PROGRESS_SECONDS", 0.0)
@@ -221,7 +221,7 @@ async def test_single_node_log_replay_returns_once_it_is_leader_and_all_is_appli
     assert replaying.machine.clock.stamp_ms == 1500, "the no-op is not stamped before the entries it follows"
 
 
-async def test_log_replay_returns_if_node_is_stopped() -> None:
+async def test_log_replay_ends_when_node_is_stopped() -> None:
     replaying = Replaying(5)
     replaying.node.start()
     replaying.node.stop()
@@ -230,7 +230,7 @@ async def test_log_replay_returns_if_node_is_stopped() -> None:
     assert not replaying.node.is_replayed
 
 
-def test_raft_core_starts_with_term_vote_and_log_end_from_disk() -> None:
+def test_raft_starts_with_term_vote_and_last_log_index_from_disk() -> None:
     raft = recovery.new_raft("n7", LogEnd(9, 4, HardState(5, "n7"), 0), 3)
     assert (raft.name, raft.configuration.voters, raft.term, raft.vote) == ("n7", ("n7",), 5, "n7")
     assert (raft.log.last_index, raft.log.last_term, raft.log.applied, raft.log.committed) == (9, 4, 3, 3)

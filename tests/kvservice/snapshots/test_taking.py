@@ -162,7 +162,7 @@ async def test_recovery_fails_if_all_snapshots_are_corrupt_and_log_is_purged() -
         await node.loaded()
 
 
-async def test_snapshot_starts_when_log_grows_by_snapshot_every_bytes() -> None:
+async def test_snapshot_starts_when_log_has_grown_by_configured_number_of_bytes() -> None:
     node = FakeNode(snapshot_every_bytes=10_000, snapshot_every_seconds=0)
     node.write("SET k v")
     node.snapshots.start_if_due()
@@ -227,7 +227,7 @@ async def test_log_growth_from_noop_entries_triggers_snapshot() -> None:
     assert node.indexes == [1000]
 
 
-async def test_snapshot_step_durations_are_reported_and_longest_is_tracked() -> None:
+async def test_time_that_snapshot_blocks_event_loop_is_reported_to_latency_monitor() -> None:
     node = FakeNode()
     for number in range(3000):
         node.write(f"SET k{number} {number}")
@@ -269,7 +269,7 @@ async def test_second_save_during_snapshot_is_rejected_with_redis_error() -> Non
     await until(lambda: first.is_resolved)
 
 
-async def test_snapshot_received_during_local_snapshot_remains_the_newest() -> None:
+async def test_snapshot_from_leader_is_not_superseded_by_local_snapshot_that_started_earlier() -> None:
     node = FakeNode()
     node.write("SET k v")
     pending = node.snapshots.save()
@@ -388,7 +388,7 @@ async def test_old_keyspace_is_freed_only_after_long_running_reads_finish() -> N
     assert content(node.machine)[0] == []
 
 
-async def test_snapshot_steps_lengthen_as_log_grows_and_reset_for_next_snapshot() -> None:
+async def test_running_snapshot_gets_longer_time_slices_as_log_grows() -> None:
     node, slices = FakeNode(snapshot_every_bytes=40_000), []
     for _ in range(2):
         pending = node.snapshots.save()

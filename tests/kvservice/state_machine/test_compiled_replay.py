@@ -52,7 +52,7 @@ def compare(called, compiled, stamp_ms, commands):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("level", "seed"), [(OLDEST_LEVEL, 0), (2, 1), *[(NEWEST_LEVEL, seed) for seed in range(3)]])
-def test_compiled_log_replay_matches_running_commands_one_by_one(level, seed):
+def test_log_replay_in_c_extension_gives_same_result_as_running_commands_one_by_one(level, seed):
     called, compiled = at_level(level), at_level(level)
     entries, stamp_ms = Entries(called.machine, seed), START_MS
     for _ in range(400):
@@ -61,14 +61,14 @@ def test_compiled_log_replay_matches_running_commands_one_by_one(level, seed):
         compare(called, compiled, stamp_ms, [each for each in commands if not each[0].startswith(b"REDAN.NEEDS")])
 
 
-def test_compiled_replay_serves_blocked_clients_after_transaction_not_within_it():
+def test_log_replay_in_c_extension_serves_blocked_clients_only_after_transaction_ends():
     called, compiled = at_level(NEWEST_LEVEL), at_level(NEWEST_LEVEL)
     compare(called, compiled, START_MS, [words("REDAN.WAIT.BLPOP n/1/1 0 BLPOP jobs 0")])
     transaction = [b"REDAN.EXEC.GROWING", b"", *words("3 RPUSH jobs late 3 LPUSH jobs early")]
     assert replayed(compiled, START_MS, [transaction])["told"] == [(b"n/1/1", b"*2\r\n$4\r\njobs\r\n$5\r\nearly\r\n")]
 
 
-def test_compiled_replay_falls_back_to_python_at_command_with_many_arguments():
+def test_log_replay_switches_from_c_extension_to_python_for_command_with_many_arguments():
     called, compiled = at_level(NEWEST_LEVEL), at_level(NEWEST_LEVEL)
     long = [b"RPUSH", b"list", *[b"%d" % number for number in range(2000)]]
     compare(called, compiled, START_MS, [words("SELECT 1"), words("incr a"), long, words("iNcR a"), words("LPOP list")])

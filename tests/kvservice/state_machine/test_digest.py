@@ -100,7 +100,9 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_state_digest_matches_on_leader_follower_and_snapshot_restored_node(seed: int, small_bounds: None) -> None:
+def test_data_checksum_is_equal_on_leader_follower_and_node_restored_from_snapshot(
+    seed: int, small_bounds: None
+) -> None:
     rng = random.Random(seed)
     proposer, follower, late = Replica(), Replica(), Replica()
     stamp_ms = START_MS
@@ -143,7 +145,7 @@ def additional(db: Database, _key: bytes) -> None:
 
 
 @pytest.mark.parametrize("change", [other_value, other_type, other_deadline, missing, additional])
-def test_state_digest_detects_single_differing_key_within_one_full_scan(
+def test_data_checksum_detects_single_key_that_differs_between_nodes_within_one_full_scan(
     change: Callable[[Database, bytes], None],
 ) -> None:
     good, bad = Replica(), Replica()
@@ -161,7 +163,7 @@ def test_state_digest_detects_single_differing_key_within_one_full_scan(
     assert good.machine.digests.compare(*newest) is False
 
 
-def test_state_digest_detects_differing_key_at_once_if_checkpoint_entry_writes_it() -> None:
+def test_data_checksum_detects_key_that_differs_between_nodes_when_that_key_is_written() -> None:
     good, bad = Replica(), Replica()
     for replica in (good, bad):
         replica.apply(1, START_MS, encode_commands([[b"SET", b"k", b"1"]]))
@@ -174,7 +176,7 @@ def test_state_digest_detects_differing_key_at_once_if_checkpoint_entry_writes_i
 @pytest.mark.parametrize(
     "second", [(2, START_MS, b""), (2, START_MS, b"*1\r\n$7\r\nFLUSHDB\r\n"), (2, START_MS + 1, b"")]
 )
-def test_state_digest_depends_on_every_log_entry(second: tuple[int, int, bytes]) -> None:
+def test_data_checksum_depends_on_every_log_entry(second: tuple[int, int, bytes]) -> None:
     one, other = Replica(), Replica()
     for replica in (one, other):
         replica.apply(1, START_MS, b"")
@@ -183,7 +185,7 @@ def test_state_digest_depends_on_every_log_entry(second: tuple[int, int, bytes])
     assert one.digest != other.digest
 
 
-def test_state_digest_detects_write_that_failed_on_only_one_node() -> None:
+def test_data_checksum_detects_write_that_failed_on_only_one_node() -> None:
     good, bad = Replica(), Replica()
     bad.machine.databases[0].set(b"k", b"no number")
     for replica in (good, bad):
@@ -195,7 +197,7 @@ def test_state_digest_detects_write_that_failed_on_only_one_node() -> None:
 @pytest.mark.parametrize(
     "line", ["INCR k", "APPEND k 00", "GETSET k 0", "GETDEL k", "SET k 0 NX", "DEL k", "SET k 0 GET", "MSETNX k 1"]
 )
-def test_state_digest_detects_write_whose_reply_differs_on_one_node(line: str) -> None:
+def test_data_checksum_detects_write_whose_reply_differs_on_one_node(line: str) -> None:
     good, bad = Replica(), Replica()
     for replica, number in ((good, 1), (bad, 20)):
         if replica is bad or not line.startswith(("SET k 0 NX", "DEL", "MSETNX")):
@@ -205,7 +207,7 @@ def test_state_digest_detects_write_whose_reply_differs_on_one_node(line: str) -
     assert good.digest != bad.digest
 
 
-def test_last_entry_before_idle_period_becomes_digest_checkpoint() -> None:
+def test_data_checksum_is_recorded_for_last_write_before_node_goes_idle() -> None:
     replica = Replica()
     digests = replica.machine.digests
     digests.mark(0)
@@ -221,7 +223,7 @@ def test_last_entry_before_idle_period_becomes_digest_checkpoint() -> None:
     assert digests.checkpoint() == (4, replica.digest)
 
 
-def test_digest_comparison_gives_no_verdict_for_discarded_or_future_checkpoints() -> None:
+def test_data_checksum_of_peer_is_not_compared_if_its_log_index_is_too_old_or_not_reached() -> None:
     replica = Replica()
     digests = replica.machine.digests
     assert digests.checkpoint() is None
@@ -236,7 +238,7 @@ def test_digest_comparison_gives_no_verdict_for_discarded_or_future_checkpoints(
     assert digests.compare(10_000, 0) is None, "not reached"
 
 
-def test_digest_checkpoints_are_taken_once_per_second() -> None:
+def test_data_checksum_is_recorded_once_per_second() -> None:
     replica = Replica()
     seen = set()
     for index in range(1, 1001):
@@ -246,7 +248,7 @@ def test_digest_checkpoints_are_taken_once_per_second() -> None:
 
 
 @pytest.mark.parametrize("chain", [None, digest.ChainState(1, 2, 3, 4, 5), digest.ChainState(1, 2, 3, 4, 5, 99)])
-def test_missing_or_incompatible_snapshot_digest_is_neither_reported_nor_compared(
+def test_node_reports_no_data_checksum_after_loading_snapshot_without_compatible_one(
     chain: digest.ChainState | None,
 ) -> None:
     replica = Replica()
@@ -257,7 +259,7 @@ def test_missing_or_incompatible_snapshot_digest_is_neither_reported_nor_compare
     assert replica.machine.digests.compare(11, replica.digest) is None
 
 
-def test_state_digest_sampling_eventually_covers_middle_of_large_value() -> None:
+def test_data_checksum_eventually_covers_middle_of_large_value() -> None:
     size = 5 * digest.SAMPLE_BYTES
     good, bad = Replica(), Replica()
     for replica in (good, bad):
@@ -272,7 +274,7 @@ def test_state_digest_sampling_eventually_covers_middle_of_large_value() -> None
     assert good.digest != bad.digest
 
 
-def test_state_digest_reads_bounded_number_of_keys_per_step(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_checksum_reads_limited_number_of_keys_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = Replica()
     payload = encode_commands([[b"SET", b"{tag}%d" % number, b"v"] for number in range(20_000)])
     replica.apply(1, START_MS, payload)

@@ -166,7 +166,7 @@ BESIDE_SCRIPTS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_script_writes_are_invisible_until_commit_and_then_match_follower_replay(seed):
+def test_script_writes_are_invisible_until_committed_and_then_equal_on_leader_and_follower(seed):
     assert any(name.startswith("redone") for name in run_seed(seed))
 
 
@@ -186,7 +186,7 @@ def undo_and_redo(leader, follower, args):
 
 @pytest.mark.parametrize("name", sorted(name for name in LOGGED if not name.startswith("redan.")))
 @pytest.mark.slow
-def test_every_write_command_in_script_is_undone_exactly_and_redone_like_replay(name):
+def test_every_write_command_in_script_can_be_rolled_back_and_reapplied_exactly(name):
     leader, follower = Observed(new_machine()), Observed(new_machine())
     entries, spec, successes = Entries(leader.machine, name), LOGGED[name], 0
     for filling, calls in entries.calls_of(name):
@@ -200,7 +200,7 @@ def test_every_write_command_in_script_is_undone_exactly_and_redone_like_replay(
     check_expiry_index(leader.machine)
 
 
-def test_paused_script_command_is_invisible_and_can_be_dropped_or_finished():
+def test_partly_executed_write_in_script_is_invisible_until_it_is_finished_and_committed():
     for is_dropped in (True, False):
         leader = Observed(new_machine())
         machine, slices = leader.machine, Sliced(lambda: True)
@@ -247,7 +247,7 @@ def test_uncommitted_flushdb_and_swapdb_in_script_are_undone_and_reapplied(seed)
     )
 
 
-def test_script_entry_is_replayed_if_state_was_repaired_after_script_ran():
+def test_script_writes_are_recomputed_if_snapshot_replaces_data_before_they_commit():
     diverged, sound = Observed(new_machine()), Observed(new_machine())
     diverged.apply(START_MS, [words("INCRBY n 100")])
     sound.apply(START_MS, [words("INCRBY n 1")])
@@ -297,7 +297,7 @@ def test_leader_applies_committed_script_writes_without_running_them_again(monke
     assert (machine.databases[0].get(b"n"), machine.databases[0].expiry_of(b"z")) == (1, START_MS + 100)
 
 
-def test_undo_journal_rejects_change_to_key_that_was_not_saved_first():
+def test_undo_log_rejects_write_to_key_whose_old_value_was_not_recorded():
     machine = new_machine()
     db, journal = machine.databases[0], Journal(machine.databases)
     journal.enter()

@@ -73,7 +73,7 @@ def has_same_values(ours: Database, theirs: Database) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("way", ["replay", "set_all"])
-def test_compiled_sets_leave_same_state_and_counters_as_python_fallback(seed: int, way: str) -> None:
+def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(seed: int, way: str) -> None:
     rng = random.Random(seed)
     machine = Machine(TABLE, 1, random.Random)
     machine.begin_entry(1, 1, 1000, b"")
@@ -102,7 +102,7 @@ def test_compiled_sets_leave_same_state_and_counters_as_python_fallback(seed: in
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_compiled_deletes_leave_same_state_counters_and_ttls_as_python_fallback(seed: int) -> None:
+def test_deletes_leave_same_data_counters_and_ttls_in_c_extension_and_python(seed: int) -> None:
     rng = random.Random(seed)
     clock = Clock()
     clock.now_ms = clock.stamp_ms = 1000
@@ -146,7 +146,7 @@ class Watch:
         self.told.add(key)
 
 
-def test_compiled_writes_notify_watcher_only_for_watched_keys_and_prefixes() -> None:
+def test_writes_in_c_extension_notify_watcher_only_for_watched_keys_and_prefixes() -> None:
     db = Database(0, Clock())
     db.set(b"{t}first", b"v")
     db.saver = db.watches = watch = Watch()

@@ -45,7 +45,7 @@ def digests_after(lines, slice_keys, buckets=()):
         ("XREADGROUP GROUP g c STREAMS stream >", [b"stream"]),
     ],
 )
-def test_ctl_diff_digests_find_only_the_differing_key_with_any_step_size(line, keys):
+def test_checksums_for_comparing_nodes_identify_exactly_the_key_that_differs(line, keys):
     ours, theirs = digests_after([], 5000).sums, digests_after([line], 70).sums
     buckets = [bucket for bucket, found in enumerate(ours) if found != theirs[bucket]]
     assert len(buckets) == len(keys)

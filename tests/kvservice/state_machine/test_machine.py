@@ -46,7 +46,7 @@ def test_installing_snapshot_replaces_all_replicated_state() -> None:
     assert ours.databases[0].get(b"a") == 2, "the request was answered before"
 
 
-def test_installing_snapshot_frees_old_keys_lazily_and_keeps_access_tracking() -> None:
+def test_installing_snapshot_frees_old_keys_in_background() -> None:
     ours = machine_with("SET old 1")
     access = ours.databases[0].access = AccessTable(START_MS)
     ours.replace_by(machine_with("SET a 1"))
@@ -58,7 +58,7 @@ def test_installing_snapshot_frees_old_keys_lazily_and_keeps_access_tracking() -
     assert ours.databases[0].key_count == 1
 
 
-def test_running_snapshot_keeps_old_state_when_state_machine_is_replaced() -> None:
+def test_running_snapshot_still_saves_old_data_after_another_snapshot_is_installed() -> None:
     ours = machine_with("SET old 1")
     walk = ours.begin_walk()
     ours.replace_by(machine_with("SET a 1", "SET b 2"))
@@ -70,7 +70,7 @@ def test_running_snapshot_keeps_old_state_when_state_machine_is_replaced() -> No
     assert dict(other.databases[0].items()) == {b"old": 1}
 
 
-def test_adopting_reloaded_state_preserves_key_idle_times_and_running_snapshot() -> None:
+def test_reloading_data_keeps_key_idle_times_and_does_not_disturb_running_snapshot() -> None:
     lines = ["SET a 1", "SET b 2 EX 9", "SET c 3"]
     ours, mirror = machine_with(*lines), machine_with(*lines)
     access = ours.databases[0].access = AccessTable(START_MS)
@@ -96,7 +96,7 @@ def test_adopting_reloaded_state_preserves_key_idle_times_and_running_snapshot()
     assert ours.databases[0].key_count == 3
 
 
-def test_state_comparison_detects_different_values_ttls_encodings_and_databases() -> None:
+def test_comparing_two_copies_of_data_detects_different_values_ttls_encodings_and_databases() -> None:
     ours = machine_with("SET a 1", "SET b text")
     assert not ours.is_equal(machine_with("SET a 1", "SET b other"))
     assert not ours.is_equal(machine_with("SET a 1"))

@@ -30,7 +30,7 @@ def said(machine: Machine, line: str) -> Reply:
     return machine.context.call(line.encode().split())
 
 
-def test_nested_command_returns_same_reply_as_direct_call(machine: Machine) -> None:
+def test_command_called_by_another_command_returns_same_reply_as_when_called_directly(machine: Machine) -> None:
     assert [said(machine, line) for line in ("SET k 5", "incr k", "GET k", "object encoding k")] == [
         OK,
         6,
@@ -39,7 +39,7 @@ def test_nested_command_returns_same_reply_as_direct_call(machine: Machine) -> N
     ]
 
 
-def test_nested_command_runs_in_database_of_calling_command(machine: Machine) -> None:
+def test_command_called_by_another_command_runs_in_database_of_its_caller(machine: Machine) -> None:
     machine.context.db = machine.databases[1]
     said(machine, "SET k v")
     assert (machine.databases[0].get(b"k"), machine.databases[1].get(b"k")) == (None, b"v")
@@ -55,14 +55,16 @@ def test_nested_command_runs_in_database_of_calling_command(machine: Machine) ->
         ("INCR text", "ERR value is not an integer or out of range"),
     ],
 )
-def test_nested_command_returns_errors_as_replies(machine: Machine, line: str, error: str) -> None:
+def test_command_called_by_another_command_returns_errors_instead_of_raising_them(
+    machine: Machine, line: str, error: str
+) -> None:
     said(machine, "SET text v")
     reply = said(machine, line)
     assert isinstance(reply, ErrorReply)
     assert reply.cause.line == error
 
 
-def test_nested_command_failure_is_counted_once_for_the_inner_command(machine: Machine) -> None:
+def test_failure_of_command_called_by_another_command_is_counted_once_in_its_own_stats(machine: Machine) -> None:
     said(machine, "SET text v")
     [incr, once] = TABLE.spec_for([b"INCR", b"text"]), TABLE.spec_for([b"REDAN.ONCE", b"id", b"INCR"])
     machine.execute(0, [once], [[b"REDAN.ONCE", b"id", b"INCR", b"text"]])
@@ -70,7 +72,7 @@ def test_nested_command_failure_is_counted_once_for_the_inner_command(machine: M
     assert machine.digests.failures == 1
 
 
-def test_exception_in_nested_command_is_reported_and_returned_as_internal_error() -> None:
+def test_exception_in_command_called_by_another_command_is_returned_as_internal_error() -> None:
     told: list[tuple[CommandSpec, BaseException]] = []
     spec = CommandSpec("broken", _fail, 1, flags("write"))
     machine = Machine(CommandTable([spec]), 1, random.Random)

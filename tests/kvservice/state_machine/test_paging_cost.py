@@ -58,12 +58,14 @@ READERS = {
 }
 
 
-def test_paging_cost_tests_cover_every_collection_type() -> None:
+def test_every_collection_type_has_a_test_for_cost_of_reading_it_in_pages() -> None:
     assert {type(value_of(shape, 1)) for shape in SHAPES} == COLLECTIONS
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_snapshot_slot_move_digest_and_dump_take_linear_work_in_collection_size(shape: str, monkeypatch) -> None:
+def test_cost_of_saving_moving_checksumming_or_dumping_collection_is_linear_in_its_size(
+    shape: str, monkeypatch
+) -> None:
     monkeypatch.setattr(parcels, "PIECE", PAGE)
     monkeypatch.setattr(debug_digest, "PIECE", PAGE)
     # A sort counts as one step, unless its input passes through Python.
@@ -134,7 +136,7 @@ def test_listing_one_page_of_leases_does_not_copy_all_leases() -> None:
 
 
 @pytest.mark.parametrize(("level", "passes"), [(LEVEL_4, 6), (NEWEST_LEVEL, 1)])
-def test_ttls_suspended_by_import_are_restored_in_one_pass_per_slot_at_newest_level(
+def test_ttls_paused_during_import_are_reactivated_in_one_pass_per_slot_on_upgraded_cluster(
     level: int, passes: int, monkeypatch
 ) -> None:
     monkeypatch.setattr(importing, "RELEASED_KEYS_MAX", 10)

@@ -115,7 +115,7 @@ def assert_followers_agree(node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("spec", KEYED, ids=lambda spec: spec.name)
-def test_key_of_another_shard_returns_moved_on_every_execution_path(node, spec):
+def test_key_of_another_shard_returns_moved_however_the_command_is_executed(node, spec):
     before, peer = state_of(node.machine), trusted(node)
     for call in calls_of(spec):
         assert answer(node, peer, call) == MOVED
@@ -152,7 +152,7 @@ def some_input(rng, specs):
 @pytest.mark.slow
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("is_late", [False, True], ids=["at admission", "after admission"])
-def test_compiled_resp_server_and_python_reject_same_wrong_slot_commands(is_late):
+def test_c_extension_and_python_reject_the_same_commands_for_using_wrong_slot(is_late):
     nodes = [SteppedNode(has_front=has_front) for has_front in (True, False)]
     clients, rng = [node.connect() for node in nodes], Random(1)
     specs = nodes[0].node.replica.runner.command_batches.specs
@@ -181,7 +181,7 @@ def test_compiled_resp_server_and_python_reject_same_wrong_slot_commands(is_late
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("line", ["BLPOP {away} 0", "BLMOVE {away}a {away}b LEFT LEFT 0", "SET {away} 1"])
-def test_batched_command_returns_moved_if_its_slot_left_before_execution(line):
+def test_queued_command_returns_moved_if_its_slot_moves_away_before_it_runs(line):
     node = SteppedNode(has_front=True)
     client, owned = node.connect(), prepare(node.node).machine.shards.owned
     node.ask(client, "GET a")
@@ -195,7 +195,7 @@ def test_batched_command_returns_moved_if_its_slot_left_before_execution(line):
 
 
 @pytest.mark.parametrize("is_compiled", [True, False])
-def test_slot_checks_take_effect_within_log_entry_that_enables_sharding(is_compiled):
+def test_cross_slot_write_is_rejected_right_after_sharding_is_enabled_in_same_log_entry(is_compiled):
     machine, mset = follower(is_compiled=is_compiled), words("MSET a 1 b 1")
     for preparing in PREPARING, composed(b"", [TABLE.spec_for(PREPARING)], [PREPARING]):
         payload = encode_commands([[b"REDAN.SHARD.UNPREPARE"], mset, preparing, words("MSET a 2 b 2")])
@@ -282,7 +282,7 @@ def test_flush_and_function_changes_are_rejected_until_rebalancing_is_done(node,
     assert cause_of(node, line) is NotWithShards
 
 
-def test_with_shards_leases_and_lock_tokens_work_only_with_keys_in_home_slot():
+def test_sharded_cluster_allows_leases_and_lock_conditions_only_on_keys_of_one_fixed_slot():
     node = new_node()
     lease = b"%d" % answer(node, trusted(node), [leases.GRANT, b"60000"])
     assert cause_of(node, [leases.SET, lease, b"a", b"v"], PREPARING) is PlanRefused
@@ -305,7 +305,7 @@ def test_internal_expiry_and_eviction_commands_are_exempt_from_slot_checks(node)
         assert slot_of_command(TABLE.spec_for(command), command) == NO_SLOT
 
 
-def test_key_range_is_routed_to_a_slot_only_if_all_its_keys_hash_to_it(node):
+def test_deleting_all_keys_between_two_names_works_with_shards_only_if_they_share_a_slot(node):
     letters = [b"", b"\0", b"a", b"{", b"|", b"}", b"~"]
     keys = sorted({a + b + c + d for a in letters for b in letters for c in letters for d in letters})
     rng = Random(1)

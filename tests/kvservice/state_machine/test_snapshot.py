@@ -251,7 +251,7 @@ def some_answers(count: int) -> list[Answer]:
     return [Answer(b"id:%d" % number, b"arguments", b"reply:%d" % number) for number in range(count)]
 
 
-def test_snapshot_restores_request_id_cache_and_digest_state(ours: InProcess) -> None:
+def test_snapshot_restores_idempotency_keys_and_data_checksum(ours: InProcess) -> None:
     some_keys(ours)
     chain = ChainState(1, 2, 3, 4, 5)
     chunks = chunks_of(SnapshotWalk(ours.databases, some_answers(1_000), chain), 100)
@@ -266,7 +266,7 @@ def test_snapshot_restores_request_id_cache_and_digest_state(ours: InProcess) ->
     assert state_of(databases) == state_of(ours.databases)
 
 
-def test_snapshot_writes_request_id_cache_in_bounded_chunks() -> None:
+def test_snapshot_writes_idempotency_keys_in_chunks_of_limited_size() -> None:
     answers = [Answer(b"%d" % number, b"", bytes(CHUNK_BYTES // 2)) for number in range(6)]
     chunks = chunks_of(SnapshotWalk([], answers), 100_000)
     assert max(map(len, chunks)) < CHUNK_BYTES + CHUNK_BYTES // 2 + 1_000
@@ -286,7 +286,7 @@ def test_snapshot_in_format_version_1_is_loaded(ours: InProcess) -> None:
     assert loader.chain is None
 
 
-def test_snapshot_loader_checks_item_count_and_digest_against_footer(ours: InProcess) -> None:
+def test_loading_snapshot_checks_item_count_and_checksum_against_its_footer(ours: InProcess) -> None:
     some_keys(ours)
     walk = SnapshotWalk(ours.databases)
     chunks = chunks_of(walk)
@@ -321,7 +321,7 @@ def test_snapshot_loader_detects_missing_chunk(ours: InProcess) -> None:
         loaded(chunks[1:], ours.clock)
 
 
-def test_snapshot_digest_changes_with_content(ours: InProcess) -> None:
+def test_snapshot_checksum_changes_with_content(ours: InProcess) -> None:
     digests = set[int]()
     for line in ("SET a 1", "SET a 2", "EXPIRE a 100", "DEL a"):
         ours.say(line)

@@ -120,7 +120,7 @@ def test_state_machine_loaded_from_snapshot_behaves_like_the_original(seed):
     assert compared(seed)
 
 
-def test_snapshot_equivalence_test_covers_every_table_and_logged_command():
+def test_snapshot_round_trip_test_covers_all_internal_metadata_and_every_write_command():
     used = sum(map(compared, SEEDS), Counter())
     assert {
         form.name for table, form in TABLE_FORMATS.items() if not used[table] and table is not FeatureLevel
@@ -144,7 +144,7 @@ def test_blocked_clients_are_served_in_same_order_after_snapshot_restore():
 
 
 @pytest.mark.parametrize(("level", "db_of_the_write"), [(NEWEST_LEVEL, 0), (2, 1)], ids=["corrected", "as released"])
-def test_restoring_undelivered_pop_changes_selected_database_only_at_old_feature_level(level, db_of_the_write):
+def test_putting_back_popped_element_changes_selected_database_only_in_logs_of_older_releases(level, db_of_the_write):
     follower = Machine(TABLE, 2, Random)
     entries = [
         [f"REDAN.NEEDS.NEWER.VERSION {level}"],

@@ -175,7 +175,7 @@ def test_copied_stream_has_independent_groups_and_consumers() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_incremental_digest_of_pending_stream_entries_matches_full_computation(seed: int) -> None:
+def test_incremental_checksum_of_pending_stream_entries_matches_full_computation(seed: int) -> None:
     rng = Random(seed)
     ours, model = DigestedIdMap(), {}
     for step in range(30_000):
@@ -198,7 +198,7 @@ def test_incremental_digest_of_pending_stream_entries_matches_full_computation(s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_loaded", [False, True])
-def test_digest_of_large_stream_rehashes_only_few_blocks(monkeypatch: pytest.MonkeyPatch, is_loaded: bool) -> None:
+def test_checksum_of_large_stream_rehashes_only_a_few_blocks(monkeypatch: pytest.MonkeyPatch, is_loaded: bool) -> None:
     stream = busy_stream(40_000)
     if is_loaded:
         pieces, stream = stream.items(), Stream()
@@ -210,7 +210,7 @@ def test_digest_of_large_stream_rehashes_only_few_blocks(monkeypatch: pytest.Mon
     assert 0 < len(read) <= 2 * (UNSUMMED_MAX + 400 // 64 + 1)
 
 
-def test_count_of_unhashed_stream_blocks_bounds_work_of_next_digest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_checksum_reads_only_blocks_that_are_not_hashed_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     gc.collect()
     of_other_tests = blocks_without_digest()
     original = busy_stream(40_000)

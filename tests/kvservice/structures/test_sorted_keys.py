@@ -29,7 +29,9 @@ def some_key(rng: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_sorted_keys_match_sorted_list_under_random_operations(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_key_index_matches_sorted_python_list_under_random_operations(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sorted_keys, "BLOCK_KEYS_MAX", 8)
     monkeypatch.setattr(sorted_keys, "BLOCK_KEYS_MIN", 2)
     rng = random.Random(seed)
@@ -52,7 +54,7 @@ def test_sorted_keys_match_sorted_list_under_random_operations(seed: int, monkey
         check(ours, model, rng)
 
 
-def test_sorted_keys_keep_first_key_object_until_it_is_exchanged() -> None:
+def test_sorted_key_index_keeps_original_object_when_equal_key_is_added_again() -> None:
     ours = SortedKeys()
     old, new = bytes(bytearray(b"key")), bytes(bytearray(b"key"))
     ours.add(old)
@@ -62,7 +64,7 @@ def test_sorted_keys_keep_first_key_object_until_it_is_exchanged() -> None:
     assert ours.blocks[0][0] is new
 
 
-def test_sorted_keys_added_in_order_fill_blocks_completely() -> None:
+def test_sorted_key_index_fills_its_blocks_completely_when_keys_are_added_in_order() -> None:
     ours = SortedKeys()
     for number in range(10 * sorted_keys.BLOCK_KEYS_MAX):
         ours.add(b"%09d" % number)

@@ -15,7 +15,7 @@ from kvservice.structures.streams import ID_MAX, Delivery, Group, Stream, body_o
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_stream_id_map_matches_dict_under_random_operations(seed: int) -> None:
+def test_map_keyed_by_stream_id_matches_python_dict_under_random_operations(seed: int) -> None:
     rng = Random(seed)
     ours: IdMap[int] = IdMap()
     model: dict[int, int] = {}
@@ -51,7 +51,7 @@ def test_stream_id_map_matches_dict_under_random_operations(seed: int) -> None:
 
 @pytest.mark.parametrize("before", [0, 1, 99, 100, 150])
 @pytest.mark.parametrize("count", [1, 2, 100, 101, 250])
-def test_stream_id_map_bulk_append_adds_all_ids_and_leaves_copy_unchanged(before: int, count: int) -> None:
+def test_bulk_append_to_map_keyed_by_stream_id_does_not_change_its_earlier_copy(before: int, count: int) -> None:
     ours: IdMap[int] = IdMap()
     for number in range(before):
         ours.put(number, 1)
@@ -85,7 +85,7 @@ def some_stream() -> Stream:
     return stream
 
 
-def test_stream_rebuilt_from_its_pages_equals_the_original() -> None:
+def test_stream_read_in_pages_and_rebuilt_equals_the_original() -> None:
     stream = some_stream()
     stream.remove(7 << 64)
     stream.drop_first(3)
@@ -137,7 +137,7 @@ def released_digest(stream):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_compressed_stream_nodes_preserve_entries_digest_and_memory_accounting(seed):
+def test_compressing_stream_keeps_its_entries_checksum_and_reported_memory_usage(seed):
     rng, stream, model, copies = Random(seed), Stream(), {}, []
     for step in range(1, 9000):
         draw = rng.random()

@@ -118,7 +118,7 @@ def check_table(ours: Both, model: Rows, name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 20, 140, 700])
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
-def test_hash_set_and_sorted_set_match_model_and_copies_are_independent(name: str, size: int) -> None:
+def test_hashes_sets_and_sorted_sets_and_their_copies_match_reference_implementation(name: str, size: int) -> None:
     rng = Random(f"{name} {size}")
     ours, model = Both.new(name), Rows()
     copies: list[tuple[Both, list[Any], int]] = []
@@ -145,7 +145,7 @@ def test_hash_set_and_sorted_set_match_model_and_copies_are_independent(name: st
 
 
 @pytest.mark.parametrize("count", [5, 100])
-def test_hash_set_and_sorted_set_support_bulk_put_get_and_remove(count: int) -> None:
+def test_hashes_sets_and_sorted_sets_support_bulk_put_get_and_remove(count: int) -> None:
     texts = [b"%d" % number for number in range(count)]
     args = [b"COMMAND", b"key", *texts, *texts[:4]]
     fields, members, scored = map(Both.new, ("Hash", "Set", "SortedSet"))
@@ -168,7 +168,7 @@ def test_hash_set_and_sorted_set_support_bulk_put_get_and_remove(count: int) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
-def test_large_hash_set_and_sorted_set_with_partitioned_index_match_model(name: str) -> None:
+def test_large_hashes_sets_and_sorted_sets_match_reference_implementation(name: str) -> None:
     rng = Random(name)
     ours, model = Both.new(name), Rows()
     for key in TEXTS:
@@ -184,7 +184,7 @@ def test_large_hash_set_and_sorted_set_with_partitioned_index_match_model(name: 
 
 
 @pytest.mark.parametrize("size", [3, 20, 140, 1500])
-def test_list_matches_model_and_copies_are_independent(size: int) -> None:
+def test_lists_and_their_copies_match_reference_implementation(size: int) -> None:
     rng = Random(size)
     ours, model = Both.new("List"), list[bytes]()
     copies: list[tuple[Both, list[bytes], int]] = []
@@ -218,7 +218,7 @@ def test_list_matches_model_and_copies_are_independent(size: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 40, 3000])
-def test_sorted_set_take_removes_and_returns_rank_range(size: int) -> None:
+def test_removing_rank_range_from_sorted_set_returns_the_removed_members(size: int) -> None:
     rng = Random(size)
     ours, model = Both.new("SortedSet"), Rows()
     for key in TEXTS[:size]:
@@ -237,7 +237,7 @@ def test_sorted_set_take_removes_and_returns_rank_range(size: int) -> None:
     assert copy.range(0, ALL) == sorted(items, key=lambda row: (row[1], row[0]))
 
 
-def test_sorted_set_below_counts_members_before_score_and_name() -> None:
+def test_sorted_set_counts_members_that_sort_before_given_score_and_name() -> None:
     for count in (10, 1000):
         ours = Both.new("SortedSet")
         ours.extend([(b"%04d" % number, float(number % 7)) for number in range(count)])

@@ -34,7 +34,7 @@ def keys_that_the_collector_visits(root: object) -> int:
     return count
 
 
-def test_gc_visit_counter_counts_only_keys_in_tracked_containers():
+def test_garbage_collector_does_not_visit_keys_in_untracked_container():
     assert keys_that_the_collector_visits([[b"key:1", b"key:2"], untracked([b"key:3"])]) == 2
 
 
@@ -69,7 +69,7 @@ def test_garbage_collector_visits_few_keys_of_database_or_snapshot(ours: InProce
     assert keys_that_the_collector_visits(loaded.databases[0]) < KEYS // 50
 
 
-def test_gc_untracked_container_still_frees_its_items():
+def test_container_hidden_from_garbage_collector_still_frees_its_items():
     items = untracked({"key": set()})
     item = weakref.ref(items["key"])
     del items

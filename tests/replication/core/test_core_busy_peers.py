@@ -28,7 +28,7 @@ def ticks_with_a_leader(raft: Raft, busy: str, at_most: int = 10 * PATIENCE) -> 
     return at_most
 
 
-def test_follower_restarts_grace_period_for_busy_leader_on_each_message() -> None:
+def test_each_message_from_busy_leader_extends_time_that_follower_waits_for_it() -> None:
     raft = follower()
     assert ticks_with_a_leader(raft, "n2", PATIENCE) == PATIENCE
     raft.step("n2", Heartbeat(1, 0, 0))
@@ -36,19 +36,19 @@ def test_follower_restarts_grace_period_for_busy_leader_on_each_message() -> Non
 
 
 @pytest.mark.parametrize("message", [HeartbeatReply(1, 0), AppendReply(1, True, 1, 0, 0, 0)])
-def test_leader_restarts_grace_period_for_busy_follower_on_each_message(message: Message) -> None:
+def test_each_message_from_busy_follower_extends_time_that_leader_waits_for_it(message: Message) -> None:
     raft = established(node(settings=SETTINGS))
     assert ticks_with_a_leader(raft, "n2", PATIENCE) == PATIENCE
     raft.step("n2", message)
     assert ticks_with_a_leader(raft, "n2") == PATIENCE + 2 * TIMEOUT
 
 
-def test_busy_report_about_unrelated_node_does_not_extend_election_timeout() -> None:
+def test_election_timeout_is_not_extended_because_an_unrelated_node_is_busy() -> None:
     assert ticks_with_a_leader(follower(), "n3") == TIMEOUT
     assert ticks_with_a_leader(established(node(settings=SETTINGS)), "stranger") == 2 * TIMEOUT
 
 
-def test_follower_reports_leader_overdue_after_one_and_a_half_heartbeat_intervals() -> None:
+def test_follower_considers_leader_late_after_one_and_a_half_heartbeat_intervals() -> None:
     raft = follower()
     raft.count_ticks(15)
     assert raft.overdue_peers() == []
@@ -56,7 +56,7 @@ def test_follower_reports_leader_overdue_after_one_and_a_half_heartbeat_interval
     assert raft.overdue_peers() == ["n2"]
 
 
-def test_leader_reports_silent_follower_overdue_only_until_election_timeout() -> None:
+def test_leader_considers_silent_follower_late_only_until_election_timeout() -> None:
     raft = established(node(settings=SETTINGS))
     overdue = []
     for _ in range(4 * TIMEOUT):

@@ -22,7 +22,7 @@ def asking(raft: Raft, ticks: int) -> list[int]:
     return waits
 
 
-def test_unreachable_leader_triggers_limited_number_of_short_election_timeouts() -> None:
+def test_follower_shortens_election_timeout_a_limited_number_of_times_if_leader_is_unreachable() -> None:
     raft = node(term=1, random_below=lambda count: count - 1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n3")
@@ -31,7 +31,7 @@ def test_unreachable_leader_triggers_limited_number_of_short_election_timeouts()
     assert asking(raft, 6 + 9 * 15 + 2 * 60) == [6] + [15] * 9 + [60, 60]
 
 
-def test_silent_leader_triggers_short_election_timeouts_after_first_normal_one() -> None:
+def test_follower_shortens_election_timeout_after_waiting_a_full_one_for_silent_leader() -> None:
     raft = node(term=1, random_below=lambda count: count - 1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     assert asking(raft, 60 + 10 * 15 + 60) == [60] + [15] * 10 + [60]
@@ -39,7 +39,7 @@ def test_silent_leader_triggers_short_election_timeouts_after_first_normal_one()
     assert asking(raft, 60 + 15) == [60, 15]
 
 
-def test_candidate_keeps_full_timeout_until_all_voters_except_lost_leader_reply() -> None:
+def test_candidate_retries_election_early_only_after_all_voters_but_old_leader_replied() -> None:
     raft = node(term=1, settings=Settings(), size=5)
     raft.step("n2", Heartbeat(1, 0, 0))
     assert asking(raft, 40) == [40]
@@ -54,7 +54,7 @@ def test_candidate_keeps_full_timeout_until_all_voters_except_lost_leader_reply(
     assert (raft.role, raft.election_timeout) == (Role.CANDIDATE, 4)
 
 
-def test_joint_config_candidate_keeps_full_timeout_until_old_and_new_voters_reply() -> None:
+def test_candidate_in_joint_consensus_retries_early_only_after_old_and_new_voters_replied() -> None:
     raft = node(term=1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.use_configuration(Configuration(("n1", "n4", "n5"), outgoing=("n1", "n2", "n3")))
@@ -100,7 +100,7 @@ def test_granting_vote_restores_full_election_timeout() -> None:
     [(40, [1], True), (39, [1], False), (40, [], False)],
     ids=["longer log", "heard of the leader", "same log"],
 )
-def test_pre_vote_from_shorter_log_makes_follower_campaign_early_if_leader_is_silent(
+def test_follower_of_silent_leader_campaigns_early_on_pre_vote_from_node_with_shorter_log(
     silent_ticks: int, log: list[int], is_missed: bool
 ) -> None:
     raft = node(terms=log, term=1, random_below=lambda count: count - 1, settings=Settings(check_quorum=False))
@@ -122,7 +122,7 @@ def test_shortened_election_timeout_never_exceeds_configured_minimum() -> None:
 
 
 @pytest.mark.parametrize("members", [Configuration(("n2", "n3"), learners=("n1",)), Configuration(("n2", "n3"))])
-def test_non_voter_keeps_its_leader_after_pre_vote_from_shorter_log(members: Configuration) -> None:
+def test_non_voter_keeps_its_leader_after_pre_vote_from_node_with_shorter_log(members: Configuration) -> None:
     raft = node(terms=[1], term=1, settings=Settings(check_quorum=False), random_below=lambda count: count - 1)
     raft.use_configuration(members)
     raft.step("n2", Heartbeat(1, 0, 0))

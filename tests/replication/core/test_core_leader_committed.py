@@ -23,7 +23,7 @@ def test_leader_sends_commit_index_immediately_to_peer_that_waits_for_it() -> No
     assert [(peer, message.commit_index) for peer, message in turn(raft)] == [("n2", 1)]
 
 
-def test_leader_commit_field_of_heartbeat_does_not_commit_follower_entries() -> None:
+def test_learning_leader_commit_index_from_heartbeat_does_not_by_itself_commit_entries() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 0, 5, 9))
     assert (raft.leader_committed, raft.log.committed) == (9, 0)
@@ -44,7 +44,7 @@ def test_follower_keeps_highest_commit_index_reported_by_current_leader() -> Non
     assert known == [None, 7, 7, 8]
 
 
-def test_follower_uses_heartbeat_commit_index_when_leader_commit_field_is_missing() -> None:
+def test_follower_learns_leader_commit_index_from_heartbeat_in_older_format() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 2, 0))
     assert raft.leader_committed == 2
@@ -59,7 +59,7 @@ def test_new_term_clears_commit_index_reported_by_previous_leader() -> None:
     assert raft.leader_committed == 3
 
 
-def test_quarantined_node_learns_leader_commit_index_from_heartbeat() -> None:
+def test_node_that_lost_its_data_learns_leader_commit_index_from_heartbeat() -> None:
     raft = node()
     raft.is_quarantined = True
     raft.step("n2", Heartbeat(1, 0, 0, 7))

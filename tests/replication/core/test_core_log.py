@@ -18,12 +18,12 @@ def grown(*terms: int, size: int = 1) -> RaftLog:
     return log
 
 
-def test_raft_log_returns_term_of_every_index_from_base_to_last() -> None:
+def test_raft_log_returns_term_of_every_index_from_compaction_point_to_end() -> None:
     log = RaftLog(9, 7, 4, runs=[(4, 2), (5, 3), (8, 7)])
     assert [log.term_of(index) for index in range(3, 11)] == [None, 2, 3, 3, 3, 7, 7, None]
 
 
-def test_uncompacted_raft_log_has_base_index_and_term_zero() -> None:
+def test_compaction_point_of_uncompacted_raft_log_has_index_and_term_zero() -> None:
     log = RaftLog(3, 2, 0, runs=[(1, 1), (3, 2)])
     assert (log.base_index, log.base_term) == (0, 0)
     assert [log.term_of(index) for index in range(4)] == [0, 1, 1, 2]
@@ -54,7 +54,7 @@ def test_raft_log_slice_respects_byte_limit_but_has_at_least_one_entry(bytes_max
     assert ([entry.index for entry in entries], entries_bytes) == ([2, 3, 4][:count], size)
 
 
-def test_raft_log_truncation_drops_terms_bytes_and_config_changes_of_tail() -> None:
+def test_truncating_raft_log_forgets_terms_sizes_and_membership_changes_of_removed_entries() -> None:
     log = grown(1, 1, 2, 3)
     log.append(Entry(3, 5, EntryKind.CONFIGURATION, 0, b"members"))
     log.truncate(2)
@@ -123,7 +123,7 @@ def test_applied_entries_stay_in_memory_until_durable() -> None:
     assert (log.memory_first, len(log.entries), log.applied_bytes) == (2, 2, 2)
 
 
-def test_compacted_raft_log_has_no_terms_before_its_new_base() -> None:
+def test_raft_log_has_no_terms_for_entries_before_compaction_point() -> None:
     log = grown(1, 1, 2, 2, 3)
     log.commit(4)
     log.take_committed()

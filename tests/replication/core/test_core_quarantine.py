@@ -43,7 +43,7 @@ def quarantined() -> Raft:
     return Raft("n1", PLAIN, HardState(0, "", True), MEMBERS, RaftLog(0, 0, 0), lambda _count: 0)
 
 
-def test_a_node_in_quarantine_neither_votes_nor_campaigns() -> None:
+def test_node_that_lost_its_data_neither_votes_nor_campaigns() -> None:
     raft = quarantined()
     raft.campaign()
     raft.step("n2", RequestVote(1, 9, 1, True, False))
@@ -53,7 +53,7 @@ def test_a_node_in_quarantine_neither_votes_nor_campaigns() -> None:
     assert [message for _, message in turn(raft)] == [VoteReply(0, False, True), VoteReply(1, False, False)]
 
 
-def test_quarantine_ends_when_log_is_durable_up_to_commit_index_at_time_of_loss_report() -> None:
+def test_node_that_lost_its_data_votes_again_once_it_has_all_entries_committed_before_the_loss() -> None:
     raft = quarantined()
     lost = AppendReply(3, False, 7, 0, 0, 1, lost=True)
     raft.step("n2", AppendEntries(3, 7, 2, 7, [], 1))
@@ -73,7 +73,7 @@ def test_quarantine_ends_when_log_is_durable_up_to_commit_index_at_time_of_loss_
     assert ready(raft).hard_state == HardState(3, "n2", False)
 
 
-def test_quarantined_node_reports_its_data_loss_to_each_new_leader() -> None:
+def test_node_that_lost_its_data_reports_the_loss_to_each_new_leader() -> None:
     raft = quarantined()
     raft.step("n2", AppendEntries(3, 0, 0, 5, [], 0, lost_seen=True))
     remembered = [raft.lost_commit_index]
@@ -83,7 +83,7 @@ def test_quarantined_node_reports_its_data_loss_to_each_new_leader() -> None:
     assert turn(raft) == [("n3", AppendReply(4, False, 0, 0, 0, 0, lost=True))]
 
 
-def test_installing_snapshot_alone_does_not_end_quarantine() -> None:
+def test_node_that_lost_its_data_stays_non_voting_after_only_installing_snapshot() -> None:
     raft = quarantined()
     raft.step("n2", InstallSnapshot(3, 5, 2, MEMBERS))
     work = ready(raft)
@@ -114,7 +114,7 @@ def test_peer_with_lost_disk_is_excluded_from_quorum_until_entry_commits_without
     assert (raft.progress["n2"].match, raft.progress["n2"].lost_seen) == (2, False)
 
 
-def test_delayed_data_loss_report_does_not_make_leader_append_second_entry() -> None:
+def test_leader_ignores_delayed_duplicate_of_report_that_follower_lost_its_data() -> None:
     raft = established(node(size=5))
     late = AppendReply(1, False, 0, 0, 0, raft.reads.round, lost=True)
     raft.step("n2", AppendReply(1, False, 1, 0, 0, raft.reads.round, lost=True))

@@ -144,7 +144,7 @@ def test_single_voter_confirms_read_index_immediately() -> None:
     assert reads_of(raft) == [(7, 1)]
 
 
-def test_leader_that_steps_down_reports_its_pending_reads_as_lost() -> None:
+def test_leader_that_steps_down_fails_its_pending_reads() -> None:
     raft = established(node())
     raft.read_index(1)
     turn(raft)
@@ -183,7 +183,7 @@ def test_leader_has_no_lease_before_first_commit_or_during_leadership_transfer()
     assert held == [False, True, True, False]
 
 
-def test_follower_in_lease_mode_keeps_unreachable_leader() -> None:
+def test_follower_does_not_abandon_unreachable_leader_early_when_lease_reads_are_enabled() -> None:
     raft = node(term=1)
     raft.settings = PLAIN._replace(read_lease=True)
     raft.step("n2", Heartbeat(1, 0, 0))

@@ -66,7 +66,7 @@ def test_follower_acknowledges_appends_processed_together_with_one_reply() -> No
     assert ready(raft).messages_after == [("n2", AppendReply(1, True, 3, 0, 0, 2))]
 
 
-def test_follower_sends_pending_acknowledgement_after_forgetting_leader() -> None:
+def test_follower_still_acknowledges_appended_entries_after_losing_track_of_leader() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1]), 1))
     raft.leader = None
@@ -80,7 +80,7 @@ def test_follower_drops_pending_acknowledgement_when_term_advances() -> None:
     assert ready(raft).messages_after == [("n3", VoteReply(2, True, False))]
 
 
-def test_disk_completion_for_overwritten_entries_does_not_advance_durable_index() -> None:
+def test_finished_disk_write_of_since_overwritten_entries_does_not_make_new_ones_durable() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1, 1, 1]), 0))
     raft.step("n3", RequestVote(2, 9, 1, False, False))
@@ -93,7 +93,7 @@ def test_disk_completion_for_overwritten_entries_does_not_advance_durable_index(
     assert raft.log.durable == 3
 
 
-def test_disk_completion_without_entry_term_counts_only_if_log_was_not_truncated() -> None:
+def test_disk_write_of_unknown_term_marks_entries_durable_only_if_log_was_not_truncated() -> None:
     raft = node(terms=[1, 1], term=1)
     raft.step("n2", AppendEntries(2, 1, 1, 0, entries([2], 2), 0))
     ready(raft)
@@ -105,7 +105,7 @@ def test_disk_completion_without_entry_term_counts_only_if_log_was_not_truncated
     assert raft.log.durable == 3
 
 
-def test_disk_completion_from_earlier_term_does_not_advance_durable_index() -> None:
+def test_finished_disk_write_from_earlier_term_does_not_mark_entries_durable() -> None:
     raft = candidate(node(term=1))
     raft.step("n2", VoteReply(2, True, False))
     ready(raft)
@@ -228,7 +228,7 @@ def test_node_campaigns_only_after_applying_committed_membership_change() -> Non
     assert (raft.role, raft.term, raft.is_transfer) == (Role.CANDIDATE, 2, True)
 
 
-def test_heartbeat_cancels_deferred_timeout_now_campaign() -> None:
+def test_heartbeat_cancels_postponed_election_requested_by_leadership_transfer() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 1, [change(1, MEMBERS)], 0))
     raft.step("n2", TimeoutNow(1))
@@ -342,7 +342,7 @@ def test_peer_that_catches_up_without_snapshot_returns_to_replicate_state() -> N
     assert (progress.state, progress.next) == (ProgressState.REPLICATE, 6)
 
 
-def test_leader_does_not_follow_rejection_hint_beyond_end_of_its_log() -> None:
+def test_leader_ignores_index_suggested_by_follower_if_it_is_beyond_end_of_its_log() -> None:
     raft = leader(node(terms=[1, 1]))
     turn(raft)
     raft.step("n2", AppendReply(2, False, 2, 9, 1, 0))

@@ -84,7 +84,7 @@ def test_unhealthy_node_campaigns_late_and_is_last_choice_for_leadership_transfe
     assert successor(raft.configuration, raft.progress, {"n2"}, "n3".__eq__) == "n2"
 
 
-def test_chunks_of_large_append_keep_leadership_but_confirm_no_read_or_lease():
+def test_partly_sent_large_append_prevents_elections_but_does_not_confirm_reads():
     follower = node("n2", term=1)
     raft = established(node(settings=PLAIN._replace(check_quorum=True, read_lease=True)))
     raft.read_index(1)
@@ -97,7 +97,7 @@ def test_chunks_of_large_append_keep_leadership_but_confirm_no_read_or_lease():
 
 
 @pytest.mark.parametrize("sender", ["n2", "stranger"])
-def test_append_chunk_replies_count_as_commit_progress_only_from_voters(sender):
+def test_leader_counts_partly_received_large_append_as_progress_only_for_voters(sender):
     raft = established(node())
     raft.progress["n2"].is_learner = True
     pass_ticks(raft, 5)
@@ -107,20 +107,20 @@ def test_append_chunk_replies_count_as_commit_progress_only_from_voters(sender):
     assert raft.piece_tick == raft.ticks
 
 
-def test_skipped_ticks_do_not_advance_the_election_timer_while_a_vote_is_stored():
+def test_election_timer_does_not_advance_while_vote_is_being_written_to_disk():
     raft = node(term=1)
     raft.is_saving_hard_state = True
     raft.count_ticks(10)
     assert raft.election_elapsed == 0
 
 
-def test_new_round_trip_estimate_does_not_delay_election_on_leaderless_node():
+def test_learning_of_higher_network_latency_does_not_delay_election_on_leaderless_node():
     raft = node(term=1)
     raft.set_delays(20, {})
     assert ticks_until_term_grows(raft) == 40
 
 
-def test_large_probe_append_is_retried_without_its_entries():
+def test_unanswered_large_append_to_peer_in_probe_state_is_retried_without_its_entries():
     raft = leader(node())
     raft.propose(EntryKind.COMMANDS, 0, bytes(100_000))
     assert len(appends(turn(raft))["n2"].entries) == 2

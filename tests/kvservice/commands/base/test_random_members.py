@@ -65,7 +65,7 @@ def test_srandmember_and_hrandfield_reject_huge_negative_count(ours: InProcess) 
 
 
 @pytest.mark.parametrize("line", ["SPOP s", "SPOP s 1", "SPOP s 7", "SPOP s 39", "SPOP s 40", "SPOP s 99"])
-def test_replicated_effect_of_spop_removes_same_members_deterministically(line: str) -> None:
+def test_replicated_spop_removes_same_members_on_every_node(line: str) -> None:
     def filled() -> InProcess:
         node = InProcess()
         node.run(b"SADD", b"s", *(b"%d" % number for number in range(40)))

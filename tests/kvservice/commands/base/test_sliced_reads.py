@@ -26,7 +26,7 @@ from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDER, NEWER, SIZE, filling, short
 
 
-def test_every_incremental_read_command_has_a_test_case() -> None:
+def test_every_read_command_that_builds_its_reply_in_steps_has_a_test_case() -> None:
     tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER + NEWER}
     assert tried == {spec.name for spec in TABLE.specs if spec.start is not None}
     assert not any(spec.is_quick or spec.is_write for spec in TABLE.specs if spec.start), "the runner times each alone"
@@ -125,13 +125,13 @@ def test_large_reply_is_built_in_small_pieces(filled: InProcess, line: str) -> N
     assert max(lengths) < SIZE // 2
 
 
-def test_large_list_elements_are_kept_as_separate_parts_of_client_reply(filled: InProcess) -> None:
+def test_large_list_elements_are_not_concatenated_into_one_buffer_for_reply(filled: InProcess) -> None:
     parts: Any = at_once(made_for(caller("normal", fd=9), started(filled, "LRANGE heavy 0 -1")))
     assert parts[1:] == filled.say("LRANGE heavy 0 -1")
 
 
 @pytest.mark.parametrize("count", [-SIZE, SIZE - 100, SIZE + 1])
-def test_incremental_random_member_selection_matches_single_step_selection(count: int) -> None:
+def test_random_members_picked_in_several_steps_match_those_picked_in_one_step(count: int) -> None:
     members = Set()
     members.extend([b"%d" % number for number in range(SIZE)])
     later = picked_later(list, random.Random(7), members, count, list)
@@ -151,7 +151,7 @@ def test_small_read_of_large_collection_is_answered_in_one_step(filled: InProces
 
 
 @pytest.mark.parametrize("line", ["SORT_RO set", "SORT_RO set LIMIT 0 0"])
-def test_incremental_sort_fails_on_non_numeric_element(filled: InProcess, line: str) -> None:
+def test_sort_split_into_steps_fails_on_non_numeric_element(filled: InProcess, line: str) -> None:
     reply = started(filled, line)
     with pytest.raises(RequestError, match="converted into double"):
         reply.whole()
@@ -165,7 +165,9 @@ def test_incremental_sort_fails_on_non_numeric_element(filled: InProcess, line: 
         "SUNIONSTORE to set set2", "SINTERSTORE to set set2", "SDIFFSTORE to set2 set",
     ],
 )  # fmt: skip
-def test_store_commands_on_large_collections_match_redis(filled: InProcess, redis: Oracle, line: str) -> None:
+def test_commands_that_store_their_result_match_redis_on_large_collections(
+    filled: InProcess, redis: Oracle, line: str
+) -> None:
     asked = {"Z": "ZRANGE to 0 -1 WITHSCORES", "S": "SORT_RO to ALPHA"}[line[0]]
     commands = [each.encode().split() for each in (line, "LRANGE to 0 -1" if "SORT" in line else asked, "DEL to")]
     assert filled.send(commands) == redis.send(commands)

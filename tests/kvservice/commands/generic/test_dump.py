@@ -148,7 +148,7 @@ def test_restore_command_accepts_or_cleanly_rejects_any_payload(body: bytes) -> 
 
 
 @pytest.mark.parametrize(("level", "newer"), [(2, []), (3, [12, 13, 14, 80])])
-def test_restore_command_accepts_rdb_versions_after_redis_7_2_from_feature_level_3(
+def test_restore_command_accepts_rdb_versions_newer_than_redis_7_2_once_all_nodes_are_upgraded(
     level: int, newer: list[int]
 ) -> None:
     ours = InProcess(level=level)
@@ -187,7 +187,7 @@ def test_restore_command_options_behave_as_in_redis(
     assert ours.send(commands) == oracle.send(commands)
 
 
-def test_restore_command_ttl_counts_from_log_entry_time(ours: InProcess) -> None:
+def test_ttl_of_restore_command_counts_from_timestamp_of_log_entry(ours: InProcess) -> None:
     payload = dump_of(ours, b"value")
     ours.run(b"RESTORE", b"a", b"1500", payload)
     assert ours.say("PTTL a") == 1500

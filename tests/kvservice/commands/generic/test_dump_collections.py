@@ -193,7 +193,7 @@ def test_restore_command_handles_corrupt_stream_payloads_without_internal_error(
                 ours.say("DEL k")
 
 
-def test_restore_command_rejects_collections_at_feature_level_without_them(ours: InProcess) -> None:
+def test_restore_command_rejects_collections_in_cluster_too_old_to_support_them(ours: InProcess) -> None:
     payload = payload_of(b"\x01\x01\x01a")
     assert level_of([b"RESTORE", b"k", b"0", payload]) == COLLECTIONS_LEVEL
     ours.context.tables = StateTables()
@@ -230,7 +230,7 @@ LARGE: list[tuple[Collection, Callable[[Any], object]]] = [
 
 
 @pytest.mark.parametrize(("value", "change"), LARGE, ids=lambda each: type(each).__name__)
-def test_incremental_dump_of_large_collection_ignores_concurrent_changes(
+def test_dump_of_large_collection_built_in_steps_ignores_concurrent_changes(
     value: Collection, change: Callable[[Any], object], ours: InProcess
 ) -> None:
     ours.context.db.set(b"k", value)
@@ -245,7 +245,7 @@ def test_incremental_dump_of_large_collection_ignores_concurrent_changes(
     assert ours.context.hits == 3
 
 
-def test_dump_of_small_value_is_not_incremental(ours: InProcess) -> None:
+def test_dump_of_small_value_is_built_in_one_step(ours: InProcess) -> None:
     ours.context.db.set(b"list", filled(List(), NAMES[:9]))
     ours.say("SET string x")
     assert [begin_dump(ours.context, [b"DUMP", key]) for key in (b"list", b"string", b"none")] == [None] * 3

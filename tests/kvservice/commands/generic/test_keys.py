@@ -66,7 +66,7 @@ def test_renamenx_and_copy_overwrite_expired_destination_key(ours: InProcess) ->
         assert ours.say("TTL b") == -1
 
 
-def test_object_idletime_counts_time_once_it_has_been_queried(ours: InProcess) -> None:
+def test_object_idletime_returns_seconds_elapsed_since_it_first_returned_zero(ours: InProcess) -> None:
     ours.say("SET a 1")
     assert ours.say("OBJECT IDLETIME a") == 0
     ours.pass_ms(3_000)

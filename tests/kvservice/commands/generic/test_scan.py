@@ -53,7 +53,7 @@ def test_scan_of_unchanged_keyspace_returns_each_key_once(
     assert sorted(found) == sorted(names)
 
 
-def test_scan_returns_count_keys_per_page(ours: InProcess) -> None:
+def test_scan_returns_as_many_keys_per_page_as_count_option_asks_for(ours: InProcess) -> None:
     for number in range(5_000):
         ours.run(b"SET", name(number, number % 2 == 0), b"1")
     cursor, sizes = b"0", []
@@ -114,7 +114,7 @@ def test_scan_cursor_is_valid_on_another_node() -> None:
     assert sorted(found) == sorted(name(number, False) for number in range(500))
 
 
-def test_read_of_key_expired_only_by_wall_clock_waits_for_log_timestamp(ours: InProcess) -> None:
+def test_read_of_key_expired_by_local_clock_waits_until_log_entry_confirms_expiry(ours: InProcess) -> None:
     ours.say("SET a 1 PX 10")
     ours.clock.now_ms += 10
     for command in ("SCAN 0", "KEYS *", "GET a", "TTL a"):
@@ -124,7 +124,7 @@ def test_read_of_key_expired_only_by_wall_clock_waits_for_log_timestamp(ours: In
     assert page(ours.say("SCAN 0")) == (b"0", [])
 
 
-def test_scan_of_large_changing_hash_slot_returns_every_persistent_key(ours: InProcess) -> None:
+def test_scan_of_large_changing_hash_slot_returns_every_key_that_exists_throughout(ours: InProcess) -> None:
     rng = random.Random(1)
     stays = {name(number, True) for number in range(0, 9_000, 3)}
     for number in range(9_000):
@@ -175,7 +175,7 @@ EVENTS = st.lists(
     tagged=st.booleans(),
     keepers=st.sets(st.integers(100, 160), max_size=40),
 )
-def test_scan_returns_every_persistent_key_despite_changes_between_calls(
+def test_scan_returns_every_key_that_exists_throughout_despite_changes_between_calls(
     steps: list[list[Event]], count: int, tagged: bool, keepers: set[int]
 ) -> None:
     ours = InProcess()

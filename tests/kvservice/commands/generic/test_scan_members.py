@@ -31,7 +31,7 @@ def names_of(items: list[Any]) -> list[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Hash", "Set", "SortedSet"])
 @pytest.mark.parametrize("seed", range(150))
-def test_collection_scan_returns_every_persistent_member_despite_concurrent_changes(kind: str, seed: int) -> None:
+def test_scan_of_changing_collection_returns_every_member_that_exists_throughout(kind: str, seed: int) -> None:
     rng = random.Random(seed)
     members = getattr(rng.choice((packed, fallback)), kind)()
     size = rng.choice((1, 3, 15, 16, 17, 18, 40, 200))

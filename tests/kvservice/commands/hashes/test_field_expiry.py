@@ -226,7 +226,7 @@ def run_on_both(model, call, now_ms, reply):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "names_max", "steps"), [(0, 6, 500), (1, 40, 400), (2, 1400, 120)])
-def test_hash_field_expiry_on_leader_and_restarting_follower_matches_model(seed, names_max, steps):
+def test_hash_fields_expire_as_in_reference_model_on_leader_and_on_restarting_follower(seed, names_max, steps):
     rng, model = Random(seed), Model()
     leader, follower = new_machine(), new_machine()
     draft = Draft(leader, leader.new_context())
@@ -282,7 +282,7 @@ def test_snapshot_of_large_hash_is_unaffected_by_concurrent_field_expiry():
     assert ask(machine, "HLEN", "h") == 1000
 
 
-def test_state_digest_includes_hash_field_ttls():
+def test_data_checksum_includes_ttls_of_hash_fields():
     contents = set()
     for lines in ([], ["HPEXPIRE h 5 FIELDS 1 a"], ["HPEXPIRE h 6 FIELDS 1 a"], ["HPEXPIRE h 5 FIELDS 1 b"]):
         machine = new_machine()
@@ -338,7 +338,7 @@ def test_hgetex_rejects_huge_reply_caused_by_repeated_field():
 
 
 @pytest.mark.parametrize(("line", "changes"), [("HGETEX h PERSIST", 2), ("HPERSIST h", 1)])
-def test_removing_hash_field_ttls_counts_same_changes_as_redis(line, changes):
+def test_removing_ttls_of_hash_fields_counts_same_changes_since_last_save_as_redis(line, changes):
     ours = InProcess()
     ours.say("HSETEX h PX 900 FIELDS 2 x 1 y 1")
     ours.say(f"{line} FIELDS 3 x y z")

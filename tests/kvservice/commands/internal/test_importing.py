@@ -181,7 +181,9 @@ def history(seed: int) -> list[object]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
-def test_compiled_and_python_import_produce_same_database(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rdb_import_by_c_extension_produces_same_database_as_python_version(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 8)
     monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 12)
     found = history(seed)
@@ -192,7 +194,7 @@ def test_compiled_and_python_import_produce_same_database(seed: int, monkeypatch
     assert database.NO_EXPIRY_TIMES.count(None) == len(database.NO_EXPIRY_TIMES)
 
 
-def test_compiled_import_stores_new_keys_without_python_call_per_key(ours: InProcess) -> None:
+def test_rdb_import_by_c_extension_stores_new_keys_without_calling_python_for_each(ours: InProcess) -> None:
     deadline = bytes((rdb_file.EXPIRY_MS,)) + (START_MS + 1000).to_bytes(8, "little")
     fields = encoded_bytes(listpack_of([b"field", b"value"]))
     records = b"".join(
@@ -215,7 +217,9 @@ def test_import_skips_key_that_expires_exactly_now(ours: InProcess) -> None:
 
 
 @pytest.mark.parametrize("listener", ["watches", "blocked_clients", "order"])
-def test_import_notifies_watches_blocked_clients_and_key_index_of_every_key(ours: InProcess, listener: str) -> None:
+def test_every_imported_key_is_reported_to_watchers_blocked_clients_and_key_index(
+    ours: InProcess, listener: str
+) -> None:
     told: Counter[bytes] = Counter()
 
     class Listener(Saver):

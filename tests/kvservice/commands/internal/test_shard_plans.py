@@ -44,7 +44,7 @@ def home():
     return node
 
 
-def test_shard_unprepare_restores_state_from_before_prepare():
+def test_undoing_preparation_for_sharding_restores_previous_state():
     node = Node()
     before = node.machine.tables.digest
     assert "prepare" in node.run("REDAN.SHARD.REGISTER 1 c1 b:1")
@@ -55,7 +55,7 @@ def test_shard_unprepare_restores_state_from_before_prepare():
     assert (node.machine.tables.digest, node.run("REDAN.SHARD.READ")) == (before, None)
 
 
-def test_shard_plan_version_and_slot_epochs_increase_after_unprepare_and_prepare(home):
+def test_slot_map_version_and_slot_epochs_increase_when_sharding_is_undone_and_enabled_again(home):
     version, epoch = home.table.plan.version, home.table.epochs[0]
     home.run("REDAN.SHARD.UNPREPARE")
     assert home.run("REDAN.SHARD.PREPARE c0 a:1") > version
@@ -76,7 +76,7 @@ def test_shard_is_retired_only_after_rebalancing_away_from_it_completes(home):
     assert home.states == ["active", "registered"]
 
 
-def test_invalid_slot_assignment_leaves_shard_plan_unchanged(home):
+def test_invalid_slot_assignment_leaves_slot_map_unchanged(home):
     plan = home.table.plan
     assert "changed meanwhile" in home.run("REDAN.SHARD.GOAL", plan.goal_version - 1, SLOT_0_AWAY, 0, 1)
     assert "active shard" in home.aim_at(SLOT_0_AWAY, 0)
@@ -87,7 +87,7 @@ def test_invalid_slot_assignment_leaves_shard_plan_unchanged(home):
     assert home.table.plan is plan
 
 
-def test_new_shard_must_be_empty_and_accepts_only_newer_shard_plans(home):
+def test_new_shard_accepts_its_first_slot_map_only_when_empty_and_then_ignores_older_ones(home):
     first, node = home.run("REDAN.SHARD.READ"), Node()
     home.aim_at(SLOT_0_AWAY, 0, 1)
     later = home.run("REDAN.SHARD.READ")
@@ -101,7 +101,7 @@ def test_new_shard_must_be_empty_and_accepts_only_newer_shard_plans(home):
     assert "only shard 0" in node.aim_at(bytes(SLOTS), 0)
 
 
-def test_unused_shard_is_retired_immediately_but_active_shard_first_leaves(home):
+def test_removed_shard_is_retired_immediately_only_if_it_was_never_active(home):
     home.run("REDAN.SHARD.REGISTER 2 c2 c:1")
     home.run("REDAN.SHARD.REGISTER 3 c3 d:1")
     home.aim_at(SLOT_0_AWAY, 0, 1)
@@ -112,7 +112,7 @@ def test_unused_shard_is_retired_immediately_but_active_shard_first_leaves(home)
 
 
 @pytest.mark.parametrize("has_removed_it", [False, True])
-def test_expired_key_does_not_prevent_new_shard_from_accepting_plan(home, has_removed_it):
+def test_expired_key_does_not_prevent_new_shard_from_accepting_slot_map(home, has_removed_it):
     node = Node()
     node.run("SET k v PX 5")
     node.run("GET other")

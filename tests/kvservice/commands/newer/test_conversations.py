@@ -61,7 +61,7 @@ def test_replies_to_new_random_command_sequences_match_live_redis_8_and_valkey(s
             check(ways[seed // 2 % len(ways)], Generator(real, family, seed).conversation(), f"seed {seed}")
 
 
-def test_recordings_cover_every_redis_8_and_valkey_addition_in_resp2_and_resp3(oracle: Oracle) -> None:
+def test_recorded_replies_cover_everything_added_by_redis_8_and_valkey_in_resp2_and_resp3(oracle: Oracle) -> None:
     wanted = new_words(oracle)
     assert wanted >= {("hexpire", b""), ("hexpire", b"GT"), ("set", b"IFEQ"), ("delifeq", b""), ("xadd", b"IDMP")}
     for protocol in (2, 3):

@@ -94,7 +94,7 @@ def walked(ours: InProcess, cursor: bytes, count: int = 10) -> tuple[bytes, list
     return following, texts[::2]
 
 
-def test_zscan_returns_all_persistent_members_when_zunionstore_replaces_key(ours: InProcess) -> None:
+def test_zscan_returns_every_member_that_exists_throughout_when_zunionstore_replaces_key(ours: InProcess) -> None:
     members = {member for _score, member in filled(ours)}
     rng = random.Random(1)
     cursor, seen = walked(ours, b"0")

@@ -45,7 +45,7 @@ def described(ours: InProcess, command: str) -> dict[Reply, Reply]:
     return last
 
 
-def test_xinfo_consumers_idle_tracks_last_request_and_inactive_tracks_last_delivery(ours: InProcess) -> None:
+def test_xinfo_consumers_counts_idle_from_last_request_and_inactive_from_last_delivery(ours: InProcess) -> None:
     ours.say("XREADGROUP GROUP g ann COUNT 1 STREAMS s >")
     ours.pass_ms(1000)
     ours.say("XREADGROUP GROUP g ann STREAMS s 0")
@@ -55,7 +55,7 @@ def test_xinfo_consumers_idle_tracks_last_request_and_inactive_tracks_last_deliv
     assert described(ours, "XINFO CONSUMERS s g") == {b"name": b"bob", b"pending": 0, b"idle": 0, b"inactive": -1}
 
 
-def test_pending_stream_entry_idle_time_uses_log_timestamps(ours: InProcess) -> None:
+def test_idle_time_of_pending_stream_entry_is_measured_by_leader_timestamps(ours: InProcess) -> None:
     ours.say("XREADGROUP GROUP g ann STREAMS s >")
     ours.pass_ms(100)
     assert ours.say("XPENDING s g IDLE 100 - + 1") == [[b"1-1", b"ann", 100, 1]]
@@ -116,7 +116,7 @@ def test_consumer_group_commands_emit_same_keyspace_events_as_redis(ours: InProc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_stream_memory_accounting_is_exact_and_stream_rebuilds_from_its_items(seed: int) -> None:
+def test_memory_accounted_for_streams_stays_exact_after_random_commands(seed: int) -> None:
     ours, rng = InProcess(), Random(seed)
     calls = [call for name in CALLS for call in pool_of(name)]
     db = ours.databases[0]
@@ -133,7 +133,7 @@ def test_stream_memory_accounting_is_exact_and_stream_rebuilds_from_its_items(se
                 assert (again.digest(), again.cost) == (value.digest(), value.cost), f"step {step}"
 
 
-def test_consumer_with_many_pending_entries_rereads_them_and_delconsumer_removes_them() -> None:
+def test_consumer_can_reread_many_pending_entries_and_delconsumer_removes_them() -> None:
     ours = InProcess()
     ours.say("XGROUP CREATE s g 0 MKSTREAM")
     for number in range(1, 6 * FULL + 1):
@@ -177,7 +177,7 @@ def usual_call(rng: Random, added: int) -> str:
 @pytest.mark.slow
 @pytest.mark.skipif(load("kvservice.commands.streams.groups_compiled") is None, reason="the module is not compiled")
 @pytest.mark.parametrize("seed", range(3))
-def test_compiled_xreadgroup_and_xack_match_python_fallback(seed: int) -> None:
+def test_xreadgroup_and_xack_in_c_extension_match_python_version(seed: int) -> None:
     compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
     fallbacks = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
     sides = [(InProcess(), compiled), (InProcess(), fallbacks)]

@@ -31,7 +31,9 @@ def history(rng: Random) -> list[list[bytes]]:
         pytest.param(3, REDIS_8_8, marks=pytest.mark.tools),
     ],
 )
-def test_group_lag_matches_redis_7_0_at_feature_level_2_and_newer_redis_at_level_3(level: int, server: Server) -> None:
+def test_consumer_group_lag_matches_redis_7_0_until_all_nodes_are_upgraded_then_newer_redis(
+    level: int, server: Server
+) -> None:
     ours, rng = InProcess(), Random(1)
     ours.context.tables.of(FeatureLevel).value = level
     with Oracle(server=server) as theirs:

@@ -42,7 +42,7 @@ def claimed(server: InProcess, options: str) -> list[tuple]:
     return [] if reply is NULL_ARRAY else [(entry, idle_ms, times) for entry, _, idle_ms, times in reply[1]]
 
 
-def test_xadd_idempotency_id_expires_by_log_timestamp(ours: InProcess) -> None:
+def test_idempotency_id_of_xadd_expires_according_to_leader_timestamp(ours: InProcess) -> None:
     ours.say("XCFGSET s IDMP-DURATION 2")
     first = ours.say("XADD s IDMP p i * n 4")
     ours.pass_ms(1999)
@@ -59,7 +59,7 @@ def test_xadd_idempotency_id_expires_by_log_timestamp(ours: InProcess) -> None:
     assert ours.say("XADD s IDMP p i * n 4") == b"%d-0" % (START_MS + 2000)
 
 
-def test_stream_idempotency_table_stays_bounded_with_short_lived_producers(ours: InProcess) -> None:
+def test_stream_keeps_bounded_number_of_idempotency_ids_with_short_lived_producers(ours: InProcess) -> None:
     for number in range(1000):
         ours.say(f"XADD s IDMP steady {number} MAXLEN 1 * n 1")
         ours.say(f"XADD s IDMP p{number} i MAXLEN 1 * n 1")
@@ -121,7 +121,9 @@ def test_xreadgroup_claim_returns_pending_id_that_was_trimmed_and_added_again(ou
         ("XREAD STREAMS s +", BAD_ID),
     ],
 )
-def test_redis_8_stream_options_are_rejected_below_feature_level_3(ours: InProcess, line: str, as_released: bytes):
+def test_redis_8_stream_options_are_rejected_in_cluster_with_older_nodes(
+    ours: InProcess, line: str, as_released: bytes
+):
     args, before = line.encode().split(), stream_in(ours).digest()
     assert TABLE.spec_for(args).level_for(args) == 3
     ours.context.tables.of(FeatureLevel).value = 2
@@ -139,14 +141,14 @@ def test_redis_8_stream_options_are_rejected_below_feature_level_3(ours: InProce
         "XTRIM s",
     ],
 )
-def test_stream_arguments_resembling_redis_8_options_need_no_new_feature_level(line: str) -> None:
+def test_stream_arguments_that_only_resemble_redis_8_options_are_allowed_with_older_nodes(line: str) -> None:
     args = line.encode().split()
     assert TABLE.find(args[0]).level_for(args) == 2
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_reloaded_stream_behaves_like_original_and_copy_stays_unchanged(seed: int) -> None:
+def test_reloaded_stream_answers_random_commands_like_the_original(seed: int) -> None:
     """A loaded stream has no index for CLAIM, and a copy shares its blocks and producers."""
     rng, running, loaded = Random(seed), InProcess(), InProcess()
     for line in (f"XADD s {FUTURE_MS}-0 f 0", "XGROUP CREATE s g 0", "XGROUP CREATE s h 0"):
@@ -177,7 +179,7 @@ def test_reloaded_stream_behaves_like_original_and_copy_stays_unchanged(seed: in
         "XACKDEL s g IDS {}", "XDELEX s DELREF IDS {}", "XNACK s g FAIL IDS {}",
     ],
 )  # fmt: skip
-def test_long_running_stream_command_yields_periodically(ours: InProcess, line: str) -> None:
+def test_long_running_stream_command_pauses_periodically_to_let_other_work_run(ours: InProcess, line: str) -> None:
     count = 5000
     for number in range(4, count + 1):
         ours.run(b"XADD", b"s", number, b"n", b"1")
@@ -199,6 +201,8 @@ def test_long_running_stream_command_yields_periodically(ours: InProcess, line: 
         ("XREADGROUP GROUP CLAIM CLAIM STREAMS Claim claim? > >", [b"Claim", b"claim?"]),
     ],
 )
-def test_digest_at_feature_level_2_finds_same_xreadgroup_keys_as_older_release(line: str, keys: list[bytes]) -> None:
+def test_data_checksum_in_cluster_with_older_nodes_covers_same_xreadgroup_keys_as_older_release(
+    line: str, keys: list[bytes]
+) -> None:
     args = line.encode().split()
     assert keys_at_level_2(TABLE.spec_for(args).keys_of, args) == keys

@@ -79,7 +79,7 @@ def test_stream_dump_payload_is_byte_identical_to_redis(ours: InProcess, oracle:
         assert ours.send(commands)[-1] == oracle.send(commands)[-1], seed
 
 
-def test_xadd_auto_ids_follow_log_timestamp_and_never_decrease(ours: InProcess) -> None:
+def test_ids_generated_by_xadd_follow_leader_timestamp_and_never_decrease(ours: InProcess) -> None:
     now_ms = ours.clock.now_ms
     ids = [ours.say("XADD k * f 1"), ours.say("XADD k * f 1")]
     ours.pass_ms(5)

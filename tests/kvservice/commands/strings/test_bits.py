@@ -43,7 +43,7 @@ def some_operations(rng: random.Random) -> list[bytes]:
 
 
 @pytest.mark.skipif(bitfield.bits_compiled is None, reason="the compiled modules are not built or not wanted here")
-def test_compiled_bitfield_matches_python_fallback(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bitfield_in_c_extension_matches_python_version(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(3)
     for turn in range(600):
         words = some_operations(rng)

@@ -67,7 +67,7 @@ def test_string_command_rejects_wrong_type_and_leaves_key_unchanged(ours: InProc
     assert ours.context.db.key_count == 1
 
 
-def test_set_commands_overwrite_value_of_another_type(ours: InProcess) -> None:
+def test_set_setex_and_mset_overwrite_value_of_another_type(ours: InProcess) -> None:
     for name in ("set", "setex", "psetex", "mset", "msetex"):
         ours.say("HSET k field value")
         ours.say(CALLS[name])
@@ -147,7 +147,7 @@ def is_immutable(reply: Reply) -> bool:
     return not isinstance(reply, bytearray)
 
 
-def test_relative_ttl_counts_from_log_timestamp(ours: InProcess) -> None:
+def test_relative_ttl_counts_from_timestamp_of_log_entry(ours: InProcess) -> None:
     for command in ("SET k v EX 1", "SET k v PX 1000", "SETEX k 1 v", "PSETEX k 1000 v"):
         ours.say(command)
         ours.pass_ms(999)
@@ -166,7 +166,9 @@ def test_modifying_expired_string_creates_new_key_without_ttl(ours: InProcess, c
 
 
 @pytest.mark.parametrize("name", sorted(name for name, spec in ROWS.items() if not spec.is_write))
-def test_string_read_of_key_expired_only_by_wall_clock_waits_for_log_timestamp(ours: InProcess, name: str) -> None:
+def test_read_of_string_expired_by_local_clock_waits_until_log_entry_confirms_expiry(
+    ours: InProcess, name: str
+) -> None:
     ours.say("SET k v PX 10")
     ours.context.applying = False
     ours.clock.now_ms += 10
@@ -187,7 +189,7 @@ def test_append_and_setrange_reject_string_above_maximum_size(
     assert ours.say("SETRANGE k 3 1234567") == 10
 
 
-def test_only_string_reads_count_keyspace_hits_and_misses(ours: InProcess) -> None:
+def test_string_reads_count_keyspace_hits_and_misses_but_writes_do_not(ours: InProcess) -> None:
     ours.say("SET k v")
     for command in ("GET k", "GET no", "MGET k no k", "STRLEN k", "GETRANGE no 0 1", "GETBIT k 0", "LCS k no"):
         ours.say(command)

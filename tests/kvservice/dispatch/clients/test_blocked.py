@@ -71,7 +71,7 @@ def test_blocked_clients_are_same_after_log_replay_and_snapshot_load(clients: Cl
     assert clients.peers["e"].taken() == [[b"r", b"3"]]
 
 
-def test_blocking_hooks_and_memory_are_released_when_no_client_is_blocked(clients: Clients) -> None:
+def test_memory_for_tracking_blocked_clients_is_released_when_last_one_is_served(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
     assert clients.node.machine.databases[0].blocked_clients is not None
     say(clients, "d> RPUSH q 1")
@@ -129,7 +129,7 @@ def test_leader_cancels_blocked_clients_of_unreachable_node(clients: Clients) ->
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-def test_blpop_with_unknown_outcome_is_resolved_from_log(clients: Clients) -> None:
+def test_blpop_in_flight_at_leader_loss_is_answered_if_it_was_applied_and_resent_otherwise(clients: Clients) -> None:
     """The leader is lost with the command. If it had popped, the client gets its reply; otherwise it is sent again."""
     node = clients.node
     say(clients, "d> RPUSH q 1")
@@ -164,7 +164,7 @@ def test_follower_serves_blocked_client_from_its_own_log_after_catching_up(clien
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-def test_element_served_to_blocked_client_is_not_lost_by_concurrent_outcome_query(clients: Clients) -> None:
+def test_blocked_client_receives_its_element_even_while_its_node_asks_whether_it_was_served(clients: Clients) -> None:
     node = clients.node
     say(clients, "a> BLPOP q 0")
     [wait] = waits_of(node)._waits
@@ -178,7 +178,7 @@ def test_element_served_to_blocked_client_is_not_lost_by_concurrent_outcome_quer
 
 
 @pytest.mark.parametrize(("late_ms", "waits_s"), [(10, 0), (1000, RETURNED_SECONDS)])
-def test_follower_delays_reply_to_blocked_client_only_if_entry_arrived_late(
+def test_follower_delays_reply_to_blocked_client_only_if_log_entry_serving_it_arrived_late(
     clients: Clients, late_ms: int, waits_s: float
 ) -> None:
     node = clients.node
@@ -194,7 +194,7 @@ def test_follower_delays_reply_to_blocked_client_only_if_entry_arrived_late(
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-def test_blocked_client_is_registered_again_after_its_node_was_presumed_dead(clients: Clients) -> None:
+def test_blocked_client_is_still_served_after_its_node_was_wrongly_presumed_dead(clients: Clients) -> None:
     node = clients.node
     say(clients, "a> BLPOP q 0")
     other_node(clients, UNWAIT_NODE, node.replica.ids.incarnation, b"0")

@@ -41,7 +41,7 @@ def test_blocked_xreadgroup_receives_nogroup_soon_after_stream_expires(
     assert len(node.driver.log) == entries, "the log is told once"
 
 
-def test_set_over_expired_stream_affects_blocked_clients_same_whether_or_not_it_was_removed() -> None:
+def test_overwriting_expired_stream_affects_blocked_clients_the_same_before_and_after_its_cleanup() -> None:
     node = FakeNode()
     node.run(node.peer(), "XGROUP CREATE s g $ MKSTREAM", "PEXPIRE s 100")
     assert node.run(node.peer(), "XREADGROUP GROUP g ann BLOCK 0 STREAMS s >") == []

@@ -49,7 +49,7 @@ def test_entry_delivered_to_consumer_on_dead_node_stays_pending_and_is_not_redel
     assert b"n2/7/" not in waits_of(clients.node).lives
 
 
-def test_replicas_agree_on_outcomes_of_blocked_xreadgroup_clients(clients: Clients) -> None:
+def test_replicas_have_equal_state_after_serving_or_failing_clients_blocked_in_xreadgroup(clients: Clients) -> None:
     node = clients.node
     say(clients, "a> " + READ.format("ann"))
     say(clients, "b> XREADGROUP GROUP g bob COUNT 1 BLOCK 0 STREAMS s >")

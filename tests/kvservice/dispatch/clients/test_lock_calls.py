@@ -116,7 +116,7 @@ def test_lock_waiter_leaves_queue_when_it_disconnects_before_request_commits(hol
     assert in_queue(node) == 0
 
 
-def test_lock_waiter_that_gives_up_as_lock_is_granted_receives_token(holder: Owner) -> None:
+def test_lock_waiter_that_gives_up_just_as_lock_is_granted_still_receives_fencing_token(holder: Owner) -> None:
     waiting = Waiting(holder.node)
     settle(holder.node)
     holder.node.send(holder.peer, f"REDAN.UNLOCK l {holder.number}")
@@ -136,7 +136,7 @@ def test_lock_granted_to_disconnected_waiter_stays_with_its_lease(holder: Owner)
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-def test_lock_request_with_unknown_outcome_is_retried(holder: Owner, is_applied: bool) -> None:
+def test_lock_request_that_may_have_been_applied_is_retried(holder: Owner, is_applied: bool) -> None:
     node = holder.node
     waiting = Waiting(node)
     node.turn()
@@ -152,7 +152,7 @@ def test_lock_request_with_unknown_outcome_is_retried(holder: Owner, is_applied:
     assert waiting.peer.taken() == [lock(waiting.owner)]
 
 
-def test_lock_waiter_with_unknown_outcome_leaves_queue_even_if_its_retry_was_rejected(holder: Owner) -> None:
+def test_client_that_gave_up_leaves_lock_queue_even_if_its_request_is_applied_late(holder: Owner) -> None:
     node = holder.node
     waiting = Waiting(node)
     node.turn()
@@ -223,7 +223,7 @@ def test_node_shutting_down_without_leader_fails_lock_waiter_and_stops_retrying(
 
 
 @pytest.mark.parametrize("has_lock", [True, False])
-def test_lock_waiter_is_resolved_correctly_after_snapshot_install(holder: Owner, has_lock: bool) -> None:
+def test_lock_waiter_gets_lock_or_keeps_waiting_according_to_installed_snapshot(holder: Owner, has_lock: bool) -> None:
     node = holder.node
     waiting = Waiting(node)
     settle(node)

@@ -56,7 +56,7 @@ def test_psubscribe_pattern_is_compiled_once_and_only_if_it_may_match(pattern, c
     assert len(compiled) <= compiled_max
 
 
-def test_disconnect_cost_does_not_grow_with_pending_subscriptions():
+def test_cost_of_disconnect_does_not_grow_with_number_of_clients_waiting_to_subscribe():
     def work(count):
         node = FakeNode()
         peers = [node.peer() for _ in range(count)]
@@ -78,7 +78,7 @@ def test_disconnect_cost_does_not_grow_with_pending_subscriptions():
     ],
     ids=lambda lines: lines[0],
 )
-def test_command_cost_does_not_grow_with_client_tracking_prefixes(lines):
+def test_cost_of_command_does_not_grow_with_number_of_client_tracking_prefixes(lines):
     def work(count):
         node = FakeNode()
         peers = [client(node, f"CLIENT TRACKING ON BCAST PREFIX p{number}:") for number in range(count)]
@@ -89,7 +89,7 @@ def test_command_cost_does_not_grow_with_client_tracking_prefixes(lines):
     assert_flat(work)
 
 
-def test_client_tracking_prefix_overlap_check_is_not_quadratic():
+def test_checking_client_tracking_prefixes_for_overlap_takes_less_than_quadratic_time():
     def tracked(numbers):
         return "CLIENT TRACKING ON BCAST " + " ".join(f"PREFIX p{number}:" for number in numbers)
 

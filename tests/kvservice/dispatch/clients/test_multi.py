@@ -56,14 +56,14 @@ class Talk:
 
 
 @pytest.mark.parametrize("path", scripts_in(SESSIONS))
-def test_session_commands_return_replies_expected_by_transcript(path: Path) -> None:
+def test_connection_commands_return_replies_recorded_in_transcript_files(path: Path) -> None:
     steps = possible(steps_of(path.read_text()), TABLE)
     for step, reply in zip(steps, replies_to(steps, Talk()), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
 
 @pytest.mark.parametrize("path", scripts_in(SESSIONS, for_their_servers=True))
-def test_real_redis_returns_replies_expected_by_session_transcript(path: Path) -> None:
+def test_real_redis_returns_replies_recorded_in_transcripts_of_connection_commands(path: Path) -> None:
     steps = steps_of(path.read_text())
     with Oracle(server=server_of(path)) as oracle:
         for step, reply in zip(steps, replies_to(steps, oracle), strict=True):
@@ -226,7 +226,7 @@ def test_connection_commands_in_transaction_reply_in_order(node: FakeNode, peer:
     assert node.run(peer, "GET k", "SELECT 0", "GET k") == [b"3", OK, b"0"]
 
 
-def test_transaction_of_only_node_local_commands_is_not_written_to_log(node: FakeNode, peer: Peer) -> None:
+def test_transaction_with_only_unreplicated_commands_is_not_written_to_log(node: FakeNode, peer: Peer) -> None:
     assert texts(node.run(peer, "MULTI", "CLIENT GETNAME", "EXEC", "MULTI", "EXEC")) == [
         "OK", QUEUED, [None], "OK", [],
     ]  # fmt: skip
@@ -240,7 +240,7 @@ def test_hello_in_transaction_replies_in_order_and_switches_protocol(node: FakeN
     assert peer.protocol == 3
 
 
-def test_transaction_with_unknown_outcome_returns_single_error_for_exec(node: FakeNode, peer: Peer) -> None:
+def test_transaction_that_may_have_been_applied_returns_single_error_for_exec(node: FakeNode, peer: Peer) -> None:
     node.send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
     node.turn()
     node.refuse(OutcomeUnknown(1, 1, "lost"))

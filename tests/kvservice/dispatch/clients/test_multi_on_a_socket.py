@@ -43,7 +43,9 @@ def test_client_reply_skip_suppresses_only_multi_reply_of_pipelined_transaction(
     assert sent_for(FakeNode(), loop, resp("CLIENT REPLY SKIP"), resp(*WHOLE)) == QUEUED + DONE
 
 
-def test_previously_seen_pipelined_transaction_is_rejected_when_out_of_memory(loop: asyncio.AbstractEventLoop) -> None:
+def test_pipelined_transaction_that_succeeded_before_is_rejected_once_memory_is_full(
+    loop: asyncio.AbstractEventLoop,
+) -> None:
     node = FakeNode(maxmemory=1 << 30)
     assert sent_for(node, loop, resp(*WHOLE)).endswith(DONE)
     assert node.run(node.peer(), "CONFIG SET maxmemory 1") != []

@@ -40,7 +40,7 @@ def test_full_tracking_table_evicts_keys_only_after_pending_replies_are_sent() -
     assert node.connections.tracking.counts()[0] == 3
 
 
-def test_flush_keeps_tracked_keys_whose_replies_are_still_pending(node: FakeNode) -> None:
+def test_client_tracking_keeps_keys_on_flush_while_replies_to_their_reads_are_unsent(node: FakeNode) -> None:
     peer = reader(node, 5)
     node.connections.tracking.forget_all()
     assert node.connections.tracking.counts()[0] == 5
@@ -50,7 +50,7 @@ def test_flush_keeps_tracked_keys_whose_replies_are_still_pending(node: FakeNode
 
 
 @pytest.mark.parametrize("is_broadcast", [False, True])
-def test_invalidation_is_sent_after_earlier_pending_reply(node: FakeNode, is_broadcast: bool) -> None:
+def test_tracking_invalidation_is_sent_after_reply_to_earlier_command(node: FakeNode, is_broadcast: bool) -> None:
     """The other way round, the client would cache the old value until the next change."""
     writer, peer = node.peer(), node.peer()
     node.run(writer, "RPUSH list" + " old" * 3000)
@@ -94,7 +94,7 @@ def test_lowering_tracking_table_limit_invalidates_oldest_keys_gradually(
 
 
 @pytest.mark.parametrize(("command", "reply"), [("GETBIT big 0", 0), ("DEL other", 0)])
-def test_evicted_key_is_invalidated_before_next_reply(command: str, reply: int) -> None:
+def test_tracking_client_is_told_of_evicted_key_before_its_next_reply(command: str, reply: int) -> None:
     node = FakeNode(maxmemory=500_000, maxmemory_policy="volatile-random")
     peer = tracking_client(node)
     node.run(peer, "SET v x EXAT 4000000000")
@@ -120,12 +120,12 @@ def test_client_tracking_includes_keys_read_in_transaction(node: FakeNode, optio
     assert peer.taken() == [invalidation("k")]
 
 
-def test_tracking_noloop_still_reports_pop_by_blocked_client_that_own_push_served(node: FakeNode) -> None:
+def test_noloop_tracking_client_is_notified_when_blocked_client_pops_element_that_it_pushed(node: FakeNode) -> None:
     node.run(node.peer(), "BLPOP list 0")
     assert node.run(tracking_client(node, "BCAST NOLOOP"), "RPUSH list 1") == [1, invalidation("list")]
 
 
-def test_tracking_noloop_still_reports_expiry_after_own_read(node: FakeNode) -> None:
+def test_noloop_tracking_client_is_notified_of_expiry_triggered_by_its_own_read(node: FakeNode) -> None:
     node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     peer = tracking_client(node, "NOLOOP")
     node.run(node.peer(), "SET k 1 PX 10")

@@ -88,7 +88,9 @@ def test_wait_returns_replica_count_known_to_leader_on_timeout(name: str, line: 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize(("line", "none", "enough"), [("WAIT 2 0", 0, 2), ("WAITAOF 1 2 0", [0, 0], [1, 2])])
-def test_wait_returns_zero_after_write_with_unknown_outcome(name: str, line: str, none: object, enough: object) -> None:
+def test_wait_returns_zero_after_write_that_may_or_may_not_have_been_applied(
+    name: str, line: str, none: object, enough: object
+) -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     node = cluster.nodes[name]
     peer = node.peer()
@@ -112,7 +114,7 @@ def test_wait_returns_zero_after_write_with_unknown_outcome(name: str, line: str
     assert peer.taken() == [OK, enough]
 
 
-def test_wait_without_leader_counts_only_guaranteed_majority() -> None:
+def test_wait_without_leader_returns_only_number_of_replicas_needed_for_majority() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     for node in cluster.nodes.values():
         node.lead(None, 2)
@@ -145,7 +147,7 @@ def test_pending_wait_is_answered_locally_when_node_becomes_leader() -> None:
     assert peer.taken() == [2]
 
 
-def test_wait_counts_only_guaranteed_majority_after_node_loses_leadership() -> None:
+def test_wait_returns_only_number_of_replicas_needed_for_majority_after_leadership_is_lost() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
     n2 = cluster.nodes["n2"]
     n2.lead(None, 1)

@@ -27,7 +27,7 @@ OF_TIME = {"tracking": ("PX 500",), "keyspace_events": ("PX 300", "events Em", "
 
 
 @pytest.mark.parametrize("path", sorted(SEVERAL.glob("*.txt")), ids=lambda path: path.stem)
-def test_multi_client_scenarios_return_replies_expected_by_transcript(path: Path) -> None:
+def test_multi_client_scenarios_return_replies_recorded_in_transcript_files(path: Path) -> None:
     play(path, Clients(), without=OF_TIME.get(path.stem, ()))
 
 
@@ -108,7 +108,7 @@ def test_watch_is_released_by_exec_discard_reset_unwatch_and_disconnect(node: Fa
     assert node.machine.tables.digest == 0
 
 
-def test_failed_watch_removal_is_retried(node: FakeNode) -> None:
+def test_failed_attempt_to_unwatch_keys_is_retried(node: FakeNode) -> None:
     peer = node.peer()
     node.run(peer, "WATCH a")
     node.lead("n2", 2)
@@ -190,7 +190,7 @@ def test_write_to_watched_key_aborts_exec_on_leader_and_on_replay(node: FakeNode
     assert mirror.is_equal(node.machine)
 
 
-def test_watch_outcome_is_same_whether_or_not_expired_key_was_already_removed(node: FakeNode) -> None:
+def test_watch_on_expired_key_behaves_the_same_whether_or_not_key_was_already_removed(node: FakeNode) -> None:
     node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     peer, late = node.peer(), node.peer()
     node.run(peer, "SET k 1 PX 100", "WATCH k")

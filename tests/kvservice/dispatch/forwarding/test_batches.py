@@ -48,7 +48,7 @@ def run(cluster: FakeCluster, peer: Peer, *lines: str, node: str = "n2") -> list
     return texts(peer.taken())
 
 
-def test_follower_sends_writes_of_all_clients_as_one_batch_and_computes_replies_itself(cluster: FakeCluster) -> None:
+def test_follower_sends_writes_of_all_its_clients_to_leader_as_one_batch(cluster: FakeCluster) -> None:
     n2, link = cluster.nodes["n2"], link_from(cluster, "n2")
     one, other = n2.peer(), n2.peer()
     other.db = 3
@@ -78,7 +78,7 @@ def test_leader_notifies_follower_of_commit_before_applying_entry(cluster: FakeC
     assert link.stream.next_response() is None
 
 
-def test_batches_of_two_followers_share_one_log_entry_with_leaders_own_commands(cluster: FakeCluster) -> None:
+def test_commands_from_two_followers_share_one_log_entry_with_commands_from_leader(cluster: FakeCluster) -> None:
     peers = {name: node.peer() for name, node in cluster.nodes.items()}
     peers["n1"].db = 2
     for name in ("n2", "n3"):
@@ -92,13 +92,13 @@ def test_batches_of_two_followers_share_one_log_entry_with_leaders_own_commands(
     assert all(len(node.machine.databases[0].get(b"k")) == 2 for node in cluster.nodes.values())
 
 
-def test_batched_commands_are_counted_only_on_node_of_their_client(cluster: FakeCluster) -> None:
+def test_commands_batched_by_follower_count_in_statistics_only_on_node_of_their_client(cluster: FakeCluster) -> None:
     run(cluster, cluster.nodes["n2"].peer(), "INCR k")
     run(cluster, cluster.nodes["n2"].peer(), "GET k")
     assert [node.stats.commands_processed for node in cluster.nodes.values()] == [0, 2, 0]
 
 
-def test_write_answered_by_follower_is_reported_to_divergence_tracking(cluster: FakeCluster) -> None:
+def test_follower_records_that_it_answered_a_write_in_case_its_data_later_diverges(cluster: FakeCluster) -> None:
     n2, answered = cluster.nodes["n2"], []
     n2.replica.runner.on_write_answered.append(answered.append)
     run(cluster, n2.peer(), "GET k")
@@ -134,7 +134,7 @@ def test_follower_read_with_five_voters_waits_for_leader_read_index_round() -> N
     assert peer.taken() == [None]
 
 
-def test_follower_read_uses_leader_clock_and_needs_log_entry_for_expired_key(cluster: FakeCluster) -> None:
+def test_read_on_follower_uses_leader_clock_and_appends_log_entry_only_if_key_has_expired(cluster: FakeCluster) -> None:
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     peer = n2.peer()
     n2.replica.runner.wall_clock_ms = lambda: START_MS - 60_000
@@ -150,7 +150,7 @@ def test_follower_read_uses_leader_clock_and_needs_log_entry_for_expired_key(clu
     "lines",
     [["APPEND k x"], ["SUNIONSTORE k a b"], ["MULTI", "INCR n", "SETRANGE k 9 x", "EXEC"], ["COPY a b"]],
 )
-def test_write_that_leader_must_validate_is_forwarded_instead_of_batched(
+def test_follower_forwards_write_separately_from_batch_when_leader_must_validate_it(
     cluster: FakeCluster, lines: list[str]
 ) -> None:
     peer = cluster.nodes["n2"].peer()
@@ -160,7 +160,7 @@ def test_write_that_leader_must_validate_is_forwarded_instead_of_batched(
     assert len(peer.taken()) == len(lines)
 
 
-def test_simple_transaction_on_follower_is_sent_in_batch(cluster: FakeCluster) -> None:
+def test_follower_sends_simple_transaction_to_leader_in_batch_of_writes(cluster: FakeCluster) -> None:
     peer = cluster.nodes["n2"].peer()
     assert not request_for(cluster, peer, "MULTI", "INCR k", "INCR k", "EXEC").calls
     cluster.settle()
@@ -168,7 +168,7 @@ def test_simple_transaction_on_follower_is_sent_in_batch(cluster: FakeCluster) -
 
 
 @pytest.mark.parametrize(("attribute", "value"), [("lag_entries", LAG_ENTRIES_MAX + 1), ("is_quarantined", True)])
-def test_lagging_or_quarantined_follower_forwards_commands_instead_of_batching(
+def test_follower_that_lags_or_lost_its_data_forwards_commands_without_batching(
     cluster: FakeCluster, attribute: str, value: object
 ) -> None:
     n2, peer = cluster.nodes["n2"], cluster.nodes["n2"].peer()
@@ -199,13 +199,13 @@ def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster:
     assert (peer.taken(), n2.replica.router.sends_batches()) == ([], True)
 
 
-def test_follower_forwards_commands_instead_of_batching_below_feature_level_3(cluster: FakeCluster) -> None:
+def test_follower_forwards_commands_without_batching_in_cluster_with_older_nodes(cluster: FakeCluster) -> None:
     cluster.nodes["n2"].machine.reported_level = 2
     request = request_for(cluster, cluster.nodes["n2"].peer(), "GET k")
     assert (len(request.calls), len(request.batches)) == (1, 0)
 
 
-def test_leader_updates_lfu_counters_for_keys_in_follower_batches() -> None:
+def test_leader_updates_lfu_counters_of_keys_in_commands_batched_by_follower() -> None:
     cluster = started(maxmemory_policy="allkeys-lfu", lfu_log_factor=0)
     peer, leader = cluster.nodes["n2"].peer(), cluster.nodes["n1"]
     request = request_for(cluster, peer, "SET hot v")
@@ -240,7 +240,7 @@ def test_follower_returns_busy_for_reads_and_writes_when_leader_is_busy() -> Non
 
 
 @pytest.mark.parametrize("line", ["GET k", "INCR k"])
-def test_leader_rechecks_batched_command_admitted_under_outdated_acl_rules(cluster: FakeCluster, line: str) -> None:
+def test_leader_rejects_command_that_follower_allowed_under_outdated_acl_rules(cluster: FakeCluster, line: str) -> None:
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     admin, peer = n1.peer(), n2.peer()
     assert run(cluster, admin, "ACL SETUSER app on nopass ~k* +@all", node="n1") == ["OK"]
@@ -253,7 +253,7 @@ def test_leader_rechecks_batched_command_admitted_under_outdated_acl_rules(clust
     assert texts(peer.taken())[0].startswith("NOPERM")
 
 
-def test_follower_batches_sent_after_rejected_batch_do_not_overtake_it(cluster: FakeCluster) -> None:
+def test_later_writes_from_follower_do_not_overtake_batch_that_leader_rejected(cluster: FakeCluster) -> None:
     n1, peer, link = cluster.nodes["n1"], cluster.nodes["n2"].peer(), link_from(cluster, "n2")
     request_for(cluster, peer, "RPUSH k first")
     cluster.nodes["n2"].send(peer, "RPUSH k second")
@@ -267,7 +267,7 @@ def test_follower_batches_sent_after_rejected_batch_do_not_overtake_it(cluster: 
     assert run(cluster, peer, "LRANGE k 0 -1") == [1, 2, [b"first", b"second"]]
 
 
-def test_follower_batch_is_retried_when_leader_cannot_propose_it(cluster: FakeCluster) -> None:
+def test_batch_of_writes_from_follower_is_retried_when_leader_cannot_propose_it(cluster: FakeCluster) -> None:
     n1, peer = cluster.nodes["n1"], cluster.nodes["n2"].peer()
     request_for(cluster, peer, "INCR k")
     link_from(cluster, "n2").arrive()
@@ -280,7 +280,7 @@ def test_follower_batch_is_retried_when_leader_cannot_propose_it(cluster: FakeCl
 
 @pytest.mark.parametrize("surviving", [0, 1])
 @pytest.mark.parametrize("next_leader", ["n2", "n3"])
-def test_follower_batch_is_applied_exactly_once_across_failover(
+def test_batch_of_writes_from_follower_is_applied_exactly_once_across_failover(
     cluster: FakeCluster, next_leader: str, surviving: int
 ) -> None:
     peer, link = cluster.nodes["n2"].peer(), link_from(cluster, "n2")
@@ -293,7 +293,7 @@ def test_follower_batch_is_applied_exactly_once_across_failover(
     assert run(cluster, peer, "GET k") == [1, b"1", b"1"]
 
 
-def test_follower_batch_has_unknown_outcome_if_installed_snapshot_may_contain_it(cluster: FakeCluster) -> None:
+def test_follower_reports_batched_writes_as_possibly_applied_if_snapshot_may_contain_them(cluster: FakeCluster) -> None:
     n2, peer = cluster.nodes["n2"], cluster.nodes["n2"].peer()
     request_for(cluster, peer, "INCR k")
     n2.replica.runner.on_restore.append(lambda _snapshot: None)
@@ -303,7 +303,7 @@ def test_follower_batch_has_unknown_outcome_if_installed_snapshot_may_contain_it
     assert (error_of(peer), peer.is_in_doubt, n2.replica.forwarder.calls_lost) == (LeadershipLost, True, 1)
 
 
-def test_leader_with_fewer_databases_returns_follower_batch_for_forwarding(cluster: FakeCluster) -> None:
+def test_write_batched_by_follower_is_resent_separately_when_leader_has_fewer_databases(cluster: FakeCluster) -> None:
     del cluster.nodes["n1"].machine.databases[4:]
     peer = cluster.nodes["n2"].peer()
     assert run(cluster, peer, "SET k v") == [OK.text.decode()]

@@ -193,7 +193,7 @@ def test_mixed_batched_and_forwarded_commands_apply_in_order_and_at_most_once(fi
     ],
     ids=["a batch is taken after a refusal", "a batch overtakes forwarded calls"],
 )
-def test_random_forwarding_test_detects_injected_ordering_bug(bug: tuple[type, str, str, str]) -> None:
+def test_randomized_test_of_forwarding_to_leader_detects_injected_ordering_bug(bug: tuple[type, str, str, str]) -> None:
     def converse_often() -> None:
         for seed in range(200):
             converse(seed, 400, adds_origin_headers=True, sends_batches=True)

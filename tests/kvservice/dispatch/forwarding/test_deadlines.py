@@ -72,7 +72,7 @@ def test_command_lost_with_old_leader_is_not_resent_after_its_deadline(
     assert follower.machine.databases[0].get(b"k") is None
 
 
-def test_command_without_deadline_waits_for_leader_up_to_leader_wait_ms() -> None:
+def test_command_without_deadline_waits_for_leader_up_to_configured_time() -> None:
     cluster = cluster_led_by_n1(leader_wait_ms=1000)
     follower = cluster.nodes["n2"]
     peer = follower.peer()

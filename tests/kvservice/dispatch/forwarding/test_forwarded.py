@@ -67,7 +67,7 @@ def test_oversized_forwarded_reply_becomes_error_without_affecting_other_replies
     assert replies[:2] + replies[3:] == ["OK", b"v" * 1900, None, b"v" * 1900, 1900]
 
 
-def test_leader_rejects_forwarded_node_local_commands() -> None:
+def test_leader_rejects_forwarded_commands_that_must_run_on_clients_own_node() -> None:
     """No node sends any; if one of another version did, they would act on the wrong connection."""
     cluster = cluster_led_by_n1()
     link = link_from(cluster, "n2")

@@ -83,7 +83,7 @@ def test_forwarded_exec_returns_single_unknown_error_when_leader_connection_is_l
 
 
 @pytest.mark.parametrize("read", ["DBSIZE", "OBJECT IDLETIME c"])
-def test_retried_txn_with_node_local_read_returns_first_reply_without_divergence(read: str) -> None:
+def test_retried_transaction_reading_node_specific_state_returns_its_first_reply_on_every_node(read: str) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True)
     for node in cluster.nodes.values():
         node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)

@@ -37,7 +37,7 @@ def test_follower_forwards_all_commands_of_one_loop_iteration_in_one_request() -
     assert len({call.session_id for call in request.calls}) == 4
 
 
-def test_forward_request_is_split_at_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_forwarding_commands_to_leader_is_split_at_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarder_module, "REQUEST_BYTES_MAX", 100)
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
@@ -51,7 +51,7 @@ def test_forward_request_is_split_at_size_limit(monkeypatch: pytest.MonkeyPatch)
     assert peer.taken() == [OK] * 8
 
 
-def test_full_forwarding_queue_returns_overloaded_errors_in_order() -> None:
+def test_commands_get_overload_errors_in_order_when_queue_for_forwarding_to_leader_is_full() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
     n2.replica.status.log_bytes_max = 2000
@@ -185,7 +185,7 @@ def test_follower_retries_failed_connection_to_leader() -> None:
     assert peer.taken() == [OK]
 
 
-def test_malformed_forward_reply_closes_connection_to_leader() -> None:
+def test_follower_closes_connection_to_leader_on_malformed_reply_to_forwarded_command() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
     writer = n2.peer()
@@ -203,7 +203,7 @@ def test_malformed_forward_reply_closes_connection_to_leader() -> None:
         cluster.links[-1].open()
 
 
-def test_forward_reply_with_unknown_call_id_is_ignored() -> None:
+def test_follower_ignores_reply_from_leader_that_matches_no_forwarded_request() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
     answer = raft_pb2.ForwardReply(call_id=99, replies=b"\x91\x01")

@@ -6,7 +6,7 @@ Jepsen found the following defects in RedisRaft in 2020. These tests guard again
     test_killing_leader_loses_no_acknowledged_write (real processes)
 - A forwarded RPUSH ran again and again:
     test_follower_does_not_resend_forwarded_write_that_may_have_run
-    test_write_with_request_id_runs_once_despite_retries_on_other_nodes_and_restarts
+    test_write_with_idempotency_key_runs_once_despite_retries_on_other_nodes_and_restarts
 - Replies went to the wrong client:
     test_forwarded_replies_reach_right_client_in_request_order
 - Stale reads, as a new leader wrote no no-op:
@@ -14,7 +14,7 @@ Jepsen found the following defects in RedisRaft in 2020. These tests guard again
     test_read_index_waits_until_leader_commits_entry_of_its_term (core)
 - An error for a write that had committed:
     test_write_committed_by_next_leader_returns_its_normal_reply
-    test_after_leadership_loss_write_reports_unknown_outcome_and_read_is_retried
+    test_after_leadership_loss_write_is_reported_as_possibly_applied_and_read_is_retried
 - Empty reads after a change of members:
     test_follower_that_has_applied_nothing_returns_current_data
     test_cluster_keeps_serving_after_adding_voter_and_removing_leader (real processes)
@@ -22,7 +22,7 @@ Jepsen found the following defects in RedisRaft in 2020. These tests guard again
     test_partitioned_leader_acknowledges_no_write_and_serves_no_stale_read (real processes)
 - Snapshot and log index disagree:
     test_received_snapshot_resets_log_and_then_restores_state_machine
-    test_snapshot_restores_membership_request_ids_and_digest
+    test_snapshot_restores_membership_idempotency_keys_and_data_checksum
 
 All of them at once, in random order: test_random_forwarded_commands_apply_in_order_and_at_most_once_across_failovers.
 """
@@ -159,7 +159,7 @@ def test_write_discarded_in_failover_is_retried_on_next_leader_without_error() -
     assert (local.taken(), remote.taken()) == ([1], [1])
 
 
-def test_after_leadership_loss_write_reports_unknown_outcome_and_read_is_retried() -> None:
+def test_after_leadership_loss_write_is_reported_as_possibly_applied_and_read_is_retried() -> None:
     cluster = cluster_led_by_n1()
     n1 = cluster.nodes["n1"]
     writer, reader = n1.peer(), n1.peer()
@@ -269,7 +269,7 @@ def test_maxmemory_set_on_follower_applies_everywhere_and_only_leader_evicts() -
     assert not n2.machine.databases[0].key_count
 
 
-def test_only_leader_proposes_entries_that_advance_log_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_leader_proposes_log_entries_that_advance_cluster_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = cluster_led_by_n1()
     for node in cluster.nodes.values():
         node.replica.router.move_time()
@@ -311,7 +311,7 @@ def test_ping_reply_waits_for_earlier_commands_of_same_client() -> None:
         assert texts(peer.taken()) == ["OK", "PONG"]
 
 
-def test_forwarded_linearizable_read_waits_for_read_index_despite_stale_default() -> None:
+def test_forwarded_linearizable_read_waits_for_read_index_even_if_stale_reads_are_default() -> None:
     cluster = cluster_led_by_n1(read_mode="stale")
     leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
     careful, usual = follower.peer(), follower.peer()

@@ -70,7 +70,7 @@ def test_forwarded_reads_between_writes_return_correct_values_after_failover(clu
     assert peer.taken() == [OK, b"1", b"1", OK, 1, b"1", 2, b"2"]
 
 
-def test_pipelined_read_and_write_split_by_leader_keep_their_order(cluster: FakeCluster) -> None:
+def test_pipelined_read_and_write_on_follower_keep_order_when_leader_runs_them_separately(cluster: FakeCluster) -> None:
     peer = cluster.nodes["n2"].peer()
     cluster.nodes["n2"].send(peer, "SET a text")
     cluster.settle()
@@ -116,7 +116,7 @@ def test_follower_recovers_forwarded_script_reply_from_log_after_failover(cluste
     assert peer.taken() == [1]
 
 
-def test_forwarded_script_with_reply_too_large_for_log_is_unknown_after_failover(
+def test_forwarded_script_whose_reply_is_too_large_for_log_returns_unknown_error_after_failover(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvservice.dispatch.batch.ANSWER_BYTES_MAX", 10)
@@ -129,7 +129,7 @@ def test_forwarded_script_with_reply_too_large_for_log_is_unknown_after_failover
     assert error_of(peer) is LeadershipLost
 
 
-def test_forwarded_pipeline_partly_rejected_by_leader_is_unknown_after_failover() -> None:
+def test_forwarded_pipeline_partly_rejected_by_leader_returns_unknown_error_after_failover() -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=1024)
     cluster.settle()
     peer = cluster.nodes["n2"].peer()
@@ -140,7 +140,9 @@ def test_forwarded_pipeline_partly_rejected_by_leader_is_unknown_after_failover(
     assert [str(reply).split(" ")[0] for reply in replies] == ["UNKNOWN", "UNKNOWN", "2"]
 
 
-def test_forwarded_write_that_snapshot_may_contain_has_unknown_outcome(cluster: FakeCluster) -> None:
+def test_forwarded_write_that_installed_snapshot_may_contain_is_reported_as_possibly_applied(
+    cluster: FakeCluster,
+) -> None:
     n2 = cluster.nodes["n2"]
     peer = n2.peer()
     sent_and_cut(cluster, peer, "INCR k")
@@ -167,7 +169,7 @@ def test_leader_does_not_propose_queued_forwarded_write_in_later_term(cluster: F
     assert resp("INCR k") not in b"".join(n1.payloads())
 
 
-def test_log_entries_omit_origin_header_at_oldest_feature_level() -> None:
+def test_log_entries_do_not_name_forwarding_node_in_cluster_with_older_nodes() -> None:
     cluster = FakeCluster(adds_origin_headers=True)
     for node in cluster.nodes.values():
         node.machine.reported_level = OLDEST_LEVEL
@@ -189,7 +191,9 @@ def test_log_entries_omit_origin_header_at_oldest_feature_level() -> None:
     assert payloads[-1].endswith(resp("SET k v"))
 
 
-def test_forwarded_reply_is_delivered_once_when_log_arrives_before_leader_response(cluster: FakeCluster) -> None:
+def test_forwarded_write_is_answered_once_when_its_log_entry_arrives_before_reply_of_leader(
+    cluster: FakeCluster,
+) -> None:
     n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k", "NOSUCH")
@@ -271,7 +275,7 @@ REFUSED_IN_PART = [COUNT, [b"SETRANGE", b"text", b"5000", b"x"]]
 @pytest.mark.parametrize("next_leader", ["n2", "n3"])
 @pytest.mark.parametrize("is_committed_by_old_leader", [False, True])
 @pytest.mark.parametrize("commands", [[LONG_SCRIPT], REFUSED_IN_PART], ids=["long reply", "refused in part"])
-def test_reply_not_derivable_from_log_comes_from_old_leader_after_handover(
+def test_reply_that_follower_cannot_derive_from_log_comes_from_old_leader_after_leader_change(
     commands, is_committed_by_old_leader: bool, next_leader: str
 ) -> None:
     cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=4096)

@@ -47,7 +47,7 @@ def install_snapshot(cluster: FakeCluster, name):
 
 
 @pytest.mark.parametrize("reads", [["GET k"], ["MGET k"], ["MULTI", "GET k", "EXEC"]])
-def test_read_after_delayed_write_on_deposed_leader_sees_new_value(cluster, reads):
+def test_read_pipelined_behind_write_on_deposed_leader_sees_value_written_on_new_leader(cluster, reads):
     old = cluster.nodes["n1"]
     assert run(cluster, "n1", "SET k old") == [OK]
     peer = old.peer()
@@ -65,7 +65,7 @@ def test_read_after_delayed_write_on_deposed_leader_sees_new_value(cluster, read
     assert last in (b"new", [b"new"])
 
 
-def test_second_watch_does_not_revive_watch_that_leader_removed(cluster):
+def test_exec_aborts_after_leader_dropped_first_watch_even_if_client_watches_another_key(cluster):
     follower = cluster.nodes["n2"]
     peer = follower.peer()
     follower.send(peer, "WATCH a")

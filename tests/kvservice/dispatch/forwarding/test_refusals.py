@@ -55,7 +55,7 @@ def test_leader_that_stepped_down_returns_forwarded_commands_without_running_the
     assert (reader.taken(), writer.taken()) == ([None], [OK])
 
 
-def test_leader_rejects_all_later_calls_on_forwarding_stream_after_rejecting_one() -> None:
+def test_leader_that_rejects_a_forwarded_request_rejects_all_later_ones_on_that_connection() -> None:
     """Else a later write of a caller would run before an earlier one, which its node sends again."""
     cluster = cluster_led_by_n1()
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
@@ -114,7 +114,7 @@ def test_old_leader_serves_waiting_commands_after_failed_leadership_transfer() -
     assert not n1.replica.router.is_forwarding
 
 
-def test_writes_forwarded_to_silent_old_leader_end_unknown_and_reads_go_to_new_leader() -> None:
+def test_when_old_leader_is_silent_forwarded_writes_return_unknown_error_and_reads_are_retried() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
     writer, reader = n2.peer(), n2.peer()
@@ -160,7 +160,7 @@ def test_follower_keeps_waiting_for_last_leaders_reply_while_no_leader_is_known(
     assert peer.taken() == [1]
 
 
-def test_forwarded_write_times_out_as_unknown_while_no_leader_is_known() -> None:
+def test_forwarded_write_times_out_as_possibly_applied_while_no_leader_is_known() -> None:
     cluster = cluster_led_by_n1(outcome_timeout_ms=3000)
     n2 = cluster.nodes["n2"]
     peer = n2.peer()
@@ -195,7 +195,9 @@ def test_read_pipelined_with_timed_out_write_fails_without_waiting_again(name: s
 @pytest.mark.parametrize(
     ("lines", "prefix"), [(["GET due"], "CLUSTERDOWN"), (["KEYS *"], "CLUSTERDOWN"), (["INCR k", "GET j"], "UNKNOWN")]
 )
-def test_stalled_leader_answers_reads_that_wait_for_an_entry(name: str, lines: list[str], prefix: str) -> None:
+def test_stalled_leader_returns_error_to_reads_that_wait_for_log_entry_confirming_key_expiry(
+    name: str, lines: list[str], prefix: str
+) -> None:
     cluster = cluster_led_by_n1()
     leader, node = cluster.nodes["n1"], cluster.nodes[name]
     leader.run(leader.peer(), "SET due 1 PX 10")
@@ -216,7 +218,7 @@ def test_stalled_leader_answers_reads_that_wait_for_an_entry(name: str, lines: l
     assert not leader.driver.queued
 
 
-def test_unknown_write_outcome_is_kept_when_follower_becomes_leader_and_runs_the_rest() -> None:
+def test_forwarded_write_is_still_reported_as_possibly_applied_when_its_follower_becomes_leader() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
     peer = n2.peer()
@@ -230,7 +232,7 @@ def test_unknown_write_outcome_is_kept_when_follower_becomes_leader_and_runs_the
     assert (type(lost.cause), read, peer.is_in_doubt) == (LeadershipLost, None, True)
 
 
-def test_only_successful_write_clears_sessions_unknown_outcome_flag() -> None:
+def test_connection_remembers_possibly_applied_write_until_a_later_write_succeeds() -> None:
     cluster = cluster_led_by_n1(key_bytes_max=512, value_bytes_max=1024)
     n2 = cluster.nodes["n2"]
     peer = n2.peer()

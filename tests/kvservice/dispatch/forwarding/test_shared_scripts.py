@@ -41,7 +41,7 @@ def propose(cluster):
     return link, calls
 
 
-def test_follower_forwards_scripts_of_many_connections_as_one_call(cluster):
+def test_follower_forwards_scripts_of_many_connections_to_leader_in_one_request(cluster):
     first, second, third = connect(cluster, 3)
     submit(cluster, first, COUNT, [*COUNT, b"argument"])
     submit(cluster, second, [b"EVAL", b"return redis.error_reply('NO no')", b"0"])
@@ -89,7 +89,7 @@ def test_scripts_forwarded_together_keep_each_connections_database_and_permissio
     assert "no permissions to run the 'incr' command" in limited.taken()[0].cause.text
 
 
-def test_only_forwarded_script_with_large_reply_has_unknown_outcome_after_failover(cluster):
+def test_failover_loses_only_the_large_reply_among_scripts_forwarded_together(cluster):
     *short, long = connect(cluster, 600)
     for peer in short:
         submit(cluster, peer, COUNT)

@@ -67,7 +67,7 @@ def test_partly_applied_forwarded_scripts_are_not_reported_as_not_applied():
 
 
 @pytest.mark.parametrize("commands", [COMMANDS[:3], COMMANDS[3:], COMMANDS], ids=["scripts", "plain", "mixed"])
-def test_forwarded_replies_match_applied_writes_whenever_leadership_ends(commands):
+def test_replies_to_forwarded_writes_agree_with_what_was_applied_whenever_leader_steps_down(commands):
     for seed in range(60):
         rng, leader = random.Random(seed), Leader()
         node = leader.node
@@ -97,7 +97,7 @@ def test_applied_forwarded_write_after_failed_read_is_not_reported_as_not_applie
     leader.check_answers()
 
 
-def test_internal_error_on_leader_reports_pending_forwarded_calls_as_unknown(monkeypatch):
+def test_forwarded_commands_in_flight_return_unknown_error_after_internal_error_on_leader(monkeypatch):
     leader = Leader()
     leader.receive("INCR {}")
     monkeypatch.setattr(leader.node.replica, "dispatch", lambda *_arguments: 1 / 0)

@@ -167,7 +167,7 @@ async def test_follower_keeps_redialing_unreachable_leader(tmp_path: Path) -> No
         assert await nodes.ask(nodes.follower.peer(), "SET k 1") == [OK]
 
 
-async def test_internal_error_in_handling_forward_reply_fails_pending_write_and_is_reported(
+async def test_pending_write_fails_when_follower_hits_internal_error_while_handling_reply_of_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with pair(tmp_path) as nodes:

@@ -128,7 +128,7 @@ def test_uncommitted_sets_of_many_clients_count_toward_maxmemory():
     assert LIMIT < settle(node) < BOUND
 
 
-def test_growing_writes_are_limited_by_process_memory_without_maxmemory():
+def test_writes_that_add_data_are_limited_by_process_memory_when_maxmemory_is_unset():
     node = FakeNode()
     node.replica.admitted_writes.process_bytes = LIMIT
     peer = node.peer()
@@ -177,7 +177,7 @@ def test_writes_that_waited_for_leader_are_checked_against_size_and_memory_limit
 
 
 @pytest.mark.parametrize("has_waited", [False, True])
-def test_internal_error_in_memory_check_returns_error_to_client(has_waited):
+def test_client_gets_error_reply_when_checking_write_against_maxmemory_hits_internal_error(has_waited):
     node, defects = FakeNode(maxmemory=LIMIT), []
     node.machine.on_defect = lambda spec, _error: defects.append(spec.name)
     node.replica.make_room = lambda _commands, _bytes: 1 / 0
@@ -187,7 +187,7 @@ def test_internal_error_in_memory_check_returns_error_to_client(has_waited):
     assert defects == ["set"]
 
 
-def test_forwarded_call_split_by_memory_check_is_returned_only_if_nothing_was_applied():
+def test_leader_that_steps_down_reports_forwarded_pipeline_as_not_applied_only_if_no_part_ran():
     node = FakeNode()
     stream = ForwardedStream(node.replica, "n2", lambda: None)
     commands = resp("INCR a", f"SETRANGE k {MB} x", "EVAL return(1) 0")

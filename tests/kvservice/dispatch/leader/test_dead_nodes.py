@@ -54,7 +54,9 @@ def test_node_with_lost_disk_does_not_push_back_elements_popped_while_catching_u
 
 
 @pytest.mark.parametrize(("cut_off_after_ms", "closed_s"), [(5000, 5), (20_000, 20), (0, 5)])
-def test_subscribers_of_silent_node_are_counted_until_it_would_have_disconnected_them(cut_off_after_ms, closed_s):
+def test_publish_counts_subscribers_of_unreachable_node_until_it_must_have_disconnected_them(
+    cut_off_after_ms, closed_s
+):
     node = FakeNode(cut_off_after_ms=cut_off_after_ms)
     node.replica.client.ask(0, [[HEAR, UniqueIds("n2").incarnation, b"1", b"clock", b"1"]], list)
     node.driver.missed["n2"] = 0

@@ -80,7 +80,7 @@ def test_hash_fields_expiring_close_together_share_log_entries(node):
     assert len(node.driver.log) - entries <= 100 // PAUSE_MS + 1
 
 
-def test_read_of_expired_hash_field_commits_log_entry_instead_of_trusting_wall_clock(node):
+def test_read_of_expired_hash_field_commits_log_entry_so_that_field_cannot_reappear(node):
     node.stats.is_expiring_actively = False
     run(node, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
     node.driver.now_ms += 30
@@ -112,7 +112,7 @@ def test_hash_field_expiry_removes_bounded_number_of_fields_per_log_entry(node, 
     assert stored_fields(node) == 1, "a backlog is worked off without pauses"
 
 
-def test_hash_field_expiry_removes_fewer_fields_per_entry_from_huge_hash(node):
+def test_fewer_expired_fields_are_removed_per_log_entry_from_huge_hash_than_from_small_one(node):
     run(node, f"HSETEX h PX 5 {many(300)}", "HSET h large " + "x" * HUGE_BYTES)
     node.driver.now_ms += 5
     node.fire_timers()
@@ -159,7 +159,7 @@ def test_expired_hash_field_aborts_watching_transaction(node, is_removed, passed
     assert (texts(reply) if isinstance(reply, list) else None) == expected
 
 
-def test_expired_hash_field_invalidates_key_version_before_it_is_removed():
+def test_transaction_conditional_on_key_version_fails_as_soon_as_a_hash_field_expires():
     machine = new_machine()
     write(machine, "HSETEX h PX 30 FIELDS 1 a 1")
     write(machine, "HSET h b 2")
@@ -176,7 +176,7 @@ def test_expired_hash_field_invalidates_key_version_before_it_is_removed():
     assert holds(later, START_MS + 30)
 
 
-def test_change_feed_reports_field_expiry_in_entry_that_removes_field():
+def test_watchers_see_expiry_of_hash_field_at_log_entry_that_removes_the_field():
     machine = new_machine()
     for line in ("REDAN.WATCHED", "HSETEX h PX 30 FIELDS 1 a 1"):
         write(machine, line)
@@ -187,7 +187,7 @@ def test_change_feed_reports_field_expiry_in_entry_that_removes_field():
     assert changes == [(3, b"hset", False), (3, b"hexpire", False), (5, b"hexpired", True), (5, b"del", True)]
 
 
-def test_evicted_hash_is_removed_from_field_expiry_index():
+def test_evicted_hash_is_no_longer_tracked_for_expiry_of_its_fields():
     node = FakeNode(maxmemory_policy="allkeys-random")
     run(node, *[f"HSETEX h{number} EX 1000 FIELDS 1 a {'v' * 4000}" for number in range(50)])
     db = node.machine.databases[0]
@@ -219,7 +219,7 @@ def test_script_does_not_see_expired_hash_field_and_its_expiry_is_counted_once(n
     assert node.machine.databases[0].expiring_hashes.items() == [(b"h", START_MS + 39)]
 
 
-def test_hash_field_expiry_commands_are_rejected_below_feature_level_3():
+def test_commands_for_hash_field_expiry_are_rejected_in_cluster_with_older_nodes():
     node = FakeNode()
     node.machine.reported_level = 2
     run(node, "HSET h a 1")
@@ -232,7 +232,7 @@ def test_hash_field_expiry_commands_are_rejected_below_feature_level_3():
 @pytest.mark.slow
 @pytest.mark.parametrize("does_expire", [False, True])
 @pytest.mark.parametrize("line", ["HSET h {pairs}", "HDEL h {names}", "HPERSIST h FIELDS 6000 {names}"])
-def test_large_hash_write_uses_precomputed_result_unless_a_field_expires_meanwhile(line, does_expire):
+def test_precomputed_write_to_large_hash_is_redone_only_if_a_field_expires_meanwhile(line, does_expire):
     node = on_the_clock_of_its_node(pausing_node())
     node.stats.is_expiring_actively = False
     node.send(node.peer(), f"HSETEX h PX 50 {many(6000)}", "HSET h lasting v")
@@ -272,7 +272,7 @@ def test_hash_field_expiry_keeps_up_with_heavy_write_load(node, factor_max):
 
 
 @pytest.mark.slow
-def test_field_expiry_entry_with_very_long_keys_stays_within_size_limit(node):
+def test_log_entry_that_expires_hash_fields_stays_within_size_limit_with_very_long_keys(node):
     node.replica.field_expiry._factor.for_backlog = lambda _backlog, _writes: FACTOR_MAX
     run(node, *[f"HSETEX {number:060000} PX 5 FIELDS 1 f v" for number in range(300)])
     before = len(node.payloads())

@@ -242,7 +242,7 @@ def far_above(keys: int = 12) -> tuple[FakeNode, Peer]:
     return node, peer
 
 
-def test_writes_far_over_maxmemory_evict_only_one_batch_plus_twice_their_size() -> None:
+def test_when_far_over_maxmemory_writes_evict_in_proportion_to_their_own_size() -> None:
     node, _peer = far_above()
     for at in range(30):
         node.send(node.peer(), f"SET new{at} {VALUE}")

@@ -32,7 +32,7 @@ def together(node, *commands, peers=None):
 
 
 @pytest.mark.parametrize("is_first", [True, False])
-def test_script_exceeding_write_limit_is_aborted_and_rolled_back(is_first):
+def test_script_that_writes_more_than_size_limit_is_aborted_and_rolled_back(is_first):
     node = FakeNode(script_write_bytes_max="16mb")
     endless = script("local text = ('x'):rep(1e6) for i = 1, 5000 do redis.pcall('SET', 'k' .. i, text) end")
     if is_first:
@@ -42,13 +42,13 @@ def test_script_exceeding_write_limit_is_aborted_and_rolled_back(is_first):
     assert together(node, [b"DBSIZE"], [b"GET", b"n"]) == [1, b"2"]
 
 
-def test_failed_script_writes_to_distinct_keys_count_toward_write_limit():
+def test_failed_writes_of_script_to_distinct_keys_count_toward_its_size_limit():
     failing = "local name = ('k'):rep(60000) for i = 1, 1000 do redis.pcall('LSET', name .. %s, 0, 'x') end return 1"
     assert together(FakeNode(script_write_bytes_max="16mb"), script(failing % "i")) == [TOO_MUCH]
     assert together(FakeNode(script_write_bytes_max="16mb"), script(failing % "1")) == [1]
 
 
-def test_script_whose_short_commands_exceed_maxmemory_fails_with_oom():
+def test_script_fails_with_oom_when_its_short_commands_create_values_exceeding_maxmemory():
     node = FakeNode(maxmemory=16 << 20)
     growing = "for i = 1, %d do redis.call('SETRANGE', 'k' .. i, 1000000, 'x') end return redis.call('DBSIZE')"
     [refusal] = texts(together(node, script(growing % 5000)))
@@ -64,7 +64,7 @@ def test_scripts_too_large_for_one_log_entry_are_split_across_entries():
     assert [len(payload) // 7_000_000 for payload in node.payloads()] == [2, 2, 1]
 
 
-def test_script_writes_keep_the_old_limit_until_every_member_is_upgraded():
+def test_script_may_write_at_most_16_mib_until_all_nodes_are_upgraded():
     node = FakeNode()
     large = script("for i = 1, 17 do redis.call('SET', 'k', ('x'):rep(2^20)) end return 1")
     node.machine.reported_level = LEVEL_4

@@ -125,7 +125,7 @@ class Node:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_compiled_and_python_redis_call_have_same_effect_for_random_commands(seed, monkeypatch):
+def test_redis_call_from_lua_has_same_effect_in_c_extension_and_python_for_random_commands(seed, monkeypatch):
     """Seed 1 has indexes of large slots, seed 2 the sorted index, seed 3 keyspace events, and seed 4 restrictions."""
     rng, nodes = Random(seed), [Node(is_compiled=True), Node(is_compiled=False)]
     names = rng.sample(EVERY_COMMAND, 40)
@@ -183,7 +183,7 @@ def test_compiled_and_python_redis_call_enforce_acl_and_slot_checks_identically(
         assert compiled == plain, args
 
 
-def test_compiled_redis_call_applies_oom_check_of_new_batch_immediately():
+def test_compiled_redis_call_rejects_write_as_soon_as_node_is_out_of_memory():
     node = Node(is_compiled=True)
     node.run(START_MS, [script_of("INCR n", "INCR n")])
     node.draft.begin(START_MS, follows_watches=False)

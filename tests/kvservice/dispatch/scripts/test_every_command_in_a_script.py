@@ -52,7 +52,7 @@ def contents(node: FakeNode) -> list[object]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
-def test_command_returns_same_reply_through_redis_call_as_directly(spec: CommandSpec) -> None:
+def test_command_returns_same_reply_inside_script_as_outside(spec: CommandSpec) -> None:
     outside, inside = new_node(), new_node()
     there, here = outside.peer(), inside.peer()
     for store in Random(1).sample(stores_for(spec.name), STORES):

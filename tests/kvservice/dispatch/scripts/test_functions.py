@@ -192,7 +192,7 @@ def test_function_stats_shows_running_function_and_function_kill_stops_it(node: 
 LENIENT = "#!lua name=old\nlocal floor = math.floor redis.register_function('f', function() return floor(2.5) end)"
 
 
-def test_library_accepted_by_older_version_still_runs_and_restores_after_upgrade(node: FakeNode) -> None:
+def test_function_library_loaded_by_older_release_still_works_after_upgrade(node: FakeNode) -> None:
     assert ask(node, "FUNCTION", "LOAD", LENIENT) == b"old"
     assert ask(node, "FUNCTION", "FLUSH", "sync", "x") == "ERR FUNCTION FLUSH only supports SYNC|ASYNC option"
     node.machine.tables.of(FeatureLevel).raise_to(3)
@@ -244,7 +244,9 @@ def test_script_sees_same_redis_version_as_info(node: FakeNode, level: int) -> N
         ["FUNCTION", "LOAD", ONE.replace(b"=one", b'="one"')],
     ],
 )
-def test_newer_script_shebang_syntax_requires_feature_level_3(node: FakeNode, command: list[str]) -> None:
+def test_shebang_syntax_unknown_to_older_nodes_is_rejected_until_all_nodes_are_upgraded(
+    node: FakeNode, command: list[str]
+) -> None:
     assert ask(node, "EVAL", "#!lua flags=no-writes\nreturn 'a'", "0") == b"a"
     assert "newer version" in ask(node, *command)
     node.machine.tables.of(FeatureLevel).raise_to(3)

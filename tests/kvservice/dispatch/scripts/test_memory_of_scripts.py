@@ -23,7 +23,7 @@ WRITES = {
 
 @pytest.mark.parametrize("events", [b"", b"KA"], ids=["redone", "replayed"])
 @pytest.mark.parametrize("kind", WRITES)
-def test_collection_copies_replaced_by_scripts_are_not_queued_for_lazy_free(kind: str, events: bytes) -> None:
+def test_scripts_that_modify_large_collection_leave_no_old_copies_waiting_to_be_freed(kind: str, events: bytes) -> None:
     node = new_node()
     peer, db = node.peer(), node.machine.databases[0]
     store, write = WRITES[kind]

@@ -127,13 +127,13 @@ class ScriptNode(FakeNode):
         raise AssertionError("the service works for ever")
 
 
-def test_log_contains_script_writes_instead_of_script() -> None:
+def test_raft_log_contains_the_writes_of_a_script_instead_of_the_script() -> None:
     node = ScriptNode()
     assert node.run(node.peer(), "EVAL twice 1 n") == [2]
     assert node.payloads() == [resp("INCR n", "INCR n")]
 
 
-def test_scripts_in_one_loop_iteration_see_each_others_writes_and_share_log_entry() -> None:
+def test_scripts_that_arrive_together_see_each_others_writes_and_share_one_log_entry() -> None:
     node = ScriptNode()
     peers = [node.peer() for _ in range(3)]
     for peer in peers:
@@ -199,7 +199,7 @@ def test_read_only_script_creates_no_log_entry() -> None:
     assert node.payloads() == []
 
 
-def test_script_log_entry_has_timestamp_of_script_start() -> None:
+def test_log_entry_of_script_is_stamped_with_the_time_when_the_script_started() -> None:
     node = ScriptNode()
     peer = node.peer()
     node.run(peer, "SET n 5 PX 1000")
@@ -246,7 +246,7 @@ def test_script_interrupted_by_leadership_loss_runs_again() -> None:
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknown(1, 1, "gone"), NotLeading("n2")])
-def test_script_whose_entry_is_lost_reports_unknown_or_reruns_if_not_applied(error: Exception) -> None:
+def test_script_whose_log_entry_is_lost_runs_again_only_if_it_was_certainly_not_applied(error: Exception) -> None:
     node = ScriptNode()
     peer = node.peer()
     node.send(peer, "EVAL up 1 n")
@@ -341,7 +341,7 @@ def test_script_time_limit_excludes_time_of_earlier_scripts() -> None:
 
 
 @pytest.mark.parametrize("lines", [["EVAL up 1 n"], ["FCALL f 0"], ["MULTI", "SET n 1", "EXEC"]])
-def test_scripts_and_transactions_are_rejected_at_oldest_feature_level(lines: list[str]) -> None:
+def test_scripts_and_transactions_are_rejected_in_cluster_with_nodes_of_oldest_release(lines: list[str]) -> None:
     node = ScriptNode()
     node.run(node.peer(), *lines)
     logged = node.payloads()
@@ -394,7 +394,7 @@ def test_replica_replaying_script_writes_reaches_same_state() -> None:
     assert mirror.tables.digest == node.machine.tables.digest
 
 
-def test_scripts_with_same_request_id_run_once_even_in_same_batch() -> None:
+def test_scripts_with_same_idempotency_key_run_once_even_in_same_batch() -> None:
     node = ScriptNode()
     script = [b"EVAL", b"up", b"1", b"n"]
     peers = [node.peer() for _ in range(3)]
@@ -408,7 +408,7 @@ def test_scripts_with_same_request_id_run_once_even_in_same_batch() -> None:
     assert mirror.is_equal(node.machine)
 
 
-def test_killed_script_runs_when_retried_with_same_request_id() -> None:
+def test_killed_script_runs_when_retried_with_same_idempotency_key() -> None:
     node = ScriptNode()
     peer = node.peer()
     peer.is_trusted = True
@@ -450,7 +450,7 @@ def run_one_entry(node: ScriptNode) -> None:
 
 
 @pytest.mark.parametrize("has_next_begun", [False, True])
-def test_script_pipeline_spanning_several_entries_continues_after_failover(has_next_begun: bool) -> None:
+def test_pipeline_of_scripts_that_spans_several_log_entries_continues_after_failover(has_next_begun: bool) -> None:
     node = ScriptNode()
     peer = node.peer()
     node.send(peer, *["EVAL fill 1 n"] * 3)
@@ -469,7 +469,9 @@ def test_script_pipeline_spanning_several_entries_continues_after_failover(has_n
 
 
 @pytest.mark.parametrize("has_next_begun", [False, True])
-def test_partly_applied_forwarded_script_pipeline_is_not_reported_as_not_applied(has_next_begun: bool) -> None:
+def test_forwarded_pipeline_of_scripts_cut_off_by_failover_reports_the_part_that_was_applied(
+    has_next_begun: bool,
+) -> None:
     node = ScriptNode()
     stream = ForwardedStream(node.replica, "n2", lambda: None)
     call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp(*["EVAL fill 1 n"] * 2))
@@ -509,7 +511,7 @@ def test_memory_error_in_command_between_scripts_fails_only_that_command(monkeyp
     assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError; the command was not applied", 2]
 
 
-def test_transaction_exceeding_script_write_limit_releases_its_watch() -> None:
+def test_transaction_rejected_because_its_scripts_write_too_much_unwatches_its_keys() -> None:
     node = ScriptNode()
     peer = node.peer()
     node.run(peer, "WATCH k")
@@ -533,7 +535,7 @@ def test_uncommitted_script_writes_count_toward_maxmemory() -> None:
     assert str(refusal).startswith("OOM")
 
 
-def test_scripts_of_one_connection_join_next_batch_without_waiting_for_replies() -> None:
+def test_pipelined_scripts_are_batched_without_waiting_for_replies_to_earlier_ones() -> None:
     node = ScriptNode()
     peer = node.peer()
     node.send(peer, "EVAL up 1 n")
@@ -549,7 +551,7 @@ def test_scripts_of_one_connection_join_next_batch_without_waiting_for_replies()
     assert node.payloads() == [resp("INCR n"), resp(*["INCR n"] * 3), resp("SET n 0")]
 
 
-def test_writing_script_waits_for_read_index_of_earlier_read_only_script() -> None:
+def test_script_that_writes_is_not_proposed_until_earlier_read_only_script_is_answered() -> None:
     node = ScriptNode()
     peer = node.peer()
     node.send(peer, "EVAL read 1 n")
@@ -563,7 +565,7 @@ def test_writing_script_waits_for_read_index_of_earlier_read_only_script() -> No
     assert peer.taken() == [None, 1]
 
 
-def test_script_sent_after_multi_entry_script_pipeline_keeps_its_order() -> None:
+def test_script_does_not_overtake_earlier_scripts_that_need_several_log_entries() -> None:
     node = ScriptNode()
     peer = node.peer()
     node.send(peer, *["EVAL fill 1 n"] * 2)
@@ -575,7 +577,7 @@ def test_script_sent_after_multi_entry_script_pipeline_keeps_its_order() -> None
     assert (peer.taken(), peer.pending) == ([1, 2, b"2"], 0)
 
 
-def test_script_queued_behind_own_connections_running_script_does_not_get_busy() -> None:
+def test_script_does_not_get_busy_error_from_running_script_of_same_connection() -> None:
     node = ScriptNode(busy_reply_threshold=1000)
     peer = node.peer()
     node.send(peer, "EVAL up 1 n")
@@ -588,7 +590,7 @@ def test_script_queued_behind_own_connections_running_script_does_not_get_busy()
     assert peer.taken() == [1, 2]
 
 
-def test_log_entry_records_reply_of_each_forwarded_script() -> None:
+def test_log_entry_contains_the_reply_of_each_script_forwarded_by_a_follower() -> None:
     node = ScriptNode()
     stream = ForwardedStream(node.replica, "n2", lambda: None)
     calls = [raft_pb2.ForwardCall(call_id=number, session_id=1, commands=resp("EVAL up 1 n")) for number in (7, 8)]
@@ -640,7 +642,7 @@ def test_script_kill_interrupts_long_running_command(call, long_write):
     assert node.machine.memory.used_bytes == used_bytes
 
 
-def test_commands_queued_on_waiting_connection_share_one_log_entry_with_scripts() -> None:
+def test_commands_and_scripts_queued_on_one_connection_share_one_log_entry() -> None:
     node = ScriptNode()
     peer = node.peer()
     peer.is_connection = True
@@ -651,7 +653,7 @@ def test_commands_queued_on_waiting_connection_share_one_log_entry_with_scripts(
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
-def test_script_entry_is_held_back_only_until_queued_writes_are_proposed(is_refused, monkeypatch) -> None:
+def test_log_entry_of_script_is_delayed_only_until_queued_writes_are_proposed(is_refused, monkeypatch) -> None:
     node, waited = ScriptNode(), []
     propose = node.driver.propose
 

@@ -66,13 +66,13 @@ def test_reusing_cached_scripts_creates_no_log_entries() -> None:
     assert len(node.driver.log) == entries
 
 
-def test_use_of_cached_script_is_logged_only_once_per_many_new_scripts() -> None:
+def test_frequently_used_script_is_only_rarely_written_to_raft_log_again() -> None:
     node = node_at(LEVEL_3)
     run(node, f"EVAL {SOURCE} 0", *(line for new in others(0, 250) for line in (new, f"EVALSHA {DIGEST} 0")))
     assert b"".join(node.payloads()).count(SOURCE.encode()) == 3
 
 
-def test_script_cache_evicts_oldest_script_despite_use_below_feature_level_3() -> None:
+def test_oldest_cached_script_is_evicted_even_if_in_use_in_cluster_with_older_nodes() -> None:
     node = node_at(LEVEL_3 - 1)
     keep_again = [b"REDAN.SCRIPT.KEEP", b"passing", SOURCE.encode()]
     run(node, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")

@@ -72,7 +72,7 @@ def hears_of(client, *keys):
         ["SET other 1", script("PING"), script("GET u")],
     ],
 )
-def test_client_tracking_follows_keys_script_reads_not_keys_it_declares(cluster, name, sent):
+def test_client_tracking_covers_the_keys_a_script_reads_not_the_keys_it_declares(cluster, name, sent):
     client = Client(cluster, name, "")
     assert len(client.ask(*sent)) == len(sent)
     assert hears_of(client, "declared", "other", "u", "u") == [invalidation("u")]
@@ -81,7 +81,7 @@ def test_client_tracking_follows_keys_script_reads_not_keys_it_declares(cluster,
 
 @NODES
 @pytest.mark.parametrize(("mode", "word", "tracked"), [("OPTIN", "YES", "u"), ("OPTOUT", "NO", "v")])
-def test_client_caching_applies_only_to_next_script(cluster, name, mode, word, tracked):
+def test_client_caching_command_applies_only_to_next_script(cluster, name, mode, word, tracked):
     client = Client(cluster, name, mode)
     assert client.ask(f"CLIENT CACHING {word}", script("GET u"), script("GET v")) == [OK, b"1", None]
     assert hears_of(client, "u", "v") == [invalidation(tracked)]
@@ -109,7 +109,7 @@ def test_tracked_key_is_invalidated_by_another_script_in_same_batch(cluster):
     assert client.ask() == [b"1", invalidation("u")]
 
 
-def test_rolled_back_script_write_still_sends_tracking_invalidation(cluster, monkeypatch):
+def test_tracked_key_is_invalidated_even_if_the_script_that_wrote_it_is_rolled_back(cluster, monkeypatch):
     monkeypatch.setattr(commands, "script_write_bytes_max", lambda _config, _level: 500)
     client = Client(cluster, "n1", "NOLOOP")
     value, refusal, *pushes = client.ask("FCALL get 0 u", script("SET u 2", "SET other " + "x" * 500))
@@ -131,7 +131,7 @@ def test_follower_invalidates_key_that_changed_before_script_reply_arrived(clust
     assert client.ask() == [b"1", invalidation("u") if changes_max > 1 else FLUSH]
 
 
-def test_tracking_client_gets_full_invalidation_when_script_reply_comes_from_log(cluster):
+def test_client_cache_is_fully_invalidated_when_script_reply_is_recovered_from_raft_log(cluster):
     client, link = Client(cluster, "n2", ""), link_from(cluster, "n2")
     client.send(script("SET other 1", "GET u"))
     link.carry()
@@ -142,13 +142,13 @@ def test_tracking_client_gets_full_invalidation_when_script_reply_comes_from_log
     assert client.ask() == [b"1", FLUSH]
 
 
-def test_tracking_client_gets_full_invalidation_when_old_leader_omits_script_reads(cluster, monkeypatch):
+def test_client_cache_is_fully_invalidated_if_leader_does_not_report_which_keys_script_read(cluster, monkeypatch):
     monkeypatch.setattr(pending_call, "TRACKS_SCRIPTS", 0)
     assert Client(cluster, "n2", "").ask(script("GET u")) == [b"1", FLUSH]
 
 
 @NODES
-def test_tracking_client_gets_full_invalidation_when_script_reads_too_many_keys(cluster, name, monkeypatch):
+def test_client_cache_is_fully_invalidated_when_script_reads_too_many_keys(cluster, name, monkeypatch):
     monkeypatch.setattr(reads, "BYTES_MAX", 250)
     assert Client(cluster, name, "").ask(script("GET a", "GET b", "GET u")) == [b"1", FLUSH]
 
@@ -166,7 +166,7 @@ def update_cache(cache, client, asked):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
-def test_client_cache_of_script_reads_never_stays_stale_under_random_faults(cluster, seed):
+def test_client_side_cache_of_keys_read_by_scripts_never_stays_stale_under_random_faults(cluster, seed):
     rng = random.Random(seed)
     clients = [(Client(cluster, name, ""), {}, []) for name in cluster.nodes]
     for number in range(400):

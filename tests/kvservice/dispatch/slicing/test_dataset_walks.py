@@ -98,7 +98,7 @@ def test_debug_digest_depends_on_key_value_ttl_and_database() -> None:
     assert len(found) == 5
 
 
-def test_later_debug_digest_request_sees_later_writes() -> None:
+def test_debug_digest_includes_writes_made_while_an_earlier_debug_digest_is_running() -> None:
     node = filled()
     first = node.ask()
     node.write("SET later 1")

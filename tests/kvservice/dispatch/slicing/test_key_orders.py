@@ -51,7 +51,9 @@ def finish(node: FakeNode) -> int:
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-def test_range_reads_wait_for_sorted_key_index_without_blocking_other_commands(node: FakeNode, at_once: bool) -> None:
+def test_listing_keys_in_order_waits_for_index_build_without_blocking_other_commands(
+    node: FakeNode, at_once: bool
+) -> None:
     node.driver.reads_at_once = at_once
     waiting = [ask(node, *FIRST) for _ in range(3)]
     assert len(node.timers) == 1, "one slice at a time, however many wait"
@@ -65,7 +67,7 @@ def test_range_reads_wait_for_sorted_key_index_without_blocking_other_commands(n
     assert ask(node, *FIRST).taken() == [[b"00001", b"string", b"00001", None]]
 
 
-def test_range_read_of_disconnected_client_is_dropped(node: FakeNode) -> None:
+def test_request_to_list_keys_in_order_is_dropped_when_its_client_disconnects(node: FakeNode) -> None:
     peer = ask(node, *FIRST)
     peer.is_closed = True
     finish(node)
@@ -89,7 +91,7 @@ def test_sorted_key_index_is_built_on_request_and_dropped_after_an_hour_unused(n
     assert not node.timers
 
 
-def test_range_read_returns_no_keys_if_database_is_flushed_during_index_build(node: FakeNode) -> None:
+def test_listing_keys_in_order_returns_no_keys_if_database_is_flushed_during_index_build(node: FakeNode) -> None:
     peer = ask(node, *FIRST)
     node.fire_timers()
     assert ask(node, b"FLUSHALL").taken() == [OK]

@@ -37,7 +37,7 @@ def replay(machine, line: str) -> None:
 
 
 @pytest.mark.parametrize("lines", WRITES + READS + BLOCKING)
-def test_large_array_reply_is_measured_and_delivered_in_pieces(lines: str, monkeypatch) -> None:
+def test_large_array_reply_is_delivered_in_small_pieces(lines: str, monkeypatch) -> None:
     lengths = []
     monkeypatch.setattr(reply_budget, "size_of", lambda reply: lengths.append(longest_array(reply)) or 0)
     monkeypatch.setattr(long_replies, "AHEAD_BYTES_MAX", 0)
@@ -51,7 +51,7 @@ def test_large_array_reply_is_measured_and_delivered_in_pieces(lines: str, monke
 
 
 @pytest.mark.parametrize("line", WRITES)
-def test_follower_frees_large_reply_in_pieces(line: str, monkeypatch) -> None:
+def test_follower_frees_unneeded_large_reply_of_replicated_command_in_small_pieces(line: str, monkeypatch) -> None:
     machine, replies = pausing_node().machine, []
     monkeypatch.setattr(type(machine.digests), "answered", lambda _digests, some: replies.extend(some))
     replay(machine, line)
@@ -76,7 +76,7 @@ def test_xpending_and_xinfo_with_many_consumers_yield_to_event_loop(line: str) -
     assert isinstance(client.taken()[0], (list, dict))
 
 
-def test_every_incremental_reply_reports_its_size() -> None:
+def test_every_reply_that_is_built_in_steps_reports_its_size_in_advance() -> None:
     """Without it, the read cannot tell that it has to pause inside a transaction."""
     sizes = {}
     for line in (*IN_ORDER, *IN_ANY_ORDER, f"SRANDMEMBER ints -{SIZE}"):

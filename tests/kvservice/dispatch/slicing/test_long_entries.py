@@ -47,7 +47,7 @@ IN_ONE_PIECE = {
 """Commands whose cost grows, and why they have no pauses of their own."""
 
 
-def test_every_command_with_growing_cost_runs_incrementally_or_is_exempt() -> None:
+def test_every_command_that_slows_with_data_size_runs_in_steps_or_is_listed_as_exempt() -> None:
     specs = [spec for spec in TABLE.with_subcommands() if spec.is_data and not spec.subcommands]
     growing = [spec for spec in specs if spec.complexity.split(" where ")[0] not in ("O(1)", "O(log(N))")]
     tried = {TABLE.spec_for(line.encode().split()).name for line in AHEAD + IN_THE_ENTRY + UNLIKE_REDIS} | {"restore"}
@@ -78,7 +78,9 @@ def refill(redis: Oracle) -> None:
 
 
 @pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY, ids=short)
-def test_incrementally_executed_command_matches_redis(node: FakeNode, redis: Oracle, line: str) -> None:
+def test_command_that_is_split_into_steps_gives_same_result_as_in_redis(
+    node: FakeNode, redis: Oracle, line: str
+) -> None:
     peer = node.peer()
     peer.fd = 9
     node.send(peer, line)
@@ -107,7 +109,7 @@ def test_incrementally_executed_command_matches_redis(node: FakeNode, redis: Ora
 
 
 @pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY + UNLIKE_REDIS, ids=short)
-def test_incremental_execution_changes_neither_reply_nor_state(node: FakeNode, line: str) -> None:
+def test_command_gives_same_reply_and_data_whether_run_in_steps_or_at_once(node: FakeNode, line: str) -> None:
     whole = pausing_node()
     whole.replica.runner.long_entries.first_slice_ns = 1 << 60
     paused_peer, whole_peer = node.peer(), whole.peer()
@@ -151,7 +153,7 @@ def begun(node: FakeNode, *lines: str) -> None:
 
 
 @pytest.mark.parametrize("lines", [[f"DEL {NAMES}"], ["MULTI", *[f"DEL {name}" for name in NAMES.split()], "EXEC"]])
-def test_paused_long_write_hides_partial_state_while_ping_is_still_answered(node: FakeNode, lines: list[str]) -> None:
+def test_reads_never_see_a_half_applied_long_write(node: FakeNode, lines: list[str]) -> None:
     reader, writer, prober = node.peer(), node.peer(), node.peer()
     begun(node, *lines)
     assert node.machine.databases[0].get(b"m60") is None
@@ -166,7 +168,7 @@ def test_paused_long_write_hides_partial_state_while_ping_is_still_answered(node
     assert not node.replica.pauses.is_paused
 
 
-def test_keys_started_before_long_delete_returns_keys_as_they_were(node: FakeNode) -> None:
+def test_keys_command_started_before_long_delete_still_returns_the_deleted_keys(node: FakeNode) -> None:
     reader = node.peer()
     node.send(reader, "KEYS m*")
     begun(node, f"DEL {NAMES}")
@@ -175,7 +177,7 @@ def test_keys_started_before_long_delete_returns_keys_as_they_were(node: FakeNod
     assert len(reader.taken()[0]) == SIZE
 
 
-def test_debug_digest_waits_for_paused_log_entry_to_finish(node: FakeNode) -> None:
+def test_debug_digest_waits_for_half_applied_long_write_to_finish(node: FakeNode) -> None:
     digests = []
     begun(node, f"DEL {NAMES}")
     for _ in range(2):
@@ -186,7 +188,7 @@ def test_debug_digest_waits_for_paused_log_entry_to_finish(node: FakeNode) -> No
     assert digests == [digests[1]] * 2
 
 
-def test_follower_applying_long_entry_keeps_forwarding_and_delays_only_stale_reads(node: FakeNode) -> None:
+def test_follower_keeps_forwarding_commands_while_it_applies_a_long_write(node: FakeNode) -> None:
     node.lead("n2", 2)
     node.driver.reads_at_once = False
     entry = Entry(2, 1, EntryKind.COMMANDS, START_MS, resp("SUNIONSTORE set set set2"))
@@ -212,7 +214,7 @@ def test_blocked_client_is_served_even_if_its_pop_is_very_large(node: FakeNode) 
     assert len(waiter.taken()[0][1]) == SIZE
 
 
-def test_end_of_long_entry_does_not_unblock_client_that_blocked_meanwhile(node: FakeNode) -> None:
+def test_client_that_sent_blpop_during_a_long_write_stays_blocked_when_that_write_ends(node: FakeNode) -> None:
     peer = node.peer()
     node.driver.reads_at_once = False
     begun(node, f"DEL {NAMES}")
@@ -224,7 +226,7 @@ def test_end_of_long_entry_does_not_unblock_client_that_blocked_meanwhile(node: 
     assert (peer.holds, [*peer.backlog]) == ((Hold.REPLY,), [[[b"PING"]]])
 
 
-def test_noloop_client_that_pings_during_paused_entry_still_gets_invalidation(node: FakeNode) -> None:
+def test_tracking_client_with_noloop_gets_invalidation_even_if_it_pings_during_long_write(node: FakeNode) -> None:
     caching = node.peer()
     caching.protocol = 3
     node.run(caching, "SET cached 1", "CLIENT TRACKING ON NOLOOP", "GET cached")

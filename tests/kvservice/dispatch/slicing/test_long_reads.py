@@ -45,7 +45,7 @@ def ask(node: FakeNode, peer: Peer, *lines: str) -> None:
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-def test_keys_on_large_keyspace_does_not_block_other_clients(node: FakeNode, at_once: bool) -> None:
+def test_keys_command_on_large_keyspace_does_not_block_other_clients(node: FakeNode, at_once: bool) -> None:
     node.driver.reads_at_once = at_once
     one, other = node.peer(), node.peer()
     ask(node, one, "KEYS key:*", "GET key:1")

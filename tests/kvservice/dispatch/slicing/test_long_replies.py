@@ -68,7 +68,7 @@ def test_lrange_of_large_list_does_not_block_other_clients(
     assert node.run(one, "SET key 1") == [OK]
 
 
-def test_later_read_of_same_client_stays_pending_behind_large_reply(node: FakeNode) -> None:
+def test_read_is_answered_only_after_earlier_large_reply_to_same_client(node: FakeNode) -> None:
     node.driver.reads_at_once = False
     one = node.peer()
     node.send(one, ALL)
@@ -142,7 +142,7 @@ def test_xinfo_of_many_consumers_or_groups_ignores_concurrent_changes(node, at_o
     assert without_times(reply) == without_times(expected)
 
 
-def test_large_replies_before_and_after_paused_transaction_are_delivered(node: FakeNode) -> None:
+def test_large_replies_before_and_after_long_transaction_are_delivered(node: FakeNode) -> None:
     node.replica.runner.long_entries.first_slice_ns, node.ends_long_entries = 0, False
     one = node.peer()
     node.send(one, "INCR n", ALL, "LREM list 0 missing", "MULTI", *["INCR n"] * 5000, "EXEC", ALL)

@@ -56,7 +56,7 @@ def test_scheduler_runs_short_tasks_in_one_iteration_until_budget_is_spent() -> 
     assert not loop.timers
 
 
-def test_scheduler_charges_first_step_of_new_tasks_to_shared_budget() -> None:
+def test_scheduler_counts_first_step_of_new_task_against_shared_time_budget() -> None:
     loop = Loop()
     for kind in "abc":
         loop.scheduler.start(kind, loop.task(kind))
@@ -92,7 +92,7 @@ def test_scheduler_keeps_running_other_tasks_after_one_raises() -> None:
 
 
 @pytest.mark.slow
-def test_node_runs_all_six_kinds_of_background_work_from_one_timer() -> None:
+def test_background_tasks_of_all_kinds_share_one_timer() -> None:
     node = pausing_node()
     scheduler = node.replica.runner.scheduler
     peers = lister, reader, ranger, writer, deleter = [node.peer() for _ in range(5)]

@@ -45,7 +45,7 @@ def run_ahead(node: FakeNode, peer: Peer) -> None:
 
 
 @pytest.mark.parametrize("line", [*AHEAD, "ZUNIONSTORE to 2 zset zset2 AGGREGATE COUNT"], ids=short)
-def test_speculative_write_does_not_block_others_and_matches_normal_execution(node: FakeNode, line: str) -> None:
+def test_precomputing_a_long_write_does_not_block_other_clients_or_change_its_result(node: FakeNode, line: str) -> None:
     peer, listener = node.peer(), node.peer()
     at_once(node, "CONFIG SET notify-keyspace-events KA")
     node.send(listener, "PSUBSCRIBE __keyspace@0__:[^o]*")
@@ -89,7 +89,7 @@ def test_speculative_write_does_not_block_others_and_matches_normal_execution(no
         ("CONFIG SET set-max-listpack-entries 99999", UNITED),
     ],
 )
-def test_speculative_write_runs_again_when_its_keys_change(
+def test_precomputed_write_is_computed_again_when_its_keys_change(
     node: FakeNode, change: str, members: int, is_finished: bool
 ) -> None:
     peer = node.peer()
@@ -109,7 +109,7 @@ def test_speculative_write_runs_again_when_its_keys_change(
     assert_a_follower_agrees(node)
 
 
-def test_speculative_write_does_not_use_key_that_expires_before_its_entry(node: FakeNode) -> None:
+def test_precomputed_write_ignores_source_key_that_expires_before_the_write_is_applied(node: FakeNode) -> None:
     peer = node.peer()
     node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     assert at_once(node, "PEXPIRE set2 50") == [1]
@@ -120,7 +120,7 @@ def test_speculative_write_does_not_use_key_that_expires_before_its_entry(node: 
     assert_a_follower_agrees(node)
 
 
-def test_speculative_write_sees_clients_earlier_writes_without_pausing_its_entry(node: FakeNode) -> None:
+def test_precomputed_write_sees_earlier_writes_of_same_client(node: FakeNode) -> None:
     peer = node.peer()
     node.send(peer, "SADD set2 new", UNION, "SCARD to")
     assert finish(node)[1] == 0
@@ -128,7 +128,7 @@ def test_speculative_write_sees_clients_earlier_writes_without_pausing_its_entry
 
 
 @pytest.mark.parametrize(("before", "members", "pauses"), [("INCR other", UNITED, False), ("DEL set2", SIZE, True)])
-def test_long_write_inside_transaction_runs_speculatively(
+def test_long_write_inside_transaction_is_computed_before_it_enters_raft_log(
     node: FakeNode, before: str, members: int, pauses: bool
 ) -> None:
     peer = node.peer()
@@ -141,7 +141,7 @@ def test_long_write_inside_transaction_runs_speculatively(
     assert_a_follower_agrees(node)
 
 
-def test_long_write_with_request_id_runs_speculatively(node: FakeNode) -> None:
+def test_long_write_with_idempotency_key_is_computed_before_it_enters_raft_log(node: FakeNode) -> None:
     peer = node.peer()
     peer.is_trusted = True
     node.send(peer, f"{request_ids.GROWING.decode()} id {UNION}")
@@ -149,7 +149,7 @@ def test_long_write_with_request_id_runs_speculatively(node: FakeNode) -> None:
     assert peer.taken() == [UNITED]
 
 
-def test_speculative_write_invalidates_watches_only_on_keys_it_changes(node: FakeNode) -> None:
+def test_precomputed_write_aborts_only_transactions_that_watch_a_key_it_changes(node: FakeNode) -> None:
     of_source, of_target, of_unchanged = node.peer(), node.peer(), node.peer()
     for peer, key in ((of_source, "set"), (of_target, "to"), (of_unchanged, "set2")):
         node.send(peer, f"WATCH {key}")
@@ -162,7 +162,7 @@ def test_speculative_write_invalidates_watches_only_on_keys_it_changes(node: Fak
     assert_a_follower_agrees(node)
 
 
-def test_running_snapshot_keeps_collection_as_it_was_before_speculative_write(node: FakeNode) -> None:
+def test_running_snapshot_keeps_collection_as_it_was_before_precomputed_write(node: FakeNode) -> None:
     saved = []
     peer, database = node.peer(), node.machine.databases[0]
 
@@ -176,7 +176,7 @@ def test_running_snapshot_keeps_collection_as_it_was_before_speculative_write(no
     assert (saved[0], len(database.get(b"set"))) == (SIZE, 50)
 
 
-def test_speculative_write_of_disconnected_client_stops_and_leaves_data_intact(node: FakeNode) -> None:
+def test_precomputing_a_write_stops_and_changes_nothing_when_its_client_disconnects(node: FakeNode) -> None:
     peer = node.peer()
     node.send(peer, UNION)
     next_slices(node)
@@ -190,7 +190,7 @@ def test_speculative_write_of_disconnected_client_stops_and_leaves_data_intact(n
     assert at_once(node, "SISMEMBER set m7", "SISMEMBER set2 m7000") == [1, 1]
 
 
-def test_speculative_write_is_forwarded_after_node_loses_leadership(node: FakeNode) -> None:
+def test_write_being_precomputed_is_forwarded_to_new_leader_after_leader_change(node: FakeNode) -> None:
     peer = node.peer()
     node.send(peer, UNION)
     node.lead("n2", 2)
@@ -198,7 +198,7 @@ def test_speculative_write_is_forwarded_after_node_loses_leadership(node: FakeNo
     assert (peer.holds, node.replica.forwarder.calls_pending, node.driver.log) == ((), 1, [])
 
 
-def test_follower_starts_new_forwarded_call_at_long_write(node: FakeNode) -> None:
+def test_follower_forwards_long_write_separately_from_earlier_commands_of_its_pipeline(node: FakeNode) -> None:
     node.lead("n2", 2)
     node.send(node.peer(), "SET a b", UNION, "SET c d")
     calls = [waiting.call for waiting in node.replica.forwarder.waiting.values()]

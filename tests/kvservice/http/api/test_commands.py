@@ -72,7 +72,7 @@ def test_http_errors_carry_redis_error_codes(http, resp):
     assert refusal(command(http, "SET", "l", "v")) == (507, "OOM")
 
 
-def test_http_reports_unknown_outcome_for_script_that_fails_after_writing(http, resp):
+def test_http_reports_script_that_fails_after_writing_as_possibly_applied(http, resp):
     answer = command(http, "EVAL", "redis.call('SET', 'k', 1) return redis.error_reply('MINE \\255')", 0)
     assert refusal(answer, applied="unknown") == (400, "MINE")
     assert resp.get("k") == b"1"
@@ -82,7 +82,7 @@ def test_http_reports_unknown_outcome_for_script_that_fails_after_writing(http, 
 
 
 @pytest.mark.parametrize("error", [CommitTimeout(), LeadershipLost()])
-def test_http_returns_504_for_write_with_unknown_outcome(error):
+def test_http_returns_504_for_write_that_may_have_been_applied(error):
     assert (status_of(error), failure_of(error).error.applied) == (504, "unknown")
 
 
@@ -110,7 +110,9 @@ def test_http_transaction_with_invalid_command_runs_nothing(http, resp, wrong):
         ("member", ["ZADD", "k", "inf", "a"], ["ZADD", "k", 2, "b"], ["SET", "k", "inf"]),
     ],
 )
-def test_http_digest_of_collection_element_matches_until_that_element_changes(http, name, create, beside, change):
+def test_http_transaction_conditional_on_checksum_of_element_fails_once_that_element_changes(
+    http, name, create, beside, change
+):
     command(http, *create)
     [entry] = http.get("/v1/key?key=k").json()["entries"]
     seen = {"key": "k", name: entry[name], "digest": entry["digest"]}
@@ -137,7 +139,7 @@ def test_blpop_of_disconnected_http_client_consumes_nothing(node, http, resp):
         assert json.load(staying.getresponse()) == {"reply": ["jobs", "first"]}
 
 
-def test_stopping_node_answers_blocked_http_request_as_not_applied(tmp_path):
+def test_stopping_node_tells_blocked_http_client_that_its_request_was_not_applied(tmp_path):
     with NodeProcess(tmp_path) as node, http_of(node) as http, popping(node, http) as waiting:
         assert node.stop() == 0
         assert json.load(waiting.getresponse())["error"]["applied"] == "no"

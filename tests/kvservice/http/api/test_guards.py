@@ -41,7 +41,7 @@ def test_http_api_accepts_ip_address_or_configured_name_in_host_header(http, hos
 
 
 @pytest.mark.parametrize("host", ["other.example", "127.0.0.1.example", "localhost:1@other.example", "[x]", ""])
-def test_unknown_host_header_is_rejected_except_for_probes_metrics_and_index(http, host):
+def test_unknown_host_header_is_rejected_except_for_probes_metrics_and_root_page(http, host):
     assert {refusal(answer) for _, answer in call_all(http, headers={"host": host})} == {(421, "WRONG_HOST")}
     assert {http.get(path, headers={"host": host}).status_code for path in ("/", "/readyz", "/metrics")} == {200}
 

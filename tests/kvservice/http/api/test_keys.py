@@ -65,7 +65,7 @@ def test_http_expiry_route_sets_ttl_conditionally_and_removes_it(http, resp):
     assert resp.ttl("k") == -1
 
 
-def test_concurrent_http_puts_conditional_on_digest_lose_no_update(http, resp):
+def test_concurrent_http_puts_conditional_on_checksum_of_value_lose_no_update(http, resp):
     resp.set("k", 0)
 
     def increment(_):
@@ -79,7 +79,7 @@ def test_concurrent_http_puts_conditional_on_digest_lose_no_update(http, resp):
 
 
 @pytest.mark.parametrize("length", [1, 5_000_000])
-def test_http_put_and_delete_with_stale_digest_are_rejected(http, resp, length):
+def test_http_put_and_delete_are_rejected_if_given_checksum_no_longer_matches_value(http, resp, length):
     digest = http.put(KEY, json={"value": "1" * length}).json()["digest"]
     resp.append("k", "0")
     assert refusal(http.put(KEY, json={"value": "2", "digest": digest})) == (409, "CHANGED")
@@ -230,7 +230,7 @@ def test_http_collection_page_has_fewer_elements_when_they_are_large(http, resp)
     assert [len(page["entries"]) for page in pages(http, "/v1/key", key="k", truncate=1)] == [2, 2, 1]
 
 
-def test_http_put_delete_and_expire_with_stale_version_are_rejected(http, resp):
+def test_http_put_delete_and_expire_are_rejected_if_key_changed_since_given_version(http, resp):
     assert http.put(KEY, json={"value": "1", "version": 0}).status_code == 200
     assert "version" not in http.get(KEY).json()
     old = http.get(f"{KEY}&with_version=true").json()["version"]
@@ -263,7 +263,7 @@ def test_http_read_omits_key_version_for_user_without_get_permission(http, resp)
     assert refusal(http.delete(f"{KEY}&version=0", auth=("app", "pw"))) == (403, "NOPERM")
 
 
-def test_http_truncated_value_stays_valid_utf8_and_keeps_full_digest(http):
+def test_value_truncated_by_http_api_is_valid_utf8_and_has_checksum_of_whole_value(http):
     digest = http.put(KEY, json={"value": "äöü"}).json()["digest"]
     key = http.get(f"{KEY}&truncate=3").json()
     assert (key["value"], key["truncated"], key["length"], key["digest"]) == ("ä", True, 6, digest)
@@ -312,7 +312,7 @@ def test_http_key_list_omits_length_without_permission_to_read_key(http, resp):
     assert resp.acl_log() == []
 
 
-def test_search_in_a_sorted_set_returns_the_same_entries_as_its_pages(http, resp):
+def test_http_search_in_sorted_set_returns_same_entries_as_filtering_the_full_listing(http, resp):
     resp.zadd("k", {f"m{n}": n / 3 for n in range(600)} | {"m-59": "-inf", "m+59": 1e300})
     expected = [one for page in pages(http, "/v1/key", key="k") for one in page["entries"] if "59" in one["member"]]
     found = [one for page in pages(http, "/v1/key", key="k", match="*59*") for one in page["entries"]]

@@ -103,7 +103,7 @@ def test_http_lease_list_shows_user_same_keys_and_locks_as_grpc(http, resp, lock
 
 
 @pytest.mark.parametrize("query", ["", "lock=report"])
-def test_user_without_get_sees_no_lease(http, resp, locker, query):
+def test_listing_leases_over_http_is_denied_to_user_without_permission_for_get(http, resp, locker, query):
     locker.lock(b"report", locker.lease())
     resp.execute_command("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-get")
     assert refusal(http.get(f"/v1/leases?{query}", auth=APP)) == (403, "NOPERM")

@@ -54,7 +54,7 @@ def test_concurrent_acl_setuser_calls_for_one_user_all_take_effect():
         assert not node.replica.this_node.permissions.on_revision
 
 
-def test_acl_setuser_times_out_if_local_rules_never_match_the_log():
+def test_acl_setuser_times_out_if_users_cached_on_node_never_match_the_replicated_ones():
     node = FakeNode()
     peer, permissions = node.peer(), node.replica.this_node.permissions
     permissions.use({b"a": b"off"}, 99)
@@ -92,7 +92,7 @@ def test_acl_key_patterns_of_many_users_are_compiled_only_once(monkeypatch):
     assert len(compiled) <= len(peers)
 
 
-def test_cached_acl_rules_and_digest_stay_in_sync_with_replicated_user_table():
+def test_cached_acl_rules_stay_in_sync_with_replicated_users_under_random_changes():
     node, rng = FakeNode(), random.Random(1)
     table, permissions = node.machine.tables.of(UserTable), node.replica.this_node.permissions
     for _ in range(200):

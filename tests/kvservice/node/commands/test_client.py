@@ -56,7 +56,9 @@ def test_client_list_reports_connection_attributes(monkeypatch: pytest.MonkeyPat
         (b"client", "client|list", "client|list"), (b"nonsense", "get", "get"),
     ],
 )  # fmt: skip
-def test_client_list_shows_last_command_for_fast_and_regular_path(received: bytes, admitted: str, shown: str) -> None:
+def test_client_list_shows_last_command_whether_c_extension_or_python_handled_it(
+    received: bytes, admitted: str, shown: str
+) -> None:
     caller, [other] = with_others("10.0.0.9:40000")
     other.last_name, other.last_command = received, admitted
     assert lines_of(caller, "CLIENT LIST ID 2")[0]["cmd"] == shown

@@ -245,7 +245,7 @@ def test_follower_reports_master_role_because_it_accepts_writes() -> None:
     assert told["master_replid"] == fields_of(leader().text("INFO replication"))["master_replid"]
 
 
-def test_info_raft_reports_membership_peer_progress_and_digest() -> None:
+def test_info_raft_reports_members_their_replication_progress_and_data_checksum() -> None:
     caller = leader()
     caller.node.group.checkpoint = (8, 0xABC)
     caller.node.group.agreement = "diverged"

@@ -77,12 +77,12 @@ def test_command_table_has_summary_complexity_and_redis_group_and_version(oracle
     assert spec.complexity.startswith("O(") or spec.subcommands
 
 
-def test_commands_newer_than_redis_7_2_require_feature_level_above_2(oracle: Oracle) -> None:
+def test_commands_added_after_redis_7_2_are_marked_as_requiring_upgraded_cluster(oracle: Oracle) -> None:
     newer = [name for name in ROWS if descriptions_of(name, oracle)[0].server not in (REDIS_7_0, REDIS_7_2)]
     assert [name for name in newer if ROWS[name].level <= 2] == []
 
 
 @pytest.mark.tools
-def test_recorded_command_descriptions_match_newer_redis_and_valkey_servers() -> None:
+def test_saved_command_descriptions_match_those_of_real_redis_and_valkey_servers() -> None:
     for server, contents in recordings().items():
         assert contents.splitlines() == (RECORDED / server.name / "commands.txt").read_bytes().splitlines()

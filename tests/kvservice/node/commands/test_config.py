@@ -122,7 +122,7 @@ def test_config_set_rejects_maxmemory_change_while_a_member_is_not_upgraded(name
     assert caller.text("CONFIG SET maxmemory-samples 7") == "OK"
 
 
-def test_config_names_are_unique_across_setting_tables() -> None:
+def test_no_config_setting_is_defined_twice() -> None:
     tables = (FIXED, TUNING, THRESHOLDS, OLD_NAMES, REDIS_SETTINGS)
     assert len(set(chain.from_iterable(tables))) == sum(map(len, tables))
 
@@ -203,7 +203,7 @@ def test_config_set_replicates_cluster_wide_settings_in_one_log_entry() -> None:
     assert list(told.values()) == [b"2097152", b"1024", b"1024"]
 
 
-def test_config_set_to_empty_value_restores_local_setting() -> None:
+def test_config_set_to_empty_value_restores_the_value_that_node_was_started_with() -> None:
     caller = Caller(FakeThisNode(Config(maxmemory=5_000_000, maxmemory_samples=9)))
     assert caller.text("CONFIG SET maxmemory 1mb maxmemory-samples 3 set-max-intset-entries 7") == "OK"
     assert caller.text("CONFIG SET maxmemory 2mb") == "OK"

@@ -281,7 +281,7 @@ def test_debug_reload_rejects_nosave_noflush_and_merge(option: str) -> None:
     assert ours.node.reloads == []
 
 
-def test_debug_pause_cron_sets_and_clears_flag() -> None:
+def test_debug_pause_cron_marks_periodic_tasks_as_paused_or_resumed() -> None:
     ours = caller()
     assert ours.say("DEBUG PAUSE-CRON 1") is OK
     assert ours.node.stats.is_cron_paused

@@ -69,7 +69,7 @@ def test_memory_stats_fields_are_consistent_with_each_other() -> None:
         (100 * MB, 100 * MB, 0, 900 * MB, "The process has 900.00M"),
     ],
 )
-def test_memory_doctor_reports_finding_that_matches_memory_state(
+def test_memory_doctor_advice_depends_on_used_peak_and_resident_memory(
     used: int, peak: int, limit: int, rss: int, finding: str
 ) -> None:
     node = FakeThisNode(Config(maxmemory=limit))

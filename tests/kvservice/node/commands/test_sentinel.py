@@ -33,7 +33,7 @@ def test_sentinel_reports_raft_leader_as_master():
     assert leader().say("SENTINEL get-master-addr-by-name mymaster") == [b"127.0.0.1", b"7001"]
 
 
-def test_sentinel_lists_other_members_with_address_as_replicas_and_sentinels():
+def test_sentinel_lists_other_nodes_as_both_replicas_and_sentinels():
     caller = of_n2()
     caller.node.group.sightings["n3"] = Sighting(False, 5)
     replicas = caller.say("SENTINEL REPLICAS mymaster")

@@ -265,6 +265,6 @@ def without_notes(specifications: bytes) -> list[list[bytes]]:
     return kept
 
 
-def test_commands_with_variable_key_flags_compute_them_from_options() -> None:
+def test_key_access_flags_of_commands_like_set_and_bitfield_depend_on_their_options() -> None:
     varying = {spec.name for spec in every_spec() if VARIABLE in " ".join(spec.key_access)}
     assert varying == {spec.name for spec in every_spec() if spec.key_access_of} >= {"set", "bitfield"}

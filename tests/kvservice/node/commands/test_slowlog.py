@@ -49,7 +49,7 @@ def test_slowlog_records_server_commands() -> None:
     assert kept == ["WAIT 0 0", "CONFIG SET timeout x", "OBJECT HELP", "INFO server", "CLIENT ID"]
 
 
-def test_slowlog_duration_of_deferred_command_lasts_until_its_reply(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slowlog_duration_includes_time_that_command_waits_before_replying(monkeypatch: pytest.MonkeyPatch) -> None:
     now_ns = [0]
     monkeypatch.setattr("kvservice.node.commands.timing.perf_counter_ns", lambda: now_ns[0])
     settings = {"slowlog_log_slower_than": 0, "latency_monitor_threshold": 1, "enable_debug_command": "yes"}

@@ -21,7 +21,7 @@ def copy_of(machine: Machine) -> Machine:
     return copy
 
 
-def test_installed_snapshot_replaces_cluster_settings_or_restores_local_ones() -> None:
+def test_installing_snapshot_applies_its_cluster_settings_or_reverts_to_local_config() -> None:
     theirs, ours, empty = FakeNode(), FakeNode(maxmemory=5_000_000), FakeNode()
     line = "CONFIG SET maxmemory 9000000 maxmemory-policy allkeys-lru set-max-intset-entries 7"
     assert theirs.run(theirs.peer(), line) == [OK]

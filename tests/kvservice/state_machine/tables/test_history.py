@@ -24,7 +24,7 @@ def watched(kind: type[History] = History) -> tuple[Hearing, History]:
     return hearing, hearing.machine.notifications.history
 
 
-def test_change_history_drops_oldest_changes_when_full() -> None:
+def test_key_change_history_drops_oldest_changes_when_full() -> None:
     hearing, kept = watched()
     kept.bytes_max = 10 * (CHANGE_BYTES + len(b"key") + 2 * len(b"text"))
     hearing.apply(*[[b"SET", b"key", b"text"]] * 3 * SPARE_MIN)
@@ -33,7 +33,7 @@ def test_change_history_drops_oldest_changes_when_full() -> None:
     assert kept.since(kept.first, 1)[0].position == kept.first
 
 
-def test_change_history_releases_values_of_dropped_changes() -> None:
+def test_key_change_history_frees_values_of_dropped_changes() -> None:
     hearing, kept = watched()
     kept.bytes_max = 10 * CHANGE_BYTES
     text = b"only here %d" % CHANGE_BYTES
@@ -44,7 +44,7 @@ def test_change_history_releases_values_of_dropped_changes() -> None:
     assert sys.getrefcount(text) == references - 2
 
 
-def test_change_history_records_only_type_of_oversized_string() -> None:
+def test_key_change_history_records_type_instead_of_value_for_oversized_string() -> None:
     hearing, kept = watched()
     hearing.apply([b"SET", b"k", bytes(TEXT_BYTES_MAX)], [b"SET", b"k", bytes(TEXT_BYTES_MAX + 1)])
     last = kept.since(kept.first, 2)[1]
@@ -52,7 +52,7 @@ def test_change_history_records_only_type_of_oversized_string() -> None:
 
 
 @pytest.mark.skipif(history.Recorder is history.RecorderInPython, reason="the module is not compiled, or not wanted")
-def test_compiled_change_history_matches_python_fallback() -> None:
+def test_key_change_history_in_c_extension_matches_python_version() -> None:
     both = [watched(), watched(in_python(history).History)]
     for _, kept in both:
         kept.bytes_max = 20_000
@@ -73,7 +73,7 @@ def test_compiled_change_history_matches_python_fallback() -> None:
     assert both[0][1].first[0] > 100, "changes were kept and dropped"
 
 
-def test_fast_path_sets_record_same_change_history_as_regular_sets() -> None:
+def test_optimized_and_regular_set_commands_record_same_key_change_history() -> None:
     rng = random.Random(1)
     (plain, plain_kept), (one_by_one, kept) = watched(), watched()
     for _ in range(200):

@@ -197,7 +197,7 @@ def test_replica_restored_from_snapshot_handles_leases_identically(owner: Owner)
     assert next(copy.tables.of(leases.LeaseTable).behind(0)).number == owner.number
 
 
-def test_lease_table_digest_depends_only_on_its_content(owner: Owner) -> None:
+def test_checksum_of_leases_is_unchanged_after_saving_and_loading_them(owner: Owner) -> None:
     for key in "abc":
         owner.attach(key)
     owner.node.driver.now_ms += 5_000
@@ -219,7 +219,7 @@ def test_lease_ids_increase_and_are_listed_in_order(owner: Owner) -> None:
     assert Owner(owner.node).number > numbers[-1]
 
 
-def test_lease_count_key_count_and_memory_limits_return_specific_errors(
+def test_exceeding_limit_on_leases_their_keys_or_their_memory_returns_specific_error(
     owner: Owner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leases, "KEYS_MAX", 2)
@@ -238,7 +238,7 @@ def test_lease_count_key_count_and_memory_limits_return_specific_errors(
     assert refusal == ErrorReply(Overloaded("there are 2 leases, and more are not allowed"))
 
 
-def test_lease_table_rejects_malformed_snapshot_record() -> None:
+def test_malformed_lease_record_in_snapshot_is_rejected() -> None:
     table = leases.LeaseTable()
     for record in ([1, [0, b"k"]], [1, 2], b"x", [1, 2, b"x"]):
         with pytest.raises(ValueError, match="no lease"):

@@ -46,7 +46,7 @@ def heard(machine: Machine) -> list[tuple[bytes, Reply]]:
     return ended
 
 
-def test_lock_holder_gets_same_token_again_and_other_leases_get_none(owners: list[Owner]) -> None:
+def test_locking_again_gives_holder_same_fencing_token_and_others_none(owners: list[Owner]) -> None:
     first, second, *_ = owners
     token = token_of(first)
     assert token > 0
@@ -99,7 +99,7 @@ def test_lock_with_expired_lease_is_free(owners: list[Owner]) -> None:
     assert token_of(other) > token
 
 
-def test_lease_with_several_waiting_calls_stays_in_lock_queue_until_last_one_leaves(owners: list[Owner]) -> None:
+def test_lease_keeps_its_place_in_lock_queue_until_all_its_lock_requests_are_cancelled(owners: list[Owner]) -> None:
     holder, twice, other, _ = owners
     ended = heard(holder.node.machine)
     token_of(holder)
@@ -113,7 +113,7 @@ def test_lease_with_several_waiting_calls_stays_in_lock_queue_until_last_one_lea
     assert twice.run("REDAN.LOCK.LEAVE l # c") == [ended[-1][1]], "a lock that came too late stays with its lease"
 
 
-def test_unlock_cancels_all_waiting_calls_of_that_lease_for_the_lock(owners: list[Owner]) -> None:
+def test_unlock_cancels_all_waiting_requests_of_same_lease_for_that_lock(owners: list[Owner]) -> None:
     holder, other, *_ = owners
     ended = heard(holder.node.machine)
     token = token_of(holder)
@@ -149,7 +149,7 @@ def test_replica_restored_from_snapshot_hands_over_locks_identically(owners: lis
     assert machine.tables.of(LeaseTable).locks.bytes_used == 0
 
 
-def test_lock_count_waiter_count_and_memory_limits_return_specific_errors(
+def test_exceeding_limit_on_locks_their_waiters_or_their_memory_returns_specific_error(
     owners: list[Owner], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "LOCKS_MAX", 2)

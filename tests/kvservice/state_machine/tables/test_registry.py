@@ -85,7 +85,7 @@ def copied(walk: SnapshotWalk, slice_keys: int = 100) -> Machine:
     return copy
 
 
-def test_snapshot_saves_state_tables_in_chunks_as_of_its_start() -> None:
+def test_snapshot_saves_internal_metadata_as_it_was_when_snapshot_started() -> None:
     ours = machine_with("SET a 1", "REDAN.ONCE id INCR a", notes=1_000)
     digest = ours.tables.digest
     walk = ours.begin_walk()
@@ -106,7 +106,7 @@ def test_snapshot_saves_state_tables_in_chunks_as_of_its_start() -> None:
     assert max(len(found[3]) for found in map(msgspec.msgpack.decode, chunks) if len(found) == 4) == 100
 
 
-def test_snapshot_chunks_of_large_table_records_have_bounded_size() -> None:
+def test_snapshot_chunks_stay_within_size_limit_when_metadata_records_are_large() -> None:
     ours = machine_with(notes=1)
     ours.tables.of(Notes).notes = {number: bytes(CHUNK_BYTES // 2) for number in range(9)}
     walk = ours.begin_walk()
@@ -116,7 +116,7 @@ def test_snapshot_chunks_of_large_table_records_have_bounded_size() -> None:
     assert max(sizes) < CHUNK_BYTES + CHUNK_BYTES // 2 + 1_000
 
 
-def test_snapshot_without_state_tables_is_byte_identical_to_released_format() -> None:
+def test_snapshot_using_no_newer_features_is_byte_identical_to_that_of_older_release() -> None:
     # Taken with the program of commit 7aa5e95 after the same entries.
     released = "ddc99c4f6cd4667c29c5813a8b1c10ee6c002cfd2d05d909c139dd599ef4b350"
     ours = machine_with("SET a 1", "SET b text EX 9", "SETRANGE c 5 x", "REDAN.ONCE id INCR a")
@@ -128,7 +128,7 @@ def test_snapshot_without_state_tables_is_byte_identical_to_released_format() ->
     assert meta_of(machine_with(notes=1)).format_version == FORMAT_VERSION
 
 
-def test_state_digest_detects_differing_state_tables() -> None:
+def test_data_checksum_differs_between_nodes_whose_internal_metadata_differs() -> None:
     lines = ["SET a 1"] * 16
     ours, same = machine_with(*lines, notes=3), machine_with(*lines, notes=3)
     assert ours.digests.value == same.digests.value
@@ -141,7 +141,7 @@ def test_state_digest_detects_differing_state_tables() -> None:
     assert not ours.is_equal(same)
 
 
-def test_replacing_state_machine_takes_over_its_state_tables() -> None:
+def test_installing_snapshot_replaces_internal_metadata_along_with_keys() -> None:
     ours, fresh = machine_with("SET old 1", notes=2), machine_with("SET a 1", notes=5)
     table = ours.tables.of(Notes)
     ours.replace_by(fresh)
@@ -151,7 +151,9 @@ def test_replacing_state_machine_takes_over_its_state_tables() -> None:
     assert copied(ours.begin_walk()).tables.digest == fresh.tables.digest
 
 
-def test_snapshot_with_unknown_table_is_rejected_as_incompatible_not_corrupt(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_with_unknown_kind_of_metadata_is_rejected_as_incompatible_not_corrupt(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     disk, directory = FaultyDisk(), Path("/snapshots")
     disk.make_dirs(directory)
     ours = machine_with("SET a 1", notes=5)
@@ -167,7 +169,7 @@ def test_snapshot_with_unknown_table_is_rejected_as_incompatible_not_corrupt(mon
         asyncio.run(load_file(written[0], disk, Machine(TABLE, 4, random.Random)))
 
 
-def test_snapshot_with_invalid_table_record_is_reported_as_corrupt() -> None:
+def test_snapshot_with_invalid_metadata_record_is_reported_as_corrupt() -> None:
     loader = machine_with().loader()
     with pytest.raises(SnapshotDataDamaged, match="feature level 99"):
         loader.load(msgspec.msgpack.encode([[], [], [{}, None], [[1, 99]]]))

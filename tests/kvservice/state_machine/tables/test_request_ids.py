@@ -57,20 +57,20 @@ def replica() -> Replica:
     return Replica()
 
 
-def test_write_repeated_with_same_request_id_returns_first_reply_and_changes_nothing(replica: Replica) -> None:
+def test_write_repeated_with_same_idempotency_key_returns_first_reply_and_changes_nothing(replica: Replica) -> None:
     assert [replica.run("INCR k", "a"), replica.run("INCR k", "a"), replica.run("INCR k", "b")] == [1, 1, 2]
     assert replica.run("INCR k", "a") == 1
     assert replica.get(b"k") == 2
 
 
-def test_request_id_cache_returns_replies_of_every_type_unchanged(replica: Replica) -> None:
+def test_retry_with_idempotency_key_returns_original_reply_of_any_type(replica: Replica) -> None:
     lines = ("SET k v", "SET k w GET", "SET k v NX", "DEL none", "GETDEL k", "BITFIELD b INCRBY u8 0 1 GET u4 0")
     first = [replica.run(line, line[:20]) for line in lines]
     assert first == [OK, b"v", None, 0, b"w", [1, 0]]
     assert [replica.run(line, line[:20]) for line in lines] == first
 
 
-def test_request_id_cache_also_stores_error_replies(replica: Replica) -> None:
+def test_retry_with_idempotency_key_returns_original_error(replica: Replica) -> None:
     replica.run("SET k text", "a")
     first = replica.run("INCR k", "b")
     assert isinstance(first, ErrorReply)
@@ -80,7 +80,9 @@ def test_request_id_cache_also_stores_error_replies(replica: Replica) -> None:
 
 
 @pytest.mark.parametrize(("line", "db"), [("INCR j", 0), ("INCRBY k 1", 0), ("INCR k", 1)])
-def test_request_id_reused_with_different_command_or_database_is_rejected(replica: Replica, line: str, db: int) -> None:
+def test_idempotency_key_reused_with_different_command_or_database_is_rejected(
+    replica: Replica, line: str, db: int
+) -> None:
     replica.run("INCR k", "a")
     reply = replica.run(line, "a", db)
     assert isinstance(reply, ErrorReply)
@@ -89,7 +91,7 @@ def test_request_id_reused_with_different_command_or_database_is_rejected(replic
     assert replica.get(b"k") == 1
 
 
-def test_follower_builds_same_request_id_cache_as_leader() -> None:
+def test_follower_stores_same_idempotency_keys_and_replies_as_leader() -> None:
     proposer, follower = Replica(), Replica()
     for line, request_id in (("INCR k", "a"), ("INCR k", "a"), ("APPEND k x", "b"), ("INCR k", "c"), ("INCR k", "c")):
         proposer.run(line, request_id)
@@ -99,7 +101,7 @@ def test_follower_builds_same_request_id_cache_as_leader() -> None:
     assert follower.run("APPEND k x", "b") == 2, "the first answer, after a failover"
 
 
-def test_replayed_write_with_request_id_applies_to_its_selected_database() -> None:
+def test_replayed_write_with_idempotency_key_applies_to_its_selected_database() -> None:
     proposer, follower = Replica(), Replica()
     proposer.run("SET k v", "a", 2)
     follower.replay("SET k v", "a", 2)
@@ -107,7 +109,7 @@ def test_replayed_write_with_request_id_applies_to_its_selected_database() -> No
     assert follower.machine.request_ids.answers() == proposer.machine.request_ids.answers()
 
 
-def test_request_id_cache_evicts_oldest_entries_at_count_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_idempotency_keys_are_evicted_at_count_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 3)
     table = RequestIdTable()
     for number in range(5):
@@ -118,7 +120,7 @@ def test_request_id_cache_evicts_oldest_entries_at_count_limit(monkeypatch: pyte
     check(table)
 
 
-def test_request_id_cache_evicts_oldest_entries_at_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_idempotency_keys_are_evicted_at_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "BYTES_MAX", 10_000)
     table = RequestIdTable()
     for number in range(8):
@@ -128,7 +130,9 @@ def test_request_id_cache_evicts_oldest_entries_at_byte_limit(monkeypatch: pytes
     check(table)
 
 
-def test_request_ids_from_other_shards_are_evicted_by_age_even_after_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idempotency_keys_are_evicted_oldest_first_even_if_they_came_from_other_shards(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 12)
     rng, table = random.Random(1), RequestIdTable()
     expected: list[Answer] = []
@@ -157,7 +161,9 @@ def check(table: RequestIdTable) -> None:
     assert table.digest == sum(answer.digest for answer in table.answers())
 
 
-def test_retry_of_write_with_oversized_reply_returns_reply_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retry_with_idempotency_key_returns_error_if_first_reply_was_too_large_to_keep(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(request_ids, "REPLY_BYTES_MAX", 100)
     replica = Replica()
     replica.run(f"SET k {'x' * 200}", "a")
@@ -167,7 +173,7 @@ def test_retry_of_write_with_oversized_reply_returns_reply_not_kept(monkeypatch:
     assert reply.cause.reason == "REPLY_NOT_KEPT"
 
 
-def test_request_id_digests_differ_for_any_field_or_argument_boundary() -> None:
+def test_checksum_stored_with_idempotency_key_differs_for_different_commands_or_replies() -> None:
     digests = {
         Answer(*parts).digest
         for parts in ((b"a", b"b", b"c"), (b"x", b"b", b"c"), (b"a", b"x", b"c"), (b"a", b"b", b"x"))
@@ -177,13 +183,13 @@ def test_request_id_digests_differ_for_any_field_or_argument_boundary() -> None:
 
 
 @pytest.mark.parametrize("value_bytes", [0, 1, 1023, 1024, 5000])
-def test_request_id_command_digest_matches_released_versions(value_bytes) -> None:
+def test_command_checksum_stored_with_idempotency_key_matches_earlier_releases(value_bytes) -> None:
     value = b"%" * value_bytes
     stored = blake2b(b"7:3:SET:2:k\0:%d:" % value_bytes + value, digest_size=16).digest()
     assert request_ids.digest_of(7, [b"SET", b"k\0", value]) == stored
 
 
-def test_internal_request_id_commands_are_hidden_from_clients() -> None:
+def test_internal_commands_for_idempotency_keys_are_hidden_from_clients() -> None:
     for name in (ONCE, GROWING):
         assert TABLE.find(name) is None
         assert TABLE.find(name.lower()) is None
@@ -195,7 +201,7 @@ def test_internal_request_id_commands_are_hidden_from_clients() -> None:
 
 
 @pytest.mark.parametrize(("line", "name"), [("SET k v", GROWING), ("DEL k", ONCE)])
-def test_request_id_wrapper_inherits_denyoom_flag_and_keys_of_its_command(line: str, name: bytes) -> None:
+def test_command_keeps_its_denyoom_flag_and_key_list_when_sent_with_idempotency_key(line: str, name: bytes) -> None:
     command = line.encode().split()
     spec = TABLE.find(command[0])
     assert spec is not None
@@ -207,7 +213,7 @@ def test_request_id_wrapper_inherits_denyoom_flag_and_keys_of_its_command(line: 
     assert list(its_spec.keys_of(args)) == [b"k"]
 
 
-def test_write_with_request_id_lets_running_snapshot_save_its_slots_first(replica: Replica) -> None:
+def test_running_snapshot_saves_keys_before_write_with_idempotency_key_changes_them(replica: Replica) -> None:
     saved: list[int] = []
 
     class Saver:
@@ -219,7 +225,7 @@ def test_write_with_request_id_lets_running_snapshot_save_its_slots_first(replic
     assert len(set(saved)) == 2
 
 
-def test_cached_error_reply_is_raised_with_original_text_and_reason() -> None:
+def test_error_saved_for_idempotency_key_is_raised_again_with_original_text_and_reason() -> None:
     table = RequestIdTable()
 
     class OddError(RedanError):

@@ -43,7 +43,7 @@ def state_of(machine):
 @needs_compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
-def test_compiled_set_with_request_id_matches_python_state_and_replies(level, monkeypatch):
+def test_set_command_with_idempotency_key_behaves_the_same_in_c_extension_and_python(level, monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
     monkeypatch.setattr(request_ids, "BYTES_MAX", 5500)
     monkeypatch.setattr(wrappers, "_compiled", None)
@@ -92,7 +92,9 @@ def outcome_of(lines, is_trusted, settings):
         pytest.param(f"b APPEND k {'w' * 2000}", True, {"value_bytes_max": 1024, "key_bytes_max": 1024}, id="growth"),
     ],
 )
-def test_batched_sets_with_request_ids_get_same_checks_and_stats_as_unbatched(last, is_trusted, settings, monkeypatch):
+def test_set_commands_with_idempotency_keys_behave_the_same_batched_and_one_by_one(
+    last, is_trusted, settings, monkeypatch
+):
     together = outcome_of(["a SET k v", last], is_trusted, settings)
     monkeypatch.setattr(connections, "are_plain_sets", lambda _commands: False)
     assert together == outcome_of(["a SET k v", last], is_trusted, settings)
@@ -112,7 +114,7 @@ def steps_on_leader_and_follower(name):
 
 
 @needs_compiled
-def test_fast_path_set_with_request_id_takes_under_a_third_of_general_path_steps(monkeypatch):
+def test_optimized_set_with_idempotency_key_takes_under_a_third_of_the_steps_of_regular_set(monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
     # Only the name in upper case, which the APIs send, takes the fast paths.
     for fast, general in zip(steps_on_leader_and_follower("SET"), steps_on_leader_and_follower("set"), strict=True):

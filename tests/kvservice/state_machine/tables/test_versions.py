@@ -87,7 +87,7 @@ def reader() -> Reader:
     return Reader()
 
 
-def test_missing_key_has_version_0_and_no_version_table_entry(reader: Reader) -> None:
+def test_missing_key_has_version_0_and_nothing_is_stored_for_it(reader: Reader) -> None:
     assert (reader.version(), reader.holds(0), reader.holds(1)) == (0, True, False)
     assert state_of(reader.node.machine) == (0, [])
     reader.run("SET k v")
@@ -117,7 +117,7 @@ def test_commands_that_do_not_change_a_key_keep_its_version(reader: Reader, line
     assert (reader.holds(before), reader.version(command="REDAN.VERSION"), reader.version()) == (True, before, before)
 
 
-def test_key_versions_track_changes_in_every_database_while_watch_is_active(reader: Reader) -> None:
+def test_write_changes_key_version_in_any_database_even_while_another_key_is_watched(reader: Reader) -> None:
     reader.run("SET k 1; REDAN.WATCH n1/1/1 watched; REDAN.VERSION.GIVE k; SELECT 1; SET second 1")
     version = reader.version("second")
     index, copy = reader.node.machine.index, copy_of(reader.node.machine)
@@ -143,7 +143,7 @@ def test_key_versions_match_on_nodes_that_remove_expired_key_at_different_times(
     assert state_of(replayed(reader.node, late, index)) == state_of(machine)
 
 
-def test_node_restored_from_snapshot_invalidates_key_version_on_change(reader: Reader) -> None:
+def test_write_invalidates_key_version_that_was_loaded_from_snapshot(reader: Reader) -> None:
     reader.run("SET k 1")
     version = reader.version()
     other = FakeNode().machine
@@ -162,7 +162,7 @@ def test_cluster_restored_from_old_state_never_reuses_a_key_version(reader: Read
     assert VersionTable().give(0, b"k", 5_002) > given[-1]
 
 
-def test_unread_key_version_expires_and_stops_adding_write_overhead(reader: Reader) -> None:
+def test_key_version_is_forgotten_when_nobody_has_read_it_for_a_while(reader: Reader) -> None:
     database = reader.node.machine.databases[0]
     reader.run("SET k 1; SET other 1")
     assert database.saver is None
@@ -179,7 +179,7 @@ def test_unread_key_version_expires_and_stops_adding_write_overhead(reader: Read
     assert reader.version() > read
 
 
-def test_full_version_table_evicts_least_recently_read_key_on_every_node(
+def test_every_node_forgets_least_recently_read_key_version_when_too_many_are_tracked(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(versions, "BYTES_MAX", 3 * (KEY_BYTES + 1))
@@ -207,7 +207,7 @@ def test_full_version_table_evicts_least_recently_read_key_on_every_node(
     ],
 )
 @pytest.mark.parametrize("once", ["", "REDAN.ONCE.SCRIPTED id "])
-def test_version_comparison_sees_uncommitted_changes_of_earlier_script_in_batch(
+def test_condition_on_key_version_sees_uncommitted_writes_of_preceding_script(
     reader: Reader, earlier: str, once: str, holds: bool
 ) -> None:
     reader.run("SET k 1")
@@ -224,7 +224,7 @@ def test_version_comparison_sees_uncommitted_changes_of_earlier_script_in_batch(
 @pytest.mark.parametrize(
     "records", [[[0, b"k", 1, 1]], [5, [0, b"k", 6, 1]], [5, *[[0, b"k", 5, 1]] * 2], [5, 5], ["5"]]
 )
-def test_version_table_rejects_invalid_snapshot_records(records: list[object]) -> None:
+def test_invalid_key_version_records_in_snapshot_are_rejected(records: list[object]) -> None:
     table = VersionTable()
     for record in records[:-1]:
         table.load(record)
