@@ -10,7 +10,8 @@ the first version that can. A cluster uses it only once every member has announc
    before this level replay as they did then.
 4. The number of databases as replicated state, pops that are offered to another shard, the scripts in every parcel,
    long strings in pieces in snapshots and parcels, and further corrections.
-5. An import releases all held expiry times of a slot in one entry.
+5. Owners of leases and request ids, commands above 33 MiB, the record of an import, and the release of all held expiry
+   times of a slot in one entry.
 """
 
 from typing import Final
