@@ -119,7 +119,7 @@ async def test_grpc_pipeline_runs_each_batch_in_its_own_database(node: Node) -> 
     assert [shown(response)[-1] for response in responses] == ["OK", b"five", b"zero", 1, None]
 
 
-async def test_grpc_pipeline_batches_keep_their_databases_while_clients_are_paused(node: Node) -> None:
+async def test_grpc_pipeline_commands_delayed_by_client_pause_run_in_their_selected_database(node: Node) -> None:
     running, client = node
     call = client.kv.Pipeline()
     await call.write(batch(1, "PING"))

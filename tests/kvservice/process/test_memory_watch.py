@@ -77,7 +77,7 @@ def test_writes_and_reads_wait_for_snapshot_while_memory_grows_near_limit(is_dis
 
 
 @pytest.mark.parametrize(("before_mb", "after_mb"), [(600, 800), (1000, 1000)])
-def test_writes_do_not_wait_for_snapshot_if_memory_is_ample_or_stable(before_mb, after_mb):
+def test_snapshot_does_not_throttle_writes_unless_process_memory_is_short_and_growing(before_mb, after_mb):
     node = Saving(before_mb)
     node.resident_bytes = after_mb * MB
     assert node.write_all() == [OK] * 500

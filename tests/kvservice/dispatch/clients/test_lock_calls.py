@@ -253,7 +253,7 @@ def test_lock_request_that_was_not_applied_returns_unavailable(holder: Owner) ->
     assert reply.cause.grpc_status == "UNAVAILABLE"
 
 
-def test_lock_request_of_client_that_disconnected_before_election_is_not_proposed(holder: Owner) -> None:
+def test_lock_request_waiting_for_a_leader_is_dropped_when_its_client_disconnects(holder: Owner) -> None:
     node = holder.node
     holder.run("REDAN.UNLOCK l #")
     node.lead(None, 2)

@@ -76,7 +76,7 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
         follower.lead(None, 2)
 
 
-async def test_commands_forwarded_over_real_stream_run_on_leader_and_return_replies(tmp_path: Path) -> None:
+async def test_commands_forwarded_over_grpc_connection_run_on_leader_and_return_replies(tmp_path: Path) -> None:
     async with pair(tmp_path) as nodes:
         peer = nodes.follower.peer()
         replies = await nodes.ask(peer, "SET k v", "INCR k", "GET k", "LPUSHY k", "STRLEN k")

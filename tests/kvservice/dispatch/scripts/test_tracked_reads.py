@@ -117,7 +117,9 @@ def test_tracked_key_is_invalidated_even_if_the_script_that_wrote_it_is_rolled_b
 
 
 @pytest.mark.parametrize("changes_max", [100, 1])
-def test_follower_invalidates_key_that_changed_before_script_reply_arrived(cluster, changes_max, monkeypatch):
+def test_client_tracking_on_follower_invalidates_key_changed_just_after_script_read_it(
+    cluster, changes_max, monkeypatch
+):
     monkeypatch.setattr(script_reads, "CHANGES_MAX", changes_max)
     client, link = Client(cluster, "n2", ""), link_from(cluster, "n2")
     client.send("FCALL get 0 u")
