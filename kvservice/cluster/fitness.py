@@ -131,6 +131,11 @@ class Fitness:
         self._committed = 0
         """The commit index at the previous check."""
 
+    @property
+    def has_handed_over(self) -> bool:
+        """Whether this node gave up the leadership because of slowness within QUIET_MS."""
+        return self._now_ms() < self._quiet_until_ms
+
     def condition(self) -> bytes:
         """Return this node's condition, to be sent now."""
         now_ms = self._now_ms()
@@ -200,7 +205,7 @@ class Fitness:
             sync_ms=self._node.recent_sync_ms,
             is_starved=is_starved,
             cores=min(1.0, used_cores if is_starved else available_cores(before, resources)),
-            has_handed_over=now_ms < self._quiet_until_ms,
+            has_handed_over=self.has_handed_over,
         )
 
     def _responding_voters(self) -> dict[str, Condition]:

@@ -86,12 +86,17 @@ class LastingFaults:
                 host.sync_us = int(sync_us * (1 - spread * random.random()))
 
     def _inject(self, fault: str) -> bool:
-        """Harm some nodes; return False if the cluster is too small for that."""
+        """Harm some nodes; return False if the cluster is too small for that, or would not react now."""
         leader, random = self._leader, self._world.random
         if fault == "hung majority":
             harmed = random.sample(self._able, self._may_fail + 1)
             self._has_majority = False
         elif not self._may_fail:
+            return False
+        elif fault == "throttled leader" and any(
+            it.process and it.process.fitness.has_handed_over for it in self._able
+        ):
+            # Slowness moves the leadership only once in five minutes, and a run can have this phase more often.
             return False
         elif fault == "hung follower":
             harmed = [random.choice([host for host in self._able if host is not leader])]

@@ -120,7 +120,7 @@ class Process:
         self._committed_at_election = 0
         self._has_log = False
         self._paused_us = 0
-        self._fitness: Fitness
+        self.fitness: Fitness
         self.loader: StateLoader
         self.wal: Wal
         self.storage: WatchedStorage
@@ -160,7 +160,7 @@ class Process:
         self.node.start()
         if self.world.conditions.lasting_faults:
             is_contained = self.loader.containment.is_contained
-            self._fitness = Fitness(state.replica, self.node, is_contained, host.monotonic_clock_ms)
+            self.fitness = Fitness(state.replica, self.node, is_contained, host.monotonic_clock_ms)
             self.later(1, self._check_fitness)
         await self.loader.replay()
         await state.levels.settle(self.node, self.scheduler)
@@ -278,8 +278,8 @@ class Process:
 
     def _check_fitness(self) -> None:
         self.later(1, self._check_fitness)
-        self._fitness.check(Resources(late_seconds=self._paused_us / 1_000_000))
-        digest = StateDigest(0, 0, condition=self._fitness.condition())
+        self.fitness.check(Resources(late_seconds=self._paused_us / 1_000_000))
+        digest = StateDigest(0, 0, condition=self.fitness.condition())
         for peer in self.node.raft.peers:
             self.world.network.send(self.host.name, peer, self.incarnation, [digest])
 
@@ -433,7 +433,7 @@ class Process:
 
     def _receive(self, sender: str, incarnation: int, messages: list[Any]) -> None:
         if type(messages[0]) is StateDigest:
-            self._fitness.received(sender, messages[0].condition)
+            self.fitness.received(sender, messages[0].condition)
             return
         if isinstance(self.node, LeasedNode):
             # Stands in for the connection handshake, in which a peer states its election timeout.
