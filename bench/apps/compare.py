@@ -67,14 +67,20 @@ class Contestant:
             )
         )
 
-    def run(self, seconds: float) -> tuple[float, float]:
-        """Run the load; return its rate, and the µs of processor time that all servers spent for one unit of it."""
+    def take_turn(self, seconds: float) -> tuple[int, float, float]:
+        """Run the load; return the number of jobs, their seconds, and the processor time of all servers."""
         cpu_before = self.deployment.cpu_seconds()
         try:
             jobs, took = self._driver.run(seconds)
         except RuntimeError as error:
             raise RuntimeError(f"{self}: {error}") from None
-        cpu = self._end_turn(jobs) - cpu_before
+        return jobs, took, self._end_turn(jobs) - cpu_before
+
+    def run(self, seconds: float) -> tuple[float, float]:
+        """Run the load; return its rate, and the µs of processor time that all servers spent for one unit of it."""
+        jobs, took, cpu = self.take_turn(seconds)
+        if not jobs:
+            raise RuntimeError(f"{self}: no job was finished in {seconds:g} s")
         units = jobs * self._load.units
         return significant(units / took, 6), significant(MICROSECONDS * cpu / units, 6)
 
@@ -177,7 +183,7 @@ def measure_rates(contestants: Sequence[Contestant], options: argparse.Namespace
     """Add the rates of clients that never pause to each series."""
     for contestant in contestants:
         # Not counted: scripts are loaded, and Node compiles BullMQ.
-        contestant.run(options.seconds * WARM_UP_SHARE)
+        contestant.take_turn(options.seconds * WARM_UP_SHARE)
     for number, contestant in in_turns(contestants, options.rounds):
         snapshots = contestant.deployment.snapshots()
         rate, cpu_us = contestant.run(options.seconds)
