@@ -324,7 +324,8 @@ class Router:
 
     def move_time(self) -> None:
         """On the leader, make sure that an entry is proposed soon, if only to carry a new timestamp."""
-        if not self.is_forwarding:
+        # Callers ask again until time has moved, so a stalled log would grow for as long as the stall lasts.
+        if not (self.is_forwarding or self.node.is_stalled):
             self.open_batch()
 
     def wait_for_time(self, call: Call) -> None:

@@ -218,6 +218,15 @@ def test_stalled_leader_returns_error_to_reads_that_wait_for_log_entry_confirmin
     assert not leader.driver.queued
 
 
+def test_stalled_leader_appends_no_entries_that_only_advance_time() -> None:
+    leader = cluster_led_by_n1().nodes["n1"]
+    for is_stalled in (True, False):
+        leader.driver.is_stalled = is_stalled
+        leader.replica.router.move_time()
+        leader.turn()
+        assert len(leader.driver.queued) == (0 if is_stalled else 1)
+
+
 def test_forwarded_write_is_still_reported_as_possibly_applied_when_its_follower_becomes_leader() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
