@@ -243,7 +243,7 @@ class Replica:
             self.runner.deliver(call.session, call.db, call.specs, call.commands, replies)
         if answered < len(call.commands):
             rest = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
-            self.router.enqueue(rest, b"")
+            self.router.enqueue_for_time(rest)
 
     def refusal_for_room(self, commands: Sequence[Args] = (), size_bytes: int = 0) -> OutOfMemory | None:
         """Return why the disks or the memory have no room for writes that add data, given as commands or as a size."""

@@ -330,9 +330,19 @@ class Router:
 
     def wait_for_time(self, call: Call) -> None:
         """Let pending reads wait for an entry that advances time. The session's next commands wait for their reply."""
-        call.session.remove_pending()
-        self.enqueue(call, b"")
-        call.session.leave_lane()
+        session = call.session
+        session.remove_pending()
+        self.enqueue_for_time(call)
+        session.leave_lane()
+
+    def enqueue_for_time(self, call: Call) -> None:
+        """Let reads run with the next entry, which advances time. A stalled leader refuses them, like writes."""
+        # An error must not overtake the replies to pending calls.
+        if self.node.is_stalled and not call.session.pending:
+            call.session.add_pending()
+            self._answer([call], WritesStalled())
+        else:
+            self.enqueue(call, b"")
 
     def schedule(self) -> None:
         """Check at the end of this turn what can be proposed or read."""

@@ -218,6 +218,27 @@ def test_stalled_leader_returns_error_to_reads_that_wait_for_log_entry_confirmin
     assert not leader.driver.queued
 
 
+@pytest.mark.parametrize("name", ["n1", "n2"])
+@pytest.mark.parametrize("line", ["GET due", "KEYS *"])
+def test_stalled_leader_refuses_new_read_of_expired_key_without_appending_an_entry(name: str, line: str) -> None:
+    cluster = cluster_led_by_n1()
+    leader, node = cluster.nodes["n1"], cluster.nodes[name]
+    leader.run(leader.peer(), "SET due 1 PX 10")
+    leader.replica.runner.wall_clock_ms = lambda: leader.driver.now_ms + 20
+    leader.driver.is_stalled = True
+    peer = node.peer()
+    for _ in range(2):
+        node.send(peer, line)
+        link_from(cluster, "n2").carry()
+        leader.turn()
+        leader.end_round()
+        leader.turn()
+        link_from(cluster, "n2").carry()
+        node.turn()
+        assert not leader.driver.queued
+        assert [reply.cause.resp_prefix for reply in peer.taken()] == ["CLUSTERDOWN"]
+
+
 def test_stalled_leader_appends_no_entries_that_only_advance_time() -> None:
     leader = cluster_led_by_n1().nodes["n1"]
     for is_stalled in (True, False):
