@@ -199,6 +199,21 @@ def test_subscriber_count_includes_pipelined_subscribe_even_if_another_client_ov
     assert received(peer)[0][-1].endswith(b":1\r\n")
 
 
+@pytest.mark.parametrize("count", ["publish x m", "pubsub numsub x", "multi;publish x m;exec"])
+def test_subscriber_count_excludes_earlier_unsubscribe_even_if_another_client_overtakes_it(count):
+    cluster = Cluster()
+    peer, other = cluster.client("n2"), cluster.client("n2")
+    connections = cluster.nodes["n2"].connections
+    cluster.run("n2", peer, commands_of("subscribe x"))
+    received(peer)
+    # Without its subscription, the client may use the fast paths again.
+    for text in ("set k v;unsubscribe x", count):
+        connections.submit(peer, commands_of(text), None)
+    connections.submit(other, commands_of("append k v;subscribe y"), None)
+    cluster.finish(peer, other)
+    assert received(peer)[0][-1].endswith(b":0\r\n")
+
+
 def test_resp2_subscribe_restricts_later_commands_in_same_pipeline():
     cluster = Cluster()
     peer = cluster.nodes["n2"].peer()
