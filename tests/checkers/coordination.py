@@ -25,6 +25,8 @@ LEASE_S = 2.0
 # The nodes count whole milliseconds.
 TOLERANCE_S = 0.01
 WORTH_REPEATING = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "ABORTED", "CANCELLED")
+# A fault can delay a slot move for longer than a call waits for it. No other RESOURCE_EXHAUSTED is expected.
+SLOT_IS_MOVING = "is moving to another shard"
 # The short one leaves the outcome of many calls unknown.
 DEADLINES_S = (0.02, 3, 3, 3)
 
@@ -74,7 +76,7 @@ class Coordination(Checker):
             except grpc.RpcError as error:
                 if error.code() == grpc.StatusCode.NOT_FOUND:
                     return None
-                if error.code().name not in WORTH_REPEATING:
+                if error.code().name not in WORTH_REPEATING and SLOT_IS_MOVING not in error.details():
                     raise
             time.sleep(0.03)
         raise StuckError(f"{method} got no answer from any node")

@@ -184,6 +184,8 @@ class Injector:
         others = self.cluster.others(node)
         snapshots = node.count_events("snapshot_received")
         self.cluster.proxy.cut(self._both_ways(node, others))
+        # A leader keeps all the log for a follower whose connection is still open, which may last ten seconds.
+        self.cluster.proxy.order("reset", "cut")
 
         def write_ballast(_number: int) -> None:
             wait_for(lambda: not isinstance(others[0].call(*BALLAST), ErrorReply), "the majority to take a write")
