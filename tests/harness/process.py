@@ -86,10 +86,10 @@ class NodeProcess:
                 env=environment,
             )
 
-    def wait_until_ready(self) -> None:
+    def wait_until_ready(self, timeout_s: float = TIMEOUT_S) -> None:
         """Wait until the node reports that it is ready; raises RuntimeError with its log if it exits first."""
         assert self._process is not None
-        deadline = time.monotonic() + TIMEOUT_S
+        deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             is_over = self._process.poll() is not None
             self.read_addresses()

@@ -108,12 +108,12 @@ def test_import_from_redis_under_load_copies_all_data_despite_killed_processes(
     tmp_path: Path, way: str, keys: int
 ) -> None:
     began_s = time.monotonic()
+    timeout_s = TIMEOUT_S * (1 + keys / 100_000)
 
     def note(step: str) -> None:
         print(f"{time.monotonic() - began_s:6.1f} s: {step}")
 
     def wait_for(condition: Callable[[], object], step: str) -> None:
-        timeout_s = TIMEOUT_S * (1 + keys / 100_000)
         until(lambda: condition() or following.poll() is not None, lambda: following.said, timeout_s=timeout_s)
         assert following.poll() is None, following.said
         note(step)
@@ -136,7 +136,9 @@ def test_import_from_redis_under_load_copies_all_data_despite_killed_processes(
                 leader.kill()
                 wait_for(lambda: "in sync" in following.said, "in sync without the first leader")
                 assert ("scan" in following.said) == (way == "scan")
-                leader.start()
+                leader.launch()
+                # It is ready only when it has caught up with the keys that it missed.
+                leader.wait_until_ready(timeout_s)
                 wait_for(lambda: has_round(node, int(source("GET rounds")) - 100), "the cluster keeps up")
             note("the import is killed")
             source("SET written-meanwhile 1")
