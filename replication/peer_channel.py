@@ -46,7 +46,7 @@ class PeerOptions(NamedTuple):
     queue_messages_max: int = 4096
     """Messages queued per peer. The core's own window is smaller, so only a flood of heartbeats reaches this."""
     queue_bytes_max: int = 64 * MEBIBYTE
-    """Bytes queued per peer. The last append may exceed this."""
+    """Bytes queued per peer. The last append, and the request that is being sent, come on top of this."""
     request_bytes_max: int = 4 * MEBIBYTE
     """The size limit of a request with several appends."""
     piece_bytes: int = 128 * 1024

@@ -127,7 +127,8 @@ async def test_entry_far_above_default_grpc_size_limit_reaches_peer(tmp_path: Pa
 
 
 async def test_stalled_peer_has_bounded_queue_and_does_not_affect_other_peers(tmp_path: Path) -> None:
-    options = QUICK._replace(queue_bytes_max=4 * 1024 * 1024, keepalive_seconds=60.0)
+    # One append per request. Otherwise the size of the request being sent depends on when the kernel's buffers grow.
+    options = QUICK._replace(queue_bytes_max=4 * 1024 * 1024, request_bytes_max=201_000, keepalive_seconds=60.0)
     async with (
         PeerNode("n1", tmp_path / "1", options=options) as n1,
         PeerNode("n2", tmp_path / "2") as n2,

@@ -8,7 +8,7 @@ import pytest
 from replication.core.messages import AppendEntries, AppendPiece, Entry, Heartbeat, PieceReply, RequestVote
 from replication.peer_channel import PeerOptions
 from replication.send_queue import RequestReader, SendQueue
-from replication.wire import Piece, StateDigest, WireError, decode_request, encode_piece
+from replication.wire import Piece, StateDigest, WireError, decode_request, encode_piece, size_bytes
 
 SMALL = PeerOptions(piece_bytes=1000, request_bytes_max=5000)
 
@@ -57,6 +57,20 @@ def test_queued_appends_and_heartbeats_reach_peer_once_and_in_order_within_each_
             each for each in sent if isinstance(each, kinds)
         ]
     assert (queue.size_bytes, queue.dropped, queue.messages_sent) == (0, 0, 300)
+
+
+def test_queue_exceeds_its_limit_by_at_most_one_append_and_the_request_being_sent():
+    options = SMALL._replace(queue_bytes_max=10_000)
+    queue, _reader = connected(options)
+    message = append(bytes(800))
+    sizes = []
+    for _ in range(20):
+        queue.add([message] * 20)
+        sizes.append(queue.size_bytes)
+        queue.next_request()
+    assert queue.dropped > 0
+    full_bytes = options.queue_bytes_max + size_bytes(message)
+    assert full_bytes + size_bytes(message) < max(sizes) <= full_bytes + options.request_bytes_max
 
 
 def test_entries_queued_for_peer_are_dropped_when_leader_is_deposed():
