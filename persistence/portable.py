@@ -30,6 +30,8 @@ OPEN_FILES_FALLBACK: Final = 10_240
 # On macOS it is CLOCK_MONOTONIC that keeps running while the machine sleeps.
 _BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _KEEPALIVE_IDLE: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
+# Linux has this option under the same number on every processor, but the Python of conda-forge lacks its name.
+_TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -74,6 +76,12 @@ def set_keepalive(sock: socket.socket, idle_seconds: int, interval_seconds: int,
     for name, value in ((_KEEPALIVE_IDLE, idle_seconds), ("TCP_KEEPINTVL", interval_seconds), ("TCP_KEEPCNT", probes)):
         if hasattr(socket, name):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def limit_unsent_bytes(sock: socket.socket, size: int) -> None:
+    """Limit the unsent data that the kernel queues on a TCP socket. If the system refuses, its default applies."""
+    with suppress(OSError):
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
 
 
 def raise_open_files_limit() -> int:

@@ -19,6 +19,8 @@ from errno import EINPROGRESS
 from threading import Thread
 from typing import Any, Final
 
+from persistence.portable import limit_unsent_bytes
+
 HEAD_START_SECONDS: Final = 0.25
 """How long one IP address is tried alone, as RFC 8305 recommends."""
 
@@ -73,7 +75,7 @@ async def _connect_to(place: _Place) -> socket.socket:
         made.setblocking(False)
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         # By default the kernel queues megabytes, which a heartbeat cannot overtake.
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 256 * 1024)
+        limit_unsent_bytes(made, 256 * 1024)
         # Not `loop.sock_connect`: uvloop's resolves the address again in libuv's thread pool, where the request waits
         # behind other lookups, cannot be cancelled, and fails with an error if it ends after the loop was closed.
         error = made.connect_ex(address)

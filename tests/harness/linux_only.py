@@ -11,11 +11,15 @@ LINUX_ONLY: Final = {
     "os": r"eventfd.*|EFD_.*|fdatasync|posix_f.*|POSIX_FADV_.*|RWF_.*|pipe2|sched_[gs]et.*|pidfd_open|memfd_create"
     r"|timerfd.*|O_DIRECT|O_TMPFILE|O_NOATIME|O_PATH|splice|copy_file_range|[a-z]+xattr",
     "time": r"CLOCK_BOOTTIME|CLOCK_TAI|pthread_getcpuclockid",
-    "socket": r"TCP_(KEEPIDLE|USER_TIMEOUT|QUICKACK|INFO|CORK)|SO_PEERCRED|MSG_MORE|SOCK_(CLOEXEC|NONBLOCK)",
+    "socket": r"TCP_(?!NODELAY).*|SO_PEERCRED|MSG_MORE|SOCK_(CLOEXEC|NONBLOCK)",
     "resource": r"RUSAGE_THREAD|prlimit",
     "signal": r"sigwaitinfo|sigtimedwait|pidfd_send_signal|SIGRTM..",
 }
-"""For each standard library module, a regular expression that matches its Linux-only attributes."""
+"""For each standard library module, a regular expression that matches its Linux-only attributes.
+
+Of the TCP options, only TCP_NODELAY exists everywhere. A Python that was built with an old C library lacks some of the
+others, even on Linux.
+"""
 
 _SITE_CUSTOMIZE: Final = f"""
 import errno, importlib, os, re, sys

@@ -43,6 +43,8 @@ class NodeProcess:
         """Environment variables of the node in addition to those of the test; None removes one."""
         self.code = ROOT
         """The source tree from which the node runs."""
+        self.python = sys.executable
+        """The interpreter that runs the node."""
         self.wrapper: tuple[str, ...] = ()
         """A command prefix, such as `unshare`, that sets up the process and then executes the node."""
         self._process: subprocess.Popen[bytes] | ForkedNode | None = None
@@ -74,11 +76,11 @@ class NodeProcess:
             name: str(value) for name, value in {**os.environ, **self.environment}.items() if value is not None
         }
         with self.log_path.open("wb") as output:
-            if self.code == ROOT and not self.wrapper and can_fork(environment):
+            if (self.code, self.python) == (ROOT, sys.executable) and not self.wrapper and can_fork(environment):
                 self._process = ForkedNode(arguments, environment, self.log_path)
                 return
             self._process = subprocess.Popen(
-                [*self.wrapper, sys.executable, "-m", "kvservice", *arguments],
+                [*self.wrapper, self.python, "-m", "kvservice", *arguments],
                 cwd=self.code,
                 stdin=subprocess.DEVNULL,
                 stdout=output,

@@ -3,6 +3,9 @@
 import fcntl
 import os
 import resource
+import socket
+import subprocess
+import sys
 from errno import EIO, ENOTSUP
 
 import pytest
@@ -67,3 +70,16 @@ def test_open_files_limit_is_raised_to_fallback_value_if_unlimited_is_rejected(m
     monkeypatch.setattr(resource, "getrlimit", lambda _kind: limits[-1])
     monkeypatch.setattr(resource, "setrlimit", set_limit)
     assert portable.raise_open_files_limit() == portable.OPEN_FILES_FALLBACK
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_NOTSENT_LOWAT"), reason="needs the option's name to read its value")
+def test_unsent_bytes_are_limited_even_if_python_lacks_the_name_of_the_socket_option():
+    code = """
+import socket
+option = vars(socket).pop("TCP_NOTSENT_LOWAT")
+from persistence.portable import limit_unsent_bytes
+with socket.socket() as sock:
+    limit_unsent_bytes(sock, 12345)
+    print(sock.getsockopt(socket.IPPROTO_TCP, option))
+"""
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "12345\n"

@@ -1,4 +1,4 @@
-"""A node runs on the newest supported Python, and with the lowest allowed versions of its dependencies."""
+"""Redan runs on the newest supported Python, and with the lowest allowed versions of its dependencies."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.cluster_processes import ClusterProcesses, missing, store
 from tests.harness.process import ROOT
 from tests.harness.quick_build import copy_generated_c, quick_compiler
 from tests.image.sources import source_files
@@ -40,11 +41,25 @@ def check_node(copy: Copy, hot_path: str) -> None:
     assert copy.start("venv/bin/redan", "verify", "data").wait() == 0, copy.log.read_text()
 
 
+def check_cluster(copy: Copy, hot_path: str) -> None:
+    """Check that three nodes replicate a write and keep it after the leader is killed."""
+    cluster = ClusterProcesses(copy.folder / "cluster", 3)
+    for node in cluster.nodes.values():
+        node.python, node.code = str(copy.folder / "venv/bin/python"), copy.folder
+        node.environment = {"REDAN_COMPILED": None, "PYTHONPATH": None}
+    with cluster:
+        with cluster.followers()[0].client() as client:
+            store(client, "key", "value")
+            assert client.info("server")["redan_hot_path"] == hot_path
+        cluster.leader().kill()
+        assert missing(cluster.leader(), ["key"]) == []
+
+
 def test_newest_tested_python_matches_last_package_classifier():
     assert [name for name in PROJECT["classifiers"] if ":: Python :: 3." in name][-1].endswith(NEWEST_PYTHON)
 
 
-def test_compiled_modules_build_and_node_serves_on_newest_python(tmp_path):
+def test_compiled_modules_build_and_node_and_cluster_serve_on_newest_python(tmp_path):
     compiler = quick_compiler(tmp_path)
     copy_generated_c(tmp_path / "sources")
     copy = installed(tmp_path, NEWEST_PYTHON, ["--constraint", str(ROOT / "requirements.lock")], CC=str(compiler))
@@ -52,11 +67,14 @@ def test_compiled_modules_build_and_node_serves_on_newest_python(tmp_path):
     for action in ("require", "load"):
         assert copy.start("venv/bin/python", "compiled_modules.py", action).wait() == 0, copy.log.read_text()
     check_node(copy, "compiled")
+    check_cluster(copy, "compiled")
 
 
 @pytest.mark.nightly
-def test_node_serves_with_lowest_allowed_dependency_versions(tmp_path):
+def test_node_and_cluster_serve_with_lowest_allowed_dependency_versions(tmp_path):
     lowest = [requirement.replace(">=", "==") for requirement in PROJECT["dependencies"]]
     assert all("==" in requirement for requirement in lowest)
     # The Python fallbacks use more of the dependencies than the compiled modules do.
-    check_node(installed(tmp_path, OLDEST_PYTHON, lowest, REDAN_COMPILED="no"), "python")
+    copy = installed(tmp_path, OLDEST_PYTHON, lowest, REDAN_COMPILED="no")
+    check_node(copy, "python")
+    check_cluster(copy, "python")
