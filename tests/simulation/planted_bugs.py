@@ -294,7 +294,7 @@ EXPECTED: Final = {
     "replays entries by new databases": Expected(
         "equal states", DIFFERING._replace(nodes=1, faults=("kill",), pause_us=20_000), seed=1
     ),
-    "returns a partly applied call": Expected(("applied once", *REPEATED), SHARED._replace(is_prepared=True)),
+    "returns a partly applied call": Expected(("applied once", *REPEATED), SHARED),
     "does not close a released connection": Expected(
         "AssertionError: a connection that has all its replies", SHARED._replace(faults=("partition",), cut_off_ms=300)
     ),

@@ -19,11 +19,11 @@ from tests.simulation.planted_between_paths import edited
 
 @contextmanager
 def returns_a_partly_applied_call() -> Iterator[None]:
-    """A forwarded call is split at a refusal, and reported as not applied although its first part has committed."""
-    pauses = "if not self._pauses.is_paused"
-    split = "if spec is ANSWERED and session.kind == 'remote' and self._router.has_only_scripts(session)"
+    """A forwarded call is split at a script, and reported as not applied although its first part has committed."""
+    is_forwarded = "session.kind == 'remote'"
     with (
-        edited(Connections, "_reason_to_wait", pauses, f"{split}: return Hold.CALLS\n    {pauses}"),
+        edited(Connections, "_begins_call", "session.deferred > 0", f"{is_forwarded} or session.deferred > 0"),
+        edited(Connections, "_reason_to_wait", "not self._router.", f"{is_forwarded} or not self._router."),
         edited(RemoteSession, "complete", "part.may_change_data", "False"),
     ):
         yield
