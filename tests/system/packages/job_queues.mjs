@@ -54,5 +54,7 @@ await until(() => [...taken.keys()].every((id) => completed.has(id)), () => 'not
 const again = [...done.values()].filter((count) => count > 1).length;
 assert.equal(again, 0, `${again} jobs were done more than once`);
 console.log(`BullMQ: ${taken.size} jobs taken and done, ${again} more than once, ${unknown} unknown`);
+// ioredis itself rejects a command that BullMQ still sends on a connection that is being closed.
+for (const part of [queue, events, worker]) part.removeAllListeners('error').on('error', () => {});
 await Promise.all([worker.close(), events.close(), queue.close()]);
 if (kind === 'cluster') connection.disconnect();
