@@ -25,7 +25,8 @@ TURN_BYTES: Final = 1024 * 1024
 MESSAGE_COST_BYTES: Final = 1024
 """Counted for each message on top of its size, so that a backlog of short ones is spread over turns too."""
 
-OnMessage = Callable[[bytes], object]
+OnMessage = Callable[[Any], object]
+Parse = Callable[[bytes], object]
 NextMessage = Callable[[], bytes | None]
 
 
@@ -42,21 +43,27 @@ class Pump(Protocol):
         """On a client, end the requests once ``next_message`` has no more."""
 
 
-def pump_of(call: object, on_message: OnMessage, next_message: NextMessage = lambda: None) -> Pump:
-    """Return the pump for a client's call or a server's context, after the first message in each direction."""
+def pump_of(
+    call: object, on_message: OnMessage, next_message: NextMessage = lambda: None, parse: Parse = bytes
+) -> Pump:
+    """Return the pump for a client's call or a server's context, after the first message in each direction.
+
+    ``on_message`` gets what ``parse`` returns. The bytes, which may be many, are freed before it is called.
+    """
     if isinstance(call, CallSide):
-        return _CompiledPump(call, on_message, next_message)
-    return _TaskPump(call, on_message, next_message)
+        return _CompiledPump(call, on_message, next_message, parse)
+    return _TaskPump(call, on_message, next_message, parse)
 
 
 class _CompiledPump:
     """The pump of the compiled transport."""
 
-    def __init__(self, call: CallSide, on_message: OnMessage, next_message: NextMessage) -> None:
+    def __init__(self, call: CallSide, on_message: OnMessage, next_message: NextMessage, parse: Parse) -> None:
         assert call.stream is not None
         self._call = call
         self._stream = call.stream
         self._on_message = on_message
+        self._parse = parse
         self._next_message = next_message
         self._loop = asyncio.get_running_loop()
         self._ended: asyncio.Future[None] = self._loop.create_future()
@@ -88,7 +95,8 @@ class _CompiledPump:
                         ended.set_result(None)
                     break
                 budget -= len(message) + MESSAGE_COST_BYTES
-                self._on_message(message)
+                parsed, message = self._parse(message), None
+                self._on_message(parsed)
         except Exception as error:
             self._fail(error)
         if self._has_output:
@@ -136,9 +144,10 @@ class _CompiledPump:
 class _TaskPump:
     """The pump of grpc.aio."""
 
-    def __init__(self, call: Any, on_message: OnMessage, next_message: NextMessage) -> None:
+    def __init__(self, call: Any, on_message: OnMessage, next_message: NextMessage, parse: Parse) -> None:
         self._call = call
         self._on_message = on_message
+        self._parse = parse
         self._next_message = next_message
         self._has_output = asyncio.Event()
         self._is_finishing = False
@@ -151,7 +160,9 @@ class _TaskPump:
         writer = asyncio.create_task(self._write(reader))
         try:
             while (message := await self._read()) is not None:
-                self._on_message(message)
+                parsed, message = self._parse(message), None
+                self._on_message(parsed)
+                del parsed  # the next message may be long in coming
         except asyncio.CancelledError:
             if self._failure is None or reader.uncancel():
                 raise

@@ -450,17 +450,17 @@ class _ServedForward:
     ) -> Pump:
         """Return the stream's pump. Its ``run`` raises RpcRefused if a request cannot be parsed."""
 
-        def on_message(raw: bytes) -> None:
+        def parse(raw: bytes) -> raft_pb2.ForwardRequest:
             request = _parsed(raft_pb2.ForwardRequest, raw)
             if request is None:
                 raise RpcRefused(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.ForwardRequest")
-            on_request(request)
+            return request
 
         def next_message() -> bytes | None:
             response = next_response()
             return None if response is None else response.SerializeToString()
 
-        return pump_of(self._context, on_message, next_message)
+        return pump_of(self._context, on_request, next_message, parse)
 
 
 def _if_compiled(context: object) -> Context | None:

@@ -436,7 +436,7 @@ class ForwardCall:
             request = next_request()
             return None if request is None else request.SerializeToString()
 
-        return pump_of(self._call, lambda raw: on_response(_forward_response(raw)), next_message)
+        return pump_of(self._call, on_response, next_message, _forward_response)
 
     async def close(self) -> None:
         """End the stream and its connection, once the pump no longer runs."""

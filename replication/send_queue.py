@@ -30,6 +30,7 @@ from replication.wire import (
     encode_piece,
     encode_request,
     is_piece,
+    request_parts,
     size_bytes,
 )
 
@@ -52,16 +53,17 @@ class SendQueue:
         self._bytes = 0
         """The size of both queues."""
         self._digest: StateDigest | None = None
-        self._long = b""
-        """The request that is being sent in pieces."""
-        self._offset = 0
+        self._long: deque[memoryview] = deque()
+        """The rest of the request that is being sent in pieces."""
+        self._offset = self._long_bytes = 0
+        """How much of that request is sent, and its size."""
         self._term = 0
         """The term of ``_long`` and ``_appends``."""
 
     @property
     def size_bytes(self) -> int:
         """How much waits to be sent."""
-        return self._bytes + len(self._long) - self._offset
+        return self._bytes + self._long_bytes - self._offset
 
     def add(self, messages: Sequence[Message]) -> None:
         """Queue messages. Hot path."""
@@ -102,10 +104,13 @@ class SendQueue:
             self.messages_sent += len(messages)
             return encode_request(messages, digest)
         if self._appends and not self._long:
-            request = encode_request(self._take_appends())
-            if len(request) <= self._options.piece_bytes or not self.sends_pieces:
-                return request
-            self._long = request
+            # A large entry is sent from where it is. Encoding it would make a copy for each peer.
+            is_large = self._appends[0][1] > self._options.request_bytes_max
+            parts = request_parts(self._take_appends()) if is_large else [encode_request(self._take_appends())]
+            size = sum(map(len, parts))
+            if size <= self._options.piece_bytes or not self.sends_pieces:
+                return b"".join(parts)
+            self._long, self._long_bytes = deque(memoryview(part) for part in parts), size
         return self._next_piece() if self._long else None
 
     def _take_all_but_appends(self) -> list[Message]:
@@ -137,17 +142,25 @@ class SendQueue:
         return messages
 
     def _next_piece(self) -> bytes:
-        request, start = self._long, self._offset
-        end = start + self._options.piece_bytes
-        is_last = end >= len(request)
-        self._long, self._offset = (b"", 0) if is_last else (request, end)
-        return encode_piece(Piece(self._term, start, request[start:end], is_last))
+        rest, start, room = self._long, self._offset, self._options.piece_bytes
+        taken: list[memoryview] = []
+        while rest and len(rest[0]) <= room:
+            room -= len(rest[0])
+            taken.append(rest.popleft())
+        if rest:
+            taken.append(rest[0][:room])
+            rest[0] = rest[0][room:]
+            self._offset += self._options.piece_bytes
+        else:
+            self._offset = self._long_bytes = 0
+        return encode_piece(Piece(self._term, start, b"".join(taken), not rest))
 
     def _drop_appends(self) -> None:
         self.dropped += len(self._appends)
         self._bytes -= sum([size for _, size in self._appends])
         self._appends.clear()
-        self._long, self._offset = b"", 0
+        self._long.clear()
+        self._offset = self._long_bytes = 0
 
 
 class RequestReader:

@@ -99,7 +99,7 @@ def size_bytes(message: Message) -> int:
 def encode_request(messages: Sequence[Message], digest: StateDigest | None = None) -> bytes:
     """Return the bytes of a request. Raise TypeError for InstallSnapshot, which has a stream of its own."""
     encoded = _compiled.encode(messages) if _compiled is not None and digest is None else None
-    return encoded or _encode_with_protobuf(messages, digest)
+    return encoded or b"".join(request_parts(messages, digest))
 
 
 def encode_piece(piece: Piece) -> bytes:
@@ -110,7 +110,8 @@ def encode_piece(piece: Piece) -> bytes:
     return request.SerializeToString()
 
 
-def _encode_with_protobuf(messages: Sequence[Message], digest: StateDigest | None) -> bytes:
+def request_parts(messages: Sequence[Message], digest: StateDigest | None = None) -> list[bytes]:
+    """Return the bytes of a request in parts, among which are the payloads of its entries, not copied."""
     request = raft_pb2.ExchangeRequest()
     add = request.messages.add
     payloads: list[list[bytes]] = []
@@ -128,12 +129,12 @@ def _encode_with_protobuf(messages: Sequence[Message], digest: StateDigest | Non
         field.index, field.digest, field.report, field.containment, field.condition = digest
     rest = request.SerializeToString()
     if not payloads:
-        return rest
+        return [rest]
     parts = list(chain.from_iterable(payloads))
     length = sum(map(len, parts))
     if not length:
-        return rest
-    return b"".join([bytes((PAYLOADS_TAG,)), _varint(length), *parts, rest])
+        return [rest]
+    return [bytes((PAYLOADS_TAG,)), _varint(length), *parts, rest]
 
 
 def _encode_append(message: AppendEntries, encoded: raft_pb2.Message) -> None:

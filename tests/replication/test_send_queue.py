@@ -1,5 +1,6 @@
 """Long requests travel in pieces, and heartbeats overtake them."""
 
+import tracemalloc
 from itertools import count
 from random import Random
 
@@ -8,7 +9,16 @@ import pytest
 from replication.core.messages import AppendEntries, AppendPiece, Entry, Heartbeat, PieceReply, RequestVote
 from replication.peer_channel import PeerOptions
 from replication.send_queue import RequestReader, SendQueue
-from replication.wire import Piece, StateDigest, WireError, decode_request, encode_piece, size_bytes
+from replication.wire import (
+    Piece,
+    StateDigest,
+    WireError,
+    decode_piece,
+    decode_request,
+    encode_piece,
+    encode_request,
+    size_bytes,
+)
 
 SMALL = PeerOptions(piece_bytes=1000, request_bytes_max=5000)
 
@@ -38,6 +48,31 @@ def test_heartbeats_and_data_checksums_wait_for_only_one_chunk_of_64_mib_entry()
         queue.add_digest(StateDigest(number, 7))
         assert reader.read(queue.next_request()) == ([Heartbeat(1, 0, number)], StateDigest(number, 7))
     assert drain(queue, reader) == [large]
+
+
+@pytest.mark.parametrize("sizes", [[5000], [0, 6000, 0, 1], [997, 1000, 4000], *([size] for size in range(5960, 6000))])
+def test_large_append_is_sent_as_its_encoded_request_in_chunks_of_equal_size(sizes):
+    queue, _reader = connected(SMALL)
+    entries = [Entry(1, index, 1, 0, Random(index).randbytes(size)) for index, size in enumerate(sizes, 1)]
+    message = AppendEntries(1, 0, 0, 0, entries, 0)
+    queue.add([message])
+    request = encode_request([message])
+    expected = [Piece(1, at, request[at : at + 1000], at + 1000 >= len(request)) for at in range(0, len(request), 1000)]
+    assert [decode_piece(raw) for raw in iter(queue.next_request, None)] == expected
+    assert queue.size_bytes == 0
+
+
+def test_large_entry_is_sent_without_copying_it():
+    queue, _reader = connected(PeerOptions())
+    queue.add([append(bytes(16 << 20))])
+    tracemalloc.start()
+    try:
+        sent_bytes = sum(map(len, iter(queue.next_request, None)))
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert sent_bytes > 16 << 20
+    assert peak_bytes < 1 << 20
 
 
 @pytest.mark.parametrize("seed", range(5))

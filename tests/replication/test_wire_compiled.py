@@ -14,7 +14,7 @@ from replication.core.messages import (
     HeartbeatReply,
     TimeoutNow,
 )
-from replication.wire import NUMBER_MAX, StateDigest, _decode_with_protobuf, _encode_with_protobuf
+from replication.wire import NUMBER_MAX, StateDigest, _decode_with_protobuf, request_parts
 
 compiled = load("replication.wire_compiled")
 pytestmark = pytest.mark.skipif(compiled is None, reason="it is not built, or REDAN_COMPILED says no")
@@ -51,7 +51,7 @@ def test_c_extension_encodes_and_decodes_random_raft_messages_same_as_protobuf()
     for _ in range(3000):
         messages = [message(random) for _ in range(random.randint(1, 4))]
         raw = compiled.encode(messages)
-        assert raw == _encode_with_protobuf(messages, None)
+        assert raw == b"".join(request_parts(messages))
         # Unlike ==, repr distinguishes the kinds of tuples, and True from 1.
         assert repr(compiled.decode(raw)) == repr(messages)
 
@@ -61,7 +61,7 @@ def test_c_extension_encodes_long_append_with_maximum_numbers_same_as_protobuf()
     entries = [Entry(most, most - left, EntryKind.COMMANDS, most, b"x" * 200) for left in range(999, -1, -1)]
     messages = [AppendEntries(most, most - len(entries), most, most, entries, most, True)]
     raw = compiled.encode(messages)
-    assert raw == _encode_with_protobuf(messages, None)
+    assert raw == b"".join(request_parts(messages))
     assert compiled.decode(raw) == messages
 
 
@@ -87,5 +87,5 @@ def test_c_extension_accepts_corrupted_raft_message_only_if_protobuf_decodes_it_
 def test_c_extension_leaves_encoding_of_timeout_now_and_data_checksums_to_protobuf():
     heartbeat = Heartbeat(1, 2, 3)
     assert compiled.encode([heartbeat, TimeoutNow(1)]) is None
-    assert compiled.decode(_encode_with_protobuf([heartbeat, TimeoutNow(1)], None)) is None
-    assert compiled.decode(_encode_with_protobuf([heartbeat], StateDigest(1, 2))) is None
+    assert compiled.decode(b"".join(request_parts([heartbeat, TimeoutNow(1)]))) is None
+    assert compiled.decode(b"".join(request_parts([heartbeat], StateDigest(1, 2)))) is None
