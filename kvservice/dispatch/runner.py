@@ -179,6 +179,7 @@ class Runner:
             answered = len(replies)
             if answered == len(call.commands):
                 self.answer(call, replies)
+                del replies  # if they have got the client evicted, their memory is needed for the next ones
                 continue
             # A read met a key whose expiry is not in the log yet, or is long. The rest runs with the next entry.
             if answered:
@@ -256,6 +257,7 @@ class Runner:
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
             self.deliver(session, call.db, call.specs, call.commands, replies)
+            del replies  # as in ``read``
         # The rest of the entry may pause. Command batches that have run must not be unfolded then.
         batch.groups = 0
         self.applying = self.running = None

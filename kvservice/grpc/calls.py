@@ -262,7 +262,9 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
                 gate.requests.take(len(raw))
                 taken = len(raw)
                 with gate.open_call(context, user):
-                    response = await call(decode(raw), context)
+                    running = call(decode(raw), context)
+                    raw = b""  # the decoded message is a copy
+                    response = await running
                 return _encoded(gate, context, response)
             except Exception as exception:
                 error = gate.as_error(method.name, exception)

@@ -73,8 +73,8 @@ cdef class Call:
     """Whether the call has the limits of a caller without credentials."""
     cdef readonly bytes authorization
     """The `authorization` header, or None. Consecutive equal headers on a connection share one object."""
-    cdef readonly bytes request
-    """The request message, unless the call has a request stream."""
+    cdef public bytes request
+    """The request message, unless the call has a request stream. It is emptied when a servicer has got it."""
     cdef public object on_message
     """For a request stream: called with each message, and with None after the last."""
     cdef public object on_closed

@@ -24,7 +24,7 @@ import grpc
 from kvservice.grpc.callers import address_in
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of, text_of
 from kvservice.grpc.session import SessionEnded
-from kvservice.grpc.unauthenticated import PUBLIC_PREFIXES, UnauthenticatedCalls
+from kvservice.grpc.unauthenticated import PUBLIC_PREFIXES, UnauthenticatedCalls, function_of
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes, secured
@@ -271,13 +271,17 @@ class FrontServer:
         """Run the servicer of a call, and end the call in any case."""
         handler = method.handler
         try:
-            request = context.requests(method.parse) if method.is_stream else method.parse(call.request)
+            if method.is_stream:
+                running = function_of(handler)(context.requests(method.parse), context)
+            else:
+                running = function_of(handler)(method.parse(call.request), context)
+                # The servicer frees a large request as soon as it has decoded it.
+                call.request = b""
+            response = await running
             if handler.response_streaming:
-                await (handler.stream_stream if method.is_stream else handler.unary_stream)(request, context)
                 context.end()
             else:
-                respond = handler.stream_unary if method.is_stream else handler.unary_unary
-                context.respond(await respond(request, context))
+                context.respond(response)
         except grpc.aio.AbortError:
             # `context.abort` has already sent the status.
             pass

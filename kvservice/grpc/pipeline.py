@@ -176,7 +176,10 @@ class Pipeline:
         limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent
         await unsent.wait_to_encode(self._context, min(size_of(replies), limit_bytes), is_stream=True)
         head = kv_pb2.PipelineResponse(header=self._backend.header(), batch_id=batch.batch_id)
-        await unsent.write(self._context, encode_values(replies, limit_bytes, head.SerializeToString()))
+        message = encode_values(replies, limit_bytes, head.SerializeToString())
+        # The server makes another copy, and the client may never read it.
+        replies.clear()
+        await unsent.write(self._context, message)
         session.release(batch.replies)
         if self._last is batch.replies:
             self._last = None

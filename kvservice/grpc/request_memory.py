@@ -92,7 +92,11 @@ class RequestMemory:
                 turn.callback(turns.release)
             await self.wait_for_room(LONG_REQUEST_BYTES)
             turn.callback(get_running_loop().call_later(TURN_SECONDS, turn.close).cancel)
-            return await self.receive(context)
+            message = await self.receive(context)
+            if isinstance(message, bytes) and len(message) > LONG_REQUEST_BYTES:
+                # Another turn may have filled the room. Here a request is one copy; once it runs, it is several.
+                await self.wait_for_room(len(message))
+            return message
 
     async def wait_for_room(self, size_bytes: int) -> None:
         """Wait until a request of about this size may be read."""

@@ -150,7 +150,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
             if not handler.response_streaming:
                 stats.lasted(perf_counter_ns() - started_ns)
             return await end_with(context, error)
-        running = _function_of(handler)(request, context)
+        running = function_of(handler)(request, context)
         # grpc.aio keeps the frames of an aborted call until the next garbage collection.
         del request
         return await running
@@ -190,7 +190,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
                     request = _short_request(handler, _whole(await context.read()))
                 if path == HEALTH_WATCH and call.quota is self.short:
                     self._enter(call, self.watches)
-                result = _function_of(handler)(request, context)
+                result = function_of(handler)(request, context)
                 if not handler.response_streaming:
                     response = await result
                     await send_headers(context)
@@ -249,7 +249,8 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         return call.quota is self.trusted
 
 
-def _function_of(handler: Any) -> Any:
+def function_of(handler: Any) -> Any:
+    """Return the function of a method's handler, whichever of the four kinds it is."""
     return handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
 

@@ -333,20 +333,19 @@ class ForwardedStream:
         outgoing = self._outgoing
         if not outgoing:
             return response
-        answers: list[raft_pb2.ForwardReply] = []
-        length = 0
+        whole = raft_pb2.ForwardResponse(term=self.replica.status.node.term, refused=self.is_refusing)
+        add, length = whole.replies.add, 0
         while outgoing and length < RESPONSE_BYTES_MAX:
             call_id, replies = outgoing.popleft()
             if replies is None:
-                answers.append(raft_pb2.ForwardReply(call_id=call_id, not_applied=True))
+                add(call_id=call_id, not_applied=True)
                 continue
             if call_id in self._long_answers:
                 replies = self._next_part(call_id, replies)
             encoded = encode_for_peer(replies, self.peer)
+            del replies  # before the message makes a third copy
             length += len(encoded)
-            answers.append(raft_pb2.ForwardReply(call_id=call_id, replies=encoded))
-        term = self.replica.status.node.term
-        whole = raft_pb2.ForwardResponse(replies=answers, term=term, refused=self.is_refusing)
+            add(call_id=call_id, replies=encoded)
         if self.replica.machine.shards.lacks_slots:
             whole.lacks_slots = True
         if self.reports_reads:
