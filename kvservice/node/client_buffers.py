@@ -60,24 +60,28 @@ class ClientBuffers:
             self._held[holder] = size_bytes
         self.held_bytes += growth
         if growth > 0:
-            self._make_room()
+            self.make_room()
 
     def may_pin(self, size_bytes: int) -> bool:
-        """Return whether there is room for bytes that cannot be evicted. They get half of the budget at most."""
-        return self._pinned_bytes + size_bytes <= self.bytes_max // 2
+        """Return whether there is room for bytes that cannot be evicted.
+
+        They get half of the budget. Those that are pinned already count twice, because the library has copied them.
+        """
+        return 2 * self._pinned_bytes + size_bytes <= self.bytes_max // 2
 
     def pin(self, size_bytes: int) -> None:
         """Count bytes that were handed to a library, and are freed only when the client reads them or disconnects."""
         self._pinned_bytes += size_bytes
         self.held_bytes += size_bytes
-        self._make_room()
+        self.make_room()
 
     def unpin(self, size_bytes: int) -> None:
         """Stop counting bytes that ``pin`` has counted."""
         self._pinned_bytes -= size_bytes
         self.held_bytes -= size_bytes
 
-    def _make_room(self) -> None:
+    def make_room(self) -> None:
+        """Evict clients until the rest fit. Also call it regularly, because the room shrinks as the process grows."""
         budget, bytes_max = self._budget, self.bytes_max
         if self.held_bytes > budget.buffer_bytes_max:
             # Near the limit of the process, as during a snapshot, there is room for the share of one client only.

@@ -64,6 +64,8 @@ class Housekeeping:
         """Wall clock minus the event loop's monotonic clock, at the last tick."""
         self.each_tick: list[Callable[[], None]] = []
         """Further work of a tick: snapshots that are due, memory accounting."""
+        self.watch_memory: Callable[[], None] = lambda: None
+        """Unlike those, it is also called while a script or a long command has paused, when the process grows most."""
         self.late: Callable[[float], None] = lambda _seconds: None
         """Called with the delay of each tick."""
 
@@ -130,6 +132,7 @@ class Housekeeping:
         self._measure_memory(now_s)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
             replica.stats.sample(now_s, machine.memory.used_bytes)
+        self.watch_memory()
         gc_policy.allow_full(not machine.is_paused)
         for act in () if machine.is_paused else self.each_tick:
             act()

@@ -12,9 +12,11 @@ Leaves to the caller: calling ``tick`` ten times a second.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Final
 from weakref import ref
 
+from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability import allocator
 from kvservice.state_machine.machine import Machine
@@ -28,13 +30,18 @@ LAST_SHARE: Final = 4
 GIVE_BACK_SECONDS: Final = 1.0
 GIVE_BACK_FACTOR: Final = 50
 """However large the heap is, returning its pages takes at most a fiftieth of the time."""
+SHORT_GIVE_BACK_FACTOR: Final = 10
+"""While memory is short, that is done at every tick, and may take a tenth of the time."""
 
 
 class MemoryWatch:
     """Watches the memory of one process."""
 
-    def __init__(self, budget: MemoryBudget, machine: Machine, now: Callable[[], float]) -> None:
+    def __init__(
+        self, budget: MemoryBudget, buffers: ClientBuffers, machine: Machine, now: Callable[[], float]
+    ) -> None:
         self._budget = budget
+        self._buffers = buffers
         self._machine = machine
         self._now = now
         self._walk: Callable[[], SnapshotWalk | None] = lambda: None
@@ -43,17 +50,23 @@ class MemoryWatch:
         """The resident memory at the first entry during that walk, and its peak since."""
         self._goal_bytes = 0
         """How much the walk has to have encoded before the next entry."""
-        self._wait_until_s = self._give_back_s = 0.0
+        self._wait_until_s = 0.0
+        self._gave_back = -inf, 0.0
+        """When free pages were last returned, and the seconds that this took."""
 
     def tick(self) -> None:
         """Measure, and return free pages to the system before memory is short: large blocks cannot reuse them."""
         budget = self._budget
         budget.measure()
         is_near = budget.resident_bytes > budget.short_bytes - budget.reserve_bytes // 2
-        if is_near and self._now() >= self._give_back_s:
+        last_s, seconds = self._gave_back
+        interval_s = max(GIVE_BACK_SECONDS, GIVE_BACK_FACTOR * seconds)
+        if is_near and self._now() >= last_s + (SHORT_GIVE_BACK_FACTOR * seconds if budget.is_short else interval_s):
             started_s = self._now()
             allocator.give_back()
-            self._give_back_s = started_s + max(GIVE_BACK_SECONDS, GIVE_BACK_FACTOR * (self._now() - started_s))
+            self._gave_back = started_s, self._now() - started_s
+        # The share of the client buffers shrinks as the process grows, also if no client's buffer does.
+        self._buffers.make_room()
 
     def delays_entry(self) -> bool:
         """Return whether the next entry has to wait for the running snapshot. Ask again until it does not."""

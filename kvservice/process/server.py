@@ -285,7 +285,10 @@ class Server:
         )
         self.replica.status.on_leader_change.append(switches.check)
         self.replica.this_node.budget.read_resident_bytes = resident_bytes
-        memory = MemoryWatch(self.replica.this_node.budget, self.machine, self.loop.time)
+        memory = MemoryWatch(
+            self.replica.this_node.budget, self.replica.this_node.buffers, self.machine, self.loop.time
+        )
+        self.housekeeping.watch_memory = memory.tick
         self.replica.runner.long_entries.must_wait = memory.delays_entry
         self.housekeeping.each_tick += [
             self.group.disk_space.tick,
@@ -293,7 +296,6 @@ class Server:
             snapshots.start_if_due,
             limit.tick,
             value_limit.check,
-            memory.tick,
             LazyFreeing(self.machine, self.loop.call_later).begin,
             self._announce,
             self.connections.watches.tidy,

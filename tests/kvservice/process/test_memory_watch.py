@@ -1,11 +1,14 @@
-"""The shares of the memory budget, and what a node does about a snapshot when memory is short."""
+"""The shares of the memory budget, and what a node does when memory is short."""
 
 import errno
+from unittest.mock import Mock
 
 import pytest
 
 from kvservice.node import memory_budget
+from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.memory_budget import MemoryBudget
+from kvservice.observability import allocator
 from kvservice.process.memory_watch import WAIT_SECONDS_MAX, MemoryWatch
 from kvservice.protocol.reply import OK
 from kvservice.settings.config import GB, MB, Config
@@ -36,6 +39,43 @@ def test_low_process_memory_lowers_script_memory_limit_unless_it_is_set_explicit
     assert MemoryBudget(Config(process_memory_max=GB, script_memory_max=GB)).bounded("script_memory_max") == GB
 
 
+def pod(now=float):
+    """Return the budget, the client buffers and the memory watch of a node of 1 GiB."""
+    config = Config(process_memory_max=GB, maxmemory=512 * MB)
+    budget = MemoryBudget(config)
+    buffers = ClientBuffers(config, budget)
+    return budget, buffers, MemoryWatch(budget, buffers, FakeNode().machine, now)
+
+
+@pytest.mark.parametrize(("resident_mb", "evictions"), [(850, [0, 0]), (900, [1, 0])])
+def test_stalled_client_is_evicted_when_process_nears_memory_limit_although_no_buffer_grows(resident_mb, evictions):
+    budget, buffers, watch = pod()
+    clients = [Mock(address="client"), Mock(address="client")]
+    for client in clients:
+        buffers.hold(client, 60 * MB)
+    budget.read_resident_bytes = lambda: resident_mb * MB
+    watch.tick()
+    assert [client.evict.call_count for client in clients] == evictions
+
+
+@pytest.mark.parametrize(("resident_mb", "count"), [(600, 0), (800, 2), (900, 16)])
+def test_free_pages_are_returned_to_the_system_more_often_as_memory_gets_short(monkeypatch, resident_mb, count):
+    monkeypatch.setattr(allocator, "give_back", give_back := Mock())
+    now_s = 0
+    budget, _buffers, watch = pod(lambda: now_s)
+    budget.read_resident_bytes = lambda: resident_mb * MB
+    while now_s < 2:
+        watch.tick()
+        now_s += 1 / 8
+    assert give_back.call_count == count
+
+
+def test_response_that_python_grpc_server_has_not_sent_counts_twice_against_further_responses():
+    _budget, buffers, _watch = pod()
+    buffers.pin(24 * MB)
+    assert [buffers.may_pin(size_mb * MB) for size_mb in (16, 24)] == [True, False]
+
+
 class Saving(FakeNode):
     """A node of 1 GiB in the middle of a snapshot."""
 
@@ -44,7 +84,7 @@ class Saving(FakeNode):
         self.resident_bytes, self.client = resident_mb * MB, self.peer()
         budget = self.replica.this_node.budget
         budget.read_resident_bytes = lambda: self.resident_bytes
-        watch = MemoryWatch(budget, self.machine, lambda: self.now_s)
+        watch = MemoryWatch(budget, self.replica.this_node.buffers, self.machine, lambda: self.now_s)
         self.replica.runner.long_entries.must_wait = watch.delays_entry
         self.ends_long_entries = False
         self.write_all()
