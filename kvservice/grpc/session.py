@@ -172,7 +172,8 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     def complete(self, submission: Future[list[Reply]], replies: list[Reply]) -> None:
         """Complete a batch's future unless it was cancelled, and account for large replies."""
         if not submission.done():
-            submission.set_result(replies)
+            # A copy, because a pipeline changes the list, and whoever has delivered it may still use it.
+            submission.set_result(replies[:])
         if self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX:
             self.coming_bytes = 0
             self._kept[submission] = memory_bytes = memory_of(replies)
