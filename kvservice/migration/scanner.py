@@ -284,10 +284,18 @@ class Scanner:
             for database in sorted(self._databases):
                 read_s = monotonic()
                 for dumps in self._reader.dumps(database, keys[first : first + SCAN_KEYS]):
-                    missing += self._store(loader, database, dumps)
                     if large := [dump for dump in dumps if len(dump.payload or b"") > LARGE_BYTES]:
-                        large_seconds += monotonic() - read_s
-                        self._let_rest(database, large, monotonic() - read_s)
+                        # The cluster can take longer to store a key than the source to send it, so both count.
+                        read_seconds = monotonic() - read_s
+                        loader.flush()
+                        store_s = monotonic()
+                        missing += self._store(loader, database, dumps)
+                        loader.flush()
+                        seconds = read_seconds + monotonic() - store_s
+                        large_seconds += seconds
+                        self._let_rest(database, large, seconds)
+                    else:
+                        missing += self._store(loader, database, dumps)
                     read_s = monotonic()
             loader.add(missing)
             self._tracking.receive()

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import redis
 
+from kvservice.migration import scanner
 from kvservice.migration.display import Display
-from kvservice.migration.source import Pipeline
+from kvservice.migration.source import Pipeline, source_of
 from tests.kvservice.migration.servers import (
     LIBRARY,
     WITHOUT_REPLICATION,
@@ -25,6 +27,10 @@ from tests.kvservice.migration.servers import (
 from tests.kvservice.migration.test_import_live import writing
 
 READER = "ACL SETUSER reader on >secret ~* +@read +@connection +info +time +function|list"
+
+
+class InterruptedByTestError(Exception):
+    """Ends an import that runs in this process."""
 
 
 @pytest.fixture
@@ -183,6 +189,29 @@ def test_import_by_scan_reports_and_copies_large_key_that_changes(node: Node, so
         source("SPOP large")
         following.until_it_says('db0 "large" has 1,2')
         source("SPOP large")
+
+
+def test_import_by_scan_counts_the_time_that_the_cluster_takes_to_store_a_large_key(source, monkeypatch) -> None:
+    """The pause before the key's next copy follows from that time, and without it the import may never be in sync."""
+    source("EVAL", "for i = 1, 30000 do redis.call('SADD', 'large', redis.sha1hex(i)) end", 0)
+    now_s, queued = 0, []
+
+    def store() -> None:
+        nonlocal now_s
+        now_s += 10 if any(queued) else 0
+        queued.clear()
+
+    def stop_at_warning(text: str) -> None:
+        if "copied whole" in text:
+            raise InterruptedByTestError(text)
+
+    monkeypatch.setattr(scanner, "monotonic", lambda: now_s)
+    loader, display = Mock(add=queued.append, flush=store, databases=16), Mock(say=stop_at_warning)
+    with closing(scanner.Scanner(source_of(source.url, "", None, None, None), display, follows=True)) as importer:
+        importer.begin(None)
+        source("SPOP large")
+        with pytest.raises(InterruptedByTestError, match=r"that took 10\.0 s"):
+            importer.follow(loader)
 
 
 def test_import_by_scan_rejects_only_keys_of_a_database_that_the_cluster_lacks(
