@@ -111,6 +111,14 @@ class Backlog(deque[list[Args]]):
         self.taken = self._calls.popleft()
         return super().popleft()
 
+    def discard_oldest(self) -> tuple[ReceivedCall, int]:
+        """Drop the oldest part, and return its call and its number of commands.
+
+        ``taken`` stays as it is, because the node can learn of a new leader while it submits an earlier call.
+        """
+        assert self._calls is not None
+        return self._calls.popleft(), len(super().popleft())
+
     def clear(self) -> None:
         """Drop all parts."""
         self._calls = None
@@ -222,8 +230,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         if not self._stream.is_refusing or self.is_closed:
             return
         while self.backlog:
-            count = len(self.backlog.popleft())
-            self._return(self.backlog.taken, count)
+            self._return(*self.backlog.discard_oldest())
         if self.awaited is not None and self.waiting:
             # This is a query such as WAIT, which the next leader can answer as well.
             self._return(self.waiting[0][1], 1)
