@@ -56,11 +56,12 @@ class CommandMeter:
                 if not first.is_data:
                     return
         machine = self._machine
-        if machine.called:
+        # While an entry is paused, ``called`` and ``failures`` have what belongs to that entry.
+        if machine.called and not machine.is_paused:
             self._stats.ran_inside(machine.called, spent_ns, latency_us)
         if spent_ns >= self.watched_ns:
             self.note_slow(first, commands[0], spent_ns // len(commands) // 1000, session)
-        if machine.failures:
+        if machine.failures and not machine.is_paused:
             self.count_failures()
 
     def note_slow(self, spec: CommandSpec, args: Args, microseconds: int, session: Session) -> None:

@@ -60,8 +60,11 @@ class ReadyKeys:
             del self._failures[failed:]
 
     def serve(self) -> None:
-        """Serve the clients blocked on ready keys, unless a transaction or script is still running."""
-        if not self.depth and not self.waits.are_together:
+        """Serve the clients blocked on ready keys, unless a transaction or script is still running.
+
+        Only an entry serves them. A command that runs while the entry is paused, such as PING, sees its ready keys too.
+        """
+        if self._context.applying and not self.depth and not self.waits.are_together:
             self.is_serving = True
             failed = len(self._failures)
             self._digests.answered(self.waits.serve(self._context, self._table.spec_for))

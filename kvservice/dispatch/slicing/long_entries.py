@@ -105,16 +105,17 @@ class LongEntries:
         self.is_long = True
 
     def _later_slices(self) -> Task:
-        machine, context = self._machine, self._machine.context
+        machine, context, replies = self._machine, self._machine.context, self._machine.replies
         while True:
-            # Long reads that started earlier run during the pause. They must find the machine as it is between
-            # entries, and they overwrite the selected database, the read time and the reply budget.
-            db, reply_bytes_left = context.db, machine.replies.left
+            # Commands without keys, and long reads that started earlier, run during the pause. They must find the
+            # machine as it is between entries, and they overwrite the database, the read time and the reply budget.
+            db, reply_bytes_left, expects_long = context.db, replies.left, replies.expects_long
+            replies.expects_long = False
             machine.set_paused(True)
             yield self.pause_seconds
             machine.set_paused(False)
             machine.begin_read(0)
-            context.db, machine.replies.left = db, reply_bytes_left
+            context.db, replies.left, replies.expects_long = db, reply_bytes_left, expects_long
             if not self._slices.resume():
                 break
         self.on_ended()
