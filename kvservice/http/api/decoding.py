@@ -63,7 +63,7 @@ async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterato
     """Read the body, and count it in the node's budget for pending requests. Raises HttpError, Overloaded."""
     announced_bytes = int(request.headers.get("content-length", 0))
     _check_length(announced_bytes, bytes_max)
-    body = bytearray()
+    body, taken_bytes = bytearray(), 0
     try:
         with gate.requests.reading() as wait_for_room:
             async for chunk in request.stream():
@@ -71,9 +71,10 @@ async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterato
                 await wait_for_room(max(announced_bytes, len(body)), len(chunk))
                 gate.requests.take(len(chunk), len(body))
                 body += chunk
+                taken_bytes = len(body)
         yield body
     finally:
-        gate.requests.give_back(len(body))
+        gate.requests.give_back(taken_bytes)
 
 
 def _check_length(size_bytes: int, bytes_max: int) -> None:
@@ -83,17 +84,21 @@ def _check_length(size_bytes: int, bytes_max: int) -> None:
 
 
 def body_of(body: bytearray, shape: type[Strict]) -> Strict:
-    """Return the body; an empty one is an empty object. Raise InvalidField."""
+    """Decode the body, and empty it to free its memory. An empty body is an empty object. Raise InvalidField."""
     if not (encoding := detect_encoding(body)).startswith("utf-8"):
         raise InvalidField("body", f"it is encoded in {encoding[:6].upper()}; send it as UTF-8")
+    if body.startswith(BOM_UTF8):
+        del body[: len(BOM_UTF8)]
     try:
-        return msgspec.json.decode(body.removeprefix(BOM_UTF8) or b"{}", type=shape)
+        return msgspec.json.decode(body or b"{}", type=shape)
     except msgspec.ValidationError as error:
         raise InvalidField("body", _explained(str(error), shape)) from None
     except msgspec.DecodeError as error:
         raise InvalidField("body", str(error)) from None
     except UnicodeDecodeError:
         raise InvalidField("body", 'it is not UTF-8; convert it, or send other bytes as {"base64": "…"}') from None
+    finally:
+        body.clear()
 
 
 def _explained(message: str, shape: type[Strict]) -> str:

@@ -23,6 +23,7 @@ from kvservice.grpc.versions import read_version
 from kvservice.http.api.call import Call
 from kvservice.http.api.errors import no_such_key
 from kvservice.http.api.listing import LENGTH_COMMANDS, KeySummary, summarize
+from kvservice.http.api.sending import string_field
 from kvservice.http.api.values import (
     Binary,
     Bytes,
@@ -110,7 +111,8 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
             key.entries = await _with_ttls(call, name, elements[::2], key.entries)
     elif kind == "string" and (value := bytes_of(await call.run(b"GET", name))) is not None:
         key.length, key.digest = len(value), digest_of(value)
-        key.value, key.truncated = _cut(value, query.truncate), 0 < query.truncate < len(value)
+        key.truncated = 0 < query.truncate < len(value)
+        key.value = _cut(value, query.truncate) if key.truncated else string_field(value)
     else:
         raise no_such_key()
     return key

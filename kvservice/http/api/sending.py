@@ -13,14 +13,15 @@ from base64 import b64encode
 from codecs import iterdecode
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Final, cast
+from itertools import chain
+from typing import Any, Final, cast
 
 import msgspec
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from kvservice.http.admin import ABORT
-from kvservice.http.api.values import reply_to_json
+from kvservice.http.api.values import reply_to_json, to_json
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import MapReply, PairsReply, Reply
@@ -34,22 +35,28 @@ log = Log("admin")
 
 @dataclass
 class LargeReply:
-    """A placeholder in the last field of a result, for a reply that is encoded while it is sent."""
+    """A placeholder in one field of a result, for a reply that is encoded while it is sent."""
 
     reply: Reply
 
 
+def string_field(value: bytes) -> Any:
+    """Return a string for a field of a result. A large one is converted while it is sent."""
+    return LargeReply(value) if len(value) > SLICE_BYTES else to_json(value)
+
+
 def json_response(body: msgspec.Struct, status: int, buffers: ClientBuffers, address: str) -> Response:
     """Return the response that has a result or a failure as its body."""
-    last = body.__struct_fields__[-1] if body.__struct_fields__ else ""
-    if isinstance(large := getattr(body, last, None), LargeReply):
-        head = msgspec.json.encode(msgspec.structs.replace(body, **{last: None})).removesuffix(b"null}")
-        return SlicedResponse(_result(head, large.reply), memory_of(large.reply), status, buffers, address)
-    encoded = msgspec.json.encode(body) + b"\n"
-    if len(encoded) <= SLICE_BYTES:
-        return Response(encoded, status, media_type="application/json")
-    response = SlicedResponse(_cut(encoded), len(encoded), status, buffers, address)
-    response.headers["content-length"] = str(len(encoded))
+    for name in body.__struct_fields__:
+        if isinstance(large := getattr(body, name), LargeReply):
+            others = msgspec.json.encode(msgspec.structs.replace(body, **{name: msgspec.UNSET}))[1:-1]
+            head = b'{%b"%b":' % (others and others + b",", name.encode())
+            return SlicedResponse(_result(head, large.reply), memory_of(large.reply), status, buffers, address)
+    encoded = msgspec.json.encode(body)
+    if len(encoded) < SLICE_BYTES:
+        return Response(encoded + b"\n", status, media_type="application/json")
+    response = SlicedResponse(chain(_cut(encoded), [b"\n"]), len(encoded), status, buffers, address)
+    response.headers["content-length"] = str(len(encoded) + 1)
     return response
 
 

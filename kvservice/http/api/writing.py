@@ -15,6 +15,7 @@ from kvservice.grpc.commands import bytes_of, check_value, succeeded
 from kvservice.grpc.status import InvalidField
 from kvservice.http.api.call import Call
 from kvservice.http.api.errors import HttpError, no_such_key
+from kvservice.http.api.sending import string_field
 from kvservice.http.api.values import (
     Bytes,
     Digest,
@@ -24,7 +25,6 @@ from kvservice.http.api.values import (
     Version,
     from_json,
     query_bytes,
-    to_json,
 )
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
@@ -112,7 +112,7 @@ async def set_key(call: Call, query: KeyQuery, body: SetRequest) -> SetResult:
     if not body.return_previous:
         return SetResult(digest_of(value))
     previous = bytes_of(reply)
-    return SetResult(digest_of(value), None if previous is None else to_json(previous))
+    return SetResult(digest_of(value), None if previous is None else string_field(previous))
 
 
 async def delete_key(call: Call, query: DeleteQuery) -> DeleteResult:

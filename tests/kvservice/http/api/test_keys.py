@@ -1,5 +1,7 @@
 """The key routes of the HTTP API, checked against the same node over the Redis protocol."""
 
+from base64 import b64encode
+from codecs import BOM_UTF8
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
@@ -10,6 +12,7 @@ from tests.harness.cluster_processes import ClusterProcesses
 from tests.kvservice.http.api.calling import command, http_of, refusal
 
 KEY = "/v1/key?key=k"
+JSON = {"content-type": "application/json"}
 
 
 def pages(http, path, **params):
@@ -223,6 +226,20 @@ def test_http_read_of_list_rejects_invalid_cursor(http, resp, cursor):
     resp.rpush("k", "a", "b")
     answer = http.get("/v1/key", params={"key": "k", "cursor": cursor, "reverse": "true"})
     assert refusal(answer) == (400, "ERR")
+
+
+@pytest.mark.parametrize("value", ['"ключ"\n'.encode() * 50_000, b"\xff\x00" * 200_000], ids=["text", "binary"])
+def test_http_streams_a_large_string_in_the_same_json_as_a_short_one(http, resp, value):
+    resp.set("k", value)
+    expected = {"base64": b64encode(value).decode()} if value.startswith(b"\xff") else value.decode()
+    response = http.get(KEY)
+    assert response.headers["transfer-encoding"] == "chunked"
+    key = response.json()
+    assert (key.pop("value"), key["length"]) == (expected, len(value))
+    truncated = http.get(f"{KEY}&truncate=1").json()
+    assert key == {name: field for name, field in truncated.items() if name not in ("value", "truncated")}
+    replaced = http.put(KEY, content=BOM_UTF8 + b'{"value": "new", "return_previous": true}', headers=JSON).json()
+    assert replaced == {"digest": http.get(KEY).json()["digest"], "previous": expected}
 
 
 def test_http_collection_page_has_fewer_elements_when_they_are_large(http, resp):
