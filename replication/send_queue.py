@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from io import BytesIO
 from math import inf
 from typing import Final
 
@@ -169,8 +170,9 @@ class RequestReader:
     def __init__(self, now_s: Callable[[], float], bytes_max: int = PeerOptions().message_bytes_max) -> None:
         self._now_s = now_s
         self._bytes_max = bytes_max
-        self._pieces: list[bytes] = []
-        self._size = self._term = 0
+        self._pieces = BytesIO()
+        """Unlike a list that is joined, it never holds a long request twice."""
+        self._term = 0
         self._reported_s = -inf
 
     def read(self, raw: bytes) -> Batch:
@@ -178,22 +180,20 @@ class RequestReader:
         if is_piece(raw):
             return self._add(decode_piece(raw))
         batch = decode_request(raw)
-        if self._pieces and any(message.term > self._term for message in batch.messages):
+        if self._pieces.tell() and any(message.term > self._term for message in batch.messages):
             # The sender has discarded the rest.
-            self._pieces, self._size = [], 0
+            self._pieces = BytesIO()
         return batch
 
     def _add(self, piece: Piece) -> Batch:
         if not piece.offset:
-            self._pieces, self._size, self._term = [], 0, piece.term
-        if piece.offset != self._size or not piece.content:
-            raise WireError(f"a piece of {len(piece.content)} bytes at {piece.offset} follows {self._size} bytes")
-        self._pieces.append(piece.content)
-        self._size += len(piece.content)
-        if self._size > self._bytes_max:
+            self._pieces, self._term = BytesIO(), piece.term
+        if piece.offset != (size := self._pieces.tell()) or not piece.content:
+            raise WireError(f"a piece of {len(piece.content)} bytes at {piece.offset} follows {size} bytes")
+        if size + self._pieces.write(piece.content) > self._bytes_max:
             raise WireError(f"the pieces of a request exceed {self._bytes_max} bytes")
         if piece.is_last:
-            request, self._pieces, self._size = b"".join(self._pieces), [], 0
+            request, self._pieces = self._pieces.getvalue(), BytesIO()
             return decode_request(request)
         if (now_s := self._now_s()) < self._reported_s + REPORT_SECONDS:
             return Batch([], None)

@@ -287,7 +287,10 @@ class Forwarder:
                 has_returned = True
                 continue
             try:
-                replies = decode_replies(answer.replies)
+                # Each access to the field copies it.
+                size_bytes = len(encoded := answer.replies)
+                replies = decode_replies(encoded)
+                del encoded
                 if waiting.parts:
                     waiting.parts += replies
                     replies = waiting.parts
@@ -299,7 +302,7 @@ class Forwarder:
                 return
             if missing:
                 # The parts of a long answer take memory here until the last one has come.
-                waiting.call.session.count_coming(len(answer.replies))
+                waiting.call.session.count_coming(size_bytes)
                 waiting.parts = [None] * len(replies) if waiting.call.session.is_closed else replies
                 continue
             waiting.lacks_report = waiting.is_tracked and not response.reports_reads
