@@ -126,6 +126,8 @@ class UnroutedCommands:
             if is_partial and each.spec is not ANSWERED and each.cause is None:
                 each.start = self._keyless.start_of_all(session, each.spec, each.args)
             kept.commands.append(each)
+        # Its call has ended without a delivery, so a connection may be able to read again.
+        session.advance()
         return True
 
     def _check(self, session: Session) -> None:
