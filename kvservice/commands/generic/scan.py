@@ -183,14 +183,21 @@ def _scan(ctx: Context, args: Args, end: int, count_max: int) -> Reply:
     count, pattern, type_name = options_of(args, 2)
     count = min(count, count_max)
     ctx.expect(min(count, ctx.db.key_count))
-    next_cursor, keys = walk(ctx.db, cursor, count, end)
+    next_cursor, keys = _filtered_walk(ctx.db, cursor, count, end, pattern, type_name)
+    return [b"%d" % next_cursor, keys]
+
+
+def _filtered_walk(
+    db: Database, cursor: int, count: int, end: int, pattern: bytes | None, type_name: bytes | None
+) -> tuple[int, list[Reply]]:
+    next_cursor, keys = walk(db, cursor, count, end)
     if pattern is not None:
         matches = matcher(pattern)
         keys = [key for key in each(keys) if matches(key)]
     if type_name is not None:
-        get = ctx.db.get
+        get = db.get
         keys = [key for key in each(keys) if (value := get(key)) is not None and type_of(value).type_name == type_name]
-    return [b"%d" % next_cursor, list(keys)]
+    return next_cursor, list(keys)
 
 
 class Listing:
@@ -236,14 +243,13 @@ class Listing:
 
 
 class LongScan:
-    """SCAN with a large COUNT, run as a series of smaller SCANs."""
+    """SCAN with a large COUNT, run as a series of smaller pages."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
         ctx.db.require_logged_expiries()
-        self._ctx, self._db = ctx, ctx.db
-        self._cursor = args[1]
-        self._left, _pattern, _type_name = options_of(args, 2)
-        self._filters = args[2:]
+        self._db = ctx.db
+        self._cursor = parse_cursor(args[1])
+        self._left, self._pattern, self._type_name = options_of(args, 2)
         self._found: list[Reply] = []
         self.used: Sequence[bytes] = ()
 
@@ -253,17 +259,11 @@ class LongScan:
     def step(self, budget_keys: int) -> bool:
         """Scan the next keys."""
         count = min(self._left, budget_keys)
-        self._ctx.db = self._db
-        page = scan(self._ctx, [b"SCAN", self._cursor, *self._filters, b"COUNT", b"%d" % count])
-        assert isinstance(page, list)
-        cursor, keys = page
-        assert isinstance(cursor, bytes)
-        assert isinstance(keys, list)
-        self._cursor = cursor
+        self._cursor, keys = _filtered_walk(self._db, self._cursor, count, SLOTS, self._pattern, self._type_name)
         self._found += keys
         self._left -= count
-        return self._left <= 0 or cursor == b"0"
+        return self._left <= 0 or self._cursor == 0
 
     def reply(self) -> Reply:
         """Return the next cursor and the keys."""
-        return [self._cursor, self._found]
+        return [b"%d" % self._cursor, self._found]

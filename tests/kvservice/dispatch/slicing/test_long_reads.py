@@ -155,3 +155,12 @@ def test_dump_of_large_hash_does_not_block_other_clients(node: FakeNode) -> None
     assert node.run(other, "HSET hash 1 changed", "DEL hash") == [0, 1]
     assert finish(node) > 10
     assert one.taken() == [payload], "as it was when the read began"
+
+
+def test_scan_in_steps_finishes_even_if_one_step_is_as_large_as_a_long_command(node, monkeypatch):
+    monkeypatch.setattr("kvservice.state_machine.context.LONG_ELEMENTS", long_reads.SLICE_KEYS)
+    peer = node.peer()
+    ask(node, peer, f"SCAN 0 COUNT {2 * COUNT}")
+    finish(node)
+    [(cursor, keys)] = peer.taken()
+    assert (cursor, len(keys)) == (b"0", COUNT)
