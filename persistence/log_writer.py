@@ -237,12 +237,12 @@ class LogWriter:
                 assert total <= PAYLOAD_BYTES_MAX, "an append of 4 GiB: the caller bounds its batches"
                 if self.offset + total + CONTROL_ROOM_BYTES > self._capacity:
                     self._switch(total)
-                handle, header, payload, offset, is_durable = self._frame_of(parts, contents)
+                self._note_place()
+                header, buffers, crc = framing.encode_long_frame(self._key, parts, self._crc, self.offset, self.synced)
+                self._under_way = contents, size, crc
+                write = self._disk.pwritev_durable if self._always else self._disk.pwritev
                 started = perf_counter()
-                if is_durable:
-                    self._disk.pwritev_durable(handle, (header, payload), offset)
-                else:
-                    self._disk.pwritev(handle, (header, payload), offset)
+                write(self._handle, (header, *buffers), self.offset)
                 self.frame_written(perf_counter() - started)
                 if done < len(batch):
                     self.stats.count_step()
@@ -258,17 +258,17 @@ class LogWriter:
             or self.offset + FRAME_HEADER_BYTES + size + CONTROL_ROOM_BYTES > self._capacity
         ):
             return None
-        return self._frame_of(parts, contents)
+        self._note_place()
+        header, payload, crc = _framing.encode_frame(self._key, parts, self._crc, self.offset, self.synced)
+        self._under_way = contents, size, crc
+        return FrameWrite(self._handle, header, payload, self.offset, self._always)
 
-    def _frame_of(self, parts: list[bytes], contents: Contents) -> FrameWrite:
-        """Make a frame that goes to `offset`: one join and one checksum."""
+    def _note_place(self) -> None:
+        """Add the frame that is written next to the index, if that wants it."""
         offset = self.offset
         if offset >= STEP_BYTES and self.places.wants(self._sequence, offset):
             with self.files_lock:
                 self.places.note(FramePlace(self._sequence, offset, self._crc, self.last_index))
-        header, payload, crc = _framing.encode_frame(self._key, parts, self._crc, offset, self.synced)
-        self._under_way = contents, len(payload), crc
-        return FrameWrite(self._handle, header, payload, offset, self._always)
 
     def frame_written(self, seconds: float) -> None:
         """Advance past the frame that was built last, now that it is written (and synced, if required). Hot path."""

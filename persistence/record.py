@@ -21,7 +21,7 @@ Layout, little endian; a frame starts at a multiple of 8 and its length is one:
 - synced: offset in this segment up to which all bytes were known durable when this frame was written.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from struct import Struct
 from typing import NamedTuple
 
@@ -94,7 +94,14 @@ def padded(payload: bytes) -> bytes:
 
 def frame_crc(key: FrameKey, payload: bytes, previous_crc: int, offset: int, synced: int) -> int:
     """Return the checksum of a frame at an offset."""
-    crc: int = extend(extend(key.seed, _CHECKED_FIELDS.pack(len(payload), previous_crc, offset, synced)), payload)
+    return frame_crc_of_parts(key, (payload,), previous_crc, offset, synced)
+
+
+def frame_crc_of_parts(key: FrameKey, parts: Sequence[bytes], previous_crc: int, offset: int, synced: int) -> int:
+    """Like ``frame_crc``, for a payload in parts."""
+    crc: int = extend(key.seed, _CHECKED_FIELDS.pack(sum(map(len, parts)), previous_crc, offset, synced))
+    for part in parts:
+        crc = extend(crc, part)
     return crc
 
 
