@@ -8,7 +8,7 @@ Leaves to the caller: validating the commands (grpc/commands).
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, CancelledError, current_task
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
@@ -92,9 +92,9 @@ class Backend:
         """Run a read in the request's database and read mode. Raise InvalidField, SessionEnded."""
         return await self.one(context, request.database, args, request.read_mode)
 
-    async def once(self, context: CallContext, request: Write, args: Args) -> Reply:
-        """Run a write, deduplicated by the request's id. Raise InvalidField, SessionEnded."""
-        return await self.one(context, request.database, self.session(context).once(args, request.request_id))
+    def once(self, context: CallContext, request: Write, args: Args) -> Awaitable[Reply]:
+        """Run a write, deduplicated by the request's id. The request is not kept. Raise InvalidField, SessionEnded."""
+        return self.one(context, request.database, self.session(context).once(args, request.request_id))
 
     async def one(
         self,

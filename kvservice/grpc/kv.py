@@ -101,10 +101,13 @@ class KeyValueService:
             raise InvalidField("condition", f"{condition} is not known to this node")
         args = expiring(args + SET_CONDITIONS[condition], request)
         await check_attach(self._backend, context, request)
-        if not request.return_previous:
-            applied = succeeded(await self._backend.once(context, request, args)) is not None
+        returns_previous = request.return_previous
+        reply = self._backend.once(context, request, [*args, b"GET"] if returns_previous else args)
+        del request  # it has a copy of the value, which would wait for the log too
+        if not returns_previous:
+            applied = succeeded(await reply) is not None
             return kv_pb2.SetResponse(header=self._backend.header(), applied=applied)
-        previous = bytes_of(await self._backend.once(context, request, [*args, b"GET"]))
+        previous = bytes_of(await reply)
         # With GET the reply does not say whether the value was stored, but the previous value and the condition do.
         applied = condition == kv_pb2.SET_CONDITION_UNSPECIFIED or (
             (previous is None) == (condition == kv_pb2.SET_CONDITION_IF_ABSENT)

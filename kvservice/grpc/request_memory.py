@@ -32,11 +32,14 @@ MEASURE_SECONDS: Final = 0.02
 class RequestMemory:
     """The unanswered gRPC and HTTP requests of one node."""
 
-    def __init__(self, budget: MemoryBudget, backpressure: Backpressure) -> None:
+    def __init__(self, budget: MemoryBudget, backpressure: Backpressure, is_entry_paused: Callable[[], bool]) -> None:
         self._budget = budget
         self._backpressure = backpressure
+        self._is_entry_paused = is_entry_paused
         self.size_bytes = 0
         self._starting_bytes = 0
+        self._woken: dict[Reader, int] = {}
+        """The size of each request whose turn has come, until its task goes on. Its room is not free meanwhile."""
         self._arriving: dict[Timeout, int] = {}
         """The messages that grpc.aio is receiving, oldest first, and the resident memory when each was first seen."""
         self._is_measuring = False
@@ -67,8 +70,12 @@ class RequestMemory:
         self._starting_bytes = 0
 
     def _count_queued(self) -> int:
+        woken_bytes = sum(self._woken.values())
+        if self._is_entry_paused():
+            # The log counts neither that entry nor the calls that are held behind it.
+            return woken_bytes + max(self.size_bytes, self._starting_bytes)
         # Other requests may wait for a client, as a lock does. They still have to be asked for again.
-        return min(self.size_bytes, self._backpressure.count_log_bytes() + self._starting_bytes + 1)
+        return woken_bytes + min(self.size_bytes, self._backpressure.count_log_bytes() + self._starting_bytes + 1)
 
     def may_read(self, reader: Reader, announced_bytes: int, received_bytes: int) -> bool:
         """Return False if a reader, whose incomplete requests have this full size, has to wait for ``read_on``."""
@@ -91,8 +98,11 @@ class RequestMemory:
                 await turns.acquire()
                 turn.callback(turns.release)
             await self.wait_for_room(LONG_REQUEST_BYTES)
-            turn.callback(get_running_loop().call_later(TURN_SECONDS, turn.close).cancel)
-            message = await self.receive(context)
+            timer = get_running_loop().call_later(TURN_SECONDS, turn.close)
+            try:
+                message = await self.receive(context)
+            finally:
+                timer.cancel()
             if isinstance(message, bytes) and len(message) > LONG_REQUEST_BYTES:
                 # Another turn may have filled the room. Here a request is one copy; once it runs, it is several.
                 await self.wait_for_room(len(message))
@@ -122,6 +132,8 @@ class RequestMemory:
             raise Overloaded("too many long requests are arriving (process-memory-max)") from None
         finally:
             self._arriving.pop(scope, None)
+            # A cancelled task keeps this frame, and the scope refers to the task. The cycle would keep the call's data.
+            del scope
 
     def _measure_later(self) -> None:
         if self._arriving and not self._is_measuring:
@@ -142,6 +154,10 @@ class RequestMemory:
                 scope.reschedule(0)
         self._measure_later()
 
+    def _begin_turn(self, reader: Reader, size_bytes: int) -> None:
+        self._woken[reader] = size_bytes
+        self._backpressure.add(size_bytes, self._count_queued)
+
     @contextmanager
     def reading(self) -> Iterator[Callable[[int, int], Awaitable[None]]]:
         """Yield ``may_read`` for a task, as a function that waits."""
@@ -149,13 +165,15 @@ class RequestMemory:
 
         async def wait_for_room(announced_bytes: int, received_bytes: int) -> None:
             if not self.may_read(reader, announced_bytes, received_bytes):
-                reader.expect = lambda: self.expect(received_bytes)
+                reader.expect = lambda: self._begin_turn(reader, received_bytes)
                 reader.clear()
                 await reader.wait()
+                del self._woken[reader]
 
         try:
             yield wait_for_room
         finally:
+            self._woken.pop(reader, None)
             self._backpressure.forget(reader)
 
 

@@ -115,7 +115,9 @@ class ApiServer:
         unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
         self.gate = Gate(replica.config, replica.this_node.permissions, replica.catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
-        self.gate.requests = RequestMemory(replica.this_node.budget, replica.backpressure)
+        self.gate.requests = RequestMemory(
+            replica.this_node.budget, replica.backpressure, lambda: replica.machine.is_paused
+        )
         self.unauthenticated = UnauthenticatedCalls(replica, self.gate)
         self._connections = connections
         self._node_health = health
