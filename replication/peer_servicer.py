@@ -29,7 +29,7 @@ from replication.core.messages import Message as CoreMessage
 from replication.http2.server import Context
 from replication.peer_channel import UNAUTHENTICATED_MAX
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity, runs_already
-from replication.peer_pump import Pump, pump_of
+from replication.peer_pump import NextMessage, Pump, pump_of
 from replication.peer_secret import (
     PROOF_KEY,
     UNNAMED,
@@ -81,11 +81,7 @@ class ForwardStream(Protocol):
 
     peer: Introduction
 
-    def pump(
-        self,
-        on_request: Callable[[raft_pb2.ForwardRequest], object],
-        next_response: Callable[[], raft_pb2.ForwardResponse | None],
-    ) -> Pump:
+    def pump(self, on_request: Callable[[raft_pb2.ForwardRequest], object], next_response: NextMessage) -> Pump:
         """Return the stream's pump. Its ``run`` raises RpcRefused if a request cannot be parsed."""
 
 
@@ -443,11 +439,7 @@ class _ServedForward:
         self.peer = peer
         self._context = context
 
-    def pump(
-        self,
-        on_request: Callable[[raft_pb2.ForwardRequest], object],
-        next_response: Callable[[], raft_pb2.ForwardResponse | None],
-    ) -> Pump:
+    def pump(self, on_request: Callable[[raft_pb2.ForwardRequest], object], next_response: NextMessage) -> Pump:
         """Return the stream's pump. Its ``run`` raises RpcRefused if a request cannot be parsed."""
 
         def parse(raw: bytes) -> raft_pb2.ForwardRequest:
@@ -456,11 +448,7 @@ class _ServedForward:
                 raise RpcRefused(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.ForwardRequest")
             return request
 
-        def next_message() -> bytes | None:
-            response = next_response()
-            return None if response is None else response.SerializeToString()
-
-        return pump_of(self._context, on_request, next_message, parse)
+        return pump_of(self._context, on_request, next_response, parse)
 
 
 def _if_compiled(context: object) -> Context | None:

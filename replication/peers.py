@@ -29,7 +29,7 @@ from replication.core.messages import InstallSnapshot, Message
 from replication.peer_channel import Dialer, is_timeout, longer_greeting, problem_of
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity
 from replication.peer_link import LinkBroken, PeerLink, RawStream, first_response
-from replication.peer_pump import Pump, pump_of
+from replication.peer_pump import NextMessage, Pump, pump_of
 from replication.peer_servicer import SERVICE
 from replication.snapshot_stream import SnapshotSender, TransferFailed
 from replication.wire import StateDigest
@@ -425,18 +425,9 @@ class ForwardCall:
         self._channel = channel
         self._call = call
 
-    def pump(
-        self,
-        on_response: Callable[[raft_pb2.ForwardResponse], object],
-        next_request: Callable[[], raft_pb2.ForwardRequest | None],
-    ) -> Pump:
+    def pump(self, on_response: Callable[[raft_pb2.ForwardResponse], object], next_request: NextMessage) -> Pump:
         """Return the stream's pump. Its ``run`` raises LinkBroken if a response cannot be parsed."""
-
-        def next_message() -> bytes | None:
-            request = next_request()
-            return None if request is None else request.SerializeToString()
-
-        return pump_of(self._call, on_response, next_message, _forward_response)
+        return pump_of(self._call, on_response, next_request, _forward_response)
 
     async def close(self) -> None:
         """End the stream and its connection, once the pump no longer runs."""

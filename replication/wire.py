@@ -37,6 +37,7 @@ from replication.core.messages import (
     TimeoutNow,
     VoteReply,
 )
+from replication.protobuf_fields import varint
 
 PAYLOADS_TAG: Final = raft_pb2.ExchangeRequest.PAYLOADS_FIELD_NUMBER << 3 | 2
 """Tag of the field ``payloads``: its number and "length-delimited". One byte, because the number is below 16."""
@@ -134,7 +135,7 @@ def request_parts(messages: Sequence[Message], digest: StateDigest | None = None
     length = sum(map(len, parts))
     if not length:
         return [rest]
-    return [bytes((PAYLOADS_TAG,)), _varint(length), *parts, rest]
+    return [bytes((PAYLOADS_TAG,)), varint(length), *parts, rest]
 
 
 def _encode_append(message: AppendEntries, encoded: raft_pb2.Message) -> None:
@@ -216,15 +217,6 @@ _ENCODERS: Final[dict[type, Callable[[Any, raft_pb2.Message], None]]] = {
     TimeoutNow: _encode_timeout_now,
     PieceReply: _encode_piece_reply,
 }
-
-
-def _varint(number: int) -> bytes:
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
 
 
 # -- decoding ----------------------------------------------------------------------------------------------------------

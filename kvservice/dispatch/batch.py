@@ -298,7 +298,14 @@ class Batch:
             self.payload_bytes += len(payload)
         if self.places:
             self.payload.insert(0, marked(self.places))
-        return b"".join(self.payload)
+        return self.joined_payload()
+
+    def joined_payload(self) -> bytes:
+        """Return the parts of the payload as one, which replaces them so that they can be freed. Hot path."""
+        joined = b"".join(self.payload)
+        if len(self.payload) > 1:
+            self.payload = [joined]
+        return joined
 
     def add(self, group: CommandBatch) -> None:
         """Append a command batch to the calls."""

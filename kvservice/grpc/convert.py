@@ -21,6 +21,7 @@ from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import OK, ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
+from replication.protobuf_fields import varint
 
 INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
@@ -117,16 +118,6 @@ def to_error(error: RedanError) -> kv_pb2.CommandError:
         prefix=prefix_of(error),
         message=text_of(error),
     )
-
-
-def varint(number: int) -> bytes:
-    """Encode a non-negative integer as a protobuf varint."""
-    out = bytearray()
-    while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
 
 
 def encode_values(replies: Iterable[Reply], limit_bytes: int, head: bytes = b"") -> bytes:

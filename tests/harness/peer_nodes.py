@@ -91,7 +91,7 @@ async def echo(stream: ForwardStream) -> None:
         responses.append(raft_pb2.ForwardResponse(replies=replies, term=request.term))
         pump.flush()
 
-    pump = stream.pump(answer, lambda: responses.popleft() if responses else None)
+    pump = stream.pump(answer, lambda: responses.popleft().SerializeToString() if responses else None)
     await pump.run()
 
 
@@ -103,7 +103,7 @@ class Forwarding:
 
     def __init__(self, call: ForwardCall) -> None:
         self._call = call
-        self._requests: deque[raft_pb2.ForwardRequest] = deque()
+        self._requests: deque[bytes] = deque()
         self._responses: deque[raft_pb2.ForwardResponse] = deque()
         self._pump = call.pump(self._responses.append, lambda: self._requests.popleft() if self._requests else None)
         self.running = asyncio.ensure_future(self._pump.run())
@@ -117,7 +117,7 @@ class Forwarding:
         await self._call.close()
 
     def write(self, request: raft_pb2.ForwardRequest) -> None:
-        self._requests.append(request)
+        self._requests.append(request.SerializeToString())
         self._pump.flush()
 
     async def read(self) -> raft_pb2.ForwardResponse | None:

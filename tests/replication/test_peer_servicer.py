@@ -286,7 +286,7 @@ async def test_stream_of_forwarded_commands_ends_on_leader_when_follower_closes_
 
     async def serve(stream: ForwardStream) -> None:
         try:
-            await stream.pump(lambda _request: None, lambda: raft_pb2.ForwardResponse(term=1)).run()
+            await stream.pump(lambda _request: None, raft_pb2.ForwardResponse(term=1).SerializeToString).run()
         finally:
             ended.append(stream.peer.name)
 

@@ -170,10 +170,10 @@ async def test_flow_control_pauses_forwarding_while_leader_does_not_read(
         await may_read.wait()
         await stream.pump(received.append, lambda: None).run()
 
-    def next_request() -> raft_pb2.ForwardRequest | None:
+    def next_request() -> bytes | None:
         nonlocal sent
         sent += 1
-        return raft_pb2.ForwardRequest(origin=b"x" * 100_000) if sent <= 100 else None
+        return raft_pb2.ForwardRequest(origin=b"x" * 100_000).SerializeToString() if sent <= 100 else None
 
     options = QUICK._replace(read_ahead_bytes=MEBIBYTE)
     async with linked(tmp_path, client, server, options=options, forward=serve) as (n1, n2):

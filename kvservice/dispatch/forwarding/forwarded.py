@@ -39,6 +39,7 @@ from kvservice.protocol.session import RoutedCall
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
 from redan.raft.v1 import raft_pb2
+from replication.protobuf_fields import RepeatedField
 
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
 """No reply is added to a response of this size."""
@@ -48,6 +49,7 @@ REPORTS_BYTES_MAX: Final = 8 * 1024 * 1024
 """While more than this of the keys that scripts have read is unsent, further reports say only that keys are missing."""
 SHORT_BYTES_MAX: Final = 256
 """A reply that is no longer than the error in its place is always passed on, as those of most writes are."""
+REPLIES: Final = RepeatedField(raft_pb2.ForwardResponse, "replies", "replies")
 
 
 class CallDamaged(ValueError):  # noqa: N818 - named as the errors of the tree
@@ -334,34 +336,35 @@ class ForwardedStream:
         if self._term and (self.replica.router.is_forwarding or self.replica.status.node.term != self._term):
             self.refuse_from_now_on()
 
-    def next_response(self) -> raft_pb2.ForwardResponse | None:
-        """Return the next response, or None."""
+    def next_response(self) -> bytes | None:
+        """Return the next ForwardResponse, encoded, or None. Hot path."""
         response, self._batches.response = self._batches.response, None
         outgoing = self._outgoing
         if not outgoing:
-            return response
-        whole = raft_pb2.ForwardResponse(term=self.replica.status.node.term, refused=self.is_refusing)
-        add, length = whole.replies.add, 0
+            return None if response is None else response.SerializeToString()
+        parts: list[bytes] = []
+        length = 0
         while outgoing and length < RESPONSE_BYTES_MAX:
             call_id, replies = outgoing.popleft()
             if replies is None:
-                add(call_id=call_id, not_applied=True)
+                parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id, not_applied=True), b"")
                 continue
             if call_id in self._long_answers:
                 replies = self._next_part(call_id, replies)
             encoded = encode_for_peer(replies, self.peer)
-            del replies  # before the message makes a third copy
+            del replies  # before the response makes a third copy
             length += len(encoded)
-            add(call_id=call_id, replies=encoded)
+            parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id), encoded)
+        response = response or raft_pb2.ForwardResponse()
+        response.term, response.refused = self.replica.status.node.term, self.is_refusing
         if self.replica.machine.shards.lacks_slots:
-            whole.lacks_slots = True
+            response.lacks_slots = True
         if self.reports_reads:
-            whole.reports_reads = True
-            whole.reads.extend(self._reports)
+            response.reports_reads = True
+            response.reads.extend(self._reports)
             self._reports, self._reports_bytes = [], 0
-        if response is not None:
-            whole.MergeFrom(response)
-        return whole
+        parts.append(response.SerializeToString())
+        return b"".join(parts)
 
     def _wake_for_batches(self) -> None:
         if not self._has_ended:

@@ -48,6 +48,7 @@ from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies
 from kvservice.protocol.session import Session
 from kvservice.state_machine.machine import Machine
 from redan.raft.v1 import raft_pb2
+from replication.protobuf_fields import RepeatedField
 
 REQUEST_BYTES_MAX: Final = 1024 * 1024
 """No call is added to a request of this size, because larger ones save nothing."""
@@ -59,6 +60,8 @@ REDIAL_SECONDS_MIN: Final = 0.01
 REDIAL_SECONDS_MAX: Final = 0.5
 RETURNED_SECONDS: Final = 0.1
 """Long enough to open a link to a leader that is already known."""
+CALLS: Final = RepeatedField(raft_pb2.ForwardRequest, "calls", "commands")
+BATCHES: Final = RepeatedField(raft_pb2.ForwardRequest, "batches", "commands")
 
 
 class Forwarder:
@@ -196,12 +199,12 @@ class Forwarder:
             link.wake()
         self._outgoing.append(call_id)
 
-    def next_request(self, link: Link) -> raft_pb2.ForwardRequest | None:
-        """Return what is to be sent on a link next, or None."""
+    def next_request(self, link: Link) -> bytes | None:
+        """Return the encoded ForwardRequest that is to be sent on a link next, or None. Hot path."""
         outgoing = self._outgoing
         if link is not self._link or not (outgoing or self.batches.outgoing):
             return None
-        calls: list[raft_pb2.ForwardCall] = []
+        parts: list[bytes] = []
         length = 0
         now_s = self.now()
         while outgoing and length < REQUEST_BYTES_MAX:
@@ -212,16 +215,17 @@ class Forwarder:
                 self._look_soon()
             else:
                 waiting.may_have_run = True
-                calls.append(waiting.message(call_id))
+                parts += CALLS.parts(waiting.message(call_id), waiting.commands)
                 length += len(waiting.commands)
-        batches = self.batches.take_outgoing()
-        if not (calls or batches):
-            return None
-        for batch in batches:
+        for batch, payload in self.batches.take_outgoing():
+            parts += BATCHES.parts(batch, payload)
             self.calls_sent += 0 if batch.is_read else batch.callers
+        if not parts:
+            return None
         origin = self.origin if self.adds_origin_headers else b""
         uses = take_uses(self._machine.databases) if self.reports_uses else None
-        return raft_pb2.ForwardRequest(term=self._term, calls=calls, batches=batches, origin=origin, uses=uses)
+        parts.append(raft_pb2.ForwardRequest(term=self._term, origin=origin, uses=uses).SerializeToString())
+        return b"".join(parts)
 
     # -- links --------------------------------------------------------------------------------------------------------
 

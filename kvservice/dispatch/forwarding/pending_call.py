@@ -109,16 +109,14 @@ class PendingCall:
             self.replies = call.with_refusals([])
 
     def message(self, call_id: int) -> raft_pb2.ForwardCall:
-        """Return the call as the leader gets it. Hot path."""
+        """Return the call as the leader gets it, but without its commands. Hot path."""
         call, session = self.call, self.call.session
         flags = (NO_TOUCH if session.no_touch else 0) | (SKIPS_SLOW_LOG if session.skips_slow_log else 0)
         if self.is_tracked:
             flags |= TRACKS_SCRIPTS
         elif session.is_shared:
             flags |= IS_SHARED
-        message = raft_pb2.ForwardCall(
-            call_id=call_id, session_id=session.id, db=call.db, commands=self.commands, flags=flags
-        )
+        message = raft_pb2.ForwardCall(call_id=call_id, session_id=session.id, db=call.db, flags=flags)
         if session.forbids is not None:
             message.user = session.user
         return message

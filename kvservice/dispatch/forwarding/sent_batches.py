@@ -103,8 +103,8 @@ class SentBatches:
         self._refusals = 0
         """How many refusals have arrived on this link."""
         self._refused_until_s = 0.0
-        self.outgoing: list[raft_pb2.ForwardBatch] = []
-        """What the link has not taken yet."""
+        self.outgoing: list[tuple[raft_pb2.ForwardBatch, bytes]] = []
+        """What the link has not taken yet: each message without its commands, and the commands."""
         self._unconfirmed: dict[int, Batch] = {}
         """Reads that wait for the leader, by id."""
         self._confirmed: list[Batch] = []
@@ -173,7 +173,7 @@ class SentBatches:
         """Send a batch that needs a place in the log. Hot path."""
         if batch.db:
             batch.select(0)
-        payload = b"".join(batch.payload)
+        payload = batch.joined_payload()
         self.bytes_pending += len(payload)
         self.writes[self._send(batch, payload, is_read=False)] = SentWrites(batch, payload, self._link, self._term)
 
@@ -185,18 +185,17 @@ class SentBatches:
         message = raft_pb2.ForwardBatch(
             id=self._next_id(),
             is_read=is_read,
-            commands=payload,
             callers=len(batch.calls) + batch.sharing,
             refusals=self._refusals,
             acl_revision=batch.acl_revision,
             databases=len(self._machine.databases),
         )
-        self.outgoing.append(message)
+        self.outgoing.append((message, payload))
         self._link.wake()
         self._watch_for_stall()
         return message.id
 
-    def take_outgoing(self) -> list[raft_pb2.ForwardBatch]:
+    def take_outgoing(self) -> list[tuple[raft_pb2.ForwardBatch, bytes]]:
         """Return the messages for the link's next request. Hot path."""
         outgoing, self.outgoing = self.outgoing, []
         return outgoing
@@ -211,7 +210,7 @@ class SentBatches:
         """Stop sending. Writes that the link has taken keep waiting for their outcome."""
         if self.is_linked:
             self.is_linked = False
-            unsent = {message.id for message in self.outgoing}
+            unsent = {message.id for message, _payload in self.outgoing}
             self.outgoing = []
             self.retry_reads(is_forced=True)
             self._retry_writes(lambda batch_id, _sent: batch_id in unsent)

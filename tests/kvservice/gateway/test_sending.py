@@ -32,6 +32,7 @@ from kvservice.protocol.reply import (
 )
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import SLICE_BYTES, measured_in_python, memory_of, size_of
+from tests.kvservice.dispatch.forwarding.fake_cluster import next_response
 from tests.kvservice.fake_node import FakeNode
 from tests.kvservice.gateway.test_connection import Wire, small_node
 
@@ -168,7 +169,7 @@ def forwarded_call(count):
 
 
 def passed_on(stream):
-    responses = iter(stream.next_response, None)
+    responses = iter(lambda: next_response(stream), None)
     return [reply for response in responses for answer in response.replies for reply in decode_replies(answer.replies)]
 
 

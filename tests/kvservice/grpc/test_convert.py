@@ -7,10 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvservice.errors import Loading, WrongType
-from kvservice.grpc.convert import ReplyTooLarge, encode_values, to_value, varint
+from kvservice.grpc.convert import ReplyTooLarge, encode_values, to_value
 from kvservice.protocol.reply import OK, ErrorReply, MapReply, PairsReply, PushReply, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
+from replication.protobuf_fields import varint
 
 LIMIT = 1 << 30
 

@@ -25,6 +25,12 @@ SHORT_SECONDS = 0.1
 """Timers of so long are due whenever time passes."""
 
 
+def next_response(stream: ForwardedStream) -> raft_pb2.ForwardResponse | None:
+    """Take the next response of a leader's stream, and decode it."""
+    encoded = stream.next_response()
+    return None if encoded is None else raft_pb2.ForwardResponse.FromString(encoded)
+
+
 class WireLink:
     """One stream from a follower to a leader; requests and responses wait on it until they are carried."""
 
@@ -57,7 +63,7 @@ class WireLink:
     def send(self) -> None:
         """Put what the follower has to say on the wire."""
         while (request := self.follower.replica.forwarder.next_request(self)) is not None:
-            self.requests.append(request.SerializeToString())
+            self.requests.append(request)
 
     def arrive(self) -> None:
         """Let the leader have the next request."""
@@ -67,7 +73,7 @@ class WireLink:
     def answer(self) -> None:
         """Put what the leader has to say on the wire."""
         while (response := self.stream.next_response()) is not None:
-            self.responses.append(response.SerializeToString())
+            self.responses.append(response)
 
     def come_back(self) -> None:
         """Let the follower have the next response."""

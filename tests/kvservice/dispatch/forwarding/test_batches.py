@@ -18,6 +18,7 @@ from tests.kvservice.dispatch.forwarding.fake_cluster import (
     error_of,
     handing_over,
     link_from,
+    next_response,
 )
 from tests.kvservice.fake_node import START_MS, Peer, resp, texts
 
@@ -59,7 +60,7 @@ def test_follower_sends_writes_of_all_its_clients_to_leader_as_one_batch(cluster
     link.arrive()
     cluster.turn()
     cluster.commit()
-    response = link.stream.next_response()
+    response = next_response(link.stream)
     assert (len(response.replies), response.commit_index) == (0, cluster.nodes["n1"].driver.commit_index)
     cluster.learn("n2")
     assert (one.taken(), other.taken()) == ([1, b"1"], [5])
@@ -71,11 +72,11 @@ def test_leader_notifies_follower_of_commit_before_applying_entry(cluster: FakeC
     link.arrive()
     cluster.turn()
     before, flushed = n1.machine.index, []
-    link.on_flush = lambda: flushed.append((link.stream.next_response().commit_index, n1.machine.index))
+    link.on_flush = lambda: flushed.append((next_response(link.stream).commit_index, n1.machine.index))
     cluster.commit()
     assert flushed == [(n1.driver.commit_index, before)]
     assert n1.machine.index > before
-    assert link.stream.next_response() is None
+    assert next_response(link.stream) is None
 
 
 def test_commands_from_two_followers_share_one_log_entry_with_commands_from_leader(cluster: FakeCluster) -> None:

@@ -12,6 +12,7 @@ from replication.errors import Stopped
 from tests.kvservice.dispatch.forwarding.fake_cluster import (
     cluster_led_by_n1,
     link_from,
+    next_response,
 )
 from tests.kvservice.fake_node import resp, texts
 
@@ -23,7 +24,7 @@ def test_forwarded_command_for_database_missing_on_leader_returns_error() -> Non
     link = link_from(cluster, "n2")
     calls = [raft_pb2.ForwardCall(call_id=7, session_id=1, db=16, commands=resp("GET k", "GET j"))]
     link.stream.received(raft_pb2.ForwardRequest(term=1, calls=calls))
-    response = link.stream.next_response()
+    response = next_response(link.stream)
     assert response is not None
     [answer] = response.replies
     assert answer.call_id == 7
@@ -44,7 +45,7 @@ def test_forwarded_transaction_selecting_database_missing_on_leader_is_rejected(
     call = raft_pb2.ForwardCall(call_id=7, session_id=1, commands=encode_command(line.encode().split(b" ")))
     link.stream.received(raft_pb2.ForwardRequest(term=1, calls=[call]))
     cluster.nodes["n1"].turn()
-    response = link.stream.next_response()
+    response = next_response(link.stream)
     assert response is not None
     [error] = texts(decode_replies(response.replies[0].replies))
     assert "DB index is out of range" in error
@@ -76,7 +77,7 @@ def test_leader_rejects_forwarded_commands_that_must_run_on_clients_own_node() -
     link.stream.received(raft_pb2.ForwardRequest(term=1, calls=[call]))
     cluster.turn()
     cluster.end_rounds()
-    response = link.stream.next_response()
+    response = next_response(link.stream)
     assert response is not None
     replies = texts(decode_replies(response.replies[0].replies))
     assert replies[0] == "ERR 'config|set' is a matter of the node that is asked"
@@ -119,7 +120,7 @@ def test_leader_frees_sessions_of_forwarded_clients_when_done_or_stream_ends() -
     link.stream.ended()
     cluster.commit()
     assert link.stream.callers == 0
-    assert link.stream.next_response() is None
+    assert next_response(link.stream) is None
     assert n1.machine.databases[0].get(b"k") == 2
 
 

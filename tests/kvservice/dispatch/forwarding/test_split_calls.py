@@ -11,6 +11,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import decode_replies
 from redan.raft.v1 import raft_pb2
 from replication.errors import NotApplied, OutcomeUnknown
+from tests.kvservice.dispatch.forwarding.fake_cluster import next_response
 from tests.kvservice.fake_node import FakeNode
 
 SCRIPT = "EVAL return(redis.call('INCR',KEYS[1])) 1 {}"
@@ -41,7 +42,7 @@ class Leader:
 
     def check_answers(self):
         self.node.turn()
-        answers = [answer for response in iter(self.stream.next_response, None) for answer in response.replies]
+        answers = [answer for response in iter(lambda: next_response(self.stream), None) for answer in response.replies]
         assert sorted(answer.call_id for answer in answers) == [*range(len(self.calls))]
         for answer in answers:
             commands = self.calls[answer.call_id]
@@ -102,5 +103,5 @@ def test_forwarded_commands_in_flight_return_unknown_error_after_internal_error_
     leader.receive("INCR {}")
     monkeypatch.setattr(leader.node.replica, "dispatch", lambda *_arguments: 1 / 0)
     leader.receive("INCR {}", "GET {}")
-    replies = [decode_replies(answer.replies) for answer in leader.stream.next_response().replies]
+    replies = [decode_replies(answer.replies) for answer in next_response(leader.stream).replies]
     assert [[reply.cause.resp_prefix for reply in each] for each in replies] == [["UNKNOWN"], ["UNKNOWN"] * 2]

@@ -7,7 +7,7 @@ import pytest
 from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 from kvservice.protocol.reply import OK, QUEUED, ErrorReply
 from redan.raft.v1.raft_pb2 import ForwardCall, ForwardRequest
-from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, next_response
 from tests.kvservice.fake_node import FakeNode, resp, texts
 
 MB = 1024 * 1024
@@ -195,7 +195,7 @@ def test_leader_that_steps_down_reports_forwarded_pipeline_as_not_applied_only_i
     node.turn()
     node.commit()
     node.lead("n3", 2)
-    [answer] = stream.next_response().replies
+    [answer] = next_response(stream).replies
     assert answer.not_applied == (node.machine.databases[0].get(b"a") is None)
 
 

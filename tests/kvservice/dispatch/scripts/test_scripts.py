@@ -18,6 +18,7 @@ from redan.raft.v1 import raft_pb2
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading, OutcomeUnknown, Overloaded
 from replication.feature_level import OLDEST_LEVEL
+from tests.kvservice.dispatch.forwarding.fake_cluster import next_response
 from tests.kvservice.fake_node import FakeNode, Peer, resp, texts
 
 
@@ -484,7 +485,7 @@ def test_forwarded_pipeline_of_scripts_cut_off_by_failover_reports_the_part_that
     node.lead(None, 3, is_leader=True)
     node.fire_timers()
     run_one_entry(node)
-    response = stream.next_response()
+    response = next_response(stream)
     assert response is not None
     [answer] = response.replies
     assert not answer.not_applied
