@@ -38,6 +38,8 @@ class RequestMemory:
         self._is_entry_paused = is_entry_paused
         self.size_bytes = 0
         self._starting_bytes = 0
+        self._queued_bytes = 0
+        """The last count of the requests that the node finishes by itself, and all that were expected since."""
         self._woken: dict[Reader, int] = {}
         """The size of each request whose turn has come, until its task goes on. Its room is not free meanwhile."""
         self._arriving: dict[Timeout, int] = {}
@@ -66,16 +68,17 @@ class RequestMemory:
     def expect(self, size_bytes: int) -> None:
         """Count input that is about to be queued."""
         self._starting_bytes = size_bytes
+        self._queued_bytes += size_bytes
         self._backpressure.add(size_bytes, self._count_queued)
         self._starting_bytes = 0
 
     def _count_queued(self) -> int:
-        woken_bytes = sum(self._woken.values())
-        if self._is_entry_paused():
-            # The log counts neither that entry nor the calls that are held behind it.
-            return woken_bytes + max(self.size_bytes, self._starting_bytes)
-        # Other requests may wait for a client, as a lock does. They still have to be asked for again.
-        return woken_bytes + min(self.size_bytes, self._backpressure.count_log_bytes() + self._starting_bytes + 1)
+        # The log counts neither a paused entry nor the calls that are held behind it, so the estimate stands then.
+        if not self._is_entry_paused():
+            # Other requests may wait for a client, as a lock does. They still have to be asked for again.
+            self._queued_bytes = self._backpressure.count_log_bytes() + self._starting_bytes + 1
+        self._queued_bytes = min(self.size_bytes, self._queued_bytes)
+        return self._queued_bytes + sum(self._woken.values())
 
     def may_read(self, reader: Reader, announced_bytes: int, received_bytes: int) -> bool:
         """Return False if a reader, whose incomplete requests have this full size, has to wait for ``read_on``."""

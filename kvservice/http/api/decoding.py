@@ -68,9 +68,8 @@ async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterato
         with gate.requests.reading() as wait_for_room:
             async for chunk in request.stream():
                 _check_length(len(body) + len(chunk), bytes_max)
-                # With its last chunk, the whole request is about to be queued.
-                is_last = len(chunk) > 0 and len(body) + len(chunk) == announced_bytes
-                await wait_for_room(max(announced_bytes, len(body)), announced_bytes if is_last else len(chunk))
+                # An empty chunk ends the body. All of the request is queued then, so it needs room for that.
+                await wait_for_room(max(announced_bytes, len(body)), len(chunk) or len(body))
                 gate.requests.take(len(chunk), len(body))
                 body += chunk
                 taken_bytes = len(body)

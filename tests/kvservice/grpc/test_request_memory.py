@@ -1,129 +1,49 @@
-"""Long gRPC and HTTP requests take turns, and a call that is cancelled frees its memory without the collector."""
+"""How many copies of large requests a node keeps while its disk writes."""
 
 import asyncio
-import gc
-import weakref
-from types import SimpleNamespace
+import sys
+import tracemalloc
 
 import pytest
 
-from kvservice.grpc import request_memory
-from kvservice.grpc.request_memory import RequestMemory
-from kvservice.node import memory_budget
-from tests.kvservice.fake_node import FakeNode
+from kvservice.settings.config import GB, MB
+from redan.kv.v1 import kv_pb2
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import serving, unary_bytes
+from tests.kvservice.grpc.test_front_server import needs_front
 
-QUEUED_BYTES = 100_000
-LONG_BYTES = 2 * QUEUED_BYTES
-
-
-class Node(FakeNode):
-    """A node whose log and state machine are as busy as the test says."""
-
-    def __init__(self):
-        super().__init__()
-        self.log_bytes, self.is_entry_paused = 0, False
-        backpressure = self.replica.backpressure
-        backpressure.count_log_bytes = lambda: self.log_bytes
-        self.requests = RequestMemory(self.replica.this_node.budget, backpressure, lambda: self.is_entry_paused)
-
-    def begin_write(self):
-        self.requests.take(LONG_BYTES)
-        self.log_bytes += LONG_BYTES
-
-    def end_write(self):
-        self.requests.give_back(LONG_BYTES)
-        self.log_bytes = 0
-
-    async def write_in_turn(self):
-        await self.requests.wait_for_room(LONG_BYTES)
-        self.begin_write()
-
-    async def poll(self):
-        """Look for room twice before any task can go on, as a busy node does."""
-        await settle()
-        self.fire_timers()
-        self.fire_timers()
-        await settle()
+POD = {"process_memory_max": GB, "maxmemory": 512 * MB}
 
 
-async def settle():
-    for _ in range(5):
-        await asyncio.sleep(0)
+def large_set():
+    return kv_pb2.SetRequest(key=b"large", value=bytes(16 * MB)).SerializeToString()
 
 
-@pytest.fixture
-def node(monkeypatch):
-    monkeypatch.setattr(memory_budget, "QUEUED_BYTES_MAX", QUEUED_BYTES)
-    return Node()
+@pytest.mark.parametrize("has_front", [pytest.param(True, marks=needs_front), False])
+async def test_bytes_of_request_are_freed_while_it_waits_for_the_disk(has_front):
+    request = large_set()
+    async with serving(grpc_front=has_front, **POD) as (node, client):
+        node.log.is_held = True
+        tracemalloc.start()
+        try:
+            call = asyncio.create_task(unary_bytes(client.channel, "Set", request))
+            await until(lambda: node.replica.node.bytes_pending > MB)
+            sizes = [trace.size for trace in tracemalloc.take_snapshot().traces if trace.size > MB]
+        finally:
+            tracemalloc.stop()
+        node.log.release()
+        assert kv_pb2.SetResponse.FromString(await call).applied
+    assert sys.getsizeof(bytes(16 * MB)) in sizes
+    assert sys.getsizeof(request) not in sizes
 
 
-async def test_waiting_long_requests_start_one_at_a_time(node):
-    node.begin_write()
-    writes = [asyncio.create_task(node.write_in_turn()) for _ in range(3)]
-    for started in range(4):
-        await node.poll()
-        assert sum(write.done() for write in writes) == started
-        node.end_write()
-
-
-async def test_request_cancelled_when_its_turn_has_come_leaves_its_room_to_the_next(node):
-    node.begin_write()
-    first, second = (asyncio.create_task(node.write_in_turn()) for _ in range(2))
-    await node.poll()
-    node.end_write()
-    node.fire_timers()
-    first.cancel()
-    await node.poll()
-    assert (first.cancelled(), second.done()) == (True, True)
-
-
-async def test_long_request_waits_while_the_entry_of_the_previous_one_is_paused(node):
-    node.begin_write()
-    write = asyncio.create_task(node.write_in_turn())
-    node.log_bytes, node.is_entry_paused = 0, True
-    await node.poll()
-    assert not write.done()
-    node.is_entry_paused = False
-    node.end_write()
-    await node.poll()
-    assert write.done()
-
-
-async def test_request_that_has_arrived_and_waits_for_room_keeps_further_ones_from_arriving(node, monkeypatch):
-    monkeypatch.setattr(request_memory, "TURN_SECONDS", 0)
-    node.requests._user_turns_max = 1
-    reads = []
-
-    async def read():
-        if not reads:
-            node.begin_write()
-        reads.append(1)
-        return bytes(LONG_BYTES)
-
-    calls = [asyncio.create_task(node.requests.receive_in_turn(SimpleNamespace(read=read), b"")) for _ in range(2)]
-    await node.poll()
-    assert len(node.replica.backpressure._waiting) == 1, "the second call waits for its turn, not yet for room"
-    node.end_write()
-    await node.poll()
-    await node.poll()
-    assert [call.done() for call in calls] == [True, True]
-
-
-async def test_call_cancelled_while_receiving_frees_its_data_without_a_garbage_collection(node):
-    class Replies:
-        pass
-
-    async def call(_replies):
-        await node.requests.receive(SimpleNamespace(read=asyncio.Event().wait))
-
-    replies = Replies()
-    is_kept, task = weakref.ref(replies), asyncio.create_task(call(replies))
-    gc.disable()
-    try:
-        await settle()
-        task.cancel()
-        await settle()
-        del replies, task
-        assert is_kept() is None
-    finally:
-        gc.enable()
+async def test_python_grpc_server_starts_second_large_write_only_after_the_first_is_on_disk():
+    request = large_set()
+    async with serving(grpc_front=False, **POD) as (node, client):
+        node.log.is_held = True
+        requests, budget = node.api.gate.requests, node.replica.this_node.budget
+        calls = asyncio.gather(*(unary_bytes(client.channel, "Set", request) for _ in range(2)))
+        await until(lambda: budget.times_limited or requests.size_bytes > len(request))
+        assert requests.size_bytes == len(request)
+        node.log.release()
+        assert [kv_pb2.SetResponse.FromString(raw).applied for raw in await calls] == [True, True]
