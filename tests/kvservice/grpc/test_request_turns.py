@@ -120,7 +120,7 @@ async def test_waiting_long_http_requests_start_one_at_a_time(node, headers, chu
             node.log_bytes -= LONG_BYTES
 
     node.begin_write()
-    puts = asyncio.gather(*(put() for _ in range(4)))
+    puts = [asyncio.create_task(put()) for _ in range(4)]
     await node.poll()
     node.end_write()
     for _ in range(4):
@@ -128,7 +128,7 @@ async def test_waiting_long_http_requests_start_one_at_a_time(node, headers, chu
             await node.poll()
         assert running.qsize() == 1
         running.get_nowait().set()
-    await puts
+    await asyncio.gather(*puts)
 
 
 async def test_request_that_has_arrived_and_waits_for_room_keeps_further_ones_from_arriving(node, monkeypatch):
