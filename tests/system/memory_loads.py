@@ -214,4 +214,5 @@ async def running(load, node):
         for task in tasks:
             task.cancel()
         results = await asyncio.gather(*tasks, return_exceptions=True)
-    assert [result for result in results if isinstance(result, Exception)] == []
+    if errors := [result for result in results if isinstance(result, Exception)]:
+        raise ExceptionGroup(f"clients have failed: {errors!r}", errors)
