@@ -17,6 +17,13 @@ LIMITER: Final = (
 LARGE_VALUE: Final = bytes(256 * 1024)
 PAUSE_SECONDS: Final = 0.05
 STEPS_A_CONSUMER: Final = 20
+TIME_MS: Final = "1700000000000"
+COMPLETED_JOB: Final = {
+    "name": "send", "data": '{"number":10000,"text":"' + "x" * 100 + '"}',
+    "opts": '{"jobId":"job10000","removeOnComplete":300000,"attempts":0}', "timestamp": TIME_MS, "delay": "0",
+    "priority": "0", "processedOn": TIME_MS, "ats": "1", "atm": "1", "returnvalue": "true", "finishedOn": TIME_MS,
+}  # fmt: skip
+"""What BullMQ keeps of a job of queue.mjs. Each new job replaces an old one, so smaller old ones would mean growth."""
 
 Step = Callable[[RespClient, int, int], None]
 """Takes a connection, the number of the step and the size of the large collections."""
@@ -24,7 +31,7 @@ Step = Callable[[RespClient, int, int], None]
 
 def fill(client: RespClient, keys: int, elements: int) -> None:
     """Store strings, a stream, and a queue that has reached its retention."""
-    job = (b"name", b"send", b"data", b"x" * 130, b"opts", b"x" * 50, b"returnvalue", b"true", b"finishedOn", b"1" * 13)
+    job = [word.encode() for field in COMPLETED_JOB.items() for word in field]
     client.fill(keys - elements)
     client.run_many(elements, lambda number: encode(b"HSET", b"bull:soak:old%d" % number, *job))
     client.run_many(elements, lambda number: encode(b"ZADD", b"bull:soak:completed", b"%d" % number, b"old%d" % number))
