@@ -55,6 +55,13 @@ def pump_of(
     return _TaskPump(call, on_message, next_message, parse)
 
 
+def _end_with(ended: asyncio.Future[None], error: Exception) -> None:
+    if ended.done():
+        ended.get_loop().call_exception_handler({"message": "a stream to a peer has failed", "exception": error})
+    else:
+        ended.set_exception(error)
+
+
 class _CompiledPump:
     """The pump of the compiled transport."""
 
@@ -98,7 +105,7 @@ class _CompiledPump:
                 parsed, message = self._parse(message), None
                 self._on_message(parsed)
         except Exception as error:
-            self._fail(error)
+            _end_with(ended, error)
         if self._has_output:
             self.flush()
 
@@ -119,17 +126,11 @@ class _CompiledPump:
                 budget -= len(message) + MESSAGE_COST_BYTES
                 stream.write(message)
         except Exception as error:
-            self._fail(error)
+            _end_with(ended, error)
 
     def finish(self) -> None:
         self._is_finishing = True
         self.flush()
-
-    def _fail(self, error: Exception) -> None:
-        if self._ended.done():
-            self._loop.call_exception_handler({"message": "a stream to a peer has failed", "exception": error})
-        else:
-            self._ended.set_exception(error)
 
     def _resume_soon(self) -> None:
         if not self._is_resume_due:
@@ -151,24 +152,35 @@ class _TaskPump:
         self._next_message = next_message
         self._has_output = asyncio.Event()
         self._is_finishing = False
-        self._failure: Exception | None = None
-        """What ``next_message`` raised."""
+        self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Cancelling the task of ``run`` cancels this at once, which stops the callbacks."""
+        self._reader: asyncio.Task[None] | None = None
+        """Never cancelled (see replication/aio_reads). It ends with its next message, or with the call."""
 
     async def run(self) -> None:
-        reader = asyncio.current_task()
-        assert reader is not None
-        writer = asyncio.create_task(self._write(reader))
+        writer = asyncio.create_task(self._write())
+        self._reader = asyncio.create_task(self._deliver())
         try:
-            while (message := await self._read()) is not None:
+            await self._ended
+        finally:
+            writer.cancel()
+            if isinstance(self._call, grpc.aio.Call) and not self._reader.done():
+                self._call.cancel()
+
+    async def _deliver(self) -> None:
+        ended = self._ended
+        try:
+            while not ended.done() and (message := await self._read()) is not None and not ended.done():
                 parsed, message = self._parse(message), None
                 self._on_message(parsed)
                 del parsed  # the next message may be long in coming
         except asyncio.CancelledError:
-            if self._failure is None or reader.uncancel():
-                raise
-            raise self._failure from None
-        finally:
-            writer.cancel()
+            ended.cancel()  # a client's read raises this once its call is cancelled
+            raise
+        except Exception as error:
+            _end_with(ended, error)
+        if not ended.done():
+            ended.set_result(None)
 
     async def _read(self) -> bytes | None:
         try:
@@ -177,11 +189,11 @@ class _TaskPump:
             return None
         return message if isinstance(message, bytes) else None
 
-    async def _write(self, reader: asyncio.Task[Any]) -> None:
+    async def _write(self) -> None:
         try:
             while True:
                 self._has_output.clear()
-                while not reader.cancelling() and (message := self._next_message()) is not None:
+                while not self._ended.done() and (message := self._next_message()) is not None:
                     await self._call.write(message)
                 if self._is_finishing:
                     await self._call.done_writing()
@@ -190,8 +202,7 @@ class _TaskPump:
         except (grpc.aio.BaseError, grpc.aio.AioRpcError, asyncio.InvalidStateError):
             pass  # the stream has ended, which the reader learns too
         except Exception as error:
-            self._failure = error
-            reader.cancel()
+            _end_with(self._ended, error)
 
     def flush(self) -> None:
         self._has_output.set()

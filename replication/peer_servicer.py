@@ -25,6 +25,7 @@ from google.protobuf.message import DecodeError, Message
 
 from persistence.errors import Damaged, DataDirIncompatible, StorageError
 from redan.raft.v1 import raft_pb2
+from replication.aio_reads import read_shielded
 from replication.core.messages import Message as CoreMessage
 from replication.http2.server import Context
 from replication.peer_channel import UNAUTHENTICATED_MAX
@@ -266,7 +267,7 @@ class PeerServicer:
         header = request.header if request is not None else raft_pb2.SnapshotHeader()
         await self._accepted(context, header)
         try:
-            await attached.snapshots.receive(header, lambda: _next_request(context.read), context.write)
+            await attached.snapshots.receive(header, lambda: _next_request(context), context.write)
         except TransferRefused as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         except (Damaged, DataDirIncompatible) as error:
@@ -464,15 +465,15 @@ async def _first_request(context: RawContext) -> bytes:
     """Return the first request, or empty bytes (never a valid greeting) if the stream ended first."""
     try:
         async with asyncio.timeout(GREETING_SECONDS):
-            return await _next_request(context.read) or b""
+            return await _next_request(context) or b""
     except TimeoutError:
         await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"no greeting within {GREETING_SECONDS:.0f} s")
 
 
-async def _next_request(read: Callable[[], Awaitable[object]]) -> bytes | None:
+async def _next_request(context: RawContext) -> bytes | None:
     """Return the next request of a stream; None at its end, whoever ended it."""
     try:
-        raw = await read()
+        raw = await (context.read() if _if_compiled(context) else read_shielded(context))
     except grpc.aio.BaseError:
         return None
     return raw if isinstance(raw, bytes) else None

@@ -20,6 +20,7 @@ from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BY
 from kvservice.errors import Overloaded
 from kvservice.grpc.front_context import FrontContext
 from kvservice.node.memory_budget import MemoryBudget
+from replication.aio_reads import read_shielded
 
 UNSEEN_BYTES: Final = 32 * 1024 * 1024
 """The assumed memory of a request that grpc.aio is receiving: two copies of a large value."""
@@ -130,7 +131,7 @@ class RequestMemory:
         self._measure_later()
         try:
             async with scope:
-                return await context.read()
+                return await read_shielded(context)
         except TimeoutError:
             raise Overloaded("too many long requests are arriving (process-memory-max)") from None
         finally:

@@ -33,6 +33,7 @@ from kvservice.grpc.callers import address_in, address_of, authorization_of, awa
 from kvservice.grpc.calls import AnyMethod, CallContext, Gate, NotAMessage, delay_refusal, end_with, send_headers
 from kvservice.grpc.front_context import UNAUTHENTICATED_MESSAGE_BYTES_MAX, FrontContext
 from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
+from replication.aio_reads import read_shielded
 
 PUBLIC_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
 """The paths of the methods that need no credentials."""
@@ -187,7 +188,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
                 if handler.request_streaming:
                     request = _short_requests(handler, context)
                 else:
-                    request = _short_request(handler, _whole(await context.read()))
+                    request = _short_request(handler, _whole(await _read(context)))
                 if path == HEALTH_WATCH and call.quota is self.short:
                     self._enter(call, self.watches)
                 result = function_of(handler)(request, context)
@@ -270,6 +271,10 @@ def _short_request(handler: Any, message: bytes) -> Any:
         raise NotAMessage("the request is not a message of this method") from None
 
 
+async def _read(context: CallContext) -> object:
+    return await (context.read() if isinstance(context, FrontContext) else read_shielded(context))
+
+
 async def _short_requests(handler: Any, context: CallContext) -> AsyncIterator[Any]:
-    while isinstance(message := await context.read(), bytes):
+    while isinstance(message := await _read(context), bytes):
         yield _short_request(handler, message)
