@@ -134,6 +134,7 @@ class Replica:
         self.dataset_walks = DatasetWalks(machine, runner.scheduler)
 
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
+        self.forwarder.buffers = self.this_node.buffers
         self.this_node.on_config_changed.append(self._config_changed)
         self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
         budget = self.this_node.budget

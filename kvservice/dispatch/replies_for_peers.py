@@ -28,6 +28,7 @@ class ReplyTooLong(OutcomeUnknownError):  # noqa: N818 - named as the rest of th
     )
 
 
+TOO_LONG: Final = ErrorReply(ReplyTooLong())
 NOT_ENCODED: Final = ErrorReply(ReplyTooLong("the command was executed, but its reply could not be passed on"))
 
 

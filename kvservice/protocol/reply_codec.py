@@ -113,7 +113,7 @@ def _pack_or_refuse(reply: Reply) -> Packed:
         return _pack(ErrorReply(error), 0)
 
 
-def decode_replies(encoded: bytes) -> list[Reply]:
+def decode_replies(encoded: bytes | bytearray) -> list[Reply]:
     """Decode replies; raises RepliesDamaged."""
     try:
         packed = _decode(encoded)

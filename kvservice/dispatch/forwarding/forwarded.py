@@ -28,7 +28,7 @@ from kvservice.dispatch.forwarding.pending_call import IS_SHARED, NO_TOUCH, SKIP
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
-from kvservice.dispatch.replies_for_peers import ReplyTooLong, encode_for_peer
+from kvservice.dispatch.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
 from kvservice.errors import Busy, NoLeader, RequestError
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.encoding import decode_commands
@@ -42,7 +42,7 @@ from redan.raft.v1 import raft_pb2
 from replication.protobuf_fields import RepeatedField
 
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
-"""No reply is added to a response of this size."""
+"""No reply is added to a response of this size, and a longer reply is sent in pieces of this size."""
 REPLY_BYTES_MAX: Final = 1000 * 1024 * 1024
 """A reply that is longer does not fit into a message between nodes."""
 REPORTS_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -54,9 +54,6 @@ REPLIES: Final = RepeatedField(raft_pb2.ForwardResponse, "replies", "replies")
 
 class CallDamaged(ValueError):  # noqa: N818 - named as the errors of the tree
     """The bytes of a call are not valid commands."""
-
-
-TOO_LONG: Final = ErrorReply(ReplyTooLong())
 
 
 class LongAnswer:
@@ -280,8 +277,12 @@ class ForwardedStream:
         self._sessions: dict[int, RemoteSession] = {}
         """The sessions with pending calls, by their id on the other node."""
         self._has_ended = False
-        self._outgoing: deque[tuple[int, list[Reply] | None]] = deque()
-        """(call id, replies) not yet taken; None = not applied. Replies refer to the keyspace's own values."""
+        self._takes_pieces = False
+        self._outgoing: deque[tuple[int, list[Reply] | memoryview | None]] = deque()
+        """(call id, replies) not yet taken; None = not applied. Replies refer to the keyspace's own values.
+
+        The first may be the unsent part of the encoding of a reply that is sent in pieces.
+        """
         self._long_answers: dict[int, LongAnswer] = {}
         """The long answers among them, which count in the node's budget, by call id."""
         self.reports_reads = False
@@ -309,6 +310,7 @@ class ForwardedStream:
             self.refuse_from_now_on()
         self._term = request.term
         self.origin = request.origin
+        self._takes_pieces = request.takes_pieces
         if request.uses:
             record_uses(replica.machine.databases, request.uses, replica.runner.wall_clock_ms())
         for call in request.calls:
@@ -342,16 +344,26 @@ class ForwardedStream:
         outgoing = self._outgoing
         if not outgoing:
             return None if response is None else response.SerializeToString()
-        parts: list[bytes] = []
+        parts: list[bytes | memoryview] = []
         length = 0
         while outgoing and length < RESPONSE_BYTES_MAX:
             call_id, replies = outgoing.popleft()
             if replies is None:
                 parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id, not_applied=True), b"")
                 continue
+            if isinstance(replies, memoryview):
+                piece, rest = replies[:RESPONSE_BYTES_MAX], replies[RESPONSE_BYTES_MAX:]
+                if rest:
+                    outgoing.appendleft((call_id, rest))
+                length += len(piece)
+                parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id, continues=bool(rest)), piece)
+                continue
             if call_id in self._long_answers:
                 replies = self._next_part(call_id, replies)
             encoded = encode_for_peer(replies, self.peer)
+            if len(encoded) > RESPONSE_BYTES_MAX and len(replies) == 1 and self._takes_pieces:
+                outgoing.appendleft((call_id, memoryview(encoded)))
+                continue
             del replies  # before the response makes a third copy
             length += len(encoded)
             parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id), encoded)

@@ -36,15 +36,17 @@ from functools import partial
 from typing import Final
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.forwarding.arriving_reply import ArrivingReply
 from kvservice.dispatch.forwarding.key_uses import take_uses
 from kvservice.dispatch.forwarding.pending_call import OLD_LEADER_SECONDS, Dial, Link, OldLink, PendingCall, arrival
 from kvservice.dispatch.forwarding.script_reads import ForwardedReads
 from kvservice.dispatch.forwarding.sent_batches import SentBatches
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import DeadlinePassed, LeadershipLost, NoLeader, Overloaded
+from kvservice.node.client_buffers import ClientBuffers
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies
+from kvservice.protocol.reply_codec import RepliesDamaged
 from kvservice.protocol.session import Session
 from kvservice.state_machine.machine import Machine
 from redan.raft.v1 import raft_pb2
@@ -79,6 +81,7 @@ class Forwarder:
     ) -> None:
         self.dial: Dial | None = None
         """None if there are no other nodes."""
+        self.buffers: ClientBuffers
         self.take_over_locally = take_over_locally
         """Runs a call, which still counts as pending, on this node once it is the leader."""
         self.on_partial_answer: Callable[[Session, list[Reply]], None] = lambda _session, _replies: None
@@ -224,7 +227,8 @@ class Forwarder:
             return None
         origin = self.origin if self.adds_origin_headers else b""
         uses = take_uses(self._machine.databases) if self.reports_uses else None
-        parts.append(raft_pb2.ForwardRequest(term=self._term, origin=origin, uses=uses).SerializeToString())
+        request = raft_pb2.ForwardRequest(term=self._term, origin=origin, uses=uses, takes_pieces=True)
+        parts.append(request.SerializeToString())
         return b"".join(parts)
 
     # -- links --------------------------------------------------------------------------------------------------------
@@ -290,11 +294,12 @@ class Forwarder:
                 self._returned(waiting)
                 has_returned = True
                 continue
+            if answer.continues:
+                waiting.arriving = waiting.arriving or ArrivingReply(self.buffers, waiting.call.session.address)
+                waiting.arriving.add(answer.replies)
+                continue
             try:
-                # Each access to the field copies it.
-                size_bytes = len(encoded := answer.replies)
-                replies = decode_replies(encoded)
-                del encoded
+                replies, size_bytes = waiting.decode(answer.replies)
                 if waiting.parts:
                     waiting.parts += replies
                     replies = waiting.parts
@@ -409,6 +414,7 @@ class Forwarder:
     def _wait_again(self, waiting: PendingCall) -> None:
         waiting.link = None
         waiting.parts = []
+        waiting.discard_pieces()
         waiting.due_s = max(waiting.due_s, self.now() + RETURNED_SECONDS)
         self._is_settled = False
 
@@ -540,6 +546,7 @@ class Forwarder:
 
     def _forget(self, call_id: int, waiting: PendingCall) -> None:
         del self.waiting[call_id]
+        waiting.discard_pieces()
         self._bytes_pending -= waiting.bytes
         waiting.call.session.forwarded_calls -= 1
         if waiting.is_tracked:

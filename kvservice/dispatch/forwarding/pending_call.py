@@ -9,9 +9,11 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.forwarding.arriving_reply import ArrivingReply
 from kvservice.errors import NotAppliedError
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply_codec import decode_replies
 from redan.raft.v1 import raft_pb2
 
 CALL_BYTES: Final = 512
@@ -64,8 +66,8 @@ class PendingCall:
     """A call and its progress."""
 
     __slots__ = (
-        "bytes", "call", "commands", "due_s", "is_in_doubt", "is_tracked", "lacks_report", "link", "may_have_run",
-        "parts", "replies", "since_ns",
+        "arriving", "bytes", "call", "commands", "due_s", "is_in_doubt", "is_tracked", "lacks_report", "link",
+        "may_have_run", "parts", "replies", "since_ns",
     )  # fmt: skip
 
     def __init__(self, call: Call, commands: bytes, due_s: float) -> None:
@@ -81,6 +83,8 @@ class PendingCall:
         """Whether it has left this node, and neither the leader nor the log has shown that it was not applied."""
         self.parts: list[Reply] = []
         """The first replies, while they are not complete."""
+        self.arriving: ArrivingReply | None = None
+        """The reply that follows them, while it comes in pieces."""
         self.replies: list[Reply] | None = None if commands else call.with_refusals([])
         self.is_in_doubt = False
         """Whether the log has the call but the leader knows more. ``replies`` then holds what to answer without it."""
@@ -107,6 +111,19 @@ class PendingCall:
         self.commands = encode_commands(call.admitted())
         if not self.commands:
             self.replies = call.with_refusals([])
+
+    def decode(self, encoded: bytes) -> tuple[list[Reply], int]:
+        """Return the replies that these bytes complete, and about their size. Raises RepliesDamaged. Hot path."""
+        if self.arriving is None:
+            return decode_replies(encoded), len(encoded)
+        arriving, self.arriving = self.arriving, None
+        return arriving.finish(encoded)
+
+    def discard_pieces(self) -> None:
+        """Free the reply that is arriving, if there is one."""
+        if self.arriving is not None:
+            self.arriving.discard()
+            self.arriving = None
 
     def message(self, call_id: int) -> raft_pb2.ForwardCall:
         """Return the call as the leader gets it, but without its commands. Hot path."""

@@ -274,20 +274,22 @@ class TransferSnapshotResponse(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., installed: _Optional[bool] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class ForwardRequest(_message.Message):
-    __slots__ = ("greeting", "term", "calls", "origin", "batches", "uses")
+    __slots__ = ("greeting", "term", "calls", "origin", "batches", "uses", "takes_pieces")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     CALLS_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     USES_FIELD_NUMBER: _ClassVar[int]
+    TAKES_PIECES_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     term: int
     calls: _containers.RepeatedCompositeFieldContainer[ForwardCall]
     origin: bytes
     batches: _containers.RepeatedCompositeFieldContainer[ForwardBatch]
     uses: _containers.RepeatedCompositeFieldContainer[KeyUses]
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., term: _Optional[int] = ..., calls: _Optional[_Iterable[_Union[ForwardCall, _Mapping]]] = ..., origin: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[ForwardBatch, _Mapping]]] = ..., uses: _Optional[_Iterable[_Union[KeyUses, _Mapping]]] = ...) -> None: ...
+    takes_pieces: bool
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., term: _Optional[int] = ..., calls: _Optional[_Iterable[_Union[ForwardCall, _Mapping]]] = ..., origin: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[ForwardBatch, _Mapping]]] = ..., uses: _Optional[_Iterable[_Union[KeyUses, _Mapping]]] = ..., takes_pieces: _Optional[bool] = ...) -> None: ...
 
 class KeyUses(_message.Message):
     __slots__ = ("db", "checksums")
@@ -376,14 +378,16 @@ class ScriptReads(_message.Message):
     def __init__(self, session_id: _Optional[int] = ..., index: _Optional[int] = ..., current: _Optional[_Iterable[bytes]] = ..., changed: _Optional[_Iterable[bytes]] = ..., overwritten: _Optional[_Iterable[bytes]] = ..., is_complete: _Optional[bool] = ...) -> None: ...
 
 class ForwardReply(_message.Message):
-    __slots__ = ("call_id", "replies", "not_applied")
+    __slots__ = ("call_id", "replies", "not_applied", "continues")
     CALL_ID_FIELD_NUMBER: _ClassVar[int]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
     NOT_APPLIED_FIELD_NUMBER: _ClassVar[int]
+    CONTINUES_FIELD_NUMBER: _ClassVar[int]
     call_id: int
     replies: bytes
     not_applied: bool
-    def __init__(self, call_id: _Optional[int] = ..., replies: _Optional[bytes] = ..., not_applied: _Optional[bool] = ...) -> None: ...
+    continues: bool
+    def __init__(self, call_id: _Optional[int] = ..., replies: _Optional[bytes] = ..., not_applied: _Optional[bool] = ..., continues: _Optional[bool] = ...) -> None: ...
 
 class IntroduceRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_address")

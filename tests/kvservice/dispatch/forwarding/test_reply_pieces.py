@@ -1,0 +1,114 @@
+"""A long reply reaches a follower in pieces, which count as client buffers until the last one has come."""
+
+from random import Random
+
+import pytest
+
+from kvservice.dispatch.forwarding import forwarded
+from kvservice.dispatch.replies_for_peers import ReplyTooLong
+from kvservice.protocol.reply_codec import decode_replies
+from redan.raft.v1 import raft_pb2
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from, next_response
+from tests.kvservice.fake_node import resp, texts
+
+PIECE_BYTES = 1000
+LONG = b"v" * (10 * PIECE_BYTES)
+
+
+class Follower:
+    """A follower with one client, in a cluster that stores a long value."""
+
+    def __init__(self):
+        self.cluster = cluster_led_by_n1()
+        self.node = self.cluster.nodes["n2"]
+        self.client = self.node.peer()
+        self.buffers = self.node.replica.this_node.buffers
+        assert self.ask(f"SET long {LONG.decode()}") == ["OK"]
+
+    def ask(self, *lines):
+        self.node.send(self.client, *lines)
+        self.cluster.settle()
+        return texts(self.client.taken())
+
+    def receive_three_pieces(self, *lines):
+        self.node.send(self.client, *lines)
+        link = link_from(self.cluster, "n2")
+        link.send()
+        link.arrive()
+        self.cluster.turn()
+        self.cluster.end_rounds()
+        link.answer()
+        assert max(map(len, link.responses)) < 2 * PIECE_BYTES + 100
+        for _ in range(3):
+            link.come_back()
+        assert self.buffers.held_bytes == 3 * PIECE_BYTES
+        return link
+
+
+@pytest.fixture
+def follower(monkeypatch):
+    monkeypatch.setattr(forwarded, "RESPONSE_BYTES_MAX", PIECE_BYTES)
+    return Follower()
+
+
+def test_forwarded_replies_of_any_length_arrive_whole_and_in_order(follower):
+    random = Random(1)
+    for _ in range(200):
+        # Lengths near a multiple of the size of a piece are the likeliest to go wrong.
+        lengths = [random.randrange(4) * PIECE_BYTES + random.randint(-10, 10) for _ in range(random.randint(1, 4))]
+        lengths = [abs(length) + 1 for length in lengths]
+        assert follower.ask(*[f"GETRANGE long 0 {length - 1}" for length in lengths]) == [LONG[:n] for n in lengths]
+        assert follower.buffers.held_bytes == 0
+
+
+def test_follower_without_room_for_long_reply_answers_with_error_and_passes_on_the_next_replies(follower):
+    follower.receive_three_pieces("GET long", "STRLEN long", "GET long")
+    follower.buffers.pin(follower.buffers.bytes_max)
+    follower.buffers.unpin(follower.buffers.bytes_max)
+    assert follower.buffers.held_bytes == 0
+    follower.cluster.settle()
+    error, *rest = follower.client.taken()
+    assert (error.cause.reason, rest) == (ReplyTooLong.reason, [len(LONG), LONG])
+    assert follower.buffers.held_bytes == 0
+
+
+@pytest.mark.parametrize("leader", ["n1", "n2", "n3"])
+def test_read_is_repeated_and_its_pieces_are_freed_when_stream_breaks_within_its_reply(follower, leader):
+    follower.receive_three_pieces("GET long").cut()
+    assert follower.buffers.held_bytes == 0
+    if leader != follower.cluster.leader:
+        follower.cluster.elect(leader)
+        follower.cluster.tell_all()
+    follower.cluster.settle()
+    assert follower.client.taken() == [LONG]
+
+
+def test_write_answered_from_log_frees_the_pieces_of_its_reply(monkeypatch):
+    monkeypatch.setattr(forwarded, "RESPONSE_BYTES_MAX", PIECE_BYTES)
+    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    node = cluster.nodes["n2"]
+    client, buffers = node.peer(), node.replica.this_node.buffers
+    node.send(client, f"SET long {LONG.decode()}")
+    cluster.settle()
+    node.send(client, "GETDEL long")
+    link = link_from(cluster, "n2")
+    link.carry()
+    cluster.turn()
+    cluster.commit()
+    link.answer()
+    link.come_back()
+    assert buffers.held_bytes == PIECE_BYTES
+    cluster.learn("n2")
+    assert (texts(client.taken()), buffers.held_bytes) == (["OK", LONG], 0)
+    cluster.settle()
+    assert (client.taken(), buffers.held_bytes) == ([], 0)
+
+
+def test_follower_of_earlier_version_gets_long_reply_in_one_message(follower):
+    stream = link_from(follower.cluster, "n3").stream
+    call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp("GET long"))
+    stream.received(raft_pb2.ForwardRequest(term=1, calls=[call]))
+    follower.cluster.turn()
+    follower.cluster.end_rounds()
+    [answer] = next_response(stream).replies
+    assert (answer.continues, decode_replies(answer.replies)) == (False, [LONG])
