@@ -9,21 +9,24 @@ Leaves to the caller: ending the call after a cancellation, and reading no more 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from collections.abc import Awaitable
 
 
-async def read_shielded(call: Any) -> object:
-    """Return or raise what ``call.read()`` does."""
-    # The task has no name here, because the frame of a cancelled call can live on, and would keep the message.
-    outcome = await asyncio.shield(_outcome_of_read(call))
-    if isinstance(outcome, Exception):
-        raise outcome
-    return outcome
-
-
-async def _outcome_of_read(call: Any) -> object:
+async def shielded(read: Awaitable[object]) -> object:
+    """Return or raise what a call's ``read()`` does."""
+    # No variable refers to the task, because the frame of a cancelled call can live on, and would keep the message.
+    outcome = await asyncio.shield(_outcome_of(read))
+    if not isinstance(outcome, Exception):
+        return outcome
     try:
-        return await call.read()
+        raise outcome
+    finally:
+        del outcome  # it would form a cycle with its traceback
+
+
+async def _outcome_of(read: Awaitable[object]) -> object:
+    try:
+        return await read
     except Exception as error:
-        # After a cancellation nobody would take it, and the event loop would report a defect.
+        # After a cancellation nobody would retrieve it, and the event loop would report a defect.
         return error

@@ -7,7 +7,8 @@ task or future, and ``flush`` writes to the socket before it returns. On grpc.ai
 Guarantees: ``flush`` never blocks, and calls back nothing but ``next_message``. One message at a time is being sent, so
 what a slow peer does not read stays with the caller. No callback is made after ``run`` has ended or was cancelled. An
 exception in a callback ends ``run``, which raises it.
-Leaves to the caller: the greetings before, bounding what waits to be sent, and ending the call afterwards.
+Leaves to the caller: the greetings before, bounding what waits to be sent, and ending the call afterwards. A client's
+call on grpc.aio is cancelled if ``run`` ends during a read.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError, Message
 
 from persistence.errors import Damaged, DataDirIncompatible, StorageError
 from redan.raft.v1 import raft_pb2
-from replication.aio_reads import read_shielded
+from replication.aio_reads import shielded
 from replication.core.messages import Message as CoreMessage
 from replication.http2.server import Context
 from replication.peer_channel import UNAUTHENTICATED_MAX
@@ -473,7 +473,7 @@ async def _first_request(context: RawContext) -> bytes:
 async def _next_request(context: RawContext) -> bytes | None:
     """Return the next request of a stream; None at its end, whoever ended it."""
     try:
-        raw = await (context.read() if _if_compiled(context) else read_shielded(context))
+        raw = await (context.read() if _if_compiled(context) else shielded(context.read()))
     except grpc.aio.BaseError:
         return None
     return raw if isinstance(raw, bytes) else None

@@ -24,7 +24,7 @@ from kvservice.errors import NewerVersionNeeded
 from kvservice.settings.printable import printable
 from redan.backup.v1 import backup_pb2, backup_pb2_grpc
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
-from replication.aio_reads import read_shielded
+from replication.aio_reads import shielded
 from replication.core.messages import Entry
 
 STATUS_SECONDS: Final = 5.0
@@ -139,7 +139,7 @@ class Source:
             while True:
                 with self._mapping_errors():
                     async with asyncio.timeout(self._timeout_seconds):
-                        response = await read_shielded(call)
+                        response = await shielded(call.read())
                 if not isinstance(response, backup_pb2.ReadSnapshotResponse | backup_pb2.ReadLogResponse):
                     return
                 if response.header.cluster_id != self.status.cluster_id:

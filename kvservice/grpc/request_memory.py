@@ -12,7 +12,7 @@ from asyncio import Event, Semaphore, Timeout, get_running_loop, timeout
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, ref
 
 import grpc
 
@@ -20,7 +20,7 @@ from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BY
 from kvservice.errors import Overloaded
 from kvservice.grpc.front_context import FrontContext
 from kvservice.node.memory_budget import MemoryBudget
-from replication.aio_reads import read_shielded
+from replication.aio_reads import shielded
 
 UNSEEN_BYTES: Final = 32 * 1024 * 1024
 """The assumed memory of a request that grpc.aio is receiving: two copies of a large value."""
@@ -131,13 +131,20 @@ class RequestMemory:
         self._measure_later()
         try:
             async with scope:
-                return await read_shielded(context)
+                return await shielded(self._read(context, ref(scope)))
         except TimeoutError:
             raise Overloaded("too many long requests are arriving (process-memory-max)") from None
         finally:
             self._arriving.pop(scope, None)
             # A cancelled task keeps this frame, and the scope refers to the task. The cycle would keep the call's data.
             del scope
+
+    async def _read(self, context: grpc.aio.ServicerContext[bytes, bytes], scope: ref[Timeout]) -> object:
+        """Read a message. Once it is here it must not be refused, although a busy node resumes its call much later."""
+        message = await context.read()
+        if (waiting := scope()) is not None:
+            self._arriving.pop(waiting, None)
+        return message
 
     def _measure_later(self) -> None:
         if self._arriving and not self._is_measuring:

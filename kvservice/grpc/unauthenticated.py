@@ -33,7 +33,7 @@ from kvservice.grpc.callers import address_in, address_of, authorization_of, awa
 from kvservice.grpc.calls import AnyMethod, CallContext, Gate, NotAMessage, delay_refusal, end_with, send_headers
 from kvservice.grpc.front_context import UNAUTHENTICATED_MESSAGE_BYTES_MAX, FrontContext
 from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
-from replication.aio_reads import read_shielded
+from replication.aio_reads import shielded
 
 PUBLIC_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
 """The paths of the methods that need no credentials."""
@@ -272,7 +272,7 @@ def _short_request(handler: Any, message: bytes) -> Any:
 
 
 async def _read(context: CallContext) -> object:
-    return await (context.read() if isinstance(context, FrontContext) else read_shielded(context))
+    return await (context.read() if isinstance(context, FrontContext) else shielded(context.read()))
 
 
 async def _short_requests(handler: Any, context: CallContext) -> AsyncIterator[Any]:

@@ -132,6 +132,8 @@ async def test_waiting_long_http_requests_start_one_at_a_time(node, headers, chu
 
 
 async def test_request_that_has_arrived_and_waits_for_room_keeps_further_ones_from_arriving(node, monkeypatch):
+    # The message arrives at once, and the time for its turn is over right after that.
+    monkeypatch.setattr(request_memory, "shielded", lambda read: read)
     monkeypatch.setattr(request_memory, "TURN_SECONDS", 0)
     node.requests._user_turns_max = 1
     reads = []
