@@ -18,13 +18,13 @@ log = Log("forwarding")
 
 
 class ReplyTooLong(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
-    """The command ran, and its reply does not fit into a message."""
+    """The command ran, and its reply does not fit into a message or into the memory for client buffers."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "REPLY_TOO_LARGE"
     default_text = (
-        "the command was executed, but its reply is too long to be passed on by this node (output-buffer-bytes-max); "
-        "ask for less, or ask the leader"
+        "the command was executed, but its reply is too long to be passed on by this node "
+        "(output-buffer-bytes-max, process-memory-max); ask for less, or ask the leader"
     )
 
 

@@ -36,7 +36,6 @@ from functools import partial
 from typing import Final
 
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.forwarding.arriving_reply import ArrivingReply
 from kvservice.dispatch.forwarding.key_uses import take_uses
 from kvservice.dispatch.forwarding.pending_call import OLD_LEADER_SECONDS, Dial, Link, OldLink, PendingCall, arrival
 from kvservice.dispatch.forwarding.script_reads import ForwardedReads
@@ -295,8 +294,7 @@ class Forwarder:
                 has_returned = True
                 continue
             if answer.continues:
-                waiting.arriving = waiting.arriving or ArrivingReply(self.buffers, waiting.call.session.address)
-                waiting.arriving.add(answer.replies)
+                waiting.add_piece(answer.replies, self.buffers)
                 continue
             try:
                 replies, size_bytes = waiting.decode(answer.replies)

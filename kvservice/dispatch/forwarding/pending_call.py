@@ -11,6 +11,7 @@ from typing import Final, Protocol
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.forwarding.arriving_reply import ArrivingReply
 from kvservice.errors import NotAppliedError
+from kvservice.node.client_buffers import ClientBuffers
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_codec import decode_replies
@@ -111,6 +112,15 @@ class PendingCall:
         self.commands = encode_commands(call.admitted())
         if not self.commands:
             self.replies = call.with_refusals([])
+
+    def add_piece(self, piece: bytes, buffers: ClientBuffers) -> None:
+        """Keep a piece of a long reply, unless its client has gone. That must not cost other clients their room."""
+        session = self.call.session
+        self.arriving = self.arriving or ArrivingReply(buffers, session.address or "several clients")
+        if session.is_closed:
+            self.arriving.discard()
+        else:
+            self.arriving.add(piece)
 
     def decode(self, encoded: bytes) -> tuple[list[Reply], int]:
         """Return the replies that these bytes complete, and about their size. Raises RepliesDamaged. Hot path."""

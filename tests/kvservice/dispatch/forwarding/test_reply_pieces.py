@@ -72,6 +72,15 @@ def test_follower_without_room_for_long_reply_answers_with_error_and_passes_on_t
     assert follower.buffers.held_bytes == 0
 
 
+def test_pieces_of_reply_are_dropped_once_its_client_has_gone(follower):
+    link = follower.receive_three_pieces("GET long")
+    follower.client.close()
+    link.come_back()
+    assert follower.buffers.held_bytes == 0
+    follower.cluster.settle()
+    assert follower.node.replica.forwarder.calls_pending == 0
+
+
 @pytest.mark.parametrize("leader", ["n1", "n2", "n3"])
 def test_read_is_repeated_and_its_pieces_are_freed_when_stream_breaks_within_its_reply(follower, leader):
     follower.receive_three_pieces("GET long").cut()
