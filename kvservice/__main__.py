@@ -8,6 +8,8 @@ Guarantees: `redan serve` starts without typer and rich, and collects no garbage
 import gc
 import os
 import sys
+from contextlib import suppress
+from typing import NoReturn
 
 from kvservice.cli.early_signals import heed_early_signals, unblock_signals
 from kvservice.cli.standard_streams import open_missing_streams
@@ -39,9 +41,23 @@ def main() -> int:
     from kvservice.cli.program import run_command
 
     code = run_command(arguments)
+    if "obstore" in sys.modules:
+        _exit_without_finalization(code)
     # The interpreter would look through all objects for garbage as it ends, which takes a tenth of a second.
     gc.freeze()
     return code
+
+
+def _exit_without_finalization(code: int) -> NoReturn:
+    """End a process that has used S3.
+
+    A thread of the S3 library can still be returning from its last callback, and nothing can wait for that. If it takes
+    the GIL while the interpreter is finalized, it aborts the process (PyO3/pyo3-async-runtimes#40).
+    """
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError):
+            stream.flush()
+    os._exit(code)
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ def endpoint_of(node: NodeProcess, plane: str = "grpc") -> str:
 def back_up(target: object, node: NodeProcess, *options: str, code: int = 0) -> str:
     """Run `redan backup` as a process; return what it printed."""
     ended, said = NodeProcess.redan("backup", str(target), "--endpoint", endpoint_of(node), *options)
-    assert ended == code, said
+    assert ended == code, f"exit code {ended}: {said}"
     assert "Traceback" not in said
     return said
 

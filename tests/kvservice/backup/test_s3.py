@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import ssl
+import subprocess
+import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,10 +14,10 @@ import pytest
 
 from kvservice.backup.errors import UsageError
 from kvservice.backup.s3_settings import settings_of
-from tests.harness.backups import S3_PYTHON, back_up, listed, redan, restored, s3_server
+from tests.harness.backups import S3_PYTHON, back_up, endpoint_of, listed, redan, restored, s3_server
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import free_ports
-from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
 KEYS = {"AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": "secret-word"}
 
@@ -47,6 +49,35 @@ def s3(server: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> dict[str, str
     for name, value in server.items():
         monkeypatch.setenv(name, value + "\n")  # A Kubernetes Secret created with `echo` ends with a newline.
     return server
+
+
+WITH_SLOW_THREADS = """
+import asyncio, sys, time
+from kvservice.__main__ import main
+
+def wake_loop_slowly(*arguments, wake=asyncio.BaseEventLoop.call_soon_threadsafe, **options):
+    handle = wake(*arguments, **options)
+    if type(arguments[1]).__name__ == "CheckedCompletor":  # a callback of the S3 library
+        print("slow thread", flush=True)
+        time.sleep(1)
+    return handle
+
+class SlowFinalization:
+    def __del__(self, sleep=time.sleep):
+        sleep(2)
+
+asyncio.BaseEventLoop.call_soon_threadsafe, sys.slow = wake_loop_slowly, SlowFinalization()
+sys.exit(main())
+"""
+
+
+@pytest.mark.usefixtures("s3")
+def test_s3_backup_exits_with_success_although_a_thread_of_the_s3_library_is_still_running(tmp_path: Path) -> None:
+    with NodeProcess(tmp_path) as node:
+        arguments = ["backup", "s3://backups/slow", "--endpoint", endpoint_of(node)]
+        command = [sys.executable, "-c", WITH_SLOW_THREADS, *arguments]
+        ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert (ended.returncode, "slow thread" in ended.stdout, "restorable" in ended.stdout) == (0, True, True), ended
 
 
 @pytest.mark.usefixtures("s3")
