@@ -1,8 +1,8 @@
-"""The periodic work that changes a node's keys outside the log: it removes expired keys and shrinks the dicts of slots.
+"""The periodic work that changes a node's keys outside the log: it removes expired keys.
 
 Guarantees: nothing is changed while an entry is paused. Each call does bounded work, which grows while clients add
 expiry times faster than they are removed. No command but DBSIZE can observe when expired keys are removed.
-Leaves to the caller: calling ``expire`` and ``measure_memory`` ten times a second (process/housekeeping).
+Leaves to the caller: calling ``expire`` ten times a second (process/housekeeping).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class KeyUpkeep:
     def expire(self) -> None:
         """Advance the log's time if a key or field is due, and remove the keys that have expired by that time."""
         replica = self._replica
-        if not self._may_expire:
+        if not replica.may_expire():
             return
         if replica.machine.notifications.table.is_needed:
             replica.active_expiry.tick()
@@ -52,20 +52,6 @@ class KeyUpkeep:
         if not self._is_continuing:
             self._remove_expired()
         replica.field_expiry.tick()
-
-    def measure_memory(self) -> bool:
-        """Measure the next range of slots, and shrink their dicts if need be; return False if that must wait."""
-        machine = self._replica.machine
-        if not machine.is_paused:
-            machine.memory.refresh_range()
-        return not machine.is_paused
-
-    @property
-    def _may_expire(self) -> bool:
-        """Whether keys may be removed now. They may not while clients are paused, or an entry is half applied."""
-        replica = self._replica
-        is_paused = replica.pauses.is_paused or replica.machine.is_paused
-        return replica.status.refusal is None and replica.stats.is_expiring_actively and not is_paused
 
     def _move_time_if_due(self) -> None:
         """Propose an empty entry once an expiry time has passed by the wall clock, since only the log advances time."""
@@ -81,7 +67,7 @@ class KeyUpkeep:
         """Remove keys that have expired by log time, in slices. What does not fit continues in the next turn."""
         self._is_continuing = False
         # An entry may have paused since the last turn. A later tick then removes the rest.
-        if not self._may_expire:
+        if not self._replica.may_expire():
             return
         replica = self._replica
         machine = replica.machine

@@ -148,9 +148,7 @@ class Replica:
         self.this_node.count_blocking_keys = self.blocked.key_counts
         self.lock_calls = LockCalls(runner, status, ids, timers, client)
         self.active_expiry = ActiveExpiry(machine, status, timers, client)
-        self.field_expiry = FieldExpiry(
-            machine, status, timers, client, lambda: stats.is_expiring_actively and not self.pauses.is_paused
-        )
+        self.field_expiry = FieldExpiry(machine, status, timers, client, self.may_expire)
         LeaseExpiry(machine, status, timers, client)
         self._config_changed(frozenset())
 
@@ -300,6 +298,11 @@ class Replica:
 
         LeaderQuery(self.ids.next_session_id(), 0, answered).read(self.router)
         self.timers.after(CATCH_UP_RETRY_SECONDS, lambda: self._read_own_state(wait, tries - 1))
+
+    def may_expire(self) -> bool:
+        """Return whether expired keys and fields may be removed now: not during CLIENT PAUSE or a paused entry."""
+        is_paused = self.pauses.is_client_pause or self.machine.is_paused
+        return self.status.refusal is None and self.stats.is_expiring_actively and not is_paused
 
     def _reads_at_once(self, session: Session) -> bool:
         """Return whether a session may read this node's applied state without a ReadIndex round."""

@@ -63,7 +63,7 @@ class Housekeeping:
         self._clock_offset_s = 0.0
         """Wall clock minus the event loop's monotonic clock, at the last tick."""
         self.each_tick: list[Callable[[], None]] = []
-        """Further work of a tick: snapshots that are due, memory accounting."""
+        """Further work of a tick: snapshots that are due, memory accounting. It waits for a paused entry to end."""
         self.watch_memory: Callable[[], None] = lambda: None
         """Unlike those, it is also called while a script or a long command has paused, when the process grows most."""
         self.late: Callable[[float], None] = lambda _seconds: None
@@ -128,24 +128,31 @@ class Housekeeping:
         replica.stats.latency.note("aof-fsync-always", replica.this_node.wal_stats.take_longest_sync_seconds() * 1000)
         self._watch_clock(now_s)
         machine = replica.machine
-        self.upkeep.expire()
-        self._measure_memory(now_s)
+        gc_policy.allow_full(False)
+        machine.between_entries(self._work_between_entries)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
             replica.stats.sample(now_s, machine.memory.used_bytes)
         self.watch_memory()
-        gc_policy.allow_full(not machine.is_paused)
-        for act in () if machine.is_paused else self.each_tick:
-            act()
         if now_s >= self._idle_due_s:
             self._idle_due_s = now_s + IDLE_SECONDS
             self._listener.close_idle(now_s)
+
+    def _work_between_entries(self) -> None:
+        if self._timer is None:  # stopped while the entry was paused
+            return
+        gc_policy.allow_full(True)
+        self.upkeep.expire()
+        self._measure_memory(self._loop.time())
+        for act in self.each_tick:
+            act()
 
     def _measure_memory(self, now_s: float) -> None:
         """Measure one slot range per elapsed tick, until all have been measured since the last work."""
         ticks = max(1, min(REST_TICKS, round((now_s - self._measured_s) / TICK_SECONDS)))
         self._measured_s = now_s
         for _ in range(min(ticks, self._ranges_due)):
-            self._ranges_due -= self.upkeep.measure_memory()
+            self._replica.machine.memory.refresh_range()
+            self._ranges_due -= 1
 
     def _watch_clock(self, now_s: float) -> None:
         """Log a step of the wall clock, which makes keys expire that much earlier or later."""

@@ -165,7 +165,10 @@ class Mover:
         self._is_busy = False
         if table.plan is None or not replica.status.node.is_leader:
             self._show({})
-        elif replica.machine.is_paused or replica.status.refusal is not None:
+        elif replica.machine.is_paused:
+            self._is_busy = True
+            replica.machine.between_entries(partial(self._resume, self._attempt, self._step))
+        elif replica.status.refusal is not None:
             self._later(RETRY_SECONDS, self._step)
         elif table.outbox is not None:
             self._send(table.outbox, 0)

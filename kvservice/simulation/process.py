@@ -291,7 +291,7 @@ class Process:
     def _housekeep(self) -> None:
         self.world.clock.after(HOUSEKEEPING_US, self.host.enter, self, self._housekeep)
         self.state.housekeep()
-        self.snapshot_files.take_if_due()
+        self.machine.between_entries(self.snapshot_files.take_if_due)
 
     def soon(self, act: Callable[[], None]) -> None:
         """Schedule a call for the next event-loop iteration."""

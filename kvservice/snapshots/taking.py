@@ -23,7 +23,7 @@ from typing import Final, Protocol
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.observability.logs import Event, Log
-from kvservice.protocol.reply import OK, ErrorReply, Pending
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import SnapshotWalk
@@ -50,7 +50,6 @@ DOUBLINGS: Final = 4
 SLICE_KEYS: Final = 500
 PAUSE_SECONDS: Final = 0.001
 """Between slices, so that commands get the larger part of the loop."""
-POLL_SECONDS: Final = 0.01
 KEPT: Final = 2
 RETRY_SECONDS: Final = 10.0
 """After a failure, a snapshot that is needed for space starts no sooner than this after the last."""
@@ -211,15 +210,13 @@ class Snapshots:
             raise RequestError("a snapshot from the leader is being loaded")
         pending = Pending()
         self._waiting.append(pending)
-        self._start_between_entries()
+        self._machine.between_entries(self._start_requested)
         return pending
 
-    def _start_between_entries(self) -> None:
-        if self._machine.is_paused:
-            self._loop.call_later(PAUSE_SECONDS, self._start_between_entries)
-        elif self.is_suspended:
+    def _start_requested(self) -> None:
+        if self.is_suspended:
             self._answer(SnapshotFailed("snapshot failed: a snapshot from the leader is being loaded"))
-        elif self._writer is None:
+        elif self._writer is None and self._waiting:
             self._start()
 
     async def save_before_stop(self, seconds_max: float) -> None:
@@ -237,22 +234,22 @@ class Snapshots:
             self.abandon()
 
     def abandon(self) -> None:
-        """Give up the running snapshot, if there is one, because the node stops."""
+        """Give up the snapshot that is running or requested, because the node stops."""
         if self._writer is not None:
             log.warning(Event.SNAPSHOT_ABANDONED, index=self._index)
             self._machine.snapshot = self._walk = None
             self._writer.abort()
-            self._answer(SnapshotFailed("snapshot failed: the node is shutting down"))
+        self._answer(SnapshotFailed("snapshot failed: the node is shutting down"))
 
     async def save_now(self) -> bool:
         """Take a snapshot that starts after this call, even without changes; return whether it was written."""
-        while self.in_progress or self._machine.is_paused:  # noqa: ASYNC110 - both end by themselves
-            await asyncio.sleep(POLL_SECONDS)
+        while self.in_progress:
+            await self._until_idle()
         if self.is_suspended:
             return False
-        self._start()
-        await self._until_idle()
-        return self.last_ok
+        replies: asyncio.Queue[Reply] = asyncio.Queue()
+        self.save().then(replies.put_nowait)
+        return await replies.get() is OK
 
     async def _until_idle(self) -> None:
         if self.in_progress:

@@ -87,6 +87,7 @@ class Machine:
         self.speculations = Speculations(partial(self.follow, is_on=False))
         self.is_paused = False
         """Whether the entry at ``index`` is half applied (dispatch/slicing/long_entries)."""
+        self._after_entry: list[Callable[[], None]] = []
         self.index = 0
         """Index of the last applied entry."""
         self.term = 0
@@ -182,6 +183,21 @@ class Machine:
         self.is_paused, self.context.applying = is_paused, not is_paused
         for database in self.databases:
             database.saver = NO_CHANGES if is_paused else self._saver
+
+    def between_entries(self, act: Callable[[], None]) -> None:
+        """Call ``act`` now, or if an entry is paused, once when that has ended and before the next one begins.
+
+        Polling ``is_paused`` is no substitute: under a load of long writes, nearly every turn finds an entry paused.
+        """
+        if not self.is_paused:
+            act()
+        elif act not in self._after_entry:
+            self._after_entry.append(act)
+
+    def run_postponed(self) -> None:
+        """Call what ``between_entries`` has postponed during the entry that has just ended."""
+        while self._after_entry:
+            self._after_entry.pop(0)()
 
     def follow(self, watcher: KeyWatches[Database], *, is_on: bool) -> None:
         """Add or remove a node-local listener for key changes."""

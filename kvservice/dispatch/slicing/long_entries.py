@@ -2,7 +2,7 @@
 
 Between the slices the keys are half changed. Heartbeats, acknowledgements, probes, node commands and forwarding to
 the leader continue. Commands that would run on this node's keys are held (dispatch/pauses), the node applies no later
-entry, and code that starts a walk over the keys checks ``Machine.is_paused`` first.
+entry, and code that starts a walk over the keys goes through ``Machine.between_entries`` or checks ``is_paused``.
 
 Only a command with many elements pauses (keyspace/pausing). It announces its size before it changes anything
 (``Context.expect``). If it cannot pause where it runs, it runs again where it can: a read is attached to an entry, and
@@ -82,7 +82,11 @@ class LongEntries:
         if self._first_slice(work):
             yield from self._later_slices()
         else:
-            self.on_ended()
+            self._end()
+
+    def _end(self) -> None:
+        self._machine.run_postponed()
+        self.on_ended()
 
     def abandon(self) -> None:
         """Stop applying the entry. The machine must not be used again."""
@@ -118,4 +122,4 @@ class LongEntries:
             context.db, replies.left, replies.expects_long = db, reply_bytes_left, expects_long
             if not self._slices.resume():
                 break
-        self.on_ended()
+        self._end()

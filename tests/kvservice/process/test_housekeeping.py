@@ -13,8 +13,10 @@ from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
 from kvservice.process.housekeeping import REST_SECONDS, SETTLED_TICKS, TICK_SECONDS, Housekeeping
+from kvservice.protocol.encoding import encode_commands
 from persistence.wal_stats import WalStats
 from replication.core.messages import EntryKind
+from tests.kvservice.dispatch.slicing.long_work import NAMES, next_slices
 from tests.kvservice.fake_node import START_MS, FakeNode
 
 
@@ -151,7 +153,7 @@ def test_active_expiry_stops_while_node_is_paused_draining_or_disabled_by_debug(
     node = ticker.node
     node.run(node.peer(), "SET k v PX 100")
     if reason == "pause":
-        node.replica.pauses.is_paused = True
+        node.run(node.peer(), "CLIENT PAUSE 60000")
     elif reason == "debug":
         node.stats.is_expiring_actively = False
     else:
@@ -182,6 +184,52 @@ def test_active_expiry_removes_no_keys_while_log_entry_is_partially_applied(tick
     ticker.tick()
     node.turn()
     assert db.key_count == 0
+
+
+def begin_long_entries(node: FakeNode, count: int) -> None:
+    """Begin to apply entries that pause. As on a follower with a backlog, each begins when the one before it ends."""
+    runner = node.replica.runner
+    runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
+    node.ends_long_entries = False
+    for _ in range(count):
+        node.driver.propose(EntryKind.COMMANDS, encode_commands([f"SADD set {NAMES}".encode().split()]), None)
+    node.driver.applied = lambda: node.commit(min(1, len(node.driver.queued)))
+    node.commit(1)
+    assert node.machine.is_paused
+
+
+def test_background_tasks_run_once_between_consecutive_long_writes(ticker: Ticker) -> None:
+    machine, calls = ticker.node.machine, []
+    ticker.housekeeping.each_tick.append(lambda: calls.append((machine.index, machine.is_paused)))
+    begin_long_entries(ticker.node, 3)
+    while machine.is_paused:
+        ticker.tick()
+        next_slices(ticker.node)
+    assert calls == [(1, False), (2, False), (3, False)]
+
+
+def test_expired_keys_are_removed_between_consecutive_long_writes(ticker: Ticker) -> None:
+    node = ticker.node
+    node.run(node.peer(), "SET k v PX 100")
+    node.driver.now_ms += 200
+    begin_long_entries(node, 2)
+    while node.machine.index == 2:
+        assert node.stats.expired_keys == 0
+        ticker.tick()
+        next_slices(node)
+    assert node.machine.is_paused
+    assert node.stats.expired_keys == 1
+
+
+def test_background_tasks_postponed_by_long_write_do_not_run_after_shutdown_has_begun(ticker: Ticker) -> None:
+    calls = []
+    ticker.housekeeping.each_tick.append(lambda: calls.append("a"))
+    begin_long_entries(ticker.node, 1)
+    ticker.tick()
+    ticker.housekeeping.stop()
+    while ticker.node.machine.is_paused:
+        next_slices(ticker.node)
+    assert calls == []
 
 
 def test_debug_pause_cron_suspends_all_housekeeping(ticker: Ticker) -> None:

@@ -487,3 +487,17 @@ def test_incr_counts_stay_exact_when_slot_move_messages_are_lost_duplicated_or_l
         owner = shards[shards[0].table.plan.goal[slot_of(key.encode())]]
         assert owner.say(f"INCR {key}", f"STRLEN {{{key}}}padding") == [counts[key] + 1, 5000]
     assert sum(len(shard.content()) for shard in shards) == 2 * len(keys)
+
+
+def test_slot_move_begins_as_soon_as_a_long_write_has_ended():
+    shards = Shards()
+    shards.plan({SLOT: 1})
+    machine = shards[0].machine
+    machine.set_paused(True)
+    shards.start_movers()
+    shards[0].settle()
+    assert not shards.calls
+    machine.set_paused(False)
+    machine.run_postponed()
+    assert len(shards.calls) == 1
+    shards.finish()

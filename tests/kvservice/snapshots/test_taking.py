@@ -397,3 +397,31 @@ async def test_running_snapshot_gets_longer_time_slices_as_log_grows() -> None:
             node.write(f"SET k {'v' * 10_000}")
         await until(lambda pending=pending: pending.is_resolved)
     assert slices == [1, 2, 4] * 2
+
+
+@pytest.mark.parametrize("method", ["save_now", "save_before_stop"])
+async def test_snapshot_requested_during_long_write_starts_before_the_next_long_write(method: str) -> None:
+    node = FakeNode()
+    node.write("SET k v")
+    node.machine.set_paused(True)
+    snapshots = node.snapshots
+    saving = asyncio.create_task(
+        snapshots.save_now() if method == "save_now" else snapshots.save_before_stop(TIMEOUT_S)
+    )
+    await asyncio.sleep(0)
+    assert not node.is_saving()
+    node.machine.set_paused(False)
+    node.machine.run_postponed()
+    node.machine.set_paused(True)
+    assert node.is_saving()
+    await saving
+    assert node.indexes == [1]
+
+
+async def test_shutdown_snapshot_that_timed_out_during_long_write_does_not_start_later() -> None:
+    node = FakeNode()
+    node.machine.set_paused(True)
+    await node.snapshots.save_before_stop(0)
+    node.machine.set_paused(False)
+    node.machine.run_postponed()
+    assert not node.is_saving()
