@@ -3,6 +3,10 @@
 States: idle → scanning (SLICE_SECONDS per event-loop turn) → writing (the thread finishes the file) → idle. The slices
 get longer if the log grows so fast that the next snapshot would be due before this one ends.
 
+A command like ZUNIONSTORE takes a few bytes of log and may run for seconds, so the size of the log does not bound the
+time of a restart. An *early* snapshot is taken when the writes since the last one have run for too long. It neither
+postpones the next regular snapshot nor purges the log, which backups expect to find for as long as the settings say.
+
 Guarantees: a snapshot holds the state at one index, although commands continue (state_machine/snapshot saves a slot
 before it changes). The log is purged only up to the older of the two retained snapshots, so one damaged snapshot loses
 no data. A node that is short of space (cluster/disk_space) keeps only the newest, after it has verified it.
@@ -51,6 +55,12 @@ SLICE_KEYS: Final = 500
 PAUSE_SECONDS: Final = 0.001
 """Between slices, so that commands get the larger part of the loop."""
 KEPT: Final = 2
+REPLAY_BYTES_PER_SECOND: Final = 8 << 20
+"""Writes may run for a second for so many bytes of ``snapshot_every_bytes`` and of data before an early snapshot.
+
+Ordinary writes fill the log faster than this, and a snapshot saves data several times as fast.
+"""
+REPLAY_SECONDS_MIN: Final = 5.0
 RETRY_SECONDS: Final = 10.0
 """After a failure, a snapshot that is needed for space starts no sooner than this after the last."""
 
@@ -138,6 +148,11 @@ class Snapshots:
         self._key_changes = self._key_changes_at_last = machine.key_changes
         self._bytes_at_last = wal_stats.appended_bytes
         self._last_started = loop.time()
+        self._write_ns_at_last = machine.write_ns
+        self._is_early = False
+        """Whether the running snapshot is an early one."""
+        self._regular_indexes = 0, 0
+        """The indexes of the last two snapshots that were not early, the older first. Their files may be gone."""
         self.last_saved_s = int(time())
         self.last_ok = True
         self.last_seconds = -1.0
@@ -186,6 +201,8 @@ class Snapshots:
     def loaded(self, index: int) -> None:
         """Note that the state is that of a snapshot which this process has not taken."""
         self.last_index = index
+        self._regular_indexes = index, index
+        self._write_ns_at_last = self._machine.write_ns
         self.memory_bytes_at_last = self._machine.memory.used_bytes
         self._loads += 1
 
@@ -201,6 +218,13 @@ class Snapshots:
         for_space = self.is_needed_for_space and (self.last_ok or seconds >= RETRY_SECONDS)
         if by_bytes or by_time or for_space:
             self._start()
+        elif config.snapshot_every_bytes and self.changes_since_last and self._is_replay_too_long():
+            self._start(is_early=True)
+
+    def _is_replay_too_long(self) -> bool:
+        size_bytes = self._config.snapshot_every_bytes + self._machine.memory.used_bytes
+        seconds_max = max(REPLAY_SECONDS_MIN, size_bytes / REPLAY_BYTES_PER_SECOND)
+        return (self._machine.write_ns - self._write_ns_at_last) / 1e9 >= seconds_max
 
     def save(self) -> Pending:
         """Start a snapshot; the reply is OK or the error. Raises RequestError while one is being written."""
@@ -257,11 +281,13 @@ class Snapshots:
             self._when_idle.append(idle.set)
             await idle.wait()
 
-    def _start(self) -> None:
+    def _start(self, *, is_early: bool = False) -> None:
         machine = self._machine
         self._started = perf_counter()
-        self._last_started = self._loop.time()
-        self._bytes_at_last = self._wal_stats.appended_bytes
+        self._write_ns_at_last, self._is_early = machine.write_ns, is_early
+        if not is_early:
+            self._last_started = self._loop.time()
+            self._bytes_at_last = self._wal_stats.appended_bytes
         self._index = machine.index
         self._changes = machine.changes
         self._key_changes = machine.key_changes
@@ -334,9 +360,14 @@ class Snapshots:
                 before_index = await asyncio.to_thread(self._remove_superseded)
                 # A repair may have replaced the snapshots by an older one meanwhile.
                 if loads == self._loads and not self.is_suspended:
-                    self._node.purge(before_index, self.log_room_bytes)
+                    self._purge_log(before_index)
         finally:
             self._is_trimming = False
+
+    def _purge_log(self, before_index: int) -> None:
+        if not self.keeps_one:
+            before_index = min(before_index, self._regular_indexes[0] + 1)
+        self._node.purge(before_index, self.log_room_bytes)
 
     def _remove_superseded(self) -> int:
         """Delete snapshots; return the index before which the rest needs no log. Blocks; raises StorageError."""
@@ -395,7 +426,9 @@ class Snapshots:
         self.last_ok = True
         self.taken += 1
         log.info(Event.SNAPSHOT_FINISHED, index=self._index, bytes=self.last_bytes, seconds=round(self.last_seconds, 3))
-        self._node.purge(before_index, self.log_room_bytes)
+        if not self._is_early:
+            self._regular_indexes = self._regular_indexes[1], self.last_index
+        self._purge_log(before_index)
         self._answer(None)
 
     def _failed(self, error: StorageError) -> None:

@@ -96,6 +96,11 @@ class Machine:
         """The feature level that other members have reported; this node may not have applied that entry yet."""
         self.changes = 0
         """Entries with writes applied so far; the caller of ``begin_entry`` counts them."""
+        self.write_ns = 0
+        """The time that this process has spent running writes, which is about what replaying them would take.
+
+        dispatch adds that of entries, and of the writes that run ahead of their entry: speculatively, or in scripts.
+        """
         self.configuration = b""
         """Members as of the last applied entry, encoded (replication/core/membership); empty before any is known."""
         self._payload = b""

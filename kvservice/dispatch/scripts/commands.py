@@ -345,11 +345,15 @@ class ScriptCommands:
             self._usages[spec] = _Usage(spec)
         return self._usages[spec]
 
-    def update_statistics(self) -> None:
-        """Add the commands that have run since the last call."""
+    def update_statistics(self) -> int:
+        """Add the commands that have run since the last call; return the nanoseconds that the writes took."""
+        write_ns = 0
         if self._plain_calls is not None:
             self._plain_calls.update_usages()
         for usage in self._used:
             self._stats.ran(usage.spec, usage.calls, usage.spent_ns, usage.spent_ns // usage.calls // 1000)
+            if usage.spec.is_write:
+                write_ns += usage.spent_ns
             usage.calls = usage.spent_ns = 0
         self._used.clear()
+        return write_ns

@@ -232,7 +232,7 @@ class ScriptScheduler:
         with self._draft.open():
             self._until_ns = perf_counter_ns() + length_ns
             is_paused = go_on()
-        self._runs.commands.update_statistics()
+        self._runner.machine.write_ns += self._runs.commands.update_statistics()
         if not is_paused:
             self._finish(batch)
             return False

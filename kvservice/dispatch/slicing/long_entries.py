@@ -65,9 +65,12 @@ class LongEntries:
         return True
 
     def _first_slice(self, work: Callable[[], None]) -> bool:
-        self._first_until_ns = perf_counter_ns() + self.first_slice_ns
+        started_ns = perf_counter_ns()
+        self._first_until_ns = started_ns + self.first_slice_ns
         self.is_long = False
-        if not self._slices.begin(work):
+        is_paused = self._slices.begin(work)
+        self._machine.write_ns += perf_counter_ns() - started_ns
+        if not is_paused:
             return False
         self._first_until_ns = None
         return True
@@ -120,6 +123,9 @@ class LongEntries:
             machine.set_paused(False)
             machine.begin_read(0)
             context.db, replies.left, replies.expects_long = db, reply_bytes_left, expects_long
-            if not self._slices.resume():
+            started_ns = perf_counter_ns()
+            is_paused = self._slices.resume()
+            machine.write_ns += perf_counter_ns() - started_ns
+            if not is_paused:
                 break
         self._end()

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from time import perf_counter_ns
 from typing import Final
 
 from kvservice.commands.internal import request_ids
@@ -77,7 +78,7 @@ class Speculator:
         speculation = Speculation(self._machine.context, session.db, spec, args, session.id)
         slices = Sliced(self._scheduler.is_over)
         self._scheduler.begin_first_slice()
-        if not slices.begin(partial(speculation.run, self._machine.delegate)):
+        if not self._run_slice(partial(slices.begin, partial(speculation.run, self._machine.delegate))):
             return False
         if session.pending:
             # The client's earlier commands may change the keys. Their replies release it, and it tries again.
@@ -89,6 +90,12 @@ class Speculator:
         self._scheduler.add(self, self._later_slices(speculation, slices, session))
         return True
 
+    def _run_slice(self, run: Callable[[], bool]) -> bool:
+        started_ns = perf_counter_ns()
+        is_paused = run()
+        self._machine.write_ns += perf_counter_ns() - started_ns
+        return is_paused
+
     def _later_slices(self, speculation: Speculation, slices: Sliced, session: Session) -> Task:
         machine = self._machine
         while True:
@@ -96,7 +103,7 @@ class Speculator:
                 yield POLL_SECONDS
             is_wanted = not (session.is_closed or self._is_forwarding() or self._is_refusing())
             machine.begin_read(0)
-            if not (is_wanted and speculation.is_valid and slices.resume()):
+            if not (is_wanted and speculation.is_valid and self._run_slice(slices.resume)):
                 break
             yield None
         slices.abandon()

@@ -425,3 +425,47 @@ async def test_shutdown_snapshot_that_timed_out_during_long_write_does_not_start
     node.machine.set_paused(False)
     node.machine.run_postponed()
     assert not node.is_saving()
+
+
+async def snapshot_follows_write(node: FakeNode, seconds: int, value_bytes: int = 1) -> bool:
+    """Apply a write that seems to have run for so long; return whether that led to a snapshot."""
+    node.write(f"SET k {'v' * value_bytes}")
+    node.machine.write_ns += seconds * 10**9
+    node.snapshots.start_if_due()
+    has_started = node.is_saving()
+    await until(lambda: not node.is_saving())
+    return has_started
+
+
+async def test_snapshot_starts_whenever_writes_have_run_for_too_long() -> None:
+    node = FakeNode()
+    assert [await snapshot_follows_write(node, 20) for _ in range(4)] == [False, True, False, True]
+
+
+async def test_larger_dataset_allows_writes_to_run_longer_between_snapshots() -> None:
+    node = FakeNode()
+    node.write(*(f"SETRANGE k{number} {8 << 20} v" for number in range(16)))
+    assert [await snapshot_follows_write(node, 36) for _ in range(2)] == [False, True]
+
+
+async def test_slow_writes_cause_no_snapshot_if_snapshot_every_bytes_is_zero() -> None:
+    assert not await snapshot_follows_write(FakeNode(snapshot_every_bytes=0), 1000)
+
+
+async def test_snapshots_caused_by_slow_writes_do_not_change_how_much_log_is_kept() -> None:
+    slow, fast = (FakeNode(snapshot_every_bytes=400_000) for _ in range(2))
+    for _ in range(20):
+        assert await snapshot_follows_write(slow, 60, 70_000)
+        await snapshot_follows_write(fast, 0, 70_000)
+        await slow.snapshots.trim()
+        assert slow.wal.first_index == fast.wal.first_index
+    assert slow.wal.first_index > 1
+    assert (slow.indexes, fast.indexes) == ([20, 19], [18, 12])
+
+
+async def test_snapshot_caused_by_slow_writes_purges_log_if_disk_is_nearly_full() -> None:
+    node = FakeNode()
+    node.snapshots.keeps_one = True
+    for _ in range(4):
+        assert await snapshot_follows_write(node, 60, 70_000)
+    assert node.wal.first_index >= 3
