@@ -4,6 +4,7 @@ Guarantees: only files named like snapshots are touched, and the newest snapshot
 Leaves to the caller: verifying their content (`persistence.snapshot`).
 """
 
+from collections.abc import Container
 from pathlib import Path
 from typing import NamedTuple
 
@@ -45,18 +46,27 @@ def remove_temporaries(directory: Path, disk: Disk) -> int:
     return len(leftovers)
 
 
-def purge_snapshots(directory: Path, disk: Disk, *, applied_index: int, log_base_index: int, keep: int = 2) -> int:
+def purge_snapshots(
+    directory: Path, disk: Disk, *, applied_index: int, log_base_index: int, keep: int = 2, early: Container[int] = ()
+) -> int:
     """Remove superseded snapshots; return the index before which the others need no log. Raises `DiskFailed`.
 
     A snapshot is superseded by ``keep`` newer ones, or by one if the log, which has the entries after
     ``log_base_index``, does not reach back to it. One beyond ``applied_index`` is yet to be loaded, and does not count.
+
+    Those with an index in ``early`` only shorten a restart. They supersede no regular snapshot, and any newer one
+    supersedes them. That does not apply if only one is kept, or if the state could not be rebuilt without them.
     """
     assert keep >= 1, "the last snapshot may be all there is"
     snapshots = [file for file in list_snapshots(directory, disk) if file.last_index <= applied_index]
-    kept = snapshots[:1] + [file for file in snapshots[1:keep] if file.last_index + 1 >= log_base_index]
-    for snapshot in reversed(snapshots[len(kept) :]):
+    regular = [file for file in snapshots if file.last_index not in early]
+    if keep == 1 or (regular[0].last_index if regular else 0) < log_base_index:
+        regular = snapshots
+    kept = regular[:1] + [file for file in regular[1:keep] if file.last_index + 1 >= log_base_index]
+    superseded = [file for file in snapshots[1:] if file not in kept]
+    for snapshot in reversed(superseded):
         disk.unlink(snapshot.path)
-    if len(snapshots) > len(kept):
+    if superseded:
         disk.fsync_dir(directory)
     if len(kept) > 1:
         return kept[-1].last_index + 1

@@ -143,7 +143,7 @@ class FileWatch:
         try:
             serving_node(replica)
             async with asyncio.timeout(PAUSED_SECONDS_MAX):
-                while machine.is_paused:  # noqa: ASYNC110 - there is no event for the end of an entry
+                while machine.is_paused:  # noqa: ASYNC110 - the node has stopped, so no other entry follows
                     await asyncio.sleep(PAUSE_SECONDS)
             folder = self._directory.path / f"rescued-{machine.index}"
             await self._write(replica, folder)

@@ -183,8 +183,10 @@ class SimulatedSnapshots:
     def _trim(self) -> None:
         node, applied_index = self._process.node, self._process.machine.index
         self._is_trim_due = False
+        # No run may depend on a real clock, so where entries pause, the index decides which snapshots are early.
+        early = range(0, applied_index + 1, 3) if self._world.entry_pause_us else ()
         before_index = purge_snapshots(
-            self._directory, self._host.disk, applied_index=applied_index, log_base_index=node.base_index
+            self._directory, self._host.disk, applied_index=applied_index, log_base_index=node.base_index, early=early
         )
         node.purge(before_index, self._world.log_room_bytes)
 

@@ -4,11 +4,11 @@ States: idle → scanning (SLICE_SECONDS per event-loop turn) → writing (the t
 get longer if the log grows so fast that the next snapshot would be due before this one ends.
 
 A command like ZUNIONSTORE takes a few bytes of log and may run for seconds, so the size of the log does not bound the
-time of a restart. An *early* snapshot is taken when the writes since the last one have run for too long. It neither
-postpones the next regular snapshot nor purges the log, which backups expect to find for as long as the settings say.
+time of a restart. An *early* snapshot is taken when the writes since the last one have run for too long. It is kept
+beside the regular ones and does not postpone the next, so backups and restores reach as far back as the settings say.
 
 Guarantees: a snapshot holds the state at one index, although commands continue (state_machine/snapshot saves a slot
-before it changes). The log is purged only up to the older of the two retained snapshots, so one damaged snapshot loses
+before it changes). The log is purged only up to the older of the two regular snapshots, so one damaged snapshot loses
 no data. A node that is short of space (cluster/disk_space) keeps only the newest, after it has verified it.
 Leaves to the caller: loading (snapshots/replay).
 Reference: Raft thesis, section 5.1.
@@ -58,7 +58,7 @@ KEPT: Final = 2
 REPLAY_BYTES_PER_SECOND: Final = 8 << 20
 """Writes may run for a second for so many bytes of ``snapshot_every_bytes`` and of data before an early snapshot.
 
-Ordinary writes fill the log faster than this, and a snapshot saves data several times as fast.
+A snapshot saves data several times as fast, so early snapshots cost a fraction of the writes that cause them.
 """
 REPLAY_SECONDS_MIN: Final = 5.0
 RETRY_SECONDS: Final = 10.0
@@ -88,6 +88,10 @@ class LogOwner(Protocol):
     @property
     def base_index(self) -> int:
         """The index after which the log has all entries."""
+
+    @property
+    def has_newer_snapshot(self) -> bool:
+        """Whether a snapshot from the leader is about to replace the state."""
 
     def purge(self, before_index: int, room_bytes: int) -> None:
         """Purge the log before an index that snapshots cover, except for up to ``room_bytes`` that peers need."""
@@ -149,10 +153,8 @@ class Snapshots:
         self._bytes_at_last = wal_stats.appended_bytes
         self._last_started = loop.time()
         self._write_ns_at_last = machine.write_ns
-        self._is_early = False
-        """Whether the running snapshot is an early one."""
-        self._regular_indexes = 0, 0
-        """The indexes of the last two snapshots that were not early, the older first. Their files may be gone."""
+        self._early = frozenset(file.last_index for file in list_snapshots(directory, disk)[:-KEPT])
+        """The indexes of early snapshots. No file says which it is, so at startup the oldest count as regular."""
         self.last_saved_s = int(time())
         self.last_ok = True
         self.last_seconds = -1.0
@@ -201,14 +203,14 @@ class Snapshots:
     def loaded(self, index: int) -> None:
         """Note that the state is that of a snapshot which this process has not taken."""
         self.last_index = index
-        self._regular_indexes = index, index
         self._write_ns_at_last = self._machine.write_ns
         self.memory_bytes_at_last = self._machine.memory.used_bytes
         self._loads += 1
 
     def start_if_due(self) -> None:
         """Start a snapshot if enough log or time has gone by; call about ten times a second, between entries."""
-        if not self.can_start:
+        # A snapshot would keep the old keys in memory while the leader's are loaded.
+        if not self.can_start or self._node.has_newer_snapshot:
             return
         config = self._config
         grown = self._wal_stats.appended_bytes - self._bytes_at_last
@@ -284,8 +286,11 @@ class Snapshots:
     def _start(self, *, is_early: bool = False) -> None:
         machine = self._machine
         self._started = perf_counter()
-        self._write_ns_at_last, self._is_early = machine.write_ns, is_early
-        if not is_early:
+        self._write_ns_at_last = machine.write_ns
+        if is_early:
+            self._early |= {machine.index}
+        else:
+            self._early -= {machine.index}
             self._last_started = self._loop.time()
             self._bytes_at_last = self._wal_stats.appended_bytes
         self._index = machine.index
@@ -360,14 +365,9 @@ class Snapshots:
                 before_index = await asyncio.to_thread(self._remove_superseded)
                 # A repair may have replaced the snapshots by an older one meanwhile.
                 if loads == self._loads and not self.is_suspended:
-                    self._purge_log(before_index)
+                    self._node.purge(before_index, self.log_room_bytes)
         finally:
             self._is_trimming = False
-
-    def _purge_log(self, before_index: int) -> None:
-        if not self.keeps_one:
-            before_index = min(before_index, self._regular_indexes[0] + 1)
-        self._node.purge(before_index, self.log_room_bytes)
 
     def _remove_superseded(self) -> int:
         """Delete snapshots; return the index before which the rest needs no log. Blocks; raises StorageError."""
@@ -380,7 +380,12 @@ class Snapshots:
             else:
                 self._verified = None
             return purge_snapshots(
-                self._directory, self._disk, applied_index=index, log_base_index=base_index, keep=keep
+                self._directory,
+                self._disk,
+                applied_index=index,
+                log_base_index=base_index,
+                keep=keep,
+                early=self._early,
             )
 
     def _is_intact(self, path: Path) -> bool:
@@ -426,9 +431,8 @@ class Snapshots:
         self.last_ok = True
         self.taken += 1
         log.info(Event.SNAPSHOT_FINISHED, index=self._index, bytes=self.last_bytes, seconds=round(self.last_seconds, 3))
-        if not self._is_early:
-            self._regular_indexes = self._regular_indexes[1], self.last_index
-        self._purge_log(before_index)
+        self._early &= {self._index}
+        self._node.purge(before_index, self.log_room_bytes)
         self._answer(None)
 
     def _failed(self, error: StorageError) -> None:

@@ -48,8 +48,12 @@ class FakeNode:
         self.wal, _ = Wal.open(DATA / "wal", self.disk, WalOptions(segment_bytes=64 * 1024), salt=b"saltsalt")
         self.storage = Storage(self.wal)
         self.loop = asyncio.get_running_loop()
-        node = Mock(keeps_log=False, base_index=0, purge=lambda index, _room_bytes: self.storage.purge(index))
-        self.snapshots = Snapshots(SNAPSHOTS, self.disk, self.config, self.machine, node, self.wal.stats, self.loop)
+        self.driver = Mock(keeps_log=False, base_index=0, has_newer_snapshot=False)
+        self.driver.purge = lambda index, _room_bytes: self.storage.purge(index)
+        self.snapshots = self.new_snapshots()
+
+    def new_snapshots(self) -> Snapshots:
+        return Snapshots(SNAPSHOTS, self.disk, self.config, self.machine, self.driver, self.wal.stats, self.loop)
 
     def write(self, *lines: str) -> None:
         """Put one entry into the log and apply it."""
@@ -452,7 +456,7 @@ async def test_slow_writes_cause_no_snapshot_if_snapshot_every_bytes_is_zero() -
     assert not await snapshot_follows_write(FakeNode(snapshot_every_bytes=0), 1000)
 
 
-async def test_snapshots_caused_by_slow_writes_do_not_change_how_much_log_is_kept() -> None:
+async def test_snapshots_caused_by_slow_writes_replace_no_regular_snapshot_and_purge_no_log() -> None:
     slow, fast = (FakeNode(snapshot_every_bytes=400_000) for _ in range(2))
     for _ in range(20):
         assert await snapshot_follows_write(slow, 60, 70_000)
@@ -460,7 +464,19 @@ async def test_snapshots_caused_by_slow_writes_do_not_change_how_much_log_is_kep
         await slow.snapshots.trim()
         assert slow.wal.first_index == fast.wal.first_index
     assert slow.wal.first_index > 1
-    assert (slow.indexes, fast.indexes) == ([20, 19], [18, 12])
+    assert (slow.indexes, fast.indexes) == ([20, 18, 12], [18, 12])
+
+    slow.snapshots = slow.new_snapshots()
+    slow.snapshots.loaded(20)
+    await slow.snapshots.trim()
+    assert await snapshot_follows_write(slow, 60)
+    assert (slow.indexes, slow.wal.first_index) == ([21, 18, 12], fast.wal.first_index), "also after a restart"
+
+
+async def test_no_snapshot_starts_while_one_from_the_leader_waits_to_be_loaded() -> None:
+    node = FakeNode(snapshot_every_bytes=1)
+    node.driver.has_newer_snapshot = True
+    assert not await snapshot_follows_write(node, 60)
 
 
 async def test_snapshot_caused_by_slow_writes_purges_log_if_disk_is_nearly_full() -> None:
@@ -469,3 +485,9 @@ async def test_snapshot_caused_by_slow_writes_purges_log_if_disk_is_nearly_full(
     for _ in range(4):
         assert await snapshot_follows_write(node, 60, 70_000)
     assert node.wal.first_index >= 3
+    assert node.indexes == [4]
+
+    node.snapshots.keeps_one, node.driver.base_index = False, 3
+    for _ in range(2):
+        assert await snapshot_follows_write(node, 60)
+    assert node.indexes == [6, 4], "with room again, a second snapshot stays in case the newest is damaged"
