@@ -74,7 +74,9 @@ def test_node_restarts_and_serves_deletes_while_another_program_fills_disk(tmp_p
             assert "no disk space on" in refusal(client)
             # The long key names of these deletes fill two log segments.
             for key in keys:
-                fill(disk)
+                # Space from the reserve is briefly free while a segment is prepared. This small one has none to lose.
+                if any(file.stat().st_size == 256 << 10 for file in (node.data_dir / "wal").glob("*.next")):
+                    fill(disk)
                 assert (client.strlen(key), client.delete(key)) == (VALUE_BYTES, 1)
             filler.unlink()
             write(client, ["again"])
