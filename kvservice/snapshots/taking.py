@@ -58,7 +58,7 @@ KEPT: Final = 2
 REPLAY_BYTES_PER_SECOND: Final = 8 << 20
 """Writes may run for a second for so many bytes of ``snapshot_every_bytes`` and of data before an early snapshot.
 
-A snapshot saves data several times as fast, so early snapshots cost a fraction of the writes that cause them.
+The data counts because a snapshot of more data costs more, and should therefore be taken less often.
 """
 REPLAY_SECONDS_MIN: Final = 5.0
 RETRY_SECONDS: Final = 10.0
