@@ -320,6 +320,8 @@ async def test_low_disk_space_deletes_older_snapshot_only_if_newer_is_intact(is_
         node.disk.flip(newest, len(node.disk.content(newest)) - 10)
     node.snapshots.keeps_one = True
     await node.snapshots.trim()
+    # The report is a callback. On Python 3.14, awaiting a thread that has already finished runs no callbacks.
+    await asyncio.sleep(0)
     assert (node.indexes, reported) == (([40, 20], [newest]) if is_damaged else ([40], []))
     assert (node.wal.first_index <= 21) == is_damaged
     assert (await node.loaded()).index == node.indexes[-1]
