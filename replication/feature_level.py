@@ -12,15 +12,17 @@ the first version that can. A cluster uses it only once every member has announc
    long strings in pieces in snapshots and parcels, and further corrections.
 5. Owners of leases and request ids, commands above 33 MiB, the record of an import, and the release of all held expiry
    times of a slot in one entry.
+6. Popped elements are kept until their node has confirmed their delivery, or is treated as failed.
 """
 
 from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
-NEWEST_LEVEL: Final = 5
+NEWEST_LEVEL: Final = 6
 """What this version can read."""
 LEVEL_3: Final = 3
 LEVEL_4: Final = 4
 LEVEL_5: Final = 5
+LEVEL_6: Final = 6
 """An entry is applied with the corrections of a level only if the log had reached that level before it."""

@@ -25,7 +25,7 @@ from tests.harness.process import NodeProcess
 
 HERE: Final = Path(__file__).resolve().parent
 RELEASES: Final = tuple(sorted(path.parent for path in HERE.glob("*/expected.json")))
-LEVELS: Final = {"7aa5e95": 1, "b11048f": 2, "1d930c6": 3, "9c89d4b": 4}
+LEVELS: Final = {"7aa5e95": 1, "b11048f": 2, "1d930c6": 3, "9c89d4b": 4, "510fe46": 5}
 """The feature level of each release, oldest first."""
 LATEST: Final = [*LEVELS][-1]
 NO_DEADLINE: Final = -1
