@@ -294,7 +294,7 @@ class NoLeader(NotAppliedError):
 
 
 class CutOff(NoLeader):
-    """No leader has been known for some seconds. Other nodes may have one."""
+    """For some seconds this node has known no leader, or has been behind it. Other nodes may serve."""
 
     closes_connection = True
     default_text = "The cluster has no leader, or this node is cut off from it; connect to another node"

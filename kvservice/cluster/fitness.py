@@ -136,6 +136,11 @@ class Fitness:
         """Whether this node gave up the leadership because of slowness within QUIET_MS."""
         return self._now_ms() < self._quiet_until_ms
 
+    def is_leader_stalled(self) -> bool:
+        """Return whether another node leads, and has lately reported that its entries do not commit."""
+        checks, condition = self._peers.get(self._raft.leader or "", (0, None))
+        return condition is not None and condition.is_stalled and self._checks - checks <= SILENT_CHECKS
+
     def condition(self) -> bytes:
         """Return this node's condition, to be sent now."""
         now_ms = self._now_ms()
@@ -174,7 +179,7 @@ class Fitness:
             is_able = self._is_majority(with_disks & {raft.name, *self._peers})
             if node.progress_age_ms >= (STALLED_MS if is_able else HUNG_MS):
                 self._stall()
-        elif self._own.is_disk_hung or (raft.leader in voters and voters[raft.leader].is_stalled):
+        elif self._own.is_disk_hung or self.is_leader_stalled():
             self._replica.forwarder.stop_waiting_for_log()
         self._committed = node.commit_index
 

@@ -31,7 +31,7 @@ from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.promotion import Promotion
-from kvservice.cluster.readiness import AWAITING_PROMOTION, reasons_of
+from kvservice.cluster.readiness import AWAITING_PROMOTION, CATCHING_UP, reasons_of
 from kvservice.cluster.removal import Removal
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_transfers import RepairTransfers
@@ -131,7 +131,7 @@ class RaftGroup:
         self._busy_peers = BusyPeers(self._spawn)
         self._address_updater = AddressUpdater(members, peers.reached)
         self._removal = Removal(replica.status, members, lambda: self._spawn(self._ask_whether_removed()))
-        self._cut_off = CutOffDetector(replica.status, config)
+        self._cut_off = CutOffDetector(replica, lambda: self._fitness.is_leader_stalled())
         self._loader = StateLoader(
             Opening(config, directory, disk),
             replica,
@@ -281,6 +281,8 @@ class RaftGroup:
     def reasons_not_ready(self) -> list[str]:
         """Return why clients should not be sent here, once the log is read; empty when they should."""
         reasons = reasons_of(self.node)
+        if not reasons and self._replica.status.is_cut_off:
+            reasons.append(CATCHING_UP)
         if self._replica.divergence.refusal is not None:
             reasons.append("diverged")
         if self._removal.is_removed or (self._members.cluster_id and self._members.name not in self._members):
@@ -311,7 +313,7 @@ class RaftGroup:
         for peer in node.raft.overdue_peers():
             self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
         self._removal.passed(node, ticks)
-        self._cut_off.passed(ticks)
+        self._cut_off.passed(node, ticks)
         self._loader.containment.hand_over()
         if self._is_quarantined and not node.raft.is_quarantined:
             self._is_quarantined = False

@@ -26,6 +26,7 @@ from kvservice.dispatch.clients.multi import Transactions
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.deferred import answered_instead
 from kvservice.dispatch.entry_sizes import too_long
+from kvservice.dispatch.internal_client import InternalSession
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.plain_port import refusal_on_plain_port
 from kvservice.dispatch.replica import Replica
@@ -124,8 +125,7 @@ class Admitter:
             elif session.routing is Routing.RELAYED and replica.connections.has_other_shards:
                 # The owner of the slot admits the command again, and makes the other checks by its own state.
                 return error
-        # The node's own commands keep waiting for a leader: refused at once, their retries would never pause.
-        if error is None and status.is_cut_off and (session.is_connection or session.routing is not Routing.LOCAL):
+        if error is None and status.is_cut_off and _is_sent_away(session, spec):
             error = CutOff() if self.needs_leader(session, spec) else None
         if error is None and spec.needs_leader:
             error = too_long(spec, args, replica.config, replica.machine.level, is_alone=status.node.is_sole_voter)
@@ -216,3 +216,12 @@ class Admitter:
         """Log a bug that occurred before a command ran, and return the error for its client."""
         self._replica.machine.on_defect(spec, error)
         return InternalError.not_applied(spec, error)
+
+
+def _is_sent_away(session: Session, spec: CommandSpec) -> bool:
+    """Return whether a node that is cut off refuses a command of this session if the command needs the leader."""
+    if session.is_proxy:
+        # The node of another shard moves its link elsewhere by itself. Until then, only a wait would never end.
+        return spec.blocking is not None
+    # The node's own commands go on. They put back the elements of the clients that it has sent away.
+    return session.is_connection or (session.routing is not Routing.LOCAL and not isinstance(session, InternalSession))

@@ -176,12 +176,13 @@ class CommandBatch(Protocol):
     """Whether the commands of all sessions have been run or handed back."""
 
     def run(
-        self, databases: list[Database], now_ms: int, stamp_ms: int, wall_clock_ms: int
+        self, databases: list[Database], now_ms: int, stamp_ms: int, wall_clock_ms: int, until_ns: int
     ) -> tuple[list[tuple[Session, bytes]], list[Session]]:
         """Run the commands and answer them.
 
         Return the commands that could not take the fast path, as (session, RESP), and the sessions that count this
         batch as pending. A batch with writes stops at the first session with such a command; the next ``run`` goes on.
+        From ``until_ns`` on it also stops by itself, and commands that may be slow do not take the fast path.
         """
 
     def unfold(self) -> list[tuple[Session, bytes]]:

@@ -17,7 +17,9 @@ from kvservice.dispatch.batch import CommandBatch
 from kvservice.dispatch.command_meter import CommandMeter
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.dispatch.slicing.long_replies import encode_ahead
+from kvservice.dispatch.slicing.turn_budget import TurnBudget
 from kvservice.dispatch.unfolding import unfolded
+from kvservice.keyspace.pausing import pause
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Encoded, Reply
@@ -41,6 +43,7 @@ class CommandBatchRunner:
         wall_clock_ms: Callable[[], int],
         meter: CommandMeter,
         long_entries: LongEntries,
+        turn: TurnBudget,
         deliver: Callable[[Session, int, list[CommandSpec], list[Args], list[Reply]], None],
     ) -> None:
         self.read_again: Callable[[Session, bytes], None] = _unexpected
@@ -50,6 +53,7 @@ class CommandBatchRunner:
         self._wall_clock_ms = wall_clock_ms
         self._meter = meter
         self._long_entries = long_entries
+        self._turn = turn
         self._deliver = deliver
         by_name = machine.table.by_name
         self.specs = [by_name[name] for name in NAMES if name in by_name]
@@ -60,10 +64,11 @@ class CommandBatchRunner:
         """Run a batch of the entry that is being applied. Hot path."""
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
-        while not batch.has_run:
+        while True:
             started_ns = perf_counter_ns()
+            until_ns = started_ns + self._turn.budget_ns
             self._long_entries.is_in_batch = True
-            rest, counted = batch.run(machine.databases, stamp_ms, stamp_ms, self._wall_clock_ms())
+            rest, counted = batch.run(machine.databases, stamp_ms, stamp_ms, self._wall_clock_ms(), until_ns)
             self._long_entries.is_in_batch = False
             self._count_batch(batch, started_ns)
             # The commands of any of these clients may pause, and what the others send meanwhile must wait too.
@@ -75,6 +80,9 @@ class CommandBatchRunner:
             if batch.answers:
                 machine.digests.answered(batch.answers)
             _end_for(counted)
+            if batch.has_run:
+                return
+            pause()
 
     def _run_in_python(self, session: Session, text: bytes, batch: CommandBatch) -> None:
         """Run, count and answer the commands, given in RESP, that the fast path has left."""
@@ -84,6 +92,7 @@ class CommandBatchRunner:
         replies: list[Reply] = []
 
         def run(spec: CommandSpec, args: Args) -> list[Reply]:
+            pause()
             timing = (session, batch.arrived_ns, perf_counter_ns())
             mode = TOP_LEVEL if spec.start is None else SLICED
             return machine.call(machine.select(session.db), spec, [args], mode, self._meter, timing)
@@ -108,7 +117,8 @@ class CommandBatchRunner:
         clock = self._machine.clock
         started_ns = perf_counter_ns()
         clock.now_ms = now_ms = max(self._wall_clock_ms(), clock.stamp_ms)
-        rest, counted = batch.run(self._machine.databases, now_ms, clock.stamp_ms, now_ms)
+        until_ns = self._turn.until_ns or started_ns + self._turn.budget_ns
+        rest, counted = batch.run(self._machine.databases, now_ms, clock.stamp_ms, now_ms, until_ns)
         self._count_batch(batch, started_ns)
         _end_for(counted)
         for session, text in rest:

@@ -116,7 +116,7 @@ class Replica:
         self.evicts_first: Callable[[Session], bool] = lambda _session: False
         """Evicts keys if memory is above the limit. If it returns True, it holds the session until they are gone."""
 
-        self.runner = runner = Runner(machine, stats, holds, call_later)
+        self.runner = runner = Runner(machine, stats, holds, call_soon, call_later)
         runner.is_stale = config.read_mode == "stale"
         runner.long_entries.on_paused, runner.long_entries.on_ended = self._entry_paused, self._entry_ended
         self.forwarder = Forwarder(
@@ -128,6 +128,7 @@ class Replica:
         runner.subscribe(router, sent_calls.apply)
         runner.on_restore.append(lambda _snapshot: self.forwarder.log_skipped())
         status.on_leader_change.append(sent_calls.look_at_level)
+        status.on_cut_off.append(self.forwarder.stop_waiting_for_log)
         self.speculator = Speculator(
             machine, runner.scheduler, lambda: router.is_forwarding, lambda: status.refusal is not None, holds
         )

@@ -140,6 +140,11 @@ class Router:
         open_bytes = 0 if self._open is None else self._open.payload_bytes + self._open.forwarded_bytes
         return open_bytes + self.node.bytes_pending + self.node.unsynced_bytes + self.forwarder.bytes_pending
 
+    @property
+    def expects_entries(self) -> bool:
+        """Whether an entry that is asked for now is likely to be committed."""
+        return self.node.leader_id is not None and not self.node.is_stalled
+
     def check_invariants(self) -> None:
         """Assert that every call that waits here counts as pending, and that something is going to send it."""
         for batch in (self._open, self._reads):

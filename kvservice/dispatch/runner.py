@@ -24,13 +24,15 @@ from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.dispatch.slicing.long_reads import LongReads
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
 from kvservice.dispatch.slicing.scheduler import SliceScheduler
+from kvservice.dispatch.slicing.turn_budget import TurnBudget
 from kvservice.errors import OutcomeUnknownError
 from kvservice.keyspace.database import TimestampNeeded
+from kvservice.keyspace.pausing import pause
 from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
 from kvservice.protocol.lanes import NO_LANE
 from kvservice.protocol.reply import ErrorReply, NullArray, Pending, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.call_modes import SLICED, TOP_LEVEL, Mode, Specs, Timing
 from kvservice.state_machine.machine import Machine
@@ -54,6 +56,10 @@ class BatchListener(Protocol):
     def refused(self, batch: Batch, error: ReplicationError) -> None:
         """Handle a batch that has failed, or whose outcome is unknown."""
 
+    @property
+    def expects_entries(self) -> bool:
+        """Whether an entry that is asked for now is likely to be committed."""
+
     def wait_for_time(self, call: Call) -> None:
         """Attach the remaining reads of a call to the next entry, which advances the log's time."""
 
@@ -69,17 +75,21 @@ class Runner:
         machine: Machine,
         stats: Stats,
         holds: Holds,
+        call_soon: Callable[[Callable[[], None]], object],
         call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         self.machine, self.stats = machine, stats
         self.meter = CommandMeter(machine, stats)
-        self.scheduler = SliceScheduler(call_later)
+        self._holds = holds
+        self.turn = TurnBudget(call_soon, self._release_for_turn)
+        self.scheduler = SliceScheduler(call_later, is_turn_used_up=lambda: self.turn.is_used_up)
+        machine.may_read_on = self._may_read_on
         self.long_replies = LongReplies(machine, holds, self._count_long, self.scheduler)
-        self.long_entries = LongEntries(machine, self.scheduler)
+        self.long_entries = LongEntries(machine, self.scheduler, self.turn)
         self.applying: object | None = None
         """The batch of the entry that is being applied."""
         self.command_batches = CommandBatchRunner(
-            machine, stats, self._read_time_ms, self.meter, self.long_entries, self.deliver
+            machine, stats, self._read_time_ms, self.meter, self.long_entries, self.turn, self.deliver
         )
         """Runs the command batches of the compiled front end."""
         self.long_reads = LongReads(machine, self.answer_long, self._note_use, self.scheduler)
@@ -133,13 +143,24 @@ class Runner:
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def read_call(self, call: Call) -> list[Reply]:
-        """Run a call of reads on the applied state; it stops at a read that needs a newer log timestamp."""
+        """Run a call of reads on the applied state; it stops at a read that has to wait for a log entry."""
         self.machine.begin_read(self._time_for(call.session))
         # A read without keys, such as PING, may run while an entry has paused in the middle of another call.
         interrupted = self.running
         replies = self._run(call)
         self.running = interrupted
         return replies
+
+    def _may_read_on(self) -> bool:
+        """Return whether a read that may be slow runs now. Otherwise it waits for an entry, which can pause."""
+        return self.turn.allows_more() or not self._router.expects_entries
+
+    def _release_for_turn(self) -> None:
+        """Let held node commands run, oldest first. A session with more of them goes to the end of the queue."""
+        for session in [*self._holds.sessions(Hold.TURN)]:
+            if self.turn.is_used_up:
+                return
+            self._holds.release(session, Hold.TURN)
 
     def _time_for(self, session: Session) -> int:
         """Return the earliest time that a client's reads see; 0 for stale reads, which use the last entry's time."""
@@ -181,7 +202,8 @@ class Runner:
                 self.answer(call, replies)
                 del replies  # if they have got the client evicted, their memory is needed for the next ones
                 continue
-            # A read met a key whose expiry is not in the log yet, or is long. The rest runs with the next entry.
+            # A read met a key whose expiry is not in the log yet, or is long, or the turn's time is used up. The rest
+            # runs with the next entry.
             if answered:
                 self.deliver(session, call.db, call.specs, call.commands, replies)
                 call = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
@@ -193,10 +215,14 @@ class Runner:
     def begin_long(self, call: Call) -> bool:
         """Start a pending call in slices if it is a long read; return whether it is one."""
         try:
-            return self.long_reads.begin(call, self._time_for(call.session))
+            is_long = self.long_reads.begin(call, self._time_for(call.session))
         except TimestampNeeded:
             self._router.wait_for_time(call)
             return True
+        if is_long:
+            # Many such reads may each end within their first slice.
+            self.turn.allows_more()
+        return is_long
 
     # -- applying -----------------------------------------------------------------------------------------------------
 
@@ -206,7 +232,8 @@ class Runner:
             listener(entry)
         if isinstance(batch, Batch):
             self._router.committed(batch)
-        return self.long_entries.apply(partial(self._apply, entry, batch))
+        # The Raft node announces a new configuration right after this call, and goes on with the next entry.
+        return self.long_entries.apply(partial(self._apply, entry, batch), entry.kind != EntryKind.CONFIGURATION)
 
     def _apply(self, entry: Entry, batch: object | None) -> None:
         machine = self.machine
@@ -239,6 +266,8 @@ class Runner:
             for report in batch.reports:
                 report()
         for position, call in enumerate(calls):
+            if position:
+                pause()
             # A CommandBatch runs here, in its place among the calls, and writes its replies itself.
             if type(call) is not Call:
                 self.running = None
@@ -411,10 +440,12 @@ class Runner:
                 if spec.is_quick and not self.is_timing_each:
                     while end < count and specs[end].is_quick and specs[end] is not ANSWERED:
                         end += 1
+                if position and self.machine.context.applying:
+                    pause()
                 timing = (call.session, call.arrived_ns, perf_counter_ns())
                 together = spec if end == position + 1 else specs[position:end]
                 replies += self._execute(call.db, together, commands[position:end], timing)
-                # A read needs a newer log timestamp. The commands after it must not overtake it.
+                # A read has to wait for an entry. The commands after it must not overtake it.
                 if len(replies) < end:
                     break
             position = end
@@ -424,7 +455,12 @@ class Runner:
         """Run and count data commands of a client. Hot path."""
         machine = self.machine
         machine.context.db = machine.databases[db]
-        mode = TOP_LEVEL if isinstance(specs, list) or specs.start is None else SLICED
+        if isinstance(specs, list):
+            mode = TOP_LEVEL
+        elif specs.is_quick or machine.context.applying or not specs.needs_leader or self._may_read_on():
+            mode = TOP_LEVEL if specs.start is None else SLICED
+        else:
+            return []
         return machine.call(machine.context, specs, commands, mode, self.meter, timing)
 
     def run_node_command(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:

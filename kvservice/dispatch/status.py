@@ -58,7 +58,7 @@ class ReplicaStatus:
         self.on_removed: list[Callable[[bool], None]] = []
         """Called with False when this node learns that it was removed, and with True once a second from then on."""
         self.is_cut_off = False
-        """Whether this node has had no leader for some seconds, and sends its clients away (cluster/cut_off)."""
+        """Whether this node sends its clients away, because it has no leader or is behind it (cluster/cut_off)."""
         self.on_cut_off: list[Callable[[], None]] = []
         """Called once a second while ``is_cut_off``."""
 

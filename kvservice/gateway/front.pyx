@@ -65,6 +65,7 @@ from kvservice.state_machine.spec_table cimport (
 )
 
 from kvservice.protocol.reply import ErrorReply
+from kvservice.state_machine.tables.blocked_clients import KEPT
 
 cdef extern from "<sys/epoll.h>" nogil:
     ctypedef union epoll_data_t:
@@ -98,6 +99,8 @@ cdef enum:
     KEPT_BYTES = 16 * 1024 * 1024
     # Reading from a client pauses when it has commands in this many batches.
     WAITING_MAX = 64
+    # A running batch looks at the clock after so many clients, whose quick commands take a few milliseconds at most.
+    CALLERS_TIMED = 8
 
 NO, AT_ONCE, IN_ROUNDS = range(3)
 """How reads are served: not by the front, immediately from the local state, or after a ReadIndex round."""

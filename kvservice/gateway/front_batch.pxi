@@ -9,6 +9,7 @@ cdef class Pop:
 
     cdef Transport transport
     cdef bytes text  # the REDAN.WAIT
+    cdef bytes kept_wait  # its name, if the log keeps the reply to a pop that does not block; otherwise None
     cdef object begun  # from ``begin_pop``
     cdef object caller  # None until the client is handed over
 
@@ -82,6 +83,8 @@ cdef class CommandBatch:
         put_wait(&self._writes, at, command, self._front._last_names[command.spec], name)
         pop.text = self._writes.content[start : self._writes.size]
         pop.transport = transport
+        if (<bytes>name).endswith(KEPT):
+            pop.kept_wait = name
         self._add(transport, at, command.end - at)
         self._transports[self.callers - 1] = transport._pop = pop
         self.writes += 1
@@ -98,13 +101,14 @@ cdef class CommandBatch:
         """Whether the commands of all clients in the batch have been processed."""
         return self._next == self.callers
 
-    def run(self, databases: list, now_ms: int, stamp_ms: int, wall_clock_ms: int) -> tuple[list, list]:
+    def run(self, databases: list, now_ms: int, stamp_ms: int, wall_clock_ms: int, until_ns: int) -> tuple[list, list]:
         """Run the commands and buffer the replies; short replies are sent by the next ``Front.flush``.
 
         Return the commands that need the general path after all, as (session, RESP bytes), and the sessions that
         counted this batch as pending. A batch with writes stops at the first such commands, because they precede later
         clients' commands in the log; the caller runs them and calls this again. If there is a ``begun_reply``, the bytes
-        begin within a transaction.
+        begin within a transaction. From ``until_ns`` on, commands that may be slow need the general path, and a batch
+        with writes soon stops between two clients.
         """
         cdef Front front = self._front
         cdef FastPath fast_path = front._fast_path
@@ -113,6 +117,7 @@ cdef class CommandBatch:
         cdef list rest = [], counted = []
         cdef Buffer* out
         front._databases = databases
+        fast_path.calls.until_ns = until_ns
         front._begin_fast_path(0, now_ms, stamp_ms, wall_clock_ms)
         try:
             while self._next < self.callers and not (rest and self.writes):
@@ -145,6 +150,8 @@ cdef class CommandBatch:
                     rest.append((transport._session, self._commands.content[stopped:end]))
                 front._leave_batch(transport, counted)
                 at = end
+                if self.writes and self._next % CALLERS_TIMED == 0 and fast_path.calls.is_overdue():
+                    break
         finally:
             front._finish_fast_path()
             self.begun_reply, fast_path.begun_reply = fast_path.begun_reply or b"", None
@@ -158,11 +165,17 @@ cdef class CommandBatch:
         """Answer a blocking pop; False, with nothing changed, if its ``caller`` has to run it."""
         cdef Front front = self._front
         cdef Transport transport = pop.transport
+        cdef Py_ssize_t stopped
         if pop.caller is not None:
             return False
         if transport._phase < CLOSING and transport._server != CONNECTION:
             front._turn_to(transport)
-            if front._run(self._commands.content, at, end, &transport._out, transport._protocol, None) == end:
+            front._fast_path.calls.kept_wait = pop.kept_wait
+            try:
+                stopped = front._run(self._commands.content, at, end, &transport._out, transport._protocol, None)
+            finally:
+                front._fast_path.calls.kept_wait = None
+            if stopped == end:
                 transport._pop = None
                 transport._waiting -= 1
                 front._answered(transport)

@@ -60,6 +60,7 @@ class Gate:
         groups, machine = replica.runner.command_batches, replica.machine
         groups.read_again = self._read_again
         self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.meter.note_slow)
+        self._specs.on_overdue = replica.runner.turn.use_up
         names = [spec.name.upper().encode() for spec in groups.specs]
         self._front.set_specs(self._specs, names, replica.blocked.begin_pop, connections.node_commands.adopt_pop)
         scripts = [machine.table.by_name[name] for name in _front.SCRIPT_NAMES]
@@ -119,6 +120,7 @@ class Gate:
             front.read_ahead_bytes = self._read_ahead_bytes = backpressure.read_ahead_bytes
         self._specs.watched_ns = runner.meter.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
+        self._specs.until_ns = runner.turn.until_ns or begun_ns + runner.turn.budget_ns
         while self._started_ns - begun_ns < self.poll_ns_max:
             # Checked on every pass, because the previous pass may have changed the node's state.
             at_once, in_rounds, may_write = connections.may_use_fast_path()

@@ -168,8 +168,3 @@ class Backend:
         """End the streams and the calls that wait for a command. Others, such as RemoveMember, may finish."""
         for session in [each for each in self._open.values() if each.waiting or each.is_pipeline or each.only_reads]:
             session.close()
-
-    def end_waiting(self) -> None:
-        """End the sessions that wait for an element, a lock or the like."""
-        for session in [each for each in self._open.values() if each.awaited is not None]:
-            session.close()

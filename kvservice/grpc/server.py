@@ -128,7 +128,7 @@ class ApiServer:
         self._backend: Backend | None = None
         self._fast_path: FastPath | None = None
         replica.status.on_removed.append(self._removed)
-        replica.status.on_cut_off.append(self._cut_off)
+        replica.status.on_cut_off.append(self._ask_clients_to_reconnect)
 
     async def start(self) -> None:
         """Bind and serve. Raise OSError if the address cannot be bound."""
@@ -257,11 +257,6 @@ class ApiServer:
         self._ask_clients_to_reconnect()
         if self._backend is not None:
             self._backend.end_all()
-
-    def _cut_off(self) -> None:
-        self._ask_clients_to_reconnect()
-        if self._backend is not None:
-            self._backend.end_waiting()
 
     def _ask_clients_to_reconnect(self) -> None:
         """Let a load balancer choose a node again; running calls go on. grpc.aio cannot do this."""

@@ -153,7 +153,7 @@ class Event(StrEnum):
     )
     CLUSTER_ENTERED = "cluster_entered", "The node founded a cluster, joined one, or restarted as a member."
     CLUSTER_REFUSED = "cluster_refused", "The settings contradict what other members report. Exit code 2."
-    CUT_OFF = "cut_off", "This node has had no leader for `cut_off_after_ms`, and sends its clients to other nodes."
+    CUT_OFF = "cut_off", "This node has had no leader, or has been behind it, for seconds. It sends its clients away."
     REMOVED_FROM_CLUSTER = "removed_from_cluster", "This node was removed from the cluster. Stop it."
     QUARANTINE_BEGUN = (
         "quarantine_begun",

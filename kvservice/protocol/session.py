@@ -34,6 +34,8 @@ class Hold(IntEnum):
     """The reply to a blocking command or a slow node command, which is ``Session.awaited``."""
     PAUSE = auto()
     """The end of CLIENT PAUSE, or of an entry that is half applied (dispatch/pauses)."""
+    TURN = auto()
+    """A turn of the event loop that has time left for its node command (dispatch/slicing/turn_budget)."""
     MEMORY = auto()
     """Room for its write, which other writes have reserved (dispatch/leader/admitted_writes)."""
     EVICTION = auto()

@@ -67,7 +67,7 @@ class Reports:
             payload = msgpack.encode(self._sent_claims) if links else b""
             for link in links:
                 link.send(CLAIMS, payload)
-        state = shard_map.plan and shard_map.plan.version, self._replica.node.leader_id, self._links.is_serving
+        state = shard_map.plan and shard_map.plan.version, self._replica.node.leader_id, self._is_useful
         if state != self._sent_state:
             self._sent_state = state
             payload = self._encoded_report() if links else b""
@@ -75,7 +75,12 @@ class Reports:
                 link.send(REPORT, payload)
 
     def _encoded_report(self) -> bytes:
-        return msgpack.encode((self._map.report_of(self._map.number), self._links.is_serving))
+        return msgpack.encode((self._map.report_of(self._map.number), self._is_useful))
+
+    @property
+    def _is_useful(self) -> bool:
+        """Whether other shards should keep their links to this node."""
+        return self._links.is_serving and not self._replica.status.is_cut_off
 
     def _opened(self, link: Link) -> None:
         if link.is_inbound:

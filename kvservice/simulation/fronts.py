@@ -34,8 +34,9 @@ from kvservice.simulation.scripters import Scripter
 from kvservice.simulation.shared_connections import SharedConnection
 from kvservice.simulation.state import ENDLESS_NS, SimulatedState
 from kvservice.simulation.transactors import Transactor
+from kvservice.simulation.waiting_clients import WaitingWorker
 
-RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker, SharedConnection)
+RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker, WaitingWorker, SharedConnection)
 """The clients that send only public commands, and need no more of a reply than RESP2 keeps."""
 ERRORS: Final[dict[str, type[RedanError]]] = {
     "UNKNOWN": OutcomeUnknownError, "EXECABORT": TransactionAborted, "MOVED": Moved, "READONLY": ReadOnly,

@@ -115,6 +115,8 @@ class Host(Generic[P]):
         self.sync_us = 0
         """Added to each write of the log."""
         self.is_disk_hung = False
+        self.drops_entries = False
+        """Whether appends with entries are lost on their way here, while heartbeats arrive."""
         self.crash_point: tuple[str, int] | None = None
         """(name, n): kill the process the nth time it reaches that crash point."""
         self.pause_at_write_us = 0

@@ -36,6 +36,7 @@ from persistence.wal import Wal
 from replication.core import membership
 from replication.core.membership import Configuration
 from replication.core.messages import (
+    AppendEntries,
     AppendReply,
     Entry,
     EntryKind,
@@ -103,7 +104,7 @@ class Process:
         has_front = self.world.has_fronts and not self.state.replica.runner.is_stale and host.random.random() < 0.8
         self.front = SimulatedFront(self.state, self.world.count) if has_front else None
         self.snapshot_files = SimulatedSnapshots(self)
-        self._cut_off = CutOffDetector(self.state.replica.status, self.state.config)
+        self._cut_off = CutOffDetector(self.state.replica, self._is_leader_stalled)
         self._tick_us = int(host.world.tick_us * host.drift)
         self._real_ticks = host.world.tick_us // (TICK_MS * 1000)
         """How many ticks of a real node one simulated tick stands for."""
@@ -267,7 +268,7 @@ class Process:
         due = passed_us // self._tick_us
         self._ticked_us += due * self._tick_us
         self.node.pass_ticks(due)
-        self._cut_off.passed(due * self._real_ticks)
+        self._cut_off.passed(self.node, due * self._real_ticks)
 
     def skip_ticks(self) -> None:
         """After a long pause, leave only one tick due, as cluster/ticks does."""
@@ -282,6 +283,9 @@ class Process:
         digest = StateDigest(0, 0, condition=self.fitness.condition())
         for peer in self.node.raft.peers:
             self.world.network.send(self.host.name, peer, self.incarnation, [digest])
+
+    def _is_leader_stalled(self) -> bool:
+        return bool(self.world.conditions.lasting_faults) and self.fitness.is_leader_stalled()
 
     def _wake(self, due_us: int) -> None:
         """The wakeup event. `Host.enter` has already run the due ticks."""
@@ -435,6 +439,8 @@ class Process:
         if type(messages[0]) is StateDigest:
             self.fitness.received(sender, messages[0].condition)
             return
+        if self.host.drops_entries:
+            messages = [each for each in messages if not (type(each) is AppendEntries and each.entries)]
         if isinstance(self.node, LeasedNode):
             # Stands in for the connection handshake, in which a peer states its election timeout.
             self.node.promised(sender, self.world.hosts[sender].settings.election_ticks_min * TICK_MS)

@@ -258,7 +258,7 @@ class World(Cluster):
         self.end_storm()
         for host in hosts:
             host.disk.mend()
-            host.disk_factor, host.sync_us, host.is_disk_hung = 1, 0, False
+            host.disk_factor, host.sync_us, host.is_disk_hung, host.drops_entries = 1, 0, False, False
             host.crash_point = None
             host.pause_at_write_us = 0
             host.resume()

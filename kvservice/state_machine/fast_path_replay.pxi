@@ -125,6 +125,8 @@ cdef class Replayer:
     cdef int _apply(self, object database, LoggedCommand known, list args) except -1:
         if known.is_skipped:
             return 0
+        if not known.spec.is_quick:
+            pause()
         self._calls._context.db = database
         reply = self._calls.call(&known.spec, args)
         if reply is NotImplemented:

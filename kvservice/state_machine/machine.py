@@ -17,7 +17,7 @@ from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
 from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
-from kvservice.keyspace.pausing import each, paced
+from kvservice.keyspace.pausing import each, paced, pause
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of, logged_database
@@ -112,6 +112,8 @@ class Machine:
         self.called: list[tuple[CommandSpec, int]] = []
         """Likewise the commands that ran inside EXEC or TXN, with the number of calls."""
         self.on_defect: Callable[[CommandSpec, BaseException], None] = lambda _spec, _error: None
+        self.may_read_on: Callable[[], bool] = lambda: True
+        """Returns whether a read-only transaction outside the log has time for another command that may be slow."""
         self._replayer = None if fast_path is None else fast_path.Replayer(self, self._replay_mixed)
 
     @property
@@ -343,6 +345,9 @@ class Machine:
             if budget.left < 0 and is_top_level and spec.needs_leader and not spec.is_write:
                 replies.append(NOT_RUN)
                 continue
+            # A caller with a meter pauses before it starts the clock.
+            if meter is None and is_top_level and not spec.is_quick and context.applying:
+                pause()
             function: Any = spec.start if mode is SLICED else spec.begin if mode is WALK else spec.run
             try:
                 # Any command may have changed the table. A wrapper is checked as a whole before it runs anything.
@@ -473,7 +478,8 @@ class Machine:
                 db = self._selected_by(args)
                 replies.append(OK)
                 continue
-            answered = self.execute(db, spec, [args])
+            has_time = spec.is_quick or self.context.applying or self.may_read_on()
+            answered = self.execute(db, spec, [args]) if has_time else []
             if not answered:
                 # Only a read-only transaction outside the log gets here. It runs again, whole, with an entry.
                 raise TimestampNeeded

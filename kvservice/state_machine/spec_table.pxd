@@ -33,6 +33,7 @@ cdef struct Spec:
     Py_ssize_t count_max
     bint is_write
     bint deny_oom
+    bint is_quick  # it runs even after ``SpecTable.until_ns``
     bint touches_keys
     Py_ssize_t key_step  # arguments from one key to the next; 0 if only the first argument is a key
     Py_ssize_t after_keys  # arguments that follow the last key, if there is a step
@@ -159,7 +160,10 @@ cdef class SpecTable:
     cdef object _waits
     cdef object _note_slow
     cdef object session  # the client whose commands are running
+    cdef bytes kept_wait  # the name of the running pop's wait, if the log keeps its reply; otherwise None
     cdef public long long watched_ns
+    cdef public long long until_ns  # from then on, commands that may be slow are left to Python, which can pause
+    cdef public object on_overdue  # is called for each of those
     cdef long long _transaction_ns  # when the running transaction began; 0 outside one
     cdef list _kept
     cdef uint64_t _sum
@@ -168,5 +172,6 @@ cdef class SpecTable:
     cdef bytearray usable_slots(self)
     cdef object call(self, const Spec* spec, list args)
     cdef bint answer(self, const Command* command, object db, Buffer* out, int protocol) except -1
+    cdef bint is_overdue(self) noexcept
     cdef void begin_transaction(self) noexcept
     cdef int end_transaction(self, const Command* whole) except -1

@@ -368,7 +368,7 @@ cdef class LoggedCommand:
 
     def __init__(self, command):
         self.spec.count_min, self.spec.count_max = command.arity_min, command.arity_max
-        self.spec.is_write = command.is_write
+        self.spec.is_write, self.spec.is_quick = command.is_write, command.is_quick
         run = command.run
         self._kept = run, command
         self.spec.run, self.spec.command = <PyObject*>run, <PyObject*>command
@@ -397,6 +397,7 @@ cdef class SpecTable:
         self._ready_keys = machine.ready_keys
         self._waits = machine.ready_keys.waits
         self._note_slow = note_slow
+        self.until_ns = ANY_SIZE
         self._kept = []
         self._answers = []
         assert len(commands) <= SPECS_MAX
@@ -415,6 +416,7 @@ cdef class SpecTable:
             spec.after_keys = -last - 1 if last < 0 else command.arity_min - 1 - last if last > 1 else 0
             spec.is_pop = command.blocking is not None and command.blocking.waits is None
             spec.may_wait = command.blocking is not None and not spec.is_pop
+            spec.is_quick = command.is_quick or spec.is_pop
             run = command.start or command.run
             self._kept.append((name, run, command))
             spec.name_object, spec.run, spec.command = <PyObject*>name, <PyObject*>run, <PyObject*>command
@@ -482,6 +484,9 @@ cdef class SpecTable:
             args.append(PyBytes_FromStringAndSize(text, size))
         hits, misses = context.hits, context.misses
         started_ns = now_ns()
+        if started_ns >= self.until_ns and not spec.is_quick:
+            self.on_overdue()
+            return False
         reply = self.call(spec, args)
         if reply is NotImplemented or (not spec.is_write and _is_long(reply)):
             # The command runs again in Python, which must not count its hits and misses a second time.
@@ -490,6 +495,8 @@ cdef class SpecTable:
         spent_ns = now_ns() - started_ns
         if spent_ns >= self.watched_ns and not self._transaction_ns:
             self._note_slow(<object>spec.command, args, spent_ns // 1000, self.session)
+        if self.kept_wait is not None:
+            self._waits.keep_popped(context, <object>spec.command, self.kept_wait, args, reply)
         if spec.is_write and self._waits.ready:
             self._ready_keys.serve()
         try:
@@ -498,6 +505,10 @@ cdef class SpecTable:
             # The command has run. That its reply cannot be encoded must not stop the entry.
             self.session.reply_failed(error)
         return True
+
+    cdef bint is_overdue(self) noexcept:
+        """Return whether ``until_ns`` has come."""
+        return now_ns() >= self.until_ns
 
     cdef void begin_transaction(self) noexcept:
         """Time the next commands together: the slow log has a transaction as one EXEC."""

@@ -50,7 +50,7 @@ class QueueNode:
         self.is_sole_voter = True
         self.now_ms = START_MS
         self.bytes_pending = self.unsynced_bytes = 0
-        self.is_stalled = False
+        self.is_stalled = self.is_disk_hung = False
         self.reads_at_once = True
         self.applied_index = 0
         self.lag_entries = 0
@@ -150,7 +150,7 @@ class FakeNode:
         self.replica.forwarder.batches.linked = lambda _link, _term: None  # type: ignore[method-assign]
         self.replica.router.scripts.is_slice_over = lambda: False
         # On a busy machine any entry could outlast a real slice, and tests apply the next entry without waiting for it.
-        self.replica.runner.long_entries.first_slice_ns = 1 << 60
+        self.replica.runner.long_entries.first_slice_ns = self.replica.runner.turn.budget_ns = 1 << 60
         self.now_s = 0.0
         self.ends_long_entries = True
         """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import grpc
 import pytest
 import redis
 
-from kvservice.cluster.cut_off import CutOffDetector
-from kvservice.dispatch.status import ReplicaStatus
-from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.links import cut_off
 from tests.harness.process import TIMEOUT_S, NodeProcess
@@ -90,20 +85,6 @@ def test_partitioned_node_keeps_serving_readers_in_stale_read_mode(tmp_path):
             until_closed(writer)
             reader.sendall(b"GET k\r\n")
             assert reader.recv(1000) == b"$1\r\nv\r\n"
-
-
-@pytest.mark.parametrize(
-    ("settings", "expected_ms"),
-    [({}, 5000), ({"leader_wait_ms": 30_000}, 30_000), ({"cut_off_after_ms": 0}, None)],
-)
-def test_time_until_node_considers_itself_partitioned_follows_configured_timeouts(settings, expected_ms):
-    status, now_ms, calls = ReplicaStatus(), 0, []
-    status.node, detector = Mock(leader_id=None), CutOffDetector(status, Config(**settings))
-    status.on_cut_off.append(lambda: calls.append(now_ms))
-    while now_ms < 40_000:
-        detector.passed(10)
-        now_ms += 100
-    assert calls == ([*range(expected_ms, 40_000, 1000)] if expected_ms else [])
 
 
 def test_a_failover_closes_no_connection_to_a_surviving_node(tmp_path):

@@ -14,6 +14,10 @@ A wait is one blocked command of one client, and has a unique name. In the log:
                                                 may have made ready
     REDAN.UNWAIT.NODE <prefix> <index>          ends the waits of a node that is gone, whose names have that prefix, and
                                                 puts back the elements that they took after that log index
+    REDAN.UNWAIT.LEFT <wait> …                  ends waits whose clients have left, or keeps them from starting, and
+                                                puts back the elements that they took. Answers with database, reply
+                                                and command of those whose slot has moved, for the caller to put back
+    REDAN.DELIVERED <prefix> <index> <wait> …   drops the kept replies of a node up to that log index, and of the waits
     REDAN.GIVE.BACK <reply> <command …>         puts back the elements taken for one client that had disconnected
     REDAN.OFFER.SEND <wait>                     ends an offer. Answers 1, or 0 if its elements have been put back
     REDAN.OFFER.RETURN <wait>                   ends an offer and puts its elements back. Answers 1 instead if their
@@ -36,10 +40,19 @@ from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
-from kvservice.protocol.reply_codec import decode_replies
+from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder
 from kvservice.state_machine.context import Context
-from kvservice.state_machine.tables.blocked_clients import NEVER_MS, OFFERED, BlockedClientTable, Given, Wait, is_null
+from kvservice.state_machine.tables.blocked_clients import (
+    KEPT,
+    LEFT,
+    NEVER_MS,
+    OFFERED,
+    BlockedClientTable,
+    Given,
+    Wait,
+    is_null,
+)
 from kvservice.state_machine.tables.shards import ShardTable
 from replication.feature_level import LEVEL_3
 
@@ -50,6 +63,8 @@ DOUBT: Final = b"REDAN.UNWAIT.DOUBT"
 EXPIRED: Final = b"REDAN.UNWAIT.EXPIRED"
 DUE: Final = b"REDAN.UNWAIT.DUE"
 UNWAIT_NODE: Final = b"REDAN.UNWAIT.NODE"
+UNWAIT_LEFT: Final = b"REDAN.UNWAIT.LEFT"
+DELIVERED: Final = b"REDAN.DELIVERED"
 GIVE_BACK: Final = b"REDAN.GIVE.BACK"
 SEND_OFFER: Final = b"REDAN.OFFER.SEND"
 RETURN_OFFER: Final = b"REDAN.OFFER.RETURN"
@@ -161,6 +176,8 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
         if not is_null(reply) or blocked_request_ids.is_answered(context, command):
             if name.endswith(OFFERED):
                 waits.keep(Given(context.index, context.clock.stamp_ms, _wait_of(context, spec, args), reply))
+            elif name.endswith(KEPT):
+                waits.keep_popped(context, spec, name, command, reply)
             waits.on_end(name, reply)
             return reply
         waits.add(_wait_of(context, spec, args))
@@ -235,9 +252,29 @@ def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
     waits = context.tables.of(BlockedClientTable)
     waits.leave(args[1])
     selected = context.db
-    for given in waits.take_given(args[1], int(args[2])):
+    for given in waits.take_given(args[1], int(args[2]), context.tables.level):
         _put_back(table, context, given)
     # Before this level, followers ran the rest of the entry in the last wait's database. Such entries replay so.
     if context.tables.level >= LEVEL_3:
         context.db = selected
+    return OK
+
+
+@command.internal(UNWAIT_LEFT, -2, "write", level=6, with_table=True)
+def unwait_left(table: CommandTable, context: Context, args: Args) -> Reply:
+    """End the waits of clients that have left, and put their elements back; return those that cannot be here."""
+    waits, names = context.tables.of(BlockedClientTable), dict.fromkeys(args[1:])
+    for name in names:
+        if not waits.end(name, LEFT):
+            waits.refuse(name)
+    selected = context.db
+    rest = [given for given in waits.take_replies(names) if not _put_back(table, context, given)]
+    context.db = selected
+    return [[given.wait.db, encode_replies([given.reply]), *given.wait.command] for given in rest]
+
+
+@command.internal(DELIVERED, -3, "write", level=6)
+def delivered(context: Context, args: Args) -> Reply:
+    """Drop the kept replies that their node has dealt with."""
+    context.tables.of(BlockedClientTable).confirm(args[1], int(args[2]), {*args[3:]})
     return OK

@@ -19,7 +19,8 @@ A node that installs a snapshot from the leader never sees the entries that the 
 may have popped something in those, the client gets an "outcome unknown" error, unless the snapshot has its reply.
 
 When a client disconnects, an entry ends its wait. An element that was popped for it in the meantime is put back
-(dispatch/clients/undelivered).
+(dispatch/clients/undelivered). That also works if this node's log stands still, because the log keeps each reply until
+the node has confirmed it (dispatch/clients/confirmations).
 
 Guarantees: each client is answered once. Blocked clients are not polled.
 Leaves to the caller: holding the client's later commands (dispatch/node_commands), and calling ``tidy`` periodically.
@@ -34,6 +35,7 @@ from typing import Final, cast
 
 from kvservice.commands.internal.blocked_clients import (
     COMMAND_AT,
+    DELIVERED,
     DOUBT,
     LOOK,
     PREFIX,
@@ -41,6 +43,7 @@ from kvservice.commands.internal.blocked_clients import (
     UNWAIT_NODE,
     WAITS,
 )
+from kvservice.dispatch.clients.confirmations import Confirmations
 from kvservice.dispatch.clients.due_keys import DueKeys
 from kvservice.dispatch.clients.needed_keys import NeededKeys
 from kvservice.dispatch.clients.undelivered import RETRY_SECONDS, UndeliveredElements
@@ -54,6 +57,7 @@ from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.blocked_clients import (
+    KEPT,
     LEFT,
     NEVER_MS,
     OFFERED,
@@ -61,7 +65,7 @@ from kvservice.state_machine.tables.blocked_clients import (
     BlockedClientTable,
     Place,
 )
-from replication.feature_level import LEVEL_4
+from replication.feature_level import LEVEL_4, LEVEL_6
 
 LATE_SECONDS: Final = 0.005
 """How often a follower with replies to deliver checks whether it has caught up."""
@@ -69,6 +73,8 @@ OLD_MS: Final = 300
 RETURNED_SECONDS: Final = 0.1
 """A follower that applies an entry older than OLD_MS was cut off, and delays the replies by this long. If the leader
 has just declared the follower dead, the entry that says so arrives in that time."""
+WITHDRAW_SECONDS: Final = 1.0
+"""How long a node waits for its own log to end the waits of clients that have left, before it withdraws them."""
 
 
 class BlockedClient:
@@ -121,6 +127,8 @@ class BlockedClients:
         self._has_begun_pops = False
         """Whether the front may have waits in flight that are not among ``_clients``."""
         self.undelivered = UndeliveredElements(machine.table, ids, timers, internal)
+        self._is_withdrawal_due = False
+        self._confirmations = Confirmations(machine, ids, timers, internal, self._is_open)
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._needed = NeededKeys(machine, internal)
         self._due_keys = DueKeys(machine, internal)
@@ -153,7 +161,12 @@ class BlockedClients:
     def begin_pop(self) -> tuple[bytes, int]:
         """Return the name for a wait that the front sends, and the ``snapshots`` for ``adopt``. Hot path."""
         self._has_begun_pops = True
-        return self._ids.new_name(), self._snapshots
+        return self._new_name(), self._snapshots
+
+    def _new_name(self) -> bytes:
+        """Return the name for a wait that is not offered. A leader learns the reply to its own entry in any case."""
+        is_kept = not self._status.node.is_leader and self._machine.level >= LEVEL_6
+        return self._ids.new_name() + KEPT if is_kept else self._ids.new_name()
 
     def adopt(self, session: Session, wait: Args, snapshots: int) -> tuple[Pending, Session]:
         """Take over a REDAN.WAIT that is on its way. Return the client's reply, and the session for the wait's."""
@@ -191,9 +204,33 @@ class BlockedClients:
             self._due_keys.remove(session)
             if client.name in self._clients:
                 self.undelivered.wait_abandoned(client.name)
+                self._withdraw_later()
             # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun.
             if client.is_in_log:
                 self._end(client.name, b"TIMEOUT")
+
+    def _withdraw_later(self) -> None:
+        if not self._is_withdrawal_due and self._machine.level >= LEVEL_6:
+            self._is_withdrawal_due = True
+            self._timers.after(WITHDRAW_SECONDS, self._withdraw)
+
+    def _withdraw(self) -> None:
+        """Leave the waits of clients that have left to the log, if that is certain to keep their replies."""
+        self._is_withdrawal_due = False
+        names = []
+        for name, client in [*self._clients.items()]:
+            if not client.has_left:
+                continue
+            if client.is_in_log or name.endswith((KEPT, OFFERED)):
+                names.append(name)
+                del self._clients[name]
+            else:
+                self._withdraw_later()
+        if names:
+            self.undelivered.withdraw(names)
+
+    def _is_open(self, name: bytes) -> bool:
+        return name in self._clients or name in self.undelivered.withdrawing
 
     def unblock(self, session: Session, *, by_error: bool) -> Pending:
         """End the wait of a blocked session, for CLIENT UNBLOCK. The reply is 0 if something else ended it first."""
@@ -243,9 +280,10 @@ class BlockedClients:
 
     def _send(self, client: BlockedClient) -> None:
         """Send the command under a new name. The time that the client has already waited counts toward its timeout."""
-        client.name = self._ids.new_name()
         if self._is_offered(client):
-            client.name = client.session.offer = client.name + OFFERED
+            client.name = client.session.offer = self._ids.new_name() + OFFERED
+        else:
+            client.name = self._new_name()
         client.is_in_log, client.snapshots = False, 0
         self._clients[client.name] = client
         waited_ms = int((self._timers.now() - client.since_s) * 1000)
@@ -275,6 +313,8 @@ class BlockedClients:
         elif reply == WAITS:
             self._note_waiting(client)
         else:
+            if name.endswith(KEPT) and name not in self._late and self.undelivered.has_popped(client.args, reply):
+                self._confirmations.ahead_of_log.append(name)
             self._answer(name, self._encoded_ahead(client, reply))
 
     def _may_encode_ahead(self, client: BlockedClient) -> bool:
@@ -429,11 +469,21 @@ class BlockedClients:
         """End the waits of clients whose node is dead, whose stream has expired, or that have something to claim."""
         self._needed.check()
         self._due_keys.check(self._timers.now())
-        for incarnation, index in self._dead_nodes.among(self._table.lives):
-            self._end_incarnation(incarnation, index)
+        lives = self._table.lives
+        with_replies: dict[bytes, None] = {}
+        if self._machine.tables.level >= LEVEL_6 and self._status.refusal is None:
+            self._confirmations.send_if_due()
+            with_replies = {given.wait.life: None for given in self._table.kept}
+        for incarnation, index in self._dead_nodes.among([*lives | with_replies]):
+            if incarnation in lives:
+                self._end_incarnation(incarnation, index)
+            elif self._dead_nodes.is_gone_for_good(incarnation):
+                self._internal.ask(0, [[DELIVERED, incarnation, b"%d" % NEVER_MS]], lambda _replies: None)
 
     def end_all(self) -> None:
         """End all waits of this node, which is about to stop. Of what was served, only offers are pushed back."""
+        if self._is_withdrawal_due:
+            self._withdraw()
         if self._clients or self._has_begun_pops or self._table.offer_count:
             self._end_incarnation(self._ids.incarnation, NEVER_MS)
         self.undelivered.flush()

@@ -4,6 +4,9 @@ An element returns to the end of the list from which it was popped, so the eleme
 are therefore collected until the waits of the other clients that had left by then have ended too. That also keeps those
 waits from popping the elements again.
 
+That needs the replies, which a node whose log stands still does not get. Such a node *withdraws* the waits instead, and
+the log puts back what it has kept for them (state_machine/tables/blocked_clients).
+
 Guarantees: each element is put back at most once. A command is repeated only while another attempt can succeed.
 Leaves to the caller: adding replies in the order in which they were popped. The order holds among the elements of one
 node; other nodes put theirs back independently.
@@ -13,15 +16,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from kvservice.commands.internal import request_ids
-from kvservice.commands.internal.blocked_clients import GIVE_BACK, RETURN_OFFER, SEND_OFFER
+from kvservice.commands.internal.blocked_clients import GIVE_BACK, RETURN_OFFER, SEND_OFFER, UNWAIT_LEFT
 from kvservice.dispatch.internal_client import InternalClient, OnReplies
 from kvservice.dispatch.status import Timers, UniqueIds
 from kvservice.errors import NotAppliedError, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply, Status
-from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.state_machine.tables.blocked_clients import OFFERED, is_null
@@ -53,6 +56,8 @@ class UndeliveredElements:
         """The waits whose client has left, and which may still pop an element."""
         self._awaited: set[bytes] = set()
         """Those for which ``_popped`` waits. Clients that leave later do not count, or it might never be sent."""
+        self.withdrawing: set[bytes] = set()
+        """The waits that are being withdrawn."""
 
     def has_popped(self, args: Args, reply: Reply) -> bool:
         """Return whether a reply has elements that can be put back."""
@@ -91,6 +96,20 @@ class UndeliveredElements:
         if offers := [each for each in popped if each.name.endswith(OFFERED)]:
             commands = [self._once(each.name, [RETURN_OFFER, each.name]) for each in offers]
             self._ask(0, Routing.LOCAL, commands, partial(self._offers_returned, offers))
+
+    def withdraw(self, waits: list[bytes]) -> None:
+        """Have the log end abandoned waits and put back what they have popped. The caller ignores their replies."""
+
+        def answered(replies: list[Reply]) -> None:
+            self.withdrawing.difference_update(waits)
+            rest = cast("list[list[Any]]", replies[0] if isinstance(replies[0], list) else [])
+            popped = [_Popped(self._ids.new_name(), db, args, decode_replies(reply)[0]) for db, reply, *args in rest]
+            self._push([each for each in popped if self.has_popped(each.args, each.reply)])
+
+        self.withdrawing.update(waits)
+        self._ask(0, Routing.LOCAL, [self._once(self._ids.new_name(), [UNWAIT_LEFT, *waits])], answered)
+        for wait in waits:
+            self.wait_ended(wait)
 
     def send_offer(self, name: bytes, decided: Callable[[bool], None]) -> None:
         """Log that an offered reply is sent. ``decided`` gets False if its elements have been put back meanwhile."""

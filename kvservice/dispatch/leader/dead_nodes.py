@@ -50,6 +50,12 @@ class DeadNodes:
                     dead.append((incarnation, last_index or 0))
         return dead
 
+    def is_gone_for_good(self, incarnation: bytes) -> bool:
+        """Return whether an incarnation that ``among`` has returned cannot turn out to be alive."""
+        name = incarnation.partition(SEPARATOR)[0]
+        is_own = self._ids.node == name + SEPARATOR
+        return is_own or name.decode() not in cast("Node", self._status.node).configuration.members
+
     def _applied_before_restart(self) -> int:
         """Return the index of the last entry that this node can have applied before its restart.
 

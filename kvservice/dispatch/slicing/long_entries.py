@@ -4,12 +4,15 @@ Between the slices the keys are half changed. Heartbeats, acknowledgements, prob
 the leader continue. Commands that would run on this node's keys are held (dispatch/pauses), the node applies no later
 entry, and code that starts a walk over the keys goes through ``Machine.between_entries`` or checks ``is_paused``.
 
-Only a command with many elements pauses (keyspace/pausing). It announces its size before it changes anything
-(``Context.expect``). If it cannot pause where it runs, it runs again where it can: a read is attached to an entry, and
-a command of a compiled batch runs through ``Machine.call``.
+An entry pauses between its commands, also between those of a transaction, and within a command with many elements
+(keyspace/pausing). It begins with a pause if the turn's time is used up (dispatch/slicing/turn_budget).
 
-Guarantees: slicing changes neither the state nor the replies. An entry that takes less than FIRST_SLICE_NS holds no
-client.
+A command with many elements announces its size before it changes anything (``Context.expect``). If it cannot pause
+where it runs, it runs again where it can: a read is attached to an entry, and a command of a compiled batch runs
+through ``Machine.call``.
+
+Guarantees: slicing changes neither the state nor the replies. An entry that takes less than FIRST_SLICE_NS, and
+finds time left in its turn, holds no client.
 Leaves to the caller: holding clients in ``on_paused``, and releasing them in ``on_ended``.
 """
 
@@ -20,6 +23,7 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, SliceScheduler, Task
+from kvservice.dispatch.slicing.turn_budget import TurnBudget
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import Sliced
 from kvservice.state_machine.machine import Machine
@@ -27,12 +31,14 @@ from kvservice.state_machine.machine import Machine
 FIRST_SLICE_NS: Final = 10_000_000
 """Only after this time does an entry count as long work, within the scheduler's budget. A pause takes all clients off
 the fast path, so the ordinary entries of a busy node must not need one."""
+TURN_CHECKS: Final = 16
+"""Entries ask for the turn's budget whenever they have taken this fraction of it, so that a short one rarely does."""
 
 
 class LongEntries:
     """Applies the entries of one node."""
 
-    def __init__(self, machine: Machine, scheduler: SliceScheduler) -> None:
+    def __init__(self, machine: Machine, scheduler: SliceScheduler, turn: TurnBudget) -> None:
         self.on_paused: Callable[[], None] = lambda: None
         """Called when an entry is unfinished after its first slice."""
         self.on_ended: Callable[[], None] = lambda: None
@@ -43,18 +49,23 @@ class LongEntries:
         """Whether compiled code is running a ``CommandBatch``, whose state would not survive an event-loop turn."""
         self.is_long = False
         """Whether a command of the entry has announced that it is long, so that its reply may be long too."""
+        self.is_running = False
+        """Whether an entry has begun, and goes on in later turns."""
         self.first_slice_ns, self.pause_seconds = FIRST_SLICE_NS, 0.0
         """The simulator sets its own, because no run may depend on a real clock."""
         self._machine = machine
         self._scheduler = scheduler
+        self._turn = turn
+        self._checked_ns = 0
+        """``Machine.write_ns`` when the turn last had time left."""
         self._slices = Sliced(self._is_over)
         self._first_until_ns: int | None = None
         """When the first slice ends; None in later slices."""
         machine.context.on_long = self._check_may_pause
 
-    def apply(self, work: Callable[[], None]) -> bool:
+    def apply(self, work: Callable[[], None], may_wait: bool) -> bool:
         """Start the work of applying an entry; return whether it continues in later turns. Hot path."""
-        if self.must_wait():
+        if may_wait and (self.must_wait() or not self._has_time()):
             task = self._after_wait(work)
         elif self._first_slice(work):
             task = self._later_slices()
@@ -62,6 +73,14 @@ class LongEntries:
             return False
         self._scheduler.add(self, task, next(task))
         self.on_paused()
+        return True
+
+    def _has_time(self) -> bool:
+        write_ns = self._machine.write_ns
+        if write_ns - self._checked_ns >= self._turn.budget_ns // TURN_CHECKS:
+            if not self._turn.allows_more():
+                return False
+            self._checked_ns = write_ns
         return True
 
     def _first_slice(self, work: Callable[[], None]) -> bool:
@@ -78,7 +97,7 @@ class LongEntries:
     def _after_wait(self, work: Callable[[], None]) -> Task:
         # Reads are held as during any pause, because other nodes may have answered from this entry already.
         self._machine.set_paused(True)
-        yield POLL_SECONDS
+        yield None
         while self.must_wait():
             yield POLL_SECONDS
         self._machine.set_paused(False)
@@ -88,6 +107,7 @@ class LongEntries:
             self._end()
 
     def _end(self) -> None:
+        self.is_running = False
         self._machine.run_postponed()
         self.on_ended()
 
@@ -113,6 +133,7 @@ class LongEntries:
 
     def _later_slices(self) -> Task:
         machine, context, replies = self._machine, self._machine.context, self._machine.replies
+        self.is_running = True
         while True:
             # Commands without keys, and long reads that started earlier, run during the pause. They must find the
             # machine as it is between entries, and they overwrite the database, the read time and the reply budget.

@@ -29,8 +29,13 @@ class SliceScheduler:
     """The queue of long work of one node."""
 
     def __init__(
-        self, call_later: Callable[[float, Callable[[], None]], object], now_ns: Callable[[], int] = perf_counter_ns
+        self,
+        call_later: Callable[[float, Callable[[], None]], object],
+        now_ns: Callable[[], int] = perf_counter_ns,
+        is_turn_used_up: Callable[[], bool] = bool,
     ) -> None:
+        # is_turn_used_up: returns whether ordinary commands have taken all time of this turn (slicing/turn_budget).
+        self._is_turn_used_up = is_turn_used_up
         self.call_later = call_later
         self.budget_ns = BUDGET_NS
         """The simulator sets 0 or an endless budget, so that no run depends on a real clock."""
@@ -63,7 +68,7 @@ class SliceScheduler:
     def begin_first_slice(self) -> None:
         """Give new work a full budget if no other work is queued, and otherwise what is left of the last one."""
         if not self._is_busy:
-            self._until_ns = self._now_ns() + self.budget_ns
+            self._until_ns = self._now_ns() + (0 if self._is_turn_used_up() else self.budget_ns)
 
     def _turn(self) -> None:
         self._until_ns = self._now_ns() + self.budget_ns

@@ -7,8 +7,8 @@ Some libraries check that a Sentinel reports that mode, and that a replica repor
 ``sentinel_addr``. It lists no replicas and no other Sentinels, whose ordinary ports would fail the checks.
 
 Guarantees: while no leader is known, a question about the master waits for one, and fails after ``leader_wait_ms``. A
-client then asks its next Sentinel, instead of settling on a node that is cut off. A node that knows that it is
-cut off (cluster/cut_off) does not wait, and names a member that it cannot hear as the master's address.
+client then asks its next Sentinel, instead of settling on a node that is cut off. A node that is cut off and has no
+leader (cluster/cut_off) does not wait, and names a member that it cannot hear as the master's address.
 Reference: the Redis documentation, "Sentinel API" and "Sentinel client spec".
 """
 
@@ -76,7 +76,8 @@ def master_address(call: ServerCall, args: Args) -> Reply | Pending:
         host, port = endpoint_of(member.resp_address)
         return [host.encode(), b"%d" % port]
 
-    if not call.node.group.is_master and (others := _silent_members(call)):
+    is_lost = not call.node.group.is_master and call.node.consensus.leader_id is None
+    if is_lost and (others := _silent_members(call)):
         # After an error, Lettuce would return to the master that it knows. If there is a leader, these may reach it.
         return address(others[call.session.id % len(others)])
     return _with_leader(call, lambda shape: address(shape.master))

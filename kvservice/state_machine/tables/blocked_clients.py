@@ -13,8 +13,10 @@ client's place in the cluster-wide queue. A wait ends in one of three ways, alwa
 Replies are not sent between nodes. Every node calls ``on_end`` as it applies the log, and the node with the connection
 answers the client. A change of leader therefore does not affect blocked clients.
 
-A served reply is kept for a while. If the client's node turns out to have died before it could deliver the reply, the
-data is put back and goes to the next client in the queue.
+A served reply is kept until the client's node confirms that it has dealt with it. If the node dies first, or reports
+that the client has left, the data is put back and goes to the next client in the queue. A follower's log may stand
+still at any entry, so what its clients pop without blocking is kept too. Before feature level 6 only served replies are
+kept, and only for a while.
 
 The client of another shard's node gets its reply only after a further round trip (shards/relayed). Such a reply is
 *offered*: it is kept until an entry says that it will be sent, and is put back if its node is gone before that.
@@ -32,13 +34,14 @@ Reference: Redis ``blocked.c``, ``handleClientsBlockedOnKeys``.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import google_crc32c
 
 from kvservice.errors import Overloaded
+from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
@@ -46,6 +49,7 @@ from kvservice.state_machine.tables.registry import Record, TableFormat, registe
 from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, digest_of, is_same_id
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from kvservice.structures import COLLECTIONS
+from replication.feature_level import LEVEL_6
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -61,7 +65,7 @@ DEADLINES_SPARE: Final = 64
 """The heap is rebuilt when it has this many entries more than twice the number of waits."""
 GIVEN_MAX: Final = 10_000
 GIVEN_MS: Final = 10_000
-"""How many served replies are kept, and for how long. A dead node is detected within two seconds."""
+"""Before feature level 6, how many served replies are kept, and for how long."""
 REFUSED_MAX: Final = 10_000
 """More than all clients of a node that has lost its leader. A refused wait arrives a few ms late at most."""
 
@@ -70,6 +74,8 @@ ONCE: Final = b"REDAN.ONCE.WAITING."
 
 OFFERED: Final = b"+"
 """The name suffix of waits whose replies are offered; from feature level 4 on."""
+KEPT: Final = b"*"
+"""The name suffix of waits whose replies are kept even if they never block; from feature level 6 on."""
 
 Place = tuple[int, bytes]
 """Database and key."""
@@ -92,7 +98,7 @@ class Wait(NamedTuple):
     due_ms: int
     """The deadline in log time; NEVER_MS if there is no timeout."""
     keys: Sequence[bytes]
-    """The client is served when any one of these keys is ready."""
+    """The client is served when any one of these keys is ready. Empty if it never had to block."""
     command: Sequence[bytes]
     """The command that runs again at that point."""
 
@@ -119,13 +125,15 @@ class Wait(NamedTuple):
 
 
 class Given(NamedTuple):
-    """The reply that a served wait received."""
+    """The reply that a wait received."""
 
     entry: int
     """Index of the entry that served the wait."""
     stamp_ms: int
     wait: Wait
     reply: Reply
+    may_be_delivered: bool = False
+    """Whether only the client's node can tell, so that the data is not put back if that node is gone."""
 
 
 class BlockedClientTable:
@@ -135,7 +143,7 @@ class BlockedClientTable:
         self._waits: dict[bytes, Wait] = {}
         """By name, in log order."""
         self.lives: dict[bytes, int] = {}
-        """The number of blocked and recently served waits, by node incarnation."""
+        """By node incarnation, the number of waits and kept replies that ``leave`` and ``take_given`` act on."""
         self._by_place: dict[Place, OrderedDict[bytes, Wait]] = {}
         self._by_request: dict[bytes, dict[bytes, Wait]] = {}
         self._deadlines: list[tuple[int, bytes]] = []
@@ -336,6 +344,7 @@ class BlockedClientTable:
             ready, self.ready = self.ready, {}
             for place in ready:
                 for wait in self._in_turn(place):
+                    pause()
                     context.db = context.databases[wait.db]
                     value = context.db.get(place[1])
                     if value is None:
@@ -351,7 +360,8 @@ class BlockedClientTable:
                     self._end_with_repetitions(wait, reply)
         context.db = db
         given = self._given
-        while given and (len(given) > GIVEN_MAX or given[0].stamp_ms < stamp_ms - GIVEN_MS):
+        is_limited = context.tables.level < LEVEL_6
+        while is_limited and given and (len(given) > GIVEN_MAX or given[0].stamp_ms < stamp_ms - GIVEN_MS):
             self._count(given.popleft().wait, -1)
         return replies
 
@@ -382,7 +392,45 @@ class BlockedClientTable:
             self.digest += given.wait.digest
         else:
             self._given.append(given)
-        self._count(given.wait, 1)
+        if not given.may_be_delivered:
+            self._count(given.wait, 1)
+
+    def keep_popped(self, context: Context, spec: CommandSpec, name: bytes, args: Args, reply: Reply) -> None:
+        """Keep the reply that a wait has got without blocking, if its data can be put back. Hot path."""
+        assert spec.blocking is not None
+        if spec.blocking.give_back is not None and not isinstance(reply, ErrorReply):
+            # Compiled code does not pass on how the client has spelled the command.
+            wait = Wait(name, context.db.index, NEVER_MS, (), [spec.name.encode(), *map(bytes, args[1:])])
+            # The leader may send this reply to the client's node ahead of the entry.
+            self._given.append(Given(context.index, context.clock.stamp_ms, wait, reply, may_be_delivered=True))
+
+    @property
+    def kept(self) -> Sequence[Given]:
+        """The kept replies, except for offers."""
+        return self._given
+
+    def _take_kept(self, is_taken: Callable[[Given], bool]) -> list[Given]:
+        """Remove and return some kept replies, in order."""
+        taken: list[Given] = []
+        rest: deque[Given] = deque()
+        for given in self._given:
+            (taken if is_taken(given) else rest).append(given)
+        self._given = rest
+        for given in taken:
+            if not given.may_be_delivered:
+                self._count(given.wait, -1)
+        return taken
+
+    def confirm(self, life: bytes, index: int, names: Collection[bytes]) -> None:
+        """Drop the kept replies of one node incarnation up to an entry, and those of some further waits."""
+        self._take_kept(
+            lambda given: given.wait.name.startswith(life) and (given.entry <= index or given.wait.name in names)
+        )
+
+    def take_replies(self, names: Collection[bytes]) -> list[Given]:
+        """Remove and return the kept and offered replies of some waits, the newest first."""
+        offers = filter(None, map(self.take_offer, names))
+        return _newest_first([*self._take_kept(lambda given: given.wait.name in names), *offers])
 
     @property
     def offer_count(self) -> int:
@@ -418,17 +466,17 @@ class BlockedClientTable:
         """Return the reply that a wait was served, if it is still kept."""
         return next((given for given in self._given if given.wait.name == name), self._offers.get(name))
 
-    def take_given(self, life: bytes, index: int) -> list[Given]:
-        """Drop the kept replies of one node incarnation; return the offers and those served after entry ``index``.
+    def take_given(self, life: bytes, index: int, level: int) -> list[Given]:
+        """Remove and return the offers of one node incarnation, and its replies that were served after entry ``index``.
 
         The newest comes first. The caller puts their data back, and revokes these replies through ``on_take_back``.
         """
-        gone = [given for given in self._given if given.wait.life == life]
-        self._given = deque(given for given in self._given if given.wait.life != life)
-        for given in gone:
-            self._count(given.wait, -1)
+        gone = self._take_kept(lambda given: given.wait.life == life and not given.may_be_delivered)
+        if level >= LEVEL_6:
+            # The index errs upwards, and the node may be alive. It can still report that a client has left.
+            self._given += [given._replace(may_be_delivered=True) for given in gone if given.entry <= index]
         offers = [*filter(None, map(self.take_offer, [name for name in self._offers if name.startswith(life)]))]
-        return sorted([*(given for given in gone if given.entry > index), *offers], key=lambda given: given.entry)[::-1]
+        return _newest_first([*(given for given in gone if given.entry > index), *offers])
 
     # -- snapshots and digest -----------------------------------------------------------------------------------------
 
@@ -439,6 +487,7 @@ class BlockedClientTable:
             + [*self._refused]
             + [
                 [given.entry, given.stamp_ms, _record_of(given.wait), encode_replies([given.reply])]
+                + [1] * given.may_be_delivered
                 for given in (*self._given, *self._offers.values())
             ]
         )
@@ -448,8 +497,8 @@ class BlockedClientTable:
         match record:
             case bytes(name):
                 self._load_refused(name)
-            case [int(index), int(stamp_ms), list(given_to), bytes(reply)]:
-                self.keep(Given(index, stamp_ms, _wait_of(given_to), decode_replies(reply)[0]))
+            case [int(index), int(stamp_ms), list(given_to), bytes(reply), *flag] if flag in ([], [1]):
+                self.keep(Given(index, stamp_ms, _wait_of(given_to), decode_replies(reply)[0], bool(flag)))
             case _:
                 wait = _wait_of(record)
                 if wait.name in self._waits:
@@ -467,13 +516,17 @@ class BlockedClientTable:
         self.on_taken()
 
 
+def _newest_first(replies: list[Given]) -> list[Given]:
+    return sorted(replies, key=lambda given: given.entry)[::-1]
+
+
 def _record_of(wait: Wait) -> Record:
     return [wait.name, wait.db, wait.due_ms, [*wait.keys], [*wait.command]]
 
 
 def _wait_of(record: Record) -> Wait:
     match record:
-        case [bytes(name), int(db), int(due_ms), list(keys), list(command)] if _are_texts(keys) and _are_texts(command):
+        case [bytes(name), int(db), int(due_ms), list(keys), list(command)] if command and _are_texts(keys + command):
             return Wait(name, db, due_ms, keys, command)
     raise ValueError("no wait")
 

@@ -21,12 +21,12 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.state_machine.draft import Draft
-from kvservice.state_machine.tables.blocked_clients import OFFERED
+from kvservice.state_machine.tables.blocked_clients import KEPT, OFFERED
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.versions import VersionTable
-from replication.feature_level import LEVEL_5
+from replication.feature_level import LEVEL_5, LEVEL_6
 from tests.kvservice.commands.strategies import EVERY_COMMAND, EVERY_STORE, stores, whole_pool_of
 
 LOGGED = {
@@ -310,7 +310,7 @@ class EntriesOfLevel4(Entries):
     """Also the commands that need feature level 4 or later. ``Entries`` has only those of level 3."""
 
     def _suffix_of_wait(self):
-        return self.pick([b"", b"", OFFERED])
+        return self.pick([b"", b"", OFFERED, *[KEPT] * (self.machine.level >= LEVEL_6)])
 
     def _owner(self):
         return self.pick([[], [b"ann"], [b"bob"]]) if self.machine.level >= LEVEL_5 else []
@@ -329,6 +329,13 @@ class EntriesOfLevel4(Entries):
             "redan.databases": lambda: [b"REDAN.DATABASES", b"3" if context.database_count == 2 else b"2"],
             "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
             "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
+            "redan.unwait.left": lambda: [b"REDAN.UNWAIT.LEFT", self._recent(self._waits), self._recent(self._waits)],
+            "redan.delivered": lambda: [
+                b"REDAN.DELIVERED",
+                self.pick(LIVES),
+                b"%d" % max(0, self.machine.index - 40),
+                self._recent(self._waits),
+            ],
             "redan.import.begin": lambda: [*words("REDAN.IMPORT.BEGIN importer"), b"", *words("source flush")],
             "redan.import.resume": lambda: [*words("REDAN.IMPORT.RESUME importer"), b"", *self._progress()],
             "redan.import.batch": lambda: self._batch(b"REDAN.IMPORT.BATCH"),
