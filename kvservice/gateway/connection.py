@@ -1,6 +1,6 @@
 """One RESP connection: parses the client's input, submits its commands and writes the replies.
 
-A connection moves only forward through the values of ``Phase``. ``advance`` makes every step that has to wait for
+A connection moves only forward through the values of ``Phase``. ``_go_on`` makes every step that has to wait for
 commands or replies, and runs whenever one of these has ended.
 
 Guarantees: replies are sent in command order. They are encoded only as fast as the client reads, and are queued as
@@ -25,6 +25,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
+from itertools import chain
 from typing import Final, cast
 
 from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES
@@ -126,9 +127,10 @@ class Connection(Session, asyncio.Protocol):
         self._incomplete_bytes = 0
         """The size of the incomplete command and of the open transaction, as last counted."""
         self._submitted: list[int] = []
-        """The sizes of the latest submissions, except for short ones. Some may have been answered."""
+        """The sizes of the latest submissions, except for short ones. Some may have been answered, so this estimate
+        may slow clients down but never closes one."""
         self._blocked_bytes = 0
-        """Their sum, if the client was blocked when they were last counted."""
+        """The measured size of the backlog behind a blocked command, which ``_submitted`` then leaves out."""
         self._unread = NO_INPUT
         """Received bytes left for later event-loop iterations to parse. Reading is paused while there are any."""
         self._is_slice_due = False
@@ -313,7 +315,7 @@ class Connection(Session, asyncio.Protocol):
             self.backlog.clear()
             self._end()
         else:
-            self.advance()
+            self._go_on()
         if not self.is_closed:
             # Poll, because a queued command may block later, and the connection is not notified when that happens. The
             # socket would otherwise stay open until a keepalive probe fails.
@@ -329,7 +331,7 @@ class Connection(Session, asyncio.Protocol):
         self._is_write_paused = False
         self._send_waiting()
         self._count_buffers()
-        self.advance()
+        self._go_on()
 
     # -- session ------------------------------------------------------------------------------------------------------
 
@@ -438,9 +440,19 @@ class Connection(Session, asyncio.Protocol):
             self.reply_failed(error)
         # These replies may be the last ones that a close, or paused reading, was waiting for.
         if self._phase is not OPEN or self._is_read_paused:
-            self.advance()
+            self._go_on()
 
     def advance(self) -> None:
+        """Go on after a hold has ended. The commands that were held may have left the backlog or the transaction."""
+        if self._buffered_bytes:
+            blocked_bytes, self._blocked_bytes = self._blocked_bytes, 0
+            self._count_buffers()
+            if blocked_bytes and self._owes_replies:
+                self._submitted.insert(0, blocked_bytes)
+                self._backpressure.add(blocked_bytes, self._count_queued)
+        self._go_on()
+
+    def _go_on(self) -> None:
         """Resume reading or finish closing, if the outstanding commands and replies allow it."""
         if self._phase is OPEN:
             self._resume_reading()
@@ -547,14 +559,14 @@ class Connection(Session, asyncio.Protocol):
 
     def _count_queued(self) -> int:
         """Estimate the memory of the commands that the node will answer without any client's help."""
-        self._forget_answered()
-        size_bytes = sum(self._submitted)
-        blocked_bytes = 0 if self.awaited is None else size_bytes
-        if blocked_bytes != self._blocked_bytes:
-            self._blocked_bytes = blocked_bytes
+        if self.awaited is not None and self._submitted:
+            # All earlier commands are answered. The table of blocked clients, or the log, bounds the awaited one.
+            self._submitted.clear()
+            arguments = [*chain.from_iterable(chain.from_iterable(self.backlog))]
+            self._blocked_bytes = sum(map(len, arguments)) + len(arguments) * ARGUMENT_OVERHEAD_BYTES
             self._count_buffers()
-        # A blocked client has to be asked again.
-        return 1 if blocked_bytes else size_bytes
+        self._forget_answered()
+        return sum(self._submitted)
 
     def _count_buffers(self) -> None:
         """Report this connection's buffer memory to the node-wide limit, which may evict clients."""
@@ -699,7 +711,7 @@ class Connection(Session, asyncio.Protocol):
 
     def _close_after_replies(self) -> None:
         if self._enter(Phase.CLOSING):
-            self.advance()
+            self._go_on()
             if not self.is_closed:
                 self._check_closing(None)
 

@@ -141,3 +141,41 @@ async def test_memory_allowed_for_client_buffers_shrinks_near_process_memory_lim
     for connection in connections:
         connection.count_coming(10 << 20)
     assert sum(not connection.is_closed for connection in connections) == kept
+
+
+@pytest.mark.parametrize("is_pipelined", [False, True])
+@pytest.mark.parametrize("wait", ["BLPOP jobs 0", "XREAD BLOCK 0 STREAMS events $", "SUBSCRIBE news"])
+async def test_waiting_client_is_not_charged_for_its_answered_request(monkeypatch, wait, is_pipelined):
+    monkeypatch.setattr(memory_budget, "QUEUED_BYTES_MAX", 2 * len(LONG_SET) + 1000)
+    node, workers = small_node(), []
+    for _ in range(6):
+        workers.append(worker := Client(node, LONG_SET + resp(wait) * is_pipelined))
+        await run(node, [worker], 60)
+        worker.unread = resp(wait) * (not is_pipelined)
+        await run(node, [worker], 3)
+    assert [(worker.sent[:5], worker.connection.is_closed) for worker in workers] == [(OK, False)] * 6
+    assert node.replica.this_node.buffers.held_bytes == 0
+
+
+async def test_client_is_charged_for_commands_behind_blpop_only_until_they_have_run(node):
+    buffers, blocked = node.replica.this_node.buffers, Client(node, resp("BLPOP first 0") + LONG_SET)
+    blocked.unread += resp("BLPOP second 0") + resp("SET key " + "v" * 200_000) + resp("BLPOP third 0")
+    await run(node, [blocked], 100)
+    held = [buffers.held_bytes // 100_000]
+    for key in ("first", "second"):
+        await run(node, [Client(node, resp(f"RPUSH {key} job"))], 10)
+        held.append(buffers.held_bytes // 100_000)
+    assert held == [11, 2, 0]
+    assert (blocked.sent.count(OK), buffers.held_bytes) == (2, 0)
+
+
+async def test_client_is_not_charged_for_a_transaction_whose_exec_had_to_wait(node):
+    client = Client(node, resp("MULTI") + LONG_SET)
+    await run(node, [client], 60)
+    await run(node, [Client(node, resp("CLIENT PAUSE 100000"))], 3)
+    client.unread = resp("EXEC")
+    await run(node, [client], 3)
+    assert node.replica.this_node.buffers.held_bytes > len(LONG_SET)
+    await run(node, [Client(node, resp("CLIENT UNPAUSE"))], 5)
+    assert client.sent.endswith(b"*1\r\n" + OK)
+    assert node.replica.this_node.buffers.held_bytes == 0
