@@ -12,8 +12,9 @@ Leaves to the caller: running the commands (dispatch) and accepting connections 
 Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
 be buffered. Parsing, and with it reading, also pauses while the requests of all clients fill their share of the node's
-memory (dispatch/backpressure). Until a client has authenticated, slices are shorter, one queued slice pauses reading,
-and a full write buffer closes the connection. Its buffers are left out of the node's limit, so that they evict nobody.
+memory (dispatch/backpressure). Until a client has authenticated, slices are shorter, a command that waits pauses
+reading, and a full write buffer closes the connection. It does not wait for memory then, and its buffers count in
+gateway/logins instead of the node's limit, so that they evict no authenticated client.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from kvservice.gateway.unsent import Unsent
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.lanes import NO_LANE
-from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES, Limits
+from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES, UNAUTHENTICATED_BULK_BYTES_MAX, Limits
 from kvservice.protocol.parser import Parsed, Parser
 from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
@@ -56,6 +57,8 @@ uvloop reads up to 32 times 256 KiB per iteration, so without this limit one flo
 """
 UNAUTHENTICATED_SLICE_BYTES: Final = 1024
 """Every two bytes of input can cause an error reply, which takes a kilobyte of memory until it is encoded."""
+LOGIN_SLICES_MAX: Final = 2 * UNAUTHENTICATED_BULK_BYTES_MAX // UNAUTHENTICATED_SLICE_BYTES
+"""This many such slices are parsed at once while they complete no command: the longest password, with room to spare."""
 ITERATION_BYTES: Final = 1024 * 1024
 """Approximate output per connection and event-loop iteration, for a client that reads as fast as it is written to."""
 OUT_BYTES_MAX: Final = 64 * 1024
@@ -115,7 +118,6 @@ class Connection(Session, asyncio.Protocol):
         self._limits = limits
         self._logins = logins
         """None once the client has authenticated."""
-        self._unauthenticated_bytes = 0
         self._slice_bytes = READ_SLICE_BYTES if logins is None else UNAUTHENTICATED_SLICE_BYTES
         self._parser = Parser(limits)
         self._transport: asyncio.Transport | None = None
@@ -183,17 +185,19 @@ class Connection(Session, asyncio.Protocol):
                 keep_alive(sock, self._connections.config.tcp_keepalive)
         transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
         self._connections.this_node.sessions[self.id] = self
-        self._track_login(0)
+        self._track_login()
 
-    def _track_login(self, received_bytes: int) -> None:
+    def _track_login(self) -> None:
         if self._logins is None:
             return
         if self.authenticated or self._transport is None:
             self._logins.discard(self)
             self._logins, self._slice_bytes = None, READ_SLICE_BYTES
+            self._count_buffers()
         else:
-            self._unauthenticated_bytes += received_bytes
-            self._logins.update(self, self._unauthenticated_bytes)
+            # A view keeps the whole read in memory, also the part that is parsed.
+            parsed_bytes = memoryview(self._unread.obj).nbytes - len(self._unread)
+            self._logins.update(self, self.input_bytes + parsed_bytes + self.output_buffer_bytes)
 
     @property
     def _awaits_login(self) -> bool:
@@ -211,7 +215,7 @@ class Connection(Session, asyncio.Protocol):
         """Unregister the session and release its buffers."""
         self._enter(Phase.CLOSED)
         self._transport = None
-        self._track_login(0)
+        self._track_login()
         if self._lingering is not None:
             linger(self._loop, self._lingering)
             self._lingering = None
@@ -248,7 +252,7 @@ class Connection(Session, asyncio.Protocol):
             self._pause_reading()
             self._parse_slice()
         if self._logins is not None:
-            self._track_login(size)
+            self._track_login()
 
     def _submit(self, parsed: Parsed, size_bytes: int) -> None:
         """Submit the commands of some input. Hot path."""
@@ -267,8 +271,9 @@ class Connection(Session, asyncio.Protocol):
         if parsed.error is not None:
             # The valid commands before the error were submitted above, and are answered first.
             self._reject_input(parsed.error)
-        elif self.pending > PENDING_MAX or len(self.backlog) > (BACKLOG_MAX if self.authenticated else 0):
-            # Backpressure: the client sends faster than its commands complete.
+        elif self.pending > PENDING_MAX or (len(self.backlog) > BACKLOG_MAX if self.authenticated else self.holds):
+            # Backpressure: the client sends faster than its commands complete. Or its AUTH waits, and the outcome
+            # decides how long its next commands may be.
             self._pause_reading()
 
     def _read_slice(self) -> None:
@@ -286,15 +291,22 @@ class Connection(Session, asyncio.Protocol):
         if self._phase is not OPEN:
             self._unread = NO_INPUT
             return
-        parser, missing_bytes = self._parser, self._parser.missing_bytes
-        length = max(self._slice_bytes, missing_bytes)
-        # An empty view would keep the whole read in memory.
-        data, self._unread = self._unread[:length], self._unread[length:] or NO_INPUT
-        if length == missing_bytes:
-            self._submit(parser.continue_argument(data, self.authenticated), len(data))
-        else:
-            self._submit(parser.feed(bytes(data), self.authenticated), len(data))
-        self._track_login(0)
+        # A long password that has arrived is checked now, or the input behind it would count in gateway/logins.
+        slices = 1 if self._logins is None else LOGIN_SLICES_MAX
+        while True:
+            parser, missing_bytes = self._parser, self._parser.missing_bytes
+            length = max(self._slice_bytes, missing_bytes)
+            # An empty view would keep the whole read in memory.
+            data, self._unread = self._unread[:length], self._unread[length:] or NO_INPUT
+            if length == missing_bytes:
+                parsed = parser.continue_argument(data, self.authenticated)
+            else:
+                parsed = parser.feed(bytes(data), self.authenticated)
+            self._submit(parsed, len(data))
+            slices -= 1
+            if not slices or parsed.commands or not self._unread or self._phase is not OPEN:
+                break
+        self._track_login()
         self._resume_reading()
 
     def eof_received(self) -> bool:
@@ -444,6 +456,7 @@ class Connection(Session, asyncio.Protocol):
 
     def advance(self) -> None:
         """Go on after a hold has ended. The commands that were held may have left the backlog or the transaction."""
+        self._track_login()
         if self._buffered_bytes:
             blocked_bytes, self._blocked_bytes = self._blocked_bytes, 0
             self._count_buffers()
@@ -527,6 +540,9 @@ class Connection(Session, asyncio.Protocol):
 
     def _has_to_wait(self, size_bytes: int) -> bool:
         """Return whether input may not be parsed before ``read_on``."""
+        if self._awaits_login:
+            # Its commands are refused, except for AUTH. While that is unparsed, gateway/logins may close it.
+            return False
         backpressure = self._backpressure
         announced_bytes = self._incomplete_bytes + self._parser.missing_bytes
         if announced_bytes > LONG_REQUEST_BYTES and self.authenticated:
@@ -757,7 +773,7 @@ class Connection(Session, asyncio.Protocol):
             self._phase is OPEN
             and not self.waits_for_memory
             and self.pending <= PENDING_MAX // 2
-            and len(self.backlog) <= (BACKLOG_MAX // 2 if self.authenticated else 0)
+            and (len(self.backlog) <= BACKLOG_MAX // 2 if self.authenticated else not self.holds)
             and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
             and self._transport is not None
             and not self._transport.is_closing()

@@ -2,8 +2,8 @@
 
 They may use every free place below ``maxclients``, because a pool may open thousands before it sends the first AUTH.
 
-Guarantees: such a connection is closed after LOGIN_SECONDS, or when a new client needs its place. At most LARGE_MAX of
-them have sent more than SMALL_BYTES_MAX.
+Guarantees: such a connection is closed after LOGIN_SECONDS, or when a new client needs its place. Those that hold
+more than SMALL_BYTES_MAX have LARGE_BYTES_MAX together.
 Leaves to the caller: the size of a command (protocol/limits), and pausing input (gateway/connection).
 """
 
@@ -17,8 +17,9 @@ from replication.unauthenticated import Unauthenticated, host_of
 LOGIN_SECONDS: Final = 60.0
 """Enough to type AUTH by hand."""
 SMALL_BYTES_MAX: Final = 1024
-"""More than client libraries send before AUTH."""
-LARGE_MAX: Final = 32
+"""More than client libraries send before AUTH, unless the password is a token."""
+LARGE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Room for 32 full reads from a socket, or for thousands of tokens that have partly arrived."""
 
 
 class Logins:
@@ -27,18 +28,31 @@ class Logins:
     def __init__(self) -> None:
         self._all = Unauthenticated(_close, LOGIN_SECONDS)
         self._large = Unauthenticated(_close)
+        self._sizes: dict[Session, int] = {}
+        """What each of the large ones holds."""
+        self._large_bytes = 0
 
-    def update(self, session: Session, received_bytes: int) -> None:
-        """Note how much a connection has sent so far."""
+    def update(self, session: Session, held_bytes: int) -> None:
+        """Note how much memory a connection holds now. This one or others may be closed."""
         host = host_of(session.address)
         self._all.add(session, host)
-        if received_bytes > SMALL_BYTES_MAX:
-            self._large.add(session, host, LARGE_MAX)
+        if held_bytes <= SMALL_BYTES_MAX:
+            self._discard_large(session)
+            return
+        self._large.add(session, host)
+        self._large_bytes += held_bytes - self._sizes.get(session, 0)
+        self._sizes[session] = held_bytes
+        while self._large_bytes > LARGE_BYTES_MAX:
+            self._discard_large(self._large.evict())
 
     def discard(self, session: Session) -> None:
         """Forget a connection that has authenticated or ended."""
         self._all.discard(session)
+        self._discard_large(session)
+
+    def _discard_large(self, session: Session) -> None:
         self._large.discard(session)
+        self._large_bytes -= self._sizes.pop(session, 0)
 
     def make_room(self) -> bool:
         """Close one connection; return False if all have authenticated."""

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import grpc
 import pytest
+import redis
 
-from kvservice.gateway.logins import LARGE_MAX
+from kvservice.gateway.logins import LARGE_BYTES_MAX
 from kvservice.http.admin import CONNECTIONS_MAX, SPARE_CONNECTIONS, AdminPlane
 from kvservice.http.api.pages import PAGES
 from kvservice.http.api.routes import ROUTES
@@ -182,13 +183,35 @@ def test_request_with_too_many_http_headers_is_rejected_with_431(node):
         assert status_of(caller) == 431
 
 
-def test_number_of_unauthenticated_redis_connections_with_large_requests_is_limited(node):
-    with ExitStack() as stack:
-        callers = [stack.enter_context(node.connect()) for _ in range(LARGE_MAX + 5)]
+def test_memory_of_unauthenticated_redis_connections_with_large_requests_is_limited(tmp_path):
+    unfinished = b"*10\r\n" + (b"$16000\r\n" + bytes(16_000) + b"\r\n") * 9
+    count_max = LARGE_BYTES_MAX // (9 * 16_000)
+    with NodeProcess(tmp_path, "--requirepass", PASSWORD) as node, ExitStack() as stack:
+        callers = [stack.enter_context(node.connect()) for _ in range(count_max + 5)]
         for caller in callers:
-            caller.sendall(b"*2\r\n$4\r\nAUTH\r\n$16000\r\n" + bytes(8000))
+            with suppress(ConnectionError):
+                caller.sendall(unfinished)
         until(lambda: closed_count(callers) >= 5)
-        assert closed_count(callers) == 5
+        # The parser's buffer counts too.
+        assert closed_count(callers) <= 5 + count_max // 3
+
+
+@pytest.mark.parametrize("plane", ["resp", "resp_tls"])
+def test_clients_whose_long_passwords_arrive_together_are_all_served(node, files, plane):
+    token = "t" * 8000
+    login = f"*3\r\n$4\r\nAUTH\r\n$5\r\ntoken\r\n$8000\r\n{token}\r\n".encode()
+    with ExitStack() as stack:
+        administrator = stack.enter_context(redis.Redis(*node.addresses["resp"], password=PASSWORD))
+        administrator.execute_command("ACL", "SETUSER", "token", "on", f">{token}")
+        until(lambda: administrator.info("clients")["connected_clients"] == 1)
+        before = administrator.info("stats")["total_net_input_bytes"]
+        clients = [stack.enter_context(connect(node, files, plane)) for _ in range(40)]
+        for client in clients:
+            client.sendall(login[:4000])
+        until(lambda: administrator.info("stats")["total_net_input_bytes"] >= before + 40 * 4000)
+        for client in clients:
+            client.sendall(login[4000:])
+        assert [client.recv(100) for client in clients] == [b"+OK\r\n"] * 40
 
 
 def test_commands_pipelined_after_wrong_password_all_receive_replies(node):

@@ -22,11 +22,11 @@ OK = b"+OK\r\n"
 class Client(Wire):
     """A socket with input that is read only while the node wants to."""
 
-    def __init__(self, node, text):
+    def __init__(self, node, text, logins=None):
         super().__init__()
         self.unread, self.is_paused = text, False
         loop = asyncio.get_running_loop()
-        self.connection = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon))
+        self.connection = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon), logins)
         self.connection.connection_made(self)
 
     def pause_reading(self):
