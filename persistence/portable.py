@@ -4,9 +4,10 @@ No other Python module of the server uses these names (tests/test_house_rules.py
 built only on Linux. A name can also be missing on Linux, if Python was built with an old C library.
 
 Guarantees: a sync is as durable as the system can make it. The other fallbacks lose only precision or speed.
-Reference: fsync(2) and fcntl(2) of macOS, for F_FULLFSYNC.
+Reference: fsync(2) and fcntl(2) of macOS, for F_FULLFSYNC; its sys/resource.h, for rusage_info_v0.
 """
 
+import ctypes
 import fcntl
 import os
 import resource
@@ -33,6 +34,11 @@ _KEEPALIVE_IDLE: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else 
 # Linux has this option under the same number on every processor, but the Python of conda-forge lacks its name.
 _TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+_PROC_PID_RUSAGE: Final = getattr(ctypes.CDLL(None), "proc_pid_rusage", None)
+_RUSAGE_INFO_V0: Final = 0
+_RUSAGE_WORDS: Final = 12
+_PHYS_FOOTPRINT_AT: Final = 9
+"""The size of the struct that macOS fills for that version, and the place of one field, in words of 64 bits."""
 
 
 def sync_file(handle: int) -> None:
@@ -98,13 +104,16 @@ def raise_open_files_limit() -> int:
 
 
 def resident_bytes() -> int:
-    """Return the memory of this process that is in RAM. Without /proc, return the most that it has been so far."""
+    """Return the memory of this process that is in RAM. Return 0 if the system does not tell."""
     try:
         with open("/proc/self/statm", "rb") as statm:
             return int(statm.read().split()[1]) * _PAGE_BYTES
     except FileNotFoundError:
-        unit_bytes = 1 if sys.platform == "darwin" else 1024
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes
+        # Not getrusage, which knows only the peak. Unlike the resident size, the footprint leaves out freed pages.
+        usage = (ctypes.c_uint64 * _RUSAGE_WORDS)()
+        if _PROC_PID_RUSAGE is None or _PROC_PID_RUSAGE(os.getpid(), _RUSAGE_INFO_V0, usage) != 0:
+            return 0
+        return int(usage[_PHYS_FOOTPRINT_AT])
 
 
 def run_queue_seconds() -> float:

@@ -22,7 +22,7 @@ others, even on Linux.
 """
 
 _SITE_CUSTOMIZE: Final = f"""
-import errno, importlib, os, re, sys
+import ctypes, errno, importlib, os, re, struct, sys
 
 for name, pattern in {LINUX_ONLY!r}.items():
     module = importlib.import_module(name)
@@ -30,6 +30,17 @@ for name, pattern in {LINUX_ONLY!r}.items():
         delattr(module, attribute)
 
 os.process_cpu_count = os.cpu_count  # As the module defines it where there is no sched_getaffinity.
+
+statm = os.open("/proc/self/statm", os.O_RDONLY)
+
+@ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_void_p)
+def proc_pid_rusage(_pid, _version, usage):
+    # As on macOS: a struct rusage_info_v0, in which only ri_phys_footprint is set.
+    size = int(os.pread(statm, 100, 0).split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    ctypes.memmove(usage, struct.pack("72xQ16x", size), 96)
+    return 0
+
+ctypes.CDLL.proc_pid_rusage = proc_pid_rusage
 
 def hide_files(event, arguments):
     if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(("/proc", "/sys")):

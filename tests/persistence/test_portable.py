@@ -13,6 +13,7 @@ import pytest
 from persistence import portable
 from persistence.disk import RealDisk
 from persistence.errors import DiskFailed
+from tests.harness.linux_only import environment_without_linux
 
 F_FULLFSYNC = 51
 
@@ -83,3 +84,16 @@ with socket.socket() as sock:
     print(sock.getsockopt(socket.IPPROTO_TCP, option))
 """
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "12345\n"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the stand-in for the call of macOS reads /proc")
+def test_resident_memory_falls_again_after_a_spike_on_macos(tmp_path):
+    code = """
+from persistence.portable import resident_bytes
+before, spike = resident_bytes(), b"x" * (64 << 20)
+during = resident_bytes()
+del spike
+print(round((during - before) / (64 << 20)), round((resident_bytes() - before) / (64 << 20)))
+"""
+    environment = os.environ | environment_without_linux(tmp_path / "site")
+    assert subprocess.check_output([sys.executable, "-c", code], text=True, env=environment) == "1 0\n"
