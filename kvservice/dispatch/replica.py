@@ -139,7 +139,6 @@ class Replica:
         self.this_node.on_config_changed.append(self._config_changed)
         self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
         budget = self.this_node.budget
-        self.admitted_writes.process_bytes = budget.limit_bytes
         self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
         runner.on_answered.append(self.backpressure.wake_soon)
         permissions = self.this_node.permissions
@@ -327,6 +326,7 @@ class Replica:
     def _config_changed(self, _fields: frozenset[str]) -> None:
         config, budget = self.config, self.this_node.budget
         budget.update()
+        self.admitted_writes.process_bytes = budget.limit_bytes
         self.status.log_bytes_max = budget.log_bytes_max
         self.update_limits()
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000

@@ -95,7 +95,8 @@ class ChangeFeedService:
         self._loop = loop
         self._machine = backend.replica.machine
         self._history = self._machine.notifications.history
-        self._history.bytes_max = backend.replica.this_node.budget.bounded("watch_history_bytes")
+        self._limit_history(frozenset())
+        backend.replica.this_node.on_config_changed.append(self._limit_history)
         self._history.on_restart = self._changed
         self._index_base = backend.config.shard << INDEX_BITS
         self._feeds = Feeds(self._index_base)
@@ -124,6 +125,9 @@ class ChangeFeedService:
         self._machine.shards.on_move.append(self._slots_moved)
         backend.replica.divergence.on_refusing.append(self._wake_all)
         backend.replica.status.on_cut_off.append(self._wake_all)
+
+    def _limit_history(self, _fields: frozenset[str]) -> None:
+        self._history.bytes_max = self._backend.replica.this_node.budget.bounded("watch_history_bytes")
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[FeedResponse, None]:
         """Stream changes until the client disconnects."""

@@ -43,7 +43,8 @@ class MemoryBudget:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self.limit_bytes = config.process_memory_max or process_memory_bytes()
+        self.system_bytes = process_memory_bytes()
+        """What the system allows. process/limit_watch keeps it up to date."""
         self.read_resident_bytes: Callable[[], int] = int
         """Only a node that has its process to itself replaces this."""
         self.resident_bytes = 0
@@ -53,8 +54,13 @@ class MemoryBudget:
         self._limited_s = -inf
         self.update()
 
+    @property
+    def limit_bytes(self) -> int:
+        """The limit."""
+        return self._config.process_memory_max or self.system_bytes
+
     def update(self) -> None:
-        """Compute the shares, and the size limits that depend on the budget, from the current settings."""
+        """Compute the shares, and the size limits that depend on the budget, from the limit and the settings."""
         config = self._config
         config.derive_limits(self._budget_within(self.limit_bytes))
         target_bytes = self.limit_bytes

@@ -107,7 +107,7 @@ class ThisNode:
         self.send_rdb: Callable[[Session], Pending] = _refuse_rdb
         """Sends a client an RDB file. process/rdb_sender replaces it once the state is loaded."""
         self.on_config_changed: list[Callable[[frozenset[str]], None]] = []
-        """Called with the names of the settings that have changed."""
+        """Called with the names of the settings that have changed, or with none when the memory limit has."""
         self.cluster_settings = machine.context.tables.of(ClusterSettings)
         self.cluster_settings.on_change = self._follow_cluster
         self._shard_table = machine.context.tables.of(ShardTable)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from errno import EMFILE, ENFILE, ENOMEM
 from math import inf
 from pathlib import Path
 from typing import Final
@@ -12,13 +13,19 @@ CGROUPS: Final = Path("/sys/fs/cgroup")
 OWN_CGROUPS: Final = Path("/proc/self/cgroup")
 
 
+def read(path: Path) -> str:
+    """Return a file's text; empty if this system lacks or hides it. Raise OSError if a later try may succeed."""
+    try:
+        return path.read_text()
+    except OSError as error:
+        if error.errno in (EMFILE, ENFILE, ENOMEM):
+            raise
+        return ""
+
+
 def directories(controller: str) -> Iterator[Path]:
     """Yield the directories of this process's group and of the groups above it. Not all of them exist."""
-    try:
-        lines = OWN_CGROUPS.read_text().splitlines()
-    except OSError:
-        return
-    for line in lines:
+    for line in read(OWN_CGROUPS).splitlines():
         _number, controllers, name = line.split(":", 2)
         group = Path(name.lstrip("/"))
         for each in (group, *group.parents):
@@ -34,7 +41,7 @@ def cores_max() -> float:
     for directory in directories("cpu"):
         for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
             # Without a limit, the quota is "max" or -1.
-            with suppress(OSError, ValueError):
-                quota, period = " ".join((directory / name).read_text() for name in names).split()
+            with suppress(ValueError):
+                quota, period = " ".join(read(directory / name) for name in names).split()
                 limits.append(int(quota) / int(period))
     return min(limit for limit in limits if limit > 0)

@@ -84,6 +84,15 @@ class Event(StrEnum):
         "A subscriber exceeded `client-output-buffer-limit` and was disconnected.",
     )
     SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
+    MEMORY_LIMIT = (
+        "memory_limit",
+        "The node fits its [memory budget](sizing.md#the-memory-budget) to these `bytes`. `system_bytes` is what its "
+        "cgroup and machine allow.",
+    )
+    MEMORY_LIMIT_CHANGED = (
+        "memory_limit_changed",
+        "The cgroup's limit has changed, and the budget with it. The `text` names the shares that need a restart.",
+    )
     VALUE_LIMIT_NOT_CARRIED = (
         "value_limit_not_carried",
         "`value_bytes_max` is above 32 MiB, but the cluster refuses larger values until every member is upgraded.",

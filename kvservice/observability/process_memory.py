@@ -3,19 +3,32 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
-from contextlib import suppress
+from typing import Final
 
 from kvservice.observability import cgroups
 
+V2_LIMITS: Final = ("memory.max", "memory.high")
+"""Above the second, the kernel throttles the process, which can cost a leader its role. Either may say "max"."""
+V1_INHERITED_LIMIT: Final = re.compile(r"^hierarchical_memory_limit (\d+)$", re.MULTILINE)
+"""This includes the limits of parents that a container cannot see."""
+
 
 def process_memory_bytes() -> int:
-    """Return the least of the machine's memory, the limits of the process, and those of its control groups."""
+    """Return the least of the machine's memory, the limits of the process, and those of its control groups.
+
+    Reads files. Raises OSError if the process lacks the resources for that.
+    """
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     limits += [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_DATA, resource.RLIMIT_AS)]
+    texts: list[str] = []
+    inherited: list[str] = []
     for directory in cgroups.directories("memory"):
-        for name in ("memory.max", "memory.limit_in_bytes"):
-            # Most of these files do not exist, and one without a limit says "max".
-            with suppress(OSError, ValueError):
-                limits.append(int((directory / name).read_text()))
+        texts += [cgroups.read(directory / name) for name in V2_LIMITS]
+        if v1_limit := cgroups.read(directory / "memory.limit_in_bytes"):
+            # Only the innermost group is asked, because the kernel sums up all groups below for this file.
+            inherited = inherited or V1_INHERITED_LIMIT.findall(cgroups.read(directory / "memory.stat"))
+            texts += [v1_limit, *inherited]
+    limits += [int(text) for text in texts if text.strip().isdecimal()]
     return min(limit for limit in limits if limit > 0)

@@ -58,6 +58,7 @@ from kvservice.process.deleted_files import FileWatch, suggests_deletion
 from kvservice.process.event_loop import EventLoop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
+from kvservice.process.limit_watch import LimitWatch
 from kvservice.process.memory_watch import MemoryWatch
 from kvservice.process.planes import Planes
 from kvservice.process.rdb_sender import RdbSender
@@ -176,6 +177,7 @@ class Server:
         self.machine = Machine(TABLE, config.databases, random.Random)
         watch_commands(self.machine, loop, self._broken)
         self.replica = Replica(config, TABLE, self.machine, self.stats, loop.call_soon, loop.call_later)
+        self.limit_watch = LimitWatch(self.replica.this_node)
         self.connections = Connections(self.replica)
         self.connections.node_commands.scripts.start()
         self.replica.this_node.shutdown = self._shut_down
@@ -296,6 +298,7 @@ class Server:
             snapshots.start_if_due,
             limit.tick,
             value_limit.check,
+            self.limit_watch.tick,
             LazyFreeing(self.machine, self.loop.call_later).begin,
             self._announce,
             self.connections.watches.tidy,
@@ -342,7 +345,8 @@ class Server:
 
     def _config_changed(self, fields: frozenset[str]) -> None:
         set_level(self.config.log_level)
-        log.info(Event.SETTINGS_CHANGED, fields=sorted(fields))
+        if fields:
+            log.info(Event.SETTINGS_CHANGED, fields=sorted(fields))
 
     # -- health (admin plane) ------------------------------------------------------------------------------------------
 

@@ -1,10 +1,25 @@
-"""The limit of processor time is read from both versions of cgroups."""
+"""The limits of processor time and memory are read from both versions of cgroups."""
 
+import errno
 from math import inf
+from pathlib import Path
 
 import pytest
 
 from kvservice.observability import cgroups
+from kvservice.observability.process_memory import process_memory_bytes
+
+NO_LIMIT = "9223372036854771712"
+"""What cgroup v1 shows then."""
+
+
+def use_cgroups(monkeypatch, folder, own, files):
+    """Let this process see other cgroups."""
+    for name, text in (files | {"own": own}).items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text + "\n")
+    monkeypatch.setattr(cgroups, "CGROUPS", folder)
+    monkeypatch.setattr(cgroups, "OWN_CGROUPS", folder / "own")
 
 
 @pytest.mark.parametrize(
@@ -16,9 +31,41 @@ from kvservice.observability import cgroups
     ],
 )
 def test_lowest_cgroup_cpu_limit_is_detected_for_v1_and_v2(tmp_path, monkeypatch, own, files, cores):
-    for name, text in (files | {"own": own}).items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text + "\n")
-    monkeypatch.setattr(cgroups, "CGROUPS", tmp_path)
-    monkeypatch.setattr(cgroups, "OWN_CGROUPS", tmp_path / "own")
+    use_cgroups(monkeypatch, tmp_path, own, files)
     assert cgroups.cores_max() == cores
+
+
+@pytest.mark.parametrize(
+    ("own", "files"),
+    [
+        ("0::/pod/node", {"pod/memory.max": "1000", "pod/node/memory.max": "max", "pod/node/memory.high": "2000"}),
+        ("0::/pod/node", {"pod/node/memory.max": "2000", "pod/node/memory.high": "1000"}),
+        ("0::/pod/node", {"pod/memory.high": "1000", "pod/node/memory.high": "max"}),
+        ("4:memory:/hidden/node", {"memory/memory.limit_in_bytes": "1000"}),
+        (
+            "4:memory:/",
+            {
+                "memory/memory.limit_in_bytes": NO_LIMIT,
+                "memory/memory.stat": "rss 5\nhierarchical_memory_limit 1000\nhierarchical_memsw_limit 2000",
+            },
+        ),
+    ],
+)
+def test_lowest_cgroup_memory_limit_is_detected_for_v1_and_v2(tmp_path, monkeypatch, own, files):
+    use_cgroups(monkeypatch, tmp_path, own, files)
+    assert process_memory_bytes() == 1000
+
+
+@pytest.mark.parametrize("name", ["own", "memory.max"])
+def test_memory_limit_that_cannot_be_read_for_lack_of_descriptors_is_not_taken_for_none(tmp_path, monkeypatch, name):
+    use_cgroups(monkeypatch, tmp_path, "0::/", {"memory.max": "1000"})
+    read_text = Path.read_text
+
+    def read_or_fail(path):
+        if path.name == name:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return read_text(path)
+
+    monkeypatch.setattr(Path, "read_text", read_or_fail)
+    with pytest.raises(OSError, match="Too many open files"):
+        process_memory_bytes()
