@@ -22,6 +22,7 @@ from kvservice.health.progress import CLIENT_PAUSE, LAG_SECONDS_MAX, LARGE_WRITE
 from kvservice.health.report import Report
 from kvservice.health.speed import ALWAYS_SLOW_MS, slowness_of
 from kvservice.node.info_sample import human_size
+from kvservice.node.memory_budget import maxmemory_within
 from kvservice.node.shard_summary import ShardsSummary
 
 DAY_SECONDS: Final = 86_400
@@ -77,6 +78,9 @@ KINDS: Final = {
     ),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
+    "maxmemory_too_high": Kind(
+        5, "maxmemory-is-too-high", "`maxmemory` leaves too little of a member's memory limit for the rest."
+    ),
     "overloaded": Kind(5, "a-node-is-overloaded", "A member slows down or refuses clients to save memory."),
     "oversized_process": Kind(
         60, "a-process-is-far-larger-than-its-data", "A member uses far more memory than its data needs."
@@ -88,6 +92,9 @@ KINDS: Final = {
     "peer_certificate": Kind(0, "a-certificate-ends", "A certificate or CA for peers expires within 30 days."),
     "rotation": Kind(0, "a-rotation-is-not-finished", "A member accepts a second credential, or peers without one."),
     "peer_port_open": Kind(0, "the-peer-port-is-open", "Other machines can join without a cluster secret or TLS."),
+    "password_missing": Kind(
+        10, "only-some-nodes-need-a-password", "Some members ask clients for a password, and others do not."
+    ),
     "upgrade_held": Kind(0, "an-upgrade-is-held", "`feature_level_max` holds back the feature level."),
     "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
     "shard_unreachable": Kind(8, "a-shard-is-unreachable", "Another shard has no leader, or cannot be reached."),
@@ -137,6 +144,7 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         for member in facts.members:
             yield from _of_progress(member, facts)
         yield from _of_service(facts)
+        yield from _of_passwords(facts)
         if facts.shards is not None:
             yield from _of_shards(facts, facts.shards)
     elif "not a member" in facts.own.not_ready:
@@ -144,6 +152,7 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, *_for(facts, DISABLE, facts.node))
     for name, report in facts.reports.items():
         yield from _of_files(name, report, facts)
+        yield from _of_memory_limit(name, report, facts)
         if report.oversized_bytes:
             yield _oversized(name, report)
         if report.rotating:
@@ -385,6 +394,34 @@ def _of_memory(facts: Facts) -> Alarm | None:
         return _alarm("memory", "", "Memory is full: writes are refused", text, command, level="down")
     title = "Memory is full: keys are evicted" if facts.recent.evicted else "Memory is nearly full"
     return _alarm("memory", "", title, text, command)
+
+
+def _of_memory_limit(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:
+    # A follower stores all that the leader admits, whatever its own setting is.
+    maxmemory = max(report.memory_bytes_max, facts.of_leader.memory_bytes_max)
+    limit = report.memory_limit_bytes
+    if not limit or maxmemory <= (fitting := maxmemory_within(limit)):
+        return
+    title = f"maxmemory of {human_size(maxmemory)} does not fit {name}'s memory limit of {human_size(limit)}"
+    text = "maxmemory counts only the data, so the process may be killed before keys are evicted or writes refused. "
+    text += "Give the node more memory"
+    commands = []
+    if advised_mb := min(fitting, limit // 2) >> 20:
+        text += f", or lower maxmemory to {advised_mb}mb. Data above that is evicted if the policy allows it"
+        commands.append(f"redis-cli {facts.cli_options} CONFIG SET maxmemory {advised_mb}mb")
+    yield _alarm("maxmemory_too_high", name, title, f"{text}.", *commands)
+
+
+def _of_passwords(facts: Facts) -> Iterator[Alarm]:
+    protected, unprotected = (
+        ", ".join(name for name, report in facts.reports.items() if report.needs_password is needs)
+        for needs in (True, False)
+    )
+    if protected and unprotected:
+        title = f"Clients need a password on {protected}, but not on {unprotected}"
+        text = "Every node serves all keys, and CONFIG SET requirepass changes only one node, until it restarts. "
+        text += "Give all nodes the same requirepass in their settings."
+        yield _alarm("password_missing", "", title, text)
 
 
 def _oversized(name: str, report: Report) -> Alarm:

@@ -79,6 +79,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """Whether the node does not know yet that its shard was not replaced (shards/fencing)."""
     memory_bytes: int = 0
     memory_bytes_max: int = 0
+    memory_limit_bytes: int = 0
+    """What the whole process may use; 0 from a version that does not report it."""
     resident_bytes: int = 0
     """The resident memory of the process; 0 from a version that does not report it."""
     oversized_bytes: int = 0
@@ -93,6 +95,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """The setting that names the file with that certificate, by purpose."""
     rotating: list[str] = []
     """The names of the settings that admit more callers while a credential is being changed."""
+    needs_password: bool | None = None
+    """Whether clients have to log in; None while the node may not know its users, and from an earlier version."""
     is_upgrade_held: bool = False
     is_peer_port_open: bool = False
     """Whether it listens beyond loopback with neither a cluster secret nor TLS."""

@@ -141,12 +141,15 @@ class Reporter:
             resident_bytes=self._resident_bytes,
             oversized_bytes=self._resident_bytes if self._resident_bytes > explained_bytes else 0,
             memory_bytes_max=config.maxmemory,
+            # A setting above what the system allows does not keep the process from being killed.
+            memory_limit_bytes=min(node.budget.limit_bytes, node.budget.system_bytes),
             policy=config.maxmemory_policy,
             fsync=config.fsync,
             databases=config.databases,
             certificate_ends={purpose: int(expiry.end_s) for purpose, expiry in expiries},
             certificate_settings={purpose: expiry.setting for purpose, expiry in expiries},
             rotating=config.rotating,
+            needs_password=self._needs_password(),
             is_upgrade_held=node.is_upgrade_held,
             is_peer_port_open=self.is_peer_port_open(),
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
@@ -156,6 +159,13 @@ class Reporter:
             admin_tls_address=admin_address_of(self.admin_tls_bound, self._members.own.peer),
             traffic=self._traffic,
         )
+
+    def _needs_password(self) -> bool | None:
+        permissions = self._node.permissions
+        if not (permissions.default.is_on and permissions.default.needs_no_password):
+            return True
+        # The log that the node has yet to apply may give the default user a password.
+        return False if permissions.has_caught_up() else None
 
     def _longest_sync_seconds(self) -> float:
         """Return a lower bound of the longest sync since the last call, from the log's power-of-two histogram."""

@@ -27,6 +27,8 @@ PROGRAM_BYTES: Final = 96 * MB
 """The process without data."""
 BUDGET_BYTES_MIN: Final = 128 * MB
 """A node whose ``maxmemory`` leaves less than this still has to start and to serve."""
+BUDGET_SHARE_MIN: Final = 8
+"""The budget is also at least this fraction of the limit."""
 HEADROOM_BYTES_MIN: Final = 512 * MB
 """The target is at least this far above ``maxmemory``."""
 RESERVE_BYTES_MAX: Final = 2 * GB
@@ -36,6 +38,11 @@ QUEUED_BYTES_MAX: Final = 64 * MB
 LOG_BYTES_MAX: Final = 256 * MB
 """Two seconds of a disk that writes 128 MB/s."""
 LIMITING_SECONDS: Final = 2.0
+
+
+def maxmemory_within(limit_bytes: int) -> int:
+    """Return the highest ``maxmemory`` that leaves room for the program and the budget's share; 0 if there is none."""
+    return max(0, limit_bytes - PROGRAM_BYTES - limit_bytes // BUDGET_SHARE_MIN)
 
 
 class MemoryBudget:
@@ -81,7 +88,7 @@ class MemoryBudget:
 
     def _budget_within(self, total_bytes: int) -> int:
         key_bytes = self._config.maxmemory or total_bytes // 2
-        return max(total_bytes - key_bytes - PROGRAM_BYTES, total_bytes // 8, BUDGET_BYTES_MIN)
+        return max(total_bytes - key_bytes - PROGRAM_BYTES, total_bytes // BUDGET_SHARE_MIN, BUDGET_BYTES_MIN)
 
     def bounded(self, setting: str) -> int:
         """Return the value of a size setting. Its default is lowered to what the budget allows."""

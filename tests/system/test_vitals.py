@@ -216,3 +216,26 @@ def test_a_process_that_is_far_larger_than_its_data_raises_an_alarm(tmp_path):
             time.sleep(60)  # The alarm is raised only if its condition lasts.
             assert alarms_of(node, "oversized_process")[0]["title"] == "n1 uses far more memory than its data needs"
         alarms_of(node, "oversized_process", 0)
+
+
+def test_maxmemory_that_does_not_fit_the_memory_limit_raises_an_alarm_until_it_is_lowered(tmp_path):
+    options = "--name", "n1", "--process-memory-max", "256mb", "--maxmemory", "204mb"
+    with NodeProcess(tmp_path, *options) as node, node.client() as client:
+        [alarm] = alarms_of(node, "maxmemory_too_high")
+        assert alarm["title"] == "maxmemory of 204.00M does not fit n1's memory limit of 256.00M"
+        assert alarm["title"] in [line["text"] for line in node.wait_for_events("alarm_raised")]
+        assert client.execute_command(*alarm["commands"][0].split()[-4:])
+        alarms_of(node, "maxmemory_too_high", 0)
+
+
+def test_password_on_only_some_members_raises_an_alarm_that_ignores_members_of_an_old_release(tmp_path):
+    cluster = ClusterProcesses(tmp_path, 3)
+    released_program("510fe46").is_run_by(cluster["n3"])
+    with cluster, cluster["n1"].client() as first, cluster["n2"].client() as second:
+        answer_when(cluster["n2"], "cluster", knows_all)
+        assert first.config_set("requirepass", "a-long-password")
+        [alarm] = alarms_of(cluster["n2"], "password_missing")
+        assert alarm["title"] == "Clients need a password on n1, but not on n2"
+        assert second.config_set("requirepass", "a-long-password")
+        ended = {"event": "alarm_ended", "alarm": "password_missing"}
+        cluster.until(lambda: any(ended.items() <= line.items() for line in cluster["n2"].events()), "the alarm's end")

@@ -254,6 +254,22 @@ groups:
           summary: A node of Redan in {{ $labels.namespace }} uses far more memory than its data needs
           description: maxmemory does not limit that memory, so a pod of {{ $labels.job }} may be killed for it.
           runbook: "#a-process-is-far-larger-than-its-data"
+      - alert: RedanMaxmemoryTooHigh
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="maxmemory_too_high"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: maxmemory does not fit the memory limit of a node of Redan in {{ $labels.namespace }}
+          description: A pod of {{ $labels.job }} may be killed before it evicts keys. `redan ctl status` names both sizes.
+          runbook: "#maxmemory-is-too-high"
+      - alert: RedanPasswordMissing
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="password_missing"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Only some nodes of Redan in {{ $labels.namespace }} ask for a password
+          description: The other nodes of {{ $labels.job }} serve all keys without one. `redan ctl status` names them.
+          runbook: "#only-some-nodes-need-a-password"
       - alert: RedanBackupOld
         expr: max by (namespace, job, shard) (redan_alarms{alarm="backup_old"}) > 0
         for: 10m

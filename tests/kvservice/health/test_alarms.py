@@ -60,6 +60,10 @@ def waiting(**progress):
     return Report(progress=Progress(**progress))
 
 
+def sized(maxmemory_mb, limit_mb):
+    return Report(memory_bytes_max=maxmemory_mb << 20, memory_limit_bytes=limit_mb << 20)
+
+
 def cut(*pairs):
     return {"broken_links": [BrokenLink(*pair.split(), "no route") for pair in pairs]}
 
@@ -68,6 +72,7 @@ HUNG = waiting(sync_age_s=6, is_disk_hung=True)
 SYNCING = waiting(sync_age_s=2, commit_age_s=4, lag_s=4)
 STALLED = waiting(commit_age_s=6, is_stalled=True)
 FULL = Report(memory_bytes=100 << 20, memory_bytes_max=100 << 20)
+PROTECTED, UNPROTECTED = Report(needs_password=True), Report(needs_password=False)
 N3_DIFFERS = {"n1": Report(differs_from=["n3"]), "n3": Report(differs_from=["n1", "n2"])}
 
 VERDICTS = [
@@ -162,6 +167,14 @@ ALARMS = [
         {"n1": FULL, "recent": Traffic(refused=1), "gone": "n3"},
         ["Memory is full: writes are refused", "n3 is not responding"],
     ),
+    ({"n1": sized(0, 64), "n2": sized(128, 256), "n3": sized(800, 1024)}, []),
+    ({"n2": sized(801, 1024)}, ["maxmemory of 801.00M does not fit n2's memory limit of 1.00G"]),
+    ({"n2": sized(1, 64)}, ["maxmemory of 1.00M does not fit n2's memory limit of 64.00M"]),
+    ({"n1": sized(6144, 0), "n2": sized(0, 128)}, ["maxmemory of 6.00G does not fit n2's memory limit of 128.00M"]),
+    (
+        {"n1": replace(sized(204, 256), not_ready=["loading"]), "leader": None},
+        ["maxmemory of 204.00M does not fit n1's memory limit of 256.00M"],
+    ),
     ({"n2": Report(disk=DiskSpace(200, 999, 100))}, []),
     ({"n2": Report(disk=DiskSpace(199, 999, 100))}, ["The disk of n2 is nearly full"]),
     ({"n2": Report(snapshot_failed=True)}, ["n2 cannot write snapshots"]),
@@ -176,6 +189,10 @@ ALARMS = [
     ({"n2": Report(rotating=["requirepass_alternate"])}, ["n2 accepts old and new credentials"]),
     ({"n2": Report(rotating=["requirepass_alternate", "peer_tls_optional"])}, ["n2 accepts peers without credentials"]),
     ({"n2": Report(is_peer_port_open=True)}, ["The peer port of n2 is open to anyone"]),
+    ({"n1": PROTECTED, "n2": PROTECTED}, []),
+    ({"n1": UNPROTECTED, "n2": UNPROTECTED}, []),
+    ({"n1": UNPROTECTED, "n2": PROTECTED, "n3": UNPROTECTED}, ["Clients need a password on n2, but not on n1, n3"]),
+    ({"n1": PROTECTED, "n2": PROTECTED, "n3": UNPROTECTED, "gone": "n3"}, ["n3 is not responding"]),
     ({"backup_s": NOW - 25 * 3600}, []),
     ({"backup_s": NOW - 27 * 3600}, ["The last backup is 27 hours old"]),
     (with_shard(), []),
