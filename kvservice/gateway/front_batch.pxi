@@ -112,12 +112,14 @@ cdef class CommandBatch:
         """
         cdef Front front = self._front
         cdef FastPath fast_path = front._fast_path
+        cdef SpecTable calls = fast_path.calls
         cdef Transport transport
         cdef Py_ssize_t at = self._ends[self._next - 1] if self._next else 0, end, stopped
         cdef list rest = [], counted = []
         cdef Buffer* out
         front._databases = databases
-        fast_path.calls.until_ns = until_ns
+        if calls is not None:
+            calls.until_ns = until_ns
         front._begin_fast_path(0, now_ms, stamp_ms, wall_clock_ms)
         try:
             while self._next < self.callers and not (rest and self.writes):
@@ -150,13 +152,13 @@ cdef class CommandBatch:
                     rest.append((transport._session, self._commands.content[stopped:end]))
                 front._leave_batch(transport, counted)
                 at = end
-                if self.writes and self._next % CALLERS_TIMED == 0 and fast_path.calls.is_overdue():
+                if self.writes and self._next % CALLERS_TIMED == 0 and calls is not None and calls.is_overdue():
                     break
         finally:
             front._finish_fast_path()
             self.begun_reply, fast_path.begun_reply = fast_path.begun_reply or b"", None
             self.counts = taken(&fast_path.ran)
-            self.answers = fast_path.calls.answers() if self.writes and fast_path.calls is not None else []
+            self.answers = calls.answers() if self.writes and calls is not None else []
         if self._next == self.callers:
             self._transports = []
         return rest, counted

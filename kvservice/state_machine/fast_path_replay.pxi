@@ -37,6 +37,7 @@ cdef class Replayer:
         # function marks its key as ready for blocked clients, and a command may leave another database selected.
         cdef bint is_corrected = machine.tables.level >= LEVEL_3
         self._owned = self._calls.usable_slots()
+        self._calls.until_ns = machine.slice_until_ns
         budget = machine.replies
         left, budget.left = budget.left, -1
         try:
@@ -125,8 +126,9 @@ cdef class Replayer:
     cdef int _apply(self, object database, LoggedCommand known, list args) except -1:
         if known.is_skipped:
             return 0
-        if not known.spec.is_quick:
+        if not known.spec.is_quick and self._calls.is_overdue():
             pause()
+            self._calls.until_ns = self._machine.slice_until_ns
         self._calls._context.db = database
         reply = self._calls.call(&known.spec, args)
         if reply is NotImplemented:

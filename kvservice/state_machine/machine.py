@@ -87,6 +87,8 @@ class Machine:
         self.speculations = Speculations(partial(self.follow, is_on=False))
         self.is_paused = False
         """Whether the entry at ``index`` is half applied (dispatch/slicing/long_entries)."""
+        self.slice_until_ns = 1 << 62
+        """When the entry that is being applied should pause. Compiled code calls ``pause`` only from then on."""
         self._after_entry: list[Callable[[], None]] = []
         self.index = 0
         """Index of the last applied entry."""

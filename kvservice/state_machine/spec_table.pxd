@@ -162,7 +162,7 @@ cdef class SpecTable:
     cdef object session  # the client whose commands are running
     cdef bytes kept_wait  # the name of the running pop's wait, if the log keeps its reply; otherwise None
     cdef public long long watched_ns
-    cdef public long long until_ns  # from then on, commands that may be slow are left to Python, which can pause
+    cdef public long long until_ns  # from then on, ``answer`` leaves commands that may be slow to Python
     cdef public object on_overdue  # is called for each of those
     cdef long long _transaction_ns  # when the running transaction began; 0 outside one
     cdef list _kept

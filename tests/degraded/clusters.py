@@ -26,7 +26,7 @@ from google.protobuf import any_pb2
 from bench.lib.clusters import CALL_SECONDS_MAX, NODES, Cluster, Etcd, RedanCluster
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import free_port
-from tests.degraded.faults import Disk
+from tests.degraded.faults import Disk, repeating
 from tests.harness.links import NAMESPACES, NamespaceLinks, inside
 from tests.harness.small_disk import small_disk
 from tests.harness.waiting import until
@@ -93,6 +93,22 @@ class DegradedCluster(Cluster):
     def resize_volumes(self, size_bytes: int) -> None:
         for number in self.numbers:
             subprocess.run(["mount", "-o", f"remount,size={size_bytes}", self.folder / NAMES[number]], check=True)
+
+    @contextmanager
+    def filled_volume(self, number: int) -> Iterator[None]:
+        """Take all free space of a node's volume, and again whenever the node frees some."""
+        junk = self.folder / NAMES[number] / "another program"
+
+        def fill() -> None:
+            with suppress(OSError), junk.open("ab", buffering=0) as file:
+                while file.write(bytes(MIB)):
+                    pass
+
+        try:
+            with repeating(fill, 0.1):
+                yield
+        finally:
+            junk.unlink()
 
     def peak_bytes(self) -> int:
         """Return the most resident memory that any of the running nodes has had."""

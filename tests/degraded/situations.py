@@ -14,7 +14,7 @@ from tests.degraded.clusters import FAILURES, MIB, NAMES
 from tests.degraded.faults import NoEffectError, throttled
 from tests.degraded.large_data import many_keys, overload
 from tests.degraded.trial import Trial
-from tests.harness.waiting import TIMEOUT_S
+from tests.harness.waiting import TIMEOUT_S, until
 
 HUNG_S: Final = 3600.0
 MEGABITS: Final = 20
@@ -27,6 +27,8 @@ SMALL_VOLUME_BYTES: Final = 640 * MIB
 """Just large enough for an empty node to raise no alarm."""
 FILLED_VOLUME_BYTES: Final = 256 * MIB
 REFUSING_S: Final = 10.0
+STANDING_STILL_S: Final = 30.0
+"""Bulk writes fill the leader's window for a follower within seconds. Its clients must have left long before this."""
 
 
 class Situation(NamedTuple):
@@ -38,33 +40,66 @@ class Situation(NamedTuple):
 
 
 def slow_leader_disk(trial: Trial) -> None:
+    trial.add_waiting_clients()
     trial.delay_syncs([trial.leader], 0.2)
     trial.hold()
     trial.expect_writes(trial.nodes)
+    trial.expect_waiting_clients_undisturbed()
     trial.expect_elections(at_most=1)
 
 
 def slow_disks(trial: Trial, sync_s: float) -> None:
+    trial.add_waiting_clients()
     trial.delay_syncs(trial.nodes, sync_s)
     _fail_over(trial, sync_s)
 
 
+def slow_follower_disk(trial: Trial) -> None:
+    slow, other = trial.followers
+    trial.add_waiting_clients()
+    trial.delay_syncs([slow], 2)
+    trial.add_bulk_writes(other)
+    trial.hold(STANDING_STILL_S)
+    _expect_others_undisturbed(trial)
+    trial.expect_waiting_clients_undisturbed()
+
+
 def hung_follower_disk(trial: Trial) -> None:
     hung, other = trial.followers
+    trial.add_waiting_clients()
     trial.delay_syncs([hung], HUNG_S)
     trial.add_bulk_writes(other)
+    trial.hold(STANDING_STILL_S)
     _expect_others_undisturbed(trial)
+    trial.expect_served_or_sent_away(hung)
     trial.expect_alarm("disk", [hung])
 
 
+def full_follower_volume(trial: Trial) -> None:
+    full, other = trial.followers
+    trial.add_waiting_clients()
+    trial.faults.enter_context(trial.cluster.filled_volume(full))
+    trial.add_bulk_writes(other)
+    until(partial(trial.cluster.count_events, full, "log_waits_for_space"), "the log to run out of space")
+    trial.notes.append(f"the log waits at {trial.elapsed_s:.0f} s")
+    trial.hold(trial.elapsed_s + STANDING_STILL_S)
+    _expect_others_undisturbed(trial)
+    trial.expect_served_or_sent_away(full)
+    trial.expect_alarm("disk", [full])
+
+
 def hung_leader_disk(trial: Trial) -> None:
+    trial.add_waiting_clients()
     trial.delay_syncs([trial.leader], HUNG_S)
     trial.add_bulk_writes(trial.followers[1])
     _expect_hand_over(trial)
+    trial.hold(STANDING_STILL_S)
+    trial.expect_served_or_sent_away(trial.leader)
     trial.expect_alarm("disk", [trial.leader])
 
 
 def two_hung_disks(trial: Trial) -> None:
+    trial.add_waiting_clients()
     trial.delay_syncs(trial.followers, HUNG_S)
     hung_s = time.monotonic()
     trial.hold()
@@ -75,11 +110,13 @@ def two_hung_disks(trial: Trial) -> None:
     except FAILURES as error:
         trial.expect(not isinstance(error, TimeoutError), "a new write got no error")
     trial.verify_delay(hung_s, HUNG_S)
+    trial.expect_nobody_disconnected()
     trial.expect_elections(at_most=FAILOVER_ELECTIONS_MAX)
 
 
 def full_volumes(trial: Trial) -> None:
     cluster, value = trial.cluster, os.urandom(MIB)
+    trial.add_waiting_clients()
     trial.faults.callback(cluster.resize_volumes, VOLUME_BYTES)
     cluster.resize_volumes(FILLED_VOLUME_BYTES)
     cluster.put(trial.leader, b"kept", value)
@@ -92,6 +129,7 @@ def full_volumes(trial: Trial) -> None:
     for key in keys:
         cluster.delete(trial.leader, key)
     trial.expect_writes(trial.nodes)
+    trial.expect_waiting_clients_undisturbed()
     trial.expect_elections(at_most=1)
 
 
@@ -108,14 +146,17 @@ def slow_follower_link(trial: Trial) -> None:
 
 
 def largest_value(trial: Trial, *, through_leader: bool) -> None:
+    trial.add_waiting_clients()
     trial.slow_down_links(megabits=MEGABITS)
     _write_largest_value(trial, trial.leader if through_leader else trial.followers[0])
     trial.hold()
     trial.expect_writes(trial.nodes)
+    trial.expect_waiting_clients_undisturbed()
     trial.expect_elections(at_most=0)
 
 
 def all_slow(trial: Trial) -> None:
+    trial.add_waiting_clients()
     trial.slow_down_links(round_trip_s=ROUND_TRIP_S, megabits=MEGABITS)
     trial.delay_syncs(trial.nodes, 2)
     _write_largest_value(trial, trial.leader)
@@ -167,6 +208,8 @@ def _fail_over(trial: Trial, write_s_min: float) -> None:
     trial.expect_writes(trial.nodes, "before the kill", TIMEOUT_S / 2)
     trial.hold(BEFORE_KILL_S)
     trial.expect_elections(at_most=0, when="before the kill")
+    # An election that takes longer than cut_off_after_ms sends clients away, as it is meant to.
+    trial.expect_nobody_disconnected()
     trial.kill_leader()
     trial.hold()
     trial.expect_writes(trial.cluster.running())
@@ -212,9 +255,13 @@ def situations(overload_s: int, keys: int) -> dict[str, Situation]:
         "slow-leader-disk": Situation("A's syncs take 200 ms", slow_leader_disk),
         "syncs-350ms": Situation("All syncs take 350 ms; leader killed", partial(slow_disks, sync_s=0.35)),
         "syncs-2s": Situation("All syncs take 2 s; leader killed", partial(slow_disks, sync_s=2)),
+        "slow-follower-disk": only_redan("B's syncs take 2 s; bulk writes", slow_follower_disk),
         "hung-follower-disk": Situation("B's disk hangs; bulk writes", hung_follower_disk),
         "hung-leader-disk": Situation("A's disk hangs; bulk writes", hung_leader_disk),
         "two-hung-disks": Situation("B's and C's disks hang", two_hung_disks),
+        "full-follower-volume": only_redan(
+            "Another program fills B's volume; bulk writes", full_follower_volume, volume_bytes=SMALL_VOLUME_BYTES
+        ),
         "full-volumes": Situation(
             f"Volumes shrink to {FILLED_VOLUME_BYTES // MIB} MiB and fill up; deletes 10 s later",
             full_volumes,

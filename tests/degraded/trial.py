@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from tests.degraded.clusters import FAILURES, NAMES, DegradedCluster, Finding
 from tests.degraded.faults import NoEffectError, repeating, slow_links
+from tests.degraded.waiting_clients import Address, Report, WaitingClients, waiting_clients
 from tests.harness.waiting import TIMEOUT_S, until
 
 WRITE_INTERVAL_S: Final = 0.05
@@ -27,6 +28,8 @@ WRITES_MIN: Final = 2
 BULK_VALUE_BYTES: Final = 250_000
 BULK_KEYS: Final = 40
 ALARMS_SHOWN: Final = 3
+WAIT_S_MAX: Final = 10.0
+"""The longest that a node may leave a client without an answer, and that a job may be delayed by it."""
 
 
 class Write(NamedTuple):
@@ -64,6 +67,7 @@ class Trial:
         self.peak_bytes = 0
         self.lost: int | None = None
         self._clients = ExitStack()
+        self._waiting: WaitingClients | None = None
         self._key_numbers = count()
         self._killed: set[int] = set()
         self._first_term = cluster.term()
@@ -121,6 +125,19 @@ class Trial:
 
         self._clients.enter_context(repeating(overwrite, WRITE_INTERVAL_S))
 
+    def add_waiting_clients(self) -> None:
+        """Connect clients that wait for the log to every node of Redan, and start the situation's time anew."""
+        if (cluster := self.cluster).side != "redan":
+            return
+        # No situation harms the last node alone, so the writes for these clients go through that.
+        nodes = [
+            Address(NAMES[node], cluster.hosts[node], cluster.resp_ports[node], cluster.client_ports[node])
+            for node in reversed(self.nodes)
+        ]
+        waiting = self._waiting = self._clients.enter_context(waiting_clients(nodes))
+        until(lambda: all(waiting.report().served.values()), lambda: f"all clients to be served: {waiting.report()}")
+        self._began_s = time.monotonic()
+
     def hold(self, seconds: float = FAULT_S) -> None:
         """Let the situation last until so many seconds after its start."""
         time.sleep(max(0, seconds - self.elapsed_s))
@@ -160,6 +177,38 @@ class Trial:
         is_named = relevant and all(NAMES[node] in relevant for node in nodes)
         # The health check of etcd gives no causes.
         self.expect(is_named or self.cluster.side == "etcd", "no alarm named the cause")
+
+    def expect_served_or_sent_away(self, node: int) -> None:
+        """Expect that no waiting client was left without an answer, and that only one node has disconnected any."""
+        if (report := self._expect_all_jobs()) is None:
+            return
+        self.expect_nobody_disconnected(but_by=node)
+        longest_s, longest = max((seconds, name) for name, seconds in report.waited_s.items())
+        self.expect(longest_s <= WAIT_S_MAX, f"the {longest} got nothing for {longest_s:.0f} s")
+        self.expect(report.job_delays_s[0] <= WAIT_S_MAX, f"a job was delayed by {report.job_delays_s[0]:.0f} s")
+        waits = f"waits of up to {longest_s:.1f} s, and {report.job_delays_s[0]:.1f} s for one of {report.jobs} jobs"
+        self.notes.append(f"{len(report.disconnected)} of {len(report.served)} waiting clients sent away; {waits}")
+
+    def expect_waiting_clients_undisturbed(self) -> None:
+        """Expect that all waiting clients have kept their connections, and that every job has reached one worker."""
+        self._expect_all_jobs()
+        self.expect_nobody_disconnected()
+
+    def expect_nobody_disconnected(self, but_by: int | None = None) -> None:
+        spared = "" if but_by is None else f" of {NAMES[but_by]}"
+        names = [] if self._waiting is None else self._waiting.report().disconnected
+        names = [name for name in names if not (spared and name.endswith(spared))]
+        self.expect(not names, f"disconnected: {', '.join(names)}")
+
+    def _expect_all_jobs(self) -> Report | None:
+        if (waiting := self._waiting) is None:
+            return None
+        self.eventually(
+            lambda: not waiting.report(keeps_producing=False).jobs_missing, "not every job reached a worker", FAULT_S
+        )
+        report = waiting.report()
+        self.expect(not report.jobs_repeated, f"{report.jobs_repeated} jobs were delivered twice")
+        return report
 
     def verify_delay(self, since_s: float, delay_s: float) -> None:
         """Raise NoEffectError if a write was quicker than the faults allow. A busy machine cannot cause that."""

@@ -44,7 +44,7 @@ def never_sends_the_long_reply_of_a_paused_entry() -> Iterator[None]:
     def deliver(
         runner: Runner, session: Session, db: int, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]
     ) -> None:
-        has_paused = runner.applying is not None and runner.long_entries._first_until_ns is None
+        has_paused = runner.applying is not None and runner.long_entries.is_running
         if has_paused and LongReply in map(type, replies):
             runner.long_replies._queues.setdefault(session, deque())
         original(runner, session, db, specs, commands, replies)

@@ -5,7 +5,9 @@ from unittest.mock import patch
 import pytest
 
 from kvservice.cluster import fitness
+from kvservice.cluster.cut_off import ApplyDelay
 from kvservice.cluster.fitness import Fitness
+from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.observability.logs import Event
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.lasting_faults import NODE_FAULTS, SHARED_FAULTS
@@ -62,6 +64,16 @@ BUGS = {
     ),
     "an unfit leader stays": (lambda: patch.object(Fitness, "_hand_over"), ("throttled leader",), "no able node"),
     "a stalled leader takes writes": (lambda: patch.object(Fitness, "_stall"), ("hung majority",), "gets no answer"),
+    "a follower that is behind keeps its clients": (
+        lambda: patch.object(ApplyDelay, "passed", return_value=0),
+        ("hung follower",),
+        "serves or sends away",
+    ),
+    "waits are not withdrawn": (
+        lambda: patch.object(BlockedClients, "_withdraw_later", lambda _self: None),
+        ("follower without entries",),
+        "no job is lost",
+    ),
     "acknowledgements pile up": (
         lambda: edited(Node, "_promise_later", "earlier[:-1]", "earlier"),
         ("hung follower",),

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.degraded.faults import Disk
+from tests.degraded.waiting_clients import Address, waiting_clients
 from tests.harness.cluster_processes import ClusterProcesses, store
 from tests.released.programs import released_program
 
@@ -39,6 +40,31 @@ def test_leader_with_hung_disk_transfers_leadership_in_mixed_version_cluster(tmp
         cluster.until_all_applied()
         for node in cluster.running():
             assert node.client().mget(values) == list(values.values())
+
+
+@pytest.mark.parametrize("role", ["follower", pytest.param("leader", marks=pytest.mark.nightly)])
+def test_node_whose_log_stands_still_sends_waiting_clients_away_and_loses_no_job(tmp_path, role):
+    cluster, disks = with_disks(tmp_path)
+    with cluster:
+        leader, (follower, healthy) = cluster.leader(), cluster.followers()
+        hung = leader if role == "leader" else follower
+        nodes = [Address(node.name, *node.addresses["resp"], node.addresses["grpc"][1]) for node in (healthy, hung)]
+        with waiting_clients(nodes) as clients:
+            cluster.until(lambda: all(clients.report().served.values()), "every client to be served")
+            with disks[hung.name].slow(HUNG_S):
+                # The leader sends no more to a node that has acknowledged none of this.
+                for _ in range(20):
+                    store(healthy.client(), "large", os.urandom(1 << 20))
+                # The caching client stays, because it is told to flush its cache.
+                leaving = {f"{kind} of {hung.name}" for kind in ("worker", "subscriber", "Watch", "lock")}
+                cluster.until(lambda: leaving <= {*clients.report().disconnected}, "the clients to be sent away")
+                cluster.until(lambda: not clients.report(keeps_producing=False).jobs_missing, "every job's delivery")
+                assert {*clients.report().disconnected} == leaving
+                leader_port = cluster.leader().addresses["resp"][1]
+                assert hung.client().execute_command("SENTINEL GET-MASTER-ADDR-BY-NAME", "mymaster")[1] == leader_port
+            cluster.until(lambda: hung.client().role()[0] == b"master", "the node to serve again")
+            cluster.until_all_applied()
+            assert (clients.report(keeps_producing=False).jobs_repeated, hung.client().llen("jobs")) == (0, 0)
 
 
 def test_writes_fail_but_reads_work_while_majority_of_disks_hang(tmp_path):

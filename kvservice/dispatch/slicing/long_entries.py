@@ -59,8 +59,6 @@ class LongEntries:
         self._checked_ns = 0
         """``Machine.write_ns`` when the turn last had time left."""
         self._slices = Sliced(self._is_over)
-        self._first_until_ns: int | None = None
-        """When the first slice ends; None in later slices."""
         machine.context.on_long = self._check_may_pause
 
     def apply(self, work: Callable[[], None], may_wait: bool) -> bool:
@@ -85,14 +83,11 @@ class LongEntries:
 
     def _first_slice(self, work: Callable[[], None]) -> bool:
         started_ns = perf_counter_ns()
-        self._first_until_ns = started_ns + self.first_slice_ns
+        self._machine.slice_until_ns = started_ns + self.first_slice_ns
         self.is_long = False
         is_paused = self._slices.begin(work)
         self._machine.write_ns += perf_counter_ns() - started_ns
-        if not is_paused:
-            return False
-        self._first_until_ns = None
-        return True
+        return is_paused
 
     def _after_wait(self, work: Callable[[], None]) -> Task:
         # Reads are held as during any pause, because other nodes may have answered from this entry already.
@@ -122,8 +117,7 @@ class LongEntries:
         return self._machine.context.applying and not self.is_in_batch
 
     def _is_over(self) -> bool:
-        until_ns = self._first_until_ns
-        return self._may_pause and (self._scheduler.is_over() if until_ns is None else perf_counter_ns() >= until_ns)
+        return perf_counter_ns() >= self._machine.slice_until_ns and self._may_pause
 
     def _check_may_pause(self) -> None:
         """Raise TimestampNeeded for a long command that cannot pause here, unless it serves a blocked client."""
@@ -144,7 +138,7 @@ class LongEntries:
             machine.set_paused(False)
             machine.begin_read(0)
             context.db, replies.left, replies.expects_long = db, reply_bytes_left, expects_long
-            started_ns = perf_counter_ns()
+            started_ns, machine.slice_until_ns = perf_counter_ns(), self._scheduler.until_ns
             is_paused = self._slices.resume()
             machine.write_ns += perf_counter_ns() - started_ns
             if not is_paused:

@@ -44,11 +44,12 @@ class SliceScheduler:
         """The runnable tasks by kind; the first kind runs next. No queue is empty."""
         self._is_busy = False
         """Whether a turn is scheduled or running."""
-        self._until_ns = 0
+        self.until_ns = 0
+        """When the budget of this turn is used up."""
 
     def is_over(self) -> bool:
         """Return whether the budget of this turn is used up."""
-        return self._now_ns() >= self._until_ns
+        return self._now_ns() >= self.until_ns
 
     def add(self, kind: object, task: Task, after_seconds: float | None = None) -> None:
         """Queue a task for a later turn. ``kind`` is any hashable object, usually the owner of the task."""
@@ -68,10 +69,10 @@ class SliceScheduler:
     def begin_first_slice(self) -> None:
         """Give new work a full budget if no other work is queued, and otherwise what is left of the last one."""
         if not self._is_busy:
-            self._until_ns = self._now_ns() + (0 if self._is_turn_used_up() else self.budget_ns)
+            self.until_ns = self._now_ns() + (0 if self._is_turn_used_up() else self.budget_ns)
 
     def _turn(self) -> None:
-        self._until_ns = self._now_ns() + self.budget_ns
+        self.until_ns = self._now_ns() + self.budget_ns
         try:
             # The count is fixed first: tasks that keep adding tasks must not keep the turn from ending.
             for _ in range(sum(map(len, self._queues.values()))):

@@ -84,7 +84,7 @@ class FakeNode:
         return *batches, served
 
     def run(self, group: object) -> tuple[list[object], list[object]]:
-        found = group.run([self.db], 1000, 1000, 1000)  # type: ignore[attr-defined]
+        found = group.run([self.db], 1000, 1000, 1000, 1 << 62)  # type: ignore[attr-defined]
         self.front.flush()
         return found
 

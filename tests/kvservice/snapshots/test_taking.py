@@ -44,6 +44,7 @@ class FakeNode:
         self.config = Config(**settings)
         self.machine = Machine(TABLE, 16, random.Random)
         self.runner = Runner(self.machine, Stats(self.config), Mock(), Mock(), lambda _seconds, _act: None)
+        self.runner.long_entries.first_slice_ns = self.runner.turn.budget_ns = 1 << 60
         self.runner.subscribe(Mock(), self.runner.replay)
         self.wal, _ = Wal.open(DATA / "wal", self.disk, WalOptions(segment_bytes=64 * 1024), salt=b"saltsalt")
         self.storage = Storage(self.wal)

@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 
 from kvservice.commands.internal.transactions import UNWATCH_ALL
-from kvservice.errors import LeadershipLost
 from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from replication.core.membership import Configuration
 from replication.core.messages import InstallSnapshot
-from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, error_of, link_from
+from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, link_from
 from tests.kvservice.fake_node import FakeNode, texts
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
@@ -111,7 +110,8 @@ def test_blocking_pop_whose_entry_was_skipped_by_snapshot_is_not_resent(cluster,
     link.cut()
     install_snapshot(cluster, "n2")
     cluster.settle()
-    assert error_of(peer) is LeadershipLost
+    [reply] = peer.taken()
+    assert reply[:2] == [b"q", b"first"]
     assert run(cluster, "n1", length) == [1]
 
 

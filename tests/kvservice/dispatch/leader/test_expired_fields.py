@@ -290,6 +290,6 @@ def test_hrandfield_among_many_expired_fields_does_not_block_other_clients():
     at_once(node, "SET time passes")
     peer = node.peer()
     node.send(peer, "HRANDFIELD h")
-    assert (at_once(node, "HDEL h lasting", "HLEN h"), peer.replies) == ([1, 0], [])
+    assert (at_once(node, "HDEL h lasting") + at_once(node, "HLEN h"), peer.replies) == ([1, 0], [])
     finish(node)
     assert peer.taken() == [b"lasting"]

@@ -1,0 +1,108 @@
+"""When a node sends its clients away: without a leader, or while its log is behind the leader's."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from kvservice.cluster.cut_off import CutOffDetector
+from tests.kvservice.fake_node import FakeNode
+
+STEP_MS = 100
+
+
+class Follower:
+    """A node whose Raft state a test sets."""
+
+    def __init__(self, **settings):
+        self.replica = FakeNode(**settings).replica
+        self.raft = SimpleNamespace(leader_committed=0, pieces_received=0)
+        self.node = SimpleNamespace(leader_id="n2", is_leader=False, is_replayed=True, raft=self.raft)
+        self.is_leader_stalled = False
+        self.now_ms, self.sent_away_ms = 0, []
+        self.detector = CutOffDetector(self.replica, lambda: self.is_leader_stalled)
+        self.replica.status.on_cut_off.append(lambda: self.sent_away_ms.append(self.now_ms))
+
+    def run(self, length_ms, *, commits=0, applies=0, pieces=0):
+        """Let time pass, with so much happening in each step; return whether the node is cut off afterwards."""
+        for _ in range(length_ms // STEP_MS):
+            self.raft.leader_committed += commits
+            self.raft.pieces_received += pieces
+            self.replica.machine.index = min(self.replica.machine.index + applies, self.raft.leader_committed)
+            self.detector.passed(self.node, STEP_MS // 10)
+            self.now_ms += STEP_MS
+        return self.replica.status.is_cut_off
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected_ms"),
+    [
+        ({}, 5000),
+        ({"cut_off_after_ms": 2000}, 2000),
+        ({"leader_wait_ms": 30_000}, 30_000),
+        ({"cut_off_after_ms": 0}, None),
+    ],
+)
+def test_time_until_node_considers_itself_partitioned_follows_configured_timeouts(settings, expected_ms):
+    follower = Follower(**settings)
+    follower.node.leader_id = None
+    follower.run(40_000)
+    assert follower.sent_away_ms == ([*range(expected_ms, 40_000, 1000)] if expected_ms else [])
+
+
+@pytest.mark.parametrize(("after_ms", "expected_ms"), [(5000, 5000), (2000, 5000), (20_000, 20_000), (0, None)])
+def test_follower_that_does_not_apply_one_committed_entry_sends_its_clients_away(after_ms, expected_ms):
+    follower = Follower(cut_off_after_ms=after_ms)
+    follower.raft.leader_committed = 1
+    follower.run(40_000)
+    assert follower.sent_away_ms == ([*range(expected_ms, 40_000, 1000)] if expected_ms else [])
+
+
+def test_follower_that_falls_behind_is_cut_off_until_it_has_caught_up():
+    follower = Follower()
+    assert follower.run(30_000, commits=10, applies=2)
+    # It reaches one old commit index after the other.
+    assert all(follower.run(STEP_MS, commits=1, applies=5) for _ in range(100))
+    assert not follower.run(STEP_MS, applies=10_000)
+
+
+def test_follower_with_a_steady_short_delay_keeps_its_clients():
+    follower = Follower()
+    follower.run(4000, commits=1)
+    follower.run(60_000, commits=1, applies=1)
+    assert follower.sent_away_ms == []
+
+
+def test_change_of_leader_does_not_restart_the_time_of_a_follower_that_is_behind():
+    follower = Follower()
+    follower.run(3000, commits=1)
+    follower.node.leader_id = follower.raft.leader_committed = None
+    follower.detector.passed(follower.node, 10)
+    follower.node.leader_id, follower.raft.leader_committed = "n3", 50
+    assert follower.run(2000, commits=1)
+
+
+def test_follower_keeps_its_clients_while_one_large_entry_arrives_and_runs():
+    follower = Follower()
+    follower.run(60_000, commits=1, pieces=1)
+    follower.replica.runner.long_entries.is_running = True
+    follower.run(STEP_MS, applies=1)
+    follower.run(60_000, commits=1)
+    assert follower.sent_away_ms == []
+
+
+def test_follower_is_cut_off_if_its_link_is_too_slow_for_a_backlog_of_large_entries():
+    follower = Follower()
+    follower.raft.leader_committed = 100
+    for _ in range(6):
+        follower.run(2000, pieces=1)
+        follower.run(STEP_MS, applies=1)
+    assert follower.sent_away_ms
+
+
+def test_follower_that_is_behind_serves_reads_while_the_leader_cannot_commit():
+    follower = Follower()
+    assert follower.run(6000, commits=1)
+    follower.is_leader_stalled = True
+    assert not follower.run(STEP_MS)
+    follower.is_leader_stalled = False
+    assert follower.run(6000)
