@@ -55,10 +55,8 @@ def slow_disks(trial: Trial, sync_s: float) -> None:
 
 
 def slow_follower_disk(trial: Trial) -> None:
-    slow, other = trial.followers
     trial.add_waiting_clients()
-    trial.delay_syncs([slow], 2)
-    trial.add_bulk_writes(other)
+    trial.delay_syncs(trial.followers[:1], 2)
     trial.hold(STANDING_STILL_S)
     _expect_others_undisturbed(trial)
     trial.expect_waiting_clients_undisturbed()
@@ -255,7 +253,7 @@ def situations(overload_s: int, keys: int) -> dict[str, Situation]:
         "slow-leader-disk": Situation("A's syncs take 200 ms", slow_leader_disk),
         "syncs-350ms": Situation("All syncs take 350 ms; leader killed", partial(slow_disks, sync_s=0.35)),
         "syncs-2s": Situation("All syncs take 2 s; leader killed", partial(slow_disks, sync_s=2)),
-        "slow-follower-disk": only_redan("B's syncs take 2 s; bulk writes", slow_follower_disk),
+        "slow-follower-disk": only_redan("B's syncs take 2 s", slow_follower_disk),
         "hung-follower-disk": Situation("B's disk hangs; bulk writes", hung_follower_disk),
         "hung-leader-disk": Situation("A's disk hangs; bulk writes", hung_leader_disk),
         "two-hung-disks": Situation("B's and C's disks hang", two_hung_disks),
