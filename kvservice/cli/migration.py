@@ -7,6 +7,7 @@ Leaves to the caller: mounting ``app``. kvservice.migration is imported only whe
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import signal
 from collections.abc import Iterator, Sequence
@@ -89,6 +90,9 @@ def import_(
     cacert: Annotated[Path | None, _source_option("--source-cacert", "CA certificates (PEM) to trust.")] = None,
     cert: Annotated[Path | None, _source_option("--source-cert", "Client certificate (PEM).")] = None,
     key: Annotated[Path | None, _source_option("--source-key", "Private key (PEM) for --source-cert.")] = None,
+    allow_evictions: Annotated[
+        bool, _source_option("--allow-evictions", "Read a large key even if the server must evict others.", None)
+    ] = False,
 ) -> None:
     """Copy the data of Redis or Valkey into a running cluster.
 
@@ -114,10 +118,11 @@ def import_(
             server = source_of(bare(source), bare(password), cacert, cert, key)
         except ValueError as error:
             refuse(str(error))
+        server = dataclasses.replace(server, may_evict=allow_evictions)
     elif ":" in source and not os.path.exists(source):
         refuse("SOURCE is not a file; write a server as redis://HOST:PORT")
-    elif any((no_follow, password_file, cacert, cert, key)):
-        refuse("--no-follow and the options --source-… need a redis:// or rediss:// URL")
+    elif any((no_follow, allow_evictions, password_file, cacert, cert, key)):
+        refuse("--allow-evictions, --no-follow and the options --source-… need a redis:// or rediss:// URL")
     paths = [Path(each) for each in (source, *more)]
     if verify:
         _verify(connection, timeout, server or paths)

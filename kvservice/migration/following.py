@@ -17,6 +17,7 @@ from kvservice.migration.rdb_reader import Part
 from kvservice.migration.replica import Replica
 from kvservice.migration.scanner import Scanner
 from kvservice.migration.source import RefusedError, Source
+from kvservice.migration.source_memory import NoRoomError, SourceMemory
 
 
 class Follower(Protocol):
@@ -59,13 +60,13 @@ class Follower(Protocol):
 
 @contextmanager
 def following(
-    source: Source, display: Display, recorded: Progress | None, *, follows: bool
+    source: Source, memory: SourceMemory, display: Display, recorded: Progress | None, *, follows: bool
 ) -> Iterator[tuple[Follower, bool]]:
-    """Begin as a replica, or to scan if the source refuses that. Yield the follower, and whether the import resumes.
+    """Begin as a replica, or to scan if the source refuses one or has no room for it.
 
-    Raise MigrationError, OSError.
+    Yield the follower, and whether the import resumes. Raise MigrationError, OSError.
     """
-    with closing(Replica(source, display)) as replica:
+    with closing(Replica(source, memory, display)) as replica:
         try:
             resumes = replica.begin(recorded)
         except RefusedError as error:
@@ -73,6 +74,8 @@ def following(
             if error.is_temporary or error.command not in ("REPLCONF", "PSYNC"):
                 raise
             reason = f"refuses {error.command}: {error.text}"
+        except NoRoomError:
+            reason = "has too little free memory for the backlog of a replica (repl-backlog-size)"
         except ConnectionResetError:
             source.info()  # raises if the connection has failed for another reason than replication
             reason = "closes the connection of a replica"
@@ -80,5 +83,5 @@ def following(
             yield replica, resumes
             return
     display.say(f"{source} {reason}; scanning its keys instead{' and tracking their changes' if follows else ''}")
-    with closing(Scanner(source, display, follows=follows)) as scanner:
+    with closing(Scanner(source, memory, display, follows=follows)) as scanner:
         yield scanner, scanner.begin(recorded)

@@ -5,7 +5,8 @@ record in the cluster meanwhile (state_machine/tables/imports). Below feature le
 (commands/internal/held_deadlines).
 Guarantees: nothing is flushed until the files, or the server's snapshot, have been read to their end. Commands are
 replayed only into an empty cluster, because one of them may be FLUSHALL. A failed import leaves its record only if it
-can be resumed, or if the cluster does not respond. Evicted keys count as not imported.
+can be resumed, or if the cluster does not respond. Keys that the cluster evicts count as not imported. Those that the
+source evicts do not, but the last line tells of them.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from kvservice.migration.record import Progress
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.slot_checks import check_slots, missing_range
 from kvservice.migration.source import Source, naming
+from kvservice.migration.source_memory import watching
 from kvservice.migration.target import Target
 from kvservice.state_machine.shard_plan import HOME
 from redan.migration.v1 import migration_pb2 as pb
@@ -57,6 +59,8 @@ NO_RECORD: Final = (
     "warning: until every member is upgraded, the cluster accepts other clients' writes during the import, and a "
     "killed import must start over"
 )
+NOTHING_LEFT: Final = "nothing is left: the cluster has every write of the source; point your clients at it"
+LOOK_FIRST: Final = "the source has no more writes; look at the listed keys before you move your clients"
 HOW_TO_END: Final = "`redan import --release-deadlines` ends it"
 
 
@@ -88,6 +92,8 @@ class _Job:
     """With a position, the import resumes there."""
     refused: int = 0
     evicted: int = 0
+    of_source: Sequence[str] = ()
+    """What the last line must add about the source."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,9 +149,18 @@ class Importer:
         recorded = None
         if cluster.running is not None and not self.flushes:
             recorded = Progress(cluster.running.progress.source_id, cluster.running.progress.position)
-        with naming(source), ExitStack() as connections, ExitStack() as stack:
-            needed_bytes = memory_estimate.bytes_of_server(source.info())
-            follower, resumes = connections.enter_context(following(source, self.display, recorded, follows=follows))
+        with naming(source):
+            fields = source.info()
+        with (
+            naming(source),
+            watching(source, fields, self.display) as memory,
+            ExitStack() as connections,
+            ExitStack() as stack,
+        ):
+            needed_bytes = memory_estimate.bytes_of_server(fields)
+            follower, resumes = connections.enter_context(
+                following(source, memory, self.display, recorded, follows=follows)
+            )
             # A followed server fills an empty cluster, so a key can only replace an earlier version of itself.
             job = _Job(follows, self.replaces or follows, self.flushes, needed_bytes, str(source) if follows else "")
             job.progress = recorded if recorded and resumes else Progress(follower.progress.source_id, "")
@@ -165,20 +180,21 @@ class Importer:
             spool = stack.enter_context(TemporaryFile(prefix="redan-import-")) if spools else None
             parts = () if resumes else follower.first_copy(spool)
             with self._loading(cluster, job) as loader:
-                for part in parts:
-                    loader.add(part)
-                loader.flush()
-                stack.close()
-                if follows:
-                    assert isinstance(loader, Loader)
-                    loader.reach(follower.progress)
+                # The source is let go before the import ends its record, which may wait long for the cluster.
+                with connections:
+                    for part in parts:
+                        loader.add(part)
                     loader.flush()
-                    _switch_on_signal(follower)
-                    follower.follow(loader)
-        if follows and job.refused and not job.evicted:
-            self.display.say("the source has no more writes; look at the listed keys before you move your clients")
-        elif follows and not job.evicted:
-            self.display.say("nothing is left: the cluster has every write of the source; point your clients at it")
+                    stack.close()
+                    if follows:
+                        assert isinstance(loader, Loader)
+                        loader.reach(follower.progress)
+                        loader.flush()
+                        _switch_on_signal(follower)
+                        follower.follow(loader)
+                job.of_source = memory.evictions()
+        if follows and not job.evicted:
+            self._conclude(job, LOOK_FIRST if job.refused else NOTHING_LEFT)
         return job.refused + job.evicted
 
     def release(self) -> None:
@@ -282,15 +298,21 @@ class Importer:
             except (RedanError, MigrationError):
                 self.display.say(incomplete)
                 raise
-        self.display.say(
+        self._conclude(
+            job,
             f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, libraries: {loader.libraries}, commands: "
-            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {job.refused + job.evicted:,}"
+            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {job.refused + job.evicted:,}",
         )
         if job.evicted:
-            self.display.say(
+            self._conclude(
+                job,
                 f"keys are missing: the cluster has evicted {job.evicted:,} during the import; raise maxmemory, and "
-                "import again"
+                "import again",
             )
+
+    def _conclude(self, job: _Job, text: str) -> None:
+        """Print a line of the summary. Any of them can be the last one."""
+        self.display.say("; ".join([text, *job.of_source]))
 
     def _prepare(self, cluster: _Cluster, job: _Job, targets: dict[int, Target], importer: str) -> int:
         """Warn, flush, and begin the record of ``importer``. Return the sum of the eviction counters before that."""

@@ -5,7 +5,8 @@ resumes with PSYNC at the offset in the cluster's record.
 
 Guarantees: the offset acknowledged to the source is durable in the cluster, so WAIT on the source can be trusted. After
 a broken connection, the stream resumes after the last complete transaction, or the import fails. A FAILOVER of
-the source does not leave it waiting for the import to become its primary.
+the source does not leave it waiting for the import to become its primary. The source buffers writes only while it makes
+and sends its snapshot, and up to HELD_BYTES_MAX if TMPDIR is full: a slow cluster fills migration/drain instead.
 Reference: redis/src/replication.c, syncWithMaster and slaveTryPartialResynchronization.
 """
 
@@ -16,7 +17,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from math import inf
-from ssl import SSLWantReadError
 from tempfile import gettempdir
 from time import monotonic, sleep
 from typing import BinaryIO, Final
@@ -24,15 +24,24 @@ from typing import BinaryIO, Final
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.command_reader import CommandReader
 from kvservice.migration.display import Display
+from kvservice.migration.drain import FullError
 from kvservice.migration.errors import CannotResumeError, MigrationError, TruncatedError
 from kvservice.migration.loader import Loader, Progress
 from kvservice.migration.rdb_reader import Part, RdbReader
-from kvservice.migration.source import Link, RefusedError, Source, check_server
+from kvservice.migration.source import CHANGES, Link, RefusedError, Source, check_server
+from kvservice.migration.source_memory import SourceMemory
 from kvservice.migration.switch import Switch
+from kvservice.protocol.encoding import encode_command
 from kvservice.rdb.file import fixed
 
 SILENCE_SECONDS_MAX: Final = 60.0
 """Redis's repl-timeout. A primary sends a PING every 10 seconds."""
+RECONNECTS_MAX: Final = 5
+"""In a row, without getting further. A failover takes one or two; more mean that the same thing fails each time."""
+HELD_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Of writes that wait in the source while TMPDIR is full. This is Redis's default soft limit for a replica."""
+HEARTBEAT: Final = encode_command([b"REPLCONF", b"ACK", b"0"])
+"""Acknowledges nothing. The source drops a silent replica, and after a diskless snapshot keeps writes until an ACK."""
 POLL_SECONDS: Final = 0.2
 QUIET_SECONDS: Final = 1.0
 BATCH_SECONDS, GATHER_SECONDS = 0.05, 0.01
@@ -52,8 +61,9 @@ REAL_REPLICA: Final = re.compile(r",port=[1-9]\d*,state=online")
 class Replica:
     """One replication from a source. Its methods raise MigrationError, OSError, and the loader's errors."""
 
-    def __init__(self, source: Source, display: Display) -> None:
+    def __init__(self, source: Source, memory: SourceMemory, display: Display) -> None:
         self._source = source
+        self._memory = memory
         self._display = display
         self._link = Link(source)
         self._commands = CommandReader()
@@ -89,6 +99,8 @@ class Replica:
         self.is_of_cluster = fields.get("cluster_enabled") == "1"
         self._watch_failover(fields)
         self._switch.note(fields)
+        if fields.get("repl_backlog_active") == "0" and (size := fields.get("repl_backlog_size", "")).isdecimal():
+            self._memory.admit("the backlog for a first replica (repl-backlog-size)", int(size))
         if recorded is not None and (position := POSITION.fullmatch(recorded.position)):
             word, _, new_id = (reply := self._psync(recorded.source_id, int(position[1]) + 1)).partition(" ")
             if word == "CONTINUE":
@@ -111,7 +123,16 @@ class Replica:
         with suppress(MigrationError):
             self._link.ask("REPLCONF", "version", "9.0.0")
         self._link.socket.settimeout(SILENCE_SECONDS_MAX)
-        return self._link.ask("PSYNC", replication_id, str(offset))
+        reply = self._link.ask("PSYNC", replication_id, str(offset))
+        self._link.drain(HEARTBEAT, self._holds_little)
+        return reply
+
+    def _holds_little(self) -> bool:
+        """Return whether the source has few writes that the loader lacks. Runs in the thread of the drain."""
+        try:
+            return int(self._source.info()["master_repl_offset"]) - self._offset <= HELD_BYTES_MAX
+        except (OSError, MigrationError, KeyError, ValueError):
+            return False
 
     def first_copy(self, spool: BinaryIO | None) -> Iterator[Part]:
         """Return the source's snapshot. With ``spool``, it is read to its end first."""
@@ -151,22 +172,18 @@ class Replica:
         return self._with_progress(RdbReader(buffer), buffer, "copying", size_bytes)
 
     def _with_progress(self, reader: RdbReader, buffer: Buffer, title: str, size_bytes: int | None) -> Iterator[Part]:
-        shown, sent_s = buffer.offset, monotonic()
+        shown = buffer.offset
         with self._display.bar(title, size_bytes) as advance:
             for part in reader.parts():
                 yield part
                 advance(buffer.offset - shown)
                 shown = buffer.offset
-                if buffer is not self._link.buffer and monotonic() - sent_s > QUIET_SECONDS:
-                    # The source has sent everything and drops a silent replica. An empty line acknowledges nothing.
-                    sent_s = monotonic()
-                    with suppress(OSError):
-                        self._link.socket.sendall(b"\n")
 
     def follow(self, loader: Loader) -> None:
         """Replay the source's writes. Return when the cutover has been requested and no write is left."""
+        losses = 0
         while True:
-            buffer = self._link.buffer
+            buffer, first_offset = self._link.buffer, self._offset
             buffer.read = lambda size: self._receive(loader, size)
             self._link.socket.settimeout(POLL_SECONDS)
             self._received_s, origin = monotonic(), self._offset - buffer.offset
@@ -178,6 +195,11 @@ class Replica:
                         self._reach(loader)
             if self._is_done:
                 return
+            losses = losses + 1 if self._offset == first_offset else 1
+            if losses > RECONNECTS_MAX:
+                raise MigrationError(
+                    f"the connection was lost {losses} times in a row; its log says why (client-output-buffer-limit?)"
+                )
             self._reconnect()
 
     def _reach(self, loader: Loader) -> None:
@@ -198,6 +220,8 @@ class Replica:
                 self._link.send("REPLCONF", "ACK", str(self._offset + self._has_real_replica))
                 received = self._link.socket.recv(size)
             except OSError as error:
+                if isinstance(error, FullError):
+                    self._display.say(f"{self._source}: {error}")
                 if not isinstance(error, TimeoutError) or monotonic() - self._received_s > SILENCE_SECONDS_MAX:
                     return b""
             else:
@@ -212,7 +236,7 @@ class Replica:
             while size > 0:
                 try:
                     parts.append(self._link.socket.recv(size))
-                except (BlockingIOError, SSLWantReadError):
+                except TimeoutError:
                     if monotonic() >= due_s:
                         break
                     sleep(GATHER_SECONDS)
@@ -236,6 +260,7 @@ class Replica:
             return
         finally:
             self._polled_s = monotonic()
+        self._memory.note(fields)
         self._watch_failover(fields)
         if fields.get("master_replid") != self._replication_id:
             return  # the source has restarted or failed over, which also ends the connection
@@ -251,6 +276,8 @@ class Replica:
         if self._commands.has_seen_sentinel:
             self._switch.note_sentinel()
         seen = self._switch.seen
+        # Where INFO does not count the writes, the replayed commands stand for them.
+        fields = {CHANGES: str(loader.commands)} | fields
         self._is_done = self._switch.poll(fields, is_switching=is_switching, has_caught_up=has_caught_up)
         if self._switch.seen != seen:
             self._reach(loader)

@@ -7,6 +7,7 @@ connection.
 
 Guarantees: ``follow`` returns only if the source has had no write since before the last poll of all these, and the
 cluster has every key that was invalidated until then. Before that, the cluster shows no single moment of the source.
+A source that keeps dropping the connection is not scanned again and again: the import fails.
 The cluster is never emptied for a source that has restarted, because that may have lost its data.
 """
 
@@ -26,8 +27,9 @@ from kvservice.migration.errors import MigrationError
 from kvservice.migration.key_reader import SCAN_KEYS, Dump, KeyReader, key_counts, parts_of
 from kvservice.migration.loader import Loader, Progress
 from kvservice.migration.rdb_reader import Library, Part, Refusal, shown
-from kvservice.migration.replica import POLL_SECONDS, QUIET_SECONDS, SILENCE_SECONDS_MAX
-from kvservice.migration.source import RefusedError, Source, change_count, check_server
+from kvservice.migration.replica import POLL_SECONDS, QUIET_SECONDS, RECONNECTS_MAX, SILENCE_SECONDS_MAX
+from kvservice.migration.source import CHANGES, RefusedError, Source, change_count
+from kvservice.migration.source_memory import SourceMemory
 from kvservice.migration.stream_watch import StreamWatch
 from kvservice.migration.switch import Switch
 from kvservice.migration.tracking import Tracking
@@ -38,14 +40,16 @@ LARGE_BYTES: Final = 1024 * 1024
 REST_FACTOR: Final = 4
 """Until the switch, a large key and the poll of the streams rest this many times as long as they have taken."""
 LARGE_WARNINGS_MAX: Final = 10
-CHANGES: Final = "rdb_changes_since_last_save"
+STABLE_SECONDS: Final = 60.0
+"""After this long in sync, a lost connection no longer counts as one in a row."""
 
 
 class Scanner:
     """One import by scanning. Its methods raise MigrationError, OSError, and the loader's errors."""
 
-    def __init__(self, source: Source, display: Display, *, follows: bool) -> None:
+    def __init__(self, source: Source, memory: SourceMemory, display: Display, *, follows: bool) -> None:
         self._source = source
+        self._memory = memory
         self._display = display
         self._follows = follows
         self._switch = Switch(source, display)
@@ -63,7 +67,7 @@ class Scanner:
         self._resting: dict[bytes, float] = {}
         """When each large key may be copied again."""
         self._warned: set[bytes] = set()
-        self._copies = 0
+        self._copies = self._losses = 0
         self._is_connected = False
         self.is_of_cluster = False
         self.is_switching = False
@@ -81,7 +85,6 @@ class Scanner:
     def begin(self, recorded: Progress | None) -> bool:
         """Connect, and begin to track. An import never resumes: what changed while none ran is unknown."""
         self._connect()
-        check_server(self._source, self._fields)
         self.is_of_cluster = self._fields.get("cluster_enabled") == "1"
         with suppress(RefusedError):
             if self._follows and self._reader.pipeline.ask("PUBSUB NUMSUB", SENTINEL_CHANNEL)[1]:
@@ -89,10 +92,11 @@ class Scanner:
         return False
 
     def _connect(self) -> None:
-        self._reader = self._connections.enter_context(closing(KeyReader(self._source)))
+        self._reader = self._connections.enter_context(closing(KeyReader(self._source, self._memory)))
         if self._follows:
             self._tracking = self._connections.enter_context(closing(Tracking(self._source)))
         self._read_info()
+        self._databases |= self._reader.databases()
         if self._follows and self._tracking.run_id != self._fields.get("run_id"):
             raise MigrationError("its address leads to several servers; name the primary")
         self._is_connected = True
@@ -100,7 +104,7 @@ class Scanner:
     def _read_info(self) -> None:
         """Read INFO, and mark all databases as stale if they were swapped or the server was replaced."""
         before, swaps_before = self._fields, self._swaps
-        fields, self._swaps = self._reader.pipeline.info(), self._count_of_swaps()
+        fields, self._swaps = self._reader.info(), self._count_of_swaps()
         if before and fields.get("run_id") != before.get("run_id"):
             history = before.get("master_replid")
             if history is None or history not in (fields.get("master_replid"), fields.get("master_replid2")):
@@ -108,7 +112,7 @@ class Scanner:
             self._stale |= self._databases
         self._fields = fields
         self._switch.note(fields)
-        self._databases |= key_counts(fields).keys()
+        self._databases |= key_counts(fields).keys()  # `_may_end` finds those that INFO does not show
         if before and self._swaps != swaps_before:
             self._scan_again(self._databases, "the source has run SWAPDB, or has reset its statistics")
 
@@ -161,8 +165,12 @@ class Scanner:
         except (OSError, RefusedError) as error:
             if not (may_fail and _is_temporary(error)):
                 raise
-            self.close()  # `follow` connects and scans again
-        if not self._follows and change_count(self._reader.pipeline.info()) != changes:
+            self._note_loss(error)  # `follow` connects and scans again
+        if self._follows:
+            return
+        if CHANGES not in self._fields:
+            self._display.say("warning: the source's INFO does not show whether it was written to during the scan")
+        elif change_count(self._reader.info()) != changes:
             self._display.say(
                 "warning: the source was written to or saved during the scan, which is no snapshot, so keys that "
                 "changed may be outdated or missing; stop the writers and import again, or check with --verify"
@@ -178,7 +186,7 @@ class Scanner:
                         if self._follows:
                             self._streams.note(database, dumps)
                     if self._follows:
-                        self._tracking.receive()  # or the source would have to buffer them
+                        self._tracking.receive()  # as a set they take less room
                     advance(len(keys))
 
     # -- following ----------------------------------------------------------------------------------------------------
@@ -195,10 +203,16 @@ class Scanner:
             except (OSError, RefusedError) as error:
                 if not _is_temporary(error):
                     raise
-                self.close()
+                self._note_loss(error)
         # As for a replica, the summary counts the first copy as keys, and all that followed as commands.
         loader.commands += loader.keys - keys
         loader.keys, loader.libraries = keys, libraries
+
+    def _note_loss(self, error: OSError | RefusedError) -> None:
+        self.close()
+        self._losses += 1
+        if self._losses > RECONNECTS_MAX:
+            raise MigrationError(f"the connection was lost {self._losses} times in a row: {error}") from None
 
     def _reconnect(self) -> None:
         self._display.say(f"lost the connection to {self._source}; trying again for {SILENCE_SECONDS_MAX:.0f} s")
@@ -214,7 +228,7 @@ class Scanner:
         self._scan_again(self._databases, "connected again, but changes may have been missed")
 
     def _follow_connection(self, loader: Loader) -> None:
-        polled_s, streams_due_s = -inf, 0.0
+        polled_s, streams_due_s, stable_s = -inf, 0.0, inf
         has_final_poll = False
         """Whether all that has no invalidation was read after the INFO that the switch has last seen."""
         while True:
@@ -228,6 +242,9 @@ class Scanner:
                 )
                 if not has_scanned and copy_seconds < QUIET_SECONDS:
                     self._switch.announce()
+                    stable_s = min(stable_s, polled_s + STABLE_SECONDS)
+                if polled_s > stable_s:
+                    self._losses = 0
                 if self._may_end(is_switching=is_switching, has_caught_up=has_final_poll):
                     return
                 self._copy_libraries(loader)
@@ -241,6 +258,9 @@ class Scanner:
 
     def _may_end(self, *, is_switching: bool, has_caught_up: bool) -> bool:
         self._read_info()
+        if is_switching and (unknown := self._reader.databases() - self._databases):
+            self._databases |= unknown
+            self._scan_again(unknown, "the source has keys that its INFO has not shown")
         has_caught_up = has_caught_up and not self._stale
         # Where INFO does not count the writes, the keys that had to be copied stand for them.
         fields = {CHANGES: str(self._copies)} | self._fields

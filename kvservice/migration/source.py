@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,6 +18,7 @@ import hiredis
 
 from kvservice.migration.buffer import READ_BYTES, Buffer, line_at
 from kvservice.migration.command_reader import bulk_at
+from kvservice.migration.drain import Drain
 from kvservice.migration.errors import MigrationError, TruncatedError
 from kvservice.protocol.encoding import encode_command, encode_commands
 from kvservice.rdb.strings import BadPayload
@@ -31,9 +32,10 @@ NOT_REDIS: Final = "it does not speak the Redis protocol"
 CLOSED: Final = "it has closed the connection"
 HINTS: Final = {
     "NOAUTH": "; give the password in --source-password-file",
-    "NOPERM": "; the user needs +info +psync +replconf, or for a scan and for --verify ~* +@read +@connection +info "
-    "+time +function|list",
+    "NOPERM": "; the user needs +info +psync +replconf, or for a scan and for --verify ~* +@read +@connection +select "
+    "+info +time +cluster|info, and from Redis 7 on also +function|list",
 }
+CHANGES: Final = "rdb_changes_since_last_save"
 BUSY_STATES: Final = ("LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "ERR max number of clients")
 """How the errors begin that say nothing about the command, and end by themselves."""
 
@@ -59,6 +61,8 @@ class Source:
     user: str
     password: str = field(repr=False)
     tls: ssl.SSLContext | None
+    may_evict: bool = False
+    """Whether the operator accepts that reading it makes it evict keys."""
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -76,7 +80,7 @@ def fields_of(info: str) -> dict[str, str]:
 
 def change_count(fields: dict[str, str]) -> tuple[str | None, ...]:
     """Return what changes in INFO with each write, but not when a key expires. A save resets the count."""
-    return tuple(map(fields.get, ("rdb_changes_since_last_save", "rdb_last_save_time")))
+    return tuple(map(fields.get, (CHANGES, "rdb_last_save_time")))
 
 
 def check_server(source: Source, fields: dict[str, str]) -> None:
@@ -146,10 +150,11 @@ class Link:
     """An authenticated connection to the source. Its methods raise MigrationError and OSError."""
 
     def __init__(self, source: Source) -> None:
-        self.socket = socket.create_connection((source.host, source.port), ANSWER_SECONDS)
+        peer = socket.create_connection((source.host, source.port), ANSWER_SECONDS)
+        self.socket: socket.socket | Drain = peer
         try:
             if source.tls is not None:
-                self.socket = source.tls.wrap_socket(self.socket, server_hostname=source.host)
+                self.socket = source.tls.wrap_socket(peer, server_hostname=source.host)
             self.buffer = Buffer(self.socket.recv)
             if source.user or source.password:
                 self.ask("AUTH", *filter(None, [source.user]), source.password)
@@ -160,6 +165,12 @@ class Link:
     def close(self) -> None:
         """Close the connection."""
         self.socket.close()
+
+    def drain(self, heartbeat: bytes = b"", may_wait: Callable[[], bool] = lambda: False) -> None:
+        """From now on, take what the source sends as soon as it arrives (migration/drain)."""
+        assert not isinstance(self.socket, Drain)
+        self.socket = Drain(self.socket, heartbeat, may_wait)
+        self.buffer.read = self.socket.recv
 
     def send(self, *words: str) -> None:
         """Send a command that gets no reply."""
@@ -192,8 +203,11 @@ class Link:
 class Pipeline:
     """A connection to the source for replies of any type. Its methods raise MigrationError and OSError."""
 
-    def __init__(self, source: Source) -> None:
-        self._socket = Link(source).socket
+    def __init__(self, source: Source, *, has_pushes: bool = False) -> None:
+        link = Link(source)
+        if has_pushes:
+            link.drain()
+        self._socket = link.socket
         self._socket.settimeout(REPLY_SECONDS)
         self._reader = hiredis.Reader(notEnoughData=...)
 
@@ -226,6 +240,17 @@ class Pipeline:
         """Run a command and return its reply. Raise RefusedError."""
         self.send([[*command.encode().split(), *args]])
         return self.reply_to(command)
+
+    def replies(self, commands: Sequence[Sequence[bytes]]) -> list[Any]:
+        """Run commands in one round trip. Return a lasting error as a RefusedError, and raise a temporary one."""
+        self.send(commands)
+        replies = [self.receive() for _ in commands]
+        for at, reply in enumerate(replies):
+            if isinstance(reply, hiredis.ReplyError):
+                replies[at] = error = RefusedError(commands[at][0].decode(), reply)
+                if error.is_temporary:
+                    raise error
+        return replies
 
     def info(self, *sections: bytes) -> dict[str, str]:
         """Return the fields of one INFO reply."""

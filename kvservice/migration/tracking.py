@@ -1,7 +1,7 @@
 """Learns which keys of the source have changed, from the invalidations of CLIENT TRACKING in broadcasting mode.
 
 An invalidation names no database. A flush sends one without any key. SWAPDB, FUNCTION and the commands of consumer
-groups send none.
+groups send none. In this mode the source keeps no table of keys, and migration/drain empties its output buffer.
 Guarantees: when ``receive`` returns, every invalidation of a write that ended before the call has been counted.
 Reference: redis/src/tracking.c, trackingBroadcastInvalidationMessages.
 """
@@ -22,7 +22,7 @@ class Tracking:
     """A connection that receives invalidations. Its methods raise MigrationError and OSError."""
 
     def __init__(self, source: Source) -> None:
-        self._pipeline = Pipeline(source)
+        self._pipeline = Pipeline(source, has_pushes=True)
         self.keys: set[bytes] = set()
         """The names that have changed in some database. The caller removes those that it copies."""
         self.count = 0

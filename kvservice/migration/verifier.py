@@ -30,7 +30,8 @@ from kvservice.migration.key_reader import KeyReader, key_counts, parts_of
 from kvservice.migration.rdb_reader import Part, Refusal
 from kvservice.migration.rdb_writer import Format
 from kvservice.migration.shard_targets import read_layout
-from kvservice.migration.source import Source, change_count, check_server, naming
+from kvservice.migration.source import Source, change_count, naming
+from kvservice.migration.source_memory import SourceMemory, watching
 from kvservice.migration.summaries import LIBRARIES, NEVER, VALUE, Summarizer, Summary, is_unreplicated
 from kvservice.migration.target import Target
 
@@ -62,20 +63,23 @@ def verify(
         with (
             TemporaryDirectory(prefix="redan-verify-") as name,
             closing(_Comparison(Path(name), display)) as comparison,
+            ExitStack() as stack,
         ):
             if isinstance(source, Source):
                 with naming(source):
-                    comparison.read_server(source)
+                    memory = stack.enter_context(watching(source, source.info(), display))
+                    comparison.read_server(source, memory)
             else:
                 comparison.read_files(SOURCE, source, "reading the source")
             path = Path(name, "cluster.rdb")
             # This format loses nothing. What the export reports is advice for loading the file into Redis.
             stamp_ms = write_file(open_sources, open_target, path, Format.REDIS, display, lambda _: None).stamp_ms
             comparison.read_files(CLUSTER, [path], "reading the cluster")
-            if isinstance(source, Source):
-                with naming(source):
-                    comparison.warn_of_writes(source)
-            return comparison.report(stamp_ms)
+            if not isinstance(source, Source):
+                return comparison.report(stamp_ms, [])
+            with naming(source):
+                comparison.warn_of_writes(source)
+            return comparison.report(stamp_ms, memory.evictions())
     except sqlite3.Error as error:
         raise MigrationError(f"a temporary file in {gettempdir()}: {error}; TMPDIR names another directory") from None
 
@@ -97,15 +101,14 @@ class _Comparison:
     def close(self) -> None:
         self._table.close()
 
-    def read_server(self, source: Source) -> None:
-        with closing(KeyReader(source)) as reader:
-            fields = reader.pipeline.info()
-            check_server(source, fields)
+    def read_server(self, source: Source, memory: SourceMemory) -> None:
+        with closing(KeyReader(source, memory)) as reader:
+            fields = reader.info()
             self._changes, self._inexact_ms = change_count(fields), reader.inexact_ms
             counts = key_counts(fields)
             self._store(SOURCE, reader.libraries())
             with self._display.bar("reading the source", sum(counts.values()), "keys") as advance:
-                for database in counts:
+                for database in sorted(reader.databases()):
                     for keys in reader.scan(database):
                         for dumps in reader.dumps(database, keys):
                             self._store(SOURCE, parts_of(database, dumps))
@@ -133,7 +136,7 @@ class _Comparison:
         if change_count(source.info()) != self._changes:
             self._display.say("warning: the source was written to or saved meanwhile; a key that changed may be listed")
 
-    def report(self, cluster_ms: int) -> int:
+    def report(self, cluster_ms: int, of_source: Sequence[str]) -> int:
         """List the differences, print the last line, and return how many keys and libraries were listed."""
         now_ms = max(self._source_ms, cluster_ms) + self._inexact_ms
         keys = libraries = unreplicated = 0
@@ -152,7 +155,7 @@ class _Comparison:
         if unreplicated:
             self._display.say(UNREPLICATED.format(unreplicated))
         result = f"different: {listed:,}" if listed else "no other difference" if unreplicated else "no difference"
-        self._display.say(f"compared keys: {keys:,}, libraries: {libraries}; {result}")
+        self._display.say("; ".join([f"compared keys: {keys:,}, libraries: {libraries}", result, *of_source]))
         return listed
 
 

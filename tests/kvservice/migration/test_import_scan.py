@@ -14,6 +14,7 @@ import redis
 from kvservice.migration import scanner
 from kvservice.migration.display import Display
 from kvservice.migration.source import Pipeline, source_of
+from kvservice.migration.source_memory import SourceMemory
 from tests.kvservice.migration.servers import (
     LIBRARY,
     WITHOUT_REPLICATION,
@@ -207,7 +208,8 @@ def test_import_by_scan_counts_the_time_that_the_cluster_takes_to_store_a_large_
 
     monkeypatch.setattr(scanner, "monotonic", lambda: now_s)
     loader, display = Mock(add=queued.append, flush=store, databases=16), Mock(say=stop_at_warning)
-    with closing(scanner.Scanner(source_of(source.url, "", None, None, None), display, follows=True)) as importer:
+    server = source_of(source.url, "", None, None, None)
+    with closing(scanner.Scanner(server, SourceMemory(server, display), display, follows=True)) as importer:
         importer.begin(None)
         source("SPOP large")
         with pytest.raises(InterruptedByTestError, match=r"that took 10\.0 s"):
