@@ -82,7 +82,10 @@ class SourceMemory:
 
     def admit(self, what: str, size_bytes: int) -> None:
         """Warn if something that cannot be divided does not fit. Raise NoRoomError if the harm would be great."""
-        if size_bytes <= max(self._free_bytes, self.value_bytes_max):
+        if size_bytes <= self.value_bytes_max:
+            return
+        size_bytes += size_bytes // 4  # the most by which jemalloc rounds up
+        if size_bytes <= self._free_bytes:
             return
         text = f"{what} needs about {size_bytes / MIB:,.1f} MiB of the source's memory, which has {self._free}"
         # A source that has evicted keys before is a cache, and would never have the room.
