@@ -243,6 +243,8 @@ class Scanner:
                 if not has_scanned and copy_seconds < QUIET_SECONDS:
                     self._switch.announce()
                     stable_s = min(stable_s, polled_s + STABLE_SECONDS)
+                elif not has_scanned:
+                    self._memory.warn_if_slowed()
                 if polled_s > stable_s:
                     self._losses = 0
                 if self._may_end(is_switching=is_switching, has_caught_up=has_final_poll):

@@ -31,6 +31,8 @@ FULL_DIVISOR: Final = 50
 """With less than this fraction free, the growth itself has no room, and a reserve for it would only slow the scan."""
 WARNED_BYTES_MAX: Final = 8 * MIB
 """Up to this size, what does not fit gets only a warning: a collection's payload is often a fraction of its memory."""
+FEW_DUMPS: Final = 100
+"""With fewer in a pipeline, round trips take more time than the copying."""
 WARNINGS_MAX: Final = 10
 
 
@@ -104,6 +106,15 @@ class SourceMemory:
         if self._free_bytes < maxsize:
             text += f"; it has {self._free}, and a larger one may make it {self._harm}"
         self._warn("sizes", text)
+
+    def warn_if_slowed(self) -> None:
+        """Tell an import that does not catch up if these limits may be the reason."""
+        if self.dumps_max < FEW_DUMPS:
+            self._warn(
+                "slow",
+                f"the source has {self._free}, so its collections are read {self.dumps_max} at a time; if the import "
+                "does not get in sync, raise maxmemory, or stop the writers first",
+            )
 
     def _warn(self, topic: str, text: str) -> None:
         if topic not in self._warned and len(self._warned) < WARNINGS_MAX:

@@ -14,6 +14,7 @@ import pytest
 
 from kvservice.migration import source as source_module
 from kvservice.migration.replica import Replica
+from kvservice.migration.scanner import Scanner
 from kvservice.migration.source import Link, Pipeline, fields_of
 from tests.harness.process import ROOT, NodeProcess
 from tests.kvservice.migration.servers import (
@@ -171,6 +172,18 @@ def test_long_string_that_changes_between_its_pieces_is_not_copied_as_a_mixture(
     monkeypatch.setattr(Pipeline, "send", change_and_send)
     assert node.redan("import", source.url, "--no-follow").code == 0
     assert (changes, node("GETRANGE long 0 0"), node("GETRANGE long -1 -1")) == ([], "b", "b")
+
+
+def test_import_that_does_not_catch_up_names_the_free_memory_of_the_source(
+    node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def slow_round(scanner: Scanner, _loader: object) -> float:
+        scanner.is_switching = True
+        return 10.0
+
+    leave_free(source, 5 * MIB)
+    monkeypatch.setattr(Scanner, "_copy_changed_keys", slow_round)
+    assert node.redan("import", source.url).said.count("collections are read 2 at a time") == 1
 
 
 def test_scanning_long_names_and_many_libraries_keeps_replies_small(node: Node, source: Server) -> None:
