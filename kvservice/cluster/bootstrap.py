@@ -10,7 +10,7 @@ C. Some are in a cluster that has this node as a member, but recorded another di
 disk. It starts in quarantine: it neither votes nor counts towards a quorum until it has caught up.
 D. Some are in a cluster that does not have this node as a member. The start is refused. It is also refused if another
 node of the same name answers.
-E. Otherwise the node waits and asks again. So do all fresh nodes if one of them has moved damaged data aside.
+E. Otherwise the node waits and asks again. So do all fresh nodes if one of them has put damaged or rescued data aside.
 
 B needs all answers because the directory may have been replaced between the questions of two founders, and then only
 one of them has recorded the present one. If a member stays silent and the others have a leader, the node chooses C
@@ -84,7 +84,7 @@ class Newcomer(NamedTuple):
     """Identity of its data directory; random."""
     peer_address: str
     may_found: bool = True
-    """False if the directory held unreadable data. The node may then only return to an existing cluster."""
+    """False if the directory has damaged or rescued data. The node may then only return to an existing cluster."""
 
 
 class Answer(NamedTuple):
@@ -217,7 +217,8 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
             reminded = loop.time()
             missing = [f"{name} ({problems.get(name, '')})" for name, answer in answers.items() if answer is None]
             damaged = _with_damage(answers.values()) + ([] if newcomer.may_found else [newcomer.name])
-            missing += [f"{name} (its data is in damaged/; restore from it if no member has any)" for name in damaged]
+            advice = "its data is in damaged/ or rescued-INDEX/; restore from it if no member has any"
+            missing += [f"{name} ({advice})" for name in damaged]
             log.info(Event.CLUSTER_AWAITED, missing=", ".join(missing), seconds=round(loop.time() - began))
         await asyncio.sleep(POLL_SECONDS)
 

@@ -2,6 +2,7 @@
 
 A start that finds damage moves the log and the snapshots to ``damaged/LABEL-wal`` and ``damaged/LABEL-snapshots``, and
 begins a quarantine. Until that has ended, these may hold the only copy of acknowledged writes, so they are read too.
+So are the keys that the node saved when its log was deleted (cluster/rescued).
 
 Guarantees: read-only, and takes no lock. Each result is a prefix of a log that the node has really had: entries on both
 sides of a damaged frame are joined only if that frame cannot have replaced the earlier ones.
@@ -17,6 +18,7 @@ from pathlib import Path
 from time import time_ns
 from typing import Final, NamedTuple
 
+from kvservice.cluster.rescued import list_rescues
 from persistence.data_dir import DAMAGED
 from persistence.disk import Disk
 from persistence.errors import Damaged
@@ -199,8 +201,8 @@ def new_label(path: Path, disk: Disk) -> str:
 
 
 def set_aside_data(path: Path, disk: Disk) -> list[tuple[Path, Path]]:
-    """Return the pairs of log and snapshot folders in ``damaged/`` that are not both empty, newest first."""
-    pairs = []
+    """Return pairs of log and snapshot folders: the rescued ones, then those with data in ``damaged/`` by age."""
+    pairs = [(rescue.folder / "wal", rescue.folder / "snapshots") for rescue in list_rescues(path, disk)]
     snapshots = path / "snapshots"
     for label in damage_labels(path, disk):
         wal = path / DAMAGED / f"{label}-wal"

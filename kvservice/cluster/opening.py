@@ -7,6 +7,9 @@ B. It has a log but no metadata: version 0.1 wrote it, and it is a single-node c
 C. It has only a snapshot: an operator put a backup there, and this node founds a single-node cluster from it.
 D. It is empty: cluster/bootstrap decides.
 
+A node founds no cluster that would lack the data in its ``damaged/`` or ``rescued-INDEX/``: a supervisor may have
+restarted it, and nobody may have read why it stopped. It may still return to a cluster that exists.
+
 If ``open_group`` finds damage and the node knows other members that can restore its data, it moves the unreadable files
 aside and starts empty, in quarantine. If it knows no other member, it raises the error and guesses nothing. A damaged
 snapshot that an older snapshot and the log can replace is just moved aside.
@@ -22,13 +25,14 @@ import asyncio
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, join, last_incarnation
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.intact_data import new_label, set_aside_data
 from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.cluster.rescued import list_rescues
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
@@ -80,7 +84,7 @@ class Opened(NamedTuple):
 
 
 def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
-    """Lock the directory, or create it; also return whether this start or an earlier one has moved its data aside.
+    """Lock the directory, or create it; also return whether this start or an earlier one has put its data aside.
 
     Raises StorageError, and BootstrapRefused if it is another node's.
     """
@@ -89,7 +93,7 @@ def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
         directory = _open(config, disk)
     except Damaged as damage:
         if len(config.initial_cluster) < 2 and not config.join:
-            raise
+            _refuse_damage(damage, config, disk)
         # Without META it is unknown what this node has acknowledged, so treat the disk as lost.
         moved = set_aside(config.data_dir, disk, ["META", "wal", "snapshots"], new_label(config.data_dir, disk))
         log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
@@ -101,12 +105,23 @@ def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
         raise BootstrapRefused(
             f"{config.data_dir} belongs to the node {owner}, and this one is named {config.name}: a node keeps its name"
         )
+    for rescue in list_rescues(directory.path, disk)[:1]:
+        advice = rescue.advice(config)
+        log.warning(Event.DATA_RESCUED, directory=str(rescue.folder), index=rescue.last_index, advice=advice)
     # A restart must not forget the damage, or the node would found an empty cluster with others that have lost theirs.
     return directory, is_unreadable or bool(set_aside_data(directory.path, disk))
 
 
 def _open(config: Config, disk: Disk) -> DataDir:
     return DataDir.open(config.data_dir, disk, identity=config.name.encode(), make_salt=lambda: os.urandom(SALT_BYTES))
+
+
+def _refuse_damage(damage: Damaged, config: Config, disk: Disk) -> NoReturn:
+    """Raise the error of a node that no other can repair. If it has saved its keys, they are the better remedy."""
+    if rescues := list_rescues(config.data_dir, disk):
+        remedy = f"the node saved its keys when its log was deleted: {rescues[0].advice(config)}"
+        raise Damaged(damage.file, damage.offset, damage.reason, remedy) from damage
+    raise damage
 
 
 def stored_cluster_meta(directory: DataDir) -> ClusterMeta | None:
@@ -129,17 +144,24 @@ async def cluster_meta_of(config: Config, directory: DataDir, disk: Disk, plane:
     alone = Configuration((config.name,), addresses={config.name: newcomer.peer_address})
     directory_id = directory.salt.hex()
     snapshots = await asyncio.to_thread(list_snapshots, directory.snapshots, disk)
+    rescues = await asyncio.to_thread(list_rescues, directory.path, disk)
+    is_alone = len(config.initial_cluster) < 2 and not config.join
     if directory.log_created or list_segments(directory.wal, disk)[0]:
         how, cluster_meta = "took over the data of version 0.1", ClusterMeta(directory_id, alone)
+    elif is_alone and rescues and not (snapshots and snapshots[0].last_index >= rescues[0].last_index):
+        raise BootstrapRefused(
+            f"the log of this node was deleted, and it founds no new cluster beside {rescues[0].folder}: start it with "
+            f"--join if its cluster still runs; {rescues[0].advice(config)}"
+        )
     elif snapshots:
-        if len(config.initial_cluster) > 1 or config.join:
+        if not is_alone:
             raise BootstrapRefused(
                 f"{directory.snapshots} holds a snapshot: start this node alone on it, and let the others join it"
             )
         how, cluster_meta = "founded it on a snapshot", ClusterMeta(directory_id, alone, snapshots[0].last_index)
     elif config.join:
         how, cluster_meta = "joins", await join(newcomer, [str(address) for address in config.join], plane.peers)
-    elif not newcomer.may_found and len(config.initial_cluster) < 2:
+    elif is_alone and not newcomer.may_found:
         raise BootstrapRefused(
             f"the data of this node is in {directory.path / DAMAGED}: start it with its usual --initial-cluster or "
             f"--join, or run `redan restore {directory.path} --data-dir NEW`"
@@ -227,7 +249,7 @@ async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damag
         *(m.name for m in config.initial_cluster),
     }
     if not members - {config.name}:
-        raise damage
+        _refuse_damage(damage, config, disk)
     salvaged = await scheduler.in_thread(salvage, directory.wal, disk)
     anew = cluster_meta._replace(
         configuration=cluster_meta.latest if cluster_meta.latest.members else cluster_meta.configuration,

@@ -131,7 +131,7 @@ class Event(StrEnum):
     LOG_SEALED = "log_sealed", "The log was closed cleanly."
     DISK_FAILED = "disk_failed", "A write or sync failed, or the log was deleted. The node exits with code 3."
     SNAPSHOT_MISSING = "snapshot_missing", "Somebody has deleted the newest snapshot, so the node writes another."
-    DATA_RESCUED = "data_rescued", "The log was deleted, so the node has saved its keys in `directory` before it exits."
+    DATA_RESCUED = "data_rescued", "The node lost its log and saved its keys in `directory`. Each start repeats this."
     DISK_FULL = "disk_full", "The node needs all its free space for the next snapshot and for deletes."
     DISK_HAS_ROOM = "disk_has_room", "The disk is no longer full."
     LOG_WAITS_FOR_SPACE = "log_waits_for_space", "The log cannot grow until a snapshot or an operator frees space."

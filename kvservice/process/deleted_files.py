@@ -2,10 +2,11 @@
 
 Writes to an open file succeed after it has lost its name. The node would acknowledge writes that no restart finds, and
 would put its next snapshot into a directory that has taken the place of its own. So a node without its log
-stops, and saves its keys if the log was deleted. A node without its newest snapshot writes another.
+stops. It saves its keys if the log was deleted, or if the next start would find an empty directory and take it for a
+new one. A node without its newest snapshot writes another.
 
 Guarantees: the event loop does not wait for the disk. An error other than a missing file stops nothing. The keys are
-saved in a folder of their own, which no start reads.
+saved in a folder of their own, beside which no start founds a cluster (cluster/rescued).
 Leaves to the caller: calling ``tick`` at least once a second, and stopping the node before ``rescue``.
 """
 
@@ -21,11 +22,12 @@ from time import monotonic
 from typing import Final
 
 from kvservice.backup.own_snapshot import serving_node
+from kvservice.cluster.rescued import Rescue
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots.taking import PAUSE_SECONDS, SLICE_KEYS, Snapshots, meta_of
-from persistence.data_dir import DataDir, read_meta
+from persistence.data_dir import META, DataDir, read_meta
 from persistence.disk import Disk
 from persistence.errors import DiskFailed, StorageError
 from persistence.segment import list_segments
@@ -132,12 +134,19 @@ class FileWatch:
         except OSError as error:
             return error.errno == ENOENT
 
+    def _is_vacant(self) -> bool:
+        """Return whether no node's directory is at the path any more, as after a move. Blocks."""
+        try:
+            return META not in self._disk.listdir(self._directory.path)
+        except DiskFailed as error:
+            return error.errno == ENOENT
+
     async def rescue(self, replica: Replica) -> None:
-        """If the log was deleted, write the keys to a new folder, because the memory may hold their last copy."""
+        """Write the keys to a new folder if the memory may hold their last copy, or the next start would miss them."""
         if self._checking is not None:
             self._checking.cancel()
         self._snapshots.abandon()
-        if not await asyncio.to_thread(self._is_deleted):
+        if not await asyncio.to_thread(lambda: self._is_deleted() or self._is_vacant()):
             return
         machine = replica.machine
         try:
@@ -145,14 +154,13 @@ class FileWatch:
             async with asyncio.timeout(PAUSED_SECONDS_MAX):
                 while machine.is_paused:  # noqa: ASYNC110 - the node has stopped, so no other entry follows
                     await asyncio.sleep(PAUSE_SECONDS)
-            folder = self._directory.path / f"rescued-{machine.index}"
-            await self._write(replica, folder)
+            rescue = Rescue(self._directory.path, machine.index)
+            await self._write(replica, rescue.folder)
         except (RedanError, StorageError, TimeoutError) as error:
             log.error(Event.SNAPSHOT_FAILED, index=machine.index, error=str(error) or "a long write has not ended")
         else:
-            command = f"redan restore {folder} --to-index {machine.index} --data-dir NEW"
-            advice = f"if no other node has the data, run `{command}`"
-            log.warning(Event.DATA_RESCUED, directory=str(folder), index=machine.index, advice=advice)
+            advice = rescue.advice(replica.config)
+            log.warning(Event.DATA_RESCUED, directory=str(rescue.folder), index=rescue.last_index, advice=advice)
 
     async def _write(self, replica: Replica, folder: Path) -> None:
         """Write a snapshot into a folder that `redan restore` takes for a data directory. Raise StorageError."""

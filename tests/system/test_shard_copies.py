@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
+import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -212,6 +214,29 @@ def test_recovered_shard_serves_only_after_operator_accepts_it_back_into_cluster
     ctl(home, "adopt", endpoint_of(other), "--yes")
     remove_shard_1(home)
     assert sorted(keys_of(home)) == sorted(KEYS)
+
+
+def test_shard_whose_directory_was_deleted_refuses_to_start_and_is_restored_from_its_rescued_keys(
+    cluster: ShardProcesses, tmp_path: Path
+) -> None:
+    (home, other), key = cluster.nodes(), cluster.key_on(1)
+    other.pause()
+    shutil.rmtree(other.data_dir)
+    other.resume()
+    assert other.wait() == 3
+    other.launch()
+    assert other.wait() == 2
+    node = node_of(tmp_path / "restored", 1, home)
+    command = str(other.wait_for_events("cluster_refused")[0]["error"]).split("`")[1]
+    redan(*shlex.split(command.replace("NEW", str(node.data_dir)))[1:])
+    node.launch()
+    try:
+        until(lambda: "shard adopt" in str(answer_of(node, key)), "the refusal")
+        ctl(home, "adopt", endpoint_of(node), "--yes")
+        remove_shard_1(home)
+        assert sorted(keys_of(home)) == sorted(KEYS)
+    finally:
+        node.kill()
 
 
 def test_shard_restarted_alone_serves_only_after_reaching_another_shard_or_operator_override(
