@@ -15,9 +15,9 @@ from kvservice.node.starting import StartingNode
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from replication.node import Node
 
-FIRST_SESSION_IDS: Final = range(1 << 48, 1 << 52)
-"""Where the session ids of a process may begin. They lie far above those of version 0.2.0, which counts from 1, and
-stay below 2^53, so that JavaScript's numbers hold them."""
+FIRST_SESSION_IDS: Final = range(10**12, 9 * 10**13)
+"""Where the session ids of a process may begin. The ids stay below 10^14, because Lua 5.1 and LuaJIT write a number
+with 14 digits. They lie between those of version 0.2.0, which counts from 1, and of 0.3.0, which begins above 2^48."""
 
 
 class ReplicaStatus:
@@ -86,7 +86,7 @@ class UniqueIds:
 
     A node accepts clients before it can reach the others, so the nodes cannot agree on ranges of session ids. Instead,
     each run of a process counts up from a hash of its identity. Two runs that issue a billion ids each have one in
-    common with a probability of 1 in 2 million, and the two sessions would still have to be open at the same time.
+    common with a probability of 1 in 44,000, and the two sessions would still have to be open at the same time.
     """
 
     def __init__(self, node_name: str, shard: int = 0) -> None:

@@ -84,10 +84,10 @@ def test_cross_node_tests_account_for_every_client_and_pubsub_subcommand():
     }  # fmt: skip
 
 
-def test_client_ids_are_unique_across_nodes_and_fit_in_double(whole):
+def test_client_ids_are_unique_across_nodes_and_have_at_most_14_digits(whole):
     ids = [Connection(node).id for node in whole.running() for _ in range(20)]
     assert len(set(ids)) == len(ids)
-    assert max(ids) < 2**53
+    assert max(ids) < 10**14
 
 
 def test_client_list_unblock_and_kill_by_id_reach_other_nodes_by_default(whole):
