@@ -44,6 +44,7 @@ class ClientBuffers:
         """Ordered by when each buffer was first filled or last shrank, the oldest first."""
         self._pinned_bytes = 0
         self.held_bytes = 0
+        self.evicted = 0
 
     @property
     def bytes_max(self) -> int:
@@ -94,6 +95,7 @@ class ClientBuffers:
             self.held_bytes -= size_bytes
             log.warning(Event.BUFFERS_FULL, address=holder.address, bytes=size_bytes)
             self._budget.note_limited()
+            self.evicted += 1
             holder.evict()
 
     def _next_to_evict(self) -> Holder:

@@ -86,6 +86,8 @@ class ThisNode:
         """Returns the totals of client tracking: tracked keys, pairs of key and client, and prefixes."""
         self.count_blocking_keys: Callable[[], tuple[int, int]] = lambda: (0, 0)
         """Returns how many keys this node's clients are blocked on, and how many of those must go on existing."""
+        self.lua_bytes: Callable[[], int] = lambda: 0
+        """Returns the memory of the Lua state."""
         self.members_settings: Callable[[], list[tuple[str, int]]] = list
         """Returns the ``fsync`` and ``databases`` that the other members have last reported."""
         self.has_serving_member: Callable[[], bool] = lambda: False

@@ -102,6 +102,11 @@ class Engine:
         self._is_running = self._is_entered = False
         self._killed_with: RedanError | None = None
 
+    @property
+    def used_bytes(self) -> int:
+        """The memory of the Lua state, including garbage; 0 between a state that was freed and the next script."""
+        return 0 if self._host is None else self._host.used_bytes
+
     def set_level(self, level: int) -> None:
         """Let ``redis.REDIS_VERSION`` follow the cluster's feature level. Call it between scripts."""
         if (version := redis_version(level)) != self._version:

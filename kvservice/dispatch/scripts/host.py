@@ -80,7 +80,10 @@ class ScriptHost:
     @cached_property
     def engine(self) -> Engine:
         """The Lua engine. It is built on first use, because most simulated nodes run no script."""
-        return new_engine(self._replica.this_node.budget.bounded("script_memory_max"), log_words)
+        node = self._replica.this_node
+        engine = new_engine(node.budget.bounded("script_memory_max"), log_words)
+        node.lua_bytes = lambda: engine.used_bytes
+        return engine
 
     def start(self) -> None:
         """Build the engine now, so that the first script does not wait for it."""

@@ -265,6 +265,7 @@ def _read_percentiles(text: str) -> tuple[float, ...]:
 def resetstat(call: ServerCall, _args: Args) -> Reply:
     """Resets the statistics."""
     call.node.stats.reset()
+    call.node.buffers.evicted = 0
     context = call.node.machine.context
     context.hits = 0
     context.misses = 0

@@ -3,6 +3,7 @@ from __future__ import annotations
 import os
 import re
 import time
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
 from tests.harness.server_plane import Caller, FakeThisNode
+from tests.kvservice.fake_node import FakeNode
 
 # What redis_exporter, RedisInsight, Sidekiq, arq and ioredis read.
 FIELDS_THAT_PROGRAMS_READ = """
@@ -51,6 +53,29 @@ def fields(caller: Caller, line: str = "INFO everything") -> dict[str, str]:
 
 def test_info_has_all_fields_that_common_tools_read() -> None:
     assert set(FIELDS_THAT_PROGRAMS_READ.split()) - set(fields(Caller())) == set()
+
+
+def test_info_reports_memory_of_lua_state_also_during_a_script() -> None:
+    node = FakeNode()
+    peer = node.peer()
+    holds_a_megabyte = b"local text = string.rep('x', 2^20) return redis.call('INFO', 'memory') .. text:sub(1, 0)"
+    node.connections.submit(peer, [[b"EVAL", holds_a_megabyte, b"0"]], None)
+    [during] = node.run(peer, "PING")[:1]
+    assert isinstance(during, bytes)
+    memory = sections(during.decode())["Memory"]
+    used_bytes = int(memory["used_memory_lua"])
+    assert 1 << 20 < used_bytes < 8 << 20
+    assert memory["used_memory_lua_human"] == memory["used_memory_vm_total_human"] == human_size(used_bytes)
+    parts = int(memory["used_memory_vm_eval"]) + int(memory["used_memory_vm_functions"])
+    assert int(memory["used_memory_vm_total"]) == parts == used_bytes
+
+
+def test_info_counts_clients_that_were_evicted_for_their_buffers() -> None:
+    caller = Caller()
+    caller.node.buffers.hold(Mock(address="127.0.0.1:1"), caller.node.buffers.bytes_max + 1)
+    assert fields(caller)["evicted_clients"] == "1"
+    caller.say("CONFIG RESETSTAT")
+    assert fields(caller)["evicted_clients"] == "0"
 
 
 def test_info_has_every_redis_field_in_same_section(oracle: Oracle) -> None:
