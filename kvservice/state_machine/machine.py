@@ -388,7 +388,10 @@ class Machine:
     ) -> ErrorReply:
         """Turn an exception from a command's function into its reply, or raise it again if ``mode`` demands that."""
         if mode in (Mode.DELEGATED, WALK) or (mode is NESTED and isinstance(error, TimestampNeeded)):
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # it would form a cycle with its traceback, which holds the command's arguments
         if isinstance(error, TooFewDatabases) and spec.is_write and self.tables.level >= LEVEL_3:
             # Members with more databases apply the write, so this node must not continue without it. Released
             # versions do continue, and their logs may hold a transaction whose database no member has.

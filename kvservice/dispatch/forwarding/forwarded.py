@@ -196,6 +196,8 @@ class RemoteSession(CollectingSession[ReceivedCall]):
             self._stream.answered(submission.id, replies + [ErrorReply(NoLeader())] * submission.returned)
         else:
             self._stream.returned(submission.id)
+        # The parts refer to this session. In that cycle, their arguments would wait for the garbage collector.
+        submission.parts.clear()
         if not self.waiting:
             self._stream.forget(self)
 
