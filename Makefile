@@ -102,6 +102,9 @@ check-and-core: install
 	$(BIN)/python -m pytest --collect-only --part=basic $(WITHOUT_CORE) >/dev/null || true
 	@touch $@
 
+# The order of sets is the same in every run of `make test`, so that no test fails by chance.
+pytest-basic core-coverage: export PYTHONHASHSEED = 0
+
 .PHONY: pytest-basic
 pytest-basic: install
 	$(PYTEST) -n $(BASIC_WORKERS) --dist worksteal --part=basic $(WITHOUT_CORE) $(PYTEST_ARGS)

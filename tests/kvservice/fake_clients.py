@@ -22,7 +22,6 @@ class Clients:
         self.peers: dict[str, Peer] = {}
         self._ids: dict[str, int] = {}
         """Also those of clients that have gone."""
-        node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
 
     def begin(self) -> None:
         """Begin a scenario."""

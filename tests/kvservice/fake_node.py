@@ -2,7 +2,8 @@
 
 Guarantees: the real dispatch and state machine; only consensus, the event loop and the wire are stand-ins.
 ``commit`` applies what was proposed in order, with a stamp that never decreases.
-Leaves to the caller: the wall clock (``time_ns`` of the modules that read it).
+Time stands still at ``driver.now_ms``, and eviction samples from a fixed seed.
+Leaves to the caller: the clock of CLIENT PAUSE and of the commands about the node.
 """
 
 from __future__ import annotations
@@ -145,6 +146,7 @@ class FakeNode:
         self.connections = Connections(self.replica)
         self.driver = QueueNode()
         self.replica.node = cast(Node, self.driver)
+        self.replica.runner.wall_clock_ms = self.wall_clock_ms
         self.replica.status.refusal = None
         # As a follower it forwards every call. Batches need a log that is shared with a leader (FakeCluster).
         self.replica.forwarder.batches.linked = lambda _link, _term: None  # type: ignore[method-assign]
@@ -154,7 +156,11 @@ class FakeNode:
         self.now_s = 0.0
         self.ends_long_entries = True
         """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""
-        self.limit = MemoryLimit(self.replica)
+        self.limit = MemoryLimit(self.replica, random.Random(0).random, self.wall_clock_ms)
+
+    def wall_clock_ms(self) -> int:
+        """Return the time of reads and of eviction, which is also the stamp of the next entry."""
+        return self.driver.now_ms
 
     def _call_later(self, seconds: float, act: Callable[[], None]) -> None:
         self.timers.append((seconds, act))

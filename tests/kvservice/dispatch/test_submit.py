@@ -17,8 +17,8 @@ from tests.kvservice.fake_node import START_MS, FakeNode, resp, texts
 def wall_clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """A wall clock in ms that a test sets, for reads and holds."""
     now = [START_MS]
-    for module in ("kvservice.dispatch.runner", "kvservice.dispatch.pauses", "kvservice.dispatch.leader.maxmemory"):
-        monkeypatch.setattr(f"{module}.time_ns", lambda: now[0] * 1_000_000)
+    monkeypatch.setattr(FakeNode, "wall_clock_ms", lambda _node: now[0])
+    monkeypatch.setattr("kvservice.dispatch.pauses.time_ns", lambda: now[0] * 1_000_000)
     return now
 
 

@@ -16,7 +16,7 @@ from tests.kvservice.fake_node import START_MS, FakeNode, Peer, texts
 def wall_clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """A wall clock in ms that a test sets, for reads."""
     now = [START_MS]
-    monkeypatch.setattr("kvservice.dispatch.runner.time_ns", lambda: now[0] * 1_000_000)
+    monkeypatch.setattr(FakeNode, "wall_clock_ms", lambda _node: now[0])
     return now
 
 
@@ -238,7 +238,6 @@ def test_stale_read_is_answered_immediately_as_of_last_applied_entry(wall_clock:
 def test_read_queued_behind_uncommitted_write_does_not_see_key_that_expired_in_between(reads_at_once: bool) -> None:
     node = leader_of_several()
     node.driver.reads_at_once = reads_at_once
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     peer = node.peer()
     node.run(peer, "SET k v PX 60")
     node.send(peer, "SET other 1")

@@ -110,7 +110,6 @@ class SteppedNode:
         self.node = node = FakeNode(protected_mode=False, **settings)
         node.machine.reported_level = level
         node.machine.tables.of(FeatureLevel).raise_to(level)
-        node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
         self._loop = SimpleNamespace(
             call_soon=node.soon.append,
             call_later=lambda seconds, act, *arguments: node.timers.append((seconds, lambda: act(*arguments))),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from time import monotonic_ns, time_ns
 from typing import Any
 
@@ -39,6 +39,8 @@ from tests.harness.waiting import TIMEOUT_S
 
 CLUSTER_ID = "c0ffee"
 WAIT_SECONDS = TIMEOUT_S
+DEADLINE_SECONDS = 2.0
+"""For a call that has to reach the node before its deadline passes. gRPC takes no other clock than the real one."""
 
 
 class MemoryLog:
@@ -110,16 +112,32 @@ class LocalNode:
         peers = {member.name: str(member.address) for member in self.config.members}
         members.configuration_changed(Configuration(tuple(sorted(peers)), addresses=peers), 0)
         self.api = ApiServer(self.connections, self.health, members)
+        self._stopped_at_ns: int | None = None
+        self._skipped_ns = 0
+
+    def _monotonic_ms(self) -> int:
+        return ((self._stopped_at_ns or monotonic_ns()) - self._skipped_ns) // 1_000_000
+
+    @contextmanager
+    def time_stopped(self) -> Iterator[None]:
+        """Stop the clocks of the log, so that nothing expires however long the block takes."""
+        self._stopped_at_ns = monotonic_ns()
+        try:
+            yield
+        finally:
+            self._skipped_ns += monotonic_ns() - self._stopped_at_ns
+            self._stopped_at_ns = None
 
     async def start(self) -> None:
         """Elect this node and serve."""
-        raft = new_raft(self.config.name, LogEnd(0, 0, HardState(0, "")), 0)
+        raft = new_raft(self.config.name, LogEnd(0, 0, HardState(0, "")), 0, random_below=random.Random(0).randrange)
+        epoch_ms = time_ns() // 1_000_000 - self._monotonic_ms()
         node = Node(
             raft,
             self.log,
             self.replica.runner,
-            wall_clock_ms=lambda: time_ns() // 1_000_000,
-            monotonic_clock_ms=lambda: monotonic_ns() // 1_000_000,
+            wall_clock_ms=lambda: epoch_ms + self._monotonic_ms(),
+            monotonic_clock_ms=self._monotonic_ms,
         )
         self.replica.node = node
         self.log.durable = node.durable

@@ -16,7 +16,7 @@ from kvservice.errors import Loading, NotAppliedError, OutcomeUnknownError, Reda
 from kvservice.grpc.status import DOMAIN, InvalidField, code_of, outcome_of, status_of, text_of
 from redan.kv.v1 import kv_pb2
 from tests.harness.async_waiting import until
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, unary_bytes
+from tests.kvservice.grpc.local_node import DEADLINE_SECONDS, Client, LocalNode, failure_of, serving, unary_bytes
 
 Node = tuple[LocalNode, Client]
 
@@ -230,7 +230,7 @@ async def test_grpc_write_in_flight_when_node_stops_is_reported_as_possibly_appl
 async def test_proposed_grpc_write_is_still_applied_after_its_deadline(node: Node) -> None:
     running, client = node
     running.log.is_held = True
-    call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"), timeout=1.5)
+    call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"), timeout=DEADLINE_SECONDS)
     await until(lambda: running.replica.node.proposals_pending > 0)
     failure = await failure_of(call)
     assert failure.code.name == "DEADLINE_EXCEEDED"

@@ -202,7 +202,8 @@ async def test_expired_deadline_of_one_grpc_set_call_does_not_affect_another(nod
     running, client = node
     running.log.is_held = True
     patient = asyncio.ensure_future(client.kv.Set(set_request(), timeout=60))
-    failure = await failure_of(client.kv.Set(set_request(), timeout=0.05))
+    # Only the server knows this deadline, so it cannot pass before the call has arrived.
+    failure = await failure_of(client.kv.Set(set_request(), metadata=(("grpc-timeout", "50m"),)))
     assert failure.code is grpc.StatusCode.DEADLINE_EXCEEDED
     stats = running.api.gate.methods[SET]
     running.log.release()

@@ -14,7 +14,7 @@ from google.protobuf.duration_pb2 import Duration
 from kvservice.state_machine.tables.leases import LeaseTable
 from redan.kv.v1 import kv_pb2
 from tests.harness.async_waiting import until
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
+from tests.kvservice.grpc.local_node import DEADLINE_SECONDS, Client, LocalNode, failure_of, serving
 from tests.kvservice.grpc.test_leases import lease_of
 
 Node = tuple[LocalNode, Client]
@@ -75,7 +75,7 @@ async def test_grpc_lock_waiter_leaves_queue_on_cancellation_or_deadline(node: N
     first, second, third = [await lease_of(client) for _ in range(3)]
     await lock(client, first)
     cancelled = client.kv.Lock(kv_pb2.LockRequest(name=b"l", lease_id=second, wait=WAIT))
-    late = client.kv.Lock(kv_pb2.LockRequest(name=b"l", lease_id=third, wait=WAIT), timeout=0.5)
+    late = client.kv.Lock(kv_pb2.LockRequest(name=b"l", lease_id=third, wait=WAIT), timeout=DEADLINE_SECONDS)
     await until(lambda: waiting_at(running) == 2)
     cancelled.cancel()
     assert (await failure_of(late)).code is grpc.StatusCode.DEADLINE_EXCEEDED
@@ -97,9 +97,10 @@ async def test_grpc_lock_waiter_leaves_queue_when_its_connection_closes(node: No
 
 
 async def test_grpc_lock_passes_to_waiter_when_holder_lease_expires(node: Node) -> None:
-    _, client = node
-    first, second = await lease_of(client, seconds=1), await lease_of(client)
-    await lock(client, first)
+    running, client = node
+    with running.time_stopped():
+        first, second = await lease_of(client, seconds=1), await lease_of(client)
+        await lock(client, first)
     assert (await lock(client, second, wait=WAIT)).acquired
     failure = await failure_of(lock(client, first))
     assert (failure.code, failure.reason) == (grpc.StatusCode.NOT_FOUND, "LEASE_NOT_FOUND")

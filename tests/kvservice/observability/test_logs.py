@@ -25,7 +25,8 @@ class Lines(io.StringIO):
 
 
 @pytest.fixture
-def lines() -> Iterator[Lines]:
+def lines(monkeypatch: pytest.MonkeyPatch) -> Iterator[Lines]:
+    monkeypatch.setattr("kvservice.observability.log_limit.monotonic", lambda: 0.0)
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     stream = Lines()

@@ -63,15 +63,15 @@ class Ticker:
     """Housekeeping of a service whose clocks a test moves together."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now_ms = START_MS
+        monkeypatch.setattr(FakeNode, "wall_clock_ms", lambda _node: self.now_ms)
         self.node = FakeNode()
         self.loop = FakeLoop(self.node)
         self.listener = FakeListener()
         self.housekeeping = Housekeeping(
             self.node.connections, cast(Listener, self.listener), cast(asyncio.AbstractEventLoop, self.loop)
         )
-        self.now_ms = START_MS
-        for module in ("dispatch.runner", "dispatch.leader.maxmemory"):
-            monkeypatch.setattr(f"kvservice.{module}.time_ns", lambda: self.now_ms * 1_000_000)
+        self.housekeeping.upkeep.now_ns = count(step=1000).__next__
         self.housekeeping.start()
 
     def tick(self, pass_ms: int = 100) -> None:

@@ -53,7 +53,6 @@ class Node(FakeNode):
         self.members = [MemberView(self.config.name, True, "", address)]
         self.replica.this_node.group = SimpleNamespace(cluster_id=cluster_id, members=lambda: self.members)
         self.driver.leader_id = self.config.name
-        self.replica.runner.wall_clock_ms = lambda: self.driver.now_ms
         self.table = self.machine.tables.of(ShardTable)
         self.map = self.replica.this_node.shard_map
         self.shards = Shards(self.replica, network)

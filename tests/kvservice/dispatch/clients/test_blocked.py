@@ -182,7 +182,6 @@ def test_follower_delays_reply_to_blocked_client_only_if_log_entry_serving_it_ar
     clients: Clients, late_ms: int, waits_s: float
 ) -> None:
     node = clients.node
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     say(clients, "a> BLPOP q 0")
     node.lead("n2", 2)
     given_ms = node.driver.now_ms

@@ -29,7 +29,6 @@ def settle(node: FakeNode) -> None:
 def holder() -> Owner:
     """A client that holds the lock."""
     node = FakeNode()
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     owner = Owner(node)
     lock(owner)
     return owner

@@ -126,7 +126,6 @@ def test_noloop_tracking_client_is_notified_when_blocked_client_pops_element_tha
 
 
 def test_noloop_tracking_client_is_notified_of_expiry_triggered_by_its_own_read(node: FakeNode) -> None:
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     peer = tracking_client(node, "NOLOOP")
     node.run(node.peer(), "SET k 1 PX 10")
     node.run(peer, "GET k")
@@ -139,7 +138,6 @@ def test_noloop_tracking_client_is_notified_of_expiry_triggered_by_its_own_read(
 
 
 def test_tracked_key_is_invalidated_when_write_finds_it_expired(node: FakeNode) -> None:
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     peer = tracking_client(node)
     node.run(node.peer(), "SET k 1 PX 10")
     node.run(peer, "GET k")

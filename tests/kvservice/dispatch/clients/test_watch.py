@@ -191,7 +191,6 @@ def test_write_to_watched_key_aborts_exec_on_leader_and_on_replay(node: FakeNode
 
 
 def test_watch_on_expired_key_behaves_the_same_whether_or_not_key_was_already_removed(node: FakeNode) -> None:
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     peer, late = node.peer(), node.peer()
     node.run(peer, "SET k 1 PX 100", "WATCH k")
     node.driver.now_ms += 200

@@ -29,8 +29,6 @@ All of them at once, in random order: test_random_forwarded_commands_apply_in_or
 
 from __future__ import annotations
 
-import pytest
-
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.reply import OK
 from tests.kvservice.dispatch.forwarding.fake_cluster import (
@@ -269,7 +267,7 @@ def test_maxmemory_set_on_follower_applies_everywhere_and_only_leader_evicts() -
     assert not n2.machine.databases[0].key_count
 
 
-def test_only_leader_proposes_log_entries_that_advance_cluster_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_leader_proposes_log_entries_that_advance_cluster_clock() -> None:
     cluster = cluster_led_by_n1()
     for node in cluster.nodes.values():
         node.replica.router.move_time()
@@ -279,8 +277,8 @@ def test_only_leader_proposes_log_entries_that_advance_cluster_clock(monkeypatch
     peer = cluster.nodes["n2"].peer()
     cluster.nodes["n2"].send(peer, "SET k v PX 500", "SET j w")
     cluster.settle()
-    monkeypatch.setattr("kvservice.dispatch.runner.time_ns", lambda: (START_MS + 1000) * 1_000_000)
-    cluster.nodes["n1"].driver.now_ms = START_MS + 1000
+    for node in cluster.nodes.values():
+        node.driver.now_ms = START_MS + 1000
     cluster.nodes["n2"].send(peer, "GET j", "GET k", "GET j")
     cluster.settle()
     assert peer.taken() == [OK, OK, b"w", None, b"w"]

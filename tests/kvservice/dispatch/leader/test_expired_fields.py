@@ -29,14 +29,9 @@ from tests.kvservice.fake_node import START_MS, FakeNode, texts
 from tests.kvservice.state_machine.test_draft import check_accounting
 
 
-def on_the_clock_of_its_node(node):
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
-    return node
-
-
 @pytest.fixture
 def node():
-    made = on_the_clock_of_its_node(FakeNode())
+    made = FakeNode()
     made.machine.tables.of(FeatureLevel).raise_to(3)
     return made
 
@@ -233,7 +228,7 @@ def test_commands_for_hash_field_expiry_are_rejected_in_cluster_with_older_nodes
 @pytest.mark.parametrize("does_expire", [False, True])
 @pytest.mark.parametrize("line", ["HSET h {pairs}", "HDEL h {names}", "HPERSIST h FIELDS 6000 {names}"])
 def test_precomputed_write_to_large_hash_is_redone_only_if_a_field_expires_meanwhile(line, does_expire):
-    node = on_the_clock_of_its_node(pausing_node())
+    node = pausing_node()
     node.stats.is_expiring_actively = False
     node.send(node.peer(), f"HSETEX h PX 50 {many(6000)}", "HSET h lasting v")
     finish(node)
@@ -282,7 +277,7 @@ def test_log_entry_that_expires_hash_fields_stays_within_size_limit_with_very_lo
 
 
 def test_hrandfield_among_many_expired_fields_does_not_block_other_clients():
-    node = on_the_clock_of_its_node(pausing_node())
+    node = pausing_node()
     node.stats.is_expiring_actively = False
     node.send(node.peer(), "HSET h lasting v", f"HSETEX h PX 50 {many(6000)}")
     finish(node)

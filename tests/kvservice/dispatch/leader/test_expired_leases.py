@@ -16,9 +16,7 @@ def table_of(node: FakeNode) -> leases.LeaseTable:
 
 @pytest.fixture
 def node() -> FakeNode:
-    made = FakeNode()
-    made.replica.runner.wall_clock_ms = lambda: made.driver.now_ms
-    return made
+    return FakeNode()
 
 
 def pass_time(node: FakeNode, until_ms: int) -> None:

@@ -135,6 +135,16 @@ def test_lru_eviction_keeps_recently_read_keys() -> None:
     assert kept >= 15, "at 5 samples an lru of one resolution step still spares most hot keys"
 
 
+def test_fake_node_evicts_the_same_keys_in_every_run() -> None:
+    def evicted() -> list[bytes]:
+        node, peer = full_node("allkeys-lru", keys=40, room_keys=0)
+        for number in range(10):
+            node.run(peer, f"GET k{number}", f"SET n{number} {VALUE}")
+        return unlinked(node)
+
+    assert evicted() == evicted() != []
+
+
 @pytest.mark.parametrize("declared", ["1 k{0}", "0"])
 def test_lfu_eviction_counts_key_accesses_by_scripts(declared: str) -> None:
     node, peer = full_node("allkeys-lfu")

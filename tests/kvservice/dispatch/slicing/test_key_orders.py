@@ -20,7 +20,6 @@ def node() -> FakeNode:
     """A fake node with many keys, whose time budget allows one step per slice."""
     made = FakeNode()
     made.replica.runner.scheduler.budget_ns = 0
-    made.replica.runner.wall_clock_ms = lambda: made.driver.now_ms
     for number in range(COUNT):
         made.machine.databases[0].set(b"%05d" % number, b"v")
     return made

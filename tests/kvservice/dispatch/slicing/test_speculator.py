@@ -111,7 +111,6 @@ def test_precomputed_write_is_computed_again_when_its_keys_change(
 
 def test_precomputed_write_ignores_source_key_that_expires_before_the_write_is_applied(node: FakeNode) -> None:
     peer = node.peer()
-    node.replica.runner.wall_clock_ms = lambda: node.driver.now_ms
     assert at_once(node, "PEXPIRE set2 50") == [1]
     node.send(peer, UNION)
     node.driver.now_ms += 50

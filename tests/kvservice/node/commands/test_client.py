@@ -35,7 +35,7 @@ def test_client_info_has_same_fields_in_same_order_as_redis() -> None:
 def test_client_list_reports_connection_attributes(monkeypatch: pytest.MonkeyPatch) -> None:
     caller, [other] = with_others("10.0.0.9:40000")
     now_s = time.monotonic()
-    monkeypatch.setattr("kvservice.node.commands.client.time.monotonic", lambda: now_s)
+    monkeypatch.setattr("kvservice.node.this_node.monotonic", lambda: now_s)
     other.created_s, other.last_active_s = now_s - 100, now_s - 7
     other.query_bytes, other.output_bytes = 30, 500
     other.db, other.protocol, other.name, other.last_command = 4, 3, b"worker", "client|list"

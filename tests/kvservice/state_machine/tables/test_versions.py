@@ -51,7 +51,6 @@ class Reader:
 
     def __init__(self) -> None:
         self.node = FakeNode()
-        self.node.replica.runner.wall_clock_ms = lambda: self.node.driver.now_ms
         self.peer = self.node.peer()
         self.peer.is_trusted = True
         self.table = self.node.machine.tables.of(VersionTable)
