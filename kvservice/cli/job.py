@@ -15,17 +15,15 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from subprocess import Popen
-from types import FrameType
 from typing import TYPE_CHECKING, Final
 
 from kvservice.cli.job_processes import adopt_orphans, descendants, kill_descendants
-from kvservice.cli.job_supervisor import BLOCKED_SIGNALS, ENDING_SIGNALS, GRACE_SECONDS, Deadlines, Ending
+from kvservice.cli.job_signals import Signals
+from kvservice.cli.job_supervisor import BLOCKED_SIGNALS, GRACE_SECONDS, Deadlines, Ending
 
 if TYPE_CHECKING:
     from redan_client import Lease
 
-FORWARDED_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
-"""The terminal sends the other ending signals to the command too."""
 TERMINATE_SHARE: Final = 0.2
 """SIGTERM is sent when this share of the TTL is left. With the default TTL, a renewal has then failed for 4.7 s, which
 is longer than a failover."""
@@ -33,7 +31,10 @@ KILL_SHARE: Final = 0.05
 KILL_MARGIN_SECONDS_MAX: Final = 1.0
 """SIGKILL is sent a little before the lease ends, because finding and ending processes takes time."""
 CHECK_SECONDS: Final = 0.1
-"""How often the lease is looked at. Even the shortest lease leaves several checks between a renewal and SIGTERM."""
+"""How often the lease is looked at. Even the shortest lease leaves several checks between a renewal and SIGTERM.
+
+A signal waits as long before it is forwarded, because its sender may be about to signal the command as well.
+"""
 
 
 def deadlines_of(ends: float, ttl: float) -> Deadlines:
@@ -44,37 +45,31 @@ def deadlines_of(ends: float, ttl: float) -> Deadlines:
 
 def run_job(command: Sequence[str], environ: Mapping[str, str], lease: Lease) -> tuple[Ending | None, set[int]]:
     """Run a command; return how it has ended, or None if the supervisor was killed, and the signals that arrived."""
-    arrived: set[int] = set()
+    signals = Signals()
     ours, theirs = socket.socketpair()
-
-    def on_signal(number: int, _frame: FrameType | None) -> None:
-        arrived.add(number)
-        if number in FORWARDED_SIGNALS:
-            _send(ours, number)
-
-    for number in ENDING_SIGNALS:
-        if signal.getsignal(number) != signal.SIG_IGN:  # under nohup, the command has to ignore it too
-            signal.signal(number, on_signal)
     adopt_orphans()
     inherited = descendants()  # from a shell that has run `exec redan`
     with ours, ours.makefile("rb") as replies:
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED_SIGNALS)
         with theirs:
             arguments = [sys.executable, "-P", "-m", "kvservice.cli.job_supervisor", str(theirs.fileno()), *command]
-            supervisor = Popen(arguments, env=environ, pass_fds=[theirs.fileno()])
+            theirs.set_inheritable(True)
+            # The command gets the descriptors that ctl has inherited, such as that of `<(…)`.
+            supervisor = Popen(arguments, env=environ, close_fds=False)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        _report_lease(lease, ours)
+        with signals.witnessed():
+            _report(lease, signals, ours)
         reply = b""
         with suppress(ConnectionError):
             reply = replies.readline()
     supervisor.wait()
     if not reply:
         kill_descendants(without=inherited)
-    return Ending(*json.loads(reply)) if reply else None, arrived
+    return Ending(*json.loads(reply)) if reply else None, signals.arrived
 
 
-def _report_lease(lease: Lease, supervisor: socket.socket) -> None:
-    """Until the supervisor replies, send new deadlines after each renewal. End the stream if the lease is lost."""
+def _report(lease: Lease, signals: Signals, supervisor: socket.socket) -> None:
+    """Until the supervisor replies, send it signals and new deadlines. End the stream if the lease is lost."""
     reported = None
     while True:
         ends = lease._ends
@@ -83,10 +78,13 @@ def _report_lease(lease: Lease, supervisor: socket.socket) -> None:
                 supervisor.shutdown(socket.SHUT_WR)
             return
         if ends != reported:
-            _send(supervisor, deadlines_of(ends, lease.ttl))
+            _send(supervisor, deadlines_of(ends, lease.ttl)._asdict())
             reported = ends
+        waiting = len(signals.pending)
         if select.select([supervisor], [], [], CHECK_SECONDS)[0]:
             return
+        for arrival in signals.take(waiting):
+            _send(supervisor, arrival._asdict())
 
 
 def _send(supervisor: socket.socket, message: object) -> None:

@@ -3,10 +3,11 @@
 Arguments: SOCKET COMMAND [ARGUMENT...]. The command stays in the process group of ctl, so the terminal treats it as if
 the shell had started it. The supervisor moves to a session of its own, where Ctrl-Z does not stop it.
 
-ctl sends a `Deadlines` after each renewal of the lease, and the number of each signal to forward, as lines of JSON. The
+ctl sends a `Deadlines` after each renewal of the lease, and an `Arrival` for each of its signals, as lines of JSON. The
 end of the stream means that the lock is lost or that ctl has died. The supervisor replies with one `Ending`.
 
-Guarantees: without new deadlines, all processes of the job get SIGTERM and then SIGKILL at the last ones. Processes
+Guarantees: the command gets each signal of ctl once, also if it has made a process group of its own, as `timeout` does.
+    Without new deadlines, all processes of the job get SIGTERM and then SIGKILL at the last ones. Processes
     that outlive the command are ended too, except for daemons, which have a session of their own.
 Leaves to the caller: starting it with BLOCKED_SIGNALS blocked, and all printing, which could block.
 """
@@ -17,10 +18,12 @@ import errno
 import json
 import os
 import select
+import shutil
 import signal
 import socket
 import sys
 from contextlib import suppress
+from functools import partial
 from math import inf
 from time import monotonic, sleep
 from typing import Final, NamedTuple
@@ -34,9 +37,9 @@ from kvservice.cli.job_processes import (
     reap,
     send,
 )
+from kvservice.cli.job_signals import HANDLED_SIGNALS, Arrival
 
-ENDING_SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP))
-BLOCKED_SIGNALS: Final = ENDING_SIGNALS | {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
+BLOCKED_SIGNALS: Final = HANDLED_SIGNALS | {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
 GRACE_SECONDS: Final = 5.0
 """The longest time between SIGTERM and SIGKILL. It is short, because another client may hold the lock."""
 LINGER_SECONDS: Final = 1.0
@@ -73,9 +76,9 @@ class Supervisor:
         self._received = b""
         self._deadlines = Deadlines(inf, inf)
         self._is_disconnected = False
-        self._signals = set[int]()
-        """The signals that are still to be forwarded."""
-        self._session = os.getsid(0)
+        self._arrivals: list[Arrival] = []
+        """The signals of ctl that are still to be forwarded."""
+        self._session, self._group = os.getsid(0), os.getpgrp()
         self._exited, wake = socket.socketpair()
         wake.setblocking(False)
         signal.set_wakeup_fd(wake.detach(), warn_on_full_buffer=False)
@@ -88,13 +91,10 @@ class Supervisor:
         if self._is_lost():
             return Ending(is_lost=True)
         adopt_orphans()
-        # The terminal has sent these to the process group before the command was in it.
-        self._signals |= signal.sigpending() & ENDING_SIGNALS
+        # These were sent to the process group before the command was in it.
+        self._arrivals += [Arrival(number, is_for_group=False) for number in signal.sigpending() & HANDLED_SIGNALS]
         try:
-            # Python ignores these two signals, and the command would inherit that.
-            pid = os.posix_spawnp(
-                command[0], command, os.environ, setsigmask=(), setsigdef=(signal.SIGPIPE, signal.SIGXFSZ)
-            )
+            pid = _spawn(command)
         except OSError as error:
             return Ending(errno=error.errno or 0)
         except ValueError:  # the name is empty
@@ -103,10 +103,21 @@ class Supervisor:
         while (code := reap().get(pid)) is None:
             if self._is_lost():
                 return self._end_job()
-            while self._signals:
-                send([pid], self._signals.pop())
+            while self._arrivals:
+                self._forward(self._arrivals.pop(0), pid)
             self._wait(self._deadlines.terminate - monotonic())
         return self._end_leftovers(code)
+
+    def _forward(self, arrival: Arrival, pid: int) -> None:
+        """Send a signal to the command, unless it has got it from the sender."""
+        # If it has also reached this process outside the group, it was sent to all, as when systemd stops a service.
+        if is_here_too := arrival.number in signal.sigpending():
+            signal.sigwait([arrival.number])
+        with suppress(ProcessLookupError, PermissionError):
+            if not arrival.is_for_group:
+                os.kill(pid, arrival.number)
+            elif not is_here_too and (group := os.getpgid(pid)) != self._group:
+                os.killpg(group, arrival.number)
 
     def _end_job(self) -> Ending:
         deadline = min(self._deadlines.kill, monotonic() + GRACE_SECONDS)
@@ -157,10 +168,23 @@ class Supervisor:
         self._is_disconnected = not received
         *lines, self._received = (self._received + received).split(b"\n")
         for message in map(json.loads, lines):
-            if isinstance(message, int):
-                self._signals.add(message)
+            if "number" in message:
+                self._arrivals.append(Arrival(**message))
             else:
-                self._deadlines = Deadlines(*message)
+                self._deadlines = Deadlines(**message)
+
+
+def _spawn(command: list[str]) -> int:
+    """Start a command as execvp(3) does, and return its process id. Raise OSError, ValueError."""
+    # Python ignores these two signals, and the command would inherit that.
+    spawn = partial(os.posix_spawnp, setsigmask=(), setsigdef=(signal.SIGPIPE, signal.SIGXFSZ))
+    try:
+        return spawn(command[0], command, os.environ)
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+    # It is a script without a #! line.
+    return spawn("/bin/sh", ["sh", shutil.which(command[0]) or command[0], *command[1:]], os.environ)
 
 
 def main(descriptor: str, *command: str) -> None:

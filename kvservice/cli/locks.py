@@ -4,8 +4,9 @@ The command gets the lock's fencing token in REDAN_LOCK_TOKEN, to pass to the re
 lock is lost, the command and all processes that it has started are ended (cli/job).
 
 Guarantees: the exit code is the command's, or 128 plus the number of the signal that ended it; 126 or 127 if it cannot
-    be started; 1 if the lock was not acquired in time or was lost; 2 for a usage error. SIGTERM and SIGHUP are
-    forwarded to the command, and the lock is released after its job has ended.
+    be started; 1 if the lock was not acquired in time or was lost; 2 for a usage error. A signal reaches the command
+    once (cli/job_signals), and the lock is released after its job has ended. A signal that comes before the command
+    has started ends ctl, with the same exit code.
 Leaves to the caller: making the protected resource reject a token that is older than one it has seen.
 Reference: etcdctl lock.
 """
@@ -43,7 +44,7 @@ EXIT_NOT_FOUND: Final = 127
 
 
 class SignalReceived(BaseException):
-    """The program received SIGTERM or SIGHUP."""
+    """The program received SIGTERM or SIGHUP; the argument is its number."""
 
 
 @app.command(epilog=examples("redan ctl lock deploy", "redan ctl lock deploy --wait 1m -- ./deploy.sh"))
@@ -88,8 +89,10 @@ def lock(
             signal.signal(number, _stop)
     try:
         code = with_client(connection, timeout, 0, hold)
-    except (KeyboardInterrupt, SignalReceived):
-        code = EXIT_CLEAN if command is None else EXIT_FAILURE
+    except KeyboardInterrupt:
+        code = -signal.SIGINT if command else EXIT_CLEAN
+    except SignalReceived as received:
+        code = -received.args[0] if command else EXIT_CLEAN
     if code == -signal.SIGINT:
         # A shell shows this as 130 too. Unlike an exit with that code, it makes bash end the script at Ctrl-C.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -97,8 +100,8 @@ def lock(
     raise typer.Exit(code if code >= 0 else 128 - code)
 
 
-def _stop(_number: int, _frame: FrameType | None) -> None:
-    raise SignalReceived
+def _stop(number: int, _frame: FrameType | None) -> None:
+    raise SignalReceived(number)
 
 
 def _run(command: Sequence[str], held: Lock) -> int:

@@ -168,6 +168,61 @@ def test_signal_to_cli_ends_shell_run_under_lock_and_its_children(lock: Lock, nu
     assert (lock.running(), lock.is_held()) == ([], False)
 
 
+RECORDER = """
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+print(os.getpid(), file=open("pids", "a"), flush=True)
+while (number := signal.sigwait(signal.valid_signals())) != signal.SIGPROF:
+    print(int(number), file=open("signals", "a"), flush=True)
+"""
+"""Notes each signal that it gets, until SIGPROF."""
+
+
+@pytest.mark.parametrize("receivers", ["ctl", "group", "group without the command", "all"])
+def test_program_run_under_lock_gets_each_signal_once_and_keeps_the_lock(lock: Lock, receivers: str) -> None:
+    leaving = "" if receivers in ("ctl", "group") else "import os; os.setpgid(0, 0)"
+    command = shlex.join([sys.executable, "-c", leaving + RECORDER])
+    ctl = lock.start(f"echo $PPID >>pids; exec {command}", 2, before=("setsid",))
+    record = lock.folder / "signals"
+    record.touch()
+    numbers = [signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGUSR1, signal.SIGALRM]
+    for count, number in enumerate(numbers, 1):
+        if receivers == "ctl":
+            ctl.send_signal(number)
+        else:
+            os.killpg(ctl.pid, number)
+        for pid in lock.pids() if receivers == "all" else ():
+            os.kill(pid, number)
+        until(lambda count=count: len(record.read_text().split()) >= count, f"the arrival of {number!r}")
+    assert lock.is_held()
+    # It is forwarded after all others, and has the highest number, so the command takes it last.
+    ctl.send_signal(signal.SIGPROF)
+    assert ctl.wait(TIMEOUT_S) == 0
+    assert [*map(int, record.read_text().split())] == numbers
+
+
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, -signal.SIGINT), (signal.SIGTERM, 143)])
+def test_cli_that_waits_for_the_lock_ends_like_a_command_that_got_the_signal(
+    lock: Lock, number: int, code: int
+) -> None:
+    with lock.client.lock(lock.name, ttl=600):
+        ctl = lock.start("echo $$ >>pids", 0)
+        until(lambda: lock.client.get_lock(lock.name).waiting, "the wait for the lock")
+        ctl.send_signal(number)
+        assert ctl.wait(TIMEOUT_S) == code
+    assert lock.pids() == []
+
+
+def test_program_run_under_lock_may_lack_a_shebang_and_inherits_only_the_open_files_of_cli(lock: Lock) -> None:
+    command = [*lock.command("ls /proc/$$/fd >open; cat <&7")[:-2], "./job.sh"]
+    (lock.folder / "job.sh").chmod(0o700)
+    outcomes = []
+    for line in ("./job.sh", shlex.join(command)):
+        ran = subprocess.run(["sh", "-c", f"{line} 7<job.sh"], cwd=lock.folder, capture_output=True, timeout=TIMEOUT_S)
+        outcomes.append((ran.returncode, ran.stdout, ran.stderr, (lock.folder / "open").read_text()))
+    assert outcomes[1] == outcomes[0]
+
+
 def test_environment_variable_with_lock_token_is_not_rejected_as_unknown_setting() -> None:
     load_config({}, {TOKEN_VARIABLE: "7"}, None)
     with pytest.raises(ConfigError):
@@ -260,6 +315,16 @@ def test_terminal_input_ctrl_z_and_ctrl_c_reach_program_run_under_lock(lock: Loc
     until(lambda: state_of(lock.pids()[0]) == "T", "a stopped job")
     shell.type("fg\ntwo\n")
     shell.expect("got two")
+    shell.type("\x03")
+    until(lambda: not lock.running() and not lock.is_held(), "the release of the lock")
+    shell.type("echo code $?\n")
+    shell.expect("code 130")
+
+
+def test_ctrl_c_ends_program_run_under_lock_that_has_made_its_own_process_group(lock: Lock) -> None:
+    shell = Shell(lock)
+    shell.type(shlex.join(lock.command(f"exec timeout 600 {SLEEPER}")) + "\n")
+    until(lock.pids, "the start of the job")
     shell.type("\x03")
     until(lambda: not lock.running() and not lock.is_held(), "the release of the lock")
     shell.type("echo code $?\n")
