@@ -192,7 +192,10 @@ class PeerServicer:
         return {one.name: partial(self._serve, handlers[one.name], one.client_streaming) for one in service.methods}
 
     async def _serve(self, handler: _Handler, is_stream: bool, _requests: object, context: RawContext) -> None:
+        # The headers are sent before anything can cancel the call. If they were cancelled together with the first
+        # response, grpc.aio would refuse the status, and the call would never end.
         if handler == self._challenge:
+            await context.send_initial_metadata(())
             async with self._while_unauthenticated(context):
                 raw = await _first_request(context)
                 await context.write(await self._challenge(raw, context))
@@ -201,8 +204,7 @@ class PeerServicer:
         if compiled := _if_compiled(context):
             await compiled.admit()
         raw = await _first_request(context)
-        if proof is not None:
-            await context.send_initial_metadata(((PROOF_KEY, proof),))
+        await context.send_initial_metadata(() if proof is None else ((PROOF_KEY, proof),))
         if (response := await handler(raw, context)) is not None:
             await context.write(response)
 
