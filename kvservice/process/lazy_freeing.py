@@ -1,5 +1,8 @@
 """Runs lazy free (keyspace/lazy_free) between the turns of the event loop, and returns the memory to the system.
 
+The *overhead* is by how much the process exceeds its data. It grows when values are deleted, and when they are replaced
+while a snapshot, a digest or a long reply holds the old ones.
+
 Guarantees: a turn frees for about a millisecond, and for longer only while the queue keeps growing.
 Leaves to the caller: calling ``begin`` ten times a second.
 """
@@ -7,6 +10,7 @@ Leaves to the caller: calling ``begin`` ten times a second.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from time import monotonic
 from typing import Final
 
@@ -23,21 +27,15 @@ SLICE_BYTES: Final = 8 * 1024 * 1024
 SLICES_MAX: Final = 32
 """In one turn."""
 PAUSE_SECONDS: Final = 0.004
-SHRUNK_BYTES: Final = 32 * 1024 * 1024
-SHRUNK_SHARE: Final = 8
-"""Free pages are returned once the data has shrunk by that many bytes, and by an eighth."""
+EXCESS_BYTES: Final = 32 * 1024 * 1024
+EXCESS_SHARE: Final = 8
+"""Free pages are returned once the overhead has grown by that many bytes, and by an eighth of the data."""
+ROUND_SECONDS_MIN: Final = 30
+"""That happens at most this often, because large writes need the same pages again at once."""
 RETRY_SECONDS_MAX: Final = 1024
-"""A digest or a long reply may still hold deleted values. While the process has not shrunk by half as much as the data,
-free pages are returned again after 1, 2, 4 and up to this many seconds. Fragmented pages never become free.
+"""A digest or a long reply may still hold the old values. Until half of the growth is gone, free pages are returned
+again after 1, 2, 4 and up to this many seconds. Fragmented pages never become free.
 """
-
-
-def _overhead_bytes(used_bytes: int) -> int:
-    """Return by how much the process exceeds its data; 0 if no file descriptor is free to find that out."""
-    try:
-        return resident_bytes() - used_bytes
-    except OSError:
-        return 0
 
 
 class LazyFreeing:
@@ -50,35 +48,36 @@ class LazyFreeing:
         self._long_values = LongValues()
         self._slices = WorkFactor(SLICES_MAX)
         self._is_running = False
-        self._peak_bytes = 0
-        """The largest size of the data since free pages were last returned."""
-        self._overhead_bytes = _overhead_bytes(0)
-        """By how much the process exceeded the data at that peak."""
-        self._overhead_bytes_max = self._retry_seconds = 0
-        self._retry_at_s = 0.0
+        self._least_overhead_bytes = self._goal_bytes = inf
+        """The least overhead since the last round began, and the overhead at which its retries end."""
+        self._retry_seconds = 0
+        self._round_at_s = self._retry_at_s = 0.0
 
     def begin(self) -> None:
-        """Start freeing if anything is waiting, or if many values have been deleted one by one."""
-        used_bytes = sum([db.bytes_used for db in self._databases])
-        if used_bytes > self._peak_bytes:
-            self._peak_bytes, self._overhead_bytes = used_bytes, _overhead_bytes(used_bytes)
-        has_shrunk = self._peak_bytes - used_bytes > max(SHRUNK_BYTES, self._peak_bytes // SHRUNK_SHARE)
-        # A running snapshot keeps the deleted values, so their pages are free only after it.
-        has_shrunk &= self._machine.snapshot is None
-        if self._is_running:
-            return
-        if has_shrunk:
-            self._overhead_bytes_max = self._overhead_bytes + (self._peak_bytes - used_bytes) // 2
-            self._peak_bytes = used_bytes
-            self._retry_after(1)
-        if has_shrunk or any(map(has_pending_frees, self._databases)) or self._is_retry_due(used_bytes):
+        """Start freeing if anything is waiting, or if the process has pages that its data no longer needs."""
+        if not self._is_running and (self._is_return_due() or any(map(has_pending_frees, self._databases))):
             self._is_running = True
             self._turn()
 
-    def _is_retry_due(self, used_bytes: int) -> bool:
-        if not 0 < self._retry_seconds <= RETRY_SECONDS_MAX or monotonic() < self._retry_at_s:
+    def _is_return_due(self) -> bool:
+        used_bytes, now_s = sum([db.bytes_used for db in self._databases]), monotonic()
+        try:
+            overhead_bytes = resident_bytes() - used_bytes
+        except OSError:  # no file descriptor is free
             return False
-        is_still_large = _overhead_bytes(used_bytes) > self._overhead_bytes_max
+        self._least_overhead_bytes = min(self._least_overhead_bytes, overhead_bytes)
+        # A running snapshot keeps the old values, so their pages are free only after it.
+        if self._machine.snapshot is not None:
+            return False
+        growth_bytes = overhead_bytes - self._least_overhead_bytes
+        if growth_bytes > max(EXCESS_BYTES, used_bytes // EXCESS_SHARE) and now_s >= self._round_at_s:
+            self._least_overhead_bytes, self._goal_bytes = overhead_bytes, overhead_bytes - growth_bytes / 2
+            self._round_at_s = now_s + ROUND_SECONDS_MIN
+            self._retry_after(1)
+            return True
+        if not 0 < self._retry_seconds <= RETRY_SECONDS_MAX or now_s < self._retry_at_s:
+            return False
+        is_still_large = overhead_bytes > self._goal_bytes
         self._retry_after(2 * self._retry_seconds if is_still_large else 0)
         return is_still_large
 

@@ -8,7 +8,8 @@ from tests.kvservice.fake_node import FakeNode
 def test_memory_of_values_deleted_during_snapshot_is_returned_to_os_afterwards(monkeypatch):
     calls = []
     monkeypatch.setattr(allocator, "give_back", lambda: calls.append(None))
-    monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)
+    monkeypatch.setattr(lazy_freeing, "EXCESS_BYTES", 1000)
+    monkeypatch.setattr(lazy_freeing, "resident_bytes", lambda: 1_000_000)
     node = FakeNode()
     freeing = lazy_freeing.LazyFreeing(node.machine, lambda _seconds, act: act())
     node.run(node.peer(), "SET key " + "v" * 100_000)
@@ -25,7 +26,7 @@ def test_memory_of_values_deleted_during_snapshot_is_returned_to_os_afterwards(m
 def test_returning_free_memory_to_os_is_retried_until_process_shrinks(monkeypatch):
     calls, now_s, resident = [], [0.0], [1_000_000]
     monkeypatch.setattr(allocator, "give_back", lambda: calls.append(now_s[0]))
-    monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)
+    monkeypatch.setattr(lazy_freeing, "EXCESS_BYTES", 1000)
     monkeypatch.setattr(lazy_freeing, "monotonic", lambda: now_s[0])
     monkeypatch.setattr(lazy_freeing, "resident_bytes", lambda: resident[0])
     node = FakeNode()
@@ -37,3 +38,28 @@ def test_returning_free_memory_to_os_is_retried_until_process_shrinks(monkeypatc
         resident[0] = 1_000_000 if now_s[0] < 10 else 900_000
         freeing.begin()
     assert calls == [0, 1, 3, 7]
+
+
+def resident_over_time(monkeypatch, resident_at):
+    """Run for 200 s with unchanged data; return the seconds at which free pages were returned."""
+    calls, now_s = [], [0]
+    monkeypatch.setattr(allocator, "give_back", lambda: calls.append(now_s[0]))
+    monkeypatch.setattr(lazy_freeing, "monotonic", lambda: now_s[0])
+    monkeypatch.setattr(lazy_freeing, "resident_bytes", lambda: resident_at(now_s[0], calls) << 20)
+    freeing = lazy_freeing.LazyFreeing(FakeNode().machine, lambda _seconds, act: act())
+    for now_s[0] in range(200):
+        freeing.begin()
+    return calls
+
+
+def test_memory_of_values_replaced_during_long_read_is_returned_to_os_although_data_has_not_shrunk(monkeypatch):
+    def resident_at(second, calls):
+        is_returned = any(call >= 20 for call in calls)  # the read holds the old values until then
+        return 100 if second < 10 or is_returned else 200
+
+    assert resident_over_time(monkeypatch, resident_at) == [10, 11, 13, 17, 25]
+
+
+def test_pages_that_are_needed_again_at_once_are_not_returned_to_os_all_the_time(monkeypatch):
+    calls = resident_over_time(monkeypatch, lambda second, calls: 100 if not second or second - 1 in calls else 200)
+    assert calls == [*range(1, 200, lazy_freeing.ROUND_SECONDS_MIN)]
