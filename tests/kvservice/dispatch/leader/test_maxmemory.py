@@ -128,11 +128,12 @@ def test_eviction_takes_keys_from_all_databases() -> None:
 def test_lru_eviction_keeps_recently_read_keys() -> None:
     node, peer = full_node("allkeys-lru")
     for number in range(80):
+        node.driver.now_ms += 100
         node.run(peer, *(f"GET k{hot}" for hot in range(20)))
         node.run(peer, f"SET n{number} {VALUE}")
     gone = set(unlinked(node))
-    kept = sum(f"k{hot}".encode() not in gone for hot in range(20))
-    assert kept >= 15, "at 5 samples an lru of one resolution step still spares most hot keys"
+    assert len(gone) > 40
+    assert gone.isdisjoint(b"k%d" % hot for hot in range(20))
 
 
 def test_fake_node_evicts_the_same_keys_in_every_run() -> None:
