@@ -62,7 +62,8 @@ class Signals:
         with ours, ExitStack() as cleanup:
             with theirs, suppress(OSError):
                 command = ["/bin/sh", "-c", WITNESS, "sh", *(str(int(number)) for number in HANDLED_SIGNALS)]
-                shell = cleanup.enter_context(Popen(command, stdin=theirs, stdout=theirs, stderr=DEVNULL, env={}))
+                end = theirs.fileno()
+                shell = cleanup.enter_context(Popen(command, stdin=end, stdout=end, stderr=DEVNULL, env={}))
                 cleanup.callback(shell.kill)
                 self._witness = shell, ours
             yield
