@@ -127,13 +127,15 @@ def test_eviction_takes_keys_from_all_databases() -> None:
 
 def test_lru_eviction_keeps_recently_read_keys() -> None:
     node, peer = full_node("allkeys-lru")
+    # Among keys of the same age, these would go first because of their names.
+    hot = [f"k{number}" for number in range(80, 100)]
     for number in range(80):
         node.driver.now_ms += 100
-        node.run(peer, *(f"GET k{hot}" for hot in range(20)))
+        node.run(peer, *(f"GET {key}" for key in hot))
         node.run(peer, f"SET n{number} {VALUE}")
     gone = set(unlinked(node))
     assert len(gone) > 40
-    assert gone.isdisjoint(b"k%d" % hot for hot in range(20))
+    assert gone.isdisjoint(map(str.encode, hot))
 
 
 def test_fake_node_evicts_the_same_keys_in_every_run() -> None:
