@@ -19,6 +19,8 @@ from tests.harness.waiting import TIMEOUT_S, until
 HUNG_S: Final = 3600.0
 MEGABITS: Final = 20
 ROUND_TRIP_S: Final = 0.2
+ADAPTING_S: Final = 10.0
+"""Nodes need 8 s to get used to a longer round trip. A large value before that can cause an election."""
 BEFORE_KILL_S: Final = 4.0
 FAILOVER_ELECTIONS_MAX: Final = 4
 """Allows for split votes, and for timeouts that have yet to back off."""
@@ -154,9 +156,10 @@ def largest_value(trial: Trial, *, through_leader: bool) -> None:
 
 
 def all_slow(trial: Trial) -> None:
-    trial.add_waiting_clients()
     trial.slow_down_links(round_trip_s=ROUND_TRIP_S, megabits=MEGABITS)
     trial.delay_syncs(trial.nodes, 2)
+    trial.hold(ADAPTING_S)
+    trial.add_waiting_clients()
     _write_largest_value(trial, trial.leader)
     trial.expect_alarm("large write", [trial.leader])
     _fail_over(trial, 2 + ROUND_TRIP_S)

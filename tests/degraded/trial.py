@@ -127,15 +127,14 @@ class Trial:
 
     def add_waiting_clients(self) -> None:
         """Connect clients that wait for the log to every node of Redan, and start the situation's time anew."""
-        if (cluster := self.cluster).side != "redan":
-            return
-        # No situation harms the last node alone, so the writes for these clients go through that.
-        nodes = [
-            Address(NAMES[node], cluster.hosts[node], cluster.resp_ports[node], cluster.client_ports[node])
-            for node in reversed(self.nodes)
-        ]
-        waiting = self._waiting = self._clients.enter_context(waiting_clients(nodes))
-        until(lambda: all(waiting.report().served.values()), lambda: f"all clients to be served: {waiting.report()}")
+        if (cluster := self.cluster).side == "redan":
+            # No situation harms the last node alone, so the writes for these clients go through that.
+            nodes = [
+                Address(NAMES[node], cluster.hosts[node], cluster.resp_ports[node], cluster.client_ports[node])
+                for node in reversed(self.nodes)
+            ]
+            waiting = self._waiting = self._clients.enter_context(waiting_clients(nodes))
+            until(lambda: all(waiting.report().served.values()), lambda: f"all to be served: {waiting.report()}")
         self._began_s = time.monotonic()
 
     def hold(self, seconds: float = FAULT_S) -> None:
