@@ -289,7 +289,8 @@ class Config(BaseModel):
     )  # fmt: skip
     cut_off_after_ms: Whole = _cluster(
         5000, "After this long without a leader, a node closes the connections that need one, so that their clients "
-        "try another node; 0 disables that. It waits at least for leader_wait_ms and outcome_timeout_ms.",
+        "try another node; 0 disables that. It waits at least for leader_wait_ms and outcome_timeout_ms. A follower "
+        "does the same when it is this far behind the leader's log, and at least 5 s.",
         unit="milliseconds", ge=0, le=86_400_000,
     )  # fmt: skip
     outcome_timeout_ms: Whole = _cluster(
