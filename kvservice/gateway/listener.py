@@ -205,11 +205,16 @@ class Listener:
         return any(each.is_closed or each.output_buffer_bytes for each in connections)
 
     def close_idle(self, now_s: float) -> None:
-        """Close sessions that have been silent for longer than ``timeout`` seconds; call about once a second."""
+        """Close sessions that have been silent for longer than ``timeout`` seconds; call about once a second.
+
+        As in Redis, a client is not idle while it waits for a reply or for messages.
+        """
         timeout_s = self._connections.config.timeout
         if timeout_s:
             for session in list(self._sessions.values()):
-                if isinstance(session, Connection) and now_s - session.last_active_s > timeout_s:
+                if session.holds or session.subscribed_names or session.is_monitor:
+                    session.last_active_s = now_s
+                elif isinstance(session, Connection) and now_s - session.last_active_s > timeout_s:
                     session.count_scripts()
                     if not (session.pending or session.waits_for_memory):
                         session.close(after_replies=False)

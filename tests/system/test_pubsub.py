@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from tests.harness.cluster_processes import REDIS_ERRORS, ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.served_clients import ServedClients
 from tests.harness.several_clients import SEVERAL, play
+from tests.harness.waiting import until
 
 CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
 """A long election timeout, so that a busy machine causes no election."""
@@ -135,3 +137,16 @@ def test_slow_subscriber_is_disconnected_while_others_keep_receiving(tmp_path: P
             assert sent < 1000
         assert client.info("stats")["client_output_buffer_limit_disconnections"] == 1
         deaf.close()
+
+
+def test_idle_timeout_leaves_subscribers_monitors_and_blocked_clients_connected(tmp_path: Path) -> None:
+    def flags() -> list[str]:
+        with node.client() as client:
+            return sorted({each["flags"] for each in client.client_list()})
+
+    with NodeProcess(tmp_path, "--fsync", "os", "--timeout", "1") as node, ExitStack() as connections:
+        for command in (b"SUBSCRIBE news", b"MONITOR", b"BLPOP jobs 0"):
+            connections.enter_context(node.connect()).sendall(command + b"\r\n")
+        until(lambda: flags() == ["N", "O", "P", "b"], "the clients to wait")
+        assert connections.enter_context(node.connect()).recv(1) == b""
+        assert flags() == ["N", "O", "P", "b"]
