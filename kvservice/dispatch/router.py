@@ -335,10 +335,14 @@ class Router:
 
     def wait_for_time(self, call: Call) -> None:
         """Let pending reads wait for an entry that advances time. The session's next commands wait for their reply."""
-        session = call.session
+        session, lanes = call.session, self.lanes
+        if session.pending > 1 and session.lane not in (lanes.reads, lanes.postponed):
+            # An earlier read is being retried, or waits for an entry of another leader.
+            self._try_again([call])
+            return
         session.remove_pending()
         self.enqueue_for_time(call)
-        session.leave_lane()
+        session.lane = lanes.postponed
 
     def enqueue_for_time(self, call: Call) -> None:
         """Let reads run with the next entry, which advances time. A stalled leader refuses them, like writes."""

@@ -30,7 +30,6 @@ from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import pause
 from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
-from kvservice.protocol.lanes import NO_LANE
 from kvservice.protocol.reply import ErrorReply, NullArray, Pending, Reply
 from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -193,10 +192,10 @@ class Runner:
                 self.command_batches.read(call)  # type: ignore[arg-type]
                 continue
             session = call.session
-            if session.lane is not NO_LANE and self.begin_long(call):
+            if not session.lane.is_closed and self.begin_long(call):
                 continue
-            # Without a lane, an earlier read of the session may wait for an entry. This one must not overtake it.
-            replies = self.read_call(call) if session.lane is not NO_LANE else []
+            # In a closed lane, an earlier read of the session may wait for an entry. This one must not overtake it.
+            replies = [] if session.lane.is_closed else self.read_call(call)
             answered = len(replies)
             if answered == len(call.commands):
                 self.answer(call, replies)
@@ -274,7 +273,7 @@ class Runner:
                 self.command_batches.apply(call)  # type: ignore[arg-type]
                 continue
             # A long read that has waited for this entry's timestamp must not delay the entries after it.
-            if call.session.lane is NO_LANE and call.session.pending == 1 and self.long_reads.begin(call, 0):
+            if call.session.lane.is_closed and call.session.pending == 1 and self.long_reads.begin(call, 0):
                 continue
             replies = self._run(call) if batch.done is None else batch.done[position]
             session = call.session

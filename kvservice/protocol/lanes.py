@@ -13,10 +13,12 @@ from typing import Final
 class Lane:
     """One route under one leadership."""
 
-    __slots__ = ("may_follow", "name")
+    __slots__ = ("is_closed", "may_follow", "name")
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, is_closed: bool = False) -> None:
         self.name = name
+        self.is_closed = is_closed
+        """Whether even a read whose round has ended could overtake the calls in this lane."""
         self.may_follow: tuple[Lane, ...] = ()
         """The lanes in which a session may have pending calls when it sends a call of this kind."""
 
@@ -24,20 +26,22 @@ class Lane:
         return f"Lane({self.name!r})"
 
 
-NO_LANE: Final = Lane("none")
+NO_LANE: Final = Lane("none", is_closed=True)
 """For pending calls that nothing may follow, such as those that are being retried."""
 
 
 class Lanes:
     """The lanes of one leadership."""
 
-    __slots__ = ("reads", "scripts", "writes")
+    __slots__ = ("postponed", "reads", "scripts", "writes")
 
     def __init__(self) -> None:
         self.writes = Lane("writes")
         """Calls in a log entry, and forwarded calls without scripts."""
         self.reads = Lane("reads")
         """Calls in a ReadIndex round."""
+        self.postponed = Lane("postponed", is_closed=True)
+        """Reads whose round has ended, and which wait for an entry. Only the session's other such reads follow them."""
         self.scripts = Lane("scripts")
         """Scripts that are queued on this node, or forwarded in a call of their own."""
 

@@ -9,6 +9,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.core.membership import Configuration, encode
 from replication.core.messages import Entry, EntryKind
+from replication.errors import NotLeading
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.dispatch.slicing.long_work import next_slices
 from tests.kvservice.fake_node import FakeNode, resp
@@ -135,3 +136,31 @@ def test_reads_run_at_once_if_no_entry_can_be_committed(state):
     vars(node.driver).update(state)
     node.send(reader := node.peer(), *PIPELINES["reads"])
     assert reader.taken() == [None] * DEPTH
+
+
+@pytest.mark.parametrize("is_proposed", [False, True], ids=["in the open batch", "in an entry that is lost"])
+def test_postponed_read_is_not_overtaken_by_next_one_after_change_of_leader(is_proposed):
+    node = FakeNode()
+    node.run(node.peer(), "RPUSH list a b")
+    node.driver.reads_at_once, node.replica.runner.turn.allows_more = False, lambda: False
+    reader = node.peer()
+    for element in "ab":
+        node.send(reader, f"LPOS list {element}")
+        node.replica.router.flush()
+    first, second = node.driver.reads
+    node.driver.reads.clear()
+    node.replica.runner.read(first)
+    if is_proposed:
+        node.turn()
+    lost, node.driver.queued = node.driver.queued, type(node.driver.queued)()
+    node.lead("n1", node.driver.term + 1, is_leader=True)
+    node.replica.runner.read(second)
+    node.turn()
+    node.commit()
+    node.driver.queued += lost
+    node.refuse(NotLeading(None))
+    for _ in range(5):
+        node.fire_timers()
+        node.turn()
+        node.commit()
+    assert reader.taken() == [0, 1]
