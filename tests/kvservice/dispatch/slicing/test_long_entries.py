@@ -156,6 +156,9 @@ def begun(node: FakeNode, *lines: str) -> None:
 def test_reads_never_see_a_half_applied_long_write(node: FakeNode, lines: list[str]) -> None:
     reader, writer, prober = node.peer(), node.peer(), node.peer()
     begun(node, *lines)
+    # A transaction pauses after each of its commands.
+    for _ in range(12 if len(lines) > 1 else 0):
+        next_slices(node)
     assert node.machine.databases[0].get(b"m60") is None
     assert node.machine.databases[0].get(b"m9000") is not None
     node.send(reader, "MGET m60 m9000", "PING")
@@ -163,6 +166,7 @@ def test_reads_never_see_a_half_applied_long_write(node: FakeNode, lines: list[s
     node.send(prober, "PING", "CLIENT UNPAUSE")
     next_slices(node)
     assert (reader.taken(), writer.taken(), prober.taken()) == ([], [], [PONG, OK])
+    node.replica.runner.scheduler.budget_ns = 1 << 60
     finish(node)
     assert (reader.taken(), writer.taken()) == ([[None, None], PONG], [1])
     assert not node.replica.pauses.is_paused
