@@ -198,4 +198,4 @@ class RequestReader:
         if (now_s := self._now_s()) < self._reported_s + REPORT_SECONDS:
             return Batch([], None)
         self._reported_s = now_s
-        return Batch([AppendPiece(piece.term)], None)
+        return Batch([AppendPiece(piece.term, piece.offset)], None)

@@ -39,7 +39,9 @@ class ApplyDelay:
         self._replica = replica
         self.is_waiting = False
         """Whether an index is being measured."""
-        self._goal = self._index = self._pieces = 0
+        self._goal = self._index = self._offset = 0
+        self._offset_max = 0
+        """How much of the next entry has arrived in any attempt. Getting the same bytes again is no progress."""
         self._earlier_entries_ms = self._entry_ms = 0
         self._last_ms = 0
         """The result for the previous index."""
@@ -48,14 +50,17 @@ class ApplyDelay:
         """Advance the time. Return the delay in ms: the last one that was measured, or a longer one so far."""
         # Unlike the Raft node's applied index, this one does not run ahead while a snapshot is loaded.
         index = self._replica.machine.index
+        offset = node.raft.piece_offset
+        if is_arriving := offset != self._offset and offset > self._offset_max:
+            self._offset_max = offset
         if self.is_waiting:
             self._entry_ms += elapsed_ms
-            if node.raft.pieces_received != self._pieces or self._replica.runner.long_entries.is_running:
+            if is_arriving or self._replica.runner.long_entries.is_running:
                 self._entry_ms = min(self._entry_ms, LONG_ENTRY_MS)
         delay_ms = self._earlier_entries_ms + self._entry_ms
         if index != self._index:
-            self._earlier_entries_ms, self._entry_ms = delay_ms, 0
-        self._index, self._pieces = index, node.raft.pieces_received
+            self._earlier_entries_ms, self._entry_ms, self._offset_max = delay_ms, 0, 0
+        self._index, self._offset = index, offset
         if index >= self._goal:
             self.reset()
             self._goal = node.raft.leader_committed or 0

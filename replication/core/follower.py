@@ -123,7 +123,7 @@ def append_entries(raft: RaftState, sender: str, message: AppendEntries) -> None
 def append_piece(raft: RaftState, sender: str, message: AppendPiece) -> None:
     """Tell the leader that its bytes are arriving."""
     follow(raft, sender)
-    raft.pieces_received += 1
+    raft.piece_offset = message.offset
     raft.send(sender, PieceReply(raft.term))
 
 

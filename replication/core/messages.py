@@ -83,6 +83,7 @@ class AppendPiece(NamedTuple):
     """Leader → follower: a part of a long append has arrived. The transport keeps the bytes until all are there."""
 
     term: int
+    offset: int
 
 
 class PieceReply(NamedTuple):

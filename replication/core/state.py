@@ -72,8 +72,8 @@ class RaftState:
         "name",
         "peers",
         "pending_configuration_index",
+        "piece_offset",
         "piece_tick",
-        "pieces_received",
         "progress",
         "quick_elections",
         "random_below",
@@ -187,8 +187,8 @@ class RaftState:
         """How long each member's disk takes for a write, if that is known."""
         self.piece_tick: int | None = None
         """When a voter last reported that a long append is arriving."""
-        self.pieces_received = 0
-        """How many pieces of long appends this node has got from leaders."""
+        self.piece_offset = 0
+        """Where in its long append the latest piece from a leader began."""
         self.awaits_commits: Callable[[str], bool] | None = None
         """Returns whether a peer gets each new commit index at once, and not with the next append or tick."""
         self.term_start_index = 0

@@ -43,7 +43,7 @@ def test_heartbeats_and_data_checksums_wait_for_only_one_chunk_of_64_mib_entry()
     large = append(Random(1).randbytes(1 << 20) * 64)
     queue.add([large])
     for number in range(512):
-        assert reader.read(queue.next_request()).messages == [AppendPiece(1)]
+        assert reader.read(queue.next_request()).messages == [AppendPiece(1, number * PeerOptions().piece_bytes)]
         queue.add([Heartbeat(1, 0, number)])
         queue.add_digest(StateDigest(number, 7))
         assert reader.read(queue.next_request()) == ([Heartbeat(1, 0, number)], StateDigest(number, 7))
@@ -114,7 +114,7 @@ def test_entries_queued_for_peer_are_dropped_when_leader_is_deposed():
     reader.read(queue.next_request())
     vote, later = RequestVote(2, 0, 0, True, False), append(b"x" * 1500, term=2)
     queue.add([vote, later])
-    assert drain(queue, reader) == [vote, AppendPiece(2), later]
+    assert drain(queue, reader) == [vote, AppendPiece(2, 0), later]
 
 
 def test_large_requests_are_not_split_into_chunks_for_peer_of_older_release():

@@ -15,7 +15,7 @@ class Follower:
 
     def __init__(self, **settings):
         self.replica = FakeNode(**settings).replica
-        self.raft = SimpleNamespace(leader_committed=0, pieces_received=0)
+        self.raft = SimpleNamespace(leader_committed=0, piece_offset=0)
         self.node = SimpleNamespace(leader_id="n2", is_leader=False, is_replayed=True, raft=self.raft)
         self.is_leader_stalled = False
         self.now_ms, self.sent_away_ms = 0, []
@@ -26,7 +26,7 @@ class Follower:
         """Let time pass, with so much happening in each step; return whether the node is cut off afterwards."""
         for _ in range(length_ms // STEP_MS):
             self.raft.leader_committed += commits
-            self.raft.pieces_received += pieces
+            self.raft.piece_offset += pieces
             self.replica.machine.index = min(self.replica.machine.index + applies, self.raft.leader_committed)
             self.detector.passed(self.node, STEP_MS // 10)
             self.now_ms += STEP_MS
@@ -106,3 +106,19 @@ def test_follower_that_is_behind_serves_reads_while_the_leader_cannot_commit():
     assert not follower.run(STEP_MS)
     follower.is_leader_stalled = False
     assert follower.run(6000)
+
+
+def test_long_entry_that_arrives_again_and_again_is_no_progress():
+    follower = Follower()
+    assert not follower.run(20_000, commits=1, pieces=1)
+    follower.raft.piece_offset = 0
+    assert follower.run(5000, commits=1, pieces=1)
+
+
+def test_long_entry_counts_as_arriving_although_an_earlier_one_was_longer():
+    follower = Follower()
+    follower.raft.leader_committed = 1
+    assert not follower.run(30_000, pieces=1)
+    assert not follower.run(1000, applies=1)
+    follower.raft.leader_committed, follower.raft.piece_offset = 2, 0
+    assert not follower.run(20_000, pieces=1)

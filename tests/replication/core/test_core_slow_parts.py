@@ -89,7 +89,7 @@ def test_partly_sent_large_append_prevents_elections_but_does_not_confirm_reads(
     raft = established(node(settings=PLAIN._replace(check_quorum=True, read_lease=True)))
     raft.read_index(1)
     for _ in range(20):
-        follower.step("n1", AppendPiece(1))
+        follower.step("n1", AppendPiece(1, 0))
         assert pass_ticks(follower, 20) == [("n1", PieceReply(1))]
         raft.step("n2", PieceReply(1))
         pass_ticks(raft, 20)
