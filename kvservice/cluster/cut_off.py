@@ -16,6 +16,7 @@ Leaves to the caller: reporting ticks. The listeners of ``ReplicaStatus.on_cut_o
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from kvservice.dispatch.replica import Replica
@@ -40,8 +41,8 @@ class ApplyDelay:
         self.is_waiting = False
         """Whether an index is being measured."""
         self._goal = self._index = self._offset = 0
-        self._offset_max = 0
-        """How much of the next entry has arrived in any attempt. Getting the same bytes again is no progress."""
+        self._arrived_bytes: float = 0
+        """How much of a long append has arrived since an entry was last applied; infinite once it has begun again."""
         self._earlier_entries_ms = self._entry_ms = 0
         self._last_ms = 0
         """The result for the previous index."""
@@ -50,17 +51,15 @@ class ApplyDelay:
         """Advance the time. Return the delay in ms: the last one that was measured, or a longer one so far."""
         # Unlike the Raft node's applied index, this one does not run ahead while a snapshot is loaded.
         index = self._replica.machine.index
-        offset = node.raft.piece_offset
-        if is_arriving := offset != self._offset and offset > self._offset_max:
-            self._offset_max = offset
+        is_arriving = self._is_arriving(node.raft.piece_offset)
         if self.is_waiting:
             self._entry_ms += elapsed_ms
             if is_arriving or self._replica.runner.long_entries.is_running:
                 self._entry_ms = min(self._entry_ms, LONG_ENTRY_MS)
         delay_ms = self._earlier_entries_ms + self._entry_ms
         if index != self._index:
-            self._earlier_entries_ms, self._entry_ms, self._offset_max = delay_ms, 0, 0
-        self._index, self._offset = index, offset
+            self._earlier_entries_ms, self._entry_ms, self._arrived_bytes = delay_ms, 0, 0
+        self._index = index
         if index >= self._goal:
             self.reset()
             self._goal = node.raft.leader_committed or 0
@@ -68,6 +67,14 @@ class ApplyDelay:
             self._last_ms = delay_ms if self.is_waiting else 0
             return self._last_ms
         return max(delay_ms, self._last_ms)
+
+    def _is_arriving(self, offset: int) -> bool:
+        """Return whether more of a long append has come. One that is sent again and again is no progress."""
+        if offset == self._offset:
+            return False
+        self._offset = offset
+        self._arrived_bytes = offset if offset >= self._arrived_bytes else inf
+        return self._arrived_bytes < inf
 
     def reset(self) -> None:
         """Forget all measurements."""

@@ -113,6 +113,7 @@ def test_long_entry_that_arrives_again_and_again_is_no_progress():
     assert not follower.run(20_000, commits=1, pieces=1)
     follower.raft.piece_offset = 0
     assert follower.run(5000, commits=1, pieces=1)
+    assert follower.run(1000, commits=1, pieces=100), "also if it has grown meanwhile"
 
 
 def test_long_entry_counts_as_arriving_although_an_earlier_one_was_longer():
