@@ -21,6 +21,7 @@ from typing import Final
 
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
+from replication.core.messages import InstallSnapshot
 from replication.node import HUNG_MS, TICK_MS, Node
 
 REPEAT_MS: Final = 1000
@@ -46,6 +47,8 @@ class ApplyDelay:
         self._earlier_entries_ms = self._entry_ms = 0
         self._last_ms = 0
         """The result for the previous index."""
+        self._snapshot_index = 0
+        replica.runner.on_restore.append(self._note_snapshot)
 
     def passed(self, node: Node, elapsed_ms: int) -> int:
         """Advance the time. Return the delay in ms: the last one that was measured, or a longer one so far."""
@@ -60,13 +63,18 @@ class ApplyDelay:
         if index != self._index:
             self._earlier_entries_ms, self._entry_ms, self._arrived_bytes = delay_ms, 0, 0
         self._index = index
-        if index >= self._goal:
+        committed = node.raft.leader_committed or 0
+        # Clients hear nothing of the entries that a snapshot skips, so going from one to the next is not keeping up.
+        if index >= self._goal and not (self.is_waiting and index == self._snapshot_index < committed):
             self.reset()
-            self._goal = node.raft.leader_committed or 0
+            self._goal = committed
             self.is_waiting = index < self._goal
             self._last_ms = delay_ms if self.is_waiting else 0
             return self._last_ms
         return max(delay_ms, self._last_ms)
+
+    def _note_snapshot(self, snapshot: InstallSnapshot) -> None:
+        self._snapshot_index = snapshot.last_index
 
     def _is_arriving(self, offset: int) -> bool:
         """Return whether more of a long append has come. One that is sent again and again is no progress."""
