@@ -130,6 +130,10 @@ class RecorderInPython:
         if key not in previous:
             previous[key] = seen(db.values[slot_of(key)].get(key))
 
+    def uncapture(self, db: Database, key: bytes) -> None:
+        """Forget the value of a key that was removed without an event, so that the next event does not show it."""
+        self._previous_values(db).pop(key, None)
+
     def add(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
         """Record an event, after the key has changed."""
         previous = self._previous_values(db)

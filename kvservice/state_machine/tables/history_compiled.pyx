@@ -134,6 +134,10 @@ cdef class Recorder:
         if key not in previous:
             previous[key] = _kept_at(db, key)
 
+    def uncapture(self, db, bytes key):
+        """Forget the value of a key that was removed without an event, so that the next event does not show it."""
+        self._previous_values(db).pop(key, None)
+
     def add(self, db, bytes kind, name, bytes key):
         """Record an event, after the key has changed."""
         cdef dict previous = self._previous_values(db)

@@ -188,6 +188,8 @@ class Notifications:
         # Each node removes keys that expired before ``since_ms`` at its own pace, so those must emit no event.
         if expiry_ms > self.table.since_ms:
             self.happened(db, EXPIRED, b"expired", key)
+        elif self.history.is_on:
+            self.history.uncapture(db, key)
 
     @property
     def local_expiry_until_ms(self) -> int:

@@ -90,3 +90,15 @@ def test_optimized_and_regular_set_commands_record_same_key_change_history() -> 
             machine.end_entry()
     assert plain_kept.since(plain_kept.first, 10_000) == kept.since(kept.first, 10_000)
     assert {change.name for change in kept.since(kept.first, 10_000)} >= {b"set", b"expired", b"append"}
+
+
+@pytest.mark.parametrize("line", ["INCR key", "SET key 2", "APPEND key x", "SETRANGE key 0 x", "RPUSH key x"])
+def test_key_that_expired_before_the_history_began_has_no_previous_value(line: str) -> None:
+    """Another node may have removed the key by itself, and must record the same."""
+    hearing = Hearing("")
+    hearing.apply([b"SET", b"key", b"1", b"PX", b"10"])
+    hearing.now_ms += 1000
+    hearing.apply([WATCH])
+    hearing.apply(line.encode().split())
+    kept = hearing.machine.notifications.history
+    assert [change.before for change in kept.since(kept.first, 9)] == [None]
