@@ -30,6 +30,8 @@ CHECK_MS: Final = 250
 """The interval between two looks at a node that is waiting for an entry, or is cut off."""
 LONG_ENTRY_MS: Final = 1000
 """An entry counts as taking at most this long while it is arriving or running. A queue of such entries adds up."""
+AFTER_SNAPSHOT_MS: Final = 3000
+"""So much of a delay is remembered after a snapshot that leaves nothing to apply. The next entry has the rest."""
 
 log = Log("cluster")
 
@@ -64,8 +66,12 @@ class ApplyDelay:
             self._earlier_entries_ms, self._entry_ms, self._arrived_bytes = delay_ms, 0, 0
         self._index = index
         committed = node.raft.leader_committed or 0
-        # Clients hear nothing of the entries that a snapshot skips, so going from one to the next is not keeping up.
-        if index >= self._goal and not (self.is_waiting and index == self._snapshot_index < committed):
+        # Clients hear nothing of the entries that a snapshot skips, so the wait goes on until an entry is applied.
+        if self.is_waiting and index == self._snapshot_index:
+            if index >= committed:
+                self._earlier_entries_ms, self._entry_ms, self._last_ms = min(delay_ms, AFTER_SNAPSHOT_MS), 0, 0
+                return 0
+        elif index >= self._goal:
             self.reset()
             self._goal = committed
             self.is_waiting = index < self._goal

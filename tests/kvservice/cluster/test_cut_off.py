@@ -125,11 +125,13 @@ def test_long_entry_counts_as_arriving_although_an_earlier_one_was_longer():
     assert not follower.run(20_000, pieces=1)
 
 
-def test_follower_that_advances_only_by_snapshots_sends_its_clients_away_until_it_applies_entries():
+@pytest.mark.parametrize("idle_ms", [0, 100, 60_000])
+def test_follower_that_advances_only_by_snapshots_sends_its_clients_away_until_it_applies_entries(idle_ms):
     follower = Follower()
     for _ in range(4):
-        follower.run(2000, commits=1)
+        follower.run(2500, commits=1)
         follower.replica.machine.index = follower.raft.leader_committed
         follower.replica.runner.restore(SimpleNamespace(last_index=follower.replica.machine.index))
-    assert follower.run(100, commits=1)
+        assert not follower.run(idle_ms) or not idle_ms
+    assert follower.sent_away_ms
     assert not follower.run(2000, commits=1, applies=10)
