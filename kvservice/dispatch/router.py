@@ -61,6 +61,8 @@ from replication.node import Node
 
 TURNS_MAX: Final = 16
 """How many turns of the event loop a batch waits for more."""
+ENTRIES_FOR_TIME_MAX: Final = 32
+"""With so many entries waiting to be committed, as behind a large one, no empty one is added to advance time."""
 CALLS_ENOUGH: Final = 64
 """Beyond this many calls, a larger entry gains next to nothing."""
 APPLY_SECONDS: Final = 0.002
@@ -329,8 +331,8 @@ class Router:
 
     def move_time(self) -> None:
         """On the leader, make sure that an entry is proposed soon, if only to carry a new timestamp."""
-        # Callers ask again until time has moved, so a stalled log would grow for as long as the stall lasts.
-        if not (self.is_forwarding or self.node.is_stalled):
+        # Callers ask again until time has moved, so the log would grow for as long as it cannot commit.
+        if not (self.is_forwarding or self.node.is_stalled or self.node.proposals_pending >= ENTRIES_FOR_TIME_MAX):
             self.open_batch()
 
     def wait_for_time(self, call: Call) -> None:

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.dispatch.router import APPLY_SECONDS, APPLY_SECONDS_MAX, APPLY_SECONDS_PER_CALL, CALLS_ENOUGH, TURNS_MAX
+from kvservice.dispatch.router import (
+    APPLY_SECONDS,
+    APPLY_SECONDS_MAX,
+    APPLY_SECONDS_PER_CALL,
+    CALLS_ENOUGH,
+    ENTRIES_FOR_TIME_MAX,
+    TURNS_MAX,
+)
 from kvservice.protocol.reply import OK
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading
@@ -177,3 +184,16 @@ def test_write_batch_is_split_at_entry_size_limit(monkeypatch: pytest.MonkeyPatc
     node.commit()
     assert [payload.count(b"SET") for payload in node.payloads()] == [2, 2, 2, 2, 2, 1]
     assert [peer.taken() for peer in peers] == [[OK, OK]] + [[OK]] * 9
+
+
+def test_empty_entries_that_advance_time_do_not_pile_up_while_nothing_commits() -> None:
+    node = FakeNode()
+    router = node.replica.router
+    for _ in range(200):
+        router.move_time()
+        router.flush()
+    assert len(node.driver.queued) == ENTRIES_FOR_TIME_MAX
+    node.commit()
+    router.move_time()
+    router.flush()
+    assert len(node.driver.queued) == 1
