@@ -8,6 +8,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
+COST_ARGS ?=
 DRILL_ARGS ?=
 DEGRADED_ARGS ?=
 PLATFORMS ?=
@@ -135,7 +136,7 @@ client-unit-tests: client-tools
 tools: server-tools deployment-tools client-tools ## Install and build all that test-all needs
 
 .PHONY: server-tools deployment-tools client-tools
-server-tools: debian-server servers console-tools checker-tools http2-tools s3-tools
+server-tools: debian-server servers console-tools checker-tools http2-tools s3-tools bullmq
 deployment-tools: debian-deployment image chart-tools s3-tools
 client-tools: debian-clients clients
 
@@ -212,7 +213,10 @@ checker-tools: servers ## Install the checkers of histories and Redis 7.2 into b
 	@.ci/install/checker_tools
 
 .PHONY: bench-tools
-bench-tools: servers ## Install Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
+bench-tools: servers bullmq ## Install Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
+
+.PHONY: bullmq
+bullmq:
 	@.ci/install/bench_tools
 
 .PHONY: chart-tools
@@ -339,6 +343,10 @@ core-coverage: install ## Check that the tests of the consensus core cover all i
 .PHONY: bench
 bench: debian-bench bench-tools ## Compare with Redis, 40 minutes; JSON into bench/results; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench $(BENCH_ARGS)
+
+.PHONY: cost
+cost: install bullmq ## Count the bytecodes of a job, and compare them with the baseline; COST_ARGS="--help"
+	$(BIN)/python -m bench.cost $(COST_ARGS)
 
 .PHONY: soak
 soak: install bench-tools ## Run three nodes with large data and real applications for 40 minutes; SOAK_ARGS="--minutes 10"
