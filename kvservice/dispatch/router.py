@@ -580,8 +580,13 @@ class Router:
     def without_left(self, calls: list[Call]) -> list[Call]:
         """Answer the calls whose deadline has passed with an error, and return the others."""
         now_s = self.forwarder.now()
-        self._answer([call for call in calls if now_s >= call.session.due_s], DeadlinePassed())
-        return [call for call in calls if now_s < call.session.due_s]
+        kept: list[Call] = []
+        for call in calls:
+            if now_s < call.session.due_s:
+                kept.append(call)
+            else:
+                self._answer([call], DeadlinePassed())
+        return kept
 
     def refuse_waiting(self, error: RedanError, error_of_exec: RedanError) -> None:
         """Answer writes and scripts that wait for their turn with an error."""

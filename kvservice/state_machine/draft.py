@@ -19,11 +19,10 @@ proposing the entry with the draft's timestamp, right after the entry that was a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from copy import copy
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from kvservice.errors import ReadOnly, RequestError
 from kvservice.keyspace.database import Database
@@ -113,16 +112,18 @@ class _DraftTables(StateTables):
         self._base = base._tables
         self._tables = dict(self._base)
         self._level = base._level
-        self.is_writing = False
+        self.is_writing = self._has_copies = False
 
     def of(self, table_class: type[Table]) -> Table:
         if self.is_writing and self._tables[table_class] is self._base[table_class]:
             self._tables[table_class] = _copy_of(self._base[table_class])
+            self._has_copies = True
         return self._tables[table_class]  # type: ignore[return-value]  # each is stored under its class
 
     def drop_copies(self) -> None:
-        self._tables.update(self._base)
-        self.is_writing = False
+        if self._has_copies:
+            self._tables.update(self._base)
+        self.is_writing = self._has_copies = False
 
 
 def _copy_of(table: StateTable) -> StateTable:
@@ -145,7 +146,9 @@ class Draft:
         context.tables = self._tables = _DraftTables(machine.tables)
         context.call = lambda args: self.read(machine.table.spec_for(args), args)
         context.delegate = partial(machine.delegate, context)
+        context.request_ids = _DraftRequestIds(machine.request_ids)
         self._stamp_ms = self._digest = 0
+        self._committed_time = 0, 0
         self._follows_watches = False
         self._watcher: KeyWatches[Database] | None = None
         self.misses: list[tuple[int, bytes]] = []
@@ -159,7 +162,8 @@ class Draft:
     def _reset(self) -> None:
         self.journal = Journal(self._machine.databases)
         self._tables.drop_copies()
-        self.context.request_ids = _DraftRequestIds(self._machine.request_ids)
+        if self.context.request_ids.bytes_used:
+            self.context.request_ids = _DraftRequestIds(self._machine.request_ids)
         self.writes: list[Args] = []
         """As the log will store them, with a SELECT wherever the database changes."""
         self.size_bytes = 0
@@ -185,22 +189,23 @@ class Draft:
         self.context.on_miss = None if self._machine.context.on_miss is None else self._missed.append
         self.misses = []
 
-    @contextmanager
-    def open(self) -> Iterator[None]:
-        """Let commands run on the draft. The event loop must not run inside this block."""
-        machine, context = self._machine, self.context
-        clock = machine.clock
-        committed_time = clock.stamp_ms, clock.now_ms
+    def open(self) -> Self:
+        """Let commands run on the draft in a ``with`` block. The event loop must not run inside it."""
+        return self
+
+    def __enter__(self) -> None:
+        clock = self._machine.clock
+        self._committed_time = clock.stamp_ms, clock.now_ms
         clock.stamp_ms = clock.now_ms = self._stamp_ms
         self._enter()
-        try:
-            yield
-        finally:
-            self.journal.withdraw()
-            clock.stamp_ms, clock.now_ms = committed_time
-            machine.context.hits += context.hits
-            machine.context.misses += context.misses
-            context.hits = context.misses = 0
+
+    def __exit__(self, _kind: object, _error: object, _traceback: object) -> None:
+        machine, context = self._machine, self.context
+        self.journal.withdraw()
+        machine.clock.stamp_ms, machine.clock.now_ms = self._committed_time
+        machine.context.hits += context.hits
+        machine.context.misses += context.misses
+        context.hits = context.misses = 0
 
     def _enter(self) -> None:
         self.journal.enter()
@@ -311,6 +316,9 @@ class Draft:
         is_internal = spec.name.startswith("redan.")
         if is_internal and not keys and not spec.changes_only_tables:
             raise NotForDrafts(spec.name)
+        # Such a write may reach databases in which none of its keys is saved.
+        if spec.group != "pubsub" and (is_internal or spec.crosses_databases or not keys):
+            self.journal.cover_all()
         save = Journal.save if spec.keeps_values else Journal.open
         for key in keys:
             save(self.journal, db, key)

@@ -8,14 +8,17 @@ frees their memory at once.
 A value that a write may change in place is first replaced by a copy, which shares its memory (kvservice/structures).
 The committed value is therefore never touched, and whoever holds it, such as a long reply, is unaffected.
 
-Between ``enter`` and ``withdraw`` the journal replaces the listeners of the databases. Only a snapshot or a long read
-is still asked to save a slot before it changes, and what it saves is committed.
+Between ``enter`` and ``withdraw`` the journal replaces the listeners of the databases that it *covers*: those in which
+a key was saved, or all after ``cover_all``. Only a snapshot or a long read is still asked to save a slot before it
+changes, and what it saves is committed.
 
 Guarantees: after ``withdraw``, keys, expiry times, indexes and counters are as they were before ``enter``, also if a
 command is paused half way. No watcher, subscriber or blocked client hears of a change before ``redo``. Python code that
-is about to change a key that is not saved raises UnsavedKey; compiled code changes only the keys of its command.
-Leaves to the caller: saving the keys of each write, and calling ``withdraw`` before the event loop runs again. While
-the changes are withdrawn, no entry may be applied; expired keys may be removed.
+is about to change an unsaved key of a covered database raises UnsavedKey; compiled code changes only the keys of its
+command.
+Leaves to the caller: saving the keys of each write, ``cover_all`` for one that may reach other databases, and calling
+``withdraw`` before the event loop runs again. While the changes are withdrawn, no entry may be applied; expired keys
+may be removed.
 """
 
 from __future__ import annotations
@@ -69,12 +72,14 @@ class Journal:
         self._copied: dict[Database, set[bytes]] = {}
         """The keys among them whose value may be changed in place."""
         self._slots: set[int] = set()
-        self._counters: list[tuple[int, int]] = []
-        """``bytes_used`` and ``changes`` of each database before ``enter``."""
+        self._covered: dict[Database, tuple[int, int]] = {}
+        """Each with its ``bytes_used`` and ``changes`` before ``enter``."""
         self._corrections: list[tuple[Database, int, int]] = []
         """While the changes are withdrawn: what they add to these counters, beyond what ``_exchange`` accounts for."""
         self._listeners: Listeners = (None, None, None, None)
         """Those of the databases, while the journal replaces them."""
+        self._stand_ins: Listeners = (None, None, None, None)
+        """What a covered database has in their place."""
         self._watcher: KeyWatches[Database] | None = None
         self._changed: set[Place] = set()
         self._blocked: _BlockedClients | None = None
@@ -94,18 +99,16 @@ class Journal:
     @property
     def added_bytes(self) -> int:
         """How much the changes add to the memory of the databases. Only after ``enter``."""
-        return sum([db.bytes_used for db in self._databases]) - sum([used for used, _changes in self._counters])
+        return sum([db.bytes_used - used for db, (used, _changes) in self._covered.items()])
 
     # -- saving keys --------------------------------------------------------------------------------------------------
     # dispatch/scripts/commands_compiled.pyx mirrors ``save`` and ``open``.
 
     def save(self, db: Database, key: bytes) -> None:
         """Save a key that is about to be replaced or removed, or to get another expiry time. Hot path."""
-        images = self._images.get(db)
-        if images is None:
-            images = self._images[db] = {}
-            self._copied[db] = set()
-            self._steps.append((db, images))
+        if db not in self._images:
+            self._begin_step(db)
+        images = self._images[db]
         if key not in images:
             slot = slot_of(key)
             self._slots.add(slot)
@@ -124,6 +127,22 @@ class Journal:
             db.exchange(key, copy)
             db.resized(cost_of(value), cost_of(copy))
 
+    def _begin_step(self, db: Database) -> None:
+        self._cover(db)
+        self._images[db], self._copied[db] = {}, set()
+        self._steps.append((db, self._images[db]))
+
+    def _cover(self, db: Database) -> None:
+        if db not in self._covered:
+            assert not isinstance(db.watches, Journal), "one journal is entered at a time"
+            self._covered[db] = db.bytes_used, db.changes
+            db.saver, db.watches, db.blocked_clients, db.notifications = self._stand_ins
+
+    def cover_all(self) -> None:
+        """Prepare for a write that may change databases in which it has no key, such as FLUSHALL."""
+        for db in self._databases:
+            self._cover(db)
+
     def _add_swap(self, db: Database, other: Database) -> None:
         self._replaced.add(db.index)
         self._steps.append((db, other))
@@ -134,26 +153,27 @@ class Journal:
 
     def enter(self) -> None:
         """Put the changes so far into the databases, and record further ones."""
-        assert not isinstance(self._databases[0].watches, Journal), "one journal is entered at a time"
-        self._counters = [(db.bytes_used, db.changes) for db in self._databases]
+        assert self._stand_ins[1] is None, "the journal is entered already"
+        for db in self._covered:
+            self._covered[db] = db.bytes_used, db.changes
         self._put_in()
         first = self._databases[0]
+        assert not isinstance(first.watches, Journal), "one journal is entered at a time"
         self._listeners = first.saver, first.watches, first.blocked_clients, first.notifications
         self._attach()
 
     def withdraw(self) -> None:
         """Take all changes out of the databases, and keep them."""
         self._set_listeners(self._listeners)
+        # They refer to the journal, which would then be left to the garbage collector.
+        self._stand_ins = (None, None, None, None)
         for db, other in reversed(self._steps):
             _exchange(db, other)
         # A paused command has not accounted yet for what it has changed in place.
-        self._corrections = [
-            (db, db.bytes_used - bytes_used, db.changes - changes)
-            for db, (bytes_used, changes) in zip(self._databases, self._counters, strict=True)
-            if db.changes != changes or db.bytes_used != bytes_used
-        ]
-        for db, more_bytes, more_changes in self._corrections:
-            db.resized(more_bytes, 0, -more_changes)
+        self._corrections = []
+        for db, (bytes_used, changes) in self._covered.items():
+            self._corrections.append((db, db.bytes_used - bytes_used, db.changes - changes))
+            db.resized(db.bytes_used, bytes_used, changes - db.changes)
 
     def _put_in(self) -> None:
         for db, more_bytes, more_changes in self._corrections:
@@ -212,10 +232,11 @@ class Journal:
         saver = self if saver is None or saver is watches else Savers(self, saver)
         if self._blocked is None and blocked_clients is not None:
             self._blocked = _BlockedClients(blocked_clients)
-        self._set_listeners((saver, self, self._blocked, None))
+        self._stand_ins = saver, self, self._blocked, None
+        self._set_listeners(self._stand_ins)
 
     def _set_listeners(self, listeners: Listeners) -> None:
-        for db in self._databases:
+        for db in self._covered:
             db.saver, db.watches, db.blocked_clients, db.notifications = listeners
 
     def save_before(self, slot: int) -> None:

@@ -41,9 +41,12 @@ cdef int save_key(object save, object journal, object db, bytes key) except -1:
     """Do what ``save(journal, db, key)`` does."""
     cdef Found found
     cdef set copied = (<dict?>journal._copied).get(db)
-    if copied is None or (save is not _save and save is not _open):
+    if save is not _save and save is not _open:
         save(journal, db, key)
         return 0
+    if copied is None:
+        journal._begin_step(db)
+        copied = journal._copied[db]
     if key in copied:
         return 0
     cdef dict images = (<dict?>journal._images)[db]

@@ -170,13 +170,14 @@ def test_script_writes_are_invisible_until_committed_and_then_equal_on_leader_an
     assert any(name.startswith("redone") for name in run_seed(seed))
 
 
-def undo_and_redo(leader, follower, args):
+def undo_and_redo(leader, follower, args, before_it=()):
     machine = leader.machine
     draft, before = Draft(machine, machine.new_context()), exact_state(machine)
     draft.begin(START_MS, follows_watches=False)
     with draft.open():
-        logged = run_on(draft, [args])
+        logged = run_on(draft, [*before_it, args])
     assert exact_state(machine) == before, args
+    assert not leader.told, args
     entry = draft.finish()
     ours = apply_entry(leader, START_MS, entry.payload, lambda: entry.apply(machine))
     assert ours == apply_entry(follower, START_MS, entry.payload, lambda: follower.machine.replay(entry.payload)), args
@@ -196,6 +197,11 @@ def test_every_write_command_in_script_can_be_rolled_back_and_reapplied_exactly(
         succeeding = (args for args in calls[:2] + tried if entries.succeeds(spec, args))
         successes += sum(undo_and_redo(leader, follower, args) for args in islice(succeeding, 2))
         undo_and_redo(leader, follower, tried[0])
+        # The journal covers a database only once it is written, so the first write must not reach another unseen.
+        for each in (leader, follower):
+            each.apply(START_MS, [*filling, words("SELECT 1"), *filling[1:]])
+        for args in calls[:2] + tried[:2]:
+            undo_and_redo(leader, follower, args, before_it=[words("SELECT 1")])
     assert successes
     check_expiry_index(leader.machine)
 
@@ -295,6 +301,14 @@ def test_leader_applies_committed_script_writes_without_running_them_again(monke
     monkeypatch.delattr(Machine, "replay")
     apply_entry(leader, START_MS, entry.payload, lambda: entry.apply(machine))
     assert (machine.databases[0].get(b"n"), machine.databases[0].expiry_of(b"z")) == (1, START_MS + 100)
+
+
+@pytest.mark.parametrize("line", ["FLUSHALL", "SWAPDB 0 1", "MOVE a 1", "COPY a b DB 1 REPLACE", "COPY a c db 1"])
+def test_first_write_of_script_that_reaches_another_database_is_undone_there(line):
+    leader, follower = Observed(new_machine()), Observed(new_machine())
+    for each in (leader, follower):
+        each.apply(START_MS, [*map(words, ["SET a 1", "SELECT 1", "SET b 2"])])
+    assert undo_and_redo(leader, follower, words(line)) == 1
 
 
 def test_undo_log_rejects_write_to_key_whose_old_value_was_not_recorded():
