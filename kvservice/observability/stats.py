@@ -2,7 +2,8 @@
 
 Guarantees: they are local to the node, and never part of the replicated state. A batch of commands costs one call each
 of ``executed`` and ``answered``, whatever its size.
-Leaves to the caller: calling ``sample`` ten times a second, and changing the attributes only on the event loop.
+Leaves to the caller: calling ``sample`` ten times a second, and using the attributes only on the event loop. Reading
+the counts of commands also changes them (``collect``).
 Reference: Redis INFO (stats, commandstats, errorstats, latencystats), `trackInstantaneousMetric` in `server.c`.
 """
 
@@ -124,10 +125,12 @@ class Stats:
         self.loop_counts: Callable[[], tuple[int, int]] = _nothing
         """Turns of the event loop, and nanoseconds that it was not asleep (observability/loop_meter)."""
         self.peer_traffic: Callable[[], PeerTraffic] = PeerTraffic
+        self.collect: Callable[[], object] = bool
+        """Adds the commands that scripts have called. They are counted apart until somebody reads the counts."""
         self._clear_counts()
 
     def _clear_counts(self) -> None:
-        self.commands: dict[CommandSpec, CommandStats] = {}
+        self._commands: dict[CommandSpec, CommandStats] = {}
         self.errors: dict[str, int] = {}
         """Error replies by RESP prefix."""
         self.error_replies = 0
@@ -153,7 +156,7 @@ class Stats:
         """Total time above maxmemory, excluding the current period."""
         self.over_limit_now_ms = 0
         """The length of the current period above maxmemory; 0 below the limit."""
-        self.commands_processed = 0
+        self._processed = 0
         # The counters of the event loop and the peers cannot be reset, so remember their values to subtract later.
         self._loop_before = self.loop_counts()
         self._peers_before = self.peer_traffic()
@@ -167,7 +170,20 @@ class Stats:
 
     def reset(self) -> None:
         """Forget every count, as CONFIG RESETSTAT does; the slow log and latency events stay."""
+        self.collect()
         self._clear_counts()
+
+    @property
+    def commands(self) -> dict[CommandSpec, CommandStats]:
+        """The counts of each command."""
+        self.collect()
+        return self._commands
+
+    @property
+    def commands_processed(self) -> int:
+        """How many commands have run."""
+        self.collect()
+        return self._processed
 
     @property
     def loop_totals(self) -> tuple[int, int]:
@@ -193,9 +209,9 @@ class Stats:
 
     def of(self, spec: CommandSpec) -> CommandStats:
         """Return the counts of a command."""
-        stats = self.commands.get(spec)
+        stats = self._commands.get(spec)
         if stats is None:
-            stats = self.commands[spec] = CommandStats() if spec.counts_as is None else self.of(spec.counts_as)
+            stats = self._commands[spec] = CommandStats() if spec.counts_as is None else self.of(spec.counts_as)
         return stats
 
     def public_commands(self) -> list[tuple[CommandSpec, CommandStats]]:
@@ -210,23 +226,23 @@ class Stats:
 
     def ran(self, spec: CommandSpec, count: int, spent_ns: int, latency_us: int) -> None:
         """Count ``count`` commands that took ``spent_ns`` together, each answered after ``latency_us``. Hot path."""
-        stats = self.commands.get(spec)
+        stats = self._commands.get(spec)
         if stats is None:
             stats = self.of(spec)
         stats.calls += count
         stats.nanoseconds += spent_ns
-        self.commands_processed += count
+        self._processed += count
         if self._config.latency_tracking:
             stats.buckets[bucket_of(latency_us)] += count
 
     def ran_elsewhere(self, spec: CommandSpec, count: int, latency_us: int) -> None:
         """Count commands that the leader ran for callers of this node. Hot path."""
-        stats = self.commands.get(spec)
+        stats = self._commands.get(spec)
         if stats is None:
             stats = self.of(spec)
         stats.calls += count
         stats.forwarded += count
-        self.commands_processed += count
+        self._processed += count
         if self._config.latency_tracking:
             bucket = bucket_of(latency_us)
             stats.buckets[bucket] += count

@@ -123,6 +123,10 @@ class ScriptScheduler:
         """Accept the host. It is built later, because it needs the connections."""
         self._host = host
         self._runs = ScriptRuns(self._runner, self._draft, host)
+        self._runner.stats.collect = self._collect_statistics
+
+    def _collect_statistics(self) -> None:
+        self._runner.machine.write_ns += self._runs.commands.update_statistics()
 
     @property
     def is_running(self) -> bool:
@@ -218,7 +222,10 @@ class ScriptScheduler:
         if not self._may_go_on(batch):
             return
         batch.stamp_ms, batch.done = node.now_ms, []
-        has_transaction = any(spec.inside is not None for call in batch.calls for spec in set(call.specs))
+        has_transaction = False
+        for call in batch.calls:
+            for spec in call.specs if call.spec is None else (call.spec,):
+                has_transaction |= spec.inside is not None
         self._draft.begin(batch.stamp_ms, follows_watches=has_transaction)
         work = partial(self._runs.run, batch.calls, batch.done, is_short_of_memory=is_short)
         self._paused_s, self._batch_seconds = self._timers.now(), 0.0
@@ -232,7 +239,6 @@ class ScriptScheduler:
         with self._draft.open():
             self._until_ns = perf_counter_ns() + length_ns
             is_paused = go_on()
-        self._runner.machine.write_ns += self._runs.commands.update_statistics()
         if not is_paused:
             self._finish(batch)
             return False
@@ -323,8 +329,9 @@ class ScriptScheduler:
         """Keep in a batch only the commands that have run."""
         calls, done = batch.calls, batch.done
         assert done is not None
-        self._waiting[:0] = calls[len(done) :]
-        del calls[len(done) :]
+        if len(done) < len(calls):
+            self._waiting[:0] = calls[len(done) :]
+            del calls[len(done) :]
         call = calls[-1]
         if len(done[-1]) < len(call.commands):
             self.close_groups()

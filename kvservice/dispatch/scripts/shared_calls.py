@@ -172,6 +172,10 @@ class SharedCalls:
         self._newest: dict[Lane, _ConnectionGroup] = {}
         """By their lane, the group for the other connections."""
         self._is_flush_due = False
+        self._spare: SharedSession | None = None
+        """A session of an unrestricted user that has all its replies, for the next group."""
+        self._spare_version = 0
+        """The version of the ACL rules when that session stopped following them."""
         router.scripts.close_groups = self._close_queued
         router.count_unsent = self._unsent.__len__
 
@@ -205,9 +209,11 @@ class SharedCalls:
 
     def new_session(self, db: int, user: bytes) -> SharedSession:
         """Return the session for a group. It follows the changes of its user until it has all replies. Hot path."""
-        shared = SharedSession(self, self._ids.next_session_id())
-        shared.db = db
-        self._node.permissions.represent(shared, user)
+        shared, self._spare = self._spare, None
+        if shared is None or shared.user != user or self._spare_version != self._node.permissions.version:
+            shared = SharedSession(self, 0)
+            self._node.permissions.represent(shared, user)
+        shared.id, shared.db = self._ids.next_session_id(), db
         self._node.calls[shared.id] = shared
         return shared
 
@@ -232,6 +238,8 @@ class SharedCalls:
             self._node.calls.pop(shared.id, None)
             if shared.client_lane is not None:
                 self._newest.pop(shared.client_lane, None)
+            elif not (shared.is_closed or shared.pending or shared.holds or shared.is_in_doubt or shared.forbids):
+                self._spare, self._spare_version = shared, self._node.permissions.version
 
     def _flush_soon(self) -> None:
         if not self._is_flush_due:

@@ -204,3 +204,34 @@ def test_client_sending_scripts_faster_than_they_commit_is_throttled(new_node):
         node.gate._poll()
         finish(node)
     assert client.taken() == b"".join(b":%d\r\n" % number for number in range(1, 101))
+
+
+@pytest.mark.parametrize("change", ["ACL SETUSER bob -incr", "ACL SETUSER bob resetkeys ~other"])
+def test_session_kept_for_next_scripts_does_not_outlive_change_of_permissions(new_node, change):
+    node = new_node()
+    bob, admin = node.connect(), node.connect()
+    node.ask(admin, "ACL SETUSER bob on nopass ~* &* +@all")
+    node.ask(bob, "AUTH bob x")
+    undeclared = [b"EVAL", b"return redis.call('INCR', 'k')", b"0"]
+    for expected in (b":1\r\n", b":2\r\n"):
+        bob.send([undeclared])
+        finish(node)
+        assert bob.taken() == expected
+    node.ask(admin, change)
+    bob.send([undeclared])
+    finish(node)
+    assert b"permissions" in bob.taken()
+    assert node.ask(admin, "GET k") == b"$1\r\n2\r\n"
+
+
+def test_session_kept_for_next_scripts_takes_database_and_user_of_its_next_client(new_node):
+    node = new_node()
+    first, second, ann = node.connect(), node.connect(), node.connect()
+    node.ask(second, "SELECT 1")
+    node.ask(ann, "AUTH ann x")
+    replies = []
+    for client in (first, second, first, ann, first):
+        client.send([[b"EVAL", b"return redis.call('INCR', 'private')", b"0"]])
+        finish(node)
+        replies.append(client.taken()[:2])
+    assert replies == [b":1", b":1", b":2", b"-E", b":3"]

@@ -116,6 +116,20 @@ def test_commandstats_count_commands_called_by_script_once():
     assert (node.machine.context.hits, node.machine.context.misses) == (2, 1)
 
 
+def test_commands_called_by_script_are_counted_by_every_reader_and_forgotten_by_reset():
+    node = FakeNode()
+    incr = node.machine.table.named(b"incr")
+    together(node, UP)
+    assert node.stats.commands_processed == 2
+    write_ns = node.machine.write_ns
+    together(node, UP)
+    assert node.stats.commands[incr].calls == 2
+    assert node.machine.write_ns > write_ns
+    together(node, UP)
+    node.stats.reset()
+    assert (node.stats.commands_processed, node.stats.commands) == (0, {})
+
+
 @pytest.mark.parametrize(("options", "is_tracked"), [([], True), ([b"OPTIN"], False)])
 def test_client_tracking_includes_undeclared_key_read_by_script(options, is_tracked):
     node = FakeNode()
