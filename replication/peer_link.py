@@ -32,7 +32,7 @@ from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentit
 from replication.peer_pump import Pump, pump_of
 from replication.peer_secret import Proof
 from replication.send_queue import SendQueue
-from replication.wire import StateDigest
+from replication.wire import StateDigest, encode_short
 
 EXCHANGE: Final = "/redan.raft.v1.RaftService/Exchange"
 HELD_MESSAGES_MAX: Final = 16
@@ -129,7 +129,13 @@ class PeerLink:
     # -- in the hot path -----------------------------------------------------------------------------------------------
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queue messages; those that do not fit are dropped."""
+        """Send or queue messages; those that do not fit are dropped."""
+        pump = self._pump
+        if pump is not None and (request := encode_short(messages, self._options.piece_bytes)) and pump.offer(request):
+            self._queue.messages_sent += len(messages)
+            self._bytes_sent += len(request)
+            self._requests_sent += 1
+            return
         self._queue.add(messages)
         if self._pump is not None:
             self._pump.flush()

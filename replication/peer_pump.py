@@ -40,6 +40,9 @@ class Pump(Protocol):
     def flush(self) -> None:
         """Send what ``next_message`` has, as far as there is room."""
 
+    def offer(self, message: bytes, /) -> bool:
+        """Send a message now, if nothing else waits or is being sent; return whether that was so."""
+
     def finish(self) -> None:
         """On a client, end the requests once ``next_message`` has no more."""
 
@@ -129,6 +132,15 @@ class _CompiledPump:
         except Exception as error:
             _end_with(ended, error)
 
+    def offer(self, message: bytes, /) -> bool:
+        if self._has_output or self._is_finishing or self._stream.is_sending or self._ended.done():
+            return False
+        try:
+            self._stream.write(message)
+        except Exception as error:
+            _end_with(self._ended, error)
+        return True
+
     def finish(self) -> None:
         self._is_finishing = True
         self.flush()
@@ -207,6 +219,9 @@ class _TaskPump:
 
     def flush(self) -> None:
         self._has_output.set()
+
+    def offer(self, _message: bytes, /) -> bool:
+        return False
 
     def finish(self) -> None:
         self._is_finishing = True

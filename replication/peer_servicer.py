@@ -248,11 +248,15 @@ class PeerServicer:
         """Deliver one request of an Exchange stream. Raise WireError. Hot path."""
         self.bytes_received += len(raw)
         messages, digest = reader.read(raw)
-        if messages:
-            self.messages_received += len(messages)
-            self._guarded(attached.listener.receive, sender, incarnation, messages)
-        if digest is not None:
-            self._guarded(attached.on_digest, sender, digest)
+        try:
+            if messages:
+                self.messages_received += len(messages)
+                attached.listener.receive(sender, incarnation, messages)
+            if digest is not None:
+                attached.on_digest(sender, digest)
+        except Exception as error:
+            self._on_defect(error)
+            raise
 
     def _guarded(self, call: Callable[..., None], *args: object) -> None:
         try:

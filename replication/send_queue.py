@@ -28,6 +28,7 @@ from replication.wire import (
     WireError,
     decode_piece,
     decode_request,
+    decode_usual,
     encode_piece,
     encode_request,
     is_piece,
@@ -177,6 +178,8 @@ class RequestReader:
 
     def read(self, raw: bytes) -> Batch:
         """Return what a request delivers. Raise WireError. Hot path."""
+        if not self._pieces.tell() and (messages := decode_usual(raw)):
+            return Batch(messages, None)
         if is_piece(raw):
             return self._add(decode_piece(raw))
         batch = decode_request(raw)

@@ -97,6 +97,14 @@ def size_bytes(message: Message) -> int:
 # -- encoding ----------------------------------------------------------------------------------------------------------
 
 
+encode_short: Final[Callable[[Sequence[Message], int], bytes | None]] = (
+    _compiled.encode if _compiled else lambda _messages, _bytes_max: None
+)
+"""Returns what ``encode_request`` does for a usual request up to a size, and None for any other."""
+decode_usual: Final[Callable[[bytes], list[Message] | None]] = _compiled.decode if _compiled else lambda _raw: None
+"""Returns the messages of a usual request, which has no digest and is no piece, and None for any other."""
+
+
 def encode_request(messages: Sequence[Message], digest: StateDigest | None = None) -> bytes:
     """Return the bytes of a request. Raise TypeError for InstallSnapshot, which has a stream of its own."""
     encoded = _compiled.encode(messages) if _compiled is not None and digest is None else None

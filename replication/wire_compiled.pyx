@@ -129,15 +129,20 @@ cdef bytes joined(list payloads, uint8_t* rest, size_t rest_bytes):
     return request
 
 
-def encode(messages):
-    """Return the bytes of a request without a digest; None if one of the messages is of another kind."""
-    cdef size_t items = 0
+def encode(messages, size_t bytes_max=<size_t>-1):
+    """Return the bytes of a request without a digest; None if it may be too long, or has a message of another kind."""
+    cdef size_t items = 0, payload_bytes = 0
     cdef uint8_t tag
     for message in messages:
         tag = tag_of(message)
         if not tag:
             return None
-        items += 1 + (len((<tuple>message)[4]) if tag == APPEND else 0)
+        items += 1
+        for entry in (<tuple>message)[4] if tag == APPEND else ():
+            items += 1
+            payload_bytes += len((<tuple>entry)[4])
+    if payload_bytes + items * ITEM_BYTES_MAX > bytes_max:
+        return None
     cdef list payloads = []
     cdef uint8_t* start = <uint8_t*>PyMem_Malloc(items * ITEM_BYTES_MAX)
     cdef uint8_t* at = start

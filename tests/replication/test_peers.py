@@ -7,6 +7,7 @@ import os
 import socket
 import sys
 from pathlib import Path
+from random import Random
 from typing import Any, cast
 
 import grpc
@@ -111,6 +112,21 @@ async def test_large_peer_send_queue_is_split_into_requests_of_limited_size(tmp_
         n1.peers.send("n2", [append(100_000, index=100 + place) for place in range(20)] + [append(1_000_000)])
         await until(lambda: len(n2.listener.received) == 21)
         assert n2.listener.batches == [2] * 10 + [1]
+
+
+async def test_short_append_never_overtakes_one_that_is_queued_or_sent_in_pieces(tmp_path: Path) -> None:
+    random = Random(1)
+    async with PeerNode("n1", tmp_path / "1") as n1, PeerNode("n2", tmp_path / "2") as n2:
+        n1.knows(n2)
+        await n1.has_opened(n2)
+        sizes = [random.choice([1, 1, 1, QUICK.piece_bytes - 100, QUICK.piece_bytes, 1_000_000]) for _ in range(150)]
+        for index, size in enumerate(sizes, 1):
+            n1.peers.send("n2", [append(size, index)])
+            for _ in range(random.choice([0, 1, 10])):
+                await asyncio.sleep(0)
+        await until(lambda: len(n2.listener.received) == len(sizes))
+        assert [message.entries[0].index for _, _, message in n2.listener.received] == [*range(1, len(sizes) + 1)]
+        assert n1.peers.links["n2"].counts.messages_sent == len(sizes)
 
 
 async def test_entry_far_above_default_grpc_size_limit_reaches_peer(tmp_path: Path) -> None:

@@ -56,6 +56,15 @@ def test_c_extension_encodes_and_decodes_random_raft_messages_same_as_protobuf()
         assert repr(compiled.decode(raw)) == repr(messages)
 
 
+def test_c_extension_encodes_no_request_beyond_the_given_size():
+    random = Random(3)
+    for _ in range(1000):
+        messages = [message(random) for _ in range(random.randint(1, 4))]
+        raw = compiled.encode(messages)
+        assert compiled.encode(messages, len(raw) - 1) is None
+        assert compiled.encode(messages, 100_000) == raw
+
+
 def test_c_extension_encodes_long_append_with_maximum_numbers_same_as_protobuf():
     most = NUMBER_MAX
     entries = [Entry(most, most - left, EntryKind.COMMANDS, most, b"x" * 200) for left in range(999, -1, -1)]
