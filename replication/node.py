@@ -655,7 +655,8 @@ class Node:
 
     def _perform(self, ready: Ready) -> None:
         """Persist, send, fetch: in this order."""
-        hard_state, entries, messages, messages_after, fetches, snapshot, _, _ = ready
+        hard_state, entries, snapshot = ready.hard_state, ready.entries, ready.snapshot
+        messages, messages_after = ready.messages, ready.messages_after
         if entries or hard_state is not None or snapshot is not None:
             self._crash_point("persisting")
             raft = self.raft
@@ -688,7 +689,7 @@ class Node:
             self._outbox.send(messages)
         if snapshot is not None:
             self._restore(snapshot)
-        for fetch in fetches:
+        for fetch in ready.fetches:
             self.reader.read(
                 fetch.from_index, fetch.to_index, FETCH_BYTES_MAX, partial(self._fetched, self.raft.term, fetch)
             )

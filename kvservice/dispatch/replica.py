@@ -178,10 +178,9 @@ class Replica:
 
     def _has_waiting_clients(self, peer: str) -> bool:
         """Return whether a peer has subscribers or blocked clients, which any entry may be for. Hot path."""
-        prefix = peer.encode() + SEPARATOR
         for table in self._tables_of_waiting:
-            for life, waiting in table.lives.items():
-                if waiting and life.startswith(prefix):
+            for life in table.lives:
+                if table.lives[life] and life.startswith(peer.encode() + SEPARATOR):
                     return True
         return False
 

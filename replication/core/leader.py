@@ -84,6 +84,7 @@ def add_progress(raft: RaftState, *, is_active: bool) -> None:
         known.is_learner = configuration.is_learner(peer)
         progress[peer] = known
     raft.progress = progress
+    raft.reads.peers = None
     raft.lost_peers = {peer: index for peer, index in raft.lost_peers.items() if peer in progress}
     if raft.transferee is not None and not configuration.is_voter(raft.transferee):
         raft.transferee = None
@@ -240,8 +241,9 @@ def answered_round(raft: RaftState, progress: Progress, read_round: int) -> None
 
 def confirm_reads(raft: RaftState) -> None:
     """Release the reads whose round a majority has answered."""
-    rounds = {peer: progress.read_round for peer, progress in raft.progress.items()}
-    rounds[raft.name] = raft.reads.round
+    rounds = {raft.name: raft.reads.round}
+    for peer, progress in raft.progress.items():
+        rounds[peer] = progress.read_round
     answered = committed_index(raft.configuration.voters, rounds, raft.configuration.outgoing)
     raft.reads_ready += raft.reads.confirm(answered)
 
@@ -266,8 +268,9 @@ def maybe_commit(raft: RaftState) -> None:
     if raft.is_sole_voter:
         index = log.durable
     else:
-        match = {peer: progress.match for peer, progress in raft.progress.items()}
-        match[raft.name] = log.durable
+        match = {raft.name: log.durable}
+        for peer, progress in raft.progress.items():
+            match[peer] = progress.match
         index = committed_index(raft.configuration.voters, match, raft.configuration.outgoing)
     if index > log.committed and index >= raft.term_start_index:
         log.commit(index)

@@ -12,6 +12,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from msgspec import Struct
+
 if TYPE_CHECKING:
     from replication.core.membership import Configuration
 
@@ -189,7 +191,7 @@ class ReadReady(NamedTuple):
     index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
 
 
-class Ready(NamedTuple):
+class Ready(Struct, frozen=True):
     """Work for the driver, in this order.
 
     1. ``snapshot``: restore it, before the entries;

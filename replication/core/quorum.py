@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Mapping
 from enum import Enum
+from itertools import repeat
+
+_ZEROS = repeat(0)
 
 
 class VoteResult(Enum):
@@ -21,19 +24,19 @@ class VoteResult(Enum):
     """Some majority cannot be reached any more, whatever the missing voters say."""
 
 
-def committed_index(voters: Iterable[str], match: Mapping[str, int], outgoing: Iterable[str] = ()) -> int:
+def committed_index(voters: Iterable[str], match: Mapping[str, int], outgoing: Collection[str] = ()) -> int:
     """Return the highest index that a quorum holds durably. A voter missing from ``match`` counts as 0."""
-    index = _index_of_majority(voters, match)
-    members = tuple(outgoing)
-    return min(index, _index_of_majority(members, match)) if members else index
+    indexes = sorted(map(match.get, voters, _ZEROS))
+    index = indexes[(len(indexes) - 1) // 2] if indexes else 0
+    return min(index, committed_index(outgoing, match)) if outgoing else index
 
 
-def is_granted(voters: Iterable[str], granted: Container[str], outgoing: Iterable[str] = ()) -> bool:
+def is_granted(voters: Collection[str], granted: Container[str], outgoing: Collection[str] = ()) -> bool:
     """Return whether ``granted`` contains a majority of ``voters``, and of ``outgoing`` if there are any."""
-    if not _has_majority(tuple(voters), granted):
-        return False
-    members = tuple(outgoing)
-    return not members or _has_majority(members, granted)
+    lead = 0
+    for voter in voters:
+        lead += 1 if voter in granted else -1
+    return lead > 0 and (not outgoing or is_granted(outgoing, granted))
 
 
 def vote_result(voters: Iterable[str], votes: Mapping[str, bool], outgoing: Iterable[str] = ()) -> VoteResult:
@@ -44,15 +47,6 @@ def vote_result(voters: Iterable[str], votes: Mapping[str, bool], outgoing: Iter
     if VoteResult.LOST in results:
         return VoteResult.LOST
     return VoteResult.PENDING if VoteResult.PENDING in results else VoteResult.WON
-
-
-def _index_of_majority(voters: Iterable[str], match: Mapping[str, int]) -> int:
-    indexes = sorted([match.get(voter, 0) for voter in voters], reverse=True)
-    return indexes[len(indexes) // 2] if indexes else 0
-
-
-def _has_majority(voters: Collection[str], granted: Container[str]) -> bool:
-    return sum([voter in granted for voter in voters]) > len(voters) // 2
 
 
 def _result_of_majority(voters: Collection[str], votes: Mapping[str, bool]) -> VoteResult:

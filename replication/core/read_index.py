@@ -35,6 +35,7 @@ class ReadRounds:
         "is_repeated",
         "joined",
         "lease_tick",
+        "peers",
         "round",
         "waiting",
     )
@@ -54,6 +55,8 @@ class ReadRounds:
         """The last round for which heartbeats were sent."""
         self.is_repeated = False
         """Whether a round timed out, which suggests that one of the peers asked is down."""
+        self.peers: list[str] | None = None
+        """The peers that are asked for a round without appends. They are chosen anew after each tick."""
         self.lease_tick = -1
         """The tick at which the newest confirmed lease round began; -1 if there is none."""
         self._timed: deque[tuple[int, int]] = deque(maxlen=TIMED_ROUNDS_MAX)
@@ -92,7 +95,8 @@ class ReadRounds:
         ready: list[ReadReady] = []
         while self.joined and self.joined[0][0] <= answered:
             _, index, contexts = self.joined.popleft()
-            ready += [ReadReady(context, index) for context in contexts]
+            for context in contexts:
+                ready += (ReadReady(context, index),)
         return ready
 
     def tick(self) -> None:
@@ -101,6 +105,7 @@ class ReadRounds:
             self.asked = self.dedicated = self.confirmed
             self.is_repeated = True
         self._last_ticked = self.round
+        self.peers = None
 
     def drop(self) -> list[int]:
         """Remove and return the unconfirmed reads, when the leader steps down."""

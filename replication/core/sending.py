@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from replication.core.state import RaftState
 
 PROBE = ProgressState.PROBE
+SNAPSHOT = ProgressState.SNAPSHOT
 NO_ENTRIES: list[Entry] = []
 """Shared by all empty appends, which is safe because lists in messages are never modified."""
 
@@ -58,7 +59,11 @@ def ask_for_round(raft: RaftState, reached: set[str]) -> None:
         reads.asked = reads.round
     elif reads.is_heartbeat_due:
         reads.asked = reads.dedicated = reads.round
-        for peer in peers_to_ask(raft, reached):
+        if reached or reads.is_repeated:
+            peers = peers_to_ask(raft, reached)
+        else:
+            peers = reads.peers = reads.peers or peers_to_ask(raft, reached)
+        for peer in peers:
             send_heartbeat(raft, peer, raft.progress[peer])
 
 
@@ -104,7 +109,8 @@ def send_heartbeat(raft: RaftState, peer: str, progress: Progress) -> None:
     """
     committed = raft.log.committed
     commit_index = min(progress.match, committed)
-    progress.commit_sent = max(progress.commit_sent, commit_index)
+    if commit_index > progress.commit_sent:
+        progress.commit_sent = commit_index
     raft.send(peer, Heartbeat(raft.term, commit_index, raft.reads.round, committed))
 
 
@@ -120,7 +126,7 @@ def send_appends(raft: RaftState, coalesce_bytes: int) -> set[str]:
         # A peer in PROBE gets an append even if there are no new entries, to find its match index.
         if progress.is_awaited or (progress.next > last_index and progress.state is not PROBE):
             continue
-        if progress.is_paused or progress.is_fetching or peer in raft.lost_peers:
+        if progress.state is SNAPSHOT or progress.is_fetching or peer in raft.lost_peers:
             continue
         if progress.inflight_messages and log.is_small(progress.next, coalesce_bytes):
             continue

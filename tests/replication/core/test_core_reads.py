@@ -115,6 +115,28 @@ def test_read_index_round_is_sent_to_peers_that_replied_most_recently() -> None:
     assert asked(raft) == {"n3": 4, "n5": 4}
 
 
+def test_peers_for_read_index_rounds_are_chosen_anew_after_tick() -> None:
+    raft = established(node())
+    raft.read_index(1)
+    assert asked(raft) == {"n2": 1}
+    raft.step("n2", HeartbeatReply(1, 1))
+    raft.progress["n2"].read_round, raft.progress["n3"].read_round = 0, 1
+    raft.reads.tick()
+    raft.read_index(2)
+    assert asked(raft) == {"n3": 2}
+
+
+def test_read_index_round_does_not_go_to_peer_that_was_just_removed() -> None:
+    raft = established(node())
+    raft.read_index(1)
+    assert asked(raft) == {"n2": 1}
+    raft.step("n2", HeartbeatReply(1, 1))
+    raft.use_configuration(Configuration(("n1", "n3")))
+    turn(raft)
+    raft.read_index(2)
+    assert asked(raft) == {"n3": 2}
+
+
 def test_read_index_needs_both_majorities_of_joint_configuration() -> None:
     raft = established(node(size=5))
     raft.use_configuration(Configuration(("n1", "n2", "n3"), outgoing=("n1", "n4", "n5")))
