@@ -333,11 +333,23 @@ def test_only_command_modules_parse_numeric_and_option_arguments() -> None:
     }
 
 
+def test_attribute_that_compiled_code_reads_by_offset_has_its_name_in_capitals() -> None:
+    """Rules that search the source for an attribute can then find ``NAME.of`` too."""
+    declared = [
+        found
+        for path in (ROOT / "kvservice").rglob("*.p[xy][xi]")
+        for found in re.findall(r'(\w+) = Field\([\w.]+, "(\w+)"\)', path.read_text())
+    ]
+    assert ("EXPIRES", "expires") in declared
+    assert [name for name, attribute in declared if name != attribute.lstrip("_").upper()] == []
+
+
 def test_code_that_reads_stored_expiry_times_does_not_use_the_wall_clock() -> None:
     """``Clock.is_expired`` decides for reads. Comparing with ``stamp_ms``, the time of the log, is always safe."""
     folders = set(LAYERS) - {"simulation", "errors"}
-    stored = r"\.expires\b|\bexpiry_times\(|\blook_up_expiry\(|\.deadlines\b|\.peek\(\w+, "
-    assert files_matching(stored, *folders) & files_matching(r"now_ms|wall_clock|\btime(_ns)?\(\)", *folders) == {
+    stored = r"\.expires\b|\bEXPIRES\.of|\bexpiry_times\(|\blook_up_expiry\(|\.deadlines\b|\.peek\(\w+, "
+    clock = r"now_ms|NOW_MS|wall_clock|\btime(_ns)?\(\)"
+    assert files_matching(stored, *folders) & files_matching(clock, *folders) == {
         # The rule, and its forms for hash fields and in C:
         "keyspace/database.py",
         "keyspace/database_compiled.pyx",

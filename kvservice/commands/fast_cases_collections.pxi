@@ -28,7 +28,7 @@ cdef object _put_fields(object ctx, object db, object fields, object args):
 
 def _hset(bint counts_added, fallback):
     def run(ctx, args):
-        db = ctx.db
+        db = DB.of(ctx)
         fields = _open(db, args[1], Hash) if len(args) <= ARGUMENTS_MAX and len(args) % 2 == 0 else None
         if fields is None:
             return fallback(ctx, args)
@@ -41,7 +41,7 @@ def _hset(bint counts_added, fallback):
 def _hincrby(fallback):
     def run(ctx, args):
         cdef long long amount, before = 0, total
-        db = ctx.db
+        db = DB.of(ctx)
         fields = _open(db, args[1], Hash) if _is_integer(args[3], &amount) else None
         if fields is None:
             return fallback(ctx, args)
@@ -59,7 +59,7 @@ def _hmget(fallback):
     def run(ctx, args):
         cdef Found found
         cdef Py_ssize_t at, earlier, count = len(args)
-        if count - 2 > NAMED_FIELDS_MAX or not _is_missing_or(ctx.db, args[1], Hash, &found):
+        if count - 2 > NAMED_FIELDS_MAX or not _is_missing_or(DB.of(ctx), args[1], Hash, &found):
             return fallback(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
@@ -68,7 +68,7 @@ def _hmget(fallback):
             for earlier in range(2, at):
                 if <bytes>args[at] == <bytes>args[earlier]:
                     return fallback(ctx, args)
-        ctx.hits += 1
+        HITS.add(ctx, 1)
         return (<object>found.value).get_all(args, 2)
 
     return run
@@ -77,7 +77,7 @@ def _hmget(fallback):
 def _hgetall(fallback):
     def run(ctx, args):
         cdef Found found
-        if not _is_missing_or(ctx.db, args[1], Hash, &found):
+        if not _is_missing_or(DB.of(ctx), args[1], Hash, &found):
             return fallback(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
@@ -85,7 +85,7 @@ def _hgetall(fallback):
         fields = <object>found.value
         if len(fields) >= READ_MAX:
             return fallback(ctx, args)
-        ctx.hits += 1
+        HITS.add(ctx, 1)
         return dict(fields.items())
 
     return run
@@ -99,7 +99,7 @@ cdef int _close_shrunk(object ctx, bytes key, object items, Py_ssize_t length_be
     cdef Py_ssize_t length = len(items)
     if length <= SMALL_LIST_MAX and <int>items.encoding == LARGE_LIST:
         after_shrinking(ctx, items)
-    return _close(ctx.db, key, items, length_before, cost, length_before - length)
+    return _close(DB.of(ctx), key, items, length_before, cost, length_before - length)
 
 
 cdef int _push_all(object ctx, bytes key, object items, object texts, bint left, Py_ssize_t changes) except -1:
@@ -113,7 +113,7 @@ cdef int _push_all(object ctx, bytes key, object items, object texts, bint left,
         if length_before + len(texts) > count_max or <Py_ssize_t>items.listpack_bytes() + added_bytes > bytes_max:
             items.encoding = LARGE_LIST
     items.push(texts, 0, left)
-    return _close(ctx.db, key, items, length_before, cost, changes)
+    return _close(DB.of(ctx), key, items, length_before, cost, changes)
 
 
 cdef object _pop_one(object ctx, bytes key, object items, bint left):
@@ -126,7 +126,7 @@ cdef object _pop_one(object ctx, bytes key, object items, bint left):
 
 def _push(bint left, fallback):
     def run(ctx, args):
-        items = _open(ctx.db, args[1], List) if len(args) <= ARGUMENTS_MAX else None
+        items = _open(DB.of(ctx), args[1], List) if len(args) <= ARGUMENTS_MAX else None
         if items is None:
             return fallback(ctx, args)
         _push_all(ctx, args[1], items, args[2:], left, len(args) - 2)
@@ -137,7 +137,7 @@ def _push(bint left, fallback):
 
 def _pop(bint left, fallback):
     def run(ctx, args):
-        items = _open(ctx.db, args[1], List) if len(args) == 2 else None
+        items = _open(DB.of(ctx), args[1], List) if len(args) == 2 else None
         if items is None:
             return fallback(ctx, args)
         return _pop_one(ctx, args[1], items, left) if len(items) else None
@@ -147,7 +147,7 @@ def _pop(bint left, fallback):
 
 def _rpoplpush(fallback):
     def run(ctx, args):
-        db = ctx.db
+        db = DB.of(ctx)
         source = _open(db, args[1], List) if args[1] != args[2] else None
         if source is not None and not len(source):
             return None
@@ -166,7 +166,7 @@ def _lrem(fallback):
     def run(ctx, args):
         cdef long long count
         is_usual = _is_integer(args[2], &count) and -ARGUMENTS_MAX <= count <= ARGUMENTS_MAX
-        items = _open(ctx.db, args[1], List) if is_usual else None
+        items = _open(DB.of(ctx), args[1], List) if is_usual else None
         if items is None:
             return fallback(ctx, args)
         cdef Py_ssize_t length = len(items)
@@ -189,7 +189,7 @@ def _lrem(fallback):
 
 def _sadd(fallback):
     def run(ctx, args):
-        db = ctx.db
+        db = DB.of(ctx)
         members = changeable(db, args[1], Set) if len(args) <= ARGUMENTS_MAX else None
         if members is None:
             return fallback(ctx, args)
@@ -210,7 +210,7 @@ def _sadd(fallback):
 
 def _spop(fallback):
     def run(ctx, args):
-        db = ctx.db
+        db = DB.of(ctx)
         members = changeable(db, args[1], Set) if len(args) == 2 else None
         if members is None or len(members) < 2:
             return fallback(ctx, args)
@@ -227,7 +227,7 @@ def _spop(fallback):
 def _remove_members(wanted, fallback):
     def run(ctx, args):
         """SREM, or ZREM."""
-        db = ctx.db
+        db = DB.of(ctx)
         members = _open(db, args[1], wanted) if len(args) <= ARGUMENTS_MAX else None
         if members is None:
             return fallback(ctx, args)
@@ -250,7 +250,8 @@ def _xtrim(fallback):
         cdef long long length_max
         if len(args) != 5 or not _is_word(args[2], b"maxlen") or args[3] != b"~":
             return fallback(ctx, args)
-        stream = changeable(ctx.db, args[1], Stream) if _is_integer(args[4], &length_max) and length_max >= 0 else None
+        is_valid = _is_integer(args[4], &length_max) and length_max >= 0
+        stream = changeable(DB.of(ctx), args[1], Stream) if is_valid else None
         if stream is not None:
             entries = stream.entries
             excess = entries.n - length_max

@@ -26,6 +26,7 @@ from kvservice.commands.base.sliced_reads import LONG_FROM
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE
 from kvservice.protocol.reply import OK, PairsReply
+from kvservice.state_machine.context import Context
 from kvservice.structures import Hash, List, Set, SortedSet, Stream
 from kvservice.commands.hashes import hashes
 from kvservice.commands.sets import encodings as set_forms
@@ -33,6 +34,13 @@ from kvservice.commands.sets.sets import POPPED
 from kvservice.commands.sorted_sets import encodings as sorted_set_forms
 from kvservice.commands.sorted_sets.members import WORDS
 from kvservice.commands.sorted_sets.scores import bound_of, score_of
+
+include "../keyspace/fields.pxi"
+
+cdef Field ON_MISS = Field(Context, "on_miss")
+cdef Field MISSES = Field(Context, "misses")
+cdef Field DB = Field(Context, "db")
+cdef Field HITS = Field(Context, "hits")
 
 cdef extern from *:
     bint add_overflows "__builtin_add_overflow"(long long left, long long right, long long* total) noexcept nogil
@@ -83,8 +91,8 @@ cdef inline bint _may_change(object db, bytes key, Found* found) except -1:
 
 cdef int _missed(object ctx, object key) except -1:
     """Mirror ``Context.missed``."""
-    if ctx.on_miss is None:
-        ctx.misses += 1
+    if ON_MISS.of(ctx) is None:
+        MISSES.add(ctx, 1)
     else:
         ctx.missed(key)
     return 0
@@ -96,7 +104,7 @@ cdef int _missed(object ctx, object key) except -1:
 cdef object _set_for(object ctx, bytes key, bytes text, long long lifetime_ms, bint is_only_new, object fallback, args):
     cdef Found found
     cdef long long number
-    db = ctx.db
+    db = DB.of(ctx)
     if not _may_change(db, key, &found):
         return fallback(ctx, args)
     if is_only_new and found.value != NULL:
@@ -140,7 +148,7 @@ def _expire(long long unit_ms, fallback):
     def run(ctx, args):
         cdef Found found
         cdef long long lifetime
-        db = ctx.db
+        db = DB.of(ctx)
         if len(args) != 3 or not _is_lifetime(args[2], &lifetime) or not _may_change(db, args[1], &found):
             return fallback(ctx, args)
         if found.value == NULL:
@@ -158,7 +166,7 @@ def _increment(int sign, fallback):
     def run(ctx, args):
         cdef Found found
         cdef long long amount = 1, before = 0, total
-        db = ctx.db
+        db = DB.of(ctx)
         # The lowest integer cannot be negated.
         if len(args) == 3 and (not _is_integer(args[2], &amount) or add_overflows(amount, -1, &total)):
             return fallback(ctx, args)
@@ -183,7 +191,7 @@ def _increment(int sign, fallback):
 def _get(fallback):
     def run(ctx, args):
         cdef Found found
-        if not _is_missing_or(ctx.db, args[1], bytes, &found):
+        if not _is_missing_or(DB.of(ctx), args[1], bytes, &found):
             return fallback(ctx, args)
         return _read(ctx, args[1], &found)
 
@@ -195,7 +203,7 @@ def _delete(fallback):
         cdef Found found
         cdef list stored = []
         cdef Py_ssize_t at, count = len(args), removed = 0
-        db = ctx.db
+        db = DB.of(ctx)
         if count - 1 > DELETED_MAX:
             return fallback(ctx, args)
         for at in range(1, count):
@@ -233,12 +241,12 @@ cdef int _delete_one(object db, bytes key) except -1:
 def _exists(fallback):
     def run(ctx, args):
         cdef Found found
-        if len(args) != 2 or not find(ctx.db, args[1], &found):
+        if len(args) != 2 or not find(DB.of(ctx), args[1], &found):
             return fallback(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
             return 0
-        ctx.hits += 1
+        HITS.add(ctx, 1)
         return 1
 
     return run
@@ -257,14 +265,14 @@ cdef object _read(object ctx, object key, const Found* found):
     if found.value == NULL:
         _missed(ctx, key)
         return None
-    ctx.hits += 1
+    HITS.add(ctx, 1)
     return <object>found.value
 
 
 def _length(wanted, fallback):
     def run(ctx, args):
         cdef Found found
-        if not _is_missing_or(ctx.db, args[1], wanted, &found):
+        if not _is_missing_or(DB.of(ctx), args[1], wanted, &found):
             return fallback(ctx, args)
         collection = _read(ctx, args[1], &found)
         return 0 if collection is None else len(collection)
@@ -276,7 +284,7 @@ def _element(wanted, bint is_test, fallback):
     def run(ctx, args):
         """HGET or ZSCORE; with ``is_test``, HEXISTS."""
         cdef Found found
-        if not _is_missing_or(ctx.db, args[1], wanted, &found):
+        if not _is_missing_or(DB.of(ctx), args[1], wanted, &found):
             return fallback(ctx, args)
         collection = _read(ctx, args[1], &found)
         element = None if collection is None else collection.get(args[2])

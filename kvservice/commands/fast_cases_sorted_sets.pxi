@@ -23,7 +23,7 @@ cdef int _put_score(object ctx, bytes key, object members, bytes member, double 
         elif score == 0:
             score = 0  # A listpack has no -0.
     members.put(member, score)
-    return _close(ctx.db, key, members, length, cost, 1)
+    return _close(DB.of(ctx), key, members, length, cost, 1)
 
 
 def _zadd(fallback):
@@ -31,7 +31,7 @@ def _zadd(fallback):
         cdef long long whole
         if len(args) != 4 or (not _is_integer(args[2], &whole) and args[2].upper() in WORDS):
             return fallback(ctx, args)
-        members = _open(ctx.db, args[1], SortedSet)
+        members = _open(DB.of(ctx), args[1], SortedSet)
         if members is None:
             return fallback(ctx, args)
         score = _score(args[2])
@@ -46,7 +46,7 @@ def _zadd(fallback):
 
 def _zincrby(fallback):
     def run(ctx, args):
-        members = _open(ctx.db, args[1], SortedSet)
+        members = _open(DB.of(ctx), args[1], SortedSet)
         if members is None:
             return fallback(ctx, args)
         cdef double score = _score(args[2])
@@ -65,7 +65,7 @@ def _zincrby(fallback):
 
 def _zpop(bint highest, fallback):
     def run(ctx, args):
-        db = ctx.db
+        db = DB.of(ctx)
         members = _open(db, args[1], SortedSet) if len(args) == 2 else None
         if members is None:
             return fallback(ctx, args)
@@ -83,13 +83,13 @@ def _zpop(bint highest, fallback):
 def _zrank(bint from_highest, fallback):
     def run(ctx, args):
         cdef Found found
-        if len(args) != 3 or not _is_missing_or(ctx.db, args[1], SortedSet, &found):
+        if len(args) != 3 or not _is_missing_or(DB.of(ctx), args[1], SortedSet, &found):
             return fallback(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
             return None
         members = <object>found.value
-        ctx.hits += 1
+        HITS.add(ctx, 1)
         score = members.get(args[2])
         if score is None:
             return None
@@ -168,7 +168,7 @@ def _zrange(bint by_score, bint from_highest, fallback):
                 return fallback(ctx, args)
         if not _is_bound(args[2], by_score, &low) or not _is_bound(args[3], by_score, &high):
             return fallback(ctx, args)
-        if not _is_missing_or(ctx.db, args[1], SortedSet, &found):
+        if not _is_missing_or(DB.of(ctx), args[1], SortedSet, &found):
             return fallback(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
@@ -179,7 +179,7 @@ def _zrange(bint by_score, bint from_highest, fallback):
         size = max(size - offset, 0) if limit < 0 else min(max(size - offset, 0), limit)
         if size >= READ_MAX:
             return fallback(ctx, args)
-        ctx.hits += 1
+        HITS.add(ctx, 1)
         cdef list found_members = []
         if size:
             first = len(members) - ranks.end if from_highest else ranks.begin + offset
@@ -201,7 +201,7 @@ def _zrange(bint by_score, bint from_highest, fallback):
 def _zremrange(bint by_score, fallback):
     def run(ctx, args):
         cdef Bound low, high
-        db = ctx.db
+        db = DB.of(ctx)
         is_valid = _is_bound(args[2], by_score, &low) and _is_bound(args[3], by_score, &high)
         members = _open(db, args[1], SortedSet) if is_valid else None
         if members is None:

@@ -15,6 +15,23 @@ from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, 
 cdef extern from "Python.h":
     void PyObject_GC_UnTrack(void* container)
 
+include "fields.pxi"
+
+cdef Field VALUES = Field(Database, "values")
+cdef Field EXPIRES = Field(Database, "expires")
+cdef Field CLOCK = Field(Database, "clock")
+cdef Field NOW_MS = Field(database.Clock, "now_ms")
+cdef Field SAVER = Field(Database, "saver")
+cdef Field WATCHES = Field(Database, "watches")
+cdef Field NOTIFICATIONS = Field(Database, "notifications")
+cdef Field ORDER = Field(Database, "order")
+cdef Field EXPIRY = Field(Database, "expiry")
+cdef Field CHANGES = Field(Database, "changes")
+cdef Field KEY_COUNT = Field(Database, "key_count")
+cdef Field EXPIRY_COUNT = Field(Database, "expiry_count")
+cdef Field BYTES_USED = Field(Database, "bytes_used")
+cdef Field BLOCKED_CLIENTS = Field(Database, "blocked_clients")
+
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
 cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
 cdef Py_ssize_t LARGE_BYTES = database.LARGE_BYTES
@@ -120,11 +137,11 @@ cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept:
 
 cdef bint find(object db, bytes key, Found* found) except -1:
     """Look a key up. Return False for a speculation and for a key that has expired: those need Python."""
-    if type(db) is not Database:
+    if type(db) is not VALUES.kind:
         return False
     cdef unsigned slot = slot_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-    look_up(<list>db.values, <list>db.expires, slot, key, found)
-    return not found.has_expiry or found.expiry_ms > <long long>db.clock.now_ms
+    look_up(<list>VALUES.of(db), <list>EXPIRES.of(db), slot, key, found)
+    return not found.has_expiry or found.expiry_ms > <long long>NOW_MS.of(CLOCK.of(db))
 
 
 cdef bint is_of_interest(object interest, bytes key) except -1:
@@ -145,20 +162,22 @@ cdef bint is_of_interest(object interest, bytes key) except -1:
 
 cdef bint is_unobserved(object db, bytes key) except -1:
     """Return whether a key can change without notifying a snapshot, a watcher or a subscriber."""
-    saver = db.saver
-    return saver is None or (saver is db.watches and db.notifications is None and not is_of_interest(saver.interest, key))
+    saver = SAVER.of(db)
+    if saver is None:
+        return True
+    return saver is WATCHES.of(db) and NOTIFICATIONS.of(db) is None and not is_of_interest(saver.interest, key)
 
 
 cdef Py_ssize_t unindexed_keys_max(object db) except -1:
     """Return the number of keys below which a slot is in no index; 0 while the sorted index covers all keys."""
-    return database.SMALL_SLOT_KEYS if db.order is None else 0
+    return database.SMALL_SLOT_KEYS if ORDER.of(db) is None else 0
 
 
 cdef PyObject* allocate_slot(object db, unsigned slot) except NULL:
     """Return the dict of an empty slot, after replacing the shared EMPTY_SLOT. This may replace ``db.values``."""
-    if db.values is NO_VALUES:
+    if VALUES.of(db) is NO_VALUES:
         db.values = NO_VALUES.copy()
-    cdef list values = db.values
+    cdef list values = VALUES.of(db)
     if values[slot] is EMPTY_SLOT:
         values[slot] = {}
         # Mirror structures/untracked.
@@ -168,9 +187,9 @@ cdef PyObject* allocate_slot(object db, unsigned slot) except NULL:
 
 cdef int set_expiry(object db, object saver, Pending* pending, Found* found, bytes key, long long expiry_ms) except -1:
     """Set the expiry time of a stored key, as ``Database.set_expiry`` does. ``found`` may predate its ``store``."""
-    cdef list expires = db.expires
+    cdef list expires = EXPIRES.of(db)
     cdef dict keys
-    if expires is NO_EXPIRY_TIMES or db.order is not None:
+    if expires is NO_EXPIRY_TIMES or ORDER.of(db) is not None:
         db.set_expiry(key, expiry_ms)
         pending.changes -= 1  # The Python method counts a change, and so does our caller.
         return 0
@@ -188,7 +207,7 @@ cdef int set_expiry(object db, object saver, Pending* pending, Found* found, byt
     if expiry_times.count > count:
         pending.expiry_times += 1
         pending.size_bytes += EXPIRY_BYTES
-    index = db.expiry
+    index = EXPIRY.of(db)
     if expiry_ms < <long long>index.bounds[found.slot]:
         index.add(found.slot, expiry_ms)
     return 0
@@ -203,7 +222,7 @@ cdef int remove_expiry(object db, object saver, Pending* pending, Found* found, 
     expiry_times.remove(key, &removed_ms)
     found.has_expiry, found.expiry_ms = False, 0
     if not expiry_times.count:
-        (<list>db.expires)[found.slot] = None
+        (<list>EXPIRES.of(db))[found.slot] = None
         found.expiry_times = <PyObject*>None
     pending.expiry_times -= 1
     pending.size_bytes -= EXPIRY_BYTES
@@ -213,24 +232,24 @@ cdef int remove_expiry(object db, object saver, Pending* pending, Found* found, 
 cdef int commit(object db, Pending* pending) except -1:
     """Add the pending counts to the counters of the database, and reset them."""
     if pending.changes:
-        db.changes += pending.changes
+        CHANGES.add(db, pending.changes)
     if pending.keys:
-        db.key_count += pending.keys
+        KEY_COUNT.add(db, pending.keys)
     if pending.expiry_times:
-        db.expiry_count += pending.expiry_times
+        EXPIRY_COUNT.add(db, pending.expiry_times)
     if pending.size_bytes:
-        db.bytes_used += pending.size_bytes
+        BYTES_USED.add(db, pending.size_bytes)
     pending[0] = nothing_pending()
     return 0
 
 
 cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1:
     """Finish the change of a stored, unobserved collection that is not empty, as ``Database.closed`` does."""
-    db.changes += changes
+    CHANGES.add(db, changes)
     if growth_bytes:
-        db.bytes_used += growth_bytes
-    if db.blocked_clients is not None:
-        db.blocked_clients.filled(db.index, key)
+        BYTES_USED.add(db, growth_bytes)
+    if BLOCKED_CLIENTS.of(db) is not None:
+        BLOCKED_CLIENTS.of(db).filled(db.index, key)
     return 0
 
 
@@ -264,7 +283,7 @@ cdef int replace_by_copy(object db, Found* found, bytes key) except -1:
     copy = value.copy()
     (<dict>found.keys)[key] = copy
     if growth_bytes := copy.cost - value.cost:
-        db.bytes_used += growth_bytes
+        BYTES_USED.add(db, growth_bytes)
     return 0
 
 
@@ -293,8 +312,8 @@ cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, obj
     elif found.expiry_ms != <long long>expiry_ms:
         # Both tables share the key's object already, so it need not be inserted again.
         (<ExpiryTimes>found.expiry_times).put(key, expiry_ms, False)
-        if expiry_ms < db.expiry.bounds[found.slot]:
-            db.expiry.add(found.slot, expiry_ms)
+        if expiry_ms < EXPIRY.of(db).bounds[found.slot]:
+            EXPIRY.of(db).add(found.slot, expiry_ms)
     return 0
 
 
@@ -305,7 +324,7 @@ def exchange_keys(db, dict images not None):
     cdef bytes key
     try:
         for key, (value, expiry_ms) in images.items():
-            look_up(<list>db.values, <list>db.expires, slot_at(key, len(key)), key, &found)
+            look_up(<list>VALUES.of(db), <list>EXPIRES.of(db), slot_at(key, len(key)), key, &found)
             if value is None and found.value == NULL:
                 continue
             images[key] = (

@@ -138,6 +138,12 @@ def _copy_of(table: StateTable) -> StateTable:
 class Draft:
     """Runs commands for one draft at a time: ``begin``, then commands inside ``open``, then ``finish``."""
 
+    __slots__ = (
+        "_answers", "_call", "_committed_time", "_deferred", "_digest", "_follows_watches", "_is_exact", "_keyless",
+        "_machine", "_missed", "_savers", "_selected", "_stamp_ms", "_tables", "_watcher", "context", "journal",
+        "misses", "size_bytes", "writes",
+    )  # fmt: skip
+
     def __init__(self, machine: Machine, context: Context) -> None:
         # context: a second one on the machine's clock and databases, without subscribers.
         self._machine = machine

@@ -63,6 +63,11 @@ class UnsavedKey(Exception):  # noqa: N818 - the name states the problem
 class Journal:
     """The uncommitted changes to the keys of one machine."""
 
+    __slots__ = (
+        "_blocked", "_changed", "_copied", "_corrections", "_covered", "_databases", "_flushed", "_images",
+        "_listeners", "_replaced", "_slots", "_stand_ins", "_steps", "_watcher", "interest", "saved_bytes",
+    )  # fmt: skip
+
     def __init__(self, databases: Sequence[Database]) -> None:
         self._databases = databases
         self._steps: list[tuple[Database, Images | Database]] = []

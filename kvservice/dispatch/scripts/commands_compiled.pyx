@@ -12,6 +12,7 @@ from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from binascii import crc32
 
+from kvservice.keyspace.database import Database
 from kvservice.keyspace.value_types import VALUE_TYPES
 from kvservice.keyspace.values import cost_of
 from kvservice.node.acl.prefixes import EVERY_KEY
@@ -19,10 +20,28 @@ from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.state_machine import draft as drafts
 from kvservice.state_machine.call_modes import DRAFT
+from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import hash_of_reply
 from kvservice.state_machine.journal import KEY_BYTES, Journal
 from kvservice.state_machine.slot_check import OF_ALL_KEYS
 from kvservice.structures import Hash, List, Set, SortedSet
+
+include "../../keyspace/fields.pxi"
+
+cdef Field COPIED = Field(Journal, "_copied")
+cdef Field IMAGES = Field(Journal, "_images")
+cdef Field VALUES = Field(Database, "values")
+cdef Field EXPIRES = Field(Database, "expires")
+cdef Field SLOTS = Field(Journal, "_slots")
+cdef Field SAVED_BYTES = Field(Journal, "saved_bytes")
+cdef Field SAVER = Field(Database, "saver")
+cdef Field SIZE_BYTES = Field(drafts.Draft, "size_bytes")
+cdef Field JOURNAL = Field(drafts.Draft, "journal")
+cdef Field DB = Field(Context, "db")
+cdef Field SELECTED = Field(drafts.Draft, "_selected")
+cdef Field EFFECT = Field(Context, "effect")
+cdef Field ANSWERS = Field(drafts.Draft, "_answers")
+cdef Field WRITES = Field(drafts.Draft, "writes")
 
 cdef object _OK = OK, _ErrorReply = ErrorReply, _LongReply = LongReply, _DRAFT = DRAFT, _hash_of_reply = hash_of_reply
 cdef Py_ssize_t ARGUMENT_BYTES = drafts.ARGUMENT_BYTES, _KEY_BYTES = KEY_BYTES
@@ -40,24 +59,24 @@ cdef inline long long now_ns() noexcept:
 cdef int save_key(object save, object journal, object db, bytes key) except -1:
     """Do what ``save(journal, db, key)`` does."""
     cdef Found found
-    cdef set copied = (<dict?>journal._copied).get(db)
+    cdef set copied = (<dict?>COPIED.of(journal)).get(db)
     if save is not _save and save is not _open:
         save(journal, db, key)
         return 0
     if copied is None:
         journal._begin_step(db)
-        copied = journal._copied[db]
+        copied = COPIED.of(journal)[db]
     if key in copied:
         return 0
-    cdef dict images = (<dict?>journal._images)[db]
+    cdef dict images = (<dict?>IMAGES.of(journal))[db]
     cdef bint is_saved = key in images
     if is_saved and save is _save:
         return 0
-    look_up(<list?>db.values, <list?>db.expires, slot_at(key, len(key)), key, &found)
+    look_up(<list?>VALUES.of(db), <list?>EXPIRES.of(db), slot_at(key, len(key)), key, &found)
     value = None if found.value == NULL else <object>found.value
     if not is_saved:
-        (<set?>journal._slots).add(found.slot)
-        journal.saved_bytes = <Py_ssize_t>journal.saved_bytes + len(key) + _KEY_BYTES
+        (<set?>SLOTS.of(journal)).add(found.slot)
+        SAVED_BYTES.add(journal, len(key) + _KEY_BYTES)
         images[key] = NO_IMAGE if value is None else (value, <object>found.expiry_ms if found.has_expiry else None)
     if save is _save:
         return 0
@@ -65,7 +84,7 @@ cdef int save_key(object save, object journal, object db, bytes key) except -1:
     if value is None or type(value) is bytes or type(value) is int:
         return 0
     # Any other saver is a snapshot or a long read, which has to see the slot first.
-    if type(value) in UNINDEXED and db.saver is journal:
+    if type(value) in UNINDEXED and SAVER.of(db) is journal:
         return replace_by_copy(db, &found, key)
     copy = VALUE_TYPES[type(value)].copied(value)
     if copy is not value:
@@ -173,7 +192,7 @@ cdef class PlainCalls:
             if plain.sizes_after is not None:
                 commands._count_growth(plain.spec, args)
             reply = self.write(plain, args, size_bytes)
-            if <Py_ssize_t>self.draft.size_bytes > self.written_bytes_max:
+            if <Py_ssize_t>SIZE_BYTES.of(self.draft) > self.written_bytes_max:
                 commands.check_written()
         else:
             reply = self.run(plain, args)
@@ -221,19 +240,19 @@ cdef class PlainCalls:
             plain.save = self.savers.get(spec)
         if plain.save is None:
             return draft.write(spec, args, size_bytes)
-        db, journal = context.db, draft.journal
+        db, journal = DB.of(context), JOURNAL.of(draft)
         while at <= last:
             save_key(plain.save, journal, db, args[at])
             at += plain.key_step
         reply = self.run(plain, args)
-        if self.missed or type(reply) is _ErrorReply or context.effect is not None or db is not draft._selected:
+        if self.missed or type(reply) is _ErrorReply or EFFECT.of(context) is not None or db is not SELECTED.of(draft):
             return draft._after_write(db, args, size_bytes, reply, True)
         if type(reply) is bytes:
-            draft._answers += _crc32(reply)
+            ANSWERS.add(draft, _crc32(reply))
         elif reply is not _OK:
-            draft._answers += reply if type(reply) is int else _hash_of_reply(reply)
-        (<list?>draft.writes).append(args)
-        draft.size_bytes = <Py_ssize_t>draft.size_bytes + size_bytes + ARGUMENT_BYTES * len(args)
+            ANSWERS.add(draft, reply if type(reply) is int else _hash_of_reply(reply))
+        (<list?>WRITES.of(draft)).append(args)
+        SIZE_BYTES.add(draft, size_bytes + ARGUMENT_BYTES * len(args))
         return reply
 
     def update_usages(self):
