@@ -498,6 +498,7 @@ static int host_open(Host *host, size_t memory_bytes_max, PyObject *sources, PyO
     host->limits.used_bytes_max = memory_bytes_max;
     host->limits.collect_above_bytes = memory_bytes_max / 2;
     if (!(host->state = lua_newstate(allocate, &host->limits))) {
+        free_spare_blocks(&host->limits);
         PyErr_NoMemory();
         return -1;
     }
@@ -531,6 +532,7 @@ static int host_close(Host *host, PyObject *pause) {
     host->state = host->limits.running = NULL;
     start_clock(host, pause);
     lua_close(L);
+    free_spare_blocks(&host->limits);
 #ifdef __GLIBC__
     /* Keys are not stored in these blocks, so they would stay resident without being used again. */
     if (is_large) malloc_trim(0);

@@ -28,6 +28,12 @@ enum { NOT_STOPPED, STOPPED_BY_CALLER, STOPPED_BY_MEMORY, STOPPED_BY_EXCEPTION }
 #define HOOK_INTERVAL_MAX 1000
 #define HOOK_INTERVAL_BYTES ((size_t)1 << 29) /* the hook's interval times the memory in use */
 #define BLOCK_OVERHEAD_BYTES 16               /* what malloc adds to a block */
+#define SPARE_BYTES_MAX (512 << 10)           /* about what one cycle of the collector frees */
+#ifdef __SANITIZE_ADDRESS__
+#define SPARE_SIZE_MAX 0 /* the sanitizer would not see an access to a spare block, or past a block's size */
+#else
+#define SPARE_SIZE_MAX 376 /* closures, upvalues, small tables and short strings */
+#endif
 
 typedef struct {
     lua_State *running; /* the main thread or a coroutine; NULL while the state is created or closed */
@@ -41,6 +47,8 @@ typedef struct {
     int64_t steps_left, pause_at_ns;
     PyObject *pause;     /* borrowed; NULL: never pause */
     PyObject *exception; /* the first one that Python code raised */
+    void *spare[SPARE_SIZE_MAX / 16 + 1]; /* lists of freed blocks, by `class_of` their size */
+    size_t spare_bytes;
 } Limits;
 
 static void on_count(lua_State *L, lua_Debug *unused);
@@ -111,12 +119,37 @@ static inline void spend(lua_State *L, Limits *limits, size_t steps) {
 /* The steps to charge for an operation of unknown cost: as many as for one instruction. */
 static inline size_t instruction_steps(Limits *limits) { return STEPS_PER_CLOCK_READ / limits->hook_interval; }
 
+/* A small block has the largest size of its class, which is one of the sizes that malloc rounds up to anyway. */
+static inline size_t class_of(size_t size) { return (size + 7) / 16; }
+static inline size_t room_for(size_t size) { return size > SPARE_SIZE_MAX ? size : class_of(size) * 16 + 8; }
+
+static inline void free_block(Limits *limits, void *block, size_t size) {
+    if (!block) return;
+    if (size > SPARE_SIZE_MAX || limits->spare_bytes >= SPARE_BYTES_MAX) return free(block);
+    *(void **)block = limits->spare[class_of(size)];
+    limits->spare[class_of(size)] = block;
+    limits->spare_bytes += room_for(size);
+}
+
+static inline void *new_block(Limits *limits, size_t size) {
+    void *block = size > SPARE_SIZE_MAX ? NULL : limits->spare[class_of(size)];
+    if (!block) return malloc(room_for(size));
+    limits->spare[class_of(size)] = *(void **)block;
+    limits->spare_bytes -= room_for(size);
+    return block;
+}
+
+static void free_spare_blocks(Limits *limits) {
+    for (size_t size = 8; size <= SPARE_SIZE_MAX; size += 16)
+        while (limits->spare[class_of(size)]) free(new_block(limits, size));
+}
+
 static void *allocate(void *context, void *block, size_t old_size, size_t size) {
     Limits *limits = context;
     size_t old_cost = block ? old_size + BLOCK_OVERHEAD_BYTES : 0;
     count_steps(limits, 16 + (size > old_size ? (size - old_size) / 8 : 0));
     if (size == 0) {
-        free(block);
+        free_block(limits, block, old_size);
         limits->used_bytes -= old_cost;
         return NULL;
     }
@@ -126,7 +159,11 @@ static void *allocate(void *context, void *block, size_t old_size, size_t size) 
             stop_script(limits, STOPPED_BY_MEMORY);
         if (limits->stop) return NULL;
     }
-    void *resized = block ? realloc(block, size) : malloc(size);
+    void *resized = old_size > SPARE_SIZE_MAX ? realloc(block, room_for(size)) : new_block(limits, size);
+    if (resized && block && old_size <= SPARE_SIZE_MAX) {
+        memcpy(resized, block, size < old_size ? size : old_size);
+        free_block(limits, block, old_size);
+    }
     if (!resized && size > old_size) {
         stop_script(limits, STOPPED_BY_MEMORY);
         return NULL;

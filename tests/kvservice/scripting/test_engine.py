@@ -153,3 +153,22 @@ def test_acl_category_scripting_contains_every_command_that_runs_lua():
     assert [
         spec.name for spec in running_lua if "scripting" not in {name.lstrip("@") for name in spec.categories}
     ] == []
+
+
+def test_strings_and_tables_of_every_small_size_stay_intact_while_their_blocks_are_reused(engine):
+    source = """
+        local kept, wrong = {}, 0
+        for round = 1, 30 do
+            for size = 0, 400 do
+                local letter, old = string.char(97 + (round + size) % 26), kept[size]
+                if old and (old.text ~= old.letter:rep(size) or table.concat(old.items) ~= old.text:sub(1, 40)) then
+                    wrong = wrong + 1
+                end
+                local items = {}
+                for at = 1, math.min(size, 40) do items[at] = letter end
+                kept[size] = {letter = letter, text = letter:rep(size), items = items}
+            end
+        end
+        return wrong
+    """
+    assert [evaluate(engine, source) for _ in range(2)] == [0, 0]
