@@ -10,6 +10,8 @@ Guarantees: the same replies, state and statistics as the Python fallback.
 Leaves to the caller: commands that are longer, are not in canonical RESP, or are not in the table.
 """
 
+from binascii import crc32
+
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_AsUnsignedLongLongMask, PyLong_CheckExact
 from cpython.object cimport PyObject
@@ -463,6 +465,8 @@ cdef class SpecTable:
             return reply
         if PyLong_CheckExact(reply):
             self._sum += PyLong_AsUnsignedLongLongMask(reply)
+        elif PyBytes_CheckExact(reply):
+            self._sum += PyLong_AsUnsignedLongLongMask(crc32(reply))
         elif spec.is_pop and (reply is None or reply is _NULL_ARRAY):
             return NotImplemented
         elif reply is not _OK:

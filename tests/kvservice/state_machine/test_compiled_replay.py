@@ -72,3 +72,10 @@ def test_log_replay_switches_from_c_extension_to_python_for_command_with_many_ar
     called, compiled = at_level(NEWEST_LEVEL), at_level(NEWEST_LEVEL)
     long = [b"RPUSH", b"list", *[b"%d" % number for number in range(2000)]]
     compare(called, compiled, START_MS, [words("SELECT 1"), words("incr a"), long, words("iNcR a"), words("LPOP list")])
+
+
+def test_log_replay_in_c_extension_adds_string_replies_to_digest_as_python_does():
+    called, compiled = at_level(NEWEST_LEVEL), at_level(NEWEST_LEVEL)
+    for value in (b"", b"x", b"\xff" * 5, b"12", b"long" * 1000):
+        lines = [[b"RPUSH", b"l", value, value], words("LPOP l"), words("RPOPLPUSH l m"), [b"GETSET", b"k", value]]
+        compare(called, compiled, START_MS, [*lines, words("GETDEL k"), words("XADD s * f v")])
