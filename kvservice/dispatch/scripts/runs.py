@@ -178,6 +178,21 @@ class ScriptRuns:
     ) -> None:
         """Run commands of one name that need Lua, and append their replies. Raise NoRoom. Hot path.
 
+        Those that neither fail nor are slow are counted together, like the commands of a ``CommandBatch``.
+        """
+        quick_ns: list[int] = []
+        try:
+            self._run_each(call, db, spec, scripts, replies, outer_slot, quick_ns)
+        finally:
+            if quick_ns:
+                self._stats.ran(spec, len(quick_ns), sum(quick_ns), (perf_counter_ns() - call.arrived_ns) // 1000)
+
+    def _run_each(
+        self, call: Call, db: int, spec: CommandSpec, scripts: list[Args], replies: list[Reply],
+        outer_slot: int | None, quick_ns: list[int],
+    ) -> None:  # fmt: skip
+        """Run the scripts, and add the time of each that is not counted yet to ``quick_ns``.
+
         A script is looked up, and its flags are checked, only the first time. A wrapper passes one at a time.
         """
         draft, commands, run_lua = self._draft, self.commands, self._host.run_lua
@@ -223,8 +238,11 @@ class ScriptRuns:
                 reply = ErrorReply(error)
             finally:
                 self.running, self.is_loading = None, False
-            self._count(call, spec, args, self._within_bound(reply), started_ns)
-            replies.append(reply)
+            replies.append(self._within_bound(reply))
+            if (spent_ns := perf_counter_ns() - started_ns) >= self._meter.watched_ns or type(reply) is ErrorReply:
+                self._count(call, spec, args, reply, started_ns)
+            else:
+                quick_ns.append(spent_ns)
 
     def _work_of(self, spec: CommandSpec, args: Args) -> Work:
         """Find the script or function of a command, and check its flags. Raise RedanError."""

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from kvservice.dispatch.scripts import runs
 from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.scripts import script_digest
@@ -235,3 +236,25 @@ def test_session_kept_for_next_scripts_takes_database_and_user_of_its_next_clien
         finish(node)
         replies.append(client.taken()[:2])
     assert replies == [b":1", b":1", b":2", b"-E", b":3"]
+
+
+def test_quick_scripts_of_batch_are_counted_with_their_own_times_and_slow_or_failed_ones_alone(new_node, monkeypatch):
+    node, clock_ns = new_node(), [1 << 60]
+    host = node.node.replica.router.scripts._host
+    run_lua = host.run_lua
+
+    def run_for_given_time(task, call):
+        clock_ns[0] += int(task.keys[0]) * 1000
+        return run_lua(task, call)
+
+    monkeypatch.setattr(host, "run_lua", run_for_given_time)
+    monkeypatch.setattr(runs, "perf_counter_ns", lambda: clock_ns[0])
+    for source, microseconds in ((COUNT, 10), (COUNT, 50_000), (b"error('no')", 5), (COUNT, 1000)):
+        client = node.connect()
+        client.connection.address = "127.0.0.1:1"
+        client.send([script(source, b"%d" % microseconds)])
+    finish(node)
+    stats = node.node.stats
+    counts = stats.commands[node.node.machine.table.named(b"eval")]
+    assert (counts.calls, counts.failed, counts.nanoseconds) == (4, 1, 51_015_000)
+    assert [each.args[3] for each in stats.slowlog.newest(99) if each.args[0] == b"EVAL"] == [b"50000"]
