@@ -97,16 +97,15 @@ cdef class WriteSlot:
         return self._outcome()
 
     cdef int _set(self, frame) except -1:
-        cdef bytes header, payload
-        handle, header, payload, offset, is_durable = frame
+        cdef bytes header = frame.header, payload = frame.payload
         self._frame = frame
         self._parts[0].iov_base = <char*>header
         self._parts[0].iov_len = len(header)
         self._parts[1].iov_base = <char*>payload
         self._parts[1].iov_len = len(payload)
-        self._handle = handle
-        self._offset = offset
-        self._is_durable = is_durable
+        self._handle = frame.handle
+        self._offset = frame.offset
+        self._is_durable = frame.is_durable
         return 0
 
     def call(self, job) -> None:

@@ -48,7 +48,7 @@ def gather(
         records, _ = batch[end]
         end += 1
         for record in records:
-            kind, index, body = record
+            kind, index, body = record.kind, record.index, record.body
             parts.append(pack(kind, index, len(body)))
             parts.append(body)
             size += RECORD_HEADER_BYTES + len(body)

@@ -36,7 +36,7 @@ def gather(batch, Py_ssize_t start, last_index, Py_ssize_t split_bytes):
         records, _ = batch[end]
         end += 1
         for record in records:
-            kind, index, body = record
+            kind, index, body = record.kind, record.index, record.body
             length = <object>len(body)
             put(put(put(header, kind, 1), index, 8), length, 4)
             parts.append(PyBytes_FromStringAndSize(header, sizeof(header)))

@@ -106,9 +106,9 @@ def read_segments(
 
 
 def _last_index_in(records: list[WalRecord], before: int) -> int:
-    for kind, index, _ in reversed(records):
-        if kind == KIND_ENTRY:
-            return index
+    for record in reversed(records):
+        if record.kind == KIND_ENTRY:
+            return record.index
     return before
 
 

@@ -25,6 +25,7 @@ from collections.abc import Iterable, Sequence
 from struct import Struct
 from typing import NamedTuple
 
+import msgspec
 from google_crc32c import extend, value
 
 FRAME_HEADER = Struct("<IIIIQ")
@@ -53,11 +54,11 @@ _SALTED = Struct("<8sQ")
 PADDING = [bytes(count) for count in range(FRAME_ALIGNMENT)]
 
 
-class WalRecord(NamedTuple):
+class WalRecord(msgspec.Struct, frozen=True):
     """One record: a kind of the caller (1..239), the log index it belongs to, and its bytes."""
 
     kind: int
-    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
+    index: int
     body: bytes
 
 
@@ -112,7 +113,7 @@ def encode_control(kind: int, index: int) -> bytes:
 
 def encode_records(records: Iterable[WalRecord]) -> bytes:
     """Return records one after the other, without padding."""
-    return b"".join([RECORD_HEADER.pack(kind, index, len(body)) + body for kind, index, body in records])
+    return b"".join([RECORD_HEADER.pack(each.kind, each.index, len(each.body)) + each.body for each in records])
 
 
 def frame_at(key: FrameKey, content: bytes, position: int, offset: int) -> Frame | None:
@@ -137,7 +138,6 @@ def decode_records(payload: bytes) -> list[WalRecord]:
     position = 0
     end = len(payload)
     unpack = RECORD_HEADER.unpack_from
-    new = tuple.__new__
     records = []
     # Fewer bytes than a record header can only be padding: it is shorter than 8.
     while end - position >= RECORD_HEADER_BYTES:
@@ -146,8 +146,7 @@ def decode_records(payload: bytes) -> list[WalRecord]:
         position = start + length
         if position > end:
             raise ValueError("a record is longer than its frame")
-        # WalRecord(…) would add a Python call, which is a third of the cost of decoding a record.
-        records.append(new(WalRecord, (kind, index, payload[start:position])))
+        records.append(WalRecord(kind, index, payload[start:position]))
     if position != end and payload[position:].strip(b"\0"):
         raise ValueError("bytes follow the last record of a frame")
     return records

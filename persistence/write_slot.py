@@ -13,7 +13,9 @@ import os
 from collections.abc import Callable
 from queue import SimpleQueue
 from time import perf_counter
-from typing import Any, NamedTuple
+from typing import Any
+
+from msgspec import Struct
 
 from persistence.compiled import load
 from persistence.disk import Disk, RealDisk
@@ -21,7 +23,7 @@ from persistence.disk import Disk, RealDisk
 Job = Callable[[], object]
 
 
-class FrameWrite(NamedTuple):
+class FrameWrite(Struct, frozen=True):
     """A frame to be written: the file's handle, header and payload, where they go in bytes, whether to sync them."""
 
     handle: int
@@ -52,10 +54,9 @@ class WriteSlot:
 
     def write_here(self, frame: FrameWrite) -> float:
         """Write a frame in this thread, while nothing is under way; return how many seconds the disk took."""
-        handle, header, payload, offset, is_durable = frame
-        write = self._disk.pwritev_durable if is_durable else self._disk.pwritev
+        write = self._disk.pwritev_durable if frame.is_durable else self._disk.pwritev
         started = perf_counter()
-        write(handle, (header, payload), offset)
+        write(frame.handle, (frame.header, frame.payload), frame.offset)
         return perf_counter() - started
 
     def call(self, job: Job) -> None:

@@ -36,7 +36,7 @@ class Outbox:
     def _group_and_send(self, messages: list[Addressed], term_min: int) -> None:
         by_peer: dict[str, list[Message]] = {}
         for peer, message in messages:
-            if message[0] < term_min:
+            if message.term < term_min:
                 continue
             if type(message) is InstallSnapshot:
                 self._transport.send_snapshot(peer, message)

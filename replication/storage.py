@@ -24,6 +24,8 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from persistence.errors import Damaged
 from persistence.record import WalRecord
 from persistence.wal import Wal
@@ -198,7 +200,7 @@ class Storage:
         """
         records = [encode_entry(entry) for entry in entries]
         if entries:
-            last_term, last_index, _, _, _ = entries[-1]
+            last_term, last_index = entries[-1].term, entries[-1].index
             if last_term != self._last_term or last_index != self.last_index + len(entries):
                 self._note_terms(entries)
                 self._last_term = last_term
@@ -350,7 +352,7 @@ class _Scan:
         hard_state = self._hard_state
         # The current term is never below that of the last entry, and an older term's vote does not carry over.
         if hard_state.term < runs.last_term:
-            hard_state = hard_state._replace(term=runs.last_term, vote="")
+            hard_state = replace(hard_state, term=runs.last_term, vote="")
         return LogEnd(
             last_index,
             runs.last_term,

@@ -129,8 +129,8 @@ class Reads:
 
     def confirm(self, reads: list[ReadReady]) -> None:
         """Record the read index of each confirmed read, in order."""
-        for context, index in reads:
-            self.confirmed.append((index, self._unconfirmed.pop(context)))
+        for read in reads:
+            self.confirmed.append((read.index, self._unconfirmed.pop(read.context)))
 
     def lose(self, contexts: list[int]) -> list[object]:
         """Return the batches of reads that will not be confirmed."""

@@ -159,8 +159,8 @@ def _encode_append(message: AppendEntries, encoded: raft_pb2.Message) -> None:
         make = raft_pb2.Entry
         body.entries.extend(
             [
-                make(term=term, kind=kind + 1, stamp_ms=stamp_ms, payload_bytes=len(payload))  # type: ignore[arg-type]
-                for term, _index, kind, stamp_ms, payload in message.entries
+                make(term=each.term, kind=each.kind + 1, stamp_ms=each.stamp_ms, payload_bytes=len(each.payload))  # type: ignore[arg-type]
+                for each in message.entries
             ]
         )
 

@@ -11,15 +11,16 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy, memmove
 
+from msgspec import structs as _structs
+
 from replication.core import messages as _messages
 
+cdef object astuple = _structs.astuple
 cdef object AppendEntries = _messages.AppendEntries
 cdef object AppendReply = _messages.AppendReply
 cdef object Entry = _messages.Entry
 cdef object Heartbeat = _messages.Heartbeat
 cdef object HeartbeatReply = _messages.HeartbeatReply
-# Calling a NamedTuple class would run a Python function.
-cdef object new_tuple = tuple.__new__
 cdef uint64_t KIND_COUNT = len(_messages.EntryKind)
 
 cdef enum:
@@ -64,16 +65,14 @@ cdef uint8_t* enclose(uint8_t tag, uint8_t* start, uint8_t* end) noexcept:
     return end + size
 
 
-cdef uint8_t* put_append(uint8_t* at, tuple message, list payloads) except NULL:
+cdef uint8_t* put_append(uint8_t* at, tuple fields, list payloads) except NULL:
     cdef uint8_t* start
-    cdef tuple entry
-    _, previous_index, previous_term, commit_index, entries, read_round, lost_seen = message
+    _, previous_index, previous_term, commit_index, entries, read_round, lost_seen = fields
     at = put_number(at, 1, previous_index)
     at = put_number(at, 2, previous_term)
     at = put_number(at, 3, commit_index)
-    for item in entries:
-        entry = <tuple>item
-        term, _, kind, stamp_ms, payload = entry
+    for entry in <list?>entries:
+        term, _, kind, stamp_ms, payload = <tuple>astuple(entry)
         start = at
         at = put_number(at, 1, term)
         at = put_number(at, 2, <uint64_t>kind + 1)
@@ -85,16 +84,16 @@ cdef uint8_t* put_append(uint8_t* at, tuple message, list payloads) except NULL:
     return put_number(at, 6, lost_seen)
 
 
-cdef uint8_t* put_message(uint8_t* start, tuple message, uint8_t tag, list payloads) except NULL:
-    cdef uint8_t* body = put_number(start, 2, message[0])
+cdef uint8_t* put_message(uint8_t* start, tuple fields, uint8_t tag, list payloads) except NULL:
+    cdef uint8_t* body = put_number(start, 2, fields[0])
     cdef uint8_t* at = body
     cdef int field
     if tag == APPEND:
-        at = put_append(at, message, payloads)
+        at = put_append(at, fields, payloads)
     else:
         # The other messages have their fields in the order of raft.proto.
-        for field in range(1, len(message)):
-            at = put_number(at, field, message[field])
+        for field in range(1, len(fields)):
+            at = put_number(at, field, fields[field])
     return enclose(MESSAGES, start, enclose(tag, body, at))
 
 
@@ -138,9 +137,9 @@ def encode(messages, size_t bytes_max=<size_t>-1):
         if not tag:
             return None
         items += 1
-        for entry in (<tuple>message)[4] if tag == APPEND else ():
+        for entry in message.entries if tag == APPEND else ():
             items += 1
-            payload_bytes += len((<tuple>entry)[4])
+            payload_bytes += len(entry.payload)
     if payload_bytes + items * ITEM_BYTES_MAX > bytes_max:
         return None
     cdef list payloads = []
@@ -150,7 +149,7 @@ def encode(messages, size_t bytes_max=<size_t>-1):
         raise MemoryError
     try:
         for message in messages:
-            at = put_message(at, <tuple>message, tag_of(message), payloads)
+            at = put_message(at, <tuple>astuple(message), tag_of(message), payloads)
         return joined(payloads, start, at - start)
     finally:
         PyMem_Free(start)
@@ -225,10 +224,10 @@ cdef object take_append(Reader* body, uint64_t term, Reader* payloads):
         last_term = entry_term
         payload = PyBytes_FromStringAndSize(<const char*>payloads.at, size)
         payloads.at += size
-        entries.append(new_tuple(Entry, (entry_term, index, kind - 1, stamp_ms, payload)))
+        entries.append(Entry(entry_term, index, kind - 1, stamp_ms, payload))
     cdef uint64_t read_round = take_number(body, 5)
     cdef bint lost_seen = take_flag(body, 6)
-    return new_tuple(AppendEntries, (term, previous_index, previous_term, commit_index, entries, read_round, lost_seen))
+    return AppendEntries(term, previous_index, previous_term, commit_index, entries, read_round, lost_seen)
 
 
 cdef object take_message(Reader* fields, Reader* payloads):
@@ -244,13 +243,13 @@ cdef object take_message(Reader* fields, Reader* payloads):
         for place in range(4):
             numbers[place] = take_number(&body, 2 + place)
         lost = take_flag(&body, 6)
-        message = new_tuple(AppendReply, (term, success, numbers[0], numbers[1], numbers[2], numbers[3], lost))
+        message = AppendReply(term, success, numbers[0], numbers[1], numbers[2], numbers[3], lost)
     elif take_part(fields, HEARTBEAT, &body):
         for place in range(3):
             numbers[place] = take_number(&body, 1 + place)
-        message = new_tuple(Heartbeat, (term, numbers[0], numbers[1], numbers[2]))
+        message = Heartbeat(term, numbers[0], numbers[1], numbers[2])
     elif take_part(fields, HEARTBEAT_REPLY, &body):
-        message = new_tuple(HeartbeatReply, (term, take_number(&body, 1)))
+        message = HeartbeatReply(term, take_number(&body, 1))
     else:
         return None
     return message if body.at == body.end and fields.at == fields.end else None

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import aiofiles
+from msgspec.structs import replace
 
 from kvservice.backup.archive import HEAD, Archive
 from kvservice.backup.catalog import Catalog, LogFile, Moment, Snapshot, Span
@@ -168,7 +169,7 @@ async def _write_log(
     try:
         async for file, entries in archive.read_log(files, snapshot.index):
             wanted = [
-                entry._replace(kind=EntryKind.NOOP, payload=b"") if entry.kind == EntryKind.CONFIGURATION else entry
+                replace(entry, kind=EntryKind.NOOP, payload=b"") if entry.kind == EntryKind.CONFIGURATION else entry
                 for entry in takewhile(lambda one: moment.position(one.index, one.stamp_ms) <= moment.value, entries)
             ]
             if wanted:

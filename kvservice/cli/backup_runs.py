@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import typer
+from msgspec.structs import astuple
 
 from kvservice.backup.archive import Archive
 from kvservice.backup.catalog import Catalog
@@ -254,7 +255,7 @@ async def print_log(shard: int, first_index: int, since_ms: int, archive: Archiv
     for gap in catalog.gaps:
         report.warn(f"gap: {gap} were never archived")
     async for _file, entries in archive.read_log(files, first_index - 1):
-        for term, index, kind, stamp_ms, payload in entries:
+        for term, index, kind, stamp_ms, payload in map(astuple, entries):
             if stamp_ms >= since_ms:
                 print(*text_lines(ENTRY_KIND_NAMES.get(kind, str(kind)), index, term, stamp_ms, payload), sep="\n")
     _require_intact(archive, catalog.problems(), report)

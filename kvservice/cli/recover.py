@@ -21,6 +21,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
 from kvservice.cluster import cluster_meta as meta_format
@@ -233,6 +235,6 @@ def _append(storage: Storage, found: Found, name: str, alone: Configuration) -> 
     end = found.end
     term = max(end.hard_state.term, end.last_term) + 1
     entry = Entry(term, end.last_index + 1, EntryKind.CONFIGURATION, found.stamp_ms, membership.encode(alone))
-    hard_state = end.hard_state._replace(term=term, vote=name, quarantined=False)
+    hard_state = replace(end.hard_state, term=term, vote=name, quarantined=False)
     storage.append(hard_state, [entry], entry.index, TOKEN)
     storage.wal.write_queued()

@@ -27,6 +27,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
+from msgspec.structs import replace
+
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, join, last_incarnation
 from kvservice.cluster.cluster_meta import ClusterMeta
@@ -231,7 +233,7 @@ async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterM
         vote = had.vote if had.term >= cluster_meta.term else ""
         quarantined = had.quarantined or cluster_meta.is_quarantined
         end = end._replace(
-            hard_state=had._replace(term=max(had.term, cluster_meta.term), vote=vote, quarantined=quarantined)
+            hard_state=replace(had, term=max(had.term, cluster_meta.term), vote=vote, quarantined=quarantined)
         )
     settings = opening.settings or _settings_of(config)
     raft = recovery.new_raft(

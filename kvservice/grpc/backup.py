@@ -19,6 +19,7 @@ from typing import Final
 
 import aiofiles
 import google_crc32c
+from msgspec.structs import astuple
 
 from kvservice.backup.own_snapshot import new_snapshot, readable_index, serving_node, wait_for_index
 from kvservice.commands.internal.backups import BEGIN, RECORD
@@ -220,7 +221,7 @@ def _describe(path: Path) -> backup_pb2.SnapshotFile:
 def _responses(entries: list[Entry], piece_bytes: int) -> Iterator[backup_pb2.ReadLogResponse]:
     """Yield entries in responses with at most ``piece_bytes`` of payload each."""
     response, size_bytes = backup_pb2.ReadLogResponse(), 0
-    for term, index, kind, stamp_ms, payload in entries:
+    for term, index, kind, stamp_ms, payload in map(astuple, entries):
         for start in range(0, len(payload) or 1, piece_bytes):
             piece = payload[start : start + piece_bytes]
             if size_bytes + len(piece) > piece_bytes:

@@ -145,7 +145,7 @@ class Rules:
     def votes(self, voter: str, candidate: str, term: int) -> None:
         """Check a vote that a node sends."""
         disk = self.disks[voter]
-        if disk.hard_state is not None and disk.hard_state[:2] != (term, candidate):
+        if disk.hard_state is not None and (disk.hard_state.term, disk.hard_state.vote) != (term, candidate):
             raise RuleBroken(
                 "durable vote", f"{voter} votes for {candidate} in term {term}, disk has {disk.hard_state}"
             )

@@ -10,6 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from msgspec.structs import replace
+
 from kvservice.simulation.host import Host
 from kvservice.snapshots.taking import meta_of
 from kvservice.state_machine.machine import Machine
@@ -79,7 +81,7 @@ class SimulatedSnapshots:
             self._failed_later(50_000, peer)
             return
         received = target.process.snapshot_files.arrives
-        message = snapshot._replace(last_index=found[0].last_index, last_term=found[0].last_term)
+        message = replace(snapshot, last_index=found[0].last_index, last_term=found[0].last_term)
         arguments = (self._process, message, found[0].path.name, content)
         self._world.clock.after(duration_us, target.enter, target.process, received, *arguments)
         if self._host.random.random() < SENT_AGAIN_SHARE:
@@ -117,7 +119,7 @@ class SimulatedSnapshots:
         self._world.clock.after(500, host.enter, sender, sender.node.snapshot_sent, self._host.name, ok)
         if ok:
             self._world.count("snapshots received")
-            self._process.node.snapshot_received(host.name, snapshot._replace(configuration=configuration))
+            self._process.node.snapshot_received(host.name, replace(snapshot, configuration=configuration))
 
     def replace_damaged(self, name: str) -> None:
         """Verify a snapshot that a peer found damaged, and replace it if the local copy is damaged too."""

@@ -87,11 +87,12 @@ def append_entries(raft: RaftState, sender: str, message: AppendEntries) -> None
     """Append the entries if the previous entry matches. Otherwise reject them with a hint."""
     follow(raft, sender)
     log = raft.log
-    _, previous_index, previous_term, commit_index, entries, read_round, lost_seen = message
+    previous_index, previous_term, entries = message.previous_index, message.previous_term, message.entries
+    commit_index, read_round = message.commit_index, message.read_round
     note_leader_commit(raft, commit_index)
     # Quarantine, cases A and B. A leader that is unaware of the loss still counts the lost acknowledgements.
     if raft.is_quarantined and raft.lost_commit_index is None:
-        if not lost_seen:
+        if not message.lost_seen:
             refuse_as_lost(raft, sender, previous_index, read_round)
             return
         raft.lost_commit_index = commit_index

@@ -166,7 +166,7 @@ def append_reply(raft: RaftState, sender: str, message: AppendReply) -> None:
 
 def acknowledged(raft: RaftState, peer: str, progress: Progress, message: AppendReply) -> None:
     """Handle a successful append reply."""
-    _, _, index, _, _, read_round, _ = message
+    index = message.index
     is_new = progress.acknowledged(index)
     state = progress.state
     # The probe has found where the logs match, so pipelining can start. A delayed reply below match shows nothing.
@@ -187,7 +187,7 @@ def acknowledged(raft: RaftState, peer: str, progress: Progress, message: Append
             maybe_commit(raft)
         if raft.transferee == peer:
             maybe_hand_over(raft)
-    answered_round(raft, progress, read_round)
+    answered_round(raft, progress, message.read_round)
 
 
 def refused(raft: RaftState, progress: Progress, message: AppendReply) -> None:

@@ -132,9 +132,9 @@ class RaftLog:
         entries = self.entries[first - self.memory_first :]
         size = 0
         for count, entry in enumerate(entries):
-            size += len(entry[4])
+            size += len(entry.payload)
             if size > bytes_max and count:
-                return entries[:count], size - len(entry[4])
+                return entries[:count], size - len(entry.payload)
         return entries, size
 
     def is_small(self, first: int, bytes_max: int) -> bool:
@@ -144,7 +144,7 @@ class RaftLog:
             return False
         size = 0
         for entry in self.entries[start:]:
-            size += len(entry[4])
+            size += len(entry.payload)
             if size >= bytes_max:
                 return False
         return bytes_max > 0
@@ -163,7 +163,7 @@ class RaftLog:
 
     def append(self, entry: Entry) -> None:
         """Add an entry at the end."""
-        term, index, kind, _, payload = entry
+        term, index = entry.term, entry.index
         assert index == self.last_index + 1
         if term != self.last_term:
             assert term > self.last_term
@@ -172,8 +172,8 @@ class RaftLog:
             self.last_term = term
         self.entries.append(entry)
         self.last_index = index
-        self.unapplied_bytes += len(payload)
-        if kind == CONFIGURATION:
+        self.unapplied_bytes += len(entry.payload)
+        if entry.kind == CONFIGURATION:
             self.configuration_indexes.append(index)
 
     def first_conflict(self, entries: list[Entry]) -> int:
@@ -245,7 +245,7 @@ class RaftLog:
         self.applied = self.committed
         size = 0
         for entry in taken:
-            size += len(entry[4])
+            size += len(entry.payload)
         self.unapplied_bytes -= size
         self.applied_bytes += size
         has_too_many = self.applied - self.memory_first >= RETAINED_ENTRIES_MAX

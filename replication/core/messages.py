@@ -1,5 +1,7 @@
 """The inputs and outputs of the Raft core: entries, messages, and the Ready batch.
 
+Entries and messages are structs, because named tuples cost several times as much to build and to read.
+
 Guarantees: immutable values without behaviour. The first field of every message is the sender's term, except in a
 pre-vote request and a reply that grants it, where it is the term in which the candidate would campaign.
 Leaves to the caller: passing the sender along with each message, and never modifying a list in a message.
@@ -29,17 +31,17 @@ class EntryKind(IntEnum):
     """A membership change: the whole new configuration, encoded. It takes effect when the entry is applied."""
 
 
-class Entry(NamedTuple):
-    """One record of the replicated log."""
+class Entry(Struct, frozen=True, array_like=True, gc=False):
+    """One record of the replicated log. Backups store it as an array of these fields (kvservice/backup/archive)."""
 
     term: int
-    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
+    index: int
     kind: int
     stamp_ms: int
     payload: bytes
 
 
-class HardState(NamedTuple):
+class HardState(Struct, frozen=True):
     """The term and this node's vote in it, which must be durable before any message that depends on them."""
 
     term: int
@@ -51,7 +53,7 @@ class HardState(NamedTuple):
 # -- messages between peers --------------------------------------------------------------------------------------------
 
 
-class AppendEntries(NamedTuple):
+class AppendEntries(Struct, frozen=True):
     """Leader → follower: ``entries`` follow the entry (``previous_index``, ``previous_term``); may be empty."""
 
     term: int
@@ -64,7 +66,7 @@ class AppendEntries(NamedTuple):
     """The leader knows that the receiver lost entries, and has reset its match index."""
 
 
-class AppendReply(NamedTuple):
+class AppendReply(Struct, frozen=True):
     """Follower → leader. On success ``index`` is the last index that is durable and known to match the leader's log.
 
     On a refusal ``index`` is the ``previous_index`` refused, and (``hint_index``, ``hint_term``) the follower's last
@@ -73,7 +75,7 @@ class AppendReply(NamedTuple):
 
     term: int
     success: bool
-    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
+    index: int
     hint_index: int
     hint_term: int
     read_round: int
@@ -81,20 +83,20 @@ class AppendReply(NamedTuple):
     """The sender is quarantined: what it acknowledged before may be gone."""
 
 
-class AppendPiece(NamedTuple):
+class AppendPiece(Struct, frozen=True):
     """Leader → follower: a part of a long append has arrived. The transport keeps the bytes until all are there."""
 
     term: int
     offset: int
 
 
-class PieceReply(NamedTuple):
+class PieceReply(Struct, frozen=True):
     """Follower → leader, sent immediately. It acknowledges no entry and confirms no read."""
 
     term: int
 
 
-class Heartbeat(NamedTuple):
+class Heartbeat(Struct, frozen=True):
     """Leader → follower, on a timer and to confirm reads. ``commit_index`` is at most the receiver's match index."""
 
     term: int
@@ -106,14 +108,14 @@ class Heartbeat(NamedTuple):
     """
 
 
-class HeartbeatReply(NamedTuple):
+class HeartbeatReply(Struct, frozen=True):
     """Follower → leader, sent immediately. It confirms the leadership, and says nothing about the disk."""
 
     term: int
     read_round: int
 
 
-class RequestVote(NamedTuple):
+class RequestVote(Struct, frozen=True):
     """Candidate → voter."""
 
     term: int
@@ -124,7 +126,7 @@ class RequestVote(NamedTuple):
     """The current leader asked for this election, so a live leader is no reason to ignore the request."""
 
 
-class VoteReply(NamedTuple):
+class VoteReply(Struct, frozen=True):
     """Voter → candidate."""
 
     term: int
@@ -137,13 +139,13 @@ class VoteReply(NamedTuple):
     """
 
 
-class TimeoutNow(NamedTuple):
+class TimeoutNow(Struct, frozen=True):
     """Leader → the follower that is to lead next, which campaigns at once."""
 
     term: int
 
 
-class InstallSnapshot(NamedTuple):
+class InstallSnapshot(Struct, frozen=True):
     """Leader → a follower whose next entry was purged from the log.
 
     On the leader it asks the driver to stream the newest snapshot to the peer. On the follower, the driver passes it to
@@ -184,11 +186,11 @@ class Fetch(NamedTuple):
     to_index: int
 
 
-class ReadReady(NamedTuple):
+class ReadReady(Struct, frozen=True):
     """A read that may be served as soon as the entry ``index`` is applied."""
 
     context: int
-    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
+    index: int
 
 
 class Ready(Struct, frozen=True):

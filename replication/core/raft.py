@@ -185,7 +185,7 @@ class Raft(RaftState):
 
     def step(self, sender: str, message: Message) -> None:
         """Handle a peer's message. Pass InstallSnapshot only once its file is complete and durable."""
-        if message[0] != self.term and not self._admit(sender, message):
+        if message.term != self.term and not self._admit(sender, message):
             return
         handler = HANDLERS[self.role].get(type(message))
         if handler is not None:

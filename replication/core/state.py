@@ -108,7 +108,7 @@ class RaftState:
         self.settings = settings
         self.random_below = random_below
         self.log = log
-        self.term, self.vote, self.is_quarantined = hard_state
+        self.term, self.vote, self.is_quarantined = hard_state.term, hard_state.vote, hard_state.quarantined
         self.handed_out = hard_state
         """The hard state that the driver was given last."""
         self.role = Role.FOLLOWER

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
+from msgspec.structs import astuple, replace
+
 from replication.core.log import RaftLog
 from replication.core.membership import Configuration
 from replication.core.messages import Entry, HardState, InstallSnapshot, Message, Ready
@@ -206,7 +208,7 @@ class Member:
             )
         if ready.entries:
             self._tell(f"{self.name} stores {raft_words.entries(ready.entries)}")
-        for context, index in ready.reads:
+        for context, index in map(astuple, ready.reads):
             self._tell(f"{self.name} may serve read {context} at {index}")
         for context in ready.lost_reads:
             self._tell(f"{self.name} has lost read {context}")
@@ -287,7 +289,7 @@ class Group:
             newest = self.members[letter.sender].disk.snapshot
             assert newest.last_index >= content.last_index
             if is_newest:
-                letter = letter._replace(content=newest._replace(term=content.term))
+                letter = letter._replace(content=replace(newest, term=content.term))
             self.members[letter.receiver].receive(letter)
             self.post([Letter(letter.receiver, letter.sender, SnapshotReport(ok=True))])
         else:

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import astuple
+
 from replication.core.log import RaftLog
 from replication.core.membership import Configuration
 from replication.core.messages import Entry, EntryKind, Fetch, HardState, InstallSnapshot, Message, Ready
@@ -176,12 +178,12 @@ class Member:
         """Start writing a Ready, send the messages that need not wait for the disk, and check for stale reads."""
         raft = self.raft
         if ready.snapshot is not None:
-            self.disk.image = Image(*ready.snapshot[1:])
+            self.disk.image = Image(*astuple(ready.snapshot)[1:])
             self.schedule.was_restored(ready.snapshot)
         self.send(ready.messages)
         self.writes.append(Write(ready, raft.term, raft.log.last_index, raft.log.last_term, raft.log.committed))
         self.fetches += ready.fetches
-        for context, index in ready.reads:
+        for context, index in map(astuple, ready.reads):
             assert index >= self.read_floors.pop(context), "a stale read"
         for context in ready.lost_reads:
             del self.read_floors[context]

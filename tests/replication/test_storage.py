@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from persistence.errors import Damaged
 from persistence.record import WalRecord
@@ -92,7 +93,7 @@ def test_wal_recovery_returns_last_index_hard_state_and_latest_timestamp() -> No
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(HardState(1, "n1"), [entry(1)], 0, 1)
-    storage.append(HardState(2, "n1"), [entry(2, term=2)._replace(stamp_ms=9000), entry(3, term=2)], 0, 2)
+    storage.append(HardState(2, "n1"), [replace(entry(2, term=2), stamp_ms=9000), entry(3, term=2)], 0, 2)
     storage.wal.write_queued()
     again = opened(disk.after_kill())
     assert again.recover(0, 0) == LogEnd(3, 2, HardState(2, "n1"), 9000, 0, ((0, 0), (1, 1), (2, 2)))
@@ -263,7 +264,7 @@ def test_wal_written_after_receiving_snapshot_can_be_recovered_only_with_that_sn
     storage.append(HardState(3, "n2"), [entry(81, term=3), entry(82, term=4)], 80, 2)
     storage.wal.write_queued()
     again = opened(disk.after_kill())
-    assert again.recover(80, 3) == LogEnd(82, 4, HardState(3, "n2")._replace(term=4, vote=""), 1082, 80, RUNS_BEHIND_80)
+    assert again.recover(80, 3) == LogEnd(82, 4, replace(HardState(3, "n2"), term=4, vote=""), 1082, 80, RUNS_BEHIND_80)
     assert list(again.entries(81, 82)) == [entry(81, term=3), entry(82, term=4)]
     for snapshot_index in (0, 50, 79):
         with pytest.raises(Damaged, match=f"after a snapshot at index 80, but the newest one is at {snapshot_index}"):
@@ -322,7 +323,7 @@ def test_overwritten_log_entries_do_not_reappear_when_snapshot_includes_their_re
 
 
 def test_wal_recovery_returns_membership_changes_after_snapshot() -> None:
-    changes = [entry(index)._replace(kind=EntryKind.CONFIGURATION) for index in (2, 4, 6)]
+    changes = [replace(entry(index), kind=EntryKind.CONFIGURATION) for index in (2, 4, 6)]
     log = [entry(1), changes[0], entry(3), changes[1], entry(5), changes[2]]
     assert opened(written(log)).recover(2, 1).configurations == (changes[1], changes[2])
     assert opened(written(log, [entry(5, term=2)])).recover(0, 0).configurations == (changes[0], changes[1])

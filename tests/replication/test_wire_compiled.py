@@ -43,7 +43,7 @@ def message(random):
     if kind is AppendEntries:
         return append(random)
     flags = ("success", "lost")
-    return kind(*[random.random() < 0.5 if field in flags else number(random) for field in kind._fields])
+    return kind(*[random.random() < 0.5 if field in flags else number(random) for field in kind.__struct_fields__])
 
 
 def test_c_extension_encodes_and_decodes_random_raft_messages_same_as_protobuf():
@@ -52,7 +52,7 @@ def test_c_extension_encodes_and_decodes_random_raft_messages_same_as_protobuf()
         messages = [message(random) for _ in range(random.randint(1, 4))]
         raw = compiled.encode(messages)
         assert raw == b"".join(request_parts(messages))
-        # Unlike ==, repr distinguishes the kinds of tuples, and True from 1.
+        # Unlike ==, repr distinguishes True from 1.
         assert repr(compiled.decode(raw)) == repr(messages)
 
 

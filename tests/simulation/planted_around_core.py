@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
+from msgspec.structs import replace
+
 from kvservice.dispatch.batch import Batch
 from kvservice.dispatch.forwarding import forwarder
 from kvservice.dispatch.forwarding.forwarded import RemoteSession
@@ -72,7 +74,7 @@ def _writing(change: Callable[[HardState], HardState | None]) -> Planted:
 @contextmanager
 def does_not_persist_the_vote() -> Planted:
     """The term is on disk, the vote in it is not."""
-    with _writing(lambda hard_state: hard_state._replace(vote="")):
+    with _writing(lambda hard_state: replace(hard_state, vote="")):
         yield
 
 
@@ -89,7 +91,7 @@ def drops_the_kind_of_entries() -> Planted:
     decode_entry = storage.decode_entry
 
     def decode(record: Any) -> Entry:
-        return decode_entry(record)._replace(kind=EntryKind.NOOP)
+        return replace(decode_entry(record), kind=EntryKind.NOOP)
 
     with patch.object(storage, "decode_entry", decode):
         yield

@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
+from msgspec.structs import replace
+
 from replication.core import candidate, follower, leader, quorum
 from replication.core.log import RaftLog
 from replication.core.messages import (
@@ -124,11 +126,19 @@ def counts_a_removed_leader() -> Planted:
 def half_commits() -> Planted:
     """Half of the voters commit."""
 
-    def index_of_majority(voters: Iterable[str], match: Mapping[str, int]) -> int:
+    def committed_index(voters: Iterable[str], match: Mapping[str, int], outgoing: Collection[str] = ()) -> int:
         indexes = sorted([match.get(voter, 0) for voter in voters], reverse=True)
-        return indexes[(len(indexes) - 1) // 2] if indexes else 0
+        index = indexes[(len(indexes) - 1) // 2] if indexes else 0
+        return min(index, committed_index(outgoing, match)) if outgoing else index
 
-    with patch.object(quorum, "_index_of_majority", index_of_majority):
+    def maybe_commit(raft: Raft) -> None:
+        _maybe_commit(raft, _match(raft), raft.configuration.voters, raft.term_start_index)
+
+    with (
+        patch.object(quorum, "committed_index", committed_index),
+        patch.object(leader, "committed_index", committed_index),
+        patch.object(leader, "maybe_commit", maybe_commit),
+    ):
         yield
 
 
@@ -257,7 +267,7 @@ def ignores_quarantine() -> Planted:
     init = Raft.__init__
 
     def forgetful(raft: Raft, name: str, settings: Any, hard_state: HardState, *others: Any) -> None:
-        init(raft, name, settings, hard_state._replace(quarantined=False), *others)
+        init(raft, name, settings, replace(hard_state, quarantined=False), *others)
 
     with patch.object(Raft, "__init__", forgetful):
         yield

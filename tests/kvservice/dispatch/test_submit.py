@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, PONG, Pending
@@ -236,7 +237,7 @@ def test_read_of_just_expired_key_waits_until_noop_entry_commits_current_time(wa
     assert node.driver.log[-1].payload == b""
     node.driver.log.clear()
     entry, batch = node.driver.queued.popleft()
-    node.driver.queued.append((entry._replace(stamp_ms=wall_clock[0]), batch))
+    node.driver.queued.append((replace(entry, stamp_ms=wall_clock[0]), batch))
     node.commit()
     assert peer.taken() == [None, b"w"]
 

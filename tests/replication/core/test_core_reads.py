@@ -35,7 +35,7 @@ def test_read_index_waits_until_leader_commits_entry_of_its_term() -> None:
     acknowledge(raft, sent)
     assert asked(raft) == {"n2": 1}
     raft.step("n2", HeartbeatReply(1, 1))
-    assert reads_of(raft) == [(1, 1)]
+    assert reads_of(raft) == [ReadReady(1, 1)]
 
 
 def test_heartbeat_reply_from_earlier_round_does_not_confirm_later_read() -> None:
@@ -47,7 +47,7 @@ def test_heartbeat_reply_from_earlier_round_does_not_confirm_later_read() -> Non
     raft.read_index(2)
     turn(raft)
     raft.step("n3", HeartbeatReply(1, 1))
-    assert reads_of(raft) == [(1, 1)]
+    assert reads_of(raft) == [ReadReady(1, 1)]
     raft.step("n4", HeartbeatReply(1, 1))
     raft.step("n5", HeartbeatReply(1, 1))
     assert reads_of(raft) == []
@@ -55,7 +55,7 @@ def test_heartbeat_reply_from_earlier_round_does_not_confirm_later_read() -> Non
     raft.step("n2", HeartbeatReply(1, 2))
     assert reads_of(raft) == []
     raft.step("n3", HeartbeatReply(1, 2))
-    assert reads_of(raft) == [(2, 1)]
+    assert reads_of(raft) == [ReadReady(2, 1)]
 
 
 def test_reads_arriving_during_read_index_round_are_batched_into_next_round() -> None:
@@ -68,10 +68,10 @@ def test_reads_arriving_during_read_index_round_are_batched_into_next_round() ->
     raft.step("n2", HeartbeatReply(1, 1))
     ready = raft.ready()
     assert ready is not None
-    assert ready.reads == [(1, 1)]
+    assert ready.reads == [ReadReady(1, 1)]
     assert [message.read_round for _, message in ready.messages if isinstance(message, Heartbeat)] == [3]
     raft.step("n3", HeartbeatReply(1, 3))
-    assert reads_of(raft) == [(2, 1), (3, 1)]
+    assert reads_of(raft) == [ReadReady(2, 1), ReadReady(3, 1)]
 
 
 def test_read_index_round_uses_outgoing_appends_instead_of_heartbeats() -> None:
@@ -80,7 +80,7 @@ def test_read_index_round_uses_outgoing_appends_instead_of_heartbeats() -> None:
     raft.read_index(1)
     assert asked(raft) == {}
     raft.step("n2", AppendReply(1, True, 2, 0, 0, 1))
-    assert reads_of(raft) == [(1, 1)]
+    assert reads_of(raft) == [ReadReady(1, 1)]
 
 
 def test_read_index_round_adds_heartbeats_when_appends_do_not_reach_majority() -> None:
@@ -101,7 +101,7 @@ def test_unanswered_read_index_round_is_resent_to_all_peers() -> None:
     raft.tick()
     assert asked(raft) == {"n2": 1, "n3": 1}
     raft.step("n3", HeartbeatReply(1, 1))
-    assert reads_of(raft) == [(1, 1)]
+    assert reads_of(raft) == [ReadReady(1, 1)]
     raft.read_index(2)
     assert asked(raft) == {"n3": 2}
 
@@ -146,7 +146,7 @@ def test_read_index_needs_both_majorities_of_joint_configuration() -> None:
         raft.step(peer, HeartbeatReply(1, 1))
     assert reads_of(raft) == []
     raft.step("n4", HeartbeatReply(1, 1))
-    assert reads_of(raft) == [(1, 1)]
+    assert reads_of(raft) == [ReadReady(1, 1)]
 
 
 def test_learner_reply_does_not_confirm_read_index() -> None:
@@ -157,13 +157,13 @@ def test_learner_reply_does_not_confirm_read_index() -> None:
     raft.step("n3", HeartbeatReply(1, 1))
     assert reads_of(raft) == []
     raft.step("n2", HeartbeatReply(1, 1))
-    assert reads_of(raft) == [(1, 1)]
+    assert reads_of(raft) == [ReadReady(1, 1)]
 
 
 def test_single_voter_confirms_read_index_immediately() -> None:
     raft = established(node(size=1))
     raft.read_index(7)
-    assert reads_of(raft) == [(7, 1)]
+    assert reads_of(raft) == [ReadReady(7, 1)]
 
 
 def test_leader_that_steps_down_fails_its_pending_reads() -> None:
