@@ -41,6 +41,7 @@ class LogTime:
         "_compared_ms",
         "_monotonic_ms",
         "_offset_ms",
+        "_trusted_until_ms",
         "_wall_ms",
         "last_ms",
     )
@@ -59,12 +60,13 @@ class LogTime:
         """The monotonic time at which the wall clock jumped ahead."""
         self._compared = self._base
         """Wall and monotonic time at the last comparison in which log time followed the wall clock."""
-        self._compared_ms = -COMPARE_MS
+        self._compared_ms = self._trusted_until_ms = 0
+        """The range of the wall clock that needs no new comparison."""
 
     def now_ms(self) -> int:
         """Return the log's time. Hot path."""
         wall_ms = self._wall_ms()
-        if 0 <= wall_ms - self._compared_ms < COMPARE_MS and wall_ms >= self.last_ms:
+        if self._compared_ms <= wall_ms < self._trusted_until_ms and wall_ms >= self.last_ms:
             return wall_ms
         return self._compare_clocks(wall_ms)
 
@@ -73,10 +75,10 @@ class LogTime:
         accepted_ms = self._accepted(wall_ms, monotonic_ms)
         slow_ms = max(self.last_ms, self._slow(monotonic_ms))
         if accepted_ms != wall_ms or wall_ms < slow_ms:
-            self._compared_ms = -COMPARE_MS
+            self._trusted_until_ms = 0
             return max(accepted_ms, slow_ms)
         self._compared = wall_ms, monotonic_ms
-        self._compared_ms = wall_ms
+        self._compared_ms, self._trusted_until_ms = wall_ms, wall_ms + COMPARE_MS
         return wall_ms
 
     def _accepted(self, wall_ms: int, monotonic_ms: int) -> int:
@@ -102,7 +104,7 @@ class LogTime:
         if stamp_ms <= self.last_ms:
             return
         self.last_ms = stamp_ms
-        if 0 <= stamp_ms - self._compared_ms < COMPARE_MS:
+        if self._compared_ms <= stamp_ms < self._trusted_until_ms:
             self._base = self._compared
             return
         monotonic_ms = self._monotonic_ms()

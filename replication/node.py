@@ -37,10 +37,10 @@ from persistence.errors import StorageError
 from replication.changes import ChangeDone, Changes, PendingChange
 from replication.core.membership import Change, Configuration, decode
 from replication.core.messages import (
+    CONFIGURATION,
     AppendEntries,
     AppendReply,
     Entry,
-    EntryKind,
     Fetch,
     HardState,
     InstallSnapshot,
@@ -76,7 +76,6 @@ RECENT_MS: Final = 3000
 
 LEADER = Role.LEADER
 CANDIDATE = Role.CANDIDATE
-CONFIGURATION = EntryKind.CONFIGURATION
 ALONE_TICKS: Final = 100
 """A leader without peers sends no heartbeats, so one wake-up a second is enough."""
 
@@ -301,8 +300,8 @@ class Node:
         """Entries that the leader has committed and this node has not applied; None until the leader reports."""
         if self.is_leader:
             return 0
-        committed = self.raft.leader_committed
-        return None if committed is None else max(0, committed - self.applied_index)
+        committed, applied = self.raft.leader_committed, self.applied_index
+        return None if committed is None else committed - applied if committed > applied else 0
 
     def applied_bound_if_silent(self, peer: str) -> int | None:
         """On the leader, return the highest index that an unresponsive peer can have applied; None if it responds.
@@ -759,7 +758,7 @@ class Node:
                 if not replay.remaining:
                     replay.read_part(self._part_replayed)
                 return
-            self._taken += self.raft.take_committed()
+            self._taken.extend(self.raft.take_committed())
             if self._apply_taken():
                 return
             if self.raft.is_sole_voter and not self.reads_at_once:

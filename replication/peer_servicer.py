@@ -247,7 +247,8 @@ class PeerServicer:
     def _receive(self, attached: Attached, sender: str, incarnation: int, reader: RequestReader, raw: bytes) -> None:
         """Deliver one request of an Exchange stream. Raise WireError. Hot path."""
         self.bytes_received += len(raw)
-        messages, digest = reader.read(raw)
+        batch = reader.read(raw)
+        messages, digest = batch.messages, batch.digest
         try:
             if messages:
                 self.messages_received += len(messages)

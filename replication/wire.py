@@ -22,6 +22,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
+from msgspec import Struct
 
 from persistence.compiled import load
 from redan.raft.v1 import raft_pb2
@@ -79,7 +80,7 @@ class Piece(NamedTuple):
     is_last: bool
 
 
-class Batch(NamedTuple):
+class Batch(Struct, frozen=True):
     """The content of one request."""
 
     messages: list[Message]

@@ -178,6 +178,9 @@ class Replica:
 
     def _has_waiting_clients(self, peer: str) -> bool:
         """Return whether a peer has subscribers or blocked clients, which any entry may be for. Hot path."""
+        subscriptions, blocked = self._tables_of_waiting
+        if not (subscriptions.lives or blocked.lives):
+            return False
         for table in self._tables_of_waiting:
             for life in table.lives:
                 if table.lives[life] and life.startswith(peer.encode() + SEPARATOR):

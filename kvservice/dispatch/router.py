@@ -55,7 +55,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.lanes import NO_LANE, Lanes
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
-from replication.core.messages import EntryKind
+from replication.core.messages import COMMANDS, NOOP
 from replication.errors import NotLeading, OutcomeUnknown, ReplicationError, Stopped
 from replication.node import Node
 
@@ -448,7 +448,7 @@ class Router:
             return
         payload = batch.whole_payload()
         try:
-            self.node.propose(EntryKind.COMMANDS if payload else EntryKind.NOOP, payload, batch)
+            self.node.propose(COMMANDS if payload else NOOP, payload, batch)
         except ReplicationError as error:
             self._not_taken(batch, error)
         else:
@@ -462,7 +462,7 @@ class Router:
         has_next = waiting is not None
         try:
             if batch.payload:
-                self.node.propose(EntryKind.COMMANDS, batch.whole_payload(), batch, batch.stamp_ms, waits=has_next)
+                self.node.propose(COMMANDS, batch.whole_payload(), batch, batch.stamp_ms, waits=has_next)
                 self._proposed = batch
             else:
                 self.node.read(batch)

@@ -36,7 +36,7 @@ from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.call_modes import SLICED, TOP_LEVEL, Mode, Specs, Timing
 from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration, encode
-from replication.core.messages import Entry, EntryKind, InstallSnapshot
+from replication.core.messages import COMMANDS, CONFIGURATION, Entry, InstallSnapshot
 from replication.errors import ReplicationError
 
 
@@ -232,12 +232,12 @@ class Runner:
         if isinstance(batch, Batch):
             self._router.committed(batch)
         # The Raft node announces a new configuration right after this call, and goes on with the next entry.
-        return self.long_entries.apply(partial(self._apply, entry, batch), entry.kind != EntryKind.CONFIGURATION)
+        return self.long_entries.apply(partial(self._apply, entry, batch), entry.kind != CONFIGURATION)
 
     def _apply(self, entry: Entry, batch: object | None) -> None:
         machine = self.machine
         machine.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
-        if entry.kind == EntryKind.COMMANDS:
+        if entry.kind == COMMANDS:
             # Other entries only advance time, start a term or change the members, which is no reason for a snapshot.
             machine.changes += 1
         self.running = None
@@ -301,7 +301,7 @@ class Runner:
 
     def replay(self, entry: Entry) -> None:
         """Apply the payload of an entry after ``Machine.begin_entry``, and end the entry."""
-        if entry.kind == EntryKind.COMMANDS:
+        if entry.kind == COMMANDS:
             self.machine.replay(entry.payload)
         self.machine.end_entry()
 

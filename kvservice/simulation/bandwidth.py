@@ -51,7 +51,8 @@ class LimitedLink:
             self._clock.after(8 * size_bytes // self._mbit_per_second, self._sent, request)
 
     def _sent(self, request: bytes) -> None:
-        messages, digest = self._reader.read(request)
+        batch = self._reader.read(request)
+        messages, digest = batch.messages, batch.digest
         if messages:
             self._on_sent(messages)
         if digest is not None:

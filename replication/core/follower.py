@@ -117,7 +117,7 @@ def append_entries(raft: RaftState, sender: str, message: AppendEntries) -> None
         for entry in entries:
             log.append(entry)
     # Entries after last_index were not checked by this append, and may be left over from an earlier leader.
-    log.commit(min(commit_index, last_index))
+    log.commit(min(last_index, commit_index))
     acknowledge(raft, sender, last_index, read_round)
 
 
@@ -132,12 +132,13 @@ def heartbeat(raft: RaftState, sender: str, message: Heartbeat) -> None:
     """Answer a heartbeat, and advance the commit index."""
     follow(raft, sender)
     # A leader that does not send leader_commit leaves it 0, and then commit_index is the best estimate.
-    note_leader_commit(raft, max(message.commit_index, message.leader_commit))
+    note_leader_commit(raft, message.leader_commit or message.commit_index)
     if raft.is_quarantined and raft.lost_commit_index is None:
         refuse_as_lost(raft, sender, 0, message.read_round)
         return
     # commit_index is at most what this node acknowledged. Clamp it anyway, in case the disk silently lost entries.
-    raft.log.commit(min(message.commit_index, raft.log.last_index))
+    if message.commit_index > raft.log.committed:
+        raft.log.commit(min(message.commit_index, raft.log.last_index))
     raft.send(sender, HeartbeatReply(raft.term, message.read_round))
 
 
@@ -162,8 +163,10 @@ def install_snapshot(raft: RaftState, sender: str, message: InstallSnapshot) -> 
 
 def acknowledge(raft: RaftState, leader: str, index: int, read_round: int) -> None:
     """Queue an acknowledgement that the log matches the leader's up to ``index``. It is sent once durable."""
-    raft.matched_index = max(raft.matched_index, index)
-    raft.acknowledged_round = max(raft.acknowledged_round, read_round)
+    if index > raft.matched_index:
+        raft.matched_index = index
+    if read_round > raft.acknowledged_round:
+        raft.acknowledged_round = read_round
     raft.acknowledged_leader = leader
     maybe_end_quarantine(raft)
 

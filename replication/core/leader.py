@@ -270,7 +270,10 @@ def maybe_commit(raft: RaftState) -> None:
     else:
         match = {raft.name: log.durable}
         for peer, progress in raft.progress.items():
-            match[peer] = progress.match
+            if progress.match > log.committed:
+                match[peer] = progress.match
+        if 2 * len(match) <= len(raft.configuration.voters):
+            return  # too few have anything new, as when the leader's disk is the first to report
         index = committed_index(raft.configuration.voters, match, raft.configuration.outgoing)
     if index > log.committed and index >= raft.term_start_index:
         log.commit(index)

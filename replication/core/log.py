@@ -21,9 +21,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Final
 
-from replication.core.messages import Entry, EntryKind
-
-CONFIGURATION = EntryKind.CONFIGURATION
+from replication.core.messages import CONFIGURATION, Entry
 
 RETAINED_ENTRIES_MAX: Final = 1 << 15
 """An entry takes about 250 bytes beside its payload, so ``retain_bytes`` alone does not limit short or empty ones."""
@@ -101,6 +99,8 @@ class RaftLog:
 
     def term_of(self, index: int) -> int | None:
         """Return the term of the entry at ``index``, or None before the base and after the end."""
+        if index == self.last_index:
+            return self.last_term
         if not self.base_index <= index <= self.last_index:
             return None
         if index >= self.run_starts[-1]:
@@ -131,10 +131,10 @@ class RaftLog:
         assert first >= self.memory_first
         entries = self.entries[first - self.memory_first :]
         size = 0
-        for count, entry in enumerate(entries):
+        for entry in entries:
             size += len(entry.payload)
-            if size > bytes_max and count:
-                return entries[:count], size - len(entry.payload)
+            if size > bytes_max and entry.index > first:
+                return entries[: entry.index - first], size - len(entry.payload)
         return entries, size
 
     def is_small(self, first: int, bytes_max: int) -> bool:
@@ -241,8 +241,13 @@ class RaftLog:
         start = applied + 1 - self.memory_first
         if count <= 0 or start < 0:
             return []
-        taken = self.entries[start : start + count]
         self.applied = self.committed
+        if not self.retain_bytes and count == len(self.entries) and self.durable == self.last_index:
+            # Without peers, nothing needs these entries again.
+            taken, self.entries, self.unapplied_bytes = self.entries, [], 0
+            self.memory_first += count
+            return taken
+        taken = self.entries[start : start + count]
         size = 0
         for entry in taken:
             size += len(entry.payload)
@@ -277,11 +282,6 @@ class RaftLog:
         Freeing an eighth at a time keeps this rare, since deleting from the front of a list takes linear time.
         """
         droppable = min(self.applied, self.durable) + 1 - self.memory_first
-        if not self.retain_bytes and droppable == len(self.entries):
-            self.entries.clear()
-            self.memory_first = self.last_index + 1
-            self.applied_bytes = 0
-            return
         enough = self.retain_bytes * 7 // 8
         surplus = self.applied + 1 - self.memory_first - RETAINED_ENTRIES_MAX * 7 // 8
         size = self.applied_bytes

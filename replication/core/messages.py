@@ -12,7 +12,7 @@ Reference: Raft thesis, figure 3.1, sections 3.10 (TimeoutNow), 5.3 (InstallSnap
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -29,6 +29,12 @@ class EntryKind(IntEnum):
     """RESP arrays of commands; SELECT sets the database of those that follow, 0 at the start of an entry."""
     CONFIGURATION = 2
     """A membership change: the whole new configuration, encoded. It takes effect when the entry is applied."""
+
+
+# Reading a member from its enum class costs as much as a function call, so the hot path uses these.
+NOOP: Final = EntryKind.NOOP
+COMMANDS: Final = EntryKind.COMMANDS
+CONFIGURATION: Final = EntryKind.CONFIGURATION
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):

@@ -41,16 +41,17 @@ class Progress:
     """The leader's view of one peer."""
 
     __slots__ = (
-        "_inflight",
         "_inflight_bytes",
         "_inflight_bytes_max",
         "_inflight_messages_max",
         "busy_ticks",
         "commit_sent",
+        "inflight",
         "is_awaited",
         "is_empty_append_due",
         "is_fetching",
         "is_learner",
+        "is_window_full",
         "lost_round",
         "lost_seen",
         "lost_until",
@@ -105,8 +106,10 @@ class Progress:
         """The newest ReadIndex round that the peer has answered."""
         self.lost_until = 0
         """With ``lost_seen``, the index at which the peer has regained what it lost; 0 until the first append."""
-        self._inflight: deque[tuple[int, int]] = deque()
+        self.inflight: deque[tuple[int, int]] = deque()
         """Last index and bytes of each append sent and not acknowledged, in order; empty unless REPLICATE."""
+        self.is_window_full = False
+        """Whether no append with entries may be sent, resumed or not."""
         self._inflight_bytes = 0
         self._inflight_messages_max = inflight_messages_max
         self._inflight_bytes_max = inflight_bytes_max
@@ -123,7 +126,7 @@ class Progress:
             )
             if is_set
         )
-        inflight = f" inflight={len(self._inflight)}" if self._inflight else ""
+        inflight = f" inflight={len(self.inflight)}" if self.inflight else ""
         return f"{self.state.value} match={self.match} next={self.next}{inflight}{flags}"
 
     @property
@@ -135,16 +138,6 @@ class Progress:
     def is_paused(self) -> bool:
         """Whether nothing may be sent now, not even an append without entries."""
         return self.is_awaited or self.state is SNAPSHOT
-
-    @property
-    def is_window_full(self) -> bool:
-        """Whether no append with entries may be sent, resumed or not."""
-        return len(self._inflight) >= self._inflight_messages_max or self._inflight_bytes >= self._inflight_bytes_max
-
-    @property
-    def inflight_messages(self) -> int:
-        """How many appends wait for their acknowledgement."""
-        return len(self._inflight)
 
     def become_probe(self) -> None:
         """Go back to probing for the match index, starting after the snapshot if one was sent."""
@@ -177,12 +170,13 @@ class Progress:
         if self.state is PROBE:
             self.is_awaited = True
             if entries_bytes > REPEATED_BYTES_MAX:
-                self._inflight_bytes = self._inflight_bytes_max
+                self.is_window_full = True
             return
         if last_index >= self.next:
             self.next = last_index + 1
-            self._inflight.append((last_index, entries_bytes))
+            self.inflight.append((last_index, entries_bytes))
             self._inflight_bytes += entries_bytes
+            self._measure_window()
         if self.is_window_full:
             self.is_awaited = True
 
@@ -195,7 +189,11 @@ class Progress:
 
         In PROBE, a reply that only confirms ``match`` also ends the probing. The caller checks for that.
         """
-        self._free_up_to(index)
+        inflight = self.inflight
+        while inflight and inflight[0][0] <= index:
+            self._inflight_bytes -= inflight.popleft()[1]
+            if self.is_window_full:
+                self._measure_window()
         if index <= self.match:
             return False
         self.match = index
@@ -235,10 +233,10 @@ class Progress:
         self.pending_snapshot = 0
         self.is_awaited = False
         self.is_fetching = False
-        self._inflight.clear()
+        self.is_window_full = False
+        self.inflight.clear()
         self._inflight_bytes = 0
 
-    def _free_up_to(self, index: int) -> None:
-        inflight = self._inflight
-        while inflight and inflight[0][0] <= index:
-            self._inflight_bytes -= inflight.popleft()[1]
+    def _measure_window(self) -> None:
+        has_too_many = len(self.inflight) >= self._inflight_messages_max
+        self.is_window_full = has_too_many or self._inflight_bytes >= self._inflight_bytes_max

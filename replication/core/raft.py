@@ -106,6 +106,7 @@ LEADERS_MESSAGES: Final = (AppendEntries, AppendPiece, Heartbeat, InstallSnapsho
 LEASE_EIGHTHS: Final = 7
 """A lease lasts this many eighths of the minimum election timeout. The rest allows for clock drift."""
 LEADER: Final = Role.LEADER
+CANDIDATE: Final = Role.CANDIDATE
 
 
 class Raft(RaftState):
@@ -384,7 +385,7 @@ class Raft(RaftState):
         self.log.became_durable(last_index)
         if self.role is LEADER:
             leader.maybe_commit(self)
-        elif self.role is Role.CANDIDATE:
+        elif self.role is CANDIDATE:
             candidate.became_durable(self)
         else:
             follower.maybe_end_quarantine(self)
@@ -405,9 +406,9 @@ class Raft(RaftState):
             or handed_out.quarantined is not self.is_quarantined
         ):
             hard_state = self.handed_out = HardState(self.term, self.vote, self.is_quarantined)
-        entries = self.log.take_unpersisted()
+        log = self.log
         if (
-            not entries
+            log.handed_out == log.last_index
             and hard_state is None
             and not self.messages
             and not self.messages_after
@@ -419,7 +420,7 @@ class Raft(RaftState):
             return None
         ready = Ready(
             hard_state,
-            entries,
+            log.take_unpersisted(),
             self.messages,
             self.messages_after,
             self.fetches,

@@ -128,7 +128,7 @@ def send_appends(raft: RaftState, coalesce_bytes: int) -> set[str]:
             continue
         if progress.state is SNAPSHOT or progress.is_fetching or peer in raft.lost_peers:
             continue
-        if progress.inflight_messages and log.is_small(progress.next, coalesce_bytes):
+        if progress.inflight and log.is_small(progress.next, coalesce_bytes):
             continue
         if send_to(raft, peer, progress):
             reached.add(peer)

@@ -43,7 +43,7 @@ def test_leader_pipelines_appends_without_waiting_for_acknowledgements() -> None
     progress = streaming()
     progress.sent(7, BYTES)
     progress.sent(9, BYTES)
-    assert (progress.match, progress.next, progress.inflight_messages) == (5, 10, 2)
+    assert (progress.match, progress.next, len(progress.inflight)) == (5, 10, 2)
 
 
 def test_replication_pauses_at_inflight_message_limit() -> None:
@@ -55,7 +55,7 @@ def test_replication_pauses_at_inflight_message_limit() -> None:
     assert progress.is_window_full
     assert progress.acknowledged(7)
     assert may_send(progress)
-    assert progress.inflight_messages == 1
+    assert len(progress.inflight) == 1
 
 
 def test_replication_pauses_once_append_reaches_or_exceeds_inflight_byte_limit() -> None:
@@ -88,13 +88,13 @@ def test_peer_at_inflight_limit_is_sent_one_empty_append_per_heartbeat_reply() -
     assert progress.is_window_full
     progress.sent(progress.next - 1, 0)
     assert not may_send(progress)
-    assert progress.inflight_messages == 1
+    assert len(progress.inflight) == 1
 
 
 def test_empty_append_does_not_count_towards_inflight_window() -> None:
     progress = streaming()
     progress.sent(5, 0)
-    assert (progress.next, progress.inflight_messages, progress.is_paused) == (6, 0, False)
+    assert (progress.next, len(progress.inflight), progress.is_paused) == (6, 0, False)
 
 
 def test_stale_append_acknowledgement_does_not_change_peer_progress() -> None:
@@ -102,7 +102,7 @@ def test_stale_append_acknowledgement_does_not_change_peer_progress() -> None:
     progress.sent(6, BYTES)
     assert not progress.acknowledged(5)
     assert not progress.acknowledged(3)
-    assert (progress.match, progress.next, progress.inflight_messages, progress.is_paused) == (5, 7, 1, True)
+    assert (progress.match, progress.next, len(progress.inflight), progress.is_paused) == (5, 7, 1, True)
 
 
 def test_rejected_pipelined_append_resets_next_index_to_after_match_index() -> None:
@@ -111,14 +111,14 @@ def test_rejected_pipelined_append_resets_next_index_to_after_match_index() -> N
     progress.sent(9, BYTES)
     assert progress.refused(7, 5)
     progress.become_probe()
-    assert (progress.state, progress.next, progress.inflight_messages) == (PROBE, 6, 0)
+    assert (progress.state, progress.next, len(progress.inflight)) == (PROBE, 6, 0)
 
 
 def test_stale_rejection_of_pipelined_append_is_ignored() -> None:
     progress = streaming(match=5)
     progress.sent(7, BYTES)
     assert not progress.refused(5, 2)
-    assert (progress.next, progress.inflight_messages) == (8, 1)
+    assert (progress.next, len(progress.inflight)) == (8, 1)
 
 
 def test_rejected_probe_lowers_next_index_to_hint_but_not_below_match_index() -> None:
@@ -175,7 +175,7 @@ def test_match_index_resets_to_zero_when_peer_loses_its_disk() -> None:
     progress.sent(502, BYTES)
     progress.lost(0)
     assert (progress.state, progress.match, progress.next, progress.lost_seen) == (PROBE, 0, 1, True)
-    assert (progress.inflight_messages, progress.is_paused) == (0, False)
+    assert (len(progress.inflight), progress.is_paused) == (0, False)
 
 
 def test_repr_of_peer_progress_shows_state_indexes_and_flags() -> None:
@@ -211,6 +211,6 @@ def test_match_index_never_decreases_and_stays_below_next_index_under_random_eve
             else:
                 progress.resume()
             assert before <= progress.match < progress.next
-            assert progress.state is REPLICATE or progress.inflight_messages == 0
-            assert progress.inflight_messages or not progress.is_window_full
+            assert progress.state is REPLICATE or len(progress.inflight) == 0
+            assert progress.inflight or not progress.is_window_full
             assert (progress.pending_snapshot > 0) is (progress.state is SNAPSHOT)

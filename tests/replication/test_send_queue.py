@@ -10,6 +10,7 @@ from replication.core.messages import AppendEntries, AppendPiece, Entry, Heartbe
 from replication.peer_channel import PeerOptions
 from replication.send_queue import RequestReader, SendQueue
 from replication.wire import (
+    Batch,
     Piece,
     StateDigest,
     WireError,
@@ -46,7 +47,7 @@ def test_heartbeats_and_data_checksums_wait_for_only_one_chunk_of_64_mib_entry()
         assert reader.read(queue.next_request()).messages == [AppendPiece(1, number * PeerOptions().piece_bytes)]
         queue.add([Heartbeat(1, 0, number)])
         queue.add_digest(StateDigest(number, 7))
-        assert reader.read(queue.next_request()) == ([Heartbeat(1, 0, number)], StateDigest(number, 7))
+        assert reader.read(queue.next_request()) == Batch([Heartbeat(1, 0, number)], StateDigest(number, 7))
     assert drain(queue, reader) == [large]
 
 

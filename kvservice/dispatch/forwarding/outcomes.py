@@ -22,7 +22,7 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import ORIGIN_HEADER_LEVEL, end_of_origin_header, places_of
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
-from replication.core.messages import Entry, EntryKind
+from replication.core.messages import COMMANDS, Entry
 
 
 class Sent(NamedTuple):
@@ -55,7 +55,7 @@ class SentCalls:
         if not forwarder.adds_origin_headers:
             self.look_at_level()
         payload, batches = entry.payload, forwarder.batches
-        is_waiting = entry.kind == EntryKind.COMMANDS and (forwarder.waiting or batches.writes)
+        is_waiting = entry.kind == COMMANDS and (forwarder.waiting or batches.writes)
         start = end_of_origin_header(payload) if is_waiting else 0
         places: list[Any] = places_of(forwarder.origin, payload) if start else []
         if not places:
