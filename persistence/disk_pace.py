@@ -31,11 +31,8 @@ class DiskPace:
     def __init__(self) -> None:
         self.slow_seconds = 2 * SLOW_SECONDS_MAX
         """Starts above the limit, so the disk counts as slow until it has proved fast."""
-
-    @property
-    def is_quick(self) -> bool:
+        self.is_quick = False
         """Whether the loop may wait for the next write."""
-        return self.slow_seconds < SLOW_SECONDS_MAX
 
     def note(self, seconds: float) -> None:
         """Record the duration of a write. Hot path."""
@@ -43,3 +40,4 @@ class DiskPace:
             self.slow_seconds = min(self.slow_seconds + seconds, SLOW_SECONDS_KEPT)
         elif self.slow_seconds:
             self.slow_seconds = max(self.slow_seconds - MADE_UP_SECONDS, 0.0)
+        self.is_quick = self.slow_seconds < SLOW_SECONDS_MAX

@@ -120,7 +120,7 @@ class GroupCommit:
         self._is_idle = not self._queued and not self._is_mark_due
         if self._is_idle:
             return
-        if self._may_wait() and self._pace.is_quick:
+        if self._pace.is_quick and self._may_wait():
             # The write will block the loop, so let the clients of the last one be answered first.
             self._loop.call_soon(self._begin)
         else:

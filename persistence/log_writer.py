@@ -78,6 +78,8 @@ FRAME_AT_ONCE_BYTES_MAX = 1024 * 1024
 """Larger frames are not built on the event loop: copying and checksumming this much takes 0.2 ms."""
 CONTROL_ROOM_BYTES = 3 * CONTROL_FRAME_BYTES
 """Space reserved after the last data frame, for a sync mark, a seal and the frame of a segment switch."""
+FRAME_ROOM_BYTES = FRAME_HEADER_BYTES + CONTROL_ROOM_BYTES
+"""What must be free in a segment beside the payload of a frame."""
 
 _framing = load("persistence.framing_compiled") or framing
 
@@ -253,10 +255,7 @@ class LogWriter:
         Never blocks. Returns None if `write` is needed: the batch is empty or large, or needs the next segment.
         """
         _, parts, size, contents = _framing.gather(batch, 0, self.last_index, FRAME_SPLIT_BYTES)
-        if (
-            not 0 < size <= FRAME_AT_ONCE_BYTES_MAX
-            or self.offset + FRAME_HEADER_BYTES + size + CONTROL_ROOM_BYTES > self._capacity
-        ):
+        if not 0 < size <= FRAME_AT_ONCE_BYTES_MAX or self.offset + size + FRAME_ROOM_BYTES > self._capacity:
             return None
         self._note_place()
         header, payload, crc = _framing.encode_frame(self._key, parts, self._crc, self.offset, self.synced)

@@ -43,7 +43,8 @@ class WalStats:
         self.syncs += 1
         self.sync_seconds += seconds
         self._unseen_seconds.append(seconds)
-        self.sync_buckets[min(int(seconds * 1e6).bit_length(), DURATION_BUCKETS)] += 1
+        bucket = int(seconds * 1e6).bit_length()
+        self.sync_buckets[bucket if bucket < DURATION_BUCKETS else DURATION_BUCKETS] += 1
 
     def take_longest_sync_seconds(self) -> float:
         """Return how long the longest sync since the last call took, in seconds; one reader only."""

@@ -213,62 +213,42 @@ class ForwardedBatch(NamedTuple):
     payload: bytes
 
 
-class Batch:
-    """Calls and the payload of their entry."""
+class Batch(Struct, eq=False):
+    """Calls and the payload of their entry. msgspec gives each batch its own empty lists."""
 
-    __slots__ = (
-        "acl_revision",
-        "calls",
-        "db",
-        "done",
-        "draft",
-        "forwarded",
-        "forwarded_bytes",
-        "forwarded_reads",
-        "groups",
-        "has_run",
-        "payload",
-        "payload_bytes",
-        "places",
-        "reports",
-        "sharing",
-        "stamp_ms",
-    )
+    acl_revision: int = 0
+    """The revision of the ACL users by which the first call was admitted."""
+    forwarded: tuple[ForwardedBatch, ...] = ()
+    """On the leader, batches of writes from followers. They run after the calls, and end the entry."""
+    forwarded_bytes: int = 0
+    forwarded_reads: tuple[ForwardedBatch, ...] = ()
+    """On the leader, batches of reads that wait on followers for this batch's ReadIndex round."""
+    calls: list[Call] = []
+    """May also hold command batches, which most code never meets: see ``unfold``."""
+    groups: int = 0
+    """How many of ``calls`` are command batches."""
+    has_run: bool = False
+    """Whether its entry has begun to be applied. From then on it must not be retried or refused."""
+    sharing: int = 0
+    """The sessions in command batches beyond the first of each, which ``len(calls)`` does not count."""
+    payload: list[bytes] = []
+    """RESP of the writes, in order; empty when only time has to move."""
+    payload_bytes: int = 0
+    places: Places = {}
+    """Where the payload has forwarded calls, for the origin header (protocol/origins)."""
+    db: int = 0
+    """Database that the payload has selected so far."""
+    done: list[list[Reply]] | None = None
+    """The replies of each call in a batch of scripts, which has run before it is proposed (dispatch/scripts)."""
+    draft: DraftEntry | None = None
+    """What those calls wrote; None if nothing."""
+    reports: Sequence[Callable[[], None]] = ()
+    """Hand tracking clients the keys that their scripts have read, once the writes are applied."""
+    stamp_ms: int = 0
+    """The time at which they ran, which must become the entry's timestamp; 0 means the time of proposing.
 
-    def __init__(self, acl_revision: int = 0) -> None:
-        self.acl_revision = acl_revision
-        """The revision of the ACL users by which the first call was admitted."""
-        self.forwarded: tuple[ForwardedBatch, ...] = ()
-        """On the leader, batches of writes from followers. They run after the calls, and end the entry."""
-        self.forwarded_bytes = 0
-        self.forwarded_reads: tuple[ForwardedBatch, ...] = ()
-        """On the leader, batches of reads that wait on followers for this batch's ReadIndex round."""
-        self.calls: list[Call] = []
-        """May also hold command batches, which most code never meets: see ``unfold``."""
-        self.groups = 0
-        """How many of ``calls`` are command batches."""
-        self.has_run = False
-        """Whether its entry has begun to be applied. From then on it must not be retried or refused."""
-        self.sharing = 0
-        """The sessions in command batches beyond the first of each, which ``len(calls)`` does not count."""
-        self.payload: list[bytes] = []
-        """RESP of the writes, in order; empty when only time has to move."""
-        self.payload_bytes = 0
-        self.places: Places = {}
-        """Where the payload has forwarded calls, for the origin header (protocol/origins)."""
-        self.db = 0
-        """Database that the payload has selected so far."""
-        self.done: list[list[Reply]] | None = None
-        """The replies of each call in a batch of scripts, which has run before it is proposed (dispatch/scripts)."""
-        self.draft: DraftEntry | None = None
-        """What those calls wrote; None if nothing."""
-        self.reports: Sequence[Callable[[], None]] = ()
-        """Hand tracking clients the keys that their scripts have read, once the writes are applied."""
-        self.stamp_ms = 0
-        """The time at which they ran, which must become the entry's timestamp; 0 means the time of proposing.
-
-        For a follower's reads, it is the leader's time, at which they are to run.
-        """
+    For a follower's reads, it is the leader's time, at which they are to run.
+    """
 
     def select(self, db: int) -> None:
         """Switch the payload to another database. It is replayed without sessions, so it has to name the database."""
@@ -287,10 +267,10 @@ class Batch:
     def whole_payload(self) -> bytes:
         """Return the payload of the entry, including its origin header. Hot path."""
         if self.done is not None:
-            for call, replies in zip(self.calls, self.done, strict=True):
+            for position, call in enumerate(self.calls):
                 session = call.session
                 if session.kind == "remote" and (sent_as := session.sent_as_of(call)) is not None:
-                    self.place(sent_as, _kept(replies, session), 0)
+                    self.place(sent_as, _kept(self.done[position], session), 0)
         if self.forwarded and self.db:
             self.select(0)
         for sender, batch_id, payload in self.forwarded:
@@ -303,10 +283,9 @@ class Batch:
 
     def joined_payload(self) -> bytes:
         """Return the parts of the payload as one, which replaces them so that they can be freed. Hot path."""
-        joined = b"".join(self.payload)
         if len(self.payload) > 1:
-            self.payload = [joined]
-        return joined
+            self.payload = [b"".join(self.payload)]
+        return self.payload[0] if self.payload else b""
 
     def add(self, group: CommandBatch) -> None:
         """Append a command batch to the calls."""

@@ -68,21 +68,26 @@ class CommandBatchRunner:
             started_ns = perf_counter_ns()
             until_ns = started_ns + self._turn.budget_ns
             self._long_entries.is_in_batch = True
-            rest, counted = batch.run(machine.databases, stamp_ms, stamp_ms, self._wall_clock_ms(), until_ns)
+            rest, counted = batch.run(machine.databases, stamp_ms, stamp_ms, stamp_ms, until_ns)
             self._long_entries.is_in_batch = False
-            self._count_batch(batch, started_ns)
-            # The commands of any of these clients may pause, and what the others send meanwhile must wait too.
-            for session, _text in rest:
-                session.add_pending()
-                counted.append(session)
-            for session, text in rest:
-                self._run_in_python(session, text, batch)
+            self.count(batch.counts, started_ns, batch.arrived_ns)
+            if rest:
+                self._run_rest(batch, rest, counted)
             if batch.answers:
                 machine.digests.answered(batch.answers)
-            _end_for(counted)
+            if counted:
+                _end_for(counted)
             if batch.has_run:
                 return
             pause()
+
+    def _run_rest(self, batch: CommandBatch, rest: list[tuple[Session, bytes]], counted: list[Session]) -> None:
+        # The commands of any of these clients may pause, and what the others send meanwhile must wait too.
+        for session, _text in rest:
+            session.add_pending()
+            counted.append(session)
+        for session, text in rest:
+            self._run_in_python(session, text, batch)
 
     def _run_in_python(self, session: Session, text: bytes, batch: CommandBatch) -> None:
         """Run, count and answer the commands, given in RESP, that the fast path has left."""
@@ -116,24 +121,25 @@ class CommandBatchRunner:
         """Run a batch of reads after its ReadIndex round. Hot path."""
         clock = self._machine.clock
         started_ns = perf_counter_ns()
-        clock.now_ms = now_ms = max(self._wall_clock_ms(), clock.stamp_ms)
+        wall_clock_ms = self._wall_clock_ms()
+        clock.now_ms = now_ms = wall_clock_ms if wall_clock_ms > clock.stamp_ms else clock.stamp_ms
         until_ns = self._turn.until_ns or started_ns + self._turn.budget_ns
         rest, counted = batch.run(self._machine.databases, now_ms, clock.stamp_ms, now_ms, until_ns)
-        self._count_batch(batch, started_ns)
-        _end_for(counted)
+        self.count(batch.counts, started_ns, batch.arrived_ns)
+        if counted:
+            _end_for(counted)
         for session, text in rest:
             self.read_again(session, text)
 
-    def _count_batch(self, batch: CommandBatch, started_ns: int) -> None:
+    def count(self, counts: list[tuple[int, int]], started_ns: int, arrived_ns: int) -> None:
+        """Count commands that have just run together, given as (position in ``specs``, count). Hot path."""
         now_ns = perf_counter_ns()
-        latency_us = (now_ns - batch.arrived_ns) // 1000
-        self.count(batch.counts, now_ns - started_ns, latency_us)
-
-    def count(self, counts: list[tuple[int, int]], spent_ns: int, latency_us: int) -> None:
-        """Count commands that ran together, given as (position in ``specs``, count). Hot path."""
+        spent_ns, latency_us = now_ns - started_ns, (now_ns - arrived_ns) // 1000
         if self._machine.failures:
             self._meter.count_failures()
-        together = sum([count for _number, count in counts])
+        together = 0
+        for _number, count in counts:
+            together += count
         for number, count in counts:
             self._stats.ran(self.specs[number], count, spent_ns * count // together, latency_us)
 

@@ -31,6 +31,7 @@ Reference: Raft thesis, sections 6.2 (routing requests to the leader) and 6.4 (l
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from kvservice.dispatch.admission import ANSWERED
@@ -119,7 +120,7 @@ class Router:
         self._turns = 0
         """How many turns the open batch has waited for more writes."""
         self._seen = 0
-        """The number of calls in the open batch at the end of the last turn."""
+        """The open batch waits another turn if it has more calls than this."""
         self._proposed: Batch | None = None
         """The batch that the open one waits for; None once it is applied or has taken too long."""
         self._timed: Batch | None = None
@@ -365,15 +366,15 @@ class Router:
         """Start the round and propose the open batch, unless waiting is likely to make them larger."""
         batch, reads = self._open, self._reads
         # With no entry in flight, the batch waits a few turns for more writes, as long as each turn adds some.
-        if batch is not None and self._proposed is None:
-            count = len(batch.calls) + batch.sharing
-            if self._seen < count < CALLS_ENOUGH and self._turns < TURNS_MAX:
-                self._seen = count
-                self._turns += 1
-                self._call_soon(self._end_of_turn)
-                return
+        count = 0 if batch is None else len(batch.calls) + batch.sharing
+        if self._proposed is None and self._seen < count < CALLS_ENOUGH and self._turns < TURNS_MAX:
+            self._seen = count
+            self._turns += 1
+            self._call_soon(self._end_of_turn)
+            return
         self._is_scheduled = False
-        self._seen = self._turns = 0
+        # After a batch of one call, the next lone call does not wait: at such a load, no other is likely to come.
+        self._seen, self._turns = 1 if count == 1 else 0, 0
         # Reads go first, so that the messages of the entry also serve as their round.
         if reads is not None and ((batch is not None and self._proposed is None) or self._may_start_round(reads)):
             self._start_round(reads)
@@ -388,7 +389,7 @@ class Router:
             self._timed = batch
             callers = len(before.calls) + before.sharing
             seconds = min(max(APPLY_SECONDS, callers * APPLY_SECONDS_PER_CALL), APPLY_SECONDS_MAX)
-            self._call_later(seconds, lambda: self._overdue(batch))
+            self._call_later(seconds, partial(self._overdue, batch))
 
     def flush(self) -> None:
         """Start the round and propose the open batch now."""

@@ -152,6 +152,7 @@ cdef class Front:
     cdef public bint answers_pings
     cdef public bint may_queue  # whether reads may be queued behind their client's writes
     cdef public Py_ssize_t read_ahead_bytes  # what is left for reads of more than a slice; the caller renews it
+    cdef public Py_ssize_t unreported_bytes  # what was read since the caller has reset this
     cdef object _now_s
     cdef long long _wall_clock_ms
     cdef Py_ssize_t _served
@@ -300,6 +301,7 @@ cdef class Front:
             self._finish_fast_path()
             self._is_polling = False
         self.flush()
+        self._count_answered()
         batches = self._for_log, self._for_round, self._after_writes
         self._for_log = self._for_round = self._after_writes = None
         for batch in batches:
@@ -320,24 +322,21 @@ cdef class Front:
             size += transport._waiting * transport._last_read_bytes
         return size
 
-    def counts(self) -> tuple[int, ...]:
-        """Return and reset the counters.
+    def traffic(self) -> tuple[int, ...]:
+        """Return and reset: keyspace hits and misses; socket reads and bytes read; socket writes and bytes written.
 
-        They are: (spec number, count) pairs for the commands answered immediately; keyspace hits and misses; socket
-        reads and bytes read; socket writes and bytes written. Traffic that Connections count is left out.
+        What Connections count is left out.
         """
-        found = (
-            taken(&self._fast_path.ran),
-            self._hits,
-            self._misses,
-            self._reads,
-            self._bytes_read,
-            self._writes,
-            self._bytes_written,
-        )
+        found = self._hits, self._misses, self._reads, self._bytes_read, self._writes, self._bytes_written
         self._hits = self._misses = 0
         self._reads = self._bytes_read = self._writes = self._bytes_written = 0
         return found
+
+    cdef int _count_answered(self) except -1:
+        """Report the commands that were answered immediately, as (spec number, count) pairs."""
+        if self._fast_path.ran.kinds:
+            self._count(taken(&self._fast_path.ran))
+        return 0
 
     cdef int _begin_fast_path(self, Py_ssize_t db, long long now_ms, long long stamp_ms, long long wall_ms) except -1:
         self._selected, self._wall_clock_ms = db, wall_ms
@@ -609,6 +608,7 @@ cdef class Front:
     cdef int _note_read(self, Transport transport, Py_ssize_t size, int last_spec) except -1:
         self._reads += 1
         self._bytes_read += size
+        self.unreported_bytes += size
         transport._last_read_bytes = size
         transport._session.last_active_s = self._now_s
         transport._session.last_name = self._last_names[last_spec]
@@ -680,8 +680,7 @@ cdef class Front:
         now_ms, stamp_ms = self._fast_path._now_ms, self._fast_path._stamp_ms
         self._finish_fast_path()
         try:
-            if self._hits or self._misses or self._fast_path.ran.kinds:
-                self._count()
+            self._count_answered()
             transport._session.data_received(text)
         except Exception as error:
             self._report(transport._session, error)

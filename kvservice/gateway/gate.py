@@ -28,7 +28,7 @@ _spec_table: Final[Any] = load("kvservice.state_machine.spec_table")
 
 POLL_NS_MAX: Final = 1_000_000
 """How long the front keeps polling for ready clients before it yields to the event loop."""
-UNCOUNTED_BYTES_MAX: Final = 64 * 1024
+UNREPORTED_BYTES_MAX: Final = 64 * 1024
 """Input is reported to dispatch/backpressure in steps of this size, so that a short poll does not pay for it."""
 
 
@@ -54,7 +54,7 @@ class Gate:
         self.poll_ns_max = POLL_NS_MAX
         """The simulator sets its own, because no run may depend on a real clock."""
         self._is_poll_due = False
-        self._started_ns = self._uncounted_bytes = 0
+        self._started_ns = 0
         self._read_ahead_bytes = 0
         """What the front was last allowed. It is renewed only after long reads."""
         groups, machine = replica.runner.command_batches, replica.machine
@@ -68,6 +68,7 @@ class Gate:
         self._checked_specs = [*groups.specs, *scripts]
         self._level = 0
         """The feature level for which the front is set up."""
+        connections.stats.collectors.append(self._collect)
         loop.add_reader(self._front.fileno(), self._poll)
 
     def close(self) -> None:
@@ -126,11 +127,12 @@ class Gate:
             at_once, in_rounds, may_write = connections.may_use_fast_path()
             # The front cannot make a client wait for memory. Its Connection does that.
             front.may_queue = not backpressure.is_full
-            front.answers_pings = at_once or not connections.checks_each_command
+            front.answers_pings = at_once or in_rounds or not connections.checks_each_command
             if self._level != machine.level:
                 self._set_level(machine.level)
             wall_clock_ms = runner.wall_clock_ms()
-            now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
+            is_log_later = runner.is_stale or clock.stamp_ms > wall_clock_ms
+            now_ms = clock.now_ms = clock.stamp_ms if is_log_later else wall_clock_ms
             writes, reads, reads_after_writes, served = front.poll(
                 machine.databases,
                 _front.AT_ONCE if at_once else _front.IN_ROUNDS if in_rounds else _front.NO,
@@ -141,7 +143,9 @@ class Gate:
                 self._loop.time(),
                 self._started_ns,
             )
-            self._count()
+            if front.unreported_bytes > UNREPORTED_BYTES_MAX:
+                size_bytes, front.unreported_bytes = front.unreported_bytes, 0
+                backpressure.add(size_bytes, front.queued_bytes)
             if writes is not None:
                 connections.submit_command_batch(writes)
             if reads_after_writes is not None:
@@ -152,9 +156,13 @@ class Gate:
                 return
             self._started_ns = perf_counter_ns()
 
-    def _count(self) -> None:
+    def _count(self, counts: list[tuple[int, int]]) -> None:
+        """Count the commands that the running poll has answered."""
+        self._replica.runner.command_batches.count(counts, self._started_ns, self._started_ns)
+
+    def _collect(self) -> None:
         """Add the front's counters to the node's statistics."""
-        counts, hits, misses, reads, bytes_read, writes, bytes_written = self._front.counts()
+        hits, misses, reads, bytes_read, writes, bytes_written = self._front.traffic()
         context, stats = self._replica.machine.context, self._connections.stats
         context.hits += hits
         context.misses += misses
@@ -162,13 +170,6 @@ class Gate:
         stats.net_input_bytes += bytes_read
         stats.writes += writes
         stats.net_output_bytes += bytes_written
-        self._uncounted_bytes += bytes_read
-        if self._uncounted_bytes > UNCOUNTED_BYTES_MAX:
-            size_bytes, self._uncounted_bytes = self._uncounted_bytes, 0
-            self._replica.backpressure.add(size_bytes, self._front.queued_bytes)
-        if counts:
-            spent_ns = perf_counter_ns() - self._started_ns
-            self._replica.runner.command_batches.count(counts, spent_ns, spent_ns // 1000)
 
     def _prefixes_of(self, session: Session) -> list[Prefixes] | None:
         """Return the key prefixes that a client may access, per command spec; None if it is unrestricted."""

@@ -36,6 +36,8 @@ class Outbox:
 
     def flush(self) -> None:
         """Flush all scheduled connections."""
+        if not self._writers:
+            return
         writers, self._writers = self._writers, []
         for writer in writers:
             try:

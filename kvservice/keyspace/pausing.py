@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from greenlet import getcurrent, greenlet
 
@@ -28,21 +28,23 @@ Item = TypeVar("Item")
 class _Worker(greenlet):
     """A greenlet that is reused for many jobs, because creating one costs more than applying a short log entry."""
 
-    work: Callable[[], None] | None
+    __slots__ = ("is_over",)
     is_over: Callable[[], bool] | None
+    parent: greenlet
 
     def run(self) -> None:
-        """Run the assigned job, then wait for the next."""
+        """Run each job that is passed to ``switch``. That returns whether the job has paused."""
         while True:
-            assert self.work is not None
-            self.work()
-            self.work = self.is_over = None
-            self.leave()
+            self.is_over = None
+            work = self.parent.switch(False)
+            work()
+            del work
 
-    def leave(self) -> None:
-        """Switch back to the greenlet that started this slice."""
-        assert self.parent is not None
-        self.parent.switch()
+
+def _new_worker() -> _Worker:
+    worker = _Worker()
+    worker.switch()
+    return worker
 
 
 class Sliced:
@@ -54,16 +56,26 @@ class Sliced:
 
     def begin(self, work: Callable[[], None]) -> bool:
         """Run a job's first slice; return True if the job paused. Its exceptions reach the caller. Hot path."""
-        caller: Any = getcurrent()
-        worker: _Worker = caller.__dict__.pop("spare", None) or _Worker()
-        worker.work, worker.is_over = work, self._is_over
-        return self._run(worker, caller)
+        # A greenlet belongs to one thread, so the idle worker is kept by its parent.
+        of_caller = getcurrent().__dict__
+        worker: _Worker = of_caller.pop("spare", None) or _new_worker()
+        worker.is_over = self._is_over
+        if worker.switch(work):
+            self._paused = worker
+            return True
+        of_caller["spare"] = worker
+        return False
 
     def resume(self) -> bool:
         """Run the next slice of the paused job; return True if the job paused again."""
         worker, self._paused = self._paused, None
         assert worker is not None, "no job is paused"
-        return self._run(worker, getcurrent())
+        worker.parent = getcurrent()
+        if worker.switch():
+            self._paused = worker
+            return True
+        worker.parent.__dict__["spare"] = worker
+        return False
 
     def abandon(self) -> None:
         """Abort the paused job, if there is one."""
@@ -72,22 +84,12 @@ class Sliced:
             worker.parent = getcurrent()
             worker.throw()
 
-    def _run(self, worker: _Worker, caller: Any) -> bool:
-        worker.parent = caller
-        worker.switch()
-        if worker.work is None:
-            # A greenlet belongs to one thread, so the idle worker is cached on the calling greenlet.
-            caller.spare = worker
-            return False
-        self._paused = worker
-        return True
-
 
 def pause() -> None:
     """End the current slice here if its time is up."""
     worker = getcurrent()
     if type(worker) is _Worker and worker.is_over is not None and worker.is_over():
-        worker.leave()
+        worker.parent.switch(True)
 
 
 def paced(parts: Iterable[Item]) -> Iterator[Item]:

@@ -45,6 +45,7 @@ class Reading:
         """The client that asks with INFO."""
         self.config = node.config
         self.stats = node.stats
+        self.stats.collect()
         self.context = node.machine.context
         self.databases = node.machine.databases
         self.scripts = self.context.tables.of(Scripts)

@@ -26,7 +26,7 @@ def new_histogram() -> list[int]:
 def bucket_of(microseconds: int) -> int:
     """Return the bucket of a latency. Hot path."""
     if microseconds < 4:
-        return max(0, microseconds)
+        return microseconds if microseconds > 0 else 0
     bits = microseconds.bit_length()
     if bits > 27:
         return BUCKETS - 1

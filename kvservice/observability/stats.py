@@ -3,7 +3,7 @@
 Guarantees: they are local to the node, and never part of the replicated state. A batch of commands costs one call each
 of ``executed`` and ``answered``, whatever its size.
 Leaves to the caller: calling ``sample`` ten times a second, and using the attributes only on the event loop. Reading
-the counts of commands also changes them (``collect``).
+needs ``collect`` first, which the properties call by themselves.
 Reference: Redis INFO (stats, commandstats, errorstats, latencystats), `trackInstantaneousMetric` in `server.c`.
 """
 
@@ -125,8 +125,8 @@ class Stats:
         self.loop_counts: Callable[[], tuple[int, int]] = _nothing
         """Turns of the event loop, and nanoseconds that it was not asleep (observability/loop_meter)."""
         self.peer_traffic: Callable[[], PeerTraffic] = PeerTraffic
-        self.collect: Callable[[], object] = bool
-        """Adds the commands that scripts have called. They are counted apart until somebody reads the counts."""
+        self.collectors: list[Callable[[], None]] = []
+        """Each adds what compiled code has counted apart: the traffic of a front, or the commands of scripts."""
         self._clear_counts()
 
     def _clear_counts(self) -> None:
@@ -167,6 +167,11 @@ class Stats:
         self.operations_rate = Rate()
         self.input_rate = Rate()
         self.output_rate = Rate()
+
+    def collect(self) -> None:
+        """Bring the counts up to date, before they are read."""
+        for collect in self.collectors:
+            collect()
 
     def reset(self) -> None:
         """Forget every count, as CONFIG RESETSTAT does; the slow log and latency events stay."""

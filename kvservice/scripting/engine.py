@@ -173,7 +173,7 @@ class Engine:
         result: Any = None
         try:
             try:
-                is_library = entry not in (_RUN_SCRIPT, _COMPILE_SCRIPT)
+                is_library = entry != _RUN_SCRIPT and entry != _COMPILE_SCRIPT
                 number = (self._libraries if is_library else self._scripts).get(task.source)
                 if number is None:
                     result = number = self._compile(task.source, is_library)

@@ -22,7 +22,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import partial
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
+
+from msgspec import Struct
 
 from kvservice.errors import ReadOnly, RequestError
 from kvservice.keyspace.database import Database
@@ -38,7 +40,6 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import hash_of_reply
 from kvservice.state_machine.journal import Journal
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.registry import StateTable, StateTables, Table
 from kvservice.state_machine.tables.request_ids import RequestIdTable
@@ -61,7 +62,7 @@ def logged_bytes(args: Args) -> int:
     return sum(map(len, args)) + ARGUMENT_BYTES * len(args)
 
 
-class DraftEntry(NamedTuple):
+class DraftEntry(Struct, frozen=True):
     """A finished draft, waiting for its entry to be committed."""
 
     payload: bytes
@@ -111,7 +112,7 @@ class _DraftTables(StateTables):
     def __init__(self, base: StateTables) -> None:
         self._base = base._tables
         self._tables = dict(self._base)
-        self._level = base._level
+        self.feature_level = base.feature_level
         self.is_writing = self._has_copies = False
 
     def of(self, table_class: type[Table]) -> Table:
@@ -235,7 +236,7 @@ class Draft:
         """End the draft, outside ``open``. A caller that gives it up ignores the result."""
         machine = self._machine
         writes, keyless = self.writes, self._keyless
-        if writes and len(machine.tables.of(BlockedClientTable)):
+        if writes and len(machine.ready_keys.waits):
             # The commands ran without blocked clients, so these must be served at the end of the entry.
             writes, keyless = [[TOGETHER], *writes], [[TOGETHER], *keyless]
             # At earlier levels, the order in which they are served depends on the code that ran a command.
@@ -247,7 +248,8 @@ class Draft:
         if journal is None:
             self.journal.release()
         based_on = self._digest, self._stamp_ms
-        entry = DraftEntry(encode_commands(writes), journal, encode_commands(keyless), self._answers, based_on)
+        of_keyless = encode_commands(keyless) if keyless else b""
+        entry = DraftEntry(encode_commands(writes), journal, of_keyless, self._answers, based_on)
         self._watcher = None
         self._reset()
         return entry

@@ -24,7 +24,7 @@ may be removed.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import free_newest
@@ -53,6 +53,7 @@ Listeners = tuple[
 ]  # fmt: skip
 
 NO_INTEREST: Final = Interest(())
+NOTHING: Final[frozenset[Any]] = frozenset()
 KEY_BYTES: Final = 100
 
 
@@ -88,9 +89,9 @@ class Journal:
         self._watcher: KeyWatches[Database] | None = None
         self._changed: set[Place] = set()
         self._blocked: _BlockedClients | None = None
-        self._replaced: set[int] = set()
+        self._replaced: frozenset[int] = NOTHING
         """The databases that were flushed or swapped."""
-        self._flushed: set[Database] = set()
+        self._flushed: frozenset[Database] = NOTHING
         """The databases that hold no committed key, because a flush has moved those aside."""
         self.saved_bytes = 0
         """The length of all saved keys, with ``KEY_BYTES`` for each."""
@@ -149,7 +150,7 @@ class Journal:
             self._cover(db)
 
     def _add_swap(self, db: Database, other: Database) -> None:
-        self._replaced.add(db.index)
+        self._replaced |= {db.index}
         self._steps.append((db, other))
         self._images = {}
         self._copied = {}
@@ -267,7 +268,7 @@ class Journal:
         aside = Database(db.index, db.clock)
         # Keys that were written since an earlier flush need not be kept: a loop of flushes would fill the memory.
         if db not in self._flushed:
-            self._flushed.add(db)
+            self._flushed |= {db}
             self._add_swap(db, aside)
         db.swap(aside)
 
@@ -275,7 +276,7 @@ class Journal:
         """Note a SWAPDB."""
         if self._watcher is not None:
             self._watcher.swapped(left, right)
-        self._replaced.add(right.index)
+        self._replaced |= {right.index}
         if (left in self._flushed) != (right in self._flushed):
             self._flushed ^= {left, right}
         self._add_swap(left, right)

@@ -121,7 +121,8 @@ class Machine:
     @property
     def level(self) -> int:
         """The cluster's feature level (replication/feature_level). Commands of a higher level are refused."""
-        return max(self.tables.level, self.reported_level)
+        level = self.tables.feature_level.value
+        return level if level > self.reported_level else self.reported_level
 
     @property
     def key_changes(self) -> int:
@@ -306,7 +307,7 @@ class Machine:
     def begin_read(self, wall_clock_ms: int) -> None:
         """Set the time that reads see to ``wall_clock_ms``, or to the last entry's timestamp if that is later."""
         clock = self.clock
-        clock.now_ms = max(wall_clock_ms, clock.stamp_ms)
+        clock.now_ms = wall_clock_ms if wall_clock_ms > clock.stamp_ms else clock.stamp_ms
         self.replies.renew()
 
     # -- running commands ---------------------------------------------------------------------------------------------

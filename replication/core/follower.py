@@ -117,7 +117,7 @@ def append_entries(raft: RaftState, sender: str, message: AppendEntries) -> None
         for entry in entries:
             log.append(entry)
     # Entries after last_index were not checked by this append, and may be left over from an earlier leader.
-    log.commit(min(last_index, commit_index))
+    log.commit(commit_index if commit_index < last_index else last_index)
     acknowledge(raft, sender, last_index, read_round)
 
 

@@ -108,7 +108,7 @@ def send_heartbeat(raft: RaftState, peer: str, progress: Progress) -> None:
     The leader's full commit index goes in a separate field, so that a peer that gets no appends knows its lag.
     """
     committed = raft.log.committed
-    commit_index = min(progress.match, committed)
+    commit_index = committed if committed < progress.match else progress.match
     if commit_index > progress.commit_sent:
         progress.commit_sent = commit_index
     raft.send(peer, Heartbeat(raft.term, commit_index, raft.reads.round, committed))

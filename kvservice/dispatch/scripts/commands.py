@@ -136,16 +136,16 @@ class ScriptCommands:
         """Runs a command that the script calls. Raises NoRoom."""
         if self._plain_calls is not None:
             self.call = self._plain_calls.call
-        self.begin_batch(0, is_short_of_memory=False)
+        self.begin_batch(draft.level, 0, is_short_of_memory=False)
 
-    def begin_batch(self, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
+    def begin_batch(self, level: int, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
         """Reset the bounds. ``admitted_bytes``: the size of a write at the start that was admitted by itself."""
-        self._written_bytes_max = script_write_bytes_max(self._host.config, self._draft.level) + admitted_bytes
-        self._short_bytes = min(self._host.config.key_bytes_max, SMALL_VALUE_BYTES)
+        config = self._host.config
+        self._written_bytes_max = script_write_bytes_max(config, level) + admitted_bytes
+        self._short_bytes = config.key_bytes_max if config.key_bytes_max < SMALL_VALUE_BYTES else SMALL_VALUE_BYTES
         self.is_short_of_memory = is_short_of_memory
         self.added_bytes = self._largest_bytes = 0
         """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
-        self._update_checks()
 
     def begin_script(self, session: Session, work: Work, slot: int | None = None) -> None:
         """Take the calls of a script from now on. Hot path. ``slot``: with shards, the only one that it may use."""
@@ -154,9 +154,6 @@ class ScriptCommands:
         self._slot = slot
         self._prefixes = None if session.forbids is None else self._host.prefixes_for(session)
         self.has_written, self.last_error = False, None
-        self._update_checks()
-
-    def _update_checks(self) -> None:
         is_restricted = self._prefixes is not None or self._slot is not None
         self._checks_each = self.is_short_of_memory or is_restricted or self._observer is not None
         if self._plain_calls is not None:

@@ -85,19 +85,23 @@ class ScriptRuns:
         """Whether FUNCTION LOAD is running the top level of its library."""
         self.prepared: Work | None = None
         """The script for which ``commands`` is set up. The scheduler resets it after a pause."""
+        self.until_ns = 0
+        """No slice ends before this time. The scheduler sets it."""
         self._replies_bytes_left = 0
         self._undo_to = 0, 0
         """The number of writes, and ``_replies_bytes_left``, before the client's command that is running."""
 
-    def run(self, calls: list[Call], done: list[list[Reply]], *, is_short_of_memory: bool) -> None:
+    def run(self, calls: list[Call], done: list[list[Reply]], is_short_of_memory: bool) -> None:
         """Append the replies of each call to ``done``, as far as the commands fit into one batch."""
         draft, config = self._draft, self._host.config
         spec, args = calls[0].specs[0], calls[0].commands[0]
         admitted_bytes = logged_bytes(args) if spec.is_write and not spec.is_script else 0
-        self._host.engine.set_level(draft.level)
-        self.commands.begin_batch(admitted_bytes, is_short_of_memory=is_short_of_memory)
+        level = self._machine.level
+        self._host.engine.set_level(level)
+        self.commands.begin_batch(level, admitted_bytes, is_short_of_memory=is_short_of_memory)
         # No client could be sent more at once.
-        self._replies_bytes_left = max(config.script_memory_max, config.output_buffer_bytes_max)
+        of_lua, of_client = config.script_memory_max, config.output_buffer_bytes_max
+        self._replies_bytes_left = of_lua if of_lua > of_client else of_client
         for call in calls:
             replies: list[Reply] = []
             done.append(replies)
@@ -198,16 +202,18 @@ class ScriptRuns:
         draft, commands, run_lua = self._draft, self.commands, self._host.run_lua
         context, has_shards, seed = draft.context, self._shards.owned is not None, self._machine.index << 20
         known: dict[tuple[bytes, bytes], Work] = {}
-        for position, args in enumerate(scripts):
+        first, ended_ns = len(replies), perf_counter_ns()
+        for args in scripts:
             written = len(draft.writes)
-            if position:
-                pause()
+            if len(replies) > first:
+                if ended_ns >= self.until_ns:
+                    pause()
+                    ended_ns = perf_counter_ns()
                 self._undo_to = written, self._replies_bytes_left
             slot = self._slot_of(spec, args, outer_slot) if has_shards else None
-            if isinstance(slot, ErrorReply):
+            if slot is not None and isinstance(slot, ErrorReply):
                 replies.append(slot)
                 continue
-            started_ns = perf_counter_ns()
             # The previous script may have selected another database.
             context.db, commands.has_written, commands.last_error = context.databases[db], False, None
             try:
@@ -239,7 +245,8 @@ class ScriptRuns:
             finally:
                 self.running, self.is_loading = None, False
             replies.append(self._within_bound(reply))
-            if (spent_ns := perf_counter_ns() - started_ns) >= self._meter.watched_ns or type(reply) is ErrorReply:
+            started_ns, ended_ns = ended_ns, perf_counter_ns()
+            if (spent_ns := ended_ns - started_ns) >= self._meter.watched_ns or type(reply) is ErrorReply:
                 self._count(call, spec, args, reply, started_ns)
             else:
                 quick_ns.append(spent_ns)
@@ -336,6 +343,8 @@ class ScriptRuns:
 
 def _of_one_name(call: Call, start: int) -> list[Args]:
     """Return the commands of a call from a position on, as long as they have the same name."""
+    if call.spec is not None and not start:
+        return call.commands
     specs = call.specs
     end = start + 1 if call.spec is None else len(specs)
     while end < len(specs) and specs[end] is specs[start]:

@@ -91,7 +91,7 @@ class ScriptScheduler:
     def __init__(self, runner: Runner, router: Proposer, timers: Timers) -> None:
         self.busy_ms = 5000
         self.limit_ms = 60_000
-        self.is_slice_over: Callable[[], bool] = self._is_time_up
+        self.is_slice_over: Callable[[], bool] | None = None
         self.pause_seconds = 0.0
         """The simulator and tests set these two, so that no run depends on a real clock."""
         self.close_groups: Callable[[], None] = lambda: None
@@ -110,7 +110,6 @@ class ScriptScheduler:
         """The batch that waits for its entry or its round."""
         self._last_index = 0
         """Of the log, when the running batch began."""
-        self._until_ns = 0
         self._paused_s = 0.0
         """When the last slice ended."""
         self._batch_seconds = 0.0
@@ -123,7 +122,7 @@ class ScriptScheduler:
         """Accept the host. It is built later, because it needs the connections."""
         self._host = host
         self._runs = ScriptRuns(self._runner, self._draft, host)
-        self._runner.stats.collect = self._collect_statistics
+        self._runner.stats.collectors.append(self._collect_statistics)
 
     def _collect_statistics(self) -> None:
         self._runner.machine.write_ns += self._runs.commands.update_statistics()
@@ -227,7 +226,7 @@ class ScriptScheduler:
             for spec in call.specs if call.spec is None else (call.spec,):
                 has_transaction |= spec.inside is not None
         self._draft.begin(batch.stamp_ms, follows_watches=has_transaction)
-        work = partial(self._runs.run, batch.calls, batch.done, is_short_of_memory=is_short)
+        work = partial(self._runs.run, batch.calls, batch.done, is_short)
         self._paused_s, self._batch_seconds = self._timers.now(), 0.0
         if self._run_slice(batch, partial(self._slices.begin, work), FIRST_SLICE_NS):
             self._runner.scheduler.add(self, self._later_slices(batch), self.pause_seconds)
@@ -237,7 +236,7 @@ class ScriptScheduler:
         # MONITOR, permissions and the eviction policy may have changed since the last slice.
         self._runs.prepared = None
         with self._draft.open():
-            self._until_ns = perf_counter_ns() + length_ns
+            self._runs.until_ns = perf_counter_ns() + length_ns if self.is_slice_over is None else 0
             is_paused = go_on()
         if not is_paused:
             self._finish(batch)
@@ -250,14 +249,11 @@ class ScriptScheduler:
         return True
 
     def _should_pause(self) -> bool:
-        if not self.is_slice_over():
+        if perf_counter_ns() < self._runs.until_ns or not (self.is_slice_over is None or self.is_slice_over()):
             return False
         if self._runs.running is not None:
             self._host.engine.unwind_if_killed()
         return True
-
-    def _is_time_up(self) -> bool:
-        return perf_counter_ns() >= self._until_ns
 
     def _later_slices(self, batch: Batch) -> Task:
         while self._may_go_on(batch):

@@ -112,7 +112,7 @@ class SharedSession(Session):
         while replies and not self.is_closed:
             group, start = self.groups[0], self._answered
             missing = len(group.commands) - start
-            own, replies = replies[:missing], replies[missing:]
+            own, replies = (replies, []) if len(replies) <= missing else (replies[:missing], replies[missing:])
             self._answered += len(own)
             if len(own) == missing:
                 self.groups.popleft()
@@ -220,7 +220,7 @@ class SharedCalls:
     def add(self, shared: SharedSession, group: ScriptGroup, arrived_ns: int) -> None:
         """Take a new, open group. Hot path."""
         # The forwarder orders a session's calls by their arrival, so no two may have the same.
-        shared.arrived_ns = max(arrived_ns, shared.arrived_ns + 1)
+        shared.arrived_ns = arrived_ns if arrived_ns > shared.arrived_ns else shared.arrived_ns + 1
         shared.groups.append(group)
         shared.unsent.append((group, shared.arrived_ns))
         if not self.router.is_forwarding:

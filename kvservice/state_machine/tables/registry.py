@@ -79,12 +79,12 @@ class StateTables:
 
     def __init__(self) -> None:
         self._tables: dict[type, StateTable] = {each: each() for each in TABLE_FORMATS}
-        self._level = self.of(FeatureLevel)
+        self.feature_level = self.of(FeatureLevel)
 
     @property
     def level(self) -> int:
         """The cluster's feature level, which every member supports."""
-        return self._level.value
+        return self.feature_level.value
 
     def of(self, table_class: type[Table]) -> Table:
         """Return the table of a class."""

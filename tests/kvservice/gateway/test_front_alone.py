@@ -68,11 +68,12 @@ class FakeNode:
         self.later: list[Callable[[], None]] = []
         self.errors: list[Exception] = []
         self.wakes: list[bool] = []
+        self.counts: list[tuple[int, int]] = []
         self.clients: list[Client] = []
         self.front = front_module.Front(
             self.later.append,
             lambda _session, error: self.errors.append(error),
-            lambda: None,
+            self.counts.extend,
             lambda: self.wakes.append(True),
             lambda _session: None,
         )
@@ -218,7 +219,7 @@ def test_compiled_resp_server_answers_ping_without_leader_but_keeps_reply_order(
     client.socket.sendall(b"PING\r\n*1\r\n$4\r\nping\r\n")
     node.poll(front_module.NO, may_write=False)
     assert client.socket.recv(100) == b"+PONG\r\n" * 2
-    assert node.front.counts()[0] == [(3, 2)]
+    assert node.counts == [(3, 2)]
     client.ask(b"SET", b"k", b"v")
     writes, _, _, _ = node.poll(front_module.AT_ONCE)
     client.ask(b"PING")

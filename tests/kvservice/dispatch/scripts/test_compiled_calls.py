@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.scripts import commands as called
@@ -90,7 +91,7 @@ class Node:
         draft, commands, seen = self.draft, self.commands, []
         with patch.object(journal, "_compiled", self.exchanger):
             draft.begin(stamp_ms, follows_watches=False)
-            commands.begin_batch(0, is_short_of_memory=False)
+            commands.begin_batch(NEWEST_LEVEL, 0, is_short_of_memory=False)
             for is_read_only, user, slot, calls in scripts:
                 with draft.open():
                     draft.context.db = self.machine.databases[0]
@@ -99,7 +100,7 @@ class Node:
                 commands.update_statistics()
                 seen.append(self.state())
             entry = draft.finish()
-            seen.append((entry._replace(journal=entry.journal is None), draft.misses))
+            seen.append((replace(entry, journal=entry.journal is None), draft.misses))
             seen.append(apply_entry(self.observed, stamp_ms, entry.payload, lambda: entry.apply(self.machine)))
         return [*seen, self.state()]
 
@@ -187,8 +188,8 @@ def test_compiled_redis_call_rejects_write_as_soon_as_node_is_out_of_memory():
     node = Node(is_compiled=True)
     node.run(START_MS, [script_of("INCR n", "INCR n")])
     node.draft.begin(START_MS, follows_watches=False)
-    node.commands.begin_batch(0, is_short_of_memory=True)
-    node.commands.has_written = False
+    node.commands.begin_batch(NEWEST_LEVEL, 0, is_short_of_memory=True)
+    node.commands.begin_script(Session(1, "", "", 0.0), Work())
     with node.draft.open():
         assert encode_resp3([node.commands.call(words("INCR n"), 2)]).startswith(b"-OOM")
 
