@@ -98,6 +98,9 @@ class Engine:
         self._scripts: dict[bytes, int] = {}
         self._libraries: dict[bytes, int] = {}
         """The numbers under which the sandbox keeps compiled sources."""
+        self._last_source: bytes | None = None
+        self._last_entry = self._last_number = 0
+        """What ran last. A batch mostly runs one script, and looking that up would compare all of its source."""
         self._source_bytes = 0
         self._is_running = self._is_entered = False
         self._killed_with: RedanError | None = None
@@ -169,16 +172,13 @@ class Engine:
         assert not self._is_running, "one script runs at a time"
         self._is_running = True
         self._killed_with = None
-        number: int | ErrorReply | None
         result: Any = None
         try:
             try:
-                is_library = entry != _RUN_SCRIPT and entry != _COMPILE_SCRIPT
-                number = (self._libraries if is_library else self._scripts).get(task.source)
-                if number is None:
-                    result = number = self._compile(task.source, is_library)
-                host = self._host
-                if isinstance(number, int) and host is not None and entry >= _RUN_SCRIPT and not self._killed_with:
+                if task.source is not self._last_source or entry != self._last_entry:
+                    result = self._choose(task.source, entry)
+                host, number = self._host, self._last_number
+                if result is None and host is not None and entry >= _RUN_SCRIPT and not self._killed_with:
                     self._is_entered = True
                     try:
                         result = host.enter(entry, number, task.function, task.seed, task.keys, task.arguments, call)
@@ -196,6 +196,16 @@ class Engine:
             return ErrorReply(self._killed_with) if self._killed_with else result
         finally:
             self._is_running = False
+
+    def _choose(self, source: bytes, entry: int) -> ErrorReply | None:
+        """Remember the number of a source, which is compiled if it is new; return the error if that fails."""
+        self._last_source = None
+        is_library = entry not in (_RUN_SCRIPT, _COMPILE_SCRIPT)
+        number = (self._libraries if is_library else self._scripts).get(source) or self._compile(source, is_library)
+        if isinstance(number, ErrorReply):
+            return number
+        self._last_source, self._last_entry, self._last_number = source, entry, number
+        return None
 
     def _compile(self, source: bytes, is_library: bool) -> int | ErrorReply:
         """Compile a source, in a new state if there is none or it is full, and return its number."""
@@ -220,6 +230,7 @@ class Engine:
     def _close_host(self, *, may_pause: bool) -> None:
         host, self._host = self._host, None
         self._scripts, self._libraries, self._source_bytes = {}, {}, 0
+        self._last_source = None
         if host is not None:
             host.close(may_pause)
 

@@ -1,4 +1,4 @@
-/* Makes Lua hash every byte of a string, as Redis's copy of Lua does.
+/* Makes Lua hash every byte of a string, as Redis's copy of Lua does, and convert strings of digits quickly.
 
    Lua 5.1 keeps all strings in one hash table, and hashes at most 32 bytes of each. Jobs that differ only in their id
    then share one bucket, and reading n of them takes n * n steps. Only the linker can replace that function, so this
@@ -11,6 +11,7 @@
 
 #define SAMPLED_FROM 32    /* Lua hashes all bytes of a shorter string */
 #define BYTEWISE_MAX 256   /* up to this length the hash is that of Redis, and so is the order of `pairs` */
+#define EXACT_DIGITS 15    /* a double holds every integer of this length */
 #define WHITE_BITS 3
 #define HIDDEN __attribute__((visibility("hidden")))
 
@@ -75,6 +76,19 @@ HIDDEN StoredString *__wrap_luaS_newlstr(lua_State *L, const char *text, size_t 
     link = bucket_of(shared, made->hash = hash);
     made->next = *link;
     return *link = made;
+}
+
+HIDDEN int __real_luaO_str2d(const char *text, lua_Number *number);
+
+/* Convert a string to a number. Most are arguments such as timestamps, for which strtod takes thousands of steps. */
+HIDDEN int __wrap_luaO_str2d(const char *text, lua_Number *number) {
+    int64_t value = 0;
+    int count = 0;
+    for (; count < EXACT_DIGITS && text[count] >= '0' && text[count] <= '9'; count++)
+        value = 10 * value + (text[count] - '0');
+    if (!count || text[count]) return __real_luaO_str2d(text, number);
+    *number = (lua_Number)value;
+    return 1;
 }
 
 /* The static library is compiled for programs, so it cannot refer to variables of another library. It uses these only

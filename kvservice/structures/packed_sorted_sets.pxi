@@ -43,10 +43,15 @@ cdef class SortedSet(Table):
         Without a key, count the lower scores; ``equal`` then includes all members with this score. A member's rank
         is ``below(get(member), member)``; ranges by score or name are ranges between two such ranks.
         """
-        cdef uint8_t space[ROW]
-        cdef Node *d = order_of(self, <Node *>space)
         cdef uint32_t found = 0, i, j
         cdef size_t n = PyBytes_GET_SIZE(key)
+        if self.n <= ROWS and not n:
+            # A small set has no order, and counting scores needs none.
+            for i in range(self.n):
+                found += score_at(self, i) < score or (equal and score_at(self, i) == score)
+            return found
+        cdef uint8_t space[ROW]
+        cdef Node *d = order_of(self, <Node *>space)
         while True:
             i = upto(self, d, score, PyBytes_AS_STRING(key), n, equal if n else 2 * equal)
             if d.level == 0:

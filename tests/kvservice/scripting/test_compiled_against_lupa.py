@@ -334,3 +334,15 @@ def test_long_lua_strings_stay_interned_across_garbage_collection():
         end
         return 0"""
     assert [evaluate(engine_with("compiled"), source, size) for size in (b"29", b"254", b"700")] == [0] * 3
+
+
+def test_strings_convert_to_the_same_numbers_as_in_stock_lua(engines):
+    source = "return string.format('%.17g %.17g', tonumber(ARGV[1]) or -1, tonumber(ARGV[1]) and ARGV[1] + 0 or -1)"
+    expected = in_plain_lua("local ARGV = {...} " + source)
+    rng = random.Random(1)
+    for _ in range(2000):
+        digits = "".join(rng.choices("0123456789", k=rng.randrange(22)))
+        before, after = rng.choice(["", "", "", " ", "-", "0x"]), rng.choice(["", "", "", " ", ".5", "e3", "x"])
+        text = (before + digits + after).encode()
+        for engine in engines:
+            assert evaluate(engine, source, text) == expected(text), text
