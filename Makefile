@@ -66,7 +66,8 @@ SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol
 	grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
 	state_machine/tables/test_sets_with_request_ids.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
-	$(addprefix tests/persistence/test_,durable.py framing.py) $(addprefix tests/replication/test_,wire_compiled.py unauthenticated_peers.py)
+	$(addprefix tests/persistence/test_,durable.py framing.py) \
+	$(addprefix tests/replication/test_,wire_compiled.py forward_wire.py unauthenticated_peers.py)
 
 export PYTHON
 # Always write .pyc files: tests start hundreds of nodes, and each would otherwise spend a second compiling.

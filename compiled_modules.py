@@ -42,16 +42,19 @@ LUA: Final = Library(
     "void *probe(void) { return luaL_newstate(); }",
 )
 STATIC_LUA_FLAGS: Final = (
-    "-DREDAN_STATIC_LUA -lm -Wl,--exclude-libs,ALL,--wrap=luaS_newlstr,--wrap=stdin,--wrap=stdout,--wrap=stderr"
+    "-DREDAN_STATIC_LUA -lm -Wl,--exclude-libs,ALL,--wrap=luaS_newlstr,--wrap=luaO_str2d"
+    " -Wl,--wrap=stdin,--wrap=stdout,--wrap=stderr"
 )
 STATIC_LUA_PROGRAM: Final = (
     "#include <lua.h>\n#include <lualib.h>\n#pragma GCC visibility push(hidden)\n"
     'char is_known[__builtin_strcmp(LUA_RELEASE, "Lua 5.1.5") ? -1 : 1];\n'
     "void *__wrap_stdin, *__wrap_stdout, *__wrap_stderr, *__real_luaS_newlstr(void);\n"
     "void *__wrap_luaS_newlstr(void) { return __real_luaS_newlstr(); }\n"
+    "int __real_luaO_str2d(void);\n"
+    "int __wrap_luaO_str2d(void) { return __real_luaO_str2d(); }\n"
     "lua_CFunction used[] = {luaopen_base, luaopen_string, luaopen_table, luaopen_math, luaopen_debug};"
 )
-"""A C test program that links only if kvservice/scripting/lua_strings.h can replace Lua's string hashing."""
+"""A C test program that links only if kvservice/scripting/lua_strings.h can replace two of Lua's internal functions."""
 NGHTTP2: Final = Library(
     "libnghttp2-dev",
     ("libnghttp2",),
@@ -94,6 +97,7 @@ MODULES: Final[dict[str, tuple[Library, ...]]] = {
     "persistence.framing_compiled": (),
     "replication.http2.compiled": (NGHTTP2, OPENSSL),
     "replication.wire_compiled": (),
+    "replication.forward_wire_compiled": (),
 }
 """The C libraries of each module. persistence/compiled.py chooses between a module and its Python fallback."""
 

@@ -48,11 +48,11 @@ class Pump(Protocol):
 
 
 def pump_of(
-    call: object, on_message: OnMessage, next_message: NextMessage = lambda: None, parse: Parse = bytes
+    call: object, on_message: OnMessage, next_message: NextMessage = lambda: None, parse: Parse | None = None
 ) -> Pump:
     """Return the pump for a client's call or a server's context, after the first message in each direction.
 
-    ``on_message`` gets what ``parse`` returns. The bytes, which may be many, are freed before it is called.
+    With ``parse``, ``on_message`` gets what that returns. The bytes, which may be many, are freed before it is called.
     """
     if isinstance(call, CallSide):
         return _CompiledPump(call, on_message, next_message, parse)
@@ -69,7 +69,7 @@ def _end_with(ended: asyncio.Future[None], error: Exception) -> None:
 class _CompiledPump:
     """The pump of the compiled transport."""
 
-    def __init__(self, call: CallSide, on_message: OnMessage, next_message: NextMessage, parse: Parse) -> None:
+    def __init__(self, call: CallSide, on_message: OnMessage, next_message: NextMessage, parse: Parse | None) -> None:
         assert call.stream is not None
         self._call = call
         self._stream = call.stream
@@ -100,14 +100,15 @@ class _CompiledPump:
                 if budget <= 0:
                     self._resume_soon()
                     break
-                message = stream.take()
+                message: Any = stream.take()
                 if message is None:
                     if stream.is_input_ended or self._call.is_over:
                         ended.set_result(None)
                     break
                 budget -= len(message) + MESSAGE_COST_BYTES
-                parsed, message = self._parse(message), None
-                self._on_message(parsed)
+                if self._parse is not None:
+                    message = self._parse(message)
+                self._on_message(message)
         except Exception as error:
             _end_with(ended, error)
         if self._has_output:
@@ -158,7 +159,7 @@ class _CompiledPump:
 class _TaskPump:
     """The pump of grpc.aio."""
 
-    def __init__(self, call: Any, on_message: OnMessage, next_message: NextMessage, parse: Parse) -> None:
+    def __init__(self, call: Any, on_message: OnMessage, next_message: NextMessage, parse: Parse | None) -> None:
         self._call = call
         self._on_message = on_message
         self._parse = parse
@@ -184,7 +185,7 @@ class _TaskPump:
         ended = self._ended
         try:
             while not ended.done() and (message := await self._read()) is not None and not ended.done():
-                parsed, message = self._parse(message), None
+                parsed, message = message if self._parse is None else self._parse(message), None
                 self._on_message(parsed)
                 del parsed  # the next message may be long in coming
         except asyncio.CancelledError:

@@ -27,6 +27,7 @@ from persistence.errors import Damaged, DataDirIncompatible, StorageError
 from redan.raft.v1 import raft_pb2
 from replication.aio_reads import shielded
 from replication.core.messages import Message as CoreMessage
+from replication.forward_wire import Request, decode_request
 from replication.http2.server import Context
 from replication.peer_channel import UNAUTHENTICATED_MAX
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity, runs_already
@@ -82,7 +83,7 @@ class ForwardStream(Protocol):
 
     peer: Introduction
 
-    def pump(self, on_request: Callable[[raft_pb2.ForwardRequest], object], next_response: NextMessage) -> Pump:
+    def pump(self, on_request: Callable[[Request], object], next_response: NextMessage) -> Pump:
         """Return the stream's pump. Its ``run`` raises RpcRefused if a request cannot be parsed."""
 
 
@@ -447,14 +448,14 @@ class _ServedForward:
         self.peer = peer
         self._context = context
 
-    def pump(self, on_request: Callable[[raft_pb2.ForwardRequest], object], next_response: NextMessage) -> Pump:
+    def pump(self, on_request: Callable[[Request], object], next_response: NextMessage) -> Pump:
         """Return the stream's pump. Its ``run`` raises RpcRefused if a request cannot be parsed."""
 
-        def parse(raw: bytes) -> raft_pb2.ForwardRequest:
-            request = _parsed(raft_pb2.ForwardRequest, raw)
-            if request is None:
-                raise RpcRefused(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.ForwardRequest")
-            return request
+        def parse(raw: bytes) -> Request:
+            try:
+                return decode_request(raw)
+            except DecodeError:
+                raise RpcRefused(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.ForwardRequest") from None
 
         return pump_of(self._context, on_request, next_response, parse)
 

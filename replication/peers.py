@@ -24,8 +24,10 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message import Message as Protobuf
 
 from redan.raft.v1 import raft_pb2
+from replication.batch_messages import BatchResponse
 from replication.core.membership import MEMBERS_MAX, Configuration
 from replication.core.messages import InstallSnapshot, Message
+from replication.forward_wire import Response, decode_response
 from replication.peer_channel import Dialer, is_timeout, longer_greeting, problem_of
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity
 from replication.peer_link import LinkBroken, PeerLink, RawStream, first_response
@@ -286,7 +288,8 @@ class Peers:
                 call: RawStream = channel.stream_stream(FORWARD)(metadata=proof.metadata)
                 request = raft_pb2.ForwardRequest(greeting=self._identity.greeting(peer))
                 response = _forward_response(await first_response(call, request.SerializeToString(), proof))
-            self.introductions[peer] = self._identity.accept(response.greeting, expected=peer)
+            greeting = raft_pb2.Greeting() if isinstance(response, BatchResponse) else response.greeting
+            self.introductions[peer] = self._identity.accept(greeting, expected=peer)
         except (LinkBroken, GreetingRefused, grpc.aio.AioRpcError, OSError) as error:
             await channel.close()
             problem = f"{peer} takes no commands: {problem_of(error) or 'no greeting within the time'}"
@@ -425,7 +428,7 @@ class ForwardCall:
         self._channel = channel
         self._call = call
 
-    def pump(self, on_response: Callable[[raft_pb2.ForwardResponse], object], next_request: NextMessage) -> Pump:
+    def pump(self, on_response: Callable[[Response], object], next_request: NextMessage) -> Pump:
         """Return the stream's pump. Its ``run`` raises LinkBroken if a response cannot be parsed."""
         return pump_of(self._call, on_response, next_request, _forward_response)
 
@@ -434,9 +437,9 @@ class ForwardCall:
         await self._channel.close()
 
 
-def _forward_response(raw: bytes) -> raft_pb2.ForwardResponse:
+def _forward_response(raw: bytes) -> Response:
     try:
-        return raft_pb2.ForwardResponse.FromString(raw)
+        return decode_response(raw)
     except DecodeError as error:
         raise LinkBroken("the answer is not a redan.raft.v1.ForwardResponse") from error
 

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 from kvservice.simulation.host import Host
 from kvservice.simulation.state import SimulatedState
-from redan.raft.v1 import raft_pb2
+from replication.forward_wire import decode_request, decode_response
 
 Stalled = tuple[int, Callable[[Any], None], Any]
 
@@ -69,7 +69,7 @@ class SimulatedStream:
     def _pump_out(self) -> None:
         self._is_pumping_out = False
         while not self._is_closed and (request := self._dialer.state.replica.forwarder.next_request(self)) is not None:
-            self._carry(0, self._request_arrives, raft_pb2.ForwardRequest.FromString(request))
+            self._carry(0, self._request_arrives, decode_request(request))
 
     def close(self) -> None:
         """End the stream from the dialing side."""
@@ -111,7 +111,7 @@ class SimulatedStream:
     def _pump_back(self) -> None:
         self._is_pumping_back = False
         while self._forwarded is not None and (response := self._forwarded.next_response()) is not None:
-            self._carry(1, self._response_arrives, raft_pb2.ForwardResponse.FromString(response))
+            self._carry(1, self._response_arrives, decode_response(response))
 
     def _request_arrives(self, request: Any) -> None:
         if self._forwarded is not None:

@@ -42,7 +42,7 @@ from tests.kvservice.migration.servers import RECORDED as FILES
 from tests.kvservice.scripting.hosts import engine_with, evaluate
 from tests.kvservice.scripting.test_compiled_against_lupa import PATTERN_PARTS
 from tests.persistence.logs import entry, log_of, read_back, segment_paths
-from tests.replication import test_wire_compiled
+from tests.replication import test_forward_wire, test_wire_compiled
 
 SECONDS = float(os.environ.get("TEST_FUZZ_SECONDS", "0"))
 SEED = int(os.environ.get("TEST_FUZZ_SEED", "1"))
@@ -150,11 +150,17 @@ def test_fuzzed_peer_messages_decode_the_same_as_with_protobuf_library():
         results = []
         for decode in (wire.decode_request, wire._decode_with_protobuf):
             with suppress(wire.WireError):
-                results.append(repr(tuple(decode(raw))))
+                results.append(repr(decode(raw)))
         assert results in ([], results[:1] * 2)
         return bool(results)
 
     fuzz("protobuf of peers", inputs, is_decoded)
+
+
+def test_fuzzed_forwarded_batches_decode_the_same_as_with_protobuf_library():
+    rng = Random(0)
+    inputs = [encoded for _ in range(50) for encoded in test_forward_wire.request_and_response(rng)]
+    fuzz("protobuf of forwarding", inputs, test_forward_wire.is_decoded_like_protobuf)
 
 
 def test_fuzzed_grpc_get_and_set_requests_cause_no_internal_error():

@@ -39,6 +39,8 @@ from kvservice.protocol.session import RoutedCall
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
 from redan.raft.v1 import raft_pb2
+from replication.batch_messages import BatchRequest
+from replication.forward_wire import Request, encode_response
 from replication.protobuf_fields import RepeatedField
 
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
@@ -303,7 +305,7 @@ class ForwardedStream:
         """The number of sessions with pending calls."""
         return len(self._sessions)
 
-    def received(self, request: raft_pb2.ForwardRequest) -> None:
+    def received(self, request: Request) -> None:
         """Run the calls of a request, or refuse them. Raises CallDamaged."""
         replica = self.replica
         node = replica.status.node
@@ -313,6 +315,12 @@ class ForwardedStream:
         self._term = request.term
         self.origin = request.origin
         self._takes_pieces = request.takes_pieces
+        if not isinstance(request, BatchRequest):
+            self._run_calls(request)
+        self._batches.received(request, is_refusing=self.is_refusing)
+
+    def _run_calls(self, request: raft_pb2.ForwardRequest) -> None:
+        replica = self.replica
         if request.uses:
             record_uses(replica.machine.databases, request.uses, replica.runner.wall_clock_ms())
         for call in request.calls:
@@ -325,7 +333,6 @@ class ForwardedStream:
                 if session is None:
                     session = self._sessions[call.session_id] = RemoteSession(self, call.session_id)
                 session.run(call)
-        self._batches.received(request, is_refusing=self.is_refusing)
 
     def refuse_from_now_on(self) -> None:
         """Refuse what comes from now on, and give back what was not proposed yet."""
@@ -342,11 +349,11 @@ class ForwardedStream:
 
     def next_response(self) -> bytes | None:
         """Return the next ForwardResponse, encoded, or None. Hot path."""
-        response, self._batches.response = self._batches.response, None
+        of_batches, self._batches.response = self._batches.response, None
         outgoing = self._outgoing
         if not outgoing:
-            return None if response is None else response.SerializeToString()
-        parts: list[bytes | memoryview] = []
+            return None if of_batches is None else encode_response(of_batches)
+        parts: list[bytes | memoryview] = [] if of_batches is None else [encode_response(of_batches)]
         length = 0
         while outgoing and length < RESPONSE_BYTES_MAX:
             call_id, replies = outgoing.popleft()
@@ -369,8 +376,7 @@ class ForwardedStream:
             del replies  # before the response makes a third copy
             length += len(encoded)
             parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id), encoded)
-        response = response or raft_pb2.ForwardResponse()
-        response.term, response.refused = self.replica.status.node.term, self.is_refusing
+        response = raft_pb2.ForwardResponse(term=self.replica.status.node.term, refused=self.is_refusing)
         if self.replica.machine.shards.lacks_slots:
             response.lacks_slots = True
         if self.reports_reads:

@@ -49,6 +49,8 @@ from kvservice.protocol.reply_codec import RepliesDamaged
 from kvservice.protocol.session import Session
 from kvservice.state_machine.machine import Machine
 from redan.raft.v1 import raft_pb2
+from replication.batch_messages import BatchResponse
+from replication.forward_wire import Response, batch_parts, request_end
 from replication.protobuf_fields import RepeatedField
 
 REQUEST_BYTES_MAX: Final = 1024 * 1024
@@ -62,7 +64,6 @@ REDIAL_SECONDS_MAX: Final = 0.5
 RETURNED_SECONDS: Final = 0.1
 """Long enough to open a link to a leader that is already known."""
 CALLS: Final = RepeatedField(raft_pb2.ForwardRequest, "calls", "commands")
-BATCHES: Final = RepeatedField(raft_pb2.ForwardRequest, "batches", "commands")
 
 
 class Forwarder:
@@ -219,15 +220,14 @@ class Forwarder:
                 waiting.may_have_run = True
                 parts += CALLS.parts(waiting.message(call_id), waiting.commands)
                 length += len(waiting.commands)
-        for batch, payload in self.batches.take_outgoing():
-            parts += BATCHES.parts(batch, payload)
+        for batch in self.batches.take_outgoing():
+            parts += batch_parts(batch)
             self.calls_sent += 0 if batch.is_read else batch.callers
         if not parts:
             return None
-        origin = self.origin if self.adds_origin_headers else b""
-        uses = take_uses(self._machine.databases) if self.reports_uses else None
-        request = raft_pb2.ForwardRequest(term=self._term, origin=origin, uses=uses, takes_pieces=True)
-        parts.append(request.SerializeToString())
+        if self.reports_uses and (uses := take_uses(self._machine.databases)):
+            parts.append(raft_pb2.ForwardRequest(uses=uses).SerializeToString())
+        parts.append(request_end(self._term, self.origin if self.adds_origin_headers else b""))
         return b"".join(parts)
 
     # -- links --------------------------------------------------------------------------------------------------------
@@ -280,8 +280,14 @@ class Forwarder:
         else:
             self._give_up(link)
 
-    def received(self, link: Link, response: raft_pb2.ForwardResponse) -> None:
-        """Take the leader's answers."""
+    def received(self, link: Link, response: Response) -> None:
+        """Take the leader's answers. Hot path."""
+        if isinstance(response, BatchResponse) or self._take_replies(link, response):
+            self.batches.received(link, response)
+            self.resume()
+
+    def _take_replies(self, link: Link, response: raft_pb2.ForwardResponse) -> bool:
+        """Take the answers to calls; return False if one is damaged, which has ended the link."""
         has_returned = False
         for report in response.reads:
             self._script_reads.received(report)
@@ -306,7 +312,7 @@ class Forwarder:
                     raise RepliesDamaged("more replies than commands")
             except RepliesDamaged:
                 self.broken(link)
-                return
+                return False
             if missing:
                 # The parts of a long answer take memory here until the last one has come.
                 waiting.call.session.count_coming(size_bytes)
@@ -326,8 +332,7 @@ class Forwarder:
         if has_returned and link is self._link:
             self._retire()
             self._redial_later()
-        self.batches.received(link, response)
-        self.resume()
+        return True
 
     def _dial(self) -> None:
         if self._leader is not None and self.dial is not None and self._link is None and self._dialing is None:

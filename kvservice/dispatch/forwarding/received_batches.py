@@ -20,6 +20,8 @@ from kvservice.dispatch.batch import COMMAND_BYTES, ForwardedBatch
 from kvservice.dispatch.replica import Replica
 from kvservice.state_machine.tables.users import UserTable
 from redan.raft.v1 import raft_pb2
+from replication.batch_messages import BatchResponse, ForwardBatch
+from replication.forward_wire import Request
 
 
 class ReceivedBatches:
@@ -27,7 +29,7 @@ class ReceivedBatches:
 
     def __init__(self, replica: Replica, peer: str, wake: Callable[[], None], flush: Callable[[], None]) -> None:
         self.origin = b""
-        self.response: raft_pb2.ForwardResponse | None = None
+        self.response: BatchResponse | None = None
         """What the follower has not been sent yet."""
         self._replica = replica
         self._users = replica.machine.tables.of(UserTable)
@@ -36,7 +38,7 @@ class ReceivedBatches:
         self._flush = flush
         self._term = self._last_id = self._refusals = 0
 
-    def received(self, request: raft_pb2.ForwardRequest, *, is_refusing: bool) -> None:
+    def received(self, request: Request, *, is_refusing: bool) -> None:
         """Take or refuse the batches of a request. Hot path."""
         self._term, self.origin = request.term, request.origin
         for batch in request.batches:
@@ -44,7 +46,7 @@ class ReceivedBatches:
             if batch.refusals == self._refusals and (is_refusing or not self._take(batch)):
                 self.refuse(batch.id)
 
-    def _take(self, batch: raft_pb2.ForwardBatch) -> bool:
+    def _take(self, batch: ForwardBatch | raft_pb2.ForwardBatch) -> bool:
         replica = self._replica
         if (
             replica.status.refusal is not None
@@ -56,7 +58,7 @@ class ReceivedBatches:
             node = replica.status.node
             if node.reads_at_once or node.confirms_reads_of(self._peer):
                 # There is nothing to share a message with, so the confirmation does not wait for the next turn.
-                self.response = self.response or raft_pb2.ForwardResponse()
+                self.response = self.response or BatchResponse()
                 self.confirm(batch.id)
                 self._flush()
             else:
@@ -86,7 +88,7 @@ class ReceivedBatches:
         """Send the commit index now, because the follower's clients wait for it. Hot path."""
         if self._is_leading():
             if self.response is None:
-                self.response = raft_pb2.ForwardResponse()
+                self.response = BatchResponse()
             self.response.commit_index = self._replica.status.node.commit_index
             self._flush()
 
@@ -95,7 +97,8 @@ class ReceivedBatches:
         if self._is_leading():
             node, response = self._replica.status.node, self._next_response()
             response.commit_index, response.now_ms = node.commit_index, node.now_ms
-            response.confirmed_id = max(response.confirmed_id, batch_id)
+            if batch_id > response.confirmed_id:
+                response.confirmed_id = batch_id
 
     def _is_leading(self) -> bool:
         """Return whether the commit index is this term's. The follower relies on that to commit its own entries."""
@@ -113,8 +116,8 @@ class ReceivedBatches:
         if self._last_id:
             self.refuse(self._last_id + 1)
 
-    def _next_response(self) -> raft_pb2.ForwardResponse:
+    def _next_response(self) -> BatchResponse:
         if self.response is None:
-            self.response = raft_pb2.ForwardResponse()
+            self.response = BatchResponse()
             self._wake()
         return self.response

@@ -26,13 +26,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
+from msgspec import Struct
+
 from kvservice.commands.internal import request_ids
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.forwarding.pending_call import Link
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.protocol.table import MANY_ARGUMENTS, Args, CommandSpec, CommandTable
 from kvservice.state_machine.machine import Machine
-from redan.raft.v1 import raft_pb2
+from replication.batch_messages import ForwardBatch
+from replication.forward_wire import Response
 
 BATCH_LEVEL: Final = 3
 """The feature level from which a leader accepts batches."""
@@ -57,7 +60,7 @@ class BatchOwner(Protocol):
         """Answer batches of writes whose outcome is unknown."""
 
 
-class SentWrites(NamedTuple):
+class SentWrites(Struct, frozen=True):
     """A batch of writes whose outcome is open."""
 
     batch: Batch
@@ -103,14 +106,14 @@ class SentBatches:
         self._refusals = 0
         """How many refusals have arrived on this link."""
         self._refused_until_s = 0.0
-        self.outgoing: list[tuple[raft_pb2.ForwardBatch, bytes]] = []
-        """What the link has not taken yet: each message without its commands, and the commands."""
+        self.outgoing: list[ForwardBatch] = []
+        """What the link has not taken yet."""
         self._unconfirmed: dict[int, Batch] = {}
         """Reads that wait for the leader, by id."""
         self._confirmed: list[Batch] = []
         """Reads that wait in the Raft node until their index is applied."""
         self._is_watching = False
-        self._stalled_index = -1
+        self._stalled_index: int | None = None
         """The applied index at which this node was last found to be stalled."""
 
     def subscribe(self, router: BatchOwner) -> None:
@@ -139,17 +142,17 @@ class SentBatches:
 
     def _is_up_to_date(self) -> bool:
         """Return whether this node's state may answer clients, and will reach the leader's commit index soon."""
-        status = self._status
-        lag = status.node.lag_entries
+        node = self._status.node
+        lag = node.lag_entries
         return (
             lag is not None
             and lag <= LAG_ENTRIES_MAX
-            and status.node.applied_index != self._stalled_index
-            and status.refusal is None
+            and (self._stalled_index is None or node.applied_index != self._stalled_index)
+            and self._status.refusal is None
             and not self.is_disk_slow
             and not self._machine.is_paused
             # It may have forgotten a vote, so its term proves nothing about other leaders.
-            and not status.node.is_quarantined
+            and not node.is_quarantined
         )
 
     def _watch_for_stall(self) -> None:
@@ -182,20 +185,16 @@ class SentBatches:
         self._unconfirmed[self._send(batch, b"", is_read=True)] = batch
 
     def _send(self, batch: Batch, payload: bytes, *, is_read: bool) -> int:
-        message = raft_pb2.ForwardBatch(
-            id=self._next_id(),
-            is_read=is_read,
-            callers=len(batch.calls) + batch.sharing,
-            refusals=self._refusals,
-            acl_revision=batch.acl_revision,
-            databases=len(self._machine.databases),
+        callers, databases = len(batch.calls) + batch.sharing, len(self._machine.databases)
+        message = ForwardBatch(
+            self._next_id(), is_read, payload, callers, self._refusals, batch.acl_revision, databases
         )
-        self.outgoing.append((message, payload))
+        self.outgoing.append(message)
         self._link.wake()
         self._watch_for_stall()
         return message.id
 
-    def take_outgoing(self) -> list[tuple[raft_pb2.ForwardBatch, bytes]]:
+    def take_outgoing(self) -> list[ForwardBatch]:
         """Return the messages for the link's next request. Hot path."""
         outgoing, self.outgoing = self.outgoing, []
         return outgoing
@@ -210,12 +209,12 @@ class SentBatches:
         """Stop sending. Writes that the link has taken keep waiting for their outcome."""
         if self.is_linked:
             self.is_linked = False
-            unsent = {message.id for message, _payload in self.outgoing}
+            unsent = {message.id for message in self.outgoing}
             self.outgoing = []
             self.retry_reads(is_forced=True)
             self._retry_writes(lambda batch_id, _sent: batch_id in unsent)
 
-    def received(self, link: Link, response: raft_pb2.ForwardResponse) -> None:
+    def received(self, link: Link, response: Response) -> None:
         """Handle what a response says about batches. Hot path."""
         is_current = self.is_linked and link is self._link
         if refused_id := response.refused_id:

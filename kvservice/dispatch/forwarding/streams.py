@@ -16,7 +16,7 @@ import grpc
 from kvservice.dispatch.forwarding.forwarded import CallDamaged, ForwardedStream
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.replica import Replica
-from redan.raft.v1 import raft_pb2
+from replication.forward_wire import Response
 from replication.peer_link import LinkBroken
 from replication.peer_pump import Pump
 from replication.peer_servicer import ForwardStream, RpcRefused
@@ -71,7 +71,7 @@ class StreamLink(_Sender):
             self._is_closed = True
             self._forwarder.broken(self)
 
-    def _received(self, response: raft_pb2.ForwardResponse) -> None:
+    def _received(self, response: Response) -> None:
         try:
             self._forwarder.received(self, response)
         except Exception as error:

@@ -19,6 +19,7 @@ from kvservice.protocol.reply import ErrorReply
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import Entry, EntryKind
 from replication.errors import NotApplied, NotLeading, OutcomeUnknown
+from replication.forward_wire import decode_request
 from tests.kvservice.fake_node import FakeNode, Peer
 
 SHORT_SECONDS = 0.1
@@ -68,7 +69,7 @@ class WireLink:
     def arrive(self) -> None:
         """Let the leader have the next request."""
         if self.requests and not self.is_closed:
-            self.stream.received(raft_pb2.ForwardRequest.FromString(self.requests.pop(0)))
+            self.stream.received(decode_request(self.requests.pop(0)))
 
     def answer(self) -> None:
         """Put what the leader has to say on the wire."""
