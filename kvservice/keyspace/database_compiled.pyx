@@ -11,6 +11,7 @@ from libc.string cimport memchr, memcmp
 
 from kvservice.keyspace import database
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
+from kvservice.keyspace.values import FREED_IN_PARTS
 
 cdef extern from "Python.h":
     void PyObject_GC_UnTrack(void* container)
@@ -299,7 +300,9 @@ cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, obj
         cost = 0 if found.value == NULL else _cost(found.value)
         if type(value) is ExpiringHash:
             db.store(found.slot, key, value)
-        elif found.value != NULL and _is_small(found.value, cost):
+        elif found.value != NULL and type(<object>found.value) is not ExpiringHash:
+            if cost > LARGE_BYTES and type(<object>found.value) in FREED_IN_PARTS:
+                db.dropped.append(<object>found.value)
             pending.size_bytes += _cost(<PyObject*>value) - cost
             (<dict>found.keys)[key] = value
         else:

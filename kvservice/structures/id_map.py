@@ -88,9 +88,9 @@ class IdMap(Generic[Held]):
 
     def copy(self) -> Self:
         """Return a copy. Both sides give up ownership of the blocks that they now share."""
-        new = type(self)()
+        new = object.__new__(type(self))
         new._blocks, new._firsts, new.n = self._blocks.copy(), self._firsts.copy(), self.n
-        self._owner = object()
+        self._owner, new._owner, new._hint = object(), object(), (0, 0)
         return new
 
     def _own(self, at: int) -> Block[Held]:

@@ -86,8 +86,10 @@ class Node(Block[bytes]):
 
     def owned_by(self, owner: object) -> Node:
         """Return a copy of the node that belongs to ``owner``."""
-        node = Node(self.ids.copy(), self.values.copy(), self.kept)
-        node.owner = owner
+        node = object.__new__(Node)
+        node.ids, node.values, node.owner, node.digest = self.ids.copy(), self.values.copy(), owner, None
+        node.first_id, node.fields, node.last_id = self.first_id, self.fields, self.last_id
+        node.had, node.size = self.had, self.size
         return node
 
     def content_digest(self) -> int:

@@ -362,10 +362,10 @@ class Stream:
 
     def copy(self) -> Stream:
         """Return an independent copy."""
-        new = Stream()
+        new = object.__new__(Stream)
         new.entries, new.groups = self.entries.copy(), self.groups.copy()
         new.last_id, new.deleted_id, new.added = self.last_id, self.deleted_id, self.added
-        new.heap, new.encoding = self.heap, self.encoding
+        new.heap, new.encoding, new._dropped_groups = self.heap, self.encoding, None
         new.idempotence = None if self.idempotence is None else self.idempotence.copy()
         return new
 
