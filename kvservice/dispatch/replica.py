@@ -174,18 +174,15 @@ class Replica:
         status.node = self.router.node = self.this_node.consensus = node
         status.last_index_at_start, status.hard_state_at_start = node.last_index, node.hard_state
         if isinstance(node, Node):
-            node.raft.awaits_commits = self._has_waiting_clients
+            node.raft.awaiting_commits = self._nodes_with_waiting_clients
 
-    def _has_waiting_clients(self, peer: str) -> bool:
-        """Return whether a peer has subscribers or blocked clients, which any entry may be for. Hot path."""
+    def _nodes_with_waiting_clients(self) -> Sequence[str]:
+        """Return the nodes that have subscribers or blocked clients, which any entry may be for. Hot path."""
         subscriptions, blocked = self._tables_of_waiting
         if not (subscriptions.lives or blocked.lives):
-            return False
-        for table in self._tables_of_waiting:
-            for life in table.lives:
-                if table.lives[life] and life.startswith(peer.encode() + SEPARATOR):
-                    return True
-        return False
+            return ()
+        lives = [*blocked.lives, *filter(subscriptions.lives.get, subscriptions.lives)]
+        return [life.partition(SEPARATOR)[0].decode(errors="replace") for life in lives]
 
     def drain(self) -> None:
         """Refuse data commands from now on. Commands in flight finish; blocked and paused clients get an error."""

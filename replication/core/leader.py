@@ -112,7 +112,7 @@ def tick(raft: RaftState) -> None:
         raft.heartbeat_elapsed = 0
         send_heartbeats(raft)
     else:
-        send_commit_index(raft)
+        send_commit_index(raft, raft.peers)
     send_appends(raft, 0)
 
 
@@ -242,8 +242,8 @@ def answered_round(raft: RaftState, progress: Progress, read_round: int) -> None
 def confirm_reads(raft: RaftState) -> None:
     """Release the reads whose round a majority has answered."""
     rounds = {raft.name: raft.reads.round}
-    for peer, progress in raft.progress.items():
-        rounds[peer] = progress.read_round
+    for peer in raft.peers:
+        rounds[peer] = raft.progress[peer].read_round
     answered = committed_index(raft.configuration.voters, rounds, raft.configuration.outgoing)
     raft.reads_ready += raft.reads.confirm(answered)
 
@@ -269,9 +269,9 @@ def maybe_commit(raft: RaftState) -> None:
         index = log.durable
     else:
         match = {raft.name: log.durable}
-        for peer, progress in raft.progress.items():
-            if progress.match > log.committed:
-                match[peer] = progress.match
+        for peer in raft.peers:
+            if (index := raft.progress[peer].match) > log.committed:
+                match[peer] = index
         if 2 * len(match) <= len(raft.configuration.voters):
             return  # too few have anything new, as when the leader's disk is the first to report
         index = committed_index(raft.configuration.voters, match, raft.configuration.outgoing)

@@ -14,7 +14,7 @@ Reference: Raft thesis, sections 3.5, 5.3, 6.4 and 10.2.1 (appends go out before
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from replication.core.messages import AppendEntries, Entry, Fetch, Heartbeat, InstallSnapshot, ReadReady
@@ -45,17 +45,17 @@ def compose(raft: RaftState) -> None:
     reached = send_appends(raft, raft.settings.coalesce_bytes)
     if reads.joined:
         ask_for_round(raft, reached)
-    if raft.awaits_commits is not None:
-        send_commit_index(raft, raft.awaits_commits)
+    if peers := raft.awaiting_commits():
+        send_commit_index(raft, peers)
 
 
-def ask_for_round(raft: RaftState, reached: set[str]) -> None:
+def ask_for_round(raft: RaftState, reached: list[str]) -> None:
     """Send heartbeats for reads that wait, unless the appends of this Ready have ``reached`` a majority."""
     reads = raft.reads
     configuration = raft.configuration
     if reads.joined[-1][0] <= reads.asked:
         return
-    if reached and is_granted(configuration.voters, reached | {raft.name}, configuration.outgoing):
+    if reached and is_granted(configuration.voters, {*reached, raft.name}, configuration.outgoing):
         reads.asked = reads.round
     elif reads.is_heartbeat_due:
         reads.asked = reads.dedicated = reads.round
@@ -67,7 +67,7 @@ def ask_for_round(raft: RaftState, reached: set[str]) -> None:
             send_heartbeat(raft, peer, raft.progress[peer])
 
 
-def peers_to_ask(raft: RaftState, reached: set[str]) -> list[str]:
+def peers_to_ask(raft: RaftState, reached: list[str]) -> list[str]:
     """Return enough voters to complete a majority, most recent responders first; all of them after a lost round."""
     configuration = raft.configuration
     progress = raft.progress
@@ -75,7 +75,7 @@ def peers_to_ask(raft: RaftState, reached: set[str]) -> list[str]:
     if raft.reads.is_repeated:
         return voters
     voters.sort(key=lambda peer: progress[peer].read_round, reverse=True)
-    asked = reached | {raft.name}
+    asked = {*reached, raft.name}
     for count, peer in enumerate(voters):
         if is_granted(configuration.voters, asked, configuration.outgoing):
             return voters[:count]
@@ -94,11 +94,11 @@ def send_heartbeats(raft: RaftState) -> None:
         send_heartbeat(raft, peer, progress)
 
 
-def send_commit_index(raft: RaftState, is_wanted_by: Callable[[str], bool] = bool) -> None:
-    """Send the commit index to peers that have not received it in an append; by default to all of them."""
+def send_commit_index(raft: RaftState, peers: Collection[str]) -> None:
+    """Send the commit index to those of some peers that have not received it in an append."""
     committed = raft.log.committed
     for peer, progress in raft.progress.items():
-        if progress.commit_sent < committed and progress.match > progress.commit_sent and is_wanted_by(peer):
+        if progress.commit_sent < committed and progress.match > progress.commit_sent and peer in peers:
             send_heartbeat(raft, peer, progress)
 
 
@@ -114,15 +114,16 @@ def send_heartbeat(raft: RaftState, peer: str, progress: Progress) -> None:
     raft.send(peer, Heartbeat(raft.term, commit_index, raft.reads.round, committed))
 
 
-def send_appends(raft: RaftState, coalesce_bytes: int) -> set[str]:
+def send_appends(raft: RaftState, coalesce_bytes: int) -> list[str]:
     """Send every peer the entries that fit its window; return the peers that got an append.
 
     For a peer with an append in flight, new entries are held back until they reach ``coalesce_bytes``.
     """
-    reached: set[str] = set()
+    reached: list[str] = []
     log = raft.log
     last_index = log.last_index
-    for peer, progress in raft.progress.items():
+    for peer in raft.peers:
+        progress = raft.progress[peer]
         # A peer in PROBE gets an append even if there are no new entries, to find its match index.
         if progress.is_awaited or (progress.next > last_index and progress.state is not PROBE):
             continue
@@ -131,7 +132,7 @@ def send_appends(raft: RaftState, coalesce_bytes: int) -> set[str]:
         if progress.inflight and log.is_small(progress.next, coalesce_bytes):
             continue
         if send_to(raft, peer, progress):
-            reached.add(peer)
+            reached.append(peer)
     return reached
 
 

@@ -40,7 +40,7 @@ class RaftState:
     __slots__ = (
         "acknowledged_leader",
         "acknowledged_round",
-        "awaits_commits",
+        "awaiting_commits",
         "busy_ticks",
         "configuration",
         "earlier_votes",
@@ -189,8 +189,8 @@ class RaftState:
         """When a voter last reported that a long append is arriving."""
         self.piece_offset = 0
         """Where in its long append the latest piece from a leader began."""
-        self.awaits_commits: Callable[[str], bool] | None = None
-        """Returns whether a peer gets each new commit index at once, and not with the next append or tick."""
+        self.awaiting_commits: Callable[[], Collection[str]] = tuple
+        """Returns the peers that get each new commit index at once, and not with the next append or tick."""
         self.term_start_index = 0
         """The index of the leader's first no-op."""
         self.pending_configuration_index = 0

@@ -66,7 +66,7 @@ def test_follower_read_needs_heartbeat_round_if_follower_lost_data_or_leader_has
 
 def test_leader_sends_new_commit_index_at_once_only_to_follower_that_waits_for_it() -> None:
     node = leader()
-    node.driver.raft.awaits_commits = lambda peer: peer == "n3"
+    node.driver.raft.awaiting_commits = lambda: ["n3"]
     node.hear(AppendReply(1, True, 1, 0, 0, 0), sender="n3")
     index = node.propose()
     node.report_all()

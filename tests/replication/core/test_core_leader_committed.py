@@ -17,7 +17,7 @@ def test_heartbeat_carries_leader_commit_index_to_every_peer() -> None:
 
 def test_leader_sends_commit_index_immediately_to_peer_that_waits_for_it() -> None:
     raft = leader(node())
-    raft.awaits_commits = lambda peer: peer == "n2"
+    raft.awaiting_commits = lambda: ["n2"]
     sent = turn(raft)
     acknowledge(raft, sent, ["n2", "n3"])
     assert [(peer, message.commit_index) for peer, message in turn(raft)] == [("n2", 1)]
