@@ -160,9 +160,9 @@ class Journal:
     def enter(self) -> None:
         """Put the changes so far into the databases, and record further ones."""
         assert self._stand_ins[1] is None, "the journal is entered already"
-        for db in self._covered:
-            self._covered[db] = db.bytes_used, db.changes
-        self._put_in()
+        if self._covered:
+            self._covered = {db: (db.bytes_used, db.changes) for db in self._covered}
+            self._put_in()
         first = self._databases[0]
         assert not isinstance(first.watches, Journal), "one journal is entered at a time"
         self._listeners = first.saver, first.watches, first.blocked_clients, first.notifications
@@ -326,7 +326,8 @@ def _exchange(db: Database, other: Images | Database) -> None:
     else:
         _compiled.exchange_keys(db, other)
     db.watches, db.blocked_clients, db.notifications = listeners
-    db.count_changes(changes - db.changes)
+    if db.changes != changes:
+        db.count_changes(changes - db.changes)
 
 
 def _exchange_keys(db: Database, images: Images) -> None:

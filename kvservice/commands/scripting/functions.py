@@ -24,8 +24,8 @@ from kvservice.commands.scripting.scripts import (
     Job,
     Work,
     bounded,
+    key_count_of,
     kill,
-    parts_of,
 )
 from kvservice.commands.scripting.shebang import check_level, library_name
 from kvservice.errors import RequestError
@@ -75,8 +75,8 @@ def _call_function(read_only: bool) -> Handler:
         if found is None:
             raise RequestError("Function not found")
         kept, function = found
-        parts = parts_of(args, "Bad number of keys provided")
-        return bounded(Work(kept.source, function.name, *parts, read_only, function.flags))
+        key_count = key_count_of(args, "Bad number of keys provided")
+        return bounded(Work(kept.source, function.name, key_count, read_only, function.flags))
 
     return run  # type: ignore[return-value]  # commands with is_script return work
 
@@ -212,7 +212,7 @@ def load(ctx: Context, args: Args) -> Work:
         return name, [_kept(source, answer[0])]
 
     job = Job.LOAD if ctx.tables.level >= LEVEL_3 else Job.RESTORE
-    return Work(arguments=[source], job=job, settle=settle)
+    return Work(libraries=[source], job=job, settle=settle)
 
 
 def _described(kept: KeptLibrary, with_code: bool) -> Reply:
@@ -274,7 +274,7 @@ def restore(ctx: Context, args: Args) -> Work:
         flushing: list[Args] = [[b"FUNCTION", b"FLUSH"]] if policy == b"FLUSH" else []
         return OK, flushing + [_kept(source, library) for source, library in zip(sources, answer, strict=True)]
 
-    return Work(arguments=sources, job=Job.RESTORE, settle=settle)
+    return Work(libraries=sources, job=Job.RESTORE, settle=settle)
 
 
 def _check_unlike(libraries: list[Library]) -> None:

@@ -77,13 +77,13 @@ class Work(Struct):
     source: bytes = b""
     function: bytes = b""
     """The function of the library ``source`` to run; empty for a script."""
-    keys: Sequence[bytes] = ()
-    arguments: Sequence[bytes] = ()
-    """For ``Job.LOAD`` and ``Job.RESTORE``, the sources of the libraries."""
+    key_count: int = 0
     read_only: bool = False
     flags: frozenset[str] | None = None
     """The flags that a script or function declares; None for a script without a shebang line."""
     job: Job = Job.RUN
+    libraries: Sequence[bytes] = ()
+    """For ``Job.LOAD`` and ``Job.RESTORE``, the sources."""
     settle: Callable[[Any], tuple[Reply, list[Args]]] | None = None
     """Turns the Lua engine's answer into the reply, and into writes that are logged after the script's own.
 
@@ -100,14 +100,14 @@ class Work(Struct):
         return self.flags is not None and self.flags.isdisjoint({"allow-oom", "no-writes"})
 
 
-def parts_of(args: Args, refusal: str = NOT_AN_INTEGER) -> tuple[Sequence[bytes], Sequence[bytes]]:
-    """Return the keys and arguments of EVAL or FCALL. Raise RequestError."""
+def key_count_of(args: Args, refusal: str = NOT_AN_INTEGER) -> int:
+    """Return the number of keys of EVAL or FCALL. Raise RequestError."""
     count = _FEW.get(args[2]) or integer(args[2], refusal)
     if count < 0:
         raise RequestError("Number of keys can't be negative")
     if count > len(args) - 3:
         raise RequestError("Number of keys can't be greater than number of args")
-    return args[3 : 3 + count], args[3 + count :]
+    return count
 
 
 def bounded(work: Work) -> Work:
@@ -134,9 +134,8 @@ def _keeping(source: bytes) -> Callable[[Reply], tuple[Reply, list[Args]]]:
 
 def _evaluate(read_only: bool) -> Handler:
     def run(ctx: Context, args: Args) -> Work:
-        keys, arguments = parts_of(args)
         source = bytes(args[1])
-        work = bounded(Work(source, b"", keys, arguments, read_only, script_flags(source)))
+        work = bounded(Work(source, b"", key_count_of(args), read_only, script_flags(source)))
         if ctx.tables.of(Scripts).needs_keeping(script_digest(source), ctx.tables.level):
             check_level(source, ctx.tables.level)
             work.settle = _keeping(source)
@@ -151,8 +150,7 @@ def _evaluate_known(read_only: bool) -> Handler:
         source = scripts.find(digest)
         if source is None:
             raise ScriptMissing
-        keys, arguments = parts_of(args)
-        work = bounded(Work(source, b"", keys, arguments, read_only, script_flags(source)))
+        work = bounded(Work(source, b"", key_count_of(args), read_only, script_flags(source)))
         if scripts.needs_keeping(digest, ctx.tables.level):
             work.settle = _keeping(source)
         return work

@@ -218,7 +218,7 @@ class ScriptRuns:
             context.db, commands.has_written, commands.last_error = context.databases[db], False, None
             try:
                 work = known.get((args[1], args[2]))
-                if work is None or len(args) < 3 + len(work.keys):
+                if work is None or len(args) < 3 + work.key_count:
                     work = known[args[1], args[2]] = self._work_of(spec, args)
                 self.running = args
                 self.started_count += 1
@@ -226,7 +226,7 @@ class ScriptRuns:
                     if work is not self.prepared or has_shards:
                         commands.begin_script(call.session, work, slot)
                         self.prepared = work
-                    end, its_seed = 3 + len(work.keys), seed + self.started_count % (1 << 20)
+                    end, its_seed = 3 + work.key_count, seed + self.started_count % (1 << 20)
                     reply = run_lua(
                         Task(work.source, work.function, args[3:end], args[end:], 0, its_seed), commands.call
                     )
@@ -332,10 +332,10 @@ class ScriptRuns:
                 return None
             if work.job is Job.LOAD:
                 # The time limit does not apply to compiling.
-                engine.check(work.arguments[0], is_library=True)
+                engine.check(work.libraries[0], is_library=True)
                 self.started_count += 1
                 self.is_loading = True
-            libraries = [engine.load_library(source, is_strict=self.is_loading) for source in work.arguments]
+            libraries = [engine.load_library(source, is_strict=self.is_loading) for source in work.libraries]
         except RedanError as error:
             return ErrorReply(error)
         return libraries  # type: ignore[return-value]  # not a reply yet
