@@ -48,7 +48,7 @@ cdef class SortedSet(Table):
         if self.n <= ROWS and not n:
             # A small set has no order, and counting scores needs none.
             for i in range(self.n):
-                found += score_at(self, i) < score or (equal and score_at(self, i) == score)
+                found += score_at(self, i) <= score if equal else score_at(self, i) < score
             return found
         cdef uint8_t space[ROW]
         cdef Node *d = order_of(self, <Node *>space)

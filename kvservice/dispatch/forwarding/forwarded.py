@@ -280,6 +280,8 @@ class ForwardedStream:
         self._batches = ReceivedBatches(replica, peer, self._wake_for_batches, self._flush_for_batches)
         self._sessions: dict[int, RemoteSession] = {}
         """The sessions with pending calls, by their id on the other node."""
+        self._spare: RemoteSession | None = None
+        """One that has run only scripts, which leave nothing in a session, and is kept for the next shared call."""
         self._has_ended = False
         self._takes_pieces = False
         self._outgoing: deque[tuple[int, list[Reply] | memoryview | None]] = deque()
@@ -331,8 +333,16 @@ class ForwardedStream:
             else:
                 session = self._sessions.get(call.session_id)
                 if session is None:
-                    session = self._sessions[call.session_id] = RemoteSession(self, call.session_id)
+                    session = self._sessions[call.session_id] = self._session_for(call)
                 session.run(call)
+
+    def _session_for(self, call: raft_pb2.ForwardCall) -> RemoteSession:
+        """Return the session for a caller without pending calls. Hot path."""
+        if self._spare is None or call.flags != IS_SHARED:
+            return RemoteSession(self, call.session_id)
+        session, self._spare = self._spare, None
+        session.id, session.remote_id = self.replica.ids.next_session_id(), call.session_id
+        return session
 
     def refuse_from_now_on(self) -> None:
         """Refuse what comes from now on, and give back what was not proposed yet."""
@@ -416,6 +426,7 @@ class ForwardedStream:
         for session in self._sessions.values():
             session.close()
         self._sessions.clear()
+        self._spare = None
         self._outgoing.clear()
         while self._long_answers:
             self.replica.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
@@ -445,6 +456,9 @@ class ForwardedStream:
     def forget(self, session: RemoteSession) -> None:
         """Drop a session that has no pending call."""
         self._sessions.pop(session.remote_id, None)
+        is_busy = session.pending or session.holds or session.backlog or session.is_closed or session.is_in_doubt
+        if session.is_shared and not (is_busy or session.on_script_reads or self._has_ended):
+            self._spare = session
 
     def _put(self, call_id: int, replies: list[Reply] | None) -> None:
         if self._has_ended:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvservice.dispatch.forwarding import forwarded as forwarded_module
+from kvservice.dispatch.forwarding.pending_call import IS_SHARED, TRACKS_SCRIPTS
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply_codec import decode_replies
 from redan.raft.v1 import raft_pb2
@@ -169,3 +170,27 @@ def test_commands_forwarded_to_stopped_leader_are_retried_on_next_leader() -> No
     cluster.tell_all()
     cluster.settle()
     assert texts(peer.taken()) == ["OK", b"1"]
+
+
+def test_session_that_is_reused_for_shared_scripts_keeps_no_user_database_or_tracking() -> None:
+    cluster = cluster_led_by_n1()
+    leader, stream = cluster.nodes["n1"], link_from(cluster, "n2").stream
+    leader.send(leader.peer(), "ACL SETUSER limited on nopass ~own:* +@all")
+    cluster.settle()
+    script = encode_command([b"EVAL", b"redis.call('GET', 'k') return redis.call('INCR', 'k')", b"0"])
+    answers, sessions = [], []
+    for number, (user, db, flags) in enumerate(
+        [(b"limited", 0, 0), (b"", 0, 0), (b"", 1, 0), (b"limited", 0, 0), (b"", 0, TRACKS_SCRIPTS), (b"", 0, 0)], 1
+    ):
+        call = raft_pb2.ForwardCall(call_id=number, session_id=number, db=db, user=user, flags=IS_SHARED | flags)
+        call.commands = script
+        stream.received(raft_pb2.ForwardRequest(term=1, calls=[call]))
+        sessions.append(stream._sessions[number])
+        cluster.turn()
+        cluster.commit()
+        cluster.end_rounds()
+        response = next_response(stream)
+        answers.append((str(texts(decode_replies(response.replies[0].replies))[0])[:15], len(response.reads)))
+    refused = "ERR ACL failure"
+    assert answers == [(refused, 0), ("1", 0), ("1", 0), (refused, 0), ("2", 1), ("3", 0)]
+    assert [each is sessions[0] for each in sessions] == [True, True, True, True, False, True]
