@@ -8,6 +8,7 @@ Guarantees: the same replies, draft and statistics as the Python fallback.
 
 cimport cython
 from kvservice.keyspace.database_compiled cimport Found, has_prefix, look_up, replace_by_copy, slot_at
+from libc.string cimport memcmp
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from binascii import crc32
@@ -48,6 +49,9 @@ cdef Py_ssize_t ARGUMENT_BYTES = drafts.ARGUMENT_BYTES, _KEY_BYTES = KEY_BYTES
 cdef object _save = Journal.save, _open = Journal.open, _crc32 = crc32
 cdef frozenset UNINDEXED = frozenset({Hash, List, Set, SortedSet})
 cdef tuple NO_IMAGE = (None, None)
+
+cdef enum:
+    RECENT_COUNT = 256
 
 
 cdef inline long long now_ns() noexcept:
@@ -97,6 +101,7 @@ cdef int save_key(object save, object journal, object db, bytes key) except -1:
 cdef class Plain:
     """A plain command, and how often it ran since ``update_usages``."""
 
+    cdef bytes name
     cdef object usage, spec, save, sizes_after
     cdef object prefixes  # of the last restricted user who ran the command
     cdef tuple allowed  # ``prefixes.of_each_selector(spec)``
@@ -104,8 +109,8 @@ cdef class Plain:
     cdef Py_ssize_t arity_min, arity_max, last_key, key_step
     cdef long long calls, spent_ns
 
-    def __init__(self, usage):
-        self.usage = usage
+    def __init__(self, name, usage):
+        self.name, self.usage = name, usage
         self.spec = spec = usage.spec
         self.sizes_after = spec.sizes_after if spec.deny_oom else None
         self.is_write, self.arity_min, self.arity_max = spec.is_write, spec.arity_min, spec.arity_max
@@ -153,13 +158,13 @@ cdef class PlainCalls:
     cdef int slot
     cdef Py_ssize_t short_bytes, written_bytes_max
     cdef dict by_name, savers
-    cdef list used, missed
+    cdef list used, missed, recent
 
     def __init__(self, commands, draft):
         self.commands, self.draft = commands, draft
         self.context, self.machine = draft.context, draft._machine
         self.savers, self.missed = draft._savers, draft._missed
-        self.by_name, self.used = {}, []
+        self.by_name, self.used, self.recent = {}, [], [None] * RECENT_COUNT
 
     def update_checks(self):
         """Copy what ``begin_batch`` and ``begin_script`` have set."""
@@ -174,9 +179,7 @@ cdef class PlainCalls:
         """Run a command that the script calls. Raise NoRoom."""
         cdef Py_ssize_t size_bytes = 0
         commands = self.commands
-        cdef Plain plain = self.by_name.get(args[0])
-        if plain is None and (usage := commands._plain_by_name.get(args[0])) is not None:
-            plain = self.by_name[args[0]] = Plain(usage)
+        cdef Plain plain = self.find(<bytes?>args[0])
         for argument in args:
             size_bytes += len(<bytes?>argument)
         if (
@@ -210,6 +213,20 @@ cdef class PlainCalls:
         if self.observer is not None:
             self.observer(self.context.db.index, plain.spec, args)
         return reply
+
+    cdef Plain find(self, bytes name):
+        """Return the plain command of a name, or None. Each call has a new object, which a dict would have to hash."""
+        cdef Py_ssize_t size = len(name), place = 0
+        cdef unsigned char letter
+        for letter in name:
+            place = (31 * place + letter) % RECENT_COUNT
+        cdef Plain plain = self.recent[place]
+        if plain is None or len(plain.name) != size or memcmp(<char*>plain.name, <char*>name, size):
+            plain = self.by_name.get(name)
+            if plain is None and (usage := self.commands._plain_by_name.get(name)) is not None:
+                plain = self.by_name[name] = Plain(name, usage)
+            self.recent[place] = plain
+        return plain
 
     cdef object run(self, Plain plain, list args):
         """Mirror ``Machine.call`` in the mode DRAFT."""
