@@ -11,6 +11,7 @@ from libc.string cimport memchr, memcmp
 
 from kvservice.keyspace import database
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
+from kvservice.keyspace.slots import SLOTS_PER_RANGE
 from kvservice.keyspace.values import FREED_IN_PARTS
 
 cdef extern from "Python.h":
@@ -337,3 +338,12 @@ def exchange_keys(db, dict images not None):
             _exchange_key(db, &pending, &found, key, value, expiry_ms)
     finally:
         commit(db, &pending)
+
+
+def slots_in_use(list tables not None, Py_ssize_t slot_range, object unused):
+    """Mirror keyspace/memory._slots_in_use."""
+    cdef Py_ssize_t slot, size = SLOTS_PER_RANGE
+    cdef Py_ssize_t first = slot_range * size
+    if not 0 <= first <= len(tables) - size:
+        raise IndexError(slot_range)
+    return [slot for slot in range(first, first + size) if tables[slot] is not unused]

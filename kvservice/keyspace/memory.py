@@ -4,7 +4,7 @@ Each database sums up its keys, values and expiry times as they change. The slot
 are measured instead, one range of 1,024 slots at a time. A dict never shrinks, so the same pass replaces mostly empty
 dicts with copies. Deleted keys keep their places until a dict resizes, so one with a steady number of changing keys
 doubles once; such dicts are copied too, a few at a time. Measuring a range takes over a millisecond with cold caches,
-so most rounds skip a database whose number of keys has not changed.
+so most rounds skip a database whose number of keys has hardly changed.
 
 Guarantees: ``used_bytes`` costs one addition per database. It is within 15 % of the growth of the process for keys and
 values of all sizes (tests/kvservice/keyspace/test_memory.py measures it).
@@ -14,17 +14,18 @@ not counted.
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Sized
+from collections.abc import Callable, Sequence, Sized
 from functools import partial
 from operator import is_
 from sys import getsizeof
-from typing import Final
+from typing import Any, Final
 
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
 from kvservice.keyspace.large_slots import BYTES_PER_KEY
 from kvservice.keyspace.slots import SLOT_RANGES, SLOTS, SLOTS_PER_RANGE
 from kvservice.keyspace.values import EXPIRY_BYTES
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
+from persistence.compiled import load
 
 LIST_BYTES: Final = getsizeof(NO_VALUES)
 
@@ -41,6 +42,8 @@ DOUBLED_ENTRY_BYTES: Final = 65
 """The keys of a dict that uses more for each fit into one of half the size, with room for some more."""
 COPIED_KEYS_MAX: Final = 10_000
 """How many keys of doubled dicts one step copies, which takes about a millisecond."""
+CHANGED_SHARE: Final = 64
+"""A range is measured again once the number of keys, or of expiry times, has changed by more than this fraction."""
 ROUNDS_UNSEEN: Final = 8
 """Every so many rounds, a range is measured even if the counts are unchanged: inserts may have matched deletes."""
 
@@ -51,6 +54,7 @@ class MemoryMeter:
     def __init__(self, databases: Sequence[Database]) -> None:
         self._databases = databases
         self._dict_bytes = [[0] * SLOT_RANGES for _ in databases]
+        self._all_dict_bytes = 0
         self._counts = [[(0, 0)] * SLOT_RANGES for _ in databases]
         """The key and expiry counts of each database when each slot range was last measured."""
         self._next_range = 0
@@ -64,10 +68,14 @@ class MemoryMeter:
     @property
     def overhead_bytes(self) -> int:
         """Bytes of the slot dicts, the access tables and the indexes."""
-        tables = sum([db.access.bytes_used for db in self._databases if db.access is not None])
-        tables += sum([BYTES_IN_ORDER * db.key_count for db in self._databases if db.order is not None])
-        tables += sum([db.expiring_hashes.cost for db in self._databases if len(db.expiring_hashes)])
-        return tables + sum(map(sum, self._dict_bytes)) + sum(map(large_slot_bytes, self._databases))
+        size = self._all_dict_bytes
+        for db in self._databases:
+            if db.access is not None:
+                size += db.access.bytes_used
+            if db.key_count:
+                size += large_slot_bytes(db) + (0 if db.order is None else BYTES_IN_ORDER * db.key_count)
+                size += db.expiring_hashes.cost if len(db.expiring_hashes) else 0
+        return size
 
     def refresh_range(self) -> None:
         """Measure the next slot range: 0.1 to 1.3 ms for each database whose counts have changed."""
@@ -83,12 +91,15 @@ class MemoryMeter:
 
     def _measure(self, slot_range: int, is_due: bool) -> None:
         for db, sizes, counts in zip(self._databases, self._dict_bytes, self._counts, strict=True):
-            count = db.key_count, db.expiry_count
-            if counts[slot_range] == count and not is_due:
+            if db.values is NO_VALUES and not sizes[slot_range]:
                 continue
-            counts[slot_range] = count
+            keys, expiring = counts[slot_range]
+            change = max(abs(db.key_count - keys), abs(db.expiry_count - expiring))
+            if change * CHANGED_SHARE <= keys and not is_due:
+                continue
+            counts[slot_range], before = (db.key_count, db.expiry_count), sizes[slot_range]
             if db.key_count < SPARSE_KEYS and db.values is not NO_VALUES:
-                db.release_empty_slots(slot_range * SLOTS_PER_RANGE, SLOTS_PER_RANGE)
+                db.release_empty_slots(slots_in_use(db.values, slot_range, EMPTY_SLOT))
             sizes[slot_range] = range_bytes(db, slot_range)
             if sizes[slot_range] > SLACK_BYTES and sizes[slot_range] > SLACK_BYTES + TYPICAL_ENTRY_BYTES * range_keys(
                 db, slot_range
@@ -97,6 +108,19 @@ class MemoryMeter:
                 sizes[slot_range] = range_bytes(db, slot_range)
             elif is_due and sizes[slot_range] > SLACK_BYTES:
                 sizes[slot_range] -= halve_doubled(db, slot_range)
+            self._all_dict_bytes += sizes[slot_range] - before
+
+
+def _slots_in_use(tables: list[Any], slot_range: int, unused: object) -> list[int]:
+    """Return the slots of a range that have a table of their own, of values or of expiry times."""
+    first = slot_range * SLOTS_PER_RANGE
+    return [slot for slot in range(first, first + SLOTS_PER_RANGE) if tables[slot] is not unused]
+
+
+_compiled: Final = load("kvservice.keyspace.database_compiled")
+slots_in_use: Final[Callable[[list[Any], int, object], list[int]]] = (
+    _slots_in_use if _compiled is None else _compiled.slots_in_use
+)
 
 
 def large_slot_bytes(db: Database) -> int:
@@ -136,11 +160,10 @@ def range_bytes(db: Database, slot_range: int) -> int:
     """Return the bytes of the slot dicts of one slot range."""
     if db.values is NO_VALUES:
         return 0
-    first = slot_range * SLOTS_PER_RANGE
-    own = [keys for keys in db.values[first : first + SLOTS_PER_RANGE] if keys is not EMPTY_SLOT]
+    own = map(db.values.__getitem__, slots_in_use(db.values, slot_range, EMPTY_SLOT))
     size = LIST_BYTES // SLOT_RANGES + sum(map(getsizeof, own))
     if db.expires is not NO_EXPIRY_TIMES:
-        expires = [slot for slot in db.expires[first : first + SLOTS_PER_RANGE] if slot is not None]
+        expires: list[Any] = [db.expires[slot] for slot in slots_in_use(db.expires, slot_range, None)]
         size += (LIST_BYTES + db.expiry.size_bytes) // SLOT_RANGES + sum(map(getsizeof, expires))
         # This part is in ``db.bytes_used``.
         size -= EXPIRY_BYTES * sum(map(len, expires))

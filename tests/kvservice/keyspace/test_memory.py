@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.keyspace import memory
 from kvservice.keyspace.access import AccessTable
 from kvservice.keyspace.memory import ROUNDS_UNSEEN, MemoryMeter
 from kvservice.keyspace.slots import SLOTS_PER_RANGE, slot_of
@@ -106,3 +107,34 @@ def test_table_of_key_access_times_is_counted_in_used_memory(ours: InProcess) ->
     meter = MemoryMeter(ours.databases)
     ours.databases[0].access = AccessTable(0)
     assert meter.used_bytes == ours.databases[0].access.bytes_used > 0
+
+
+def test_slot_dicts_are_measured_again_after_many_new_keys_but_not_after_each_few(ours, monkeypatch) -> None:
+    meter, measured = MemoryMeter(ours.databases), []
+    for number in range(6_400):
+        ours.run(b"SET", b"%d" % number, b"1")
+    meter.refresh()
+    range_bytes = memory.range_bytes
+    monkeypatch.setattr(memory, "range_bytes", lambda *args: measured.append(args) or range_bytes(*args))
+    for first, count, ranges in ((10_000, 100, 16 // ROUNDS_UNSEEN), (20_000, 200, 16)):
+        for number in range(first, first + count):
+            ours.run(b"SET", b"%d" % number, b"1")
+        measured.clear()
+        for _ in range(16):
+            meter.refresh_range()
+        assert len(measured) == ranges
+    estimate, exact = meter.overhead_bytes, MemoryMeter(ours.databases)
+    exact.refresh()
+    assert estimate == exact.overhead_bytes
+    ours.run(b"FLUSHALL")
+    for _ in range(16):
+        meter.refresh_range()
+    assert meter.overhead_bytes == 0
+
+
+def test_compiled_search_for_slots_in_use_matches_the_fallback(ours) -> None:
+    for number in range(3_000):
+        ours.run(b"SET", b"%d" % number, b"1", *[b"EX", b"100"] * (number % 3 == 0))
+    db = ours.databases[0]
+    for slot_range, (tables, unused) in product(range(16), ((db.values, memory.EMPTY_SLOT), (db.expires, None))):
+        assert memory.slots_in_use(tables, slot_range, unused) == memory._slots_in_use(tables, slot_range, unused) != []
