@@ -31,6 +31,7 @@ APPS: Final[dict[str, Callable[[apps.Result], str]]] = {
     "one-node": partial(apps.beside_peers, nodes=1),
     "three-nodes": partial(apps.beside_peers, nodes=3),
     "latency": apps.latencies,
+    "read-modes": apps.read_modes,
     "limited-user": apps.limited_user,
     "first-script": apps.first_scripts,
     "headlines": apps.headlines,

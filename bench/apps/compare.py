@@ -1,7 +1,7 @@
 """What applications do, on one node and on three, beside Redis with ``appendfsync always``.
 
-Usage: python -m bench.apps [--baseline CHECKOUT] [--rounds N] [--seconds S] [--quick]. A full run takes about 10
-minutes, or 14 with a baseline, and needs ``make bench-tools``. docs/performance.md describes the method.
+Usage: python -m bench.apps [--baseline CHECKOUT] [--rounds N] [--seconds S] [--quick]. A full run takes about 15
+minutes, or 21 with a baseline, and needs ``make bench-tools``. docs/performance.md describes the method.
 
 Guarantees: the servers of one size take turns in every round of a load; who goes first rotates. A load is left out of
 the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes. Only a
@@ -23,7 +23,7 @@ from typing import Final, get_args
 from bench.apps.deployments import PEERS, Deployment, Route, deployed
 from bench.apps.drivers import BULLMQ, Driver, driving
 from bench.apps.first_script import measure_first_scripts
-from bench.apps.loads import LIMITED_USER, LOADS
+from bench.apps.loads import LIMITED_USER, LOADS, READS
 from bench.apps.tables import SIZES, Result, Series, all_tables
 from bench.lib import interpreter
 from bench.lib.report import commit_of, environment, median, percentile, significant, write
@@ -125,7 +125,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         "--latency",
         nargs="*",
         choices=with_steps,
-        default=["limiter"],
+        default=["limiter", READS, "set-1"],
         help="which of the loads also get random arrivals",
     )
     parser.add_argument("--nodes", nargs="+", type=int, choices=list(SIZES), default=list(SIZES), dest="sizes")
@@ -169,7 +169,9 @@ def routes_of(name: str, deployment: Deployment, chosen: Sequence[Route] | None)
         return ()
     if deployment.product in PEERS or deployment.nodes == 1:
         return ("all",)
-    return chosen or ("all",)
+    if deployment.product == "lease":
+        return ("leader",)
+    return chosen or (("all", "leader") if (name, deployment.product) == (READS, "redan") else ("all",))
 
 
 def in_turns(contestants: Sequence[Contestant], rounds: int) -> Iterator[tuple[int, Contestant]]:
@@ -210,6 +212,7 @@ def measure_latencies(contestants: Sequence[Contestant], options: argparse.Names
 def measure_load(name: str, deployments: Sequence[Deployment], options: argparse.Namespace, say: Say) -> list[Series]:
     """Run all rounds of a load on empty servers. Raise RuntimeError if its results are wrong."""
     load = LOADS[name]
+    deployments = [each for each in deployments if each.product != "lease" or name == READS]
     for deployment in deployments:
         deployment.require_ok(FLUSH)
         with deployment.client() as client:
@@ -242,6 +245,7 @@ def measure(options: argparse.Namespace, say: Say) -> Result:
     if options.baseline:
         result["baseline"] = commit_of(options.baseline)
     for nodes in options.sizes if names else ():
+        compares_reads = nodes > 1 and READS in names and "redan" in options.products and not options.routes
         with ExitStack() as stack:
             deployments = [
                 stack.enter_context(
@@ -249,7 +253,7 @@ def measure(options: argparse.Namespace, say: Say) -> Result:
                         product, nodes, options.redan_options, has_delays=options.delays, baseline=options.baseline
                     )
                 )
-                for product in options.products
+                for product in [*options.products, *["lease"] * compares_reads]
             ]
             for deployment in deployments:
                 say(f"{deployment.product} runs as {', '.join(map(str, deployment.pids))}")

@@ -19,8 +19,8 @@ from bench.lib.report import TOOLS
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import Redis, cpu_seconds
 
-Product = Literal["redis", "valkey", "redan", "baseline"]
-"""The baseline is another checkout of Redan."""
+Product = Literal["redis", "valkey", "redan", "baseline", "lease"]
+"""The baseline is another checkout of Redan, and the last is this one with ``read_mode = lease``."""
 Route = Literal["all", "leader", "follower"]
 """The nodes that clients connect to. The only server of Redis that takes every command is the primary."""
 PEERS: Final[dict[Product, Path]] = {
@@ -120,7 +120,8 @@ def deployed(
     """Start servers, wait until they replicate, and remove them afterwards. For ``has_delays`` see apps/delays."""
     with ExitStack() as stack:
         if product not in PEERS:
-            cluster = stack.enter_context(_Nodes(nodes, redan_options))
+            read_mode = ["--read-mode=lease"] if product == "lease" else []
+            cluster = stack.enter_context(_Nodes(nodes, [*redan_options, *read_mode]))
             cluster.checkout = baseline if product == "baseline" else None
             cluster.distant_ports = stack.enter_context(distant(cluster.peer_ports)) if has_delays else ()
             cluster.start()

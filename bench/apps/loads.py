@@ -158,3 +158,5 @@ COMMANDS: Final = {
     "set-alone": Load("SET, one client", (_SET,), clients=1),
 }
 LOADS: Final = APPLICATIONS | COMMANDS
+READS: Final = "get-1"
+"""The load that compares the read modes."""

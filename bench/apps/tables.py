@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import Any, Final
 
-from bench.apps.loads import COMMANDS, LOADS
+from bench.apps.loads import COMMANDS, LOADS, READS
 from bench.lib.experiment import Cell, Table, cell_text
 from bench.lib.report import table
 
@@ -56,6 +56,25 @@ def latencies(result: Result) -> str:
     return _table([*head, *(f"Ratio to {names[product]}" for product in others)], rows)
 
 
+def read_modes(result: Result) -> str:
+    """Return what a GET costs on three nodes, in each read mode."""
+    redis = _find(result, READS, "redis", 3)
+    sides = {
+        "Redis, clients at the primary": redis,
+        "`linearizable`, clients at all nodes": _find(result, READS, "redan", 3),
+        "`linearizable`, clients at the leader": _find(result, READS, "redan", 3, "leader"),
+        "`lease`, clients at the leader": _find(result, READS, "lease", 3, "leader"),
+    }
+    rows: list[list[Cell]] = []
+    for title, series in sides.items() if _matching(result, product="lease") else ():
+        if series:
+            light = next(iter(series["latency"].values()), None)
+            latency = [light and light["rate"], _medians([light], "p50"), _medians([light], "p99")]
+            ratio = None if series is redis else _ratio(series, redis)
+            rows.append([title, _medians([series], "rates"), ratio, _medians([series], "cpu_us"), *latency])
+    return _table(["GET", "Per second", "Ratio to Redis", "Processor, µs", "Arrivals/s", "p50, ms", "p99, ms"], rows)
+
+
 def limited_user(result: Result) -> str:
     """Return a limited user's rate and processor time, beside those of the default user."""
     rows: list[list[Cell]] = []
@@ -71,7 +90,7 @@ def follower_beside_leader(result: Result) -> str:
     rows: list[list[Cell]] = []
     for name, load in LOADS.items():
         leader, follower = (_find(result, name, "redan", 3, route) for route in ("leader", "follower"))
-        if leader or follower:
+        if follower or (leader and not _find(result, name, "lease", 3, "leader")):
             both = leader, follower
             rows.append([load.title, _medians(both, "rates"), _ratio(follower, leader), _medians(both, "cpu_us")])
     return _table(["Load", "Per second: leader / follower", "Ratio", "Processor, µs"], rows)
@@ -103,6 +122,7 @@ def all_tables(result: Result) -> str:
     parts = {title: beside_peers(result, nodes) for nodes, title in SIZES.items()}
     parts["Three nodes, all clients at the leader or at one follower"] = follower_beside_leader(result)
     parts["Latency with random arrivals"] = latencies(result)
+    parts["Reads on three nodes"] = read_modes(result)
     parts["A limited user"] = limited_user(result)
     parts["The first script"] = first_scripts(result)
     return "\n\n".join(f"{title}:\n\n{text}" for title, text in parts.items() if text)

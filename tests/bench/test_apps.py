@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.apps import tables
+from bench.apps import compare, tables
 from bench.apps.compare import measure_load, parse
 from bench.apps.deployments import REDIS_DEFAULTS, Deployment, deployed
 from bench.apps.drivers import driving
@@ -105,6 +105,22 @@ def test_benchmark_table_shows_median_over_rounds_of_throughput_ratio_between_se
     [row] = tables.rates(result, 3).rows
     assert row[:4] == ["Lock", "200 / 45 / 90", "0.75 (0.10 to 0.90)", "2.00 (2.00 to 3.00)"]
     assert tables.beside_peers(result, 1) == ""
+
+
+@pytest.mark.slow
+def test_benchmark_compares_read_modes_with_clients_at_the_leader_and_only_for_get() -> None:
+    options = ["--quick", "--load", "get-1", "set-1", "--nodes", "3", "--product", "redan"]
+    result = compare.measure(parse(options), lambda _text: None)
+    assert not result["failures"]
+    assert [(each["load"], each["product"], each["route"], len(each["latency"])) for each in result["series"]] == [
+        ("get-1", "redan", "all", 2),
+        ("get-1", "redan", "leader", 2),
+        ("get-1", "lease", "leader", 2),
+        ("set-1", "redan", "all", 2),
+    ]
+    assert "`lease`, clients at the leader" in tables.read_modes(result)
+    with deployed("lease", 3) as nodes, nodes.client() as client:
+        assert client.call(b"CONFIG", b"GET", b"read-mode")[1] == b"lease"
 
 
 @pytest.mark.slow
