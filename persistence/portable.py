@@ -106,8 +106,8 @@ def raise_open_files_limit() -> int:
 def resident_bytes() -> int:
     """Return the memory of this process that is in RAM. Return 0 if the system does not tell."""
     try:
-        with open("/proc/self/statm", "rb") as statm:
-            return int(statm.read().split()[1]) * _PAGE_BYTES
+        with open("/proc/self/statm", "rb", buffering=0) as statm:
+            return int(statm.read(256).split()[1]) * _PAGE_BYTES
     except FileNotFoundError:
         # Not getrusage, which knows only the peak. Unlike the resident size, the footprint leaves out freed pages.
         usage = (ctypes.c_uint64 * _RUSAGE_WORDS)()

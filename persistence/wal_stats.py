@@ -49,7 +49,4 @@ class WalStats:
     def take_longest_sync_seconds(self) -> float:
         """Return how long the longest sync since the last call took, in seconds; one reader only."""
         unseen = self._unseen_seconds
-        longest = 0.0
-        for _ in range(len(unseen)):
-            longest = max(longest, unseen.popleft())
-        return longest
+        return max([unseen.popleft() for _ in range(len(unseen))], default=0.0)

@@ -207,12 +207,9 @@ class Node:
 
     def ticks_until_due(self) -> int:
         """Return for how many ticks the caller may sleep, unless other input arrives."""
-        raft = self.raft
         if self._is_counting_down:
             return 1
-        if self.is_alone:
-            return ALONE_TICKS
-        return raft.ticks_until_due()
+        return self.raft.ticks_until_due() if self.raft.peers or not self.is_alone else ALONE_TICKS
 
     def pass_ticks(self, count: int) -> None:
         """Advance by ``count`` ticks, in one step for those that only advance counters."""

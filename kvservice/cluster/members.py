@@ -55,6 +55,11 @@ class Members:
         """Returns whether a member has stopped serving because its state has diverged (cluster/containment)."""
         self._met: dict[str, Addresses] = {}
 
+    @property
+    def state(self) -> object:
+        """A value that is equal to an earlier one if ``rows`` has not changed since."""
+        return self.name, self.own, self.configuration, self._met.copy()
+
     def configuration_changed(self, configuration: Configuration, index: int) -> None:
         """Adopt an applied configuration, and forget nodes that are not in it."""
         self.configuration = configuration

@@ -31,6 +31,8 @@ STALL_SECONDS: Final = 0.05
 """Half of the period for which Linux suspends a container that has used up its processor time."""
 EARLY_SECONDS: Final = 0.002
 """The event loop's timers have a resolution of 1 ms, and may fire this much early."""
+SAME_SECONDS: Final = 1e-6
+"""Two times that are closer differ only by rounding."""
 LISTENING_TICKS: Final = 20
 """Two heartbeats, and the difference between the shortest and the longest election timeout."""
 EVENTS_A_TICK: Final = 4
@@ -86,9 +88,13 @@ class Ticks:
             self._node = None
 
     def _wait(self, ticks: int) -> None:
+        due = self._counted_to + ticks * TICK_SECONDS
         if self._timer is not None:
+            # Most events leave the next tick where it was.
+            if abs(due - self._due) < SAME_SECONDS:
+                return
             self._timer.cancel()
-        self._due = self._counted_to + ticks * TICK_SECONDS
+        self._due = due
         self._timer = self._loop.call_later(max(0.0, self._due - self._loop.time()), self._turn)
 
     def _turn(self) -> None:
@@ -96,7 +102,7 @@ class Ticks:
         node = self._node
         if node is None:
             return
-        node.on_event = None
+        self._timer = node.on_event = None
         self._events = 0
         self._count(node)
         unreported, self._unreported = self._unreported, 0

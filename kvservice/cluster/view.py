@@ -22,6 +22,8 @@ class GroupView:
         self._replica = replica
         self._members = members
         self._liveness = liveness
+        self._views: tuple[object, list[MemberView]] = None, []
+        """The last result of ``members``, with the state that it is of. Every tick of housekeeping asks for it."""
 
     @property
     def cluster_id(self) -> str:
@@ -79,6 +81,11 @@ class GroupView:
 
     def members(self) -> list[MemberView]:
         """Return every member, voters first; this node alone before any are known."""
+        if (state := self._members.state) != self._views[0]:
+            self._views = state, self._new_views()
+        return self._views[1].copy()
+
+    def _new_views(self) -> list[MemberView]:
         return [
             MemberView(name, is_voter, at.resp, at.peer, at.resp_tls, at.cluster, at.cluster_tls, at.grpc, at.grpc_tls)
             for name, is_voter, at in self._members.rows() or [Member(self._members.name, True, self._members.own)]

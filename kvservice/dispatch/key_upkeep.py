@@ -45,11 +45,13 @@ class KeyUpkeep:
         replica = self._replica
         if not replica.may_expire():
             return
+        replica.stats.expired_keys += replica.machine.notifications.take_expired()
+        has_expiring_keys = sum([db.expiry_count for db in replica.machine.databases]) > 0
         if replica.machine.notifications.table.is_needed:
             replica.active_expiry.tick()
-        else:
+        elif has_expiring_keys:
             self._move_time_if_due()
-        if not self._is_continuing:
+        if has_expiring_keys and not self._is_continuing:
             self._remove_expired()
         replica.field_expiry.tick()
 

@@ -53,10 +53,9 @@ class MemoryMeter:
 
     def __init__(self, databases: Sequence[Database]) -> None:
         self._databases = databases
-        self._dict_bytes = [[0] * SLOT_RANGES for _ in databases]
+        self._measured = [(db, [0] * SLOT_RANGES, [(0, 0)] * SLOT_RANGES) for db in databases]
+        """For each database and slot range: the bytes of its dicts, and the key and expiry counts at that time."""
         self._all_dict_bytes = 0
-        self._counts = [[(0, 0)] * SLOT_RANGES for _ in databases]
-        """The key and expiry counts of each database when each slot range was last measured."""
         self._next_range = 0
         self._round = 0
 
@@ -90,7 +89,7 @@ class MemoryMeter:
             self._measure(slot_range, is_due=True)
 
     def _measure(self, slot_range: int, is_due: bool) -> None:
-        for db, sizes, counts in zip(self._databases, self._dict_bytes, self._counts, strict=True):
+        for db, sizes, counts in self._measured:
             if db.values is NO_VALUES and not sizes[slot_range]:
                 continue
             keys, expiring = counts[slot_range]

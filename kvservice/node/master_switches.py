@@ -29,9 +29,14 @@ class MasterSwitches:
         self._announce = announce
         self._masters: dict[bool, Endpoint] = {}
         """For clients with TLS and without."""
+        self._checked: object = None
+        """The leader and the members at the last check."""
 
     def check(self) -> None:
         """Publish the message if the leader has another address than before."""
+        before, self._checked = self._checked, (self._node.consensus.leader_id, [*self._node.group.members()])
+        if self._checked == before:
+            return
         for is_tls in (False, True):
             if (shape := known_shape(self._node, is_tls=is_tls)) is None:
                 continue

@@ -92,7 +92,7 @@ class Rate:
         """Take the count at a time on the loop's clock."""
         if self._at_s is not None and now_s > self._at_s:
             # After CONFIG RESETSTAT the counter is smaller than before, and the interval counts as 0.
-            grown = max(0, total - self._total)
+            grown = total - self._total if total > self._total else 0
             self._samples[self._turn] = grown / (now_s - self._at_s)
             self._turn = (self._turn + 1) % RATE_SAMPLES
         self._at_s = now_s

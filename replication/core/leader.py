@@ -118,11 +118,12 @@ def tick(raft: RaftState) -> None:
 
 def ticks_until_due(raft: RaftState) -> int:
     """Return the ticks until one has an effect: 1 if work is pending, else up to the next heartbeat or quorum check."""
-    settings = raft.settings
     if raft.reads.joined or raft.configuration.outgoing or has_more_to_send(raft):
         return 1
-    until_heartbeat = settings.heartbeat_ticks - raft.heartbeat_elapsed
-    return max(1, min(until_heartbeat, raft.election_ticks - raft.election_elapsed))
+    until_heartbeat = raft.settings.heartbeat_ticks - raft.heartbeat_elapsed
+    until_check = raft.election_ticks - raft.election_elapsed
+    ticks = until_heartbeat if until_heartbeat < until_check else until_check
+    return ticks if ticks > 1 else 1
 
 
 def count_ticks(raft: RaftState, count: int) -> None:

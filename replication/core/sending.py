@@ -139,7 +139,8 @@ def send_appends(raft: RaftState, coalesce_bytes: int) -> list[str]:
 def has_more_to_send(raft: RaftState) -> bool:
     """Return whether the next tick may have something to send: a commit index, or entries that were held back."""
     committed, last_index = raft.log.committed, raft.log.last_index
-    for progress in raft.progress.values():
+    for peer in raft.peers:
+        progress = raft.progress[peer]
         if progress.commit_sent < committed and progress.match > progress.commit_sent:
             return True
         if progress.next <= last_index and not progress.is_paused:

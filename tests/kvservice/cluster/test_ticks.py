@@ -119,6 +119,18 @@ def test_idle_node_counts_raft_ticks_that_it_slept_through_when_it_is_woken() ->
     assert counted.told == counted.count == 54
 
 
+def test_event_that_does_not_move_the_next_tick_keeps_the_timer() -> None:
+    counted = Counted(until_due=50)
+    counted.loop.reach()
+    fire, counted.until_due = counted.loop.fire, 30
+    counted.happens(0.205)
+    counted.loop.turn()
+    assert counted.loop.fire is fire
+    counted.loop.reach()
+    assert counted.count == 51
+    assert counted.loop.due == pytest.approx(counted.loop.now + 0.3)
+
+
 def test_sleeping_raft_timer_wakes_at_next_tick_when_leader_changes() -> None:
     counted = Counted(until_due=50, is_leader=False)
     counted.loop.reach()

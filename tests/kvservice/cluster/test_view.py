@@ -10,6 +10,7 @@ from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.view import GroupView
 from kvservice.node.components import Sighting
 from kvservice.node.starting import StartingNode
+from replication.core.membership import Configuration
 from replication.core.raft import Settings
 from tests.harness.cluster import Cluster
 
@@ -59,3 +60,20 @@ def test_node_without_leader_considers_peers_up_only_while_they_are_connected() 
 def test_starting_node_reports_every_peer_as_down() -> None:
     view, _liveness = view_of(StartingNode(), "n1", "n2")
     assert view.sighting("n2") == SILENT
+
+
+def test_list_of_members_follows_every_change_of_configuration_and_addresses() -> None:
+    view, _liveness = view_of(StartingNode(), "n1")
+    members = view._members
+
+    def shown() -> list[tuple[str, str]]:
+        view.members().clear()
+        return [(member.name, member.resp_address) for member in view.members()]
+
+    assert shown() == [("n1", "")]
+    members.own = Addresses("a:1", resp="a:2")
+    assert shown() == [("n1", "a:2")]
+    members.configuration_changed(Configuration(("n1", "n2")), 5)
+    assert shown() == [("n1", "a:2"), ("n2", "")]
+    members.met("n2", Addresses("b:1", resp="b:2"))
+    assert shown() == [("n1", "a:2"), ("n2", "b:2")]

@@ -372,6 +372,7 @@ def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(
         limits.append(limit)
         return limit, len(limits) < 5
 
+    ticker.node.run(ticker.node.peer(), "SET k v EX 1000")
     monkeypatch.setattr("kvservice.dispatch.key_upkeep.expire_slice", expire)
     ticker.housekeeping.upkeep.now_ns = lambda: next(clock)
     ticker.tick()
