@@ -120,7 +120,7 @@ def test_benchmark_compares_read_modes_with_clients_at_the_leader_and_only_for_g
     ]
     assert "`lease`, clients at the leader" in tables.read_modes(result)
     with deployed("lease", 3) as nodes, nodes.client() as client:
-        assert client.call(b"CONFIG", b"GET", b"read-mode")[1] == b"lease"
+        assert client.info(b"raft")["raft_read_mode"] == "lease"
 
 
 @pytest.mark.slow

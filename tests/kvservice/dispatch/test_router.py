@@ -38,6 +38,20 @@ def test_batch_of_writes_is_proposed_as_soon_as_no_more_commands_arrive() -> Non
     assert [peer.taken() for peer in peers] == [[OK]] * 3
 
 
+def test_lone_write_waits_a_turn_for_others_only_if_the_last_batch_had_several() -> None:
+    node = FakeNode()
+    waited = []
+    for callers in (1, 1, 2, 1, 1):
+        entries = len(node.driver.log)
+        for _ in range(callers):
+            node.send(node.peer(), "SET k v")
+        one_turn(node)
+        waited.append(len(node.driver.log) == entries)
+        node.turn()
+        node.commit()
+    assert waited == [True, False, True, True, False]
+
+
 def test_writes_are_counted_as_waiting_until_their_batch_is_proposed() -> None:
     node = FakeNode()
     one, another = node.peer(), node.peer()

@@ -159,3 +159,13 @@ def test_compressing_stream_keeps_its_entries_checksum_and_reported_memory_usage
             stream = stream.copy()
     assert sum(type(node) is not CompressedNode for node in nodes) < len(nodes) // 2
     assert all(copy.between(0, ID_MAX) == entries for copy, entries in copies)
+
+
+def test_copies_of_a_stream_and_of_its_parts_have_every_attribute() -> None:
+    # They are made without ``__init__``, which would not notice a new one.
+    stream = Stream()
+    stream.add(1, [b"field", b"value"])
+    copy, node = stream.copy(), stream.entries.nodes()[0]
+    for ours, theirs in ((copy, stream), (copy.entries, stream.entries), (node.owned_by(None), node)):
+        names = {name for kind in type(theirs).__mro__ for name in getattr(kind, "__slots__", ())}
+        assert {name for name in names if hasattr(ours, name)} == names
