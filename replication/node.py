@@ -298,7 +298,9 @@ class Node:
         if self.is_leader:
             return 0
         committed, applied = self.raft.leader_committed, self.applied_index
-        return None if committed is None else committed - applied if committed > applied else 0
+        if committed is None:
+            return None
+        return committed - applied if committed > applied else 0
 
     def applied_bound_if_silent(self, peer: str) -> int | None:
         """On the leader, return the highest index that an unresponsive peer can have applied; None if it responds.

@@ -283,9 +283,10 @@ class Batch(Struct, eq=False):
 
     def joined_payload(self) -> bytes:
         """Return the parts of the payload as one, which replaces them so that they can be freed. Hot path."""
+        joined = b"".join(self.payload)
         if len(self.payload) > 1:
-            self.payload = [b"".join(self.payload)]
-        return self.payload[0] if self.payload else b""
+            self.payload = [joined]
+        return joined
 
     def add(self, group: CommandBatch) -> None:
         """Append a command batch to the calls."""

@@ -68,6 +68,7 @@ class CommandBatchRunner:
             started_ns = perf_counter_ns()
             until_ns = started_ns + self._turn.budget_ns
             self._long_entries.is_in_batch = True
+            # The entry's time also serves as that of the keys' use, which saves reading the clock.
             rest, counted = batch.run(machine.databases, stamp_ms, stamp_ms, stamp_ms, until_ns)
             self._long_entries.is_in_batch = False
             self.count(batch.counts, started_ns, batch.arrived_ns)

@@ -12,6 +12,7 @@ forwarded calls pending, or if it cannot send batches just now. A leader that ca
 
 A batch of writes is proposed when a turn of the event loop adds nothing to it and the previous batch is applied. An
 entry costs every node as much as about seven commands in it, so a busy node that proposed every turn would stay busy.
+A lone call that follows a lone call does not wait for that turn.
 A batch of reads starts its round at the end of its turn, once the previous round is answered and most of that round's
 clients are back (``ReadWindow``).
 
@@ -373,7 +374,7 @@ class Router:
             self._call_soon(self._end_of_turn)
             return
         self._is_scheduled = False
-        # After a batch of one call, the next lone call does not wait: at such a load, no other is likely to come.
+        # While calls come one by one, another is unlikely to arrive within a turn.
         self._seen, self._turns = 1 if count == 1 else 0, 0
         # Reads go first, so that the messages of the entry also serve as their round.
         if reads is not None and ((batch is not None and self._proposed is None) or self._may_start_round(reads)):

@@ -63,7 +63,7 @@ class KeyOrders:
             self._start_building()
 
     def _unfinished(self) -> list[Database]:
-        return [db for db in self._machine.databases if type(db.order) is KeyOrderBuilder]
+        return [db for db in self._machine.databases if isinstance(db.order, KeyOrderBuilder)]
 
     def _update_reader(self) -> None:
         """Register as a long read while calls wait, so that the state is not replaced under them."""

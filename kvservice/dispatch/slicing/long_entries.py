@@ -56,14 +56,14 @@ class LongEntries:
         self._machine = machine
         self._scheduler = scheduler
         self._turn = turn
-        self._check_at_ns = 0
-        """The ``Machine.write_ns`` at which to ask again whether the turn has time left."""
+        self._checked_ns = 0
+        """``Machine.write_ns`` when the turn last had time left."""
         self._slices = Sliced(self._is_over)
         machine.context.on_long = self._check_may_pause
 
     def apply(self, work: Callable[[], None], may_wait: bool) -> bool:
         """Start the work of applying an entry; return whether it continues in later turns. Hot path."""
-        if may_wait and (self.must_wait() or not (self._machine.write_ns < self._check_at_ns or self._has_time())):
+        if may_wait and (self.must_wait() or not self._has_time()):
             task = self._after_wait(work)
         elif self._first_slice(work):
             task = self._later_slices()
@@ -74,9 +74,11 @@ class LongEntries:
         return True
 
     def _has_time(self) -> bool:
-        if not self._turn.allows_more():
-            return False
-        self._check_at_ns = self._machine.write_ns + self._turn.budget_ns // TURN_CHECKS
+        write_ns = self._machine.write_ns
+        if write_ns - self._checked_ns >= self._turn.budget_ns // TURN_CHECKS:
+            if not self._turn.allows_more():
+                return False
+            self._checked_ns = write_ns
         return True
 
     def _first_slice(self, work: Callable[[], None]) -> bool:
