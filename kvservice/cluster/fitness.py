@@ -201,13 +201,18 @@ class Fitness:
         now_ms = self._now_ms()
         (before_ms, before), self._measured = self._measured, (now_ms, resources)
         seconds = max(1, now_ms - before_ms) / 1000
-        is_late = resources.late_seconds - before.late_seconds >= STARVED_SHARE * seconds
+        late_share = (resources.late_seconds - before.late_seconds) / seconds
+        is_late = late_share >= STARVED_SHARE
         is_starved, self._was_late = is_late and self._was_late, is_late
         used_cores = (resources.processor_seconds - before.processor_seconds) / seconds
+        sync_ms = self._node.recent_sync_ms
+        if sync_ms and is_starved:
+            # It is counted in ticks, which leave out stalls. The disk would seem to make up for the processor.
+            sync_ms = int(sync_ms / max(1 - late_share, 1 / SYNC_FACTOR))
         return Condition(
             is_disk_hung=self._node.is_disk_hung,
             is_disk_full=self._own.is_disk_full,
-            sync_ms=self._node.recent_sync_ms,
+            sync_ms=sync_ms,
             is_starved=is_starved,
             cores=min(1.0, used_cores if is_starved else available_cores(before, resources)),
             has_handed_over=self.has_handed_over,

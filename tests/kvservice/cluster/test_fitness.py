@@ -1,8 +1,10 @@
 """Which node is a far better leader than another, and how round trips are measured."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from kvservice.cluster.fitness import Condition, Resources, available_cores, is_far_better
+from kvservice.cluster.fitness import Condition, Fitness, Resources, available_cores, is_far_better
 from kvservice.cluster.round_trips import SAMPLES, RoundTrips
 
 HEALTHY = Condition(sync_ms=0)
@@ -71,3 +73,14 @@ def test_round_trip_estimate_ignores_clock_offsets_and_pauses_but_not_slow_links
 def test_peer_is_preferred_over_cpu_starved_leader_only_if_it_can_get_more_cpu(peer, is_better):
     condition = Condition(cores=available_cores(Resources(), peer))
     assert is_far_better(condition, Condition(is_starved=True, cores=0.2)) is is_better
+
+
+def test_stalls_of_a_starved_leader_do_not_make_its_disk_seem_far_faster_than_it_is():
+    # Of a sync of 640 ms, a node that stands still for four fifths of the time counts 128 ms.
+    node, now_ms = SimpleNamespace(raft=None, is_disk_hung=False, recent_sync_ms=128), [0]
+    fitness = Fitness(None, node, lambda _name: False, lambda: now_ms[0])
+    for second in (1, 2):
+        now_ms[0] = 1000 * second
+        own = fitness._measure(Resources(late_seconds=0.8 * second, processor_seconds=0.1 * second))
+    assert own.sync_ms == pytest.approx(640, abs=1)
+    assert is_far_better(Condition(sync_ms=1560), own)
