@@ -14,7 +14,7 @@ from replication.core.messages import (
     HeartbeatReply,
     TimeoutNow,
 )
-from replication.wire import NUMBER_MAX, StateDigest, _decode_with_protobuf, request_parts
+from replication.wire import NUMBER_MAX, Batch, StateDigest, _decode_with_protobuf, request_parts
 
 compiled = load("replication.wire_compiled")
 pytestmark = pytest.mark.skipif(compiled is None, reason="it is not built, or REDAN_COMPILED says no")
@@ -89,7 +89,7 @@ def test_c_extension_accepts_corrupted_raft_message_only_if_protobuf_decodes_it_
                 raw[place : place + random.choice((0, 1, 1, 1, 9999))] = bytes([byte] * random.choice((0, 1, 1, 1)))
             if (messages := compiled.decode(bytes(raw))) is not None:
                 accepted += 1
-                assert repr(tuple(_decode_with_protobuf(bytes(raw)))) == repr((messages, None))
+                assert repr(_decode_with_protobuf(bytes(raw))) == repr(Batch(messages, None))
     assert accepted > 1000
 
 
