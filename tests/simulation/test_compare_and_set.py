@@ -9,16 +9,17 @@ from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.report import simulate
 from kvservice.simulation.swappers import RULE, Swapper
 from kvservice.simulation.world import World
+from replication.feature_level import NEWEST_LEVEL
 
 SWAPPING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, swappers=4)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first_level", [None, 2])
-def test_compare_and_set_lock_has_one_holder_at_a_time_under_faults(first_level: int | None) -> None:
+@pytest.mark.parametrize("first_level", [NEWEST_LEVEL, 2])
+def test_compare_and_set_lock_has_one_holder_at_a_time_under_faults(first_level: int) -> None:
     world = World(1, SWAPPING._replace(first_level=first_level, fault_seconds=30))
     world.run(1.0)
-    if first_level is not None:
+    if first_level < NEWEST_LEVEL:
         # The lock's commands need the upgrade, which the faults can delay until the end of the first cycle.
         world.run(1.0)
     known = next(client.known for client in world.clients if isinstance(client, Swapper))
