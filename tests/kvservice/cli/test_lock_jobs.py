@@ -69,8 +69,15 @@ class Lock:
         """Start ctl, and wait until this many processes of its job have written their ids."""
         command = [*DEFAULT_SIGNALS, *before, *self.command(script, ttl)]
         with (self.folder / "errors").open("w") as errors:
+            # Without a session of its own, a stopped ctl gets SIGHUP if the shell that started the tests exits.
             ctl = subprocess.Popen(
-                command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=errors, stderr=errors, text=True
+                command,
+                cwd=self.folder,
+                stdin=subprocess.DEVNULL,
+                stdout=errors,
+                stderr=errors,
+                text=True,
+                start_new_session=True,
             )
         self.cleanup.enter_context(ctl)
         self.cleanup.callback(ctl.kill)
@@ -182,7 +189,7 @@ while (number := signal.sigwait(signal.valid_signals())) != signal.SIGPROF:
 def test_program_run_under_lock_gets_each_signal_once_and_keeps_the_lock(lock: Lock, receivers: str) -> None:
     leaving = "" if receivers in ("ctl", "group") else "import os; os.setpgid(0, 0)"
     command = shlex.join([sys.executable, "-c", leaving + RECORDER])
-    ctl = lock.start(f"echo $PPID >>pids; exec {command}", 2, before=("setsid",))
+    ctl = lock.start(f"echo $PPID >>pids; exec {command}", 2)
     record = lock.folder / "signals"
     record.touch()
     numbers = [signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGUSR1, signal.SIGALRM]
