@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from redan.raft.v1 import raft_pb2
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.wiring import unconnected
 
 ADVICE_FOR_COPIES: Final = (
     "To make a separate cluster out of copied data directories, run `redan recover` on one of them, start that node, "
@@ -102,7 +103,7 @@ class NodeIdentity:
         self.election_timeout_ms = election_timeout_ms
         self.databases = databases
         self.feature_level_max = feature_level_max
-        self.cluster_level: Callable[[], int] = lambda: OLDEST_LEVEL
+        self.cluster_level: Callable[[], int] = unconnected(lambda: OLDEST_LEVEL)
         """Returns the cluster's feature level. Peers that do not support it are refused."""
 
     def greeting(self, receiver: str, *, in_return: bool = False) -> raft_pb2.Greeting:

@@ -22,6 +22,7 @@ from redan.raft.v1 import raft_pb2
 from replication.peer_channel import Dialer, problem_of
 from replication.peer_link import LinkBroken, RawStream, first_response
 from replication.peer_pump import TURN_BYTES, Pump, pump_of
+from replication.wiring import unconnected
 
 LINK: Final = "/redan.raft.v1.RaftService/Link"
 ENDED: Final = "the stream has ended"
@@ -115,7 +116,7 @@ class ShardStreams:
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
         self._dialed: set[asyncio.Task[None]] = set()
-        self.accept: Callable[[ShardStream], Receiver]
+        self.accept: Callable[[ShardStream], Receiver] = unconnected()
         """Takes a stream that another node has opened."""
 
     def dial(self, address: str, receiver: Receiver) -> ShardStream:

@@ -73,6 +73,7 @@ LAYERS = (
     "grpc",
     "backup",
     "simulation",
+    "assembly",
     "health",
     "cluster",
     "shards",

@@ -19,7 +19,6 @@ from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.errors import RequestError
 from kvservice.node.commands.other_nodes import MEMBER_SECONDS, no_answer
-from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies
 from kvservice.protocol.table import Args
@@ -31,9 +30,9 @@ REQUESTS_MAX: Final = 16
 
 
 class ClientRequests:
-    """Implements ``ThisNode.ask_members``, and answers the same request from other members."""
+    """Implements ``OtherMembers.ask``, and answers the same request from other members."""
 
-    def __init__(self, node: ThisNode, members: Members, peers: PeerPlane, run: Callable[[Args], Pending]) -> None:
+    def __init__(self, members: Members, peers: PeerPlane, run: Callable[[Args], Pending]) -> None:
         # run: runs a CLIENT command on this node's own clients.
         self._run_here = run
         self._members = members
@@ -41,9 +40,9 @@ class ClientRequests:
         self._turns: dict[str, asyncio.Semaphore] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         peers.servicer.topics[TOPIC] = self._asked
-        node.ask_members = self._start
 
-    def _start(self, args: Args, includes_self: bool, answered: Callable[[list[Reply]], None]) -> None:
+    def ask(self, args: Args, includes_self: bool, answered: Callable[[list[Reply]], None]) -> None:
+        """Run a command on the members that are up, and pass on all their replies."""
         members, is_up = self._members, self._peers.liveness.is_up
         others = [name for name in members.configuration.members if name != members.name and is_up(name)]
         self._turns = {name: self._turns.get(name) or asyncio.Semaphore(REQUESTS_MAX) for name in others}

@@ -23,8 +23,9 @@ from msgspec import DecodeError, Struct, msgpack
 
 from kvservice.cluster.errors import RepairRefused
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.runner import Runner
 from kvservice.state_machine.key_digests import BUCKETS, KeyDigest, KeyDigests
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import SnapshotWalk
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, StateTable
 from replication.core.messages import Entry
@@ -77,8 +78,8 @@ class Differences(NamedTuple):
 class Comparison:
     """Requests key digests from the members, and answers their requests."""
 
-    def __init__(self, replica: Replica, node: Node, peers: PeerPlane) -> None:
-        self._replica = replica
+    def __init__(self, runner: Runner, node: Node, peers: PeerPlane) -> None:
+        self._runner = runner
         self._node = node
         self._peers = peers
         self._is_walking = False
@@ -153,7 +154,7 @@ class Comparison:
         if self._is_walking or len(question.buckets) > BUCKETS:
             return b""
         self._is_walking = True
-        walk = _Walk(self._replica, question)
+        walk = _Walk(self._runner.machine, question)
         try:
             await self._begin_at_the_moment(walk, question)
             return await walk.answer(self._node)
@@ -162,7 +163,7 @@ class Comparison:
             self._is_walking = False
 
     async def _begin_at_the_moment(self, walk: _Walk, question: Question) -> None:
-        runner, node = self._replica.runner, self._node
+        runner, node = self._runner, self._node
 
         def before(entry: Entry) -> None:
             if entry.stamp_ms >= question.stamp_ms:
@@ -182,8 +183,8 @@ class Comparison:
 class _Walk:
     """One pass over this node's keys."""
 
-    def __init__(self, replica: Replica, question: Question) -> None:
-        self._machine = replica.machine
+    def __init__(self, machine: Machine, question: Question) -> None:
+        self._machine = machine
         self._buckets = question.buckets
         self._walk: SnapshotWalk | None = None
         self._stamp_ms = 0

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from math import inf
 from pathlib import Path
 from time import process_time
@@ -40,6 +41,7 @@ from kvservice.cluster.ticks import Ticks
 from kvservice.dispatch.forwarding.streams import dial, serve_forward
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, RequestError
+from kvservice.node.duties import Duties, OnFailure
 from kvservice.observability import cgroups
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
@@ -97,6 +99,8 @@ class RaftGroup:
         wall_clock_ms: Callable[[], int],
         crash_point: CrashPoint,
         on_failed: Callable[[StorageError], None],
+        on_failed_duty: OnFailure,
+        shard_refusal: Callable[[], RedanError | None],
     ) -> None:
         # on_failed: called, possibly more than once, when a disk error has stopped the node.
         self.node: Node | None = None
@@ -111,15 +115,16 @@ class RaftGroup:
         self._wall_clock_ms = wall_clock_ms
         self._crash_point = crash_point
         self._on_failed = on_failed
+        self._on_failed_duty = on_failed_duty
         self._ticks = Ticks(loop, self._passed, has_leases=config.read_mode == "lease")
-        self._ticks_to_digest = DIGEST_TICKS
+        self._passed_ticks, self._ticks_to_digest = 0, DIGEST_TICKS
         self._digest_due_s = inf
         self._fitness: Fitness
         self._cores_max = cgroups.cores_max()
         self._report = b""
         """What this node last reported of its health."""
         self.repairs: Repairs | None = None
-        self.shard_refusal: Callable[[], RedanError | None] = lambda: None
+        self._shard_refusal = shard_refusal
         """Returns the error for clients while the node does not know which slots it owns (kvservice/shards)."""
         self._promotion: Promotion | None = None
         self._transfers: RepairTransfers | None = None
@@ -137,7 +142,7 @@ class RaftGroup:
             replica,
             spawn=self._spawn,
             on_failed=on_failed,
-            other_refusal=lambda: self._removal.refusal or self.shard_refusal(),
+            other_refusal=lambda: self._removal.refusal or self._shard_refusal(),
             crash_point=crash_point,
         )
         self._levels = Levels(replica, self._level_allowed_by, self._databases_announced_by)
@@ -164,10 +169,16 @@ class RaftGroup:
         seen = replica.this_node
         seen.wal_stats = opened.wal.stats
         self.snapshots = Snapshots(
-            self._directory.snapshots, self._disk, config, replica.machine, self.node, opened.wal.stats, self._loop
+            self._directory.snapshots,
+            self._disk,
+            config,
+            replica.machine,
+            self.node,
+            opened.wal.stats,
+            self._loop,
+            self._snapshot_useless,
         )
         self._loader.attach(self.node, self.snapshots)
-        self.snapshots.on_damaged = self._snapshot_useless
         seen.snapshots = self.snapshots
         seen.save = self.snapshots.save
         seen.reload = Reload(
@@ -269,7 +280,26 @@ class RaftGroup:
         )
         receiver = SnapshotReceiver(self._loader.repair_files.received, self._disk, repair.received)
         self._peers.take_repairs(receiver, repair.wants)
-        self.repairs = Repairs(Comparison(replica, node, self._peers), repair)
+        self.repairs = Repairs(Comparison(replica.runner, node, self._peers), repair)
+        self._each_tick = Duties(
+            self._on_failed_duty,
+            raft_changes=partial(self._note_changes, node),
+            busy_peers=partial(self._probe_overdue_peers, node),
+            removal=lambda: self._removal.passed(node, self._passed_ticks),
+            cut_off=lambda: self._cut_off.passed(node, self._passed_ticks),
+            diverged_leader=self._loader.containment.hand_over,
+        )
+        self._each_second = Duties(
+            self._on_failed_duty,
+            digests=self._loader.containment.check,
+            repair=repair.check,
+            promotion=self._promotion.check,
+            fitness=self._check_fitness,
+            health_report=self._update_report,
+            broadcast=self._broadcast,
+            addresses=partial(self._address_updater.check, node),
+            feature_level=partial(self._levels.check, node),
+        )
 
     # -- status --------------------------------------------------------------------------------------------------------
 
@@ -287,7 +317,7 @@ class RaftGroup:
             reasons.append("diverged")
         if self._removal.is_removed or (self._members.cluster_id and self._members.name not in self._members):
             reasons.append("not a member")
-        if (refusal := self.shard_refusal()) is not None:
+        if (refusal := self._shard_refusal()) is not None:
             reasons.append("reaches no other shard" if type(refusal) is ShardUnconfirmed else "no plan for this shard")
         if not reasons and self._promotion is not None and self._promotion.is_awaited:
             reasons.append(AWAITING_PROMOTION)
@@ -302,29 +332,28 @@ class RaftGroup:
 
     def _passed(self, ticks: int) -> int:
         """Do the periodic work that follows the Raft ticks; return the number of ticks until more is due."""
-        node = self.node
-        assert node is not None
+        self._passed_ticks = ticks
+        self._each_tick.run()
+        self._ticks_to_digest -= ticks
+        if (self._ticks_to_digest <= 0 or self._loop.time() >= self._digest_due_s) and not self.is_stopped:
+            self._ticks_to_digest, self._digest_due_s = DIGEST_TICKS, self._loop.time() + DIGEST_SECONDS_MAX
+            self._each_second.run()
+        return min(self._ticks_to_digest, self._removal.ticks_until_due, self._cut_off.ticks_until_due)
+
+    def _note_changes(self, node: Node) -> None:
         seen = node.leader_id, node.term
         if seen != self._leader_seen:
             self._leader_seen = seen
             log.info(Event.LEADER_CHANGED, leader=seen[0] or "", term=seen[1])
             self._address_updater.check(node)
             self._levels.check(node)
-        for peer in node.raft.overdue_peers():
-            self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
-        self._removal.passed(node, ticks)
-        self._cut_off.passed(node, ticks)
-        self._loader.containment.hand_over()
         if self._is_quarantined and not node.raft.is_quarantined:
             self._is_quarantined = False
             log.info(Event.QUARANTINE_ENDED, index=node.applied_index)
-        self._ticks_to_digest -= ticks
-        if self._ticks_to_digest <= 0 or self._loop.time() >= self._digest_due_s:
-            self._ticks_to_digest, self._digest_due_s = DIGEST_TICKS, self._loop.time() + DIGEST_SECONDS_MAX
-            self._exchange_digests()
-            self._address_updater.check(node)
-            self._levels.check(node)
-        return min(self._ticks_to_digest, self._removal.ticks_until_due, self._cut_off.ticks_until_due)
+
+    def _probe_overdue_peers(self, node: Node) -> None:
+        for peer in node.raft.overdue_peers():
+            self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
 
     def _met(self, peer: Introduction) -> None:
         """Process the greeting that a peer sends at the start of a stream."""
@@ -345,16 +374,11 @@ class RaftGroup:
         introduction = self._peers.peers.introductions.get(peer)
         return introduction.databases if introduction is not None else 0
 
-    def _exchange_digests(self) -> None:
-        """Compare the peer checkpoints that were ahead of this node, act on the result, and broadcast our newest."""
-        assert self.repairs is not None
-        assert self._promotion is not None
-        self._loader.containment.check()
-        self.repairs.repair.check()
-        self._promotion.check()
+    def _check_fitness(self) -> None:
         self._fitness.check(Resources(self._ticks.late_seconds, process_time(), run_queue_seconds(), self._cores_max))
+
+    def _update_report(self) -> None:
         self._report = self._peers.own_report()
-        self._broadcast()
 
     def _broadcast(self) -> None:
         # Send even without a checkpoint: followers receive nothing else from each other (cluster/liveness).

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from replication.core.membership import Configuration
+from replication.wiring import unconnected
 
 
 class Addresses(NamedTuple):
@@ -51,7 +52,7 @@ class Members:
         """Index of the configuration's log entry; 0 for the initial configuration."""
         self.problems: dict[str, str] = {}
         """Why members cannot be reached from here, by name."""
-        self.is_contained: Callable[[str], bool] = lambda _name: False
+        self.is_contained: Callable[[str], bool] = unconnected(lambda _name: False)
         """Returns whether a member has stopped serving because its state has diverged (cluster/containment)."""
         self._met: dict[str, Addresses] = {}
 

@@ -50,6 +50,7 @@ from replication.shard_streams import ShardStreams
 from replication.snapshot_receiver import SnapshotReceiver
 from replication.snapshot_stream import SnapshotSender
 from replication.wire import StateDigest
+from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from replication.node import Node
@@ -107,13 +108,13 @@ class PeerPlane:
         """The initial configuration from the settings, which is sent to the other founders."""
         self.may_found = True
         """False if the node has moved its data aside: a new, empty cluster would hide the loss."""
-        self.on_met: Callable[[Introduction], None] = lambda _introduction: None
+        self.on_met: Callable[[Introduction], None] = unconnected()
         """Called with a peer's greeting whenever a stream to or from it opens."""
-        self.on_useless_snapshot: Callable[[Path | None, str], None] = lambda _path, _reason: None
+        self.on_useless_snapshot: Callable[[Path | None, str], None] = unconnected()
         """Called with the path and fault of a damaged snapshot, or with None if a peer needs one and none exists."""
-        self.own_report: Callable[[], bytes] = bytes
+        self.own_report: Callable[[], bytes] = unconnected(bytes)
         """Returns the health report that this node broadcasts once a second (kvservice/health)."""
-        self.on_report: Callable[[str, bytes], None] = lambda _member, _report: None
+        self.on_report: Callable[[str, bytes], None] = unconnected()
         options = PeerOptions(
             queue_bytes_max=MemoryBudget(config).log_bytes_max // 2,
             snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second,

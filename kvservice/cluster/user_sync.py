@@ -26,7 +26,7 @@ WAIT_SECONDS: Final = 1.0
 
 
 class UserSync:
-    """Implements ``ThisNode.await_users``, and answers the same question from other members."""
+    """Implements ``OtherMembers.await_users``, and answers the same question from other members."""
 
     def __init__(self, node: ThisNode, members: Members, peers: PeerPlane) -> None:
         self._node = node
@@ -34,8 +34,14 @@ class UserSync:
         self._peers = peers
         self._tasks: set[asyncio.Task[None]] = set()
         peers.servicer.topics[TOPIC] = self._asked
-        node.await_users = lambda revision, then: self._start(self._in_all_shards(revision), then)
-        node.await_users_in_shard = lambda revision, then: self._start(self._in_this_shard(revision), then)
+
+    def await_users(self, revision: int, then: Callable[[], None]) -> None:
+        """Call back when the nodes of all shards have a revision of the users."""
+        self._start(self._in_all_shards(revision), then)
+
+    def await_users_in_shard(self, revision: int, then: Callable[[], None]) -> None:
+        """Call back when the nodes of this shard have it."""
+        self._start(self._in_this_shard(revision), then)
 
     def _start(self, waiting: Coroutine[None, None, None], then: Callable[[], None]) -> None:
         async def wait() -> None:
@@ -55,7 +61,7 @@ class UserSync:
         reports = [shard_map.report_of(shard.number) for shard in shard_map.plan.shards] if shard_map.plan else []
         others = [each.number for each in reports if each and each.number != shard_map.number and each.level >= LEVEL_5]
         for number in others:
-            self._node.ask_shard(number, 0, [[AWAIT_USERS, b"%d" % revision]], answers.put_nowait)
+            self._node.shards.ask(number, 0, [[AWAIT_USERS, b"%d" % revision]], answers.put_nowait)
         await self._in_this_shard(revision)
         for _ in others:
             await answers.get()

@@ -44,6 +44,7 @@ from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.slot_check import refusal_of_slots
+from replication.wiring import unconnected
 
 
 class Admitter:
@@ -54,7 +55,7 @@ class Admitter:
         self._watches = watches
         self._status, self._pauses, self._monitoring = replica.status, replica.pauses, monitors.sessions
         self.transactions = Transactions(replica, watches, monitors, self.refusal_of, self.needs_admission)
-        self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = lambda _spec, _args: None
+        self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = unconnected()
         """Returns Moved for a command of the cluster port whose slot is on another shard."""
 
     def needs_admission(self) -> bool:

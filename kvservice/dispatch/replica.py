@@ -56,6 +56,7 @@ from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from replication.node import Node
+from replication.wiring import unconnected
 
 CATCH_UP_RETRY_SECONDS: Final = 0.05
 CATCH_UP_TRIES_MAX: Final = 6
@@ -106,14 +107,14 @@ class Replica:
         self.holds = holds = Holds(lambda session: self.connections.resume(session), call_soon)
         self.pauses = Pauses(holds, self._runs_here, call_later)
         self.admitted_writes = AdmittedWrites(config, machine, status, timers, holds)
-        self.make_room: Callable[[Sequence[Args], int], bool] = lambda _commands, _bytes: True
+        self.make_room: Callable[[Sequence[Args], int], bool] = unconnected(lambda _commands, _bytes: True)
         """Evicts keys before some writes, given as commands or as a size; False if they must be refused as OOM.
 
         dispatch/leader/maxmemory replaces it once the state is loaded.
         """
-        self.note_written: Callable[[bytes], None] = lambda _payload: None
+        self.note_written: Callable[[bytes], None] = unconnected()
         """Records the use of keys by a follower's writes, which are given as RESP. It is replaced likewise."""
-        self.evicts_first: Callable[[Session], bool] = lambda _session: False
+        self.evicts_first: Callable[[Session], bool] = unconnected(lambda _session: False)
         """Evicts keys if memory is above the limit. If it returns True, it holds the session until they are gone."""
 
         self.runner = runner = Runner(machine, stats, holds, call_soon, call_later)
@@ -137,7 +138,6 @@ class Replica:
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
         self.forwarder.buffers = self.this_node.buffers
         self.this_node.on_config_changed.append(self._config_changed)
-        self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
         budget = self.this_node.budget
         self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
         runner.on_answered.append(self.backpressure.wake_soon)
@@ -149,7 +149,7 @@ class Replica:
         self.lock_calls = LockCalls(runner, status, ids, timers, client)
         self.active_expiry = ActiveExpiry(machine, status, timers, client)
         self.field_expiry = FieldExpiry(machine, status, timers, client, self.may_expire)
-        LeaseExpiry(machine, status, timers, client)
+        self.lease_expiry = LeaseExpiry(machine, status, timers, client)
         self._config_changed(frozenset())
 
     # -- starting and stopping ----------------------------------------------------------------------------------------

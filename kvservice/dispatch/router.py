@@ -60,6 +60,7 @@ from kvservice.protocol.session import Session
 from replication.core.messages import COMMANDS, NOOP
 from replication.errors import NotLeading, OutcomeUnknown, ReplicationError, Stopped
 from replication.node import Node
+from replication.wiring import unconnected
 
 TURNS_MAX: Final = 16
 """How many turns of the event loop a batch waits for more."""
@@ -95,9 +96,9 @@ class Router:
         self.forwarder = forwarder
         self.is_forwarding = False
         """Whether this node cannot propose. False at the start: the first proposal finds out who the leader is."""
-        self.acl_revision: Callable[[], int] = lambda: 0
+        self.acl_revision: Callable[[], int] = unconnected(lambda: 0)
         """Returns the revision of the ACL users by which this node admits commands."""
-        self.count_unsent: Callable[[], int] = int
+        self.count_unsent: Callable[[], int] = unconnected(int)
         """Returns how many shared sessions have scripts that are not routed yet (dispatch/scripts/shared_calls)."""
         self._sent = forwarder.batches
         self._sent_batches_last = False

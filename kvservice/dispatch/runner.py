@@ -38,6 +38,7 @@ from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration, encode
 from replication.core.messages import COMMANDS, CONFIGURATION, Entry, InstallSnapshot
 from replication.errors import ReplicationError
+from replication.wiring import unconnected
 
 
 class BatchListener(Protocol):
@@ -100,7 +101,7 @@ class Runner:
         """Whether client tracking needs to know which client changes a key."""
         self.is_stale = False
         """Whether read_mode is stale: reads then use the last entry's timestamp, and never wait for a newer one."""
-        self.wall_clock_ms: Callable[[], int] = lambda: time_ns() // 1_000_000
+        self.wall_clock_ms: Callable[[], int] = unconnected(lambda: time_ns() // 1_000_000)
         """The current time for reads; replaced by the log's clock once the log is open (replication/log_time)."""
         self._leader_ms = 0
         """While a follower runs a batch of reads, the leader's time. Otherwise 0."""

@@ -140,7 +140,7 @@ class ShardService:
     async def serve_shard(self, _request: pb.ServeShardRequest, context: CallContext) -> pb.ServeShardResponse:
         """End the wait of a shard that reaches no other one."""
         self._authorize(context)
-        self._node.confirm_shard()
+        self._node.shards.confirm()
         return pb.ServeShardResponse()
 
     def _authorize(self, context: CallContext) -> None:
@@ -189,7 +189,7 @@ class ShardService:
         """Run an internal command on a shard. Raise RedanError."""
         replies: asyncio.Future[list[Reply]] = asyncio.get_running_loop().create_future()
         replica = self._backend.replica
-        ask = replica.client.ask if number == replica.config.shard else partial(self._node.ask_shard, number)
+        ask = replica.client.ask if number == replica.config.shard else partial(self._node.shards.ask, number)
         ask(0, [args], lambda got: None if replies.done() else replies.set_result(got))
         [reply] = await replies
         if isinstance(reply, ErrorReply):

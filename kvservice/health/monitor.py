@@ -75,20 +75,19 @@ class Vitals:
         lag: LoopLag,
         snapshots: Path,
         disk: Disk,
+        repairs: Callable[[], Repairs | None],
     ) -> None:
         node = self._node = replica.this_node
         self._members = members
         self._supervisor = supervisor_of(members.name, os.environ)
         self._unit = unit_of(os.environ)
-        self._roster = Roster(members.name, node.started_s, peers.liveness.is_up)
-        node.members_settings = self._roster.settings
-        node.has_serving_member = self._roster.has_serving_member
-        self.repairs: Callable[[], Repairs | None] = lambda: None
+        self.roster = Roster(members.name, node.started_s, peers.liveness.is_up)
+        self.repairs = repairs
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._meter = ProgressMeter(replica, members, peers)
         self._reasons_to_avoid: list[str] = []
         self._reporter = Reporter(node, health, members, self._meter, lag, snapshots)
-        self._reporter.repair_obstacle = lambda: repairs.repair.obstacle() if (repairs := self.repairs()) else ""
+        self._reporter.repair_obstacle = lambda: found.repair.obstacle() if (found := repairs()) else ""
         self._reporter.is_peer_port_open = lambda: peers.is_open
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)
@@ -169,7 +168,7 @@ class Vitals:
             role = report.role
         lag = 0 if name == facts.leader else facts.of_leader.lags.get(name)
         is_compared = (group.agreement if name == facts.node else group.agreement_with(name)) != "unknown"
-        last = report or self._roster.last_report(name)
+        last = report or self.roster.last_report(name)
         disk = report.disk if report else None
         addresses = self._members.addresses_of(name)
         return MemberState(
@@ -212,7 +211,7 @@ class Vitals:
 
     def _facts(self, own: Report, now_s: float, is_tls: bool) -> Facts:
         leader = self._node.consensus.leader_id
-        members = self._roster.members(self._members.configuration, own, leader, monotonic())
+        members = self.roster.members(self._members.configuration, own, leader, monotonic())
         # The Raft core still names a leader that has just died, so check that the leader is up.
         leader = next((one.name for one in members if one.is_up and one.name == leader), None)
         backups = self._node.machine.context.tables.of(BackupTable).backups
@@ -239,7 +238,7 @@ class Vitals:
             shards=shards,
             moved_s=self._moved_s,
             importing=self._node.machine.context.tables.of(ImportTable).running,
-            broken_links=self._roster.broken_links(members, leader, monotonic()),
+            broken_links=self.roster.broken_links(members, leader, monotonic()),
         )
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:
@@ -276,7 +275,7 @@ class Vitals:
         """Return whether the node is idle enough to resend its last report in this tick."""
         node, consensus = self._node, self._node.consensus
         # A node that is stuck looks idle by its counters.
-        progress = self._meter.measure(), self._roster.progress()
+        progress = self._meter.measure(), self.roster.progress()
         signs = (
             node.stats.commands_processed,
             consensus.applied_index,
@@ -284,12 +283,12 @@ class Vitals:
             progress,
             self._meter.hears(),
         )
-        is_pending = self._alarms.is_pending or self._roster.broken_since
+        is_pending = self._alarms.is_pending or self.roster.broken_since
         self._quiet_turns = self._quiet_turns + 1 if signs == self._signs and not is_pending else 0
         self._signs = signs
         return self._quiet_turns > REST_TURNS and self._quiet_turns % REST_TURNS != 0
 
     def _report_received(self, name: str, content: bytes) -> None:
-        traffic = self._roster.received(name, content, monotonic())
+        traffic = self.roster.received(name, content, monotonic())
         if traffic != NO_TRAFFIC:
             self._samples.add(time(), traffic)

@@ -136,7 +136,7 @@ class Reporter:
             snapshot_failed=not node.snapshots.last_ok,
             write_defect_s=node.machine.context.write_defect_ms // 1000,
             script_too_large_s=stats.script_too_large_s,
-            is_unconfirmed=not node.is_shard_confirmed(),
+            is_unconfirmed=not node.shards.is_confirmed(),
             memory_bytes=used_bytes,
             resident_bytes=self._resident_bytes,
             oversized_bytes=self._resident_bytes if self._resident_bytes > explained_bytes else 0,

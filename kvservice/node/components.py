@@ -1,15 +1,19 @@
-"""Read-only interfaces to the components of a node: state machine, Raft node, cluster, snapshots and forwarder.
+"""Interfaces to the components of a node: state machine, Raft node, cluster, other nodes, snapshots and forwarder.
 
 ``ThisNode`` holds one of each, for INFO, the metrics and the other node commands. Higher packages implement them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from kvservice.keyspace.database import Database
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
+
+OnReplies = Callable[[list[Reply]], None]
 
 
 class MemoryPort(Protocol):
@@ -185,6 +189,51 @@ class GroupPort(Protocol):
 
     def peers(self) -> Sequence[PeerView]:
         """Return the progress of the other members, sorted by name; empty unless this node is the leader."""
+
+
+class OtherMembers(NamedTuple):
+    """What a node asks and knows of the other members of its shard."""
+
+    await_users: Callable[[int, Callable[[], None]], None]
+    await_users_in_shard: Callable[[int, Callable[[], None]], None]
+    """These call back when all nodes, or those of this shard, have a revision of the users (cluster/user_sync)."""
+    ask: Callable[[Args, bool, OnReplies], None]
+    """Runs a CLIENT command on the other members, and with True on this node too (cluster/client_requests)."""
+    settings: Callable[[], list[tuple[str, int]]]
+    """Returns the ``fsync`` and ``databases`` that they have last reported."""
+    is_any_serving: Callable[[], bool]
+    """Returns whether one of them has reported, since this node started, that it serves its shard."""
+
+
+NO_OTHER_MEMBERS: Final = OtherMembers(
+    await_users=lambda _revision, then: then(),
+    await_users_in_shard=lambda _revision, then: then(),
+    ask=lambda _args, _includes_self, answered: answered([]),
+    settings=list,
+    is_any_serving=lambda: False,
+)
+
+
+class OtherShards(NamedTuple):
+    """What a node asks and knows of the shards of its cluster."""
+
+    ask: Callable[[int, int, list[Args], OnReplies], None]
+    """Submits internal commands to a shard, by its number and a database (shards/calls)."""
+    change_shared: Callable[[Args, OnReplies], None]
+    """Submits an internal command that changes the users or the cluster-wide settings (shards/shared_state)."""
+    is_confirmed: Callable[[], bool]
+    confirm: Callable[[], None]
+    """These two read and set whether the node knows that its shard was not replaced (shards/fencing)."""
+
+
+def no_other_shards(ask: Callable[[int, list[Args], OnReplies], None]) -> OtherShards:
+    """Return the stand-in for a node without links to other shards. ``ask`` submits commands to its own."""
+    return OtherShards(
+        ask=lambda _number, *call: ask(*call),
+        change_shared=lambda command, answered: ask(0, [command], answered),
+        is_confirmed=lambda: True,
+        confirm=lambda: None,
+    )
 
 
 class SnapshotsPort(Protocol):

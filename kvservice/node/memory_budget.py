@@ -6,7 +6,7 @@ slows clients down: the shares at which a client is closed or a script fails fol
 
 The shares count a request once, although it exists in several copies, and nothing counts the old values that a snapshot
 keeps. So the resident memory is measured too. Once half of the budget is in use, memory is *short*: less input is read
-(dispatch/backpressure), and writes wait for a running snapshot (process/memory_watch). The other half is for the
+(dispatch/backpressure), and writes wait for a running snapshot (node/memory_watch). The other half is for the
 largest request or script, which has to run whatever the shares are.
 
 Leaves to the caller: keeping to the shares. docs/sizing.md lists them.

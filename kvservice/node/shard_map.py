@@ -21,6 +21,7 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.node.components import MemberView
 from kvservice.state_machine.shard_plan import Plan, ShardState, runs_of
 from kvservice.state_machine.tables.shards import ShardTable
+from replication.wiring import unconnected
 
 
 class Claim(NamedTuple):
@@ -82,7 +83,7 @@ class ShardMap:
         self.waiting = ""
         """The ``waiting`` of this shard's report."""
         self.outbox_seconds = 0.0
-        self.probe: Callable[[Collection[int]], None] = lambda _numbers: None
+        self.probe: Callable[[Collection[int]], None] = unconnected()
         """Opens links to some shards for a while, even if they are retired (shards/links)."""
         self._claims: dict[int, list[Claim]] = {}
         self._reachable: set[int] = set()

@@ -4,7 +4,7 @@ INFO, /metrics, CLIENT, CONFIG, CLUSTER and the cluster API read it. Commands ta
 
 Guarantees: it can be read from startup on. Components that do not exist yet (log, snapshots, cluster) are represented
 by the placeholders of node/starting.
-Leaves to the caller: replacing the placeholders with the real components (cluster/group, process/server).
+Leaves to the caller: replacing the placeholders with the real components (assembly, cluster/group).
 """
 
 from __future__ import annotations
@@ -19,7 +19,15 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.node.acl.users import Permissions
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
-from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
+from kvservice.node.components import (
+    ConsensusPort,
+    ForwarderPort,
+    GroupPort,
+    MachinePort,
+    OtherMembers,
+    OtherShards,
+    SnapshotsPort,
+)
 from kvservice.node.config_names import DECIDED_BY_LEADER
 from kvservice.node.disk_state import DiskState
 from kvservice.node.memory_budget import MemoryBudget
@@ -38,6 +46,7 @@ from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.wal import WalStats
 from replication.feature_level import NEWEST_LEVEL
+from replication.wiring import unconnected
 
 
 class ThisNode:
@@ -61,6 +70,8 @@ class ThisNode:
         self._count_held = count_held
         self.consensus: ConsensusPort = StartingNode()
         self.group: GroupPort = StartingGroup(config)
+        self.members: OtherMembers
+        self.shards: OtherShards
         self.wal_stats = WalStats()
         self.snapshots: SnapshotsPort = StartingSnapshots()
         self.disk = DiskState()
@@ -82,31 +93,24 @@ class ThisNode:
         """The certificates for clients."""
         self.grpc_server = ""
         """Which server handles gRPC clients, once one does: "compiled" or "grpc.aio"."""
-        self.count_tracked: Callable[[], tuple[int, int, int]] = lambda: (0, 0, 0)
+        self.count_tracked: Callable[[], tuple[int, int, int]] = unconnected(lambda: (0, 0, 0))
         """Returns the totals of client tracking: tracked keys, pairs of key and client, and prefixes."""
-        self.count_blocking_keys: Callable[[], tuple[int, int]] = lambda: (0, 0)
+        self.count_blocking_keys: Callable[[], tuple[int, int]] = unconnected(lambda: (0, 0))
         """Returns how many keys this node's clients are blocked on, and how many of those must go on existing."""
-        self.lua_bytes: Callable[[], int] = lambda: 0
+        self.lua_bytes: Callable[[], int] = unconnected(lambda: 0)
         """Returns the memory of the Lua state."""
-        self.members_settings: Callable[[], list[tuple[str, int]]] = list
-        """Returns the ``fsync`` and ``databases`` that the other members have last reported."""
-        self.has_serving_member: Callable[[], bool] = lambda: False
-        """Returns whether another member has reported, since this node started, that it serves its shard."""
-        self.is_shard_confirmed: Callable[[], bool] = lambda: True
-        self.confirm_shard: Callable[[], None] = lambda: None
-        """These two read and set whether the node knows that its shard was not replaced (shards/fencing)."""
-        self.save: Callable[[], Pending] = Pending
+        self.save: Callable[[], Pending] = unconnected(Pending)
         """Starts a snapshot; the reply is OK or the error. Raises RequestError while one is being written."""
-        self.reload: Callable[[], Pending] = Pending
+        self.reload: Callable[[], Pending] = unconnected(Pending)
         """Runs DEBUG RELOAD: saves, loads, compares and swaps in the keys. The reply is OK or the error.
 
         Raises RequestError during another reload, or while a snapshot is being written.
         """
-        self.shutdown: Callable[[], None] = lambda: None
+        self.shutdown: Callable[[], None] = unconnected()
         """Begins a graceful shutdown."""
         self.must_save_at_shutdown = False
         """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
-        self.send_rdb: Callable[[Session], Pending] = _refuse_rdb
+        self.send_rdb: Callable[[Session], Pending] = unconnected(_refuse_rdb)
         """Sends a client an RDB file. process/rdb_sender replaces it once the state is loaded."""
         self.on_config_changed: list[Callable[[frozenset[str]], None]] = []
         """Called with the names of the settings that have changed, or with none when the memory limit has."""
@@ -114,15 +118,6 @@ class ThisNode:
         self.cluster_settings.on_change = self._follow_cluster
         self._shard_table = machine.context.tables.of(ShardTable)
         self.shard_map = ShardMap(self._shard_table, self._shard_report)
-        self.ask_shard: Callable[[int, int, list[Args], Callable[[list[Reply]], None]], None]
-        """Submits internal commands to a shard, by its number and a database (shards/calls)."""
-        self.change_shared: Callable[[Args, Callable[[list[Reply]], None]], None]
-        """Submits an internal command that changes the users or the cluster-wide settings (shards/shared_state)."""
-        self.await_users: Callable[[int, Callable[[], None]], None] = lambda _revision, then: then()
-        self.await_users_in_shard: Callable[[int, Callable[[], None]], None] = self.await_users
-        """These call back when all nodes, or those of this shard, have a revision of the users (cluster/user_sync)."""
-        self.ask_members: Callable[[Args, bool, Callable[[list[Reply]], None]], None] = _ask_nobody
-        """Runs a CLIENT command on the other members, and with True on this node too (cluster/client_requests)."""
         self._own_settings: dict[str, str] = {}
         """This node's own values of the settings that the cluster overrides, by their Redis names."""
 
@@ -153,7 +148,7 @@ class ThisNode:
 
     def weakest_settings(self) -> tuple[str, int]:
         """Return an ``fsync`` other than always if a member has one, and the fewest databases that a member has."""
-        fsyncs, counts = zip((self.config.fsync, len(self.machine.databases)), *self.members_settings(), strict=True)
+        fsyncs, counts = zip((self.config.fsync, len(self.machine.databases)), *self.members.settings(), strict=True)
         return next((fsync for fsync in fsyncs if fsync != "always"), "always"), min(counts)
 
     def _shard_report(self) -> Report:
@@ -220,7 +215,3 @@ class ThisNode:
 
 def _refuse_rdb(_session: Session) -> Pending:
     raise Loading
-
-
-def _ask_nobody(_args: Args, _includes_self: bool, answered: Callable[[list[Reply]], None]) -> None:
-    answered([])

@@ -21,6 +21,7 @@ from kvservice.protocol.table import CommandSpec
 from kvservice.settings.config import Config
 from kvservice.settings.printable import printable
 from persistence.portable import resident_bytes
+from replication.wiring import unconnected
 
 ERRORS_MAX: Final = 128
 """Kinds of errors that are counted one by one; more count in the total only, as in Redis."""
@@ -122,9 +123,9 @@ class Stats:
         """True after DEBUG PAUSE-CRON 1, which suspends the periodic work (process/housekeeping)."""
         self.keys_loaded = 0
         """Keys of the snapshot that the node started with."""
-        self.loop_counts: Callable[[], tuple[int, int]] = _nothing
+        self.loop_counts: Callable[[], tuple[int, int]] = unconnected(_nothing)
         """Turns of the event loop, and nanoseconds that it was not asleep (observability/loop_meter)."""
-        self.peer_traffic: Callable[[], PeerTraffic] = PeerTraffic
+        self.peer_traffic: Callable[[], PeerTraffic] = unconnected(PeerTraffic)
         self.collectors: list[Callable[[], None]] = []
         """Each adds what compiled code has counted apart: the traffic of a front, or the commands of scripts."""
         self._clear_counts()

@@ -8,7 +8,7 @@ Guarantees: each is logged with its traceback, and leaves no client waiting. The
     it passed through NODE_COMMANDS         the clients that await a node command, such as SAVE, are disconnected
 
 A connection that ends with a network error is not a bug, and goes to the event loop's default handler.
-Leaves to the caller: stopping (process/server). Exceptions in commands become error replies (``watch_commands``).
+Leaves to the caller: stopping (process/server). Exceptions in commands become error replies (``command_failed``).
 Reference: asyncio, ``loop.set_exception_handler``, for the keys of a context.
 """
 
@@ -83,16 +83,11 @@ def watch_loop(
     loop.set_exception_handler(handle)
 
 
-def watch_commands(machine: Machine, loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None]) -> None:
-    """Log the exceptions of commands, and call ``on_broken`` for one that has interrupted a write only here."""
-
-    def handle(spec: CommandSpec, error: BaseException) -> None:
-        log.error(Event.COMMAND_DEFECT, command=spec.name, error=repr(error), exc_info=error)
-        if machine.context.applying and passed_through(LISTENERS, error):
-            # The listener's client would never be answered, and the other nodes have completed the command.
-            loop.call_soon(on_broken)
-
-    machine.on_defect = handle
+def command_failed(machine: Machine, spec: CommandSpec, error: BaseException) -> bool:
+    """Log the exception of a command, and return whether it has interrupted a write on this node only."""
+    log.error(Event.COMMAND_DEFECT, command=spec.name, error=repr(error), exc_info=error)
+    # The listener's client would never be answered, and the other nodes have completed the command.
+    return machine.context.applying and passed_through(LISTENERS, error)
 
 
 def passed_through(modules: tuple[str, ...], error: BaseException) -> bool:

@@ -12,16 +12,17 @@ Reference: Redis ``serverCron`` and its hz of 10.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from functools import partial
 from time import time
 from typing import Final
 
-from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.key_upkeep import KeyUpkeep
+from kvservice.assembly import Parts
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
+from kvservice.node.duties import Duties
 from kvservice.observability.logs import Event, Log
+from kvservice.observability.loop_lag import LoopLag
 from kvservice.observability.stats import RATE_SAMPLES
 from kvservice.process import gc_policy
 
@@ -44,16 +45,17 @@ IDLE_SECONDS: Final = 0.95
 class Housekeeping:
     """Runs a node's periodic work."""
 
-    def __init__(self, connections: Connections, listener: Listener, loop: asyncio.AbstractEventLoop) -> None:
-        self._connections = connections
-        self._replica = connections.replica
+    def __init__(self, parts: Parts, listener: Listener, lag: LoopLag, loop: asyncio.AbstractEventLoop) -> None:
+        self._parts = parts
+        self._connections = parts.connections
+        self._replica = parts.replica
+        self._lag = lag
         self._listener = listener
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
         self._idle_due_s = 0.0
         """When to look for idle connections."""
-        self.upkeep = KeyUpkeep(connections.replica)
         self._work_seen = (0, 0, 0)
         """Commands, entries and expired keys at the last tick."""
         self._idle_ticks = 0
@@ -62,15 +64,17 @@ class Housekeeping:
         self._measured_s = 0.0
         self._clock_offset_s = 0.0
         """Wall clock minus the event loop's monotonic clock, at the last tick."""
-        self.each_tick: list[Callable[[], None]] = []
-        """Further work of a tick: snapshots that are due, memory accounting. It waits for a paused entry to end."""
-        self.watch_memory: Callable[[], None] = lambda: None
-        """Unlike those, it is also called while a script or a long command has paused, when the process grows most."""
-        self.late: Callable[[float], None] = lambda _seconds: None
-        """Called with the delay of each tick."""
 
     def start(self) -> None:
-        """Begin ticking."""
+        """Begin ticking. The duties that are listed here also run while an entry is paused."""
+        self._duties = Duties(
+            self._parts.platform.on_failed_duty,
+            wall_clock=self._watch_clock,
+            between_entries=partial(self._replica.machine.between_entries, self._work_between_entries),
+            statistics=self._sample,
+            process_memory=self._parts.memory_watch.tick,
+            idle_clients=self._close_idle,
+        )
         self._measured_s = self._loop.time()
         self._clock_offset_s = time() - self._measured_s
         self._wait(TICK_SECONDS)
@@ -96,12 +100,12 @@ class Housekeeping:
         self._timer = self._loop.call_later(seconds, self._tick)
 
     def _tick(self) -> None:
-        now_s = self._loop.time()
-        late_s = max(0.0, now_s - self._due_s)
-        self.late(late_s)
+        late_s = max(0.0, self._loop.time() - self._due_s)
+        self._lag.note(late_s)
         if not self._replica.stats.is_cron_paused:
             self._replica.stats.latency.note("event-loop", late_s * 1000)
-            self._work(now_s)
+            gc_policy.allow_full(False)
+            self._duties.run()
         seconds = self._rest_seconds()
         self._wait(seconds)
         self._connections.on_submit = self.wake if seconds > TICK_SECONDS else None
@@ -123,17 +127,14 @@ class Housekeeping:
         left_s = (min(deadlines) - replica.runner.wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
         return min(REST_SECONDS, max(TICK_SECONDS, left_s))
 
-    def _work(self, now_s: float) -> None:
+    def _sample(self) -> None:
         replica = self._replica
         replica.stats.latency.note("aof-fsync-always", replica.this_node.wal_stats.take_longest_sync_seconds() * 1000)
-        self._watch_clock(now_s)
-        machine = replica.machine
-        gc_policy.allow_full(False)
-        machine.between_entries(self._work_between_entries)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
-            replica.stats.sample(now_s, machine.memory.used_bytes)
-        self.watch_memory()
-        if now_s >= self._idle_due_s:
+            replica.stats.sample(self._loop.time(), replica.machine.memory.used_bytes)
+
+    def _close_idle(self) -> None:
+        if (now_s := self._loop.time()) >= self._idle_due_s:
             self._idle_due_s = now_s + IDLE_SECONDS
             self._listener.close_idle(now_s)
 
@@ -141,22 +142,20 @@ class Housekeeping:
         if self._timer is None:  # stopped while the entry was paused
             return
         gc_policy.allow_full(True)
-        self.upkeep.expire()
-        self._measure_memory(self._loop.time())
-        for act in self.each_tick:
-            act()
+        self._parts.duties.run()
 
-    def _measure_memory(self, now_s: float) -> None:
+    def measure_memory(self) -> None:
         """Measure one slot range per elapsed tick, until all have been measured since the last work."""
+        now_s = self._loop.time()
         ticks = max(1, min(REST_TICKS, round((now_s - self._measured_s) / TICK_SECONDS)))
         self._measured_s = now_s
         for _ in range(min(ticks, self._ranges_due)):
             self._replica.machine.memory.refresh_range()
             self._ranges_due -= 1
 
-    def _watch_clock(self, now_s: float) -> None:
+    def _watch_clock(self) -> None:
         """Log a step of the wall clock, which makes keys expire that much earlier or later."""
-        offset_s = time() - now_s
+        offset_s = time() - self._loop.time()
         if abs(offset_s - self._clock_offset_s) > CLOCK_STEP_SECONDS:
             log.warning(Event.CLOCK_STEPPED, seconds=round(offset_s - self._clock_offset_s, 3))
         self._clock_offset_s = offset_s

@@ -9,6 +9,7 @@ from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
 from kvservice.grpc.metrics import CallMetrics
 from kvservice.grpc.server import ApiServer
+from kvservice.health.metrics import VitalsMetrics
 from kvservice.health.monitor import Vitals
 from kvservice.http.admin import AdminPlane
 from kvservice.http.api.application import WebApplication
@@ -31,6 +32,7 @@ class Planes:
         self._web = WebApplication(connections, vitals, self._api.gate)
         self._admin = AdminPlane(connections.config.admin_addr, self.registry, health, self._web)
         self.registry.register(CallMetrics(self._api.gate))
+        self.registry.register(VitalsMetrics(vitals))
 
     async def start(self) -> None:
         """Bind both servers. Raises OSError if an address is unavailable."""

@@ -1,4 +1,4 @@
-"""The node process: assembles the parts, starts them, drains and stops.
+"""The node process: gives the parts of a node (kvservice/assembly) their sockets and files, starts, drains and stops.
 
 Startup: data directory locked → ports bound (from here on clients get LOADING, and peers can identify the node) →
 cluster founded, joined or re-entered → log opened → snapshot → replay → clients served → ready, once a leader is known.
@@ -22,53 +22,46 @@ import os
 import random
 import signal
 from collections.abc import Callable
-from time import time_ns
+from time import monotonic, time_ns
 from typing import Final
 
 import uvloop
 
+from kvservice.assembly import OwnDuties, Parts, Platform
 from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.client_requests import ClientRequests
-from kvservice.cluster.group import RaftGroup
-from kvservice.cluster.members import Addresses, Members
+from kvservice.cluster.group import RaftGroup, Repairs
 from kvservice.cluster.opening import open_directory
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.user_sync import UserSync
 from kvservice.cluster.view import GroupView
-from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.leader.maxmemory import MemoryLimit
-from kvservice.dispatch.replica import Replica
 from kvservice.gateway.listener import Listener
-from kvservice.health.metrics import VitalsMetrics
 from kvservice.health.monitor import Vitals
 from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.cluster_shape import is_clustered
-from kvservice.node.commands.registry import TABLE
-from kvservice.node.master_switches import REDIRECTING_CHANNELS, MasterSwitches
+from kvservice.node.components import OtherMembers
+from kvservice.node.duties import raise_again
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.observability.loop_meter import LoopMeter
-from kvservice.observability.stats import Stats
 from kvservice.process import gc_policy, systemd
-from kvservice.process.defects import watch_commands, watch_loop
+from kvservice.process.defects import command_failed, watch_loop
 from kvservice.process.deleted_files import FileWatch, suggests_deletion
 from kvservice.process.event_loop import EventLoop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
 from kvservice.process.limit_watch import LimitWatch
-from kvservice.process.memory_watch import MemoryWatch
 from kvservice.process.planes import Planes
 from kvservice.process.rdb_sender import RdbSender
 from kvservice.process.stop_deadline import STOP_SIGNALS, StopDeadline
 from kvservice.process.user_files import UserFiles
-from kvservice.process.value_limit import ValueLimit
-from kvservice.security.client_tls import client_tls
+from kvservice.protocol.table import CommandSpec
+from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.shards.shards import Shards
-from kvservice.state_machine.machine import Machine
 from persistence.compiled import implementation, missing_modules
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, RealDisk
@@ -77,6 +70,7 @@ from persistence.portable import resident_bytes
 from persistence.reserve import Reserve
 from replication.node import no_crash
 from replication.ports import CrashPoint
+from replication.wiring import placeholders_of
 
 EXIT_CLEAN: Final = 0
 EXIT_FAILURE: Final = 1
@@ -151,7 +145,7 @@ class Server:
         self.disk.reserve = Reserve(self.config.data_dir)
         directory, is_unreadable = open_directory(self.config, self.disk)
         gc_policy.suspend()
-        self._assemble(directory)
+        self._unconnected = placeholders_of(lambda: self._assemble(directory))
         self.peers.may_found = not is_unreadable
         try:
             await self._bind()
@@ -172,59 +166,72 @@ class Server:
     # -- starting ------------------------------------------------------------------------------------------------------
 
     def _assemble(self, directory: DataDir) -> None:
-        config, loop = self.config, self.loop
-        self.stats = Stats(config)
-        self.machine = Machine(TABLE, config.databases, random.Random)
-        watch_commands(self.machine, loop, self._broken)
-        self.replica = Replica(config, TABLE, self.machine, self.stats, loop.call_soon, loop.call_later)
-        self.limit_watch = LimitWatch(self.replica.this_node)
-        self.connections = Connections(self.replica)
-        self.connections.node_commands.scripts.start()
-        self.replica.this_node.shutdown = self._shut_down
-        self.replica.this_node.on_config_changed.append(self._config_changed)
-        self.listener = Listener(self.connections, loop)
-        self.housekeeping = Housekeeping(self.connections, self.listener, loop)
-        self.lag = LoopLag()
-        self.members = Members(config.name, Addresses(""))
-        incarnation = directory.count_start(time_ns())
-        self.replica.begin_incarnation(config.name, incarnation)
-        self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
-        self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.liveness)
-        UserSync(self.replica.this_node, self.members, self.peers)
-        ClientRequests(self.replica.this_node, self.members, self.peers, self.connections.node_commands.run_for_peer)
-        vitals = self.vitals = Vitals(
-            self.replica, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
+        config, loop, disk, crash_point = self.config, self.loop, self.disk, _crash_point()
+        platform = Platform(
+            soon=loop.call_soon,
+            after=loop.call_later,
+            monotonic=monotonic,
+            wall_clock_ms=_wall_clock_ms,
+            random=random.random,
+            incarnation=directory.count_start(time_ns()),
+            resident_bytes=resident_bytes,
+            shutdown=self._shut_down,
+            on_failed_command=self._command_failed,
+            on_failed_duty=raise_again,
         )
-        self.planes = Planes(self.connections, self, self.members, self.lag, vitals)
-        self.planes.registry.register(VitalsMetrics(vitals))
-        self.stats.loop_counts = LoopMeter(loop).read
-        self.stats.peer_traffic = self.peers.traffic
-        crash_point = _crash_point()
-        self.group = RaftGroup(
+        self.parts = parts = Parts(config, platform)
+        self.machine, self.replica, self.connections = parts.machine, parts.replica, parts.connections
+        replica, node, members = parts.replica, parts.this_node, parts.members
+        self.limit_watch = LimitWatch(node)
+        self.connections.node_commands.scripts.start()
+        node.on_config_changed.append(self._config_changed)
+        self.listener = Listener(self.connections, loop)
+        self.lag = LoopLag()
+        self.housekeeping = Housekeeping(parts, self.listener, self.lag, loop)
+        self.peers = peers = PeerPlane(
+            config, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation
+        )
+        view = GroupView(replica, members, peers.liveness)
+        users = UserSync(node, members, peers)
+        requests = ClientRequests(members, peers, self.connections.node_commands.run_for_peer)
+        self.vitals = vitals = Vitals(replica, self, members, peers, self.lag, directory.snapshots, disk, self._repairs)
+        self.planes = Planes(self.connections, self, members, self.lag, vitals)
+        parts.stats.loop_counts, parts.stats.peer_traffic = LoopMeter(loop).read, peers.traffic
+        self.group: RaftGroup = RaftGroup(
             config,
             directory,
-            self.disk,
-            self.replica,
-            self.members,
-            self.peers,
+            disk,
+            replica,
+            members,
+            peers,
             loop,
-            wall_clock_ms=_wall_clock_ms,
+            wall_clock_ms=platform.wall_clock_ms,
             crash_point=crash_point,
             on_failed=self._disk_failed,
+            on_failed_duty=platform.on_failed_duty,
+            shard_refusal=lambda: self.shards.refusal,
         )
-        self.shards = Shards(self.replica, self.peers.shard_streams, crash_point)
-        self.peers.shard_streams.accept = self.shards.links.accept
-        self.group.shard_refusal = lambda: self.shards.refusal
-        vitals.repairs = lambda: self.group.repairs if self.is_started else None
+        self.shards: Shards = Shards(replica, peers.shard_streams, crash_point, platform.on_failed_duty)
+        peers.shard_streams.accept = self.shards.links.accept
+        roster = vitals.roster
+        others = OtherMembers(
+            users.await_users, users.await_users_in_shard, requests.ask, roster.settings, roster.has_serving_member
+        )
+        parts.join(group=view, members=others, shards=self.shards.others)
         self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready())
+
+    def _repairs(self) -> Repairs | None:
+        return self.group.repairs if self.is_started else None
 
     async def _bind(self) -> None:
         self.user_files.start()
         address = self.config.resp_addr
-        if (tls := client_tls(self.config)) is not None:
-            self.replica.this_node.client_tls = tls
-            tls.on_taken = lambda file: log.info(Event.CERTIFICATE_TAKEN, file=file)
-            tls.on_refused = lambda error: log.warning(Event.CERTIFICATE_REFUSED, error=error)
+        if self.config.tls_cert is not None:
+            self.parts.this_node.client_tls = ClientTls(
+                self.config,
+                on_taken=lambda file: log.info(Event.CERTIFICATE_TAKEN, file=file),
+                on_refused=lambda error: log.warning(Event.CERTIFICATE_REFUSED, error=error),
+            )
         port = await self.listener.start(address)
         address = address._replace(port=port)
         log.info(Event.LISTENING, plane="resp", address=str(address))
@@ -274,42 +281,20 @@ class Server:
         await self.planes.stop_admin()
 
     def _ready(self) -> None:
-        self.replica.status.refusal = self.group.refusal
-        self.replica.this_node.send_rdb = RdbSender(self.replica).send
-        limit = MemoryLimit(self.replica)
-        value_limit = ValueLimit(self.config, self.replica)
-        value_limit.check()
-        snapshots = self.group.snapshots
-        switches = MasterSwitches(self.replica.this_node, self.connections.pubsub.announce)
-        switches.check()
-        self.connections.pubsub.reserved = dict.fromkeys(
-            REDIRECTING_CHANNELS, self.config.sentinel_master_name.encode()
+        node = self.parts.this_node
+        node.send_rdb = RdbSender(self.replica).send
+        own = OwnDuties(
+            key_memory=self.housekeeping.measure_memory,
+            disk_space=self.group.disk_space.tick,
+            deleted_files=self.file_watch.tick,
+            snapshots=self.group.snapshots.start_if_due,
+            system_memory=self.limit_watch.tick,
+            lazy_freeing=LazyFreeing(self.machine, self.loop.call_later).begin,
+            readiness=self._announce,
+            certificates=None if node.client_tls is None else node.client_tls.check,
         )
-        self.replica.status.on_leader_change.append(switches.check)
-        self.replica.this_node.budget.read_resident_bytes = resident_bytes
-        memory = MemoryWatch(
-            self.replica.this_node.budget, self.replica.this_node.buffers, self.machine, self.loop.time
-        )
-        self.housekeeping.watch_memory = memory.tick
-        self.replica.runner.long_entries.must_wait = memory.delays_entry
-        self.housekeeping.each_tick += [
-            self.group.disk_space.tick,
-            self.file_watch.tick,
-            snapshots.start_if_due,
-            limit.tick,
-            value_limit.check,
-            self.limit_watch.tick,
-            LazyFreeing(self.machine, self.loop.call_later).begin,
-            self._announce,
-            self.connections.watches.tidy,
-            self.replica.blocked.tidy,
-            self.connections.pubsub.tidy,
-            switches.check,
-            self._tidy_orders,
-        ]
-        if self.replica.this_node.client_tls is not None:
-            self.housekeeping.each_tick.append(self.replica.this_node.client_tls.check)
-        self.housekeeping.late = self.lag.note
+        self.parts.start_serving(self.group.refusal, own)
+        assert not self._unconnected, f"these callbacks are not connected: {sorted(self._unconnected.values())}"
         self.lag.stop()
         self.housekeeping.start()
         self.shards.start()
@@ -339,9 +324,6 @@ class Server:
         if "cluster_enabled" not in self.config.model_fields_set and is_clustered(self.replica.this_node):
             advice = "set cluster_enabled = never for ordinary Redis clients, or yes for Redis Cluster clients"
             log.warning(Event.CLUSTER_MODE_NOT_CHOSEN, advice=advice)
-
-    def _tidy_orders(self) -> None:
-        self.replica.runner.long_reads.orders.tidy(self.replica.runner.wall_clock_ms())
 
     def _config_changed(self, fields: frozenset[str]) -> None:
         set_level(self.config.log_level)
@@ -378,6 +360,10 @@ class Server:
         self._exit_code = EXIT_STORAGE
         log.error(Event.DISK_FAILED, error=str(error))
         self._end_at_once()
+
+    def _command_failed(self, spec: CommandSpec, error: BaseException) -> None:
+        if command_failed(self.machine, spec, error):
+            self.loop.call_soon(self._broken)
 
     def _broken(self) -> None:
         """Stop at once after a bug that has left the node in an unknown state (process/defects)."""

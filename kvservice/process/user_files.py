@@ -118,7 +118,7 @@ class UserFiles:
     async def _change(self, command: Args) -> int:
         """Commit a command that changes users, and return its reply. Raise RedanError."""
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
-        self._replica.this_node.change_shared(command, answer.put_nowait)
+        self._replica.this_node.shards.change_shared(command, answer.put_nowait)
         [reply] = await answer.get()
         if isinstance(reply, ErrorReply):
             raise reply.cause
@@ -127,7 +127,7 @@ class UserFiles:
 
     async def _until_everywhere(self) -> None:
         is_everywhere = asyncio.Event()
-        self._replica.this_node.await_users(self._permissions.revision, is_everywhere.set)
+        self._replica.this_node.members.await_users(self._permissions.revision, is_everywhere.set)
         await is_everywhere.wait()
 
     # -- redan reset-admin ---------------------------------------------------------------------------------------------

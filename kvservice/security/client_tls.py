@@ -51,14 +51,14 @@ class Expiry(NamedTuple):
 class ClientTls:
     """The certificates of one node for its clients."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, on_taken: Callable[[str], object], on_refused: Callable[[str], object]) -> None:
         assert config.tls_cert is not None
         assert config.tls_key is not None
         self._cert, self._key, self._authority = config.tls_cert, config.tls_key, config.tls_ca
         self._auth = config.tls_auth_clients
-        self.on_taken: Callable[[str], None] = lambda _file: None
+        self.on_taken = on_taken
         """Called with the certificate's path once a replacement is in use."""
-        self.on_refused: Callable[[str], None] = lambda _error: None
+        self.on_refused = on_refused
         """Called with the reason why replaced files are unusable."""
         self._stamp = self._stamp_of_files()
         self._refused: list[tuple[int, int]] | None = None
@@ -157,8 +157,3 @@ def _not_after(certificate: bytes) -> float:
     # Years of two digits are those from 1950 to 2049.
     century = "" if len(text) == FULL_TIME else "20" if text < "50" else "19"
     return datetime.strptime(century + text, "%Y%m%d%H%M%S").replace(tzinfo=UTC).timestamp()
-
-
-def client_tls(config: Config) -> ClientTls | None:
-    """Return the certificates for clients, None without. Blocks on files."""
-    return None if config.tls_cert is None else ClientTls(config)

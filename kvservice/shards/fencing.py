@@ -73,7 +73,9 @@ class Fencing:
             replica, node = self._replica, self._replica.node
             # A node that lags may not have the plan with the other shards yet.
             is_up_to_date = replica.machine.term == node.term and node.lag_entries == 0
-            self._is_confirmed = replica.this_node.has_serving_member() or (is_up_to_date and not self._other_owners())
+            self._is_confirmed = replica.this_node.members.is_any_serving() or (
+                is_up_to_date and not self._other_owners()
+            )
         return self._is_confirmed
 
     @property

@@ -25,6 +25,7 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.shards.link import GREETING, PING, REFUSAL, REPLACED, Greeting, Link
 from kvservice.shards.transport import Stream, Transport
 from kvservice.state_machine.shard_plan import HOME, ShardState
+from replication.wiring import unconnected
 
 PING_TICKS: Final = 10
 PATIENCE_TICKS: Final = 30
@@ -60,7 +61,9 @@ class _Dialing:
 class Links:
     """The links of one node."""
 
-    def __init__(self, replica: Replica, transport: Transport) -> None:
+    def __init__(
+        self, replica: Replica, transport: Transport, on_replaced: Handler, waits_for_links: Callable[[], bool]
+    ) -> None:
         self._replica = replica
         self._node = replica.this_node
         self._map = replica.this_node.shard_map
@@ -77,14 +80,14 @@ class Links:
         """The shards that are dialed even if they are retired, each with the tick at which that ends."""
         self._map.probe = self._probe
         self.is_running = False
-        self.is_in_use: Callable[[Link], bool] = lambda _link: False
+        self.is_in_use: Callable[[Link], bool] = unconnected(lambda _link: False)
         """Returns whether replies are outstanding on a link. Closing it would make refused writes UNKNOWN."""
-        self.registration: Callable[[int], list[bytes]] = lambda _number: [REGISTER]
+        self.registration: Callable[[int], list[bytes]] = unconnected(lambda _number: [REGISTER])
         """Returns how the command begins that registers a new cluster under a number."""
-        self.waits_for_links: Callable[[], bool] = lambda: False
+        self._waits_for_links = waits_for_links
         """Returns whether this node does not serve only because it has not reached the other shards yet."""
         self.on_opened: list[Callable[[Link], None]] = []
-        self.on_replaced: Handler = lambda _link, _plan: None
+        self._on_replaced = on_replaced
         """Called with the plan of a dialed shard, if that has another cluster in the place of this one."""
 
     def to(self, number: int) -> Link | None:
@@ -188,7 +191,7 @@ class Links:
             if (handler := self._handlers.get(topic)) is not None:
                 handler(link, payload)
         elif topic == REPLACED and not link.is_inbound:
-            self.on_replaced(link, payload)
+            self._on_replaced(link, payload)
         elif topic == REFUSAL and not link.is_inbound:
             link.close(payload.decode(errors="replace"))
         elif topic == GREETING and not link.name:
@@ -295,7 +298,7 @@ class Links:
             return f"{name} belongs to shard {self._number}, the cluster {cluster_id}"
         if greeting.number == self._number:
             return f"{name} belongs to shard {self._number} too"
-        if not (self.is_serving or self.waits_for_links()) or not self.is_in_own_plan:
+        if not (self.is_serving or self._waits_for_links()) or not self.is_in_own_plan:
             return f"{name} does not serve"
         return NOT_PREPARED if self._map.plan is None else ""
 

@@ -75,7 +75,6 @@ class Mover:
     def __init__(self, replica: Replica, call: CallShard, crash_point: Callable[[str], None] = no_crash) -> None:
         self.waiting_for = ""
         """Why the move does not go on; empty if it does, or if there is nothing to move."""
-        self.on_waiting_changed: Callable[[], None] = lambda: None
         self._replica = replica
         self._timers = replica.timers
         self._call = call
@@ -151,9 +150,7 @@ class Mover:
     def _show(self, reasons: dict[int, str]) -> None:
         self._reasons = reasons
         text = "; ".join(reasons[target] for target in sorted(reasons))
-        if text != self.waiting_for:
-            self.waiting_for = text
-            self.on_waiting_changed()
+        self.waiting_for = self._replica.this_node.shard_map.waiting = text
 
     def _went_on(self, target: int) -> None:
         self._retry_s = RETRY_SECONDS

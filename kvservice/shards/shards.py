@@ -7,12 +7,13 @@ Leaves to the caller: calling ``start`` once the log is replayed, and passing in
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, cast
 
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, RedanError, ShardUnreachable
+from kvservice.node.components import OtherShards
+from kvservice.node.duties import Duties, OnFailure
 from kvservice.shards.calls import Calls
 from kvservice.shards.fencing import Fencing, ShardUnconfirmed
 from kvservice.shards.link import Link
@@ -27,7 +28,6 @@ from kvservice.shards.shared_state import SharedState
 from kvservice.shards.transport import Transport
 from kvservice.state_machine.shard_plan import HOME, Plan
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.node import no_crash
 from replication.ports import CrashPoint
 
 TICK_SECONDS: Final = 0.1
@@ -36,27 +36,38 @@ TICK_SECONDS: Final = 0.1
 class Shards:
     """This node's part in a cluster with shards."""
 
-    def __init__(self, replica: Replica, transport: Transport, crash_point: CrashPoint = no_crash) -> None:
+    def __init__(
+        self, replica: Replica, transport: Transport, crash_point: CrashPoint, on_failed_duty: OnFailure
+    ) -> None:
         self._replica = replica
         self._table = replica.machine.tables.of(ShardTable)
-        self.each_tick: list[Callable[[], None]] = []
-        """Called ten times a second while there is a plan."""
-        self.links = links = Links(replica, transport)
+        self.links = links = Links(
+            replica, transport, self._replaced, lambda: replica.status.refusal in (self._starting, self._unconfirmed)
+        )
         self.calls = Calls(replica, links)
         self._fencing = Fencing(replica)
-        links.on_replaced = self._replaced
         links.on_opened.append(self._linked)
-        links.waits_for_links = lambda: replica.status.refusal in (self._starting, self._unconfirmed)
         self._reports = Reports(replica, links)
         self._planning = Planning(replica, links, self.calls)
         self.mover = Mover(replica, lambda shard, *call: self.calls.ask(shard, 0, *call), crash_point)
-        self.mover.on_waiting_changed = self._waiting_changed
         connections = cast("Connections", replica.connections)
         self.relay = Relay(connections, links)
         self.routing = ShardRouting(connections, self.relay)
-        Publishing(replica, links)
-        replica.this_node.ask_shard = self.calls.ask
-        replica.this_node.change_shared = SharedState(replica, self.calls).change
+        self._publishing = Publishing(replica, links)
+        self.others = OtherShards(
+            ask=self.calls.ask,
+            change_shared=SharedState(replica, self.calls).change,
+            is_confirmed=lambda: links.is_running and self._fencing.is_confirmed,
+            confirm=self._confirm,
+        )
+        self._duties = Duties(
+            on_failed_duty,
+            shard_links=links.tick,
+            shard_fencing=self._fencing.tick,
+            shard_refusal=self._update_refusal,
+            shard_reports=self._reports.tick,
+            shard_planning=self._planning.check,
+        )
         self._followed: Plan | None = None
         self._is_ticking = self._is_update_due = False
         number = replica.config.shard
@@ -75,8 +86,6 @@ class Shards:
             "serves once it reaches one. If you know that it was not replaced, run `redan ctl shard serve` against one "
             "of its nodes"
         )
-        replica.this_node.confirm_shard = self._confirm
-        replica.this_node.is_shard_confirmed = lambda: self.links.is_running and self._fencing.is_confirmed
         self._table.on_change.append(self._table_changed)
         replica.this_node.shard_map.on_change.append(self._map_changed)
 
@@ -143,9 +152,6 @@ class Shards:
         self._fencing.shown(link, plan)
         self._update_refusal()
 
-    def _waiting_changed(self) -> None:
-        self._replica.this_node.shard_map.waiting = self.mover.waiting_for
-
     def _update_refusal(self) -> None:
         status = self._replica.status
         if status.refusal in (
@@ -181,10 +187,4 @@ class Shards:
         if not self._is_ticking:
             return
         self._replica.timers.after(TICK_SECONDS, self._tick)
-        self.links.tick()
-        self._fencing.tick()
-        self._update_refusal()
-        self._reports.tick()
-        self._planning.check()
-        for act in self.each_tick if self._table.plan is not None else ():
-            act()
+        self._duties.run()

@@ -27,7 +27,7 @@ POLL_SECONDS: Final = 0.01
 
 
 class SharedState:
-    """Implements ``ThisNode.change_shared``."""
+    """Implements ``OtherShards.change_shared``."""
 
     def __init__(self, replica: Replica, calls: Calls) -> None:
         self._replica = replica

@@ -23,6 +23,7 @@ from kvservice.commands.internal.shard_plans import GOAL, PREPARE
 from kvservice.dispatch.internal_client import InternalSession, OnReplies
 from kvservice.errors import RedanError
 from kvservice.keyspace.slots import slot_of
+from kvservice.node.components import NO_OTHER_MEMBERS
 from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args
 from kvservice.settings.values import HostPort
@@ -78,7 +79,8 @@ class ShardProcess(Process):
         members.cluster_id = self._shard.cluster_id
         members.own = members.own._replace(peer=self._shard.peer_address(host.name))
         self._ask, replica.client.ask = replica.client.ask, self._remembering_ask  # type: ignore[method-assign]
-        self.shards = Shards(replica, self, host.reach)
+        self.shards = Shards(replica, self, host.reach, self.state.platform.on_failed_duty)
+        self.state.join(group=replica.this_node.group, members=NO_OTHER_MEMBERS, shards=self.shards.others)
 
     async def _start(self) -> None:
         await super()._start()

@@ -109,6 +109,7 @@ class Snapshots:
         node: LogOwner,
         wal_stats: WalStats,
         loop: asyncio.AbstractEventLoop,
+        on_damaged: Callable[[Path, str], None],
     ) -> None:
         self._directory = directory
         self._disk = disk
@@ -126,7 +127,7 @@ class Snapshots:
         self.is_needed_for_space = False
         self.log_room_bytes = KEPT_BYTES
         """How much log the disk can hold for peers."""
-        self.on_damaged: Callable[[Path, str], None] = lambda _path, _reason: None
+        self.on_damaged = on_damaged
         """Called if the snapshot that was to be the only one is damaged."""
         self._verified: Path | None = None
         self._files_lock = Lock()

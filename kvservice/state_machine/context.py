@@ -20,6 +20,7 @@ from kvservice.state_machine.tables.databases import DatabaseCount
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from replication.feature_level import LEVEL_3
+from replication.wiring import unconnected
 
 LONG_ELEMENTS: Final = 10_000
 """A command that processes this many elements counts as long: it takes 2 to 20 ms."""
@@ -96,7 +97,7 @@ class Context:
         instead of that write, because scripts run before their entry has an index to seed the random source with."""
         self.on_event: Callable[[bytes, bytes, bytes], None] | None = None
         """Takes a keyspace notification for ``db``: class (keyspace/events), event and key. None without listeners."""
-        self.publish: Callable[[bytes, bytes, bytes], None] = _drop_message
+        self.publish: Callable[[bytes, bytes, bytes], None] = unconnected()
         """Sends a message to this node's own subscribers: kind (tables/subscriptions), channel and message."""
         self.on_published: Callable[[bytes, bytes], None] | None = None
         """Takes the channel and message of a PUBLISH, for other shards. None without shards."""
@@ -169,10 +170,6 @@ class Context:
         self.index = index
         self.applying = True
         self._random_sources.clear()
-
-
-def _drop_message(_kind: bytes, _channel: bytes, _message: bytes) -> None:
-    """Drop the message: a draft and a second keyspace have no subscribers."""
 
 
 def _no_machine(*_arguments: object) -> NoReturn:

@@ -153,6 +153,7 @@ class Draft:
         context.tables = self._tables = _DraftTables(machine.tables)
         context.call = lambda args: self.read(machine.table.spec_for(args), args)
         context.delegate = partial(machine.delegate, context)
+        context.publish = lambda _kind, _channel, _message: None
         context.request_ids = _DraftRequestIds(machine.request_ids)
         self._stamp_ms = self._digest = 0
         self._committed_time = 0, 0

@@ -43,6 +43,7 @@ from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.compiled import load
 from replication.feature_level import LEVEL_3, LEVEL_4, OLDEST_LEVEL
+from replication.wiring import unconnected
 
 fast_path: Final = load("kvservice.state_machine.fast_path")
 """None if the compiled modules are not built."""
@@ -80,7 +81,7 @@ class Machine:
         self.ready_keys = ReadyKeys(self.context, table, self.digests, self.failures)
         self._followers: list[KeyWatches[Database]] = []
         """Node-local listeners for key changes."""
-        self.on_replaced: Callable[[], None] = lambda: None
+        self.on_replaced: Callable[[], None] = unconnected()
         """Called after a snapshot has replaced the keys, which listeners are not notified of key by key."""
         self._readers: list[SlotSaver] = []
         """Long reads in progress."""
@@ -113,8 +114,8 @@ class Machine:
         self._digesting: SnapshotWalk | None = None
         self.called: list[tuple[CommandSpec, int]] = []
         """Likewise the commands that ran inside EXEC or TXN, with the number of calls."""
-        self.on_defect: Callable[[CommandSpec, BaseException], None] = lambda _spec, _error: None
-        self.may_read_on: Callable[[], bool] = lambda: True
+        self.on_defect: Callable[[CommandSpec, BaseException], None] = unconnected()
+        self.may_read_on: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether a read-only transaction outside the log has time for another command that may be slow."""
         self._replayer = None if fast_path is None else fast_path.Replayer(self, self._replay_mixed)
 

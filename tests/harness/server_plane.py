@@ -12,7 +12,7 @@ from collections.abc import Callable
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database
 from kvservice.node.commands.registry import TABLE
-from kvservice.node.components import MemberView, PeerView, Sighting
+from kvservice.node.components import NO_OTHER_MEMBERS, MemberView, PeerView, Sighting, no_other_shards
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Status, Verbatim
@@ -165,6 +165,7 @@ class FakeThisNode(ThisNode):
         super().__init__(config, TABLE, FakeMachine(config.databases), Stats(config), FakeForwarder(), lambda: 0)
         self.consensus = FakeConsensus()
         self.group = FakeGroup()
+        self.members = NO_OTHER_MEMBERS
         self.wal_stats.bytes_on_disk, self.wal_stats.base_bytes = 4096, 1024
         self.snapshots = FakeSnapshots()
         self.started_s = 1_700_000_000.0
@@ -202,7 +203,7 @@ class FakeService:
         self.waits: list[tuple[int, Callable[[int, bool], Reply], Callable[[Reply], bool]]] = []
         self.paused: tuple[int, bool] | None = None
         self.asked: list[list[Args]] = []
-        node.change_shared = lambda command, answered: self.ask(0, [command], answered)
+        node.shards = no_other_shards(lambda *call: self.ask(*call))
         self.timers: list[tuple[float, Callable[[], None]]] = []
 
     def pause(self, until_ms: int, writes_only: bool) -> None:

@@ -11,18 +11,17 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable
+from time import monotonic, time_ns
 from typing import Any, cast
 
-from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.leader.maxmemory import MemoryLimit
-from kvservice.dispatch.replica import Replica
-from kvservice.node.commands.registry import TABLE
-from kvservice.observability.stats import Stats
+from kvservice.assembly import OwnDuties, Parts, Platform
+from kvservice.node.components import NO_OTHER_MEMBERS, no_other_shards
+from kvservice.node.duties import raise_again
+from kvservice.node.starting import StartingGroup
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Encoded, ErrorReply, Reply, Status
 from kvservice.protocol.session import Session
 from kvservice.settings.config import Config
-from kvservice.state_machine.machine import Machine
 from replication.core.messages import Entry, EntryKind, HardState
 from replication.errors import NotLeading, ReplicationError, Stopped
 from replication.feature_level import NEWEST_LEVEL
@@ -130,24 +129,43 @@ class Peer(Session):
         return replies
 
 
-class FakeNode:
+NO_OWN_DUTIES = OwnDuties(**dict.fromkeys(OwnDuties._fields))
+
+
+class LoneParts(Parts):
+    """The parts of a node that has no process of its own, and no transport to other nodes."""
+
+    def __init__(self, config, soon, after, now=monotonic, wall_clock_ms=lambda: time_ns() // 1_000_000):
+        self.config = config
+        platform = Platform(
+            soon=soon,
+            after=after,
+            monotonic=now,
+            wall_clock_ms=wall_clock_ms,
+            random=random.Random(0).random,
+            incarnation=0,
+            resident_bytes=lambda: 0,
+            shutdown=lambda: None,
+            on_failed_command=lambda _spec, _error: None,
+            on_failed_duty=raise_again,
+        )
+        super().__init__(config, platform)
+        self.join(
+            group=StartingGroup(config), members=NO_OTHER_MEMBERS, shards=no_other_shards(self.replica.client.ask)
+        )
+
+
+class FakeNode(LoneParts):
     """The node, with methods that advance it step by step."""
 
     def __init__(self, **settings: Any) -> None:
         self.soon: deque[Callable[[], object]] = deque()
         self.timers: list[tuple[float, Callable[[], object]]] = []
-        self.config = Config(**settings)
-        self.machine = Machine(TABLE, self.config.databases, random.Random)
+        super().__init__(Config(**settings), self.soon.append, self._call_later, lambda: self.now_s, self.wall_clock_ms)
         self.machine.reported_level = NEWEST_LEVEL
-        self.stats = Stats(self.config)
-        self.replica = Replica(
-            self.config, TABLE, self.machine, self.stats, self.soon.append, self._call_later, lambda: self.now_s
-        )
-        self.connections = Connections(self.replica)
         self.driver = QueueNode()
         self.replica.node = cast(Node, self.driver)
         self.replica.runner.wall_clock_ms = self.wall_clock_ms
-        self.replica.status.refusal = None
         # As a follower it forwards every call. Batches need a log that is shared with a leader (FakeCluster).
         self.replica.forwarder.batches.linked = lambda _link, _term: None  # type: ignore[method-assign]
         self.replica.router.scripts.is_slice_over = lambda: False
@@ -156,7 +174,8 @@ class FakeNode:
         self.now_s = 0.0
         self.ends_long_entries = True
         """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""
-        self.limit = MemoryLimit(self.replica, random.Random(0).random, self.wall_clock_ms)
+        self.start_serving(None, NO_OWN_DUTIES)
+        self.limit = self.eviction
 
     def wall_clock_ms(self) -> int:
         """Return the time of reads and of eviction, which is also the stamp of the next entry."""

@@ -23,6 +23,7 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import SEPARATOR, WatchTable
 from replication.feature_level import LEVEL_3
+from replication.wiring import unconnected
 
 TIDY_SECONDS: Final = 1.0
 AWAY_SECONDS: Final = 10.0
@@ -48,7 +49,7 @@ class ClientWatches:
         self._internal = internal
         self._this_node = this_node
         self._table = machine.context.tables.of(WatchTable)
-        self.forget_elsewhere: Callable[[bytes], bool] = lambda _watch: False
+        self.forget_elsewhere: Callable[[bytes], bool] = unconnected(lambda _watch: False)
         """Removes a set that another shard has, and returns whether it was one (shards/relay)."""
         self._unneeded: list[bytes] = []
         """Names of the sets that are still to be removed."""

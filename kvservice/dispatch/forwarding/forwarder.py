@@ -52,6 +52,7 @@ from redan.raft.v1 import raft_pb2
 from replication.batch_messages import BatchResponse
 from replication.forward_wire import Response, batch_parts, request_end
 from replication.protobuf_fields import RepeatedField
+from replication.wiring import unconnected
 
 REQUEST_BYTES_MAX: Final = 1024 * 1024
 """No call is added to a request of this size, because larger ones save nothing."""
@@ -84,7 +85,7 @@ class Forwarder:
         self.buffers: ClientBuffers
         self.take_over_locally = take_over_locally
         """Runs a call, which still counts as pending, on this node once it is the leader."""
-        self.on_partial_answer: Callable[[Session, list[Reply]], None] = lambda _session, _replies: None
+        self.on_partial_answer: Callable[[Session, list[Reply]], None] = unconnected()
         """Called with replies from a leader whose shard lacks slots, before they are delivered (shards/unrouted)."""
         self.leader_wait_s = 2.0
         self.outcome_timeout_s = 2.0

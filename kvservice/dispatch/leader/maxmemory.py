@@ -13,12 +13,11 @@ Reference: Redis ``evict.c``, performEvictions and maxmemory-eviction-tenacity.
 
 from __future__ import annotations
 
-import random
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from time import perf_counter, time_ns
+from time import perf_counter
 from typing import Final
 
 from kvservice.commands.generic.keys import selected_database
@@ -47,10 +46,6 @@ TXN_NAME: Final = TXN.writing.decode().lower()
 POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_log_factor", "lfu_decay_time"})
 
 
-def _wall_clock_ms() -> int:
-    return time_ns() // 1_000_000
-
-
 class EvictionSession(Session):
     """The session in which the node proposes evictions."""
 
@@ -71,12 +66,7 @@ class EvictionSession(Session):
 class MemoryLimit:
     """Chooses and evicts keys while this node is the leader."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        random_source: Callable[[], float] = random.random,
-        now_ms: Callable[[], int] = _wall_clock_ms,
-    ) -> None:
+    def __init__(self, replica: Replica, random_source: Callable[[], float], now_ms: Callable[[], int]) -> None:
         self._replica = replica
         self._now_ms = now_ms
         self._evictor = Evictor(replica.machine.databases, random_source)

@@ -34,6 +34,7 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.tables.leases import LeaseTable
 from replication.node import Node
+from replication.wiring import unconnected
 
 POLL_SECONDS: Final = 0.001
 """How often to check whether the log is applied, because nobody reports entries such as a membership change."""
@@ -94,7 +95,7 @@ class ScriptScheduler:
         self.is_slice_over: Callable[[], bool] | None = None
         self.pause_seconds = 0.0
         """The simulator and tests set these two, so that no run depends on a real clock."""
-        self.close_groups: Callable[[], None] = lambda: None
+        self.close_groups: Callable[[], None] = unconnected()
         """Completes the waiting calls that still take scripts (dispatch/scripts/shared_calls)."""
         self._runner = runner
         self._router = router

@@ -27,6 +27,7 @@ from kvservice.dispatch.slicing.turn_budget import TurnBudget
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import Sliced
 from kvservice.state_machine.machine import Machine
+from replication.wiring import unconnected
 
 FIRST_SLICE_NS: Final = 10_000_000
 """Only after this time does an entry count as long work, within the scheduler's budget. A pause takes all clients off
@@ -39,12 +40,12 @@ class LongEntries:
     """Applies the entries of one node."""
 
     def __init__(self, machine: Machine, scheduler: SliceScheduler, turn: TurnBudget) -> None:
-        self.on_paused: Callable[[], None] = lambda: None
+        self.on_paused: Callable[[], None] = unconnected()
         """Called when an entry is unfinished after its first slice."""
-        self.on_ended: Callable[[], None] = lambda: None
+        self.on_ended: Callable[[], None] = unconnected()
         """Called when such an entry is fully applied."""
-        self.must_wait: Callable[[], bool] = bool
-        """Returns whether an entry has to pause before its first command (process/memory_watch)."""
+        self.must_wait: Callable[[], bool] = unconnected(bool)
+        """Returns whether an entry has to pause before its first command (node/memory_watch)."""
         self.is_in_batch = False
         """Whether compiled code is running a ``CommandBatch``, whose state would not survive an event-loop turn."""
         self.is_long = False

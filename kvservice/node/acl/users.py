@@ -30,6 +30,7 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from kvservice.state_machine.tables.subscriptions import PATTERN
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
+from replication.wiring import unconnected
 
 log = Log("authentication")
 
@@ -90,7 +91,7 @@ class Permissions:
         self.file: UserFile | None = None
         self.on_revision: dict[Callable[[], None], None] = {}
         """Called after any change of ``rules``, also one that concerns no session, such as a new user."""
-        self.has_caught_up: Callable[[], bool] = lambda: True
+        self.has_caught_up: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether the node has caught up with its leader at some time since it started."""
         users.on_use = self._table_changed
 

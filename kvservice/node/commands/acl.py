@@ -107,7 +107,7 @@ class Change:
         self._is_new = not before and self._name != DEFAULT
         self._is_applied, self._version = before == self._wanted, permissions.version
         permissions.on_revision[self._rules_changed] = None
-        self._call.node.change_shared([USER, self._name, before, self._wanted], self._answered)
+        self._call.node.shards.change_shared([USER, self._name, before, self._wanted], self._answered)
         return self.pending
 
     def _answered(self, replies: list[Reply]) -> None:
@@ -125,7 +125,7 @@ class Change:
             # Nobody loses access, and a node catches up before it refuses a password.
             self._end(int(self._change is not None))
         else:
-            self._call.node.await_users(self._permissions.revision, lambda: self._end(1))
+            self._call.node.members.await_users(self._permissions.revision, lambda: self._end(1))
 
     def _wait_for(self, is_so: Callable[[], bool], act: Callable[[], None]) -> None:
         if is_so():
@@ -170,7 +170,7 @@ def _without_password(rule: bytes) -> bytes:
 def await_users(call: ServerCall, args: Args) -> Pending:
     """Wait until the members of this shard have a revision of the users, for a node of another shard."""
     pending = Pending()
-    call.node.await_users_in_shard(integer(args[1]), lambda: pending.resolve(OK))
+    call.node.members.await_users_in_shard(integer(args[1]), lambda: pending.resolve(OK))
     return pending
 
 

@@ -365,7 +365,7 @@ def _asked(call: ServerCall, slot: int, command: Args) -> Pending:
         pending.resolve(replies[0])
 
     if shard_map.plan is not None and session.routing is not Routing.REDIRECTED:
-        call.node.ask_shard(shard_map.owner_of(slot), session.db, [command], answered)
+        call.node.shards.ask(shard_map.owner_of(slot), session.db, [command], answered)
     else:
         call.service.ask(session.db, [command], answered)
     return pending

@@ -197,7 +197,7 @@ def _load_tls(node: ThisNode, config: Config, names: list[str]) -> ClientTls | N
         # Reading a pipe or a device could block the event loop for ever.
         if not all(path.is_file() for path in (config.tls_cert, config.tls_key, config.tls_ca) if path is not None):
             raise OSError("no such file")
-        return ClientTls(config)
+        return ClientTls(config, lambda _file: None, lambda _error: None)
     except (OSError, ValueError) as error:
         raise _refusal(names[0], f"Unable to update TLS configuration: {error}") from error
 
@@ -312,5 +312,5 @@ def set_(call: ServerCall, args: Args) -> Reply | Pending:
         else:
             pending.resolve(wanted.change_node())
 
-    call.node.change_shared([CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))], answered)
+    call.node.shards.change_shared([CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))], answered)
     return pending

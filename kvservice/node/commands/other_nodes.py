@@ -64,8 +64,8 @@ def ask_others(call: ServerCall, args: Args, combine: Callable[[list[Reply]], Re
 
     call.service.after(WAIT_SECONDS, finish)
     for number in _other_shards(call):
-        call.node.ask_shard(number, 0, [[ASK_SHARD, *args]], lambda found, it=number: answered(it, found[0]))  # type: ignore[misc]
-    call.node.ask_members(args, False, lambda found: answered(call.node.shard_map.number, found))
+        call.node.shards.ask(number, 0, [[ASK_SHARD, *args]], lambda found, it=number: answered(it, found[0]))  # type: ignore[misc]
+    call.node.members.ask(args, False, lambda found: answered(call.node.shard_map.number, found))
     return pending
 
 
@@ -88,5 +88,5 @@ def total(replies: list[Reply]) -> int:
 def ask_this_shard(call: ServerCall, args: Args) -> Pending:
     """Run a CLIENT command on all members of this shard, for a node of another shard, and return their replies."""
     pending = Pending()
-    call.node.ask_members(args[1:], True, pending.resolve)
+    call.node.members.ask(args[1:], True, pending.resolve)
     return pending

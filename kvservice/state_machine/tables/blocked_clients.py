@@ -50,6 +50,7 @@ from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, 
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from kvservice.structures import COLLECTIONS
 from replication.feature_level import LEVEL_6
+from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -164,19 +165,19 @@ class BlockedClientTable:
         """Whether the rest of the entry counts as one command, as the writes of scripts do."""
         self._refused: dict[bytes, None] = {}
         """Names of waits that must not start any more, oldest first."""
-        self.is_order_shared: Callable[[], bool] = lambda: True
+        self.is_order_shared: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether all members serve blocked clients in the same order, which holds from feature level 3 on."""
-        self.on_use: Callable[[], None] = lambda: None
+        self.on_use: Callable[[], None] = unconnected()
         """Called when the table becomes empty or non-empty."""
-        self.on_due: Callable[[], None] = lambda: None
+        self.on_due: Callable[[], None] = unconnected()
         """Called when ``due_ms`` has changed."""
-        self.on_taken: Callable[[], None] = lambda: None
+        self.on_taken: Callable[[], None] = unconnected()
         """Called after ``take`` has replaced the content."""
-        self.on_end: Callable[[bytes, Reply], None] = lambda _name, _reply: None
+        self.on_end: Callable[[bytes, Reply], None] = unconnected()
         """Called with the name and reply of each wait that ends, also if it never had to block."""
-        self.on_take_back: Callable[[bytes], None] = lambda _name: None
+        self.on_take_back: Callable[[bytes], None] = unconnected()
         """Called with the name of each wait whose reply is revoked."""
-        self.on_refuse: Callable[[bytes], None] = lambda _name: None
+        self.on_refuse: Callable[[bytes], None] = unconnected()
         """Called with the name of each wait that will never start."""
 
     def __len__(self) -> int:

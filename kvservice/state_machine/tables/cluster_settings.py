@@ -13,6 +13,7 @@ import google_crc32c
 
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from replication.wiring import unconnected
 
 
 class ClusterSettings:
@@ -23,7 +24,7 @@ class ClusterSettings:
         self.thresholds = EncodingLimits(self.values)
         self.digest = 0
         """A checksum of the table's content."""
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = unconnected()
         """Called when ``values`` may have changed."""
 
     def change(self, pairs: Sequence[bytes]) -> None:

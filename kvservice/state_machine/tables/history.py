@@ -23,6 +23,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES, Value
 from persistence.compiled import load
+from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -203,7 +204,7 @@ class History(Recorder):
         self.is_on = False
         self.bytes_max = 64 * 1024 * 1024
         self.on_change = None
-        self.on_restart: Callable[[], None] = lambda: None
+        self.on_restart: Callable[[], None] = unconnected()
         """Called when all changes were forgotten."""
         self.restart(0)
 

@@ -16,6 +16,7 @@ import google_crc32c
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from replication.feature_level import LEVEL_5
+from replication.wiring import unconnected
 
 
 class RunningImport(NamedTuple):
@@ -45,7 +46,7 @@ class ImportTable:
         """Whether a server is followed."""
         self.is_in_batch = False
         """Whether the import's own commands are running. Never true between two entries."""
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = unconnected()
 
     def set(self, running: RunningImport | None) -> None:
         """Replace or remove the record."""

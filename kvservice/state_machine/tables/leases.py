@@ -33,6 +33,7 @@ from kvservice.state_machine.tables.blocked_clients import NEVER_MS
 from kvservice.state_machine.tables.locks import Lock, Locks
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.structures.id_map import FULL, IdMap
+from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -96,9 +97,9 @@ class LeaseTable:
         self.bytes_used = 0
         """The size of all attached keys."""
         self.locks = Locks()
-        self.on_due: Callable[[], None] = lambda: None
+        self.on_due: Callable[[], None] = unconnected()
         """Called when a lease may end sooner than any did before."""
-        self.on_taken: Callable[[], None] = lambda: None
+        self.on_taken: Callable[[], None] = unconnected()
         """Called after ``take`` has replaced the content."""
 
     def __len__(self) -> int:

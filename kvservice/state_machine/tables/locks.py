@@ -17,6 +17,7 @@ import google_crc32c
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.state_machine.tables.registry import Record
+from replication.wiring import unconnected
 
 LOCKS_MAX: Final = 10_000
 """Per lease. Handing over this many locks takes about 30 ms."""
@@ -76,7 +77,7 @@ class Locks:
         """Calls of each lease, if any waits."""
         self.digest = 0
         self.bytes_used = 0
-        self.on_end: Callable[[bytes, Reply], None] = lambda _call, _reply: None
+        self.on_end: Callable[[bytes, Reply], None] = unconnected()
         """Called when a call stops waiting, with the token, 0 if its lease cancelled, or an error if the lease
         ended."""
 

@@ -24,6 +24,7 @@ from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, ST
 from kvservice.state_machine.tables.history import History
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.subscriptions import CHANNEL
+from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -47,7 +48,7 @@ class NotificationTable:
         """Timestamp of the last entry that reported an open gRPC Watch; 0 while the history is off."""
         self.since_ms = NEVER_MS
         """Timestamp of the entry since which events have been enabled; NEVER_MS while they are disabled."""
-        self.on_use: Callable[[], None] = lambda: None
+        self.on_use: Callable[[], None] = unconnected()
         """Called when any of these may have changed."""
 
     @property
@@ -121,10 +122,10 @@ class Notifications:
         self._by_key = self._by_event = False
         """Whether to publish on the keyspace channels and on the keyevent channels."""
         self._expired_keys = 0
-        self.on_miss: Callable[[int, bytes], None] = lambda _db, _key: None
+        self.on_miss: Callable[[int, bytes], None] = unconnected()
         """Called with the database and key when a command of this node's clients misses a key."""
-        self.subscribed_prefixes: Callable[[bytes | None, list[bytes]], tuple[bytes, ...]] = lambda _head, _channels: (
-            EVERY_KEY
+        self.subscribed_prefixes: Callable[[bytes | None, list[bytes]], tuple[bytes, ...]] = unconnected(
+            lambda _head, _channels: EVERY_KEY
         )
         """Returns the key prefixes whose events a local subscriber may receive. Its arguments are the common start of
         the keyspace channels, or None, and the keyevent channels."""

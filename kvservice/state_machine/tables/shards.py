@@ -21,6 +21,7 @@ import msgspec
 from kvservice.keyspace.slots import NO_SLOT, SLOTS, slot_of
 from kvservice.state_machine.shard_plan import HOME, Plan
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from replication.wiring import unconnected
 
 
 def pack_slots(slots: Sequence[int]) -> bytes:
@@ -70,9 +71,9 @@ class ShardTable:
         """By source."""
         self.on_move: list[Callable[[Sequence[int]], None]] = []
         """Called with the slots that have just been given away or taken, before ``on_change``."""
-        self.on_part: Callable[[], None] = lambda: None
+        self.on_part: Callable[[], None] = unconnected()
         """Called when an inbox has got a chunk."""
-        self.on_early: Callable[[int], None] = lambda _stamp_ms: None
+        self.on_early: Callable[[int], None] = unconnected()
         """Called with a timestamp that the log must reach before a move can go on."""
         self.on_change: list[Callable[[], None]] = []
         """Called while the entry that changed the table is applied, and after a snapshot has replaced the table."""

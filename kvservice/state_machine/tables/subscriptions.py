@@ -20,6 +20,7 @@ import google_crc32c
 from kvservice.errors import Overloaded
 from kvservice.protocol.name_indexes import PatternIndex
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from replication.wiring import unconnected
 
 CHANNEL: Final = b"c"
 PATTERN: Final = b"p"
@@ -46,11 +47,11 @@ class Subscriptions:
         """The number of names in ``totals`` of each kind."""
         self.bytes_used = 0
         self._digest = 0
-        self.on_report: Callable[[bytes, int], None] = lambda _life, _number: None
+        self.on_report: Callable[[bytes, int], None] = unconnected()
         """Called with the node incarnation and number of each applied report."""
-        self.on_forgotten: Callable[[bytes], None] = lambda _life: None
+        self.on_forgotten: Callable[[bytes], None] = unconnected()
         """Called with a node incarnation whose subscriptions were removed."""
-        self.on_taken: Callable[[], None] = lambda: None
+        self.on_taken: Callable[[], None] = unconnected()
         """Called after ``take`` has replaced the content."""
 
     def apply_report(self, life: bytes, number: int, names: Sequence[bytes], counts: Sequence[int]) -> None:

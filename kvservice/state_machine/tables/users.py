@@ -15,6 +15,7 @@ from hashlib import sha256
 import google_crc32c
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from replication.wiring import unconnected
 
 Rules = dict[bytes, bytes]
 """Rules by user name."""
@@ -41,7 +42,7 @@ class UserTable:
         """Fingerprint of the users that were last loaded from a file."""
         self._digest = 0
         """The sum of the checksums of the users' records."""
-        self.on_use: Callable[[bytes | None], None] = lambda _name: None
+        self.on_use: Callable[[bytes | None], None] = unconnected()
         """Called with the name of the user that has changed, or with None if any user may have."""
 
     def replace(self, name: bytes, before: bytes, rules: bytes) -> bool:

@@ -28,6 +28,7 @@ import google_crc32c
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -83,7 +84,7 @@ class VersionTable:
         """Before this time ``forget_old`` has nothing to do."""
         self.interest = Interest(())
         """The keys that have a version. Compiled code does not report changes of other keys."""
-        self.on_use: Callable[[], None] = lambda: None
+        self.on_use: Callable[[], None] = unconnected()
         """Called when ``is_needed`` or ``interest`` may have changed."""
 
     def __len__(self) -> int:

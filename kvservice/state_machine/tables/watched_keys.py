@@ -24,6 +24,7 @@ from kvservice.errors import Overloaded
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -59,7 +60,7 @@ class WatchTable:
         """The intact watches by key, each as database and name."""
         self.interest = Interest((self._names,))
         self.bytes_used = 0
-        self.on_use: Callable[[], None] = lambda: None
+        self.on_use: Callable[[], None] = unconnected()
         """Called when ``is_needed`` has changed."""
 
     def __len__(self) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,13 +12,8 @@ from kvservice.cluster.containment import LEADER_CHECKS, NO_DIGEST, SILENT_CHECK
 from kvservice.cluster.errors import Diverged
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_files import RECORD, RepairFiles
-from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.replica import Replica
-from kvservice.node.commands.registry import TABLE
-from kvservice.observability.stats import Stats
 from kvservice.settings.config import Config
 from kvservice.simulation.disk import SimulatedDisk
-from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.registry import FeatureLevel
 from persistence.data_dir import DataDir
 from persistence.disk import write_file_atomically
@@ -28,6 +22,7 @@ from replication.crash_points import no_crash
 from replication.node import Node
 from replication.wire import StateDigest
 from tests.harness import lone_raft
+from tests.kvservice.fake_node import LoneParts
 
 CONFIG = Config(databases=1)
 SAME = 0
@@ -37,15 +32,13 @@ def nothing(*_arguments):
     return None
 
 
-class Member:
+class Member(LoneParts):
     """n1, which follows n2 and has a log of ``entries``; its peers are what a test says they are."""
 
     def __init__(self, size=3, disk=None, entries=0, level=3):
         self.disk = disk or SimulatedDisk()
-        self.machine = Machine(TABLE, 1, random.Random)
+        super().__init__(CONFIG, nothing, nothing)
         self.machine.tables.of(FeatureLevel).raise_to(level)
-        self.replica = Replica(CONFIG, TABLE, self.machine, Stats(CONFIG), nothing, nothing)
-        self.connections = Connections(self.replica)
         self.raft = lone_raft.node(size=size, terms=[1] * entries)
         self.raft.leader = "n2"
         storage = SimpleNamespace(bytes_from=lambda index: 0)

@@ -17,16 +17,10 @@ import grpc
 from google.rpc import error_details_pb2, status_pb2  # type: ignore[import-untyped]
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
-from kvservice.cluster.members import Addresses, Members
-from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.replica import Replica
 from kvservice.grpc.server import ApiServer
-from kvservice.node.commands.registry import TABLE
-from kvservice.observability.stats import Stats
 from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
 from kvservice.snapshots.replay import new_raft
-from kvservice.state_machine.machine import Machine
 from redan.cluster.v1 import cluster_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from replication.core.membership import Configuration
@@ -36,6 +30,7 @@ from replication.node import Node
 from replication.storage import LogEnd
 from tests.harness.async_waiting import until
 from tests.harness.waiting import TIMEOUT_S
+from tests.kvservice.fake_node import NO_OWN_DUTIES, LoneParts
 
 CLUSTER_ID = "c0ffee"
 WAIT_SECONDS = TIMEOUT_S
@@ -95,20 +90,17 @@ class Readiness:
         return self.reasons
 
 
-class LocalNode:
+class LocalNode(LoneParts):
     """Service, consensus and gRPC server; with a channel and stubs to it."""
 
     def __init__(self, **settings: Any) -> None:
         loop = asyncio.get_running_loop()
-        self.config = Config(grpc_addr=HostPort("127.0.0.1", 0), **settings)
-        self.machine = Machine(TABLE, self.config.databases, random.Random)
+        super().__init__(Config(grpc_addr=HostPort("127.0.0.1", 0), **settings), loop.call_soon, loop.call_later)
         self.machine.reported_level = NEWEST_LEVEL
-        stats = Stats(self.config)
-        self.replica = Replica(self.config, TABLE, self.machine, stats, loop.call_soon, loop.call_later)
-        self.connections = Connections(self.replica)
         self.log = MemoryLog(loop)
         self.health = Readiness()
-        members = Members(self.config.name, Addresses(""), CLUSTER_ID)
+        members = self.members
+        members.cluster_id = CLUSTER_ID
         peers = {member.name: str(member.address) for member in self.config.members}
         members.configuration_changed(Configuration(tuple(sorted(peers)), addresses=peers), 0)
         self.api = ApiServer(self.connections, self.health, members)
@@ -143,7 +135,7 @@ class LocalNode:
         self.log.durable = node.durable
         node.start()
         await until(lambda: node.is_leader and node.applied_index > 0)
-        self.replica.status.refusal = None
+        self.start_serving(None, NO_OWN_DUTIES)
         await self.api.start()
 
     def channel(self, **options: int) -> grpc.aio.Channel:

@@ -12,6 +12,7 @@ from kvservice.dispatch.key_upkeep import EXPIRE_KEYS, EXPIRE_SLICE_NS, KeyUpkee
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
+from kvservice.observability.loop_lag import LoopLag
 from kvservice.process.housekeeping import REST_SECONDS, SETTLED_TICKS, TICK_SECONDS, Housekeeping
 from kvservice.protocol.encoding import encode_commands
 from persistence.wal_stats import WalStats
@@ -69,9 +70,10 @@ class Ticker:
         self.loop = FakeLoop(self.node)
         self.listener = FakeListener()
         self.housekeeping = Housekeeping(
-            self.node.connections, cast(Listener, self.listener), cast(asyncio.AbstractEventLoop, self.loop)
+            self.node, cast(Listener, self.listener), LoopLag(), cast(asyncio.AbstractEventLoop, self.loop)
         )
-        self.housekeeping.upkeep.now_ns = count(step=1000).__next__
+        self.node.upkeep.now_ns = count(step=1000).__next__
+        self.node.duties.by_name["key_memory"] = self.housekeeping.measure_memory
         self.housekeeping.start()
 
     def tick(self, pass_ms: int = 100) -> None:
@@ -200,7 +202,7 @@ def begin_long_entries(node: FakeNode, count: int) -> None:
 
 def test_background_tasks_run_once_between_consecutive_long_writes(ticker: Ticker) -> None:
     machine, calls = ticker.node.machine, []
-    ticker.housekeeping.each_tick.append(lambda: calls.append((machine.index, machine.is_paused)))
+    ticker.node.duties.by_name.update(added=lambda: calls.append((machine.index, machine.is_paused)))
     begin_long_entries(ticker.node, 3)
     while machine.is_paused:
         ticker.tick()
@@ -223,7 +225,7 @@ def test_expired_keys_are_removed_between_consecutive_long_writes(ticker: Ticker
 
 def test_background_tasks_postponed_by_long_write_do_not_run_after_shutdown_has_begun(ticker: Ticker) -> None:
     calls = []
-    ticker.housekeeping.each_tick.append(lambda: calls.append("a"))
+    ticker.node.duties.by_name.update(added=lambda: calls.append("a"))
     begin_long_entries(ticker.node, 1)
     ticker.tick()
     ticker.housekeeping.stop()
@@ -235,7 +237,7 @@ def test_background_tasks_postponed_by_long_write_do_not_run_after_shutdown_has_
 def test_debug_pause_cron_suspends_all_housekeeping(ticker: Ticker) -> None:
     node = ticker.node
     calls: list[str] = []
-    ticker.housekeeping.each_tick.append(lambda: calls.append("a"))
+    ticker.node.duties.by_name.update(added=lambda: calls.append("a"))
     node.run(node.peer(), "SET k v PX 100")
     node.stats.is_cron_paused = True
     for _ in range(20):
@@ -252,7 +254,7 @@ def test_debug_pause_cron_suspends_all_housekeeping(ticker: Ticker) -> None:
 
 def test_background_tasks_run_every_tick_and_idle_clients_are_checked_every_tenth_tick(ticker: Ticker) -> None:
     calls: list[str] = []
-    ticker.housekeeping.each_tick += [lambda: calls.append("a"), lambda: calls.append("b")]
+    ticker.node.duties.by_name.update(a=lambda: calls.append("a"), b=lambda: calls.append("b"))
     for _ in range(20):
         ticker.tick()
     assert calls == ["a", "b"] * 20
@@ -280,7 +282,7 @@ def test_stopping_housekeeping_cancels_its_timer(ticker: Ticker) -> None:
 def test_housekeeping_can_be_stopped_before_start() -> None:
     node = FakeNode()
     loop = cast(asyncio.AbstractEventLoop, FakeLoop(node))
-    Housekeeping(node.connections, cast(Listener, FakeListener()), loop).stop()
+    Housekeeping(node, cast(Listener, FakeListener()), LoopLag(), loop).stop()
 
 
 def test_key_that_expires_during_snapshot_is_saved_before_it_is_removed(ticker: Ticker) -> None:
@@ -340,13 +342,13 @@ def test_housekeeping_keeps_normal_interval_while_node_has_work(ticker: Ticker, 
     node = ticker.node
     assert rest(ticker) == REST_SECONDS
     if reason == "entries":
-        ticker.housekeeping.each_tick.append(node.replica.router.move_time)
+        ticker.node.duties.by_name.update(added=node.replica.router.move_time)
     elif reason == "memory":
         node.stats.over_limit_now_ms = 1
     elif reason == "debug":
         node.stats.is_cron_paused = True
     else:
-        ticker.housekeeping.each_tick.append(ticker.housekeeping.wake)
+        ticker.node.duties.by_name.update(added=ticker.housekeeping.wake)
     assert rest(ticker) == TICK_SECONDS
 
 
@@ -374,7 +376,7 @@ def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(
 
     ticker.node.run(ticker.node.peer(), "SET k v EX 1000")
     monkeypatch.setattr("kvservice.dispatch.key_upkeep.expire_slice", expire)
-    ticker.housekeeping.upkeep.now_ns = lambda: next(clock)
+    ticker.node.upkeep.now_ns = lambda: next(clock)
     ticker.tick()
     ticker.node.turn()
     assert limits[0] == EXPIRE_KEYS

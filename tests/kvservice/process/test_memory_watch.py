@@ -8,8 +8,8 @@ import pytest
 from kvservice.node import memory_budget
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.memory_budget import MemoryBudget
+from kvservice.node.memory_watch import WAIT_SECONDS_MAX, MemoryWatch
 from kvservice.observability import allocator
-from kvservice.process.memory_watch import WAIT_SECONDS_MAX, MemoryWatch
 from kvservice.protocol.reply import OK
 from kvservice.settings.config import GB, MB, Config
 from tests.kvservice.fake_node import FakeNode

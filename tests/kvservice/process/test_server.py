@@ -32,7 +32,7 @@ class Clocks:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.wall_ms = 1_700_000_000_000
         self._steady_ms = 500_000
-        for module in ("process.server", "dispatch.runner", "dispatch.pauses", "dispatch.leader.maxmemory"):
+        for module in ("process.server", "dispatch.runner", "dispatch.pauses"):
             monkeypatch.setattr(f"kvservice.{module}.time_ns", lambda: self.wall_ms * 1_000_000)
         monkeypatch.setattr("kvservice.cluster.group.boot_clock_ms", lambda: self._steady_ms)
 
@@ -93,7 +93,7 @@ async def test_keys_expire_only_after_a_delay_when_clock_jumps_forward(tmp_path:
     clocks.go_on(DOUBT_MS)
     assert await said(node, "GET soon", "GET late") == [b"$-1", b"v"]
     await until(lambda: node.server.machine.databases[0].key_count == 1)
-    assert node.server.stats.expired_keys == 1
+    assert node.server.parts.stats.expired_keys == 1
     assert await node.stopped() == 0
 
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from types import SimpleNamespace
 
 from kvservice.commands.internal.shard_plans import GOAL, PREPARE
-from kvservice.node.components import MemberView
+from kvservice.node.components import NO_OTHER_MEMBERS, MemberView
+from kvservice.node.starting import StartingGroup
 from kvservice.protocol.reply import Reply
 from kvservice.shards.shards import Shards
 from kvservice.shards.transport import Receiver
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.shards import ShardTable
 from replication.feature_level import NEWEST_LEVEL
+from replication.node import no_crash
 from tests.kvservice.fake_node import FakeNode
 
 
@@ -51,11 +52,13 @@ class Node(FakeNode):
         super().__init__(name=address.partition(":")[0], shard=number, home="a:1" if number else "", **settings)
         self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.members = [MemberView(self.config.name, True, "", address)]
-        self.replica.this_node.group = SimpleNamespace(cluster_id=cluster_id, members=lambda: self.members)
+        group = StartingGroup(self.config)
+        group.cluster_id, group.members = cluster_id, lambda: self.members
         self.driver.leader_id = self.config.name
         self.table = self.machine.tables.of(ShardTable)
         self.map = self.replica.this_node.shard_map
-        self.shards = Shards(self.replica, network)
+        self.shards = Shards(self.replica, network, no_crash, self.platform.on_failed_duty)
+        self.join(group=group, members=NO_OTHER_MEMBERS, shards=self.shards.others)
         self.shards.start()
 
     def _call_later(self, seconds: float, act: Callable[[], None]) -> None:
@@ -64,7 +67,7 @@ class Node(FakeNode):
     def ask(self, *command: bytes, shard: int | None = None) -> Reply:
         """Run an internal command on this or another shard."""
         replies: list[Reply] = []
-        self.replica.this_node.ask_shard(self.config.shard if shard is None else shard, 0, [command], replies.extend)
+        self.replica.this_node.shards.ask(self.config.shard if shard is None else shard, 0, [command], replies.extend)
         self.network.settle()
         [reply] = replies
         return reply

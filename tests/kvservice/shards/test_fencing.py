@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from kvservice.commands.internal.shard_copies import ADOPT, VERSION_STEP
 from kvservice.errors import ShardUnreachable
 from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.node.components import NO_OTHER_MEMBERS
 from kvservice.protocol.reply import OK
 from kvservice.state_machine.shard_plan import Plan
 from tests.kvservice.fake_node import texts
@@ -121,17 +122,17 @@ def test_replaced_shard_restarted_in_isolation_never_accepts_writes(network: Net
     bring_back_home(network)
     assert "was replaced" in texts(old.say("SET k 2", 0.1))[0]
     with pytest.raises(ShardUnreachable, match="was replaced"):
-        old.replica.this_node.confirm_shard()
+        old.replica.this_node.shards.confirm()
 
 
 def test_operator_confirmation_lets_isolated_shard_serve(network: Network) -> None:
     one = restart_alone(network)
-    one.replica.this_node.confirm_shard()
+    one.replica.this_node.shards.confirm()
     assert one.say("SET k 2", 0.1) == [OK]
 
 
 def test_node_rejoining_a_serving_shard_serves_without_reaching_other_shards(network: Network) -> None:
-    network.nodes["b:1"].replica.this_node.has_serving_member = lambda: True
+    network.nodes["b:1"].replica.this_node.members = NO_OTHER_MEMBERS._replace(is_any_serving=lambda: True)
     assert restart_alone(network).say("SET k 2", 0.1) == [OK]
 
 

@@ -12,6 +12,7 @@ from kvservice.keyspace.database import TooFewDatabases
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.node.commands.registry import TABLE
+from kvservice.node.components import NO_OTHER_MEMBERS
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK
 from kvservice.protocol.session import Routing
@@ -78,7 +79,7 @@ def test_old_idempotency_keys_arriving_with_moved_slot_do_not_evict_recent_ones(
 )
 def test_slot_move_waits_if_any_member_has_unsafe_fsync_or_too_few_databases(shard, settings, reason):
     shards = Shards()
-    shards[shard].replica.this_node.members_settings = lambda: [("always", 16), settings]
+    shards[shard].replica.this_node.members = NO_OTHER_MEMBERS._replace(settings=lambda: [("always", 16), settings])
     shards.plan({SLOT: 1})
     shards.start_movers()
     for _ in range(5):

@@ -54,7 +54,16 @@ class FakeNode:
         self.snapshots = self.new_snapshots()
 
     def new_snapshots(self) -> Snapshots:
-        return Snapshots(SNAPSHOTS, self.disk, self.config, self.machine, self.driver, self.wal.stats, self.loop)
+        return Snapshots(
+            SNAPSHOTS,
+            self.disk,
+            self.config,
+            self.machine,
+            self.driver,
+            self.wal.stats,
+            self.loop,
+            lambda _path, _reason: None,
+        )
 
     def write(self, *lines: str) -> None:
         """Put one entry into the log and apply it."""

@@ -19,7 +19,6 @@ def test_blocked_xreadgroup_receives_nogroup_soon_after_stream_expires(
 ) -> None:
     ticker = Ticker(monkeypatch)
     node = ticker.node
-    ticker.housekeeping.each_tick.append(node.replica.blocked.tidy)
     if letters:
         listen(ticker, letters)
     consumer, reader, other = node.peer(), node.peer(), node.peer()

@@ -1,0 +1,132 @@
+"""What a node consists of, and in which order it is built.
+
+The *owner* of a node is the process (process/server), the simulator (simulation/state) or a test. Each does this:
+
+1. ``Parts(config, platform)`` builds everything that needs no socket and no file.
+2. The owner builds its transports, and calls ``join``. For the process they are the Redis listener, the peer plane, the
+   health monitor, gRPC and HTTP, the Raft group and the links to other shards. Clients can connect, and get LOADING.
+3. cluster/state_loader opens the log, loads the newest snapshot, attaches the Raft node and replays.
+4. ``start_serving`` builds the parts that need the loaded keys. The owner then runs ``duties`` ten times a second.
+
+A new part belongs to step 1, or to step 4 if it needs the keys, and its periodic work to ``duties``. One that uses a
+socket, a file or a thread belongs to step 2, and its periodic work to ``OwnDuties``. Parts add their listeners as they
+are built, so the order of building is also the order in which listeners are called.
+
+Guarantees: no argument or field here has a default, so mypy finds one that an owner forgets. The process does not start
+while a callback is still ``unconnected`` (replication/wiring).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import NamedTuple
+
+from kvservice.cluster.members import Addresses, Members
+from kvservice.cluster.value_limit import ValueLimit
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.key_upkeep import KeyUpkeep
+from kvservice.dispatch.leader.maxmemory import MemoryLimit
+from kvservice.dispatch.replica import Replica
+from kvservice.errors import RedanError
+from kvservice.node.commands.registry import TABLE
+from kvservice.node.components import GroupPort, OtherMembers, OtherShards
+from kvservice.node.duties import Duties, Duty, OnFailure
+from kvservice.node.master_switches import REDIRECTING_CHANNELS, MasterSwitches
+from kvservice.node.memory_watch import MemoryWatch
+from kvservice.observability.stats import Stats
+from kvservice.protocol.table import CommandSpec
+from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
+
+
+class Platform(NamedTuple):
+    """The event loop, clocks and process on which a node runs. Times without a unit are in seconds."""
+
+    soon: Callable[[Callable[[], None]], object]
+    after: Callable[[float, Callable[[], None]], object]
+    monotonic: Callable[[], float]
+    wall_clock_ms: Callable[[], int]
+    random: Callable[[], float]
+    incarnation: int
+    """The number of this run of the node, which differs at every start."""
+    resident_bytes: Callable[[], int]
+    """Returns 0 if the node does not have a process to itself."""
+    shutdown: Callable[[], None]
+    on_failed_command: Callable[[CommandSpec, BaseException], None]
+    on_failed_duty: OnFailure
+
+
+class OwnDuties(NamedTuple):
+    """The periodic duties that each owner does in its own way. An owner that lacks one says so with None."""
+
+    key_memory: Duty | None
+    disk_space: Duty | None
+    deleted_files: Duty | None
+    snapshots: Duty | None
+    system_memory: Duty | None
+    lazy_freeing: Duty | None
+    readiness: Duty | None
+    certificates: Duty | None
+
+
+class Parts:
+    """The parts that every node has."""
+
+    def __init__(self, config: Config, platform: Platform) -> None:
+        self.platform = platform
+        self.stats = stats = Stats(config)
+        # The replicated state: keys and tables.
+        self.machine = machine = Machine(TABLE, config.databases, Random)
+        machine.on_defect = platform.on_failed_command
+        # Routes commands through Raft, and applies the log to the machine.
+        self.replica = Replica(config, TABLE, machine, stats, platform.soon, platform.after, platform.monotonic)
+        # What INFO, CLIENT, CONFIG and the other commands about the node see.
+        self.this_node = self.replica.this_node
+        self.this_node.shutdown = platform.shutdown
+        # Admits the commands of all sessions, and hands them to the replica.
+        self.connections = Connections(self.replica)
+        self.replica.begin_incarnation(config.name, platform.incarnation)
+        self.members = Members(config.name, Addresses(""))
+        self.upkeep = KeyUpkeep(self.replica)
+
+    def join(self, *, group: GroupPort, members: OtherMembers, shards: OtherShards) -> None:
+        """Give the node its view of the cluster, and its ways to ask other nodes."""
+        self.this_node.group, self.this_node.members, self.this_node.shards = group, members, shards
+
+    def start_serving(self, refusal: RedanError | None, own: OwnDuties) -> None:
+        """Accept data commands, or refuse them with ``refusal``. Call this once the log is replayed."""
+        platform, replica, node, pubsub = self.platform, self.replica, self.this_node, self.connections.pubsub
+        assert hasattr(node, "shards"), "the node's owner has not called join"
+        replica.status.refusal = refusal
+        self.eviction = MemoryLimit(replica, platform.random, platform.wall_clock_ms)
+        value_limit = ValueLimit(node.config, self.machine, replica.status)
+        value_limit.check()
+        switches = MasterSwitches(node, pubsub.announce)
+        switches.check()
+        pubsub.reserved = dict.fromkeys(REDIRECTING_CHANNELS, node.config.sentinel_master_name.encode())
+        replica.status.on_leader_change.append(switches.check)
+        node.budget.read_resident_bytes = platform.resident_bytes
+        self.memory_watch = MemoryWatch(node.budget, node.buffers, self.machine, platform.monotonic)
+        """The owner ticks it even while an entry is paused, because that is when the process grows most."""
+        replica.runner.long_entries.must_wait = self.memory_watch.delays_entry
+        self.duties = Duties(
+            platform.on_failed_duty,
+            expiry=self.upkeep.expire,
+            key_memory=own.key_memory,
+            disk_space=own.disk_space,
+            deleted_files=own.deleted_files,
+            snapshots=own.snapshots,
+            eviction=self.eviction.tick,
+            value_limit=value_limit.check,
+            system_memory=own.system_memory,
+            lazy_freeing=own.lazy_freeing,
+            readiness=own.readiness,
+            watches=self.connections.watches.tidy,
+            blocked_clients=replica.blocked.tidy,
+            subscriptions=pubsub.tidy,
+            master_switches=switches.check,
+            key_orders=lambda: replica.runner.long_reads.orders.tidy(replica.runner.wall_clock_ms()),
+            certificates=own.certificates,
+        )
+        """They may read and change keys, so the owner runs them through ``Machine.between_entries``."""
