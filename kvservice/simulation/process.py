@@ -165,7 +165,7 @@ class Process:
             self.later(1, self._check_fitness)
         await self.loader.replay()
         await state.levels.settle(self.node, self.scheduler)
-        state.ready(self.loader.refusal)
+        state.ready(self.loader.refusal, self.snapshot_files.take_if_due)
         self._housekeep()
 
     def _other_refusal(self) -> RedanError | None:
@@ -295,7 +295,6 @@ class Process:
     def _housekeep(self) -> None:
         self.world.clock.after(HOUSEKEEPING_US, self.host.enter, self, self._housekeep)
         self.state.housekeep()
-        self.machine.between_entries(self.snapshot_files.take_if_due)
 
     def soon(self, act: Callable[[], None]) -> None:
         """Schedule a call for the next event-loop iteration."""
