@@ -177,6 +177,7 @@ class RaftGroup:
             opened.wal.stats,
             self._loop,
             self._snapshot_useless,
+            replica.stats.latency.note,
         )
         self._loader.attach(self.node, self.snapshots)
         seen.snapshots = self.snapshots

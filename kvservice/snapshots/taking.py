@@ -110,6 +110,7 @@ class Snapshots:
         wal_stats: WalStats,
         loop: asyncio.AbstractEventLoop,
         on_damaged: Callable[[Path, str], None],
+        note: Callable[[str, float], None],
     ) -> None:
         self._directory = directory
         self._disk = disk
@@ -163,7 +164,7 @@ class Snapshots:
         self.taken = 0
         self.slice_seconds_max = 0.0
         """The longest time that one slice blocked the event loop."""
-        self.note: Callable[[str, float], None] = lambda _event, _milliseconds: None
+        self.note = note
         """Reports each slice to the latency monitor: event name and duration in ms."""
 
     @property

@@ -63,6 +63,7 @@ class FakeNode:
             self.wal.stats,
             self.loop,
             lambda _path, _reason: None,
+            lambda _event, _milliseconds: None,
         )
 
     def write(self, *lines: str) -> None:
