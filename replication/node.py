@@ -29,7 +29,7 @@ Reference: etcd-io/raft ``doc.go``, the numbered duties of the caller; Raft thes
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -500,6 +500,24 @@ class Node:
         self.raft.stamp_ms = self.log_time.now_ms()
         self.raft.transfer(to)
         self._advance()
+
+    # The next four restart no timer and give the core no work, so they do not have deferred ticks counted.
+
+    def set_contained(self, is_contained: bool) -> None:
+        """Report whether the state machine has diverged, so that this node must leave elections to others."""
+        self.raft.is_contained = is_contained
+
+    def set_unfit(self, members: Collection[str]) -> None:
+        """Name the members that should lead only if no other can."""
+        self.raft.unfit = members
+
+    def set_removed(self) -> None:
+        """Report that the others have removed this node. It does not campaign until a leader contacts it again."""
+        self.raft.is_removed = True
+
+    def set_awaiting_commits(self, peers: Callable[[], Collection[str]]) -> None:
+        """Have each new commit index sent at once to the peers that this function returns."""
+        self.raft.awaiting_commits = peers
 
     @property
     def base_index(self) -> int:

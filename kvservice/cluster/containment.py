@@ -239,7 +239,7 @@ class Containment:
         log.error(Event.SERVING_STOPPED, reason=reason, index=replica.machine.index)
         self.status = replace(self.status, is_contained=True)
         self._contained_at = self._checks
-        self._node.raft.is_contained = True
+        self._node.set_contained(True)
         # Lock waiters leave their queues by sending commands, so do this before commands are refused.
         replica.lock_calls.end_all(refusal)
         self._divergence.refusal = refusal
@@ -252,7 +252,7 @@ class Containment:
         replica = self._replica
         log.info(Event.SERVING_RESUMED, index=replica.machine.index)
         self.status = replace(self.status, is_contained=False)
-        self._node.raft.is_contained = False
+        self._node.set_contained(False)
         if replica.status.refusal is self._divergence.refusal:
             replica.status.refusal = self._other_refusal()
         self._divergence.refusal = None

@@ -168,7 +168,7 @@ class Fitness:
         self._peers = {peer: known for peer, known in self._peers.items() if peer in raft.peers}
         voters = self._responding_voters()
         serving = [condition for name, condition in voters.items() if not self._is_contained(name)]
-        raft.unfit = {name for name, its in voters.items() if any(is_far_better(other, its) for other in serving)}
+        node.set_unfit({name for name, its in voters.items() if any(is_far_better(other, its) for other in serving)})
         self._adapt_timeouts(voters)
         with_disks = {name for name, condition in voters.items() if not condition.is_disk_hung}
         if not node.is_leader or raft.name not in raft.unfit:

@@ -89,7 +89,7 @@ class Removal:
     def answered(self, node: Node, *, is_removed: bool) -> None:
         """Process the members' answer. It is ignored if a leader has appeared meanwhile."""
         if is_removed and node.leader_id is None:
-            node.raft.is_removed = True
+            node.set_removed()
             self._leave()
 
     def _leave(self) -> None:

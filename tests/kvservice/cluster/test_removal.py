@@ -15,6 +15,7 @@ from kvservice.cluster.view import GroupView
 from kvservice.dispatch.divergence import Agreement
 from kvservice.errors import Loading
 from replication.core.membership import Configuration
+from replication.node import Node
 
 
 class Setting:
@@ -26,6 +27,7 @@ class Setting:
         self.members = Members("n1", Addresses("n1:7401"), "c1")
         self.members.configuration_changed(Configuration(("n1", "n2", "n3")), 5)
         self.node: Any = SimpleNamespace(leader_id=None, raft=SimpleNamespace(is_removed=False))
+        self.node.set_removed = lambda: Node.set_removed(self.node)
         self.asked = 0
         self.removal = Removal(self.replica.status, self.members, self._ask)
 
