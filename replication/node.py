@@ -48,6 +48,7 @@ from replication.core.messages import (
     Ready,
 )
 from replication.core.raft import Raft, Role
+from replication.core.settings import TICK_MS
 from replication.crash_points import no_crash
 from replication.entry_reader import InlineReader
 from replication.errors import NotLeading, ReplicationError, Stopped
@@ -56,11 +57,11 @@ from replication.outbox import Outbox
 from replication.ports import CrashPoint, EntryReader, LogStore, NoPeers, StateMachine, Transport
 from replication.replay import Replay
 from replication.retention import KEPT_BYTES, LogRetention
+from replication.sync_timer import HUNG_MS, SyncTimer
 from replication.waiters import Proposals, Reads, Refusal
 
 __all__ = ["OUTCOME_TIMEOUT_MS", "TICK_MS", "Node", "no_crash"]
 
-TICK_MS: Final = 10
 OUTCOME_TIMEOUT_MS: Final = 2000
 """How long a proposal's outcome may stay open after leadership is lost: several elections."""
 FETCH_BYTES_MAX: Final = 1 << 20
@@ -69,10 +70,6 @@ LARGE_BYTES: Final = 16 << 10
 """With a larger backlog, a follower acknowledges before it applies, because the leader's clients wait for that."""
 LATE_TICKS_MAX: Final = 2
 """After this many ticks the follower applies anyway, even if its disk has not finished."""
-HUNG_MS: Final = 5000
-"""A disk that finishes nothing for this long counts as hung. Clients time out by then."""
-RECENT_MS: Final = 3000
-"""For how long the duration of the last write describes the disk."""
 
 LEADER = Role.LEADER
 CANDIDATE = Role.CANDIDATE
@@ -97,8 +94,6 @@ class Node:
     """The term and index of an entry that the leader has reported as committed, and that has not arrived yet."""
     is_stalled = False
     """Whether this leader's entries do not commit, so that new writes are to be refused. The next commit ends it."""
-    count_disk_steps: Callable[[], int] = int
-    """Returns a number that grows while the log makes progress within a write, as when it begins a new segment."""
 
     def __init__(
         self,
@@ -115,6 +110,7 @@ class Node:
         outcome_timeout_ms: int = OUTCOME_TIMEOUT_MS,
         kept_bytes: int = KEPT_BYTES,
         large_bytes: int = LARGE_BYTES,
+        count_disk_steps: Callable[[], int] = int,
         soon: Callable[[Callable[[], None]], object] = lambda act: act(),
         on_damage: Callable[[StorageError], None] = lambda _error: None,
         on_failed: Callable[[StorageError], None] = lambda _error: None,
@@ -162,9 +158,7 @@ class Node:
         self._unpersisted: deque[tuple[int, int, int, int, list[tuple[str, Message]]]] = deque()
         """(token, term, last index, last term, promises) of each write that the log has not yet reported durable."""
         self._token = self._hard_state_token = 0
-        self._disk_tick = self._disk_steps = 0
-        """When the log last finished something or got work while idle, and ``count_disk_steps`` at the last look."""
-        self._last_sync_ticks: int | None = None
+        self.syncs = SyncTimer(self._unpersisted, lambda: self._ticks, count_disk_steps)
         self._commit_tick = self._committed_seen = 0
         """When the commit index last advanced or the oldest uncommitted entry came, and its value then."""
         self._leadership: tuple[str | None, bool, int] = (None, False, raft.term)
@@ -357,27 +351,9 @@ class Node:
     # These times are counted in ticks, which leave out the time in which this process stood still.
 
     @property
-    def sync_age_ms(self) -> int:
-        """For how long the log has had work without finishing any. Accurate to the interval between two looks."""
-        steps, self._disk_steps = self._disk_steps, self.count_disk_steps()
-        if not self._unpersisted:
-            return 0
-        if steps != self._disk_steps:
-            self._disk_tick = self._ticks
-        return (self._ticks - self._disk_tick) * TICK_MS
-
-    @property
     def is_disk_hung(self) -> bool:
         """Whether the log has finished nothing for HUNG_MS."""
-        return self.sync_age_ms >= HUNG_MS
-
-    @property
-    def recent_sync_ms(self) -> int | None:
-        """How long the last write took, or the running one if that is longer; None if there was none lately."""
-        is_idle = not self._unpersisted and (self._ticks - self._disk_tick) * TICK_MS > RECENT_MS
-        if is_idle or self._last_sync_ticks is None:
-            return None
-        return max(self._last_sync_ticks * TICK_MS, self.sync_age_ms)
+        return self.syncs.age_ms >= HUNG_MS
 
     @property
     def commit_age_ms(self) -> int:
@@ -603,7 +579,7 @@ class Node:
         unpersisted = self._unpersisted
         term = last_index = last_term = -1
         if unpersisted:
-            self._last_sync_ticks, self._disk_tick = self._ticks - self._disk_tick, self._ticks
+            self.syncs.last_ticks, self.syncs.since_tick = self._ticks - self.syncs.since_tick, self._ticks
         raft.is_saving_hard_state = token < self._hard_state_token
         while unpersisted and unpersisted[0][0] <= token:
             _, term, last_index, last_term, promises = unpersisted.popleft()
@@ -679,7 +655,7 @@ class Node:
             self._token += 1
             log = self._log
             if not self._unpersisted:
-                self._disk_tick = self._ticks
+                self.syncs.since_tick = self._ticks
             if hard_state is not None:
                 self._hard_state_token, raft.is_saving_hard_state = self._token, True
             self._unpersisted.append((self._token, raft.term, log.last_index, log.last_term, messages_after))

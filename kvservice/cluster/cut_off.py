@@ -22,7 +22,8 @@ from typing import Final
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from replication.core.messages import InstallSnapshot
-from replication.node import HUNG_MS, TICK_MS, Node
+from replication.node import TICK_MS, Node
+from replication.sync_timer import HUNG_MS
 
 REPEAT_MS: Final = 1000
 """A load balancer may keep sending clients to this node."""

@@ -24,7 +24,8 @@ from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from replication.core.leader import successor
 from replication.core.quorum import is_granted
-from replication.node import HUNG_MS, TICK_MS, Node
+from replication.node import TICK_MS, Node
+from replication.sync_timer import HUNG_MS
 
 SILENT_CHECKS: Final = 3
 """A peer's condition is ignored once it has not been renewed for this many seconds."""
@@ -205,7 +206,7 @@ class Fitness:
         is_late = late_share >= STARVED_SHARE
         is_starved, self._was_late = is_late and self._was_late, is_late
         used_cores = (resources.processor_seconds - before.processor_seconds) / seconds
-        sync_ms = self._node.recent_sync_ms
+        sync_ms = self._node.syncs.recent_ms
         if sync_ms and is_starved:
             # It is counted in ticks, which leave out stalls. The disk would seem to make up for the processor.
             sync_ms = int(sync_ms / max(1 - late_share, 1 / SYNC_FACTOR))

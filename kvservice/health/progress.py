@@ -89,7 +89,7 @@ class ProgressMeter:
         this_node, lag_s = self._replica.this_node, self.lag().seconds
         is_sending = node.is_leader and node.commit_age_ms - node.progress_age_ms >= LARGE_WRITE_MS
         return Progress(
-            sync_age_s=node.sync_age_ms // 1000,
+            sync_age_s=node.syncs.age_ms // 1000,
             is_disk_hung=node.is_disk_hung,
             is_disk_full=this_node.disk.is_full,
             is_waiting_for_space=this_node.wal_stats.is_waiting_for_space,

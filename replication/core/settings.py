@@ -7,7 +7,9 @@ Reference: Raft thesis, chapter 3; sections 9.6 (pre-vote) and 6.2 (a leader ste
 from __future__ import annotations
 
 from enum import Enum
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+TICK_MS: Final = 10
 
 
 class Role(Enum):

@@ -77,7 +77,7 @@ def test_peer_is_preferred_over_cpu_starved_leader_only_if_it_can_get_more_cpu(p
 
 def test_stalls_of_a_starved_leader_do_not_make_its_disk_seem_far_faster_than_it_is():
     # Of a sync of 640 ms, a node that stands still for four fifths of the time counts 128 ms.
-    node, now_ms = SimpleNamespace(raft=None, is_disk_hung=False, recent_sync_ms=128), [0]
+    node, now_ms = SimpleNamespace(raft=None, is_disk_hung=False, syncs=SimpleNamespace(recent_ms=128)), [0]
     fitness = Fitness(None, node, lambda _name: False, lambda: now_ms[0])
     for second in (1, 2):
         now_ms[0] = 1000 * second
