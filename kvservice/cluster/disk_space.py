@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 
 from kvservice.cluster.fitness import Fitness
 from kvservice.dispatch.replica import Replica
+from kvservice.node.disk_state import DiskFigures
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots.taking import Snapshots
 from persistence.disk import RealDisk
@@ -63,7 +64,33 @@ class Usage(NamedTuple):
     reserve_missing: int
     newest_snapshot: int
     older_snapshots: int
+    largest_snapshot: int
     unfinished_snapshot: int
+
+
+class Situation(NamedTuple):
+    """The state of the node at a measurement."""
+
+    memory_bytes: int
+    memory_bytes_at_snapshot: int
+    logged_bytes: int
+    was_full: bool
+    is_log_waiting: bool
+    has_full_segment: bool
+    is_last_snapshot_ok: bool
+    is_snapshot_using_space: bool
+
+
+class Verdict(NamedTuple):
+    """What follows from a measurement."""
+
+    needed_bytes: int
+    room_bytes: int
+    snapshot_bytes: int
+    is_full: bool
+    keeps_one_snapshot: bool
+    snapshot_fits: bool
+    needs_snapshot: bool
 
 
 class DiskSpace:
@@ -114,15 +141,18 @@ class DiskSpace:
     async def measure(self) -> None:
         """Measure the disk, and delete what is no longer needed."""
         self._measured_s, self._appended_bytes = monotonic(), self._wal.stats.appended_bytes
-        snapshots = self._snapshots
+        state, snapshots, config = self._state, self._snapshots, self._replica.config
         try:
             # A file may vanish between the listing and its measurement. The last result then holds until the next.
             with suppress(OSError, StorageError):
                 newest_index = snapshots.last_index
-                usage = await asyncio.to_thread(self._read_usage)
-                # Some network file systems report no size. At the end of a snapshot, files and counters disagree.
-                if usage and usage.total and newest_index == snapshots.last_index and not snapshots.is_finishing:
-                    self._judge(usage)
+                if usage := await asyncio.to_thread(self._read_usage):
+                    # Some network file systems report no size. At the end of a snapshot, files and counters disagree.
+                    if usage.total and newest_index == snapshots.last_index and not snapshots.is_finishing:
+                        self._act_on(usage)
+                    # The alarm looks further ahead: nothing old is dropped until the next regular snapshot is complete.
+                    ahead = usage.largest_snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes
+                    state.figures = DiskFigures(usage.free, usage.total, max(ahead, state.needed_bytes))
         finally:
             self._is_measuring = False
         self._spawn(snapshots.trim())
@@ -143,7 +173,7 @@ class DiskSpace:
         if unfinished - unfinished_before > margin_of(total) // 4:
             return None
         newest, *older = self._snapshot_sizes()
-        return Usage(total, free, reserved, wanted - reserved, newest, sum(older), unfinished)
+        return Usage(total, free, reserved, wanted - reserved, newest, sum(older), max([newest, *older]), unfinished)
 
     def _snapshot_sizes(self) -> list[int]:
         return [file.path.stat().st_size for file in list_snapshots(self._directory, self._disk)] or [0]
@@ -166,42 +196,36 @@ class DiskSpace:
         """Return whether a new snapshot would make a log segment unnecessary."""
         return self._wal.active_first_index > max(1, self._snapshots.last_index)
 
-    def _judge(self, usage: Usage) -> None:
+    def _act_on(self, usage: Usage) -> None:
         state, snapshots, wal = self._state, self._snapshots, self._wal
-        used, used_before = self._replica.machine.memory.used_bytes, snapshots.memory_bytes_at_last
-        logged = wal.bytes_from(snapshots.last_index)
-        snapshot_bytes = next_snapshot_bytes(usage.newest_snapshot, logged, used, used_before)
-        to_write = max(0, snapshot_bytes - usage.unfinished_snapshot)
-        margin = margin_of(usage.total)
-        needed = to_write + usage.reserve_missing + margin
-        # Older snapshots count as room, because they are deleted before their space is needed.
-        room = usage.free + usage.older_snapshots - needed
-        state.needed_bytes = needed
+        situation = Situation(
+            memory_bytes=self._replica.machine.memory.used_bytes,
+            memory_bytes_at_snapshot=snapshots.memory_bytes_at_last,
+            logged_bytes=wal.bytes_from(snapshots.last_index),
+            was_full=state.is_full,
+            is_log_waiting=wal.stats.is_waiting_for_space,
+            has_full_segment=self._has_full_segment(),
+            is_last_snapshot_ok=snapshots.last_ok,
+            is_snapshot_using_space=snapshots.in_progress and self._reserve.is_open_to_snapshots,
+        )
+        verdict = judge(usage, situation)
+        room, margin = verdict.room_bytes, margin_of(usage.total)
+        state.needed_bytes = verdict.needed_bytes
         # What is written takes space twice: in the log, and in the next snapshot.
         state.appended_bytes_max = self._appended_bytes + (room + margin) // 2 if room < AMPLE_BYTES else None
-        self._set_full(room <= (margin // 4 if state.is_full else 0), usage.free)
-        if wal.stats.is_waiting_for_space and not self._was_waiting:
+        self._set_full(verdict.is_full, usage.free)
+        if situation.is_log_waiting and not self._was_waiting:
             log.warning(Event.LOG_WAITS_FOR_SPACE, directory=str(wal.directory))
-        self._was_waiting = wal.stats.is_waiting_for_space
+        self._was_waiting = situation.is_log_waiting
 
         # Even a peer that keeps up may need the last two segments.
         snapshots.log_room_bytes = max(room, 2 * self._replica.config.wal_segment_bytes)
-        snapshots.keeps_one = usage.free - needed < 2 * margin or self._was_waiting
-        # The estimate errs upwards, so a snapshot is also tried, once, if it would fit by the memory alone.
-        likely = usage.newest_snapshot * min(used, used_before) // max(1, used_before) + max(0, used - used_before)
-        available = usage.free + usage.older_snapshots + max(0, usage.reserved - META_BYTES)
-        fits = to_write <= available or (snapshots.last_ok and likely <= available)
-        # A running snapshot keeps the space that it was given: what has been written since is not part of it.
-        fits = self._reserve.is_open_to_snapshots = fits or (
-            snapshots.in_progress and self._reserve.is_open_to_snapshots
-        )
-        if fits:
-            self._snapshot_bytes, self._fitted_s = snapshot_bytes + margin, monotonic()
+        snapshots.keeps_one, snapshots.is_needed_for_space = verdict.keeps_one_snapshot, verdict.needs_snapshot
+        self._reserve.is_open_to_snapshots = verdict.snapshot_fits
+        if verdict.snapshot_fits:
+            self._snapshot_bytes, self._fitted_s = verdict.snapshot_bytes + margin, monotonic()
         elif monotonic() - self._fitted_s >= SETTLE_SECONDS:
             self._snapshot_bytes = 0
-        has_shrunk = used < used_before - used_before // SHRUNK_SHARE
-        is_short = room < 2 * margin or self._was_waiting
-        snapshots.is_needed_for_space = is_short and fits and (self._has_full_segment() or has_shrunk)
         self.update()
 
     def _set_full(self, is_full: bool, free_bytes: int) -> None:
@@ -219,6 +243,28 @@ class DiskSpace:
         """Decide from the members' last conditions whether writes that add data are refused."""
         self._state.writes_refused_for = self._fitness.full_disks()
         self._replica.update_limits()
+
+
+def judge(usage: Usage, node: Situation) -> Verdict:
+    """Decide whether the disk is full, and what to do about snapshots."""
+    used, used_before = node.memory_bytes, node.memory_bytes_at_snapshot
+    snapshot_bytes = next_snapshot_bytes(usage.newest_snapshot, node.logged_bytes, used, used_before)
+    to_write = max(0, snapshot_bytes - usage.unfinished_snapshot)
+    margin = margin_of(usage.total)
+    needed = to_write + usage.reserve_missing + margin
+    # Older snapshots count as room, because they are deleted before their space is needed.
+    room = usage.free + usage.older_snapshots - needed
+    is_full = room <= (margin // 4 if node.was_full else 0)
+    keeps_one = usage.free - needed < 2 * margin or node.is_log_waiting
+    # The estimate errs upwards, so a snapshot is also tried, once, if it would fit by the memory alone.
+    likely = usage.newest_snapshot * min(used, used_before) // max(1, used_before) + max(0, used - used_before)
+    available = usage.free + usage.older_snapshots + max(0, usage.reserved - META_BYTES)
+    # A running snapshot keeps the space that it was given: what has been written since is not part of it.
+    fits = to_write <= available or (node.is_last_snapshot_ok and likely <= available) or node.is_snapshot_using_space
+    has_shrunk = used < used_before - used_before // SHRUNK_SHARE
+    is_short = room < 2 * margin or node.is_log_waiting
+    needs_snapshot = is_short and fits and (node.has_full_segment or has_shrunk)
+    return Verdict(needed, room, snapshot_bytes, is_full, keeps_one, fits, needs_snapshot)
 
 
 def margin_of(total_bytes: int) -> int:

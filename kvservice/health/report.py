@@ -11,15 +11,7 @@ from typing import Final
 from msgspec import DecodeError, Struct, msgpack
 
 from kvservice.health.traffic import NO_TRAFFIC, Traffic
-
-
-class DiskSpace(Struct, frozen=True):
-    """The file system of a node's data directory."""
-
-    free_bytes: int = 0
-    total_bytes: int = 0
-    needed_bytes: int = 0
-    """How much the node will write before it can delete old log segments and snapshots."""
+from kvservice.node.disk_state import DiskFigures
 
 
 class Progress(Struct, frozen=True, omit_defaults=True):
@@ -69,7 +61,7 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """The members whose state digest differs from this node's."""
     repair_obstacle: str = ""
     """If the node has diverged and stopped serving: why it cannot repair itself."""
-    disk: DiskSpace | None = None
+    disk: DiskFigures | None = None
     snapshot_failed: bool = False
     write_defect_s: int = 0
     """When a bug last interrupted a write, in seconds since the epoch; 0 if never."""

@@ -1,6 +1,6 @@
 """Takes the measurements for this node's status report.
 
-Guarantees: ``report`` does no I/O. Disk usage and certificates are read in a thread, with at most one read in flight,
+Guarantees: ``report`` does no I/O. Memory usage and certificates are read in a thread, with at most one read in flight,
     so a hung file system blocks nothing.
 Leaves to the caller: calling ``report`` every few seconds.
 """
@@ -8,7 +8,6 @@ Leaves to the caller: calling ``report`` every few seconds.
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -22,7 +21,7 @@ from kvservice.cluster.addresses import advertised
 from kvservice.cluster.members import Members
 from kvservice.health.alarms import CERTIFICATE_SECONDS, DAY_SECONDS
 from kvservice.health.progress import ProgressMeter
-from kvservice.health.report import DiskSpace, Report
+from kvservice.health.report import Report
 from kvservice.health.samples import STEP_SECONDS
 from kvservice.health.traffic import NO_TRAFFIC, traffic_of
 from kvservice.node.health import NodeHealth
@@ -39,7 +38,7 @@ DATA_FACTOR: Final = 2
 SPARE_BYTES: Final = 256 * 1024 * 1024
 """A process may take this many times its data, for a snapshot, and this much more, for buffers and the log."""
 FILES_SECONDS: Final = 10.0
-"""Interval between reads of disk usage and certificates; shorter than the usual scrape interval."""
+"""Interval between reads of memory usage and certificates; shorter than the usual scrape interval."""
 NOTABLE_MS: Final = 10
 """Shorter delays are ignored: they explain no slow command, and would keep changing an idle node's report."""
 SLOW_ENTRIES: Final = 16
@@ -89,14 +88,12 @@ class Reporter:
         self.repair_obstacle: Callable[[], str] = str
         self.admin_bound: HostPort | None = None
         self.admin_tls_bound: HostPort | None = None
-        self._disk: DiskSpace | None = None
         self._expiries: dict[str, Expiry] = {}
         self._node = node
         self._health = health
         self._members = members
         self._meter = meter
         self._lag = lag
-        self._snapshots = snapshots
         self._files_due_s = 0.0
         self._warned_s: dict[str, float] = {}
         self._counted = (0, 0, 0)
@@ -132,7 +129,7 @@ class Reporter:
             hears=self._meter.hears(),
             differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
             repair_obstacle=self.repair_obstacle() if "diverged" in not_ready else "",
-            disk=self._disk,
+            disk=node.disk.figures,
             snapshot_failed=not node.snapshots.last_ok,
             write_defect_s=node.machine.context.write_defect_ms // 1000,
             script_too_large_s=stats.script_too_large_s,
@@ -181,22 +178,13 @@ class Reporter:
         return max([entry.microseconds // 1000 for entry in entries if entry.unix_s >= since_s], default=0)
 
     def _read_files(self) -> None:
-        """Read memory, disk usage and certificates; runs in a thread. A value that cannot be read is left unchanged."""
+        """Read memory usage and certificates; runs in a thread. A value that cannot be read is left unchanged."""
         try:
             with suppress(OSError):
                 self._resident_bytes = resident_bytes()
-                self._read_disk()
             self._read_certificates()
         finally:
             self._files_due_s = monotonic() + FILES_SECONDS
-
-    def _read_disk(self) -> None:
-        config = self._node.config
-        total, _, free = shutil.disk_usage(self._snapshots)
-        # Old log and old snapshots are dropped only when the next snapshot is complete.
-        snapshot = max([path.stat().st_size for path in self._snapshots.glob("*.snap")], default=0)
-        needed = snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes
-        self._disk = DiskSpace(free, total, max(needed, self._node.disk.needed_bytes))
 
     def _read_certificates(self) -> None:
         config, expiries = self._node.config, dict(self._expiries)

@@ -7,11 +7,23 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec import Struct
+
+
+class DiskFigures(Struct, frozen=True):
+    """The file system of a node's data directory, as it is sent in the status report."""
+
+    free_bytes: int = 0
+    total_bytes: int = 0
+    needed_bytes: int = 0
+    """How much the node will write before it can delete old log segments and snapshots."""
+
 
 @dataclass(slots=True)
 class DiskState:
     """The result of the last measurement."""
 
+    figures: DiskFigures | None = None
     is_full: bool = False
     """Whether this node needs all its free space for the next snapshot and for deletes."""
     writes_refused_for: tuple[str, ...] = ()

@@ -18,6 +18,7 @@ async def test_measurement_of_free_disk_space_is_discarded_if_snapshot_grew_duri
     disk, replica, wal = RealDisk(), Mock(), Mock()
     disk.reserve = reserve = Reserve(tmp_path)
     replica.config.wal_segment_bytes = wal.stats.bytes_on_disk = 1000
+    replica.config.snapshot_every_bytes = replica.this_node.disk.needed_bytes = 0
     snapshots = Mock(is_finishing=False)
     space = DiskSpace(replica, wal, snapshots, Mock(), directory=tmp_path, disk=disk, spawn=Mock(), broadcast=Mock())
 
@@ -27,6 +28,6 @@ async def test_measurement_of_free_disk_space_is_discarded_if_snapshot_grew_duri
         return 1 << 30, 0
 
     monkeypatch.setattr(reserve, "measure", measure_and_grow)
-    monkeypatch.setattr(space, "_judge", judge := Mock())
+    monkeypatch.setattr(space, "_act_on", judge := Mock())
     await space.measure()
     assert judge.called == (not grown_bytes)

@@ -9,10 +9,11 @@ from msgspec.structs import replace
 from kvservice.health.alarms import DAY_SECONDS, KINDS, REMOVAL_SECONDS, Alarms
 from kvservice.health.events import EVENTS_MAX, Events
 from kvservice.health.facts import BrokenLink, Facts, MemberFacts, supervisor_of, unit_of
-from kvservice.health.report import DiskSpace, Progress, Report
+from kvservice.health.report import Progress, Report
 from kvservice.health.speed import speed_in_words
 from kvservice.health.summary import verdict_of
 from kvservice.health.traffic import Traffic
+from kvservice.node.disk_state import DiskFigures
 from kvservice.node.shard_summary import ShardsSummary, ShardSummary
 from kvservice.observability.latency_buckets import bucket_of
 from tests.harness.process import ROOT
@@ -175,8 +176,8 @@ ALARMS = [
         {"n1": replace(sized(204, 256), not_ready=["loading"]), "leader": None},
         ["maxmemory of 204.00M does not fit n1's memory limit of 256.00M"],
     ),
-    ({"n2": Report(disk=DiskSpace(200, 999, 100))}, []),
-    ({"n2": Report(disk=DiskSpace(199, 999, 100))}, ["The disk of n2 is nearly full"]),
+    ({"n2": Report(disk=DiskFigures(200, 999, 100))}, []),
+    ({"n2": Report(disk=DiskFigures(199, 999, 100))}, ["The disk of n2 is nearly full"]),
     ({"n2": Report(snapshot_failed=True)}, ["n2 cannot write snapshots"]),
     ({"n2": Report(oversized_bytes=1 << 30)}, ["n2 uses far more memory than its data needs"]),
     ({"n2": Report(write_defect_s=NOW)}, ["A write has hit a bug"]),
