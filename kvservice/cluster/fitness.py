@@ -27,7 +27,7 @@ from replication.core.quorum import is_granted
 from replication.node import TICK_MS, Node
 from replication.sync_timer import HUNG_MS
 
-SILENT_CHECKS: Final = 3
+CONDITION_CHECKS: Final = 3
 """A peer's condition is ignored once it has not been renewed for this many seconds."""
 SLOW_FOR_MS: Final = 10_000
 """For how long a peer must have been far faster before the leader hands over."""
@@ -36,7 +36,7 @@ FULL_FOR_MS: Final = 5000
 QUIET_MS: Final = 300_000
 RETRY_MS: Final = 5000
 """Between attempts to hand over, because writes wait during each."""
-STALLED_MS: Final = 30_000
+REFUSE_WRITES_MS: Final = 30_000
 """Without a commit for this long, writes are refused even though the disks of a majority make progress."""
 SLOW_SYNC_MS: Final = 1000
 SYNC_FACTOR: Final = 10
@@ -140,7 +140,7 @@ class Fitness:
     def is_leader_stalled(self) -> bool:
         """Return whether another node leads, and has lately reported that its entries do not commit."""
         checks, condition = self._peers.get(self._raft.leader or "", (0, None))
-        return condition is not None and condition.is_stalled and self._checks - checks <= SILENT_CHECKS
+        return condition is not None and condition.is_stalled and self._checks - checks <= CONDITION_CHECKS
 
     def condition(self) -> bytes:
         """Return this node's condition, to be sent now."""
@@ -178,7 +178,7 @@ class Fitness:
             self._hand_over(voters)
         if node.is_leader:
             is_able = self._is_majority(with_disks & {raft.name, *self._peers})
-            if node.progress_age_ms >= (STALLED_MS if is_able else HUNG_MS):
+            if node.progress_age_ms >= (REFUSE_WRITES_MS if is_able else HUNG_MS):
                 self._stall()
         elif self._own.is_disk_hung or self.is_leader_stalled():
             self._replica.forwarder.stop_waiting_for_log()
@@ -223,7 +223,7 @@ class Fitness:
         raft = self._raft
         found = {peer: Condition() for peer, progress in raft.progress.items() if progress.is_active}
         for peer, (checks, condition) in self._peers.items():
-            if peer in found or (not raft.progress and self._checks - checks <= SILENT_CHECKS):
+            if peer in found or (not raft.progress and self._checks - checks <= CONDITION_CHECKS):
                 found[peer] = condition
         found[raft.name] = self._own
         return {name: condition for name, condition in found.items() if raft.configuration.is_voter(name)}

@@ -16,7 +16,7 @@ from kvservice.state_machine.tables.imports import RunningImport
 
 Supervisor: TypeAlias = Literal["systemd", "kubernetes", ""]
 
-SLOW_SYNC_SECONDS: Final = 2
+WORKING_SYNC_SECONDS: Final = 2
 """The longest sync that counts as slow but working."""
 _NOT_ACKNOWLEDGING: Final = frozenset({"no leader", CATCHING_UP, LOADING_SNAPSHOT})
 
@@ -57,7 +57,7 @@ class MemberFacts(Struct, frozen=True):
     @property
     def is_sync_overdue(self) -> bool:
         """Whether its disk hangs, or may by now: its report can be a second old."""
-        return self.progress.sync_age_s > SLOW_SYNC_SECONDS
+        return self.progress.sync_age_s > WORKING_SYNC_SECONDS
 
 
 class BrokenLink(NamedTuple):

@@ -21,7 +21,7 @@ from kvservice.settings.printable import printable
 
 LAG_SECONDS_MAX: Final = 5
 """The recommended timeout of clients, whose reads wait as long as their node lags. More than two syncs of 2 s."""
-STALLED_MS: Final = 7000
+STALL_ALARM_MS: Final = 7000
 """A leader that knows no cause takes writes for longer (cluster/fitness), but its clients have timed out by now."""
 SAMPLE_SECONDS: Final = 0.5
 SAMPLES_MAX: Final = 3600
@@ -96,7 +96,7 @@ class ProgressMeter:
             writes_refused_for=this_node.disk.writes_refused_for,
             is_limiting_clients=this_node.budget.is_limiting_clients,
             commit_age_s=node.commit_age_ms // 1000,
-            is_stalled=node.is_stalled or (node.is_leader and node.progress_age_ms >= STALLED_MS),
+            is_stalled=node.is_stalled or (node.is_leader and node.progress_age_ms >= STALL_ALARM_MS),
             lag_s=lag_s,
             blocked_by=LARGE_WRITE if is_sending else self._blocked_by(lag_s),
             link_errors={name: error for name in self._others() if (error := self._link_error(name))},

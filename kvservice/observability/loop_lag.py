@@ -1,7 +1,7 @@
 """Measures event-loop lag: how long after its due time a timer fires.
 
 Guarantees: one sample every INTERVAL_SECONDS while it runs. A stall shows as one sample of about its length, because
-the next timer is set only after the last has fired. A stall of STALL_SECONDS or more is logged.
+the next timer is set only after the last has fired. A stall of LOGGED_LAG_SECONDS or more is logged.
 Leaves to the caller: calling `start` and `stop` on the loop's thread, or `note` from another timer of the same
 frequency (process/housekeeping). uvloop's timers have a resolution of 1 ms, so a smaller lag means nothing.
 """
@@ -14,7 +14,7 @@ from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.observability.logs import Event, Log
 
 INTERVAL_SECONDS: Final = 0.1
-STALL_SECONDS: Final = 0.5  # slices of work take about 1 ms, so this means a bug or a starved machine
+LOGGED_LAG_SECONDS: Final = 0.5  # slices of work take about 1 ms, so this means a bug or a starved machine
 
 _log = Log("loop_lag")
 
@@ -57,5 +57,5 @@ class LoopLag:
         self.histogram[bucket_of(int(late_seconds * 1e6))] += 1
         self.total_seconds += late_seconds
         self._longest_seconds = max(self._longest_seconds, late_seconds)
-        if late_seconds >= STALL_SECONDS:
+        if late_seconds >= LOGGED_LAG_SECONDS:
             _log.warning(Event.EVENT_LOOP_STALLED, stalled_seconds=round(late_seconds, 3))

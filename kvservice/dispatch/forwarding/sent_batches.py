@@ -43,7 +43,7 @@ LAG_ENTRIES_MAX: Final = 100
 """A follower that is further behind forwards its calls, so that they do not wait for it. A healthy one lags by few."""
 REFUSED_SECONDS: Final = 0.1
 """How long calls are forwarded after a refusal. Its cause, such as full memory, usually lasts."""
-STALL_SECONDS: Final = 0.1
+NO_APPLY_SECONDS: Final = 0.1
 """A follower that is behind and applies nothing for this long, as with a stalled disk, forwards until it goes on."""
 
 
@@ -161,7 +161,7 @@ class SentBatches:
             self._is_watching = True
             node = self._status.node
             self._call_later(
-                STALL_SECONDS, partial(self._check_stall, node.applied_index if node.lag_entries else None)
+                NO_APPLY_SECONDS, partial(self._check_stall, node.applied_index if node.lag_entries else None)
             )
 
     def _check_stall(self, behind_at: int | None) -> None:
