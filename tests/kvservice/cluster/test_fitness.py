@@ -29,6 +29,8 @@ COMPARABLE = {
     "a slow disk and an idle one": (Condition(), Condition(sync_ms=2000)),
     "a slow disk and a slow processor": (THROTTLED, Condition(sync_ms=2000)),
     "two full disks": (FULL, FULL),
+    "two starved nodes": (Condition(is_starved=True, cores=0.9), THROTTLED),
+    "a low limit that is not reached": (HEALTHY, Condition(cores=0.1)),
 }
 
 
