@@ -55,6 +55,7 @@ class Event(StrEnum):
         "Slower Python code is used instead of these compiled `modules`. Install a C compiler and the headers that "
         "[install.md](install.md#compiled-modules) lists, then install Redan again. `REDAN_COMPILED=no` turns it off.",
     )
+    TIMEOUTS_CONFLICT = "timeouts_conflict", "The configured timeouts weaken a guarantee; `advice` says what to change."
     NODE_READY = "node_ready", "The node is ready to serve clients."
     NODE_STOPPED = "node_stopped", "The process is exiting with this exit code."
     LISTENING = "listening", "A port is open."
