@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 from kvservice.cluster.addresses import can_be_dialed
 from kvservice.cluster.errors import (
@@ -35,6 +35,7 @@ from replication.core.membership import Change, ChangeKind, Refusal
 from replication.core.messages import EntryKind
 from replication.core.raft import Raft
 from replication.errors import ReplicationError
+from replication.node import Node
 
 POLL_SECONDS: Final = 0.01
 CATCH_UP_SECONDS: Final = 30.0
@@ -46,41 +47,10 @@ _PASSING: Final = (Refusal.ALREADY_JOINT, Refusal.CHANGE_UNDER_WAY, Refusal.NO_M
 """Temporary refusals, which the caller may retry."""
 
 
-class AdministeredNode(Protocol):
-    """What administration needs of the node (replication/node)."""
-
-    raft: Raft
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this node leads."""
-
-    @property
-    def leader_id(self) -> str | None:
-        """Name of the leader."""
-
-    @property
-    def term(self) -> int:
-        """Current term."""
-
-    @property
-    def commit_index(self) -> int:
-        """Index of the last committed entry."""
-
-    def change(self, changes: list[Change], done: Callable[[Exception | None], None]) -> None:
-        """Propose a membership change. ``done`` is called with None once it is applied, or with the error."""
-
-    def propose(self, kind: int, payload: bytes, batch: object) -> int:
-        """Append an entry; return its index."""
-
-    def transfer(self, to: str) -> None:
-        """Transfer leadership to a voter."""
-
-
 class Administration:
     """Carries out membership changes and leadership transfers on one node."""
 
-    def __init__(self, members: Members, node: Callable[[], AdministeredNode]) -> None:
+    def __init__(self, members: Members, node: Callable[[], Node]) -> None:
         self._members = members
         self._node = node
         """A getter, because the Raft node is created after the gRPC services."""
@@ -159,10 +129,10 @@ class Administration:
             raise TransferFailed(f"{target} did not take over; {self._leads(node)}")
         return target
 
-    def _leads(self, node: AdministeredNode) -> str:
+    def _leads(self, node: Node) -> str:
         return f"{node.leader_id} leads" if node.leader_id else "nobody leads now"
 
-    def _leading(self) -> AdministeredNode:
+    def _leading(self) -> Node:
         """Return the node if it leads. Raise NotTheLeader."""
         node = self._node()
         if not node.is_leader:
@@ -180,7 +150,7 @@ class Administration:
         if self._members.is_contained(name):
             raise ChangeRefused(f"the data of {name} has diverged; repair it first")
 
-    def _check_address(self, node: AdministeredNode, name: str, address: str) -> None:
+    def _check_address(self, node: Node, name: str, address: str) -> None:
         """Raise ChangeRefused if another member has the address, or if this member still responds at its old one."""
         members = self._members
         for other in members.configuration.members:
@@ -195,11 +165,11 @@ class Administration:
                 f"{name} answers at {present}: stop it first, or start it with advertise_peer_addr = {address}"
             )
 
-    def _is_active(self, node: AdministeredNode, name: str) -> bool:
+    def _is_active(self, node: Node, name: str) -> bool:
         progress = node.raft.progress.get(name)
         return progress is not None and progress.is_active
 
-    async def _until_caught_up(self, node: AdministeredNode, name: str, seconds: float) -> None:
+    async def _until_caught_up(self, node: Node, name: str, seconds: float) -> None:
         """Wait until a learner has all that was committed when the wait began (one round of thesis, 4.2.1)."""
         goal = node.commit_index
 
@@ -215,7 +185,7 @@ class Administration:
             raise NotCaughtUp(f"{name} has {match} of {goal} entries after {seconds:.0f} s; {why}")
         self._leading()
 
-    async def _change(self, node: AdministeredNode, change: Change) -> None:
+    async def _change(self, node: Node, change: Change) -> None:
         outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
 
         def done(error: Exception | None) -> None:
@@ -233,7 +203,7 @@ class Administration:
             raise self._translated(error) from error
         await self._until_known(node)
 
-    async def _until_known(self, node: AdministeredNode) -> None:
+    async def _until_known(self, node: Node) -> None:
         """Commit a no-op entry, so that a majority of the new members learns that the change is committed.
 
         Until they do, elections use the old configuration. If one of two old voters failed, the other would wait for it

@@ -44,18 +44,13 @@ class Removal:
         self._ask = ask
         self._leaderless_ticks = 0
         self._had_leader = False
-        self._is_removed = False
+        self.is_removed = False
         self._refusal = Removed()
-
-    @property
-    def is_removed(self) -> bool:
-        """Whether the node is no longer a member."""
-        return self._is_removed
 
     @property
     def refusal(self) -> Removed | None:
         """The error for data commands; None unless the node was removed."""
-        return self._refusal if self._is_removed else None
+        return self._refusal if self.is_removed else None
 
     @property
     def is_early(self) -> bool:
@@ -73,12 +68,12 @@ class Removal:
         if node.leader_id is not None:
             self._leaderless_ticks = 0
             self._had_leader = True
-            if self._is_removed and self._members.name in self._members:
+            if self.is_removed and self._members.name in self._members:
                 self._belong()
             return
         before, now = self._leaderless_ticks, self._leaderless_ticks + ticks
         self._leaderless_ticks = now
-        if self._is_removed:
+        if self.is_removed:
             if now // DISCONNECT_TICKS > before // DISCONNECT_TICKS:
                 self._disconnect(is_repeated=True)
         elif now // ASK_TICKS > before // ASK_TICKS or (
@@ -93,9 +88,9 @@ class Removal:
             self._leave()
 
     def _leave(self) -> None:
-        if self._is_removed:
+        if self.is_removed:
             return
-        self._is_removed = True
+        self.is_removed = True
         log.error(Event.REMOVED_FROM_CLUSTER, cluster=self._members.cluster_id)
         if self._status.refusal is None:
             self._status.refusal = self._refusal
@@ -106,6 +101,6 @@ class Removal:
             listener(is_repeated)
 
     def _belong(self) -> None:
-        self._is_removed = False
+        self.is_removed = False
         if self._status.refusal is self._refusal:
             self._status.refusal = None

@@ -41,8 +41,7 @@ class GroupView:
     @property
     def is_quarantined(self) -> bool:
         """Whether the node may have lost acknowledged entries, and does not vote until it has caught up."""
-        node = self._replica.node
-        return not isinstance(node, StartingNode) and node.raft.is_quarantined
+        return self._replica.node.is_quarantined
 
     @property
     def is_removed(self) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from kvservice.cluster import admin as module
-from kvservice.cluster.admin import AdministeredNode, Administration, successor_of
+from kvservice.cluster.admin import Administration, successor_of
 from kvservice.cluster.errors import (
     ChangeInProgress,
     ChangeRefused,
@@ -35,6 +35,7 @@ from replication.core.membership import (
 from replication.core.membership import ChangeRefused as CoreRefused
 from replication.core.messages import EntryKind
 from replication.core.progress import Progress
+from replication.node import Node
 
 Done = Callable[[Exception | None], None]
 ADDRESSES = {name: f"{name}:7401" for name in ("n1", "n2", "n3", "n4")}
@@ -95,7 +96,7 @@ class Setting:
         self.members = Members("n1", Addresses("n1:7401", grpc="n1:7400"))
         self.members.configuration_changed(FOUR, 5)
         self.members.met("n2", Addresses("n2:7401", "n2:6379", "n2:7400"))
-        self.admin = Administration(self.members, lambda: cast(AdministeredNode, self.node))
+        self.admin = Administration(self.members, lambda: cast(Node, self.node))
 
 
 @pytest.fixture
