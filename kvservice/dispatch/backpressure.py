@@ -29,9 +29,7 @@ SHORT_REQUEST_BYTES: Final = 1024
 LONG_REQUEST_BYTES: Final = 32 * 1024
 """A longer request needs a reservation."""
 MEDIUM_REQUEST_BYTES: Final = 1024 * 1024
-"""Requests up to this size can always use a quarter of the share, whatever longer ones have reserved."""
-SHORT_MEMORY_DIVISOR: Final = 4
-"""The shares shrink by this factor while memory is short."""
+"""Requests up to this size can always use the budget's ``medium_bytes_max``, whatever longer ones have reserved."""
 POLL_SECONDS: Final = 0.005
 """Not everything that ends a request is reported here."""
 STALL_POLLS: Final = 50
@@ -86,13 +84,10 @@ class Backpressure:
         """The size of all reservations, and of those up to MEDIUM_REQUEST_BYTES."""
         self._is_poll_due = self._is_wake_due = False
 
-    def _share(self, size_bytes: int) -> int:
-        return size_bytes // SHORT_MEMORY_DIVISOR if self._budget.is_short else size_bytes
-
     @property
     def read_ahead_bytes(self) -> int:
         """How much may be read from sockets before it can be parsed. Hot path."""
-        return min(self._budget.queued_bytes_max, self._buffers.bytes_max // 4 - self._buffers.held_bytes)
+        return min(self._budget.queued_bytes_max, self._budget.arriving_bytes_max - self._buffers.held_bytes)
 
     # -- queued requests ----------------------------------------------------------------------------------------------
 
@@ -103,7 +98,7 @@ class Backpressure:
         if not self.is_full and not self._has_room():
             self._count()
             # With hardly any room, every read would count again.
-            if self._queued_bytes > self._share(self._budget.queued_bytes_max) * 7 // 8:
+            if self._queued_bytes > self._budget.input_share(self._budget.queued_bytes_max) * 7 // 8:
                 self.is_full = True
                 self._poll_later()
 
@@ -114,14 +109,14 @@ class Backpressure:
         self._budget.note_limited()
 
     def _has_room(self) -> bool:
-        return self._queued_bytes <= self._share(self._budget.queued_bytes_max)
+        return self._queued_bytes <= self._budget.input_share(self._budget.queued_bytes_max)
 
     def _count(self) -> None:
         self._budget.measure()
         sizes = {count: size for count in [*self._counters] if (size := count())}
         self._counters = dict.fromkeys(sizes)
         # Followers have their own shares. Their writes count only near the point where the log would refuse writes.
-        self._queued_bytes = max(sum(sizes.values()), self.count_log_bytes() - self._budget.log_bytes_max // 2)
+        self._queued_bytes = max(sum(sizes.values()), self.count_log_bytes() - self._budget.log_slowing_bytes)
         if self._status.node.is_stalled and not self._budget.is_short:
             # Writes are refused now, which their clients have to learn, and reads must not wait for the log.
             self._queued_bytes = 0
@@ -158,11 +153,12 @@ class Backpressure:
         self.release(reader)
 
     def _grant(self, reservation: _Reservation) -> bool:
-        growth, share = reservation.wanted_bytes - reservation.size_bytes, self._share(self._buffers.bytes_max // 4)
+        budget, growth = self._budget, reservation.wanted_bytes - reservation.size_bytes
+        share, medium_share = budget.input_share(budget.arriving_bytes_max), budget.input_share(budget.medium_bytes_max)
         fits = (
             not growth
             or self._reserved_bytes + growth <= share
-            or (reservation.wanted_bytes <= MEDIUM_REQUEST_BYTES and self._medium_bytes + growth <= share // 4)
+            or (reservation.wanted_bytes <= MEDIUM_REQUEST_BYTES and self._medium_bytes + growth <= medium_share)
         )
         if not fits and reservation is not next(iter(self._reservations.values())):
             return False

@@ -22,8 +22,6 @@ from kvservice.grpc.front_context import FrontContext
 from kvservice.node.memory_budget import MemoryBudget
 from replication.aio_reads import shielded
 
-UNSEEN_BYTES: Final = 32 * 1024 * 1024
-"""The assumed memory of a request that grpc.aio is receiving: two copies of a large value."""
 TURN_SECONDS: Final = 2.0
 """A request that takes longer to arrive no longer delays others."""
 MEASURE_SECONDS: Final = 0.02
@@ -46,7 +44,7 @@ class RequestMemory:
         self._arriving: dict[Timeout, int] = {}
         """The messages that grpc.aio is receiving, oldest first, and the resident memory when each was first seen."""
         self._is_measuring = False
-        self._user_turns_max = max(2, budget.buffer_bytes_max // UNSEEN_BYTES)
+        self._user_turns_max = budget.unseen_requests_max
         self._user_turns: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
         self._turns = Semaphore(self._user_turns_max + 1)
         """One more than a user may take, so that calls which send nothing do not hold up other users."""

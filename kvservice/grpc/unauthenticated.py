@@ -44,8 +44,6 @@ CALLS_MAX: Final = 128
 """Probes and refusals take milliseconds, so few run at a time. Each may hold a reply of reflection."""
 CALL_SECONDS: Final = 20.0
 """As long as a handshake may take."""
-BUDGET_BYTES_EACH: Final = 256 * 1024
-"""A connection and a Watch hold up to a quarter of this, so all together hold a quarter of the clients' budget."""
 OPEN_MIN: Final = 256
 FEW_CALLS: Final = 4
 """A connection with this many calls in a full quota is refused, so that it cannot displace all others."""
@@ -106,7 +104,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
 
     def open_max(self) -> int:
         """Return how many connections, and how many health Watches, may stay open without credentials."""
-        affordable = max(OPEN_MIN, self._replica.this_node.buffers.bytes_max // BUDGET_BYTES_EACH)
+        affordable = max(OPEN_MIN, self._replica.this_node.budget.unauthenticated_max)
         return min(self._replica.config.maxclients, affordable)
 
     def accepts(self, authorization: str | None, address: str) -> bool:

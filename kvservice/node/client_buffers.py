@@ -11,14 +11,10 @@ Leaves to the caller: the limit of a single client, and calling ``hold`` with 0 
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from typing import Protocol
 
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
-from kvservice.settings.config import Config
-
-CLIENTS_AT_THEIR_LIMIT: Final = 2
-"""The budget has room for this many clients that each reach the larger of the input and the output limit."""
 
 log = Log("gateway")
 
@@ -37,20 +33,13 @@ class Holder(Protocol):
 class ClientBuffers:
     """The buffer sizes of the clients of one node."""
 
-    def __init__(self, config: Config, budget: MemoryBudget) -> None:
+    def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
-        self._config = config
         self._held: dict[Holder, int] = {}
         """Ordered by when each buffer was first filled or last shrank, the oldest first."""
         self._pinned_bytes = 0
         self.held_bytes = 0
         self.evicted = 0
-
-    @property
-    def bytes_max(self) -> int:
-        """The budget."""
-        each_bytes = max(self._config.query_buffer_bytes_max, self._config.output_buffer_bytes_max)
-        return CLIENTS_AT_THEIR_LIMIT * min(each_bytes, self._budget.buffer_bytes_max)
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
         """Record the current size of a client's buffers. If they grew, this client or others may be evicted."""
@@ -66,9 +55,9 @@ class ClientBuffers:
     def may_pin(self, size_bytes: int) -> bool:
         """Return whether there is room for bytes that cannot be evicted.
 
-        They get half of the budget. Those that are pinned already count twice, because the library has copied them.
+        They get one client's share. Those that are pinned already count twice, because the library has copied them.
         """
-        return 2 * self._pinned_bytes + size_bytes <= self.bytes_max // 2
+        return 2 * self._pinned_bytes + size_bytes <= self._budget.client_bytes_max
 
     def pin(self, size_bytes: int) -> None:
         """Count bytes that were handed to a library, and are freed only when the client reads them or disconnects."""
@@ -83,11 +72,10 @@ class ClientBuffers:
 
     def make_room(self) -> None:
         """Evict clients until the rest fit. Also call it regularly, because the room shrinks as the process grows."""
-        budget, bytes_max = self._budget, self.bytes_max
+        budget, bytes_max = self._budget, self._budget.all_clients_bytes_max
         if self.held_bytes > budget.buffer_bytes_max:
-            # Near the limit of the process, as during a snapshot, there is room for the share of one client only.
             budget.measure()
-            if budget.free_bytes < budget.reserve_bytes * 2 // 3:
+            if budget.free_bytes < budget.evicting_free_bytes:
                 bytes_max = min(bytes_max, budget.buffer_bytes_max)
         while self.held_bytes > bytes_max and self._held:
             holder = self._next_to_evict()
@@ -101,7 +89,7 @@ class ClientBuffers:
     def _next_to_evict(self) -> Holder:
         held = self._held
         largest = max(held, key=held.__getitem__)
-        if held[largest] > self.bytes_max // CLIENTS_AT_THEIR_LIMIT:
+        if held[largest] > self._budget.client_bytes_max:
             return largest
         # Not simply the largest: that may be a client which has just sent a request and is about to read the reply.
         much_bytes = (self.held_bytes - self._pinned_bytes) // (2 * len(held))

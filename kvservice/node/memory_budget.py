@@ -37,6 +37,12 @@ QUEUED_BYTES_MAX: Final = 64 * MB
 """More input in flight makes no cluster faster."""
 LOG_BYTES_MAX: Final = 256 * MB
 """Two seconds of a disk that writes 128 MB/s."""
+SHORT_MEMORY_DIVISOR: Final = 4
+"""The shares of input shrink by this factor while memory is short."""
+UNSEEN_BYTES: Final = 32 * MB
+"""The assumed memory of a request that grpc.aio is receiving: two copies of a large value."""
+UNAUTHENTICATED_BYTES: Final = 64 * 1024
+"""What a gRPC connection and a Watch without credentials hold at most."""
 LIMITING_SECONDS: Final = 2.0
 
 
@@ -77,14 +83,36 @@ class MemoryBudget:
         self.reserve_bytes = min(size_bytes // 2, RESERVE_BYTES_MAX)
         self.short_bytes = target_bytes - self.reserve_bytes
         """The resident memory above which memory is short."""
+        self.evicting_free_bytes = self.reserve_bytes * 2 // 3
+        """With less free memory, as during a snapshot, all clients together get only ``buffer_bytes_max``."""
         self.queued_bytes_max = min(size_bytes // 32, QUEUED_BYTES_MAX)
         """Unanswered requests of this node's clients. Likewise the entries kept for peers, and in flight to each."""
         self.log_bytes_max = min(size_bytes // 4, LOG_BYTES_MAX)
         """Entries that are not applied or not on disk. Likewise the calls that wait for the leader."""
+        self.log_slowing_bytes = self.log_bytes_max // 2
+        """What the log holds beyond this counts as unanswered requests, whichever node's clients wrote it."""
+        self.peer_queue_bytes_max = self.log_bytes_max // 2
+        """The messages that are queued for each peer."""
         self.buffer_bytes_max = max(self._budget_within(self.limit_bytes) // 6, config.value_bytes_max + MB)
-        """What one client or script may hold. All clients together get twice as much (node/client_buffers)."""
+        """What one client or script may hold."""
         self.request_bytes_max = min(config.query_buffer_bytes_max, self.buffer_bytes_max)
         """The gRPC and HTTP requests that are running. Likewise those that are arriving."""
+        self.unseen_requests_max = max(2, self.buffer_bytes_max // UNSEEN_BYTES)
+        """How many requests of one user grpc.aio may receive at a time."""
+        self.client_bytes_max = max(self.request_bytes_max, min(config.output_buffer_bytes_max, self.buffer_bytes_max))
+        """A client at its input or output limit. Likewise the replies to another node's call, and all pinned bytes."""
+        self.all_clients_bytes_max = 2 * self.client_bytes_max
+        """The buffers of all clients (node/client_buffers)."""
+        self.arriving_bytes_max = self.all_clients_bytes_max // 4
+        """Long requests that are arriving. Likewise input that is read before it can be parsed."""
+        self.medium_bytes_max = self.arriving_bytes_max // 4
+        """The room that those of medium size always have, whatever longer ones have reserved."""
+        self.unauthenticated_max = self.all_clients_bytes_max // 4 // UNAUTHENTICATED_BYTES
+        """How many gRPC connections, and how many health Watches, may stay open without credentials."""
+
+    def input_share(self, size_bytes: int) -> int:
+        """Return how much of a share of input may be used now."""
+        return size_bytes // SHORT_MEMORY_DIVISOR if self.is_short else size_bytes
 
     def _budget_within(self, total_bytes: int) -> int:
         key_bytes = self._config.maxmemory or total_bytes // 2

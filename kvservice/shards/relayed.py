@@ -226,7 +226,7 @@ class Relayed:
         # A blocking command is alone in its request.
         if len(replies) > 1 or not self._undelivered.has_popped(request.commands[0], replies[0]):
             # The replies share their values with the keyspace, whereas their encoding is a copy of each.
-            room_bytes = min(self._replica.this_node.buffers.bytes_max // 2, REPLY_BYTES_MAX) - link.queued_bytes
+            room_bytes = min(self._replica.this_node.budget.client_bytes_max, REPLY_BYTES_MAX) - link.queued_bytes
             if size_of(replies) > room_bytes:
                 replies = within(replies, room_bytes, room_bytes, TOO_LONG)
             self._answer(link, request.number, taken, replies)

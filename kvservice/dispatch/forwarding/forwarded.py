@@ -300,7 +300,7 @@ class ForwardedStream:
     @property
     def call_bytes_max(self) -> int:
         """How long the replies to one call may be together: the other node keeps them all until the last has come."""
-        return self.replica.this_node.buffers.bytes_max // 2
+        return self.replica.this_node.budget.client_bytes_max
 
     @property
     def callers(self) -> int:

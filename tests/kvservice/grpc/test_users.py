@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 from kvservice.commands.internal.key_ranges import AT_ONCE_KEYS
 from kvservice.commands.internal.users import USER
 from kvservice.grpc import request_memory
+from kvservice.node import memory_budget
 from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
 from redan.kv.v1 import kv_pb2
@@ -77,7 +78,7 @@ async def test_grpc_calls_that_never_send_their_request_do_not_delay_other_users
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(request_memory, "TURN_SECONDS", 3600)
-    monkeypatch.setattr(request_memory, "UNSEEN_BYTES", 1 << 60)
+    monkeypatch.setattr(memory_budget, "UNSEEN_BYTES", 1 << 60)
     async with serving(grpc_front=False) as (running, client):
         await add(running, b"nobody", b"on", b">pw")
         get = client.channel.stream_unary("/redan.kv.v1.KVService/Get")

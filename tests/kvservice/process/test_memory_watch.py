@@ -43,7 +43,7 @@ def pod(now=float):
     """Return the budget, the client buffers and the memory watch of a node of 1 GiB."""
     config = Config(process_memory_max=GB, maxmemory=512 * MB)
     budget = MemoryBudget(config)
-    buffers = ClientBuffers(config, budget)
+    buffers = ClientBuffers(budget)
     return budget, buffers, MemoryWatch(budget, buffers, FakeNode().machine, now)
 
 

@@ -72,7 +72,7 @@ def test_info_reports_memory_of_lua_state_also_during_a_script() -> None:
 
 def test_info_counts_clients_that_were_evicted_for_their_buffers() -> None:
     caller = Caller()
-    caller.node.buffers.hold(Mock(address="127.0.0.1:1"), caller.node.buffers.bytes_max + 1)
+    caller.node.buffers.hold(Mock(address="127.0.0.1:1"), caller.node.budget.all_clients_bytes_max + 1)
     assert fields(caller)["evicted_clients"] == "1"
     caller.say("CONFIG RESETSTAT")
     assert fields(caller)["evicted_clients"] == "0"
