@@ -4,17 +4,14 @@ A connection moves only forward through the values of ``Phase``. ``_go_on`` make
 commands or replies, and runs whenever one of these has ended.
 
 Guarantees: replies are sent in command order. They are encoded only as fast as the client reads, and are queued as
-Python values until then (gateway/unsent). All buffers count towards the node's client memory limit
-(node/client_buffers). Reading pauses while a client has more than ``WRITE_BUFFER_BYTES`` of unread output. A client
-with more than ``output_buffer_bytes_max`` is disconnected once it stops reading. If a reply cannot be encoded or sent,
-the connection is closed and nothing is raised.
+Python values until then (gateway/unsent). Reading pauses while a client has more than ``WRITE_BUFFER_BYTES`` of unread
+output. A client with more than ``output_buffer_bytes_max`` is disconnected once it stops reading. If a reply cannot be
+encoded or sent, the connection is closed and nothing is raised.
 Leaves to the caller: running the commands (dispatch) and accepting connections (gateway/listener).
 Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
-be buffered. Parsing, and with it reading, also pauses while the requests of all clients fill their share of the node's
-memory (dispatch/backpressure). Until a client has authenticated, slices are shorter, a command that waits pauses
-reading, and a full write buffer closes the connection. It does not wait for memory then, and its buffers count in
-gateway/logins instead of the node's limit, so that they evict no authenticated client.
+be buffered. Parsing, and with it reading, also pauses for lack of memory (gateway/buffered_session). Until a client has
+authenticated, slices are shorter, a command that waits pauses reading, and a full write buffer closes the connection.
 """
 
 from __future__ import annotations
@@ -26,25 +23,24 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from itertools import chain
 from typing import Final, cast
 
-from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES
+from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import RedanError, RequestError
+from kvservice.gateway.buffered_session import NO_INPUT, BufferedSession
 from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
-from kvservice.gateway.unsent import Unsent
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.lanes import NO_LANE
-from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES, UNAUTHENTICATED_BULK_BYTES_MAX, Limits
-from kvservice.protocol.parser import Parsed, Parser
+from kvservice.protocol.limits import UNAUTHENTICATED_BULK_BYTES_MAX, Limits
+from kvservice.protocol.parser import Parsed
 from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
-from kvservice.protocol.session import Routing, Session
+from kvservice.protocol.session import Routing
 from kvservice.security.protected_mode import DENIED, denies
 from persistence.portable import set_keepalive
 
@@ -75,8 +71,6 @@ Checks are counted instead of seconds because a client cannot read while this no
 CLOSING_SECONDS: Final = 5.0
 """How long a closing connection may send nothing, beyond the time that commands may wait for a leader and a commit."""
 
-NO_INPUT: Final = memoryview(b"")
-
 log = Log("gateway")
 
 
@@ -96,7 +90,7 @@ OPEN: Final = Phase.OPEN
 """For the hot path: a member of an enum is slow to look up."""
 
 
-class Connection(Session, asyncio.Protocol):
+class Connection(BufferedSession, asyncio.Protocol):
     """The session and asyncio protocol of one Redis client."""
 
     may_subscribe = True
@@ -111,46 +105,16 @@ class Connection(Session, asyncio.Protocol):
         outbox: Outbox,
         logins: Logins | None = None,
     ) -> None:
-        super().__init__(connections.next_session_id(), "", "", loop.time())
+        super().__init__(connections, limits, logins, loop.time())
         connections.this_node.permissions.begin(self)
-        self._connections = connections
         self._loop = loop
-        self._limits = limits
-        self._logins = logins
-        """None once the client has authenticated."""
-        self._slice_bytes = READ_SLICE_BYTES if logins is None else UNAUTHENTICATED_SLICE_BYTES
-        self._parser = Parser(limits)
-        self._transport: asyncio.Transport | None = None
-        self._backpressure = connections.replica.backpressure
-        self.waits_for_memory = False
-        """Whether ``_unread`` is not parsed before ``read_on``."""
-        self.has_reservation = False
-        """Whether it has asked to reserve memory for the long command or transaction that is arriving."""
-        self._incomplete_bytes = 0
-        """The size of the incomplete command and of the open transaction, as last counted."""
-        self._submitted: list[int] = []
-        """The sizes of the latest submissions, except for short ones. Some may have been answered, so this estimate
-        may slow clients down but never closes one."""
-        self._blocked_bytes = 0
-        """The measured size of the backlog behind a blocked command, which ``_submitted`` then leaves out."""
-        self._unread = NO_INPUT
-        """Received bytes left for later event-loop iterations to parse. Reading is paused while there are any."""
         self._is_slice_due = False
-        self._unsent = Unsent()
-        self._waiting = self._unsent.deliveries
-        """Replies that are queued unencoded, because they are large or the client is not reading."""
         self._is_sending_due = False
         self._is_stall_check_due = False
         self._written_bytes = 0
         """Total bytes handed to the transport."""
         self._outbox = outbox
-        self._out: list[bytes] = []
-        """Encoded replies, written when their batch is done or at the end of the event-loop iteration."""
-        self._out_bytes = 0
-        self._is_write_paused = False
         self._is_read_paused = False
-        self._buffered_bytes = 0
-        """This connection's share of the node's client memory, as last reported."""
         self._output_limit = OutputLimit(connections.config)
         self._phase = OPEN
         self._failure = b""
@@ -186,22 +150,6 @@ class Connection(Session, asyncio.Protocol):
         transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
         self._connections.this_node.sessions[self.id] = self
         self._track_login()
-
-    def _track_login(self) -> None:
-        if self._logins is None:
-            return
-        if self.authenticated or self._transport is None:
-            self._logins.discard(self)
-            self._logins, self._slice_bytes = None, READ_SLICE_BYTES
-            self._count_buffers()
-        else:
-            # A view keeps the whole read in memory, also the part that is parsed.
-            parsed_bytes = memoryview(self._unread.obj).nbytes - len(self._unread)
-            self._logins.update(self, self.input_bytes + parsed_bytes + self.output_buffer_bytes)
-
-    @property
-    def _awaits_login(self) -> bool:
-        return self._logins is not None and not self.authenticated
 
     def _deny(self, transport: asyncio.Transport) -> None:
         """Send the protected-mode error and close, without registering a session."""
@@ -242,7 +190,7 @@ class Connection(Session, asyncio.Protocol):
             self._unread = memoryview(data)
             self._pause_reading()
             self._count_buffers()
-        elif size <= self._slice_bytes:
+        elif size <= (READ_SLICE_BYTES if self._logins is None else UNAUTHENTICATED_SLICE_BYTES):
             self._submit(self._parser.feed(data, self.authenticated), size)
         elif self.authenticated and (parsed := self._parser.read_long_command(data)) is not None:
             self._submit(parsed, size)
@@ -295,7 +243,7 @@ class Connection(Session, asyncio.Protocol):
         slices = 1 if self._logins is None else LOGIN_SLICES_MAX
         while True:
             parser, missing_bytes = self._parser, self._parser.missing_bytes
-            length = max(self._slice_bytes, missing_bytes)
+            length = max(READ_SLICE_BYTES if self._logins is None else UNAUTHENTICATED_SLICE_BYTES, missing_bytes)
             # An empty view would keep the whole read in memory.
             data, self._unread = self._unread[:length], self._unread[length:] or NO_INPUT
             if length == missing_bytes:
@@ -346,40 +294,6 @@ class Connection(Session, asyncio.Protocol):
         self._go_on()
 
     # -- session ------------------------------------------------------------------------------------------------------
-
-    @property
-    def input_bytes(self) -> int:
-        """Memory used by input that has been received but not yet run."""
-        return super().input_bytes if self.backlog or self._unread or self._parser.partial_bytes else 0
-
-    @property
-    def query_buffer_bytes(self) -> int:
-        """Bytes received and not yet parsed."""
-        return self._parser.unread_bytes + len(self._unread)
-
-    @property
-    def query_room_bytes(self) -> int:
-        """Free space in the query buffer."""
-        return self._parser.room_bytes
-
-    @property
-    def argument_bytes(self) -> int:
-        """Bytes of parsed arguments whose commands are incomplete or have not run yet."""
-        return self._parser.argument_bytes + super().argument_bytes
-
-    @property
-    def reply_buffer_bytes(self) -> int:
-        """Bytes of encoded replies that will be written at the end of this event-loop iteration."""
-        return self._out_bytes
-
-    @property
-    def output_buffer_bytes(self) -> int:
-        """Bytes of replies not yet handed to the kernel, encoded or not."""
-        return self._encoded_bytes + self._unsent.size_bytes
-
-    @property
-    def _encoded_bytes(self) -> int:
-        return self._out_bytes + (self._transport.get_write_buffer_size() if self._transport is not None else 0)
 
     @property
     def is_backed_up(self) -> bool:
@@ -458,11 +372,7 @@ class Connection(Session, asyncio.Protocol):
         """Go on after a hold has ended. The commands that were held may have left the backlog or the transaction."""
         self._track_login()
         if self._buffered_bytes:
-            blocked_bytes, self._blocked_bytes = self._blocked_bytes, 0
-            self._count_buffers()
-            if blocked_bytes and self._owes_replies:
-                self._submitted.insert(0, blocked_bytes)
-                self._backpressure.add(blocked_bytes, self._count_queued)
+            self._count_unblocked()
         self._go_on()
 
     def _go_on(self) -> None:
@@ -471,10 +381,6 @@ class Connection(Session, asyncio.Protocol):
             self._resume_reading()
         elif not (self.is_closed or self._owes_replies):
             self._end()
-
-    @property
-    def _owes_replies(self) -> bool:
-        return bool(self.pending or self.holds or self.backlog or self._waiting)
 
     def check_invariants(self) -> None:
         """Also assert that the connection does not wait for something that has already happened."""
@@ -522,87 +428,12 @@ class Connection(Session, asyncio.Protocol):
             self._loop.call_soon(self._connections.node_commands.end_feeds, self)
         self.close(after_replies=is_changing_users)
 
-    def count_coming(self, size_bytes: int) -> None:
-        """Account for part of a reply that is delivered later. The client memory limit may close the connection."""
-        self.coming_bytes += size_bytes
-        self._count_buffers()
-
     def reply_failed(self, error: Exception) -> None:
         """Close the connection. Part of the reply may have been sent already, so an error line cannot follow it."""
         self.close(after_replies=False)
         log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
 
-    def evict(self) -> None:
-        """Close the connection because the node's client memory limit is exceeded."""
-        self.close(after_replies=False)
-
     # -- limits -------------------------------------------------------------------------------------------------------
-
-    def _has_to_wait(self, size_bytes: int) -> bool:
-        """Return whether input may not be parsed before ``read_on``."""
-        if self._awaits_login:
-            # Its commands are refused, except for AUTH. While that is unparsed, gateway/logins may close it.
-            return False
-        backpressure = self._backpressure
-        announced_bytes = self._incomplete_bytes + self._parser.missing_bytes
-        if announced_bytes > LONG_REQUEST_BYTES and self.authenticated:
-            self.has_reservation = True
-            self.waits_for_memory = not backpressure.reserve(self, announced_bytes, size_bytes)
-        if backpressure.is_full and not self.waits_for_memory:
-            self.waits_for_memory = announced_bytes + size_bytes > SHORT_REQUEST_BYTES or self._owes_replies
-            if self.waits_for_memory:
-                backpressure.wait(self)
-        return self.waits_for_memory
-
-    def _count_input(self, parsed: Parsed, size_bytes: int) -> None:
-        """Account for input that has just been parsed and submitted."""
-        before = self._incomplete_bytes
-        self._incomplete_bytes = self._parser.partial_bytes + (self.transaction.bytes if self.transaction else 0)
-        if self.has_reservation and self._incomplete_bytes < before:
-            self.has_reservation = False
-            self._backpressure.release(self)
-        if parsed.commands and (self.pending or self.holds):
-            overhead_bytes = len(parsed.commands) * len(parsed.commands[-1]) * ARGUMENT_OVERHEAD_BYTES
-            queued_bytes = max(0, before + size_bytes + overhead_bytes - self._incomplete_bytes)
-            self._submitted.append(queued_bytes)
-            self._forget_answered()
-            self._backpressure.add(queued_bytes, self._count_queued)
-        self._count_buffers()
-
-    def _forget_answered(self) -> None:
-        unanswered = self.pending + len(self.backlog) + (self.awaited is not None)
-        del self._submitted[: max(0, len(self._submitted) - unanswered)]
-
-    def _count_queued(self) -> int:
-        """Estimate the memory of the commands that the node will answer without any client's help."""
-        if self.awaited is not None and self._submitted:
-            # All earlier commands are answered. The table of blocked clients, or the log, bounds the awaited one.
-            self._submitted.clear()
-            arguments = [*chain.from_iterable(chain.from_iterable(self.backlog))]
-            self._blocked_bytes = sum(map(len, arguments)) + len(arguments) * ARGUMENT_OVERHEAD_BYTES
-            self._count_buffers()
-        self._forget_answered()
-        return sum(self._submitted)
-
-    def _count_buffers(self) -> None:
-        """Report this connection's buffer memory to the node-wide limit, which may evict clients."""
-        size = 0
-        if not (self.is_closed or self._awaits_login):
-            size = self._parser.partial_bytes + self._unsent.memory_bytes + self.coming_bytes
-            size += len(self._unread) + self._blocked_bytes
-            size += self._encoded_bytes if self._is_write_paused else 0
-            size += self.transaction.bytes if self.transaction is not None else 0
-        if size != self._buffered_bytes:
-            self._buffered_bytes = size
-            self._connections.this_node.buffers.hold(self, size)
-
-    def _drop_buffers(self) -> None:
-        self._backpressure.forget(self)
-        # Pending calls may keep this object for long.
-        self._unread, self._parser = NO_INPUT, Parser(self._limits)
-        self._unsent.clear()
-        self._out, self._out_bytes = [], 0
-        self._count_buffers()
 
     def _apply_output_limits(self) -> None:
         """Apply backpressure and the output limits to a client with unread replies."""
