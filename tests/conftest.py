@@ -22,7 +22,7 @@ sys.dont_write_bytecode = False
 # Tests run the redis-server and redis-cli that `make install` has pinned, whichever others are installed.
 os.environ["PATH"] = f"{Path(__file__).resolve().parents[1] / 'build/test-tools/bin'}{os.pathsep}{os.environ['PATH']}"
 
-# Typer builds the parsers of all commands at each call, which takes 0.1 s. Tests run many commands in one process.
+# Typer builds the parsers again at each call. Tests run many commands in one process.
 typer.main.get_command = functools.cache(typer.main.get_command)
 
 settings.register_profile("new-examples", deadline=None)

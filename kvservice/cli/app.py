@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 
+from kvservice.cli.command_table import COMMANDS, LazyCommands
 from kvservice.cli.complaint import complain
 from kvservice.cli.redis_cli_flags import HOST_ADVICE, REDIS_CLI_ADVICE
 from kvservice.settings.durations import format_duration
@@ -100,6 +101,11 @@ class _Command(TyperCommand):
 
 
 class _Group(TyperGroup):
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        if self.name in COMMANDS:
+            self.commands = LazyCommands(self.name)
+
     def get_params(self, ctx: Any) -> list[Any]:
         return _restyled(super().get_params(ctx))
 

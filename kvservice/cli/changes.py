@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, escaped, with_client
-from kvservice.cli.ranges import From, To, app, range_arguments, value_cell
+from kvservice.cli.ranges import From, To, range_arguments, value_cell
 from kvservice.cli.typed import Escapes
 from kvservice.settings.printable import printable
 
@@ -30,6 +31,8 @@ __all__ = ["app"]
 
 POSITION: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,9})")
 """INDEX:PLACE, the index of a log entry and the number of a change within that entry."""
+
+app = App()
 
 
 @app.command(epilog=examples("redan ctl watch greeting", "redan ctl watch --prefix config/ --previous --json"))

@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from kvservice.cli.app import App, CtlGroup
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, checked, connects
 from kvservice.cli.durations import duration_option
@@ -24,13 +24,7 @@ from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.settings.printable import printable
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 
-app = App(
-    cls=CtlGroup,
-    help="Inspect and change a running cluster.\n\nThe options for the connection, --timeout, --database and --output "
-    "may also precede the command.",
-    no_args_is_help=True,
-    epilog=examples("redan ctl status", "redan ctl --endpoint db1:7410 --cacert ca.pem get greeting"),
-)
+app = App()
 
 OutputFormat = Literal["table", "json"]
 Output = Annotated[OutputFormat, typer.Option("-o", "--output", help="Output format.")]

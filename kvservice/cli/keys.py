@@ -23,9 +23,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 
 import typer
 
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
-from kvservice.cli.ctl import Output, app, table
+from kvservice.cli.ctl import Output, table
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE
@@ -56,6 +57,8 @@ STEP_FIELDS: Final = 1_000
 LEVEL_WITHOUT_FIELD_TTLS: Final = re.compile(r"redan_feature_level:[12]\b")
 ABSENT: Final = "(none)"
 """What a table shows for a missing value."""
+
+app = App()
 
 
 @app.command(epilog=examples("redan ctl get greeting", "redan ctl get user:1 user:2 -o json"))

@@ -20,7 +20,7 @@ from kvservice.cli.connection import Connection, connects
 from kvservice.cli.ctl import Output, table
 from kvservice.cli.durations import duration_parser
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import KeyTimeout, app, as_json, escaped, with_client
+from kvservice.cli.keys import KeyTimeout, as_json, escaped, with_client
 
 if TYPE_CHECKING:
     from redan_client import Client
@@ -36,6 +36,7 @@ lease_app = App(
     no_args_is_help=True,
     epilog=examples("redan ctl lease grant 30s"),
 )
+app = App()
 app.add_typer(lease_app, name="lease")
 
 LEASE_TTL_SECONDS_MAX: Final = 30 * 86_400

@@ -24,13 +24,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects
 from kvservice.cli.ctl import Output
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import KeyTimeout, as_json, escaped, with_client
-from kvservice.cli.leases import LEASE_TTL_SECONDS_MAX, app
+from kvservice.cli.leases import LEASE_TTL_SECONDS_MAX
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
 
 if TYPE_CHECKING:
@@ -41,6 +42,8 @@ __all__ = ["app"]
 TOKEN_VARIABLE: Final = "REDAN_LOCK_TOKEN"
 EXIT_CANNOT_EXECUTE: Final = 126
 EXIT_NOT_FOUND: Final = 127
+
+app = App()
 
 
 class SignalReceived(BaseException):

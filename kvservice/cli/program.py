@@ -9,17 +9,13 @@ Leaves to the caller: kvservice.__main__ dispatches `redan serve` itself, to avo
 import os
 import sys
 from collections.abc import Sequence
-from copy import copy
-from functools import cache
 from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Literal
 
 import typer
-from typer.main import get_command_name
 
-from kvservice.cli import ctl
-from kvservice.cli.app import App, split_global_options
+from kvservice.cli.app import App, CtlGroup
 from kvservice.cli.complaint import complain
 from kvservice.cli.completion import COMPLETE_VARIABLE, stand_in
 from kvservice.cli.durations import duration_option, duration_parser
@@ -34,7 +30,7 @@ from kvservice.cli.settings import (
 )
 from kvservice.settings.printable import printable
 
-app = App(
+program = App(
     name="redan",
     help="A key-value service with the Redis API and the guarantees of a consensus log.",
     no_args_is_help=True,
@@ -47,7 +43,16 @@ config_app = App(
     no_args_is_help=True,
     epilog=examples("redan config print --origin", "redan config example"),
 )
+ctl_app = App(
+    cls=CtlGroup,
+    help="Inspect and change a running cluster.\n\nThe options for the connection, --timeout, --database and --output "
+    "may also precede the command.",
+    no_args_is_help=True,
+    epilog=examples("redan ctl status", "redan ctl --endpoint db1:7410 --cacert ca.pem get greeting"),
+)
+app = App()
 app.add_typer(config_app, name="config")
+app.add_typer(ctl_app, name="ctl")
 
 # The commands that accept every setting as a flag have their own parser, which also handles --help.
 _TAKES_SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True, "help_option_names": []}
@@ -62,77 +67,11 @@ def run_command(arguments: Sequence[str]) -> int:
 
         app.command("serve")(stand_in(serve_parser()))
         config_app.command("print")(stand_in(config_print_parser()))
-    program = whole_program() if COMPLETE_VARIABLE in os.environ else _program_for(arguments)
     try:
         code = program(args=list(arguments), prog_name="redan", standalone_mode=True)
     except SystemExit as stopped:
         code = stopped.code
     return code if isinstance(code, int) else EXIT_CLEAN
-
-
-def _program_for(arguments: Sequence[str]) -> typer.Typer:
-    """Return the program without commands that ``arguments`` can neither run nor list.
-
-    Typer builds the parser of every command before it runs one, which takes far longer than a call to a node.
-    """
-    if "ctl" not in arguments:
-        return _program_without_ctl_commands()
-    if arguments[0] == "ctl" and (rest := split_global_options([*arguments[1:]])[1]):
-        return _program_for_ctl(rest[0])
-    return whole_program()
-
-
-@cache
-def whole_program() -> typer.Typer:
-    """Return the program with all of its commands."""
-    from kvservice.cli import repair, shards  # noqa: F401 - repair imports all modules that add commands to ctl
-
-    ctl_app = _copy_of(ctl.app)
-    ctl_app.add_typer(shards.app, name="shard")
-    return _program_with(ctl_app)
-
-
-@cache
-def _program_without_ctl_commands() -> typer.Typer:
-    return _program_with(_emptied(ctl.app))
-
-
-@cache
-def _program_for_ctl(name: str) -> typer.Typer:
-    """Return a program with only `ctl NAME` if that is a basic command on keys or members; else the whole program."""
-    from kvservice.cli import keys  # noqa: F401 - it adds its commands to ctl
-
-    for command in ctl.app.registered_commands:
-        if name == (command.name or get_command_name(getattr(command.callback, "__name__", ""))):
-            program, ctl_app = _emptied(app), _emptied(ctl.app)
-            ctl_app.registered_commands.append(command)
-            program.add_typer(ctl_app, name="ctl")
-            return program
-    return whole_program()
-
-
-def _program_with(ctl_app: typer.Typer) -> typer.Typer:
-    from kvservice.cli import backup, migration
-
-    program = _copy_of(app)
-    program.add_typer(ctl_app, name="ctl")
-    program.add_typer(backup.app)
-    program.add_typer(migration.app)
-    return program
-
-
-def _copy_of(group: typer.Typer) -> typer.Typer:
-    """Return a copy to which groups can be added."""
-    copied = copy(group)
-    copied.registered_groups = [*group.registered_groups]
-    return copied
-
-
-def _emptied(group: typer.Typer) -> typer.Typer:
-    """Return a copy with the help and the options of a group, but without its commands."""
-    copied = copy(group)
-    copied.registered_commands, copied.registered_groups = [], []
-    return copied
 
 
 def _print_version(is_asked: bool) -> None:
@@ -141,7 +80,7 @@ def _print_version(is_asked: bool) -> None:
         raise typer.Exit
 
 
-@app.callback()
+@program.callback()
 def _options(
     _version: Annotated[
         bool,

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, table
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, escaped, with_client
-from kvservice.cli.locks import app
 from kvservice.cli.typed import Escapes
 from kvservice.settings.printable import printable
 
@@ -26,6 +26,8 @@ __all__ = ["app"]
 
 From = Annotated[str | None, typer.Option("--from", metavar="KEY", help="Range start, inclusive.", show_default=False)]
 To = Annotated[str | None, typer.Option("--to", metavar="KEY", help="Range end, exclusive.", show_default=False)]
+
+app = App()
 
 
 @app.command("range", epilog=examples("redan ctl range config/", "redan ctl range --from a --to m --keys-only"))

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, checked, connects
 from kvservice.cli.ctl import Output, attempt, table
@@ -20,7 +21,6 @@ from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import as_json, escaped
 from kvservice.cli.settings import EXIT_FAILURE
-from kvservice.cli.txn import app
 from kvservice.settings.printable import printable
 from kvservice.settings.values import parse_member_name
 
@@ -30,6 +30,8 @@ EXPIRY_TIME_MAX_MS: Final = 253_402_300_799_000
 """The end of the year 9999, the latest time that `datetime` can represent."""
 
 LongTimeout = Annotated[float, duration_option("--timeout", "Timeout of the whole command.", most=86_400)]
+
+app = App()
 
 
 @app.command(epilog=examples("redan ctl diff", "redan ctl diff --limit 1000 -o json"))

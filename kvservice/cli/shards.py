@@ -26,12 +26,14 @@ from kvservice.cli.shard_adopt import adopt
 from kvservice.keyspace.slots import SLOTS
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX
 
-app = App(
+shard_app = App(
     cls=CtlGroup,
     help="Divide the keys among several shards.",
     no_args_is_help=True,
     epilog=examples("redan ctl shard prepare", "redan ctl shard add 1 2", "redan ctl shard list"),
 )
+app = App()
+app.add_typer(shard_app, name="shard")
 
 CALL_SECONDS: Final = 120.0
 """For computing a plan, which measures every slot."""
@@ -52,7 +54,7 @@ PlanTimeout = Annotated[float, duration_option("--timeout", "How long to wait; t
 DAY_SECONDS: Final = 86_400.0
 
 
-@app.command(epilog=examples("redan ctl shard prepare", "redan ctl shard prepare --undo"))
+@shard_app.command(epilog=examples("redan ctl shard prepare", "redan ctl shard prepare --undo"))
 @connects
 def prepare(
     connection: Connection,
@@ -67,7 +69,7 @@ def prepare(
     print("the rules for shards are off" if undo else "the rules for shards are on: a command's keys must share a slot")
 
 
-@app.command("list", epilog=examples("redan ctl shard list", "redan ctl shard list -o json"))
+@shard_app.command("list", epilog=examples("redan ctl shard list", "redan ctl shard list -o json"))
 @connects
 def list_shards(connection: Connection, output: Output = "table", timeout: Timeout = 10.0) -> None:
     """Show the shards, their slots, and how many slots have yet to move."""
@@ -85,7 +87,7 @@ def list_shards(connection: Connection, output: Output = "table", timeout: Timeo
             complain(problem)
 
 
-@app.command(epilog=examples("redan ctl shard add 1 2", "redan ctl shard add 3 --dry-run"))
+@shard_app.command(epilog=examples("redan ctl shard add 1 2", "redan ctl shard add 3 --dry-run"))
 @connects
 def add(
     connection: Connection,
@@ -101,7 +103,7 @@ def add(
     _carry_out(connection, output, timeout, no_wait, add=change, dry_run=dry_run, allow_pause=allow_pause)
 
 
-@app.command(epilog=examples("redan ctl shard remove 2"))
+@shard_app.command(epilog=examples("redan ctl shard remove 2"))
 @connects
 def remove(
     connection: Connection,
@@ -117,7 +119,7 @@ def remove(
     _carry_out(connection, output, timeout, no_wait, remove=change, dry_run=dry_run, allow_pause=allow_pause)
 
 
-@app.command(epilog=examples("redan ctl shard rebalance", "redan ctl shard rebalance --shards 4"))
+@shard_app.command(epilog=examples("redan ctl shard rebalance", "redan ctl shard rebalance --shards 4"))
 @connects
 def rebalance(
     connection: Connection,
@@ -140,7 +142,7 @@ def rebalance(
     _carry_out(connection, output, left_s, no_wait, rebalance=change, dry_run=dry_run, allow_pause=allow_pause)
 
 
-@app.command(epilog=examples("redan ctl shard move 100-200,866 --to 1"))
+@shard_app.command(epilog=examples("redan ctl shard move 100-200,866 --to 1"))
 @connects
 def move(
     connection: Connection,
@@ -163,7 +165,7 @@ def move(
     _carry_out(connection, output, timeout, no_wait, move=change, dry_run=dry_run, allow_pause=allow_pause)
 
 
-@app.command(epilog=examples("redan ctl shard stop"))
+@shard_app.command(epilog=examples("redan ctl shard stop"))
 @connects
 def stop(
     connection: Connection, no_wait: NoWait = False, output: Output = "table", timeout: PlanTimeout = DAY_SECONDS
@@ -172,7 +174,7 @@ def stop(
     _carry_out(connection, output, timeout, no_wait, stop={})
 
 
-@app.command(epilog=examples("redan ctl shard serve --endpoint host4:7400"))
+@shard_app.command(epilog=examples("redan ctl shard serve --endpoint host4:7400"))
 @connects
 def serve(connection: Connection, timeout: Timeout = 10.0) -> None:
     """Let a shard serve that has started and reaches no other shard. Do this only if it was not replaced."""
@@ -183,7 +185,7 @@ def serve(connection: Connection, timeout: Timeout = 10.0) -> None:
     print("the node serves, and the other nodes of its shard follow within seconds")
 
 
-app.command(epilog=examples("redan ctl shard adopt new-host:7400 --endpoint host1:7400 --yes"))(adopt)
+shard_app.command(epilog=examples("redan ctl shard adopt new-host:7400 --endpoint host1:7400 --yes"))(adopt)
 
 
 def _items(arguments: list[str]) -> list[str]:

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
-from kvservice.cli.changes import app
+from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, table
@@ -43,6 +43,8 @@ __all__ = ["app"]
 
 COMPARISONS: Final = {b"=": "equal", b"!=": "not_equal", b">": "greater", b"<": "less"}
 SYNTAX_HINT: Final = "a line begins with if, then or else"
+
+app = App()
 
 
 class Statement(NamedTuple):

@@ -6,15 +6,18 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
+from importlib import import_module
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.main import get_command
+from typer.main import get_command, get_group
 
+from kvservice.cli import command_table
 from kvservice.cli.app import split_global_options
-from kvservice.cli.program import run_command, whole_program
+from kvservice.cli.program import program as redan
+from kvservice.cli.program import run_command
 from kvservice.cli.settings_parser import COMMON_SETTINGS, config_print_parser, serve_parser
 from kvservice.settings.config import SETTINGS
 from tests.helm.charts import program
@@ -29,7 +32,7 @@ def walk(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, 
 
 
 # Not the parser that conftest.py caches: parsing a subcommand without its parents changes its help option.
-COMMANDS = dict(walk(get_command.__wrapped__(whole_program())))
+COMMANDS = dict(walk(get_command.__wrapped__(redan)))
 
 
 def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
@@ -73,11 +76,11 @@ def test_cli_help_command_and_help_flags_print_same_text(
     assert printed(capsys, "help", *path) == printed(capsys, *path, "--help") == printed(capsys, *path, "-h")
 
 
-@pytest.mark.parametrize("line", ["-h", "ctl -h", "ctl get -h", "ctl get", "ctl gte", "clt", "-- ctl get -h"])
-def test_lazily_loaded_cli_prints_same_output_as_fully_loaded_cli(line, capsys, monkeypatch) -> None:
-    of_part = run_command(line.split()), capsys.readouterr()
-    monkeypatch.setattr("kvservice.cli.program._program_for", lambda _arguments: whole_program())
-    assert (run_command(line.split()), capsys.readouterr()) == of_part
+def test_cli_command_table_lists_exactly_the_commands_that_the_modules_define() -> None:
+    files = Path(command_table.__file__).parent.glob("*.py")
+    modules = [file.stem for file in files if "\napp = " in file.read_text()]
+    defined = {module: " ".join(get_group(import_module(f"kvservice.cli.{module}").app).commands) for module in modules}
+    assert defined == command_table.COMMANDS["redan"] | command_table.COMMANDS["ctl"]
 
 
 def test_cli_help_for_unknown_command_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
