@@ -28,7 +28,7 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
 from kvservice.security.handshakes import Handshakes, secured
 from kvservice.settings.values import HostPort
-from kvservice.sockets.listening import bound
+from kvservice.sockets.listening import accept_clients, bound
 from kvservice.sockets.open_files import clients_within_open_files
 from kvservice.sockets.unix_socket import listening_at
 from kvservice.state_machine.shard_plan import HOME
@@ -38,9 +38,6 @@ BACKLOG: Final = 4096
 HANDSHAKES_MIN: Final = 8
 """TLS handshakes allowed even at the client limit, so that those clients get to read why they are refused."""
 TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
-ACCEPTS_MAX: Final = 100
-"""Connections accepted per event-loop iteration; each takes about 50 us."""
-ACCEPT_AGAIN_SECONDS: Final = 0.1
 
 log = Log("gateway")
 
@@ -75,8 +72,8 @@ class Listener:
         self._logins = Logins()
         self._outbox = Outbox(loop.call_soon)
         self._gate = gate.Gate(connections, self._limits, loop) if gate.is_built() else None
-        self._sockets: dict[socket.socket, type[Connection]] = {}
-        """The listening sockets without TLS, and the class of their connections."""
+        self._sockets: list[socket.socket] = []
+        """The listening sockets without TLS."""
         self._unix_path: Path | None = None
         """The Unix socket file that this node created."""
         self._servers: list[asyncio.Server] = []
@@ -158,9 +155,9 @@ class Listener:
     async def _listen(self, listeners: list[socket.socket], kind: type[Connection]) -> None:
         for listener in listeners:
             listener.listen(BACKLOG)
-            self._sockets[listener] = kind
+            self._sockets.append(listener)
             if self._gate is not None:
-                self._loop.add_reader(listener, self._accept_all, listener)
+                accept_clients(self._loop, listener, log, lambda connected, _address: self._serve(kind, connected))
                 continue
             is_unix = listener.family == socket.AF_UNIX
             create = self._loop.create_unix_server if is_unix else self._loop.create_server
@@ -231,25 +228,6 @@ class Listener:
         if self._gate is not None:
             self._gate.flush()
 
-    def _accept_all(self, listener: socket.socket) -> None:
-        """Accept pending connections for the compiled front."""
-        assert self._gate is not None
-        for _ in range(ACCEPTS_MAX):
-            try:
-                connected, _address = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
-                return
-            except OSError as error:
-                # Out of file descriptors. The client stays in the kernel's backlog; retry later instead of spinning.
-                log.warning(Event.ACCEPT_FAILED, error=str(error))
-                self._loop.remove_reader(listener)
-                self._loop.call_later(ACCEPT_AGAIN_SECONDS, self._listen_again, listener)
-                return
-            connected.setblocking(False)
-            if connected.family != socket.AF_UNIX:
-                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._serve(self._sockets[listener], connected)
-
     def _serve(self, kind: type[Connection], connected: socket.socket) -> None:
         """Hand a client to the compiled front, or refuse it if the client limit is reached."""
         assert self._gate is not None
@@ -274,10 +252,6 @@ class Listener:
             await self._loop.connect_accepted_socket(partial(self._accept, kind), connected, ssl=tls.context("resp"))
         else:
             self._serve(kind, await secured(tls.context("resp"), connected))
-
-    def _listen_again(self, listener: socket.socket) -> None:
-        if listener in self._sockets:
-            self._loop.add_reader(listener, self._accept_all, listener)
 
     def _accept(self, kind: type[Connection]) -> asyncio.Protocol:
         connections = self._connections

@@ -28,6 +28,7 @@ from kvservice.grpc.unauthenticated import PUBLIC_PREFIXES, UnauthenticatedCalls
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes, secured
+from kvservice.sockets.listening import accept_clients
 from kvservice.state_machine.defects import InternalError
 from persistence.compiled import load
 
@@ -35,9 +36,6 @@ _front: Final[Any] = load("kvservice.grpc.front")
 
 BACKLOG: Final = 4096
 """The listen backlog."""
-ACCEPTS_MAX: Final = 100
-"""Connections accepted per event-loop iteration."""
-ACCEPT_AGAIN_SECONDS: Final = 0.1
 EXPIRE_SECONDS: Final = 0.05
 """How often the deadlines of incomplete requests are checked. One timer for all is cheaper than one for each."""
 UNAUTHENTICATED_CONNECTIONS_MIN: Final = 256
@@ -126,7 +124,7 @@ class FrontServer:
         self._loop.add_reader(self.front.fileno(), self.front.poll)
         for listener in listeners:
             listener.listen(BACKLOG)
-            self._loop.add_reader(listener, self._accept_all, listener)
+            accept_clients(self._loop, listener, log, self._accepted)
         self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
 
     def start_tls(self, listeners: list[socket.socket], tls: ClientTls) -> None:
@@ -143,26 +141,13 @@ class FrontServer:
         )
         self._handshakes.listen(listeners, BACKLOG)
 
-    def _accept_all(self, listener: socket.socket) -> None:
-        for _ in range(ACCEPTS_MAX):
-            try:
-                connected, address = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
-                return
-            except OSError as error:
-                # Out of file descriptors. The client stays in the kernel's backlog; retry later instead of spinning.
-                log.warning(Event.ACCEPT_FAILED, error=str(error))
-                self._loop.remove_reader(listener)
-                self._loop.call_later(ACCEPT_AGAIN_SECONDS, self._listen_again, listener)
-                return
-            connected.setblocking(False)
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            try:
-                self._serve(connected, address)
-            except Exception:
-                with suppress(OSError):
-                    connected.shutdown(socket.SHUT_RDWR)
-                raise
+    def _accepted(self, connected: socket.socket, address: tuple[str, int]) -> None:
+        try:
+            self._serve(connected, address)
+        except Exception:
+            with suppress(OSError):
+                connected.shutdown(socket.SHUT_RDWR)
+            raise
 
     def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
         if self.front.connections >= self._connections_max:
@@ -181,10 +166,6 @@ class FrontServer:
     def _accepts(self, authorization: bytes | None, peer: str) -> bool:
         text = None if authorization is None else text_of(authorization)
         return self._unauthenticated.accepts(text, address_in(peer))
-
-    def _listen_again(self, listener: socket.socket) -> None:
-        if listener in self._listeners:
-            self._loop.add_reader(listener, self._accept_all, listener)
 
     def _tick(self) -> None:
         self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)

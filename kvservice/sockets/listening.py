@@ -1,4 +1,4 @@
-"""Binds a port on every address of every host that its setting names.
+"""Binds a port on every address of every host that its setting names, and accepts clients for the compiled fronts.
 
 Guarantees: ``[::]`` means IPv6 and IPv4, or IPv4 alone on a machine without IPv6. If a name resolves to several
 addresses, the local ones are used. An address in use raises an OSError that names it.
@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
-from typing import Final
+from typing import Any, Final
 
+from kvservice.observability.logs import Event, Log
 from kvservice.settings.values import HostPort
 
 ANY_FAMILY: Final = "::"
@@ -20,6 +22,9 @@ NOT_HERE: Final = frozenset({EADDRNOTAVAIL, EAFNOSUPPORT})
 """The errors for an address or an address family that the machine does not have."""
 FREE_PORT_ATTEMPTS: Final = 10
 """With port 0, the port that the system chooses for the first address may be in use on another."""
+ACCEPTS_MAX: Final = 100
+"""Connections accepted per event-loop iteration; each takes about 50 us."""
+ACCEPT_AGAIN_SECONDS: Final = 0.1
 
 
 async def bound(setting: str, address: HostPort) -> list[socket.socket]:
@@ -52,6 +57,32 @@ async def grpc_addresses(setting: str, address: HostPort) -> list[str]:
     if ANY_FAMILY in hosts or ANY_IPV4 in hosts:
         hosts = [ANY_FAMILY if ANY_FAMILY in hosts else ANY_IPV4]
     return [str(HostPort(host, address.port)) for host in hosts]
+
+
+def accept_clients(
+    loop: asyncio.AbstractEventLoop, listener: socket.socket, log: Log, serve: Callable[[socket.socket, Any], None]
+) -> None:
+    """Call ``serve`` with each new connection and its address. To stop, remove the listener's reader and close it."""
+
+    def accept_pending() -> None:
+        for _ in range(ACCEPTS_MAX):
+            try:
+                connected, address = listener.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                # Out of file descriptors. The client stays in the kernel's backlog; retry later instead of spinning.
+                log.warning(Event.ACCEPT_FAILED, error=str(error))
+                loop.remove_reader(listener)
+                loop.call_later(ACCEPT_AGAIN_SECONDS, accept_clients, loop, listener, log, serve)
+                return
+            connected.setblocking(False)
+            if connected.family != socket.AF_UNIX:
+                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            serve(connected, address)
+
+    if listener.fileno() >= 0:
+        loop.add_reader(listener, accept_pending)
 
 
 async def _bind(host: str, port: int, sockets: list[socket.socket]) -> None:
