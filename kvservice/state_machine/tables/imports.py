@@ -12,9 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-import google_crc32c
-
-from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
 from replication.feature_level import LEVEL_5
 from replication.wiring import unconnected
 
@@ -62,7 +60,7 @@ class ImportTable:
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""
-        return sum([int(google_crc32c.value(repr(record).encode())) for record in self.records()])
+        return sum(map(checksum_of, self.records()))
 
     def records(self) -> list[Record]:
         """Return one record, or none while the table is empty."""

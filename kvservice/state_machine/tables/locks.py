@@ -12,11 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, TypeVar
 
-import google_crc32c
-
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.state_machine.tables.registry import Record
+from kvservice.state_machine.tables.registry import Record, checksum_of
 from replication.wiring import unconnected
 
 LOCKS_MAX: Final = 10_000
@@ -47,11 +45,6 @@ class LockWait(NamedTuple):
     """The unique name of the call."""
     lock: bytes
     lease: int
-
-
-def _digest_of(part: Lock | LockWait) -> int:
-    # The repr includes the class and field names, so renaming them would change the digest.
-    return int(google_crc32c.value(repr(part).encode()))
 
 
 def _discard(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes) -> None:
@@ -122,14 +115,14 @@ class Locks:
         self._held[lock.name] = lock
         self._names.setdefault(lock.lease, {})[lock.name] = None
         self.bytes_used += LOCK_BYTES + len(lock.name)
-        self.digest += _digest_of(lock)
+        self.digest += checksum_of(lock)
 
     def release(self, name: bytes) -> None:
         """Release a held lock. ``first_of`` names the next holder."""
         lock = self._held.pop(name)
         _discard(self._names, lock.lease, name)
         self.bytes_used -= LOCK_BYTES + len(name)
-        self.digest -= _digest_of(lock)
+        self.digest -= checksum_of(lock)
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
@@ -144,7 +137,7 @@ class Locks:
     def _wait(self, wait: LockWait) -> None:
         self._waits[wait.call] = self._queues.setdefault(wait.lock, {})[wait.call] = wait
         self._calls.setdefault(wait.lease, {})[wait.call] = None
-        self.digest += _digest_of(wait)
+        self.digest += checksum_of(wait)
 
     def is_waiting(self, call: bytes) -> bool:
         """Return whether a call waits."""
@@ -166,7 +159,7 @@ class Locks:
             return
         _discard(self._queues, wait.lock, call)
         _discard(self._calls, wait.lease, call)
-        self.digest -= _digest_of(wait)
+        self.digest -= checksum_of(wait)
         self.on_end(call, reply)
 
     def stop_waiting(self, name: bytes, lease: int) -> None:

@@ -18,11 +18,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-import google_crc32c
-
 from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, STRING, WHOLE, classes_of
 from kvservice.state_machine.tables.history import History
-from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
 from kvservice.state_machine.tables.subscriptions import CHANNEL
 from replication.wiring import unconnected
 
@@ -76,7 +74,7 @@ class NotificationTable:
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""
-        return sum([int(google_crc32c.value(repr(record).encode())) for record in self.records()])
+        return sum(map(checksum_of, self.records()))
 
     def records(self) -> list[Record]:
         """Return one record, or none while events are disabled."""

@@ -65,6 +65,11 @@ CLASSES_BY_CODE: Final[dict[int, type]] = {}
 Table = TypeVar("Table")
 
 
+def checksum_of(record: object) -> int:
+    """Return a record's part of a digest. It covers the repr, so renaming a class or a field changes the digest."""
+    return int(google_crc32c.value(repr(record).encode()))
+
+
 def register(table_class: type, table_format: TableFormat) -> None:
     """Register a table class. Each machine instantiates it once, without arguments."""
     assert table_class not in TABLE_FORMATS, f"{table_class.__name__} is registered already"

@@ -12,9 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from hashlib import sha256
 
-import google_crc32c
-
-from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
 from replication.wiring import unconnected
 
 Rules = dict[bytes, bytes]
@@ -24,10 +22,6 @@ Rules = dict[bytes, bytes]
 def fingerprint(rules: Rules) -> bytes:
     """Return a hash of all users and their rules."""
     return sha256(b"".join(b"%b %b\n" % each for each in sorted(rules.items()))).hexdigest().encode()
-
-
-def _checksum(record: Record) -> int:
-    return int(google_crc32c.value(repr(record).encode()))
 
 
 class UserTable:
@@ -51,10 +45,10 @@ class UserTable:
         if self.rules.get(name, b"") != before:
             return False
         if name in self.rules:
-            self._digest -= _checksum([name, before])
+            self._digest -= checksum_of([name, before])
         if rules:
             self.rules[name] = rules
-            self._digest += _checksum([name, rules])
+            self._digest += checksum_of([name, rules])
         else:
             self.rules.pop(name, None)
         self.revision += 1
@@ -64,14 +58,14 @@ class UserTable:
     def replace_all(self, rules: Rules) -> None:
         """Replace all users with those of an ACL file."""
         self.rules, self.loaded = rules, fingerprint(rules)
-        self._digest = sum([_checksum([name, its_rules]) for name, its_rules in rules.items()])
+        self._digest = sum([checksum_of([name, its_rules]) for name, its_rules in rules.items()])
         self.revision += 1
         self.on_use(None)
 
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""
-        return self._digest + (_checksum([self.revision, self.loaded]) if self.revision else 0)
+        return self._digest + (checksum_of([self.revision, self.loaded]) if self.revision else 0)
 
     def records(self) -> list[Record]:
         """Return one record for each user, then the revision: a table that is half loaded counts as old."""
@@ -83,7 +77,7 @@ class UserTable:
         match record:
             case [bytes(name), bytes(rules)] if rules and name not in self.rules:
                 self.rules[name] = rules
-                self._digest += _checksum([name, rules])
+                self._digest += checksum_of([name, rules])
             case [int(revision), bytes(loaded)] if revision > 0:
                 self.revision, self.loaded = revision, loaded
                 self.on_use(None)

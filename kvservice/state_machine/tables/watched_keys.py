@@ -18,12 +18,10 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-import google_crc32c
-
 from kvservice.errors import Overloaded
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
-from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
 from replication.wiring import unconnected
 
 if TYPE_CHECKING:
@@ -198,7 +196,7 @@ class WatchTable:
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""
-        return sum(google_crc32c.value(repr(record).encode()) for record in self.records())
+        return sum(map(checksum_of, self.records()))
 
     def records(self) -> list[Record]:
         """Return one record for each watch."""
