@@ -27,7 +27,6 @@ from kvservice.settings.printable import printable
 if TYPE_CHECKING:
     from redan_client import Change, Client
 
-__all__ = ["app"]
 
 POSITION: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,9})")
 """INDEX:PLACE, the index of a log entry and the number of a change within that entry."""

@@ -36,7 +36,6 @@ from kvservice.settings.printable import printable
 if TYPE_CHECKING:
     from redan_client import Client, Entry
 
-__all__ = ["app"]
 
 T = TypeVar("T")
 _LATIN: Final = {code: f"\\u{code:04x}" for code in (*range(0x80, 0xA1), 0xAD)}
@@ -382,6 +381,7 @@ def with_client(
 
 
 def read_file(file: Path) -> bytes:
+    """Return the content of a file, or of standard input for `-`."""
     try:
         return sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
     except OSError as error:

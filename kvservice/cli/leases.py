@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from redan_client import Client
     from redan_client.calls import Call
 
-__all__ = ["app"]
 
 T = TypeVar("T")
 LeaseNumber = Annotated[int, typer.Argument(metavar="LEASE", min=1, help="ID of the lease.", show_default=False)]

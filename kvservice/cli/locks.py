@@ -37,7 +37,6 @@ from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
 if TYPE_CHECKING:
     from redan_client import Client, Lock
 
-__all__ = ["app"]
 
 TOKEN_VARIABLE: Final = "REDAN_LOCK_TOKEN"
 EXIT_CANNOT_EXECUTE: Final = 126

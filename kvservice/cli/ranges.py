@@ -22,7 +22,6 @@ from kvservice.settings.printable import printable
 if TYPE_CHECKING:
     from redan_client import RangeEntry
 
-__all__ = ["app"]
 
 From = Annotated[str | None, typer.Option("--from", metavar="KEY", help="Range start, inclusive.", show_default=False)]
 To = Annotated[str | None, typer.Option("--to", metavar="KEY", help="Range end, exclusive.", show_default=False)]

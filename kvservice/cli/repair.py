@@ -24,8 +24,6 @@ from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.settings.printable import printable
 from kvservice.settings.values import parse_member_name
 
-__all__ = ["app"]
-
 EXPIRY_TIME_MAX_MS: Final = 253_402_300_799_000
 """The end of the year 9999, the latest time that `datetime` can represent."""
 

@@ -39,7 +39,6 @@ from kvservice.settings.printable import printable_json
 if TYPE_CHECKING:
     from redan_client import Client, TransactionResult
 
-__all__ = ["app"]
 
 COMPARISONS: Final = {b"=": "equal", b"!=": "not_equal", b">": "greater", b"<": "less"}
 SYNTAX_HINT: Final = "a line begins with if, then or else"
