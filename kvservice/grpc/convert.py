@@ -17,14 +17,12 @@ from typing import Final
 
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.grpc.status import code_of, outcome_of, prefix_of, text_of
+from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import OK, ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
 from replication.protobuf_fields import varint
-
-INT64_MIN: Final = -(1 << 63)
-INT64_MAX: Final = (1 << 63) - 1
 
 LEVELS_MAX: Final = 100
 """Protobuf libraries refuse messages that are nested deeper. An array takes two levels, and a map three."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvservice.commands.base import long_double
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX, STRING_BYTES_MAX, compact
 from kvservice.protocol.table import Args
@@ -143,3 +144,11 @@ def string_options(args: Args, start: int, allowed: frozenset[bytes]) -> StringO
             raise RequestError(SYNTAX_ERROR)
         words.append(word)
     return options
+
+
+def long_double_of(text: bytes, message: str = NOT_A_FLOAT) -> long_double.LongDouble | None:
+    """Parse a number; None stands for infinity. Raise RequestError."""
+    try:
+        return long_double.parse(text)
+    except ValueError:
+        raise RequestError(message) from None

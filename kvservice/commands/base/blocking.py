@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from kvservice.commands.base.long_double import parse
+from kvservice.commands.base.arguments import long_double_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
 
@@ -23,10 +23,7 @@ def timeout_ms_of(seconds: bytes) -> int:
 
 
 def _ms_of(seconds: bytes) -> int:
-    try:
-        number = parse(seconds)
-    except ValueError:
-        raise RequestError("timeout is not a float or out of range") from None
+    number = long_double_of(seconds, "timeout is not a float or out of range")
     if number is None:
         milliseconds = -1 if seconds.startswith(b"-") else TIMEOUT_MS_MAX + 1
     elif number.exponent >= 0:

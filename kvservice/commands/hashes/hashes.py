@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Final, cast
 
 from kvservice.commands.base import long_double, random_members
-from kvservice.commands.base.arguments import NOT_A_FLOAT, SYNTAX_ERROR, integer
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer, long_double_of
 from kvservice.commands.base.collections import read, signal_modified
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
@@ -110,26 +110,18 @@ def hincrbyfloat(ctx: Context, args: Args) -> Reply:
 
     The sum is stored and returned as a string.
     """
-    amount = _long_double_of(args[3], NOT_A_FLOAT)
+    amount = long_double_of(args[3])
     if amount is None:
         raise RequestError("value is NaN or Infinity")
     fields = opened_hash(ctx, args[1])
     text = visible(ctx, fields).get(args[2])
-    current = _long_double_of(b"0" if text is None else text, "hash value is not a float")
+    current = long_double_of(b"0" if text is None else text, "hash value is not a float")
     total = None if current is None else long_double.add(current, amount)
     if total is None:
         raise RequestError("increment would produce NaN or Infinity")
     text = long_double.text_of_number(total)
     store(ctx, fields, (*args[:3], text), b"hincrbyfloat", keeps_deadlines=True)
     return text
-
-
-def _long_double_of(text: bytes, message: str) -> long_double.LongDouble | None:
-    """Parse a number; None stands for infinity. Raise RequestError."""
-    try:
-        return long_double.parse(text)
-    except ValueError:
-        raise RequestError(message) from None
 
 
 @command("hdel key:0 field+", "write fast", keys="RW delete", since="2.0.0", level=2, complexity=OF_NAMED)

@@ -8,7 +8,7 @@ Reference: the Redis command pages of INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT
 from __future__ import annotations
 
 from kvservice.commands.base import long_double
-from kvservice.commands.base.arguments import NOT_A_FLOAT, integer
+from kvservice.commands.base.arguments import integer, long_double_of
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import current_string, number_text_of
 from kvservice.errors import RequestError
@@ -63,14 +63,6 @@ def decrby(ctx: Context, args: Args) -> Reply:
     if amount == INT64_MIN:
         raise RequestError("decrement would overflow")
     return add_integer(ctx, args[1], -amount)
-
-
-def long_double_of(text: bytes) -> long_double.LongDouble | None:
-    """Parse a number; None stands for infinity. Raise RequestError."""
-    try:
-        return long_double.parse(text)
-    except ValueError:
-        raise RequestError(NOT_A_FLOAT) from None
 
 
 @command("incrbyfloat key:0 increment:double", "write denyoom fast", keys="RW access update", since="2.6.0", level=1)
