@@ -29,7 +29,7 @@ from kvservice.cluster.disk_space import DiskSpace
 from kvservice.cluster.feature_level import Levels, allowed_level
 from kvservice.cluster.fitness import Fitness, Resources
 from kvservice.cluster.members import Members
-from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
+from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, raft_settings, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.promotion import Promotion
 from kvservice.cluster.readiness import AWAITING_PROMOTION, CATCHING_UP, reasons_of
@@ -138,7 +138,7 @@ class RaftGroup:
         self._removal = Removal(replica.status, members, lambda: self._spawn(self._ask_whether_removed()))
         self._cut_off = CutOffDetector(replica, lambda: self._fitness.is_leader_stalled())
         self._loader = StateLoader(
-            Opening(config, directory, disk),
+            Opening(config, directory, disk, raft_settings(config, replica.this_node.budget)),
             replica,
             spawn=self._spawn,
             on_failed=on_failed,
@@ -229,7 +229,7 @@ class RaftGroup:
         await durable.wait()
 
     def _new_node(self, opened: Opened) -> Node:
-        call = self._loop.call_soon_threadsafe
+        call, stats = self._loop.call_soon_threadsafe, opened.wal.stats
         self._reader = ThreadedReader(opened.storage, call)
         kind = LeasedNode if self._config.read_mode == "lease" else Node
         node = kind(
@@ -243,14 +243,13 @@ class RaftGroup:
             crash_point=self._crash_point,
             last_stamp_ms=opened.end.last_stamp_ms,
             outcome_timeout_ms=self._config.outcome_timeout_ms,
+            count_disk_steps=lambda: stats.steps,
             soon=self._loop.call_soon,
             on_damage=self._old_entries_damaged,
             on_failed=self._on_failed,
         )
         if isinstance(node, LeasedNode):
             node.lease_clock_ms = boot_clock_ms
-        stats = opened.wal.stats
-        node.count_disk_steps = lambda: stats.steps
         self._on_durable = node.durable
         return node
 

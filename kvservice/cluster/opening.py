@@ -68,9 +68,8 @@ class Opening(NamedTuple):
     config: Config
     directory: DataDir
     disk: Disk
+    settings: Settings
     scheduler: Scheduler = EVENT_LOOP
-    settings: Settings | None = None
-    """Settings of the Raft core; by default they are derived from ``config``."""
     random_below: Callable[[int], int] | None = None
     new_storage: Callable[[Wal], Storage] = Storage
 
@@ -235,7 +234,7 @@ async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterM
         end = end._replace(
             hard_state=replace(had, term=max(had.term, cluster_meta.term), vote=vote, quarantined=quarantined)
         )
-    settings = opening.settings or _settings_of(config)
+    settings = opening.settings
     raft = recovery.new_raft(
         config.name, end, index, configuration=configuration, settings=settings, random_below=opening.random_below
     )
@@ -272,9 +271,10 @@ def set_aside_snapshots(directory: DataDir, disk: Disk, paths: Sequence[Path], r
     log.error(Event.DAMAGE_SET_ASIDE, error=reason, moved=", ".join(map(str, moved)))
 
 
-def _settings_of(config: Config) -> Settings:
+def raft_settings(config: Config, budget: MemoryBudget) -> Settings:
+    """Return the settings of the Raft core."""
     election_ticks = config.election_timeout_ms // TICK_MS
-    budget, usual = MemoryBudget(config), Settings()
+    usual = Settings()
     return Settings(
         heartbeat_ticks=max(1, config.heartbeat_interval_ms // TICK_MS),
         election_ticks_min=election_ticks,

@@ -88,7 +88,14 @@ class PeerPlane:
     """This node's peer server and its links to the other members."""
 
     def __init__(
-        self, config: Config, members: Members, snapshots: Path, disk: Disk, directory_id: str, incarnation: int
+        self,
+        config: Config,
+        budget: MemoryBudget,
+        members: Members,
+        snapshots: Path,
+        disk: Disk,
+        directory_id: str,
+        incarnation: int,
     ) -> None:
         # snapshots: the snapshot directory. directory_id: the random id of the data directory. incarnation: increases
         # with each start.
@@ -116,7 +123,7 @@ class PeerPlane:
         """Returns the health report that this node broadcasts once a second (kvservice/health)."""
         self.on_report: Callable[[str, bytes], None] = unconnected()
         options = PeerOptions(
-            queue_bytes_max=MemoryBudget(config).log_bytes_max // 2,
+            queue_bytes_max=budget.peer_queue_bytes_max,
             snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second,
         )
         tls = peer_tls(config)

@@ -174,7 +174,7 @@ class Replica:
         status.node = self.router.node = self.this_node.consensus = node
         status.last_index_at_start, status.hard_state_at_start = node.last_index, node.hard_state
         if isinstance(node, Node):
-            node.raft.awaiting_commits = self._nodes_with_waiting_clients
+            node.set_awaiting_commits(self._nodes_with_waiting_clients)
 
     def _nodes_with_waiting_clients(self) -> Sequence[str]:
         """Return the nodes that have subscribers or blocked clients, which any entry may be for. Hot path."""

@@ -86,9 +86,7 @@ class Vitals:
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._meter = ProgressMeter(replica, members, peers)
         self._reasons_to_avoid: list[str] = []
-        self._reporter = Reporter(node, health, members, self._meter, lag, snapshots)
-        self._reporter.repair_obstacle = lambda: found.repair.obstacle() if (found := repairs()) else ""
-        self._reporter.is_peer_port_open = lambda: peers.is_open
+        self._reporter = Reporter(node, health, members, self._meter, lag, lambda: peers.is_open, self._repair_obstacle)
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)
         self._samples = Samples(time())
@@ -107,6 +105,9 @@ class Vitals:
         self._counted = NO_TRAFFIC
         """This node's traffic counters as of the last time they were added to the samples."""
         peers.own_report, peers.on_report = self._own_report, self._report_received
+
+    def _repair_obstacle(self) -> str:
+        return repairs.repair.obstacle() if (repairs := self.repairs()) else ""
 
     def admin_listens(self, address: HostPort, tls_address: HostPort | None) -> None:
         """Record where the admin port is bound, so that the other members' consoles can link to this one."""

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from math import inf
-from pathlib import Path
 from time import monotonic, time
 from typing import Final
 
@@ -82,10 +81,17 @@ class Reporter:
     """Builds the status reports of one node."""
 
     def __init__(
-        self, node: ThisNode, health: NodeHealth, members: Members, meter: ProgressMeter, lag: LoopLag, snapshots: Path
+        self,
+        node: ThisNode,
+        health: NodeHealth,
+        members: Members,
+        meter: ProgressMeter,
+        lag: LoopLag,
+        is_peer_port_open: Callable[[], bool],
+        repair_obstacle: Callable[[], str],
     ) -> None:
-        self.is_peer_port_open: Callable[[], bool] = bool
-        self.repair_obstacle: Callable[[], str] = str
+        self._is_peer_port_open = is_peer_port_open
+        self._repair_obstacle = repair_obstacle
         self.admin_bound: HostPort | None = None
         self.admin_tls_bound: HostPort | None = None
         self._expiries: dict[str, Expiry] = {}
@@ -128,7 +134,7 @@ class Reporter:
             progress=self._meter.measure(),
             hears=self._meter.hears(),
             differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
-            repair_obstacle=self.repair_obstacle() if "diverged" in not_ready else "",
+            repair_obstacle=self._repair_obstacle() if "diverged" in not_ready else "",
             disk=node.disk.figures,
             snapshot_failed=not node.snapshots.last_ok,
             write_defect_s=node.machine.context.write_defect_ms // 1000,
@@ -148,7 +154,7 @@ class Reporter:
             rotating=config.rotating,
             needs_password=self._needs_password(),
             is_upgrade_held=node.is_upgrade_held,
-            is_peer_port_open=self.is_peer_port_open(),
+            is_peer_port_open=self._is_peer_port_open(),
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
             stall_ms=self._stalls.including(now_s, self._lag.take_longest_seconds()),
             command_ms=self._longest_command_ms(),

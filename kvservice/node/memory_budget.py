@@ -22,6 +22,7 @@ from typing import Final
 
 from kvservice.observability.process_memory import process_memory_bytes
 from kvservice.settings.config import GB, MB, Config
+from replication.wiring import unconnected
 
 PROGRAM_BYTES: Final = 96 * MB
 """The process without data."""
@@ -58,8 +59,7 @@ class MemoryBudget:
         self._config = config
         self.system_bytes = process_memory_bytes()
         """What the system allows. process/limit_watch keeps it up to date."""
-        self.read_resident_bytes: Callable[[], int] = int
-        """Only a node that has its process to itself replaces this."""
+        self.read_resident_bytes: Callable[[], int] = unconnected(int)
         self.resident_bytes = 0
         self.is_short = False
         self.times_limited = 0

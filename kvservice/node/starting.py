@@ -31,7 +31,7 @@ class StartingNode:
     replay_remaining = 0
     proposals_pending = 0
     bytes_pending = unsynced_bytes = 0
-    sync_age_ms = commit_age_ms = 0
+    commit_age_ms = 0
     is_disk_hung = is_stalled = False
     reads_at_once = False
     is_stopped = True

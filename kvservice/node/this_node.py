@@ -78,7 +78,7 @@ class ThisNode:
         self.sessions: dict[int, Session] = {}
         """The connected clients by id."""
         self.budget = MemoryBudget(config)
-        self.buffers = ClientBuffers(config, self.budget)
+        self.buffers = ClientBuffers(self.budget)
         """The memory of all clients' partly received commands and unsent replies."""
         self.calls: dict[int, Session] = {}
         """The open gRPC, HTTP, relayed and shared calls by id. CLIENT LIST shows only those among ``sessions``."""

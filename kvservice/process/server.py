@@ -38,6 +38,7 @@ from kvservice.cluster.user_sync import UserSync
 from kvservice.cluster.view import GroupView
 from kvservice.gateway.listener import Listener
 from kvservice.health.monitor import Vitals
+from kvservice.health.timeouts import check_timeouts
 from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.cluster_shape import is_clustered
@@ -142,6 +143,7 @@ class Server:
         for number in STOP_SIGNALS:
             self.loop.add_signal_handler(number, self._stop.set)
         log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir), hot_path=implementation())
+        check_timeouts(self.config)
         self.disk.reserve = Reserve(self.config.data_dir)
         directory, is_unreadable = open_directory(self.config, self.disk)
         gc_policy.suspend()
@@ -189,7 +191,7 @@ class Server:
         self.lag = LoopLag()
         self.housekeeping = Housekeeping(parts, self.listener, self.lag, loop)
         self.peers = peers = PeerPlane(
-            config, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation
+            config, node.budget, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation
         )
         view = GroupView(replica, members, peers.liveness)
         users = UserSync(node, members, peers)

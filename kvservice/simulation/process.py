@@ -140,7 +140,7 @@ class Process:
         identity = host.name.encode()
         directory = DataDir.open(host.directory, host.disk, identity=identity, make_salt=lambda: SALT, lock=False)
         opening = Opening(
-            state.config, directory, host.disk, self.scheduler, host.settings, host.random.randrange, WatchedStorage
+            state.config, directory, host.disk, host.settings, self.scheduler, host.random.randrange, WatchedStorage
         )
         self.loader = StateLoader(
             opening,

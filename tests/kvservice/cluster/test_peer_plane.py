@@ -13,6 +13,7 @@ from kvservice.cluster import peer_plane
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.peer_plane import REFUSED_LINES_MAX, REFUSED_SECONDS, PeerPlane
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.settings.config import Config
 from persistence.disk import RealDisk
 from redan.raft.v1 import raft_pb2
@@ -35,7 +36,7 @@ async def test_log_warnings_about_rejected_peers_are_deduplicated_and_rate_limit
         "kvservice.observability.logs.Log.warning", lambda _self, _event, **fields: said.append(fields["peer"])
     )
     monkeypatch.setattr(peer_plane, "monotonic", lambda: now_s)
-    plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
+    plane = PeerPlane(Config(), MemoryBudget(Config()), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     for _ in range(3):
         plane._log_refusal("n2", "ipv4:127.0.0.1:1", "why")
     assert said == ["n2"], "once for each reason"
@@ -56,7 +57,7 @@ def test_peer_with_incompatible_lease_settings_is_logged_once_with_both_settings
         "kvservice.observability.logs.Log.warning", lambda _self, event, **fields: said.append({"is": event} | fields)
     )
     config = Config(read_mode="lease", election_timeout_ms=400)
-    plane = PeerPlane(config, Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 2)
+    plane = PeerPlane(config, MemoryBudget(config), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 2)
     assert (plane.identity.read_mode, plane.identity.election_timeout_ms) == ("lease", 400)
     cluster = Cluster(settings=Settings(read_lease=True))
     plane._node = cluster["n1"].node
@@ -75,7 +76,7 @@ def test_peer_with_incompatible_lease_settings_is_logged_once_with_both_settings
 
 
 async def test_log_index_reported_by_peer_is_forgotten_when_that_peer_reconnects_or_is_removed(tmp_path: Path) -> None:
-    plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
+    plane = PeerPlane(Config(), MemoryBudget(Config()), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     for name in ("n2", "n3", "n4"):
         plane.liveness.digest_received(name, 7)
     plane._greeted(Introduction("n2", 1, "", "", "", 0))
@@ -93,7 +94,7 @@ async def test_during_election_node_trusts_only_leader_to_report_its_removal(
 ) -> None:
     members = Members("n1", Addresses(""), "c1")
     members.configuration_changed(Configuration(("n1", "n2"), addresses={"n2": "n2:7401"}), 5)
-    plane = PeerPlane(Config(), members, tmp_path, RealDisk(), "d1", 1)
+    plane = PeerPlane(Config(), MemoryBudget(Config()), members, tmp_path, RealDisk(), "d1", 1)
 
     async def introduce(*_: object) -> raft_pb2.IntroduceResponse:
         others = membership.encode(Configuration(("n2", "n3")))
@@ -106,7 +107,7 @@ async def test_during_election_node_trusts_only_leader_to_report_its_removal(
 
 
 async def test_join_request_from_node_too_old_for_cluster_is_rejected(tmp_path: Path) -> None:
-    plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
+    plane = PeerPlane(Config(), MemoryBudget(Config()), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     plane._node = cast(Node, SimpleNamespace(is_leader=True))
     plane._cluster_meta = ClusterMeta("c1", Configuration(("n1",)))
     plane.identity.cluster_level = lambda: NEWEST_LEVEL
