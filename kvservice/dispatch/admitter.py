@@ -40,7 +40,7 @@ from kvservice.errors import (
     WritesStalled,
 )
 from kvservice.protocol.reply import ErrorReply
-from kvservice.protocol.session import Routing, Session
+from kvservice.protocol.session import CONNECTION, REMOTE, Kind, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.slot_check import refusal_of_slots
@@ -104,7 +104,7 @@ class Admitter:
                 return ANSWERED, answered(ping_of_subscriber(args))
             return spec, args
         replica.stats.rejected(spec, error)
-        if error.closes_connection and session.is_connection:
+        if error.closes_connection and session.kind is CONNECTION:
             replica.timers.soon(session.close)
         return ANSWERED, answered(ErrorReply(error))
 
@@ -132,7 +132,7 @@ class Admitter:
             error = too_long(spec, args, replica.config, replica.machine.level, is_alone=status.node.is_sole_voter)
         if error is None and session.is_trusted:
             error = missing_database(replica.table, spec, args, len(replica.machine.databases))
-        if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:
+        if session.kind is REMOTE and not spec.is_data and not spec.asked_of_leader:
             # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
         if error is None and status.node.is_stalled and (spec.is_write or spec.is_script):
@@ -221,8 +221,10 @@ class Admitter:
 
 def _is_sent_away(session: Session, spec: CommandSpec) -> bool:
     """Return whether a node that is cut off refuses a command of this session if the command needs the leader."""
-    if session.is_proxy:
+    if session.kind is Kind.PROXY:
         # The node of another shard moves its link elsewhere by itself. Until then, only a wait would never end.
         return spec.blocking is not None
     # The node's own commands go on. They put back the elements of the clients that it has sent away.
-    return session.is_connection or (session.routing is not Routing.LOCAL and not isinstance(session, InternalSession))
+    return session.kind is CONNECTION or (
+        session.routing is not Routing.LOCAL and not isinstance(session, InternalSession)
+    )

@@ -27,7 +27,7 @@ from kvservice.keyspace.database import Database
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import ANSWER_BYTES_MAX, Places, marked
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import LEADER_ONLY, REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.draft import DraftEntry
 
@@ -125,7 +125,7 @@ def lost(calls: list[Call], error: RedanError) -> list[Call]:
     """Sessions with a later write whose outcome is, or may be, unknown. A retried read could see it too early."""
     for call in reversed(calls):
         session = call.session
-        if session in has_lost or (session.kind != "normal" and call.may_change_data):
+        if session in has_lost or (session.kind in LEADER_ONLY and call.may_change_data):
             has_lost.add(session)
             again.append(call.refused(error))
         elif call.has_writes:
@@ -269,7 +269,7 @@ class Batch(Struct, eq=False):
         if self.done is not None:
             for position, call in enumerate(self.calls):
                 session = call.session
-                if session.kind == "remote" and (sent_as := session.sent_as_of(call)) is not None:
+                if session.kind is REMOTE and (sent_as := session.sent_as_of(call)) is not None:
                     self.place(sent_as, _kept(self.done[position], session), 0)
         if self.forwarded and self.db:
             self.select(0)

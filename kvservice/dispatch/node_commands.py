@@ -36,7 +36,7 @@ from kvservice.node.ports import ServerCall, ServicePort
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.session import Hold, Routing, Session
+from kvservice.protocol.session import LEADER_ONLY, Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from replication.feature_level import LEVEL_5
 
@@ -92,7 +92,7 @@ class NodeCommands:
 
     def is_independent(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Return whether a node command may run while any earlier commands of its session are pending."""
-        if session.kind != "normal" or session.is_monitor:
+        if session.kind in LEADER_ONLY or session.is_monitor:
             return False
         if spec.name == "client|caching":
             # With shards, it closes a connection to the plain port.

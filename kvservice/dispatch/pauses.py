@@ -10,7 +10,7 @@ from collections.abc import Callable
 from time import time_ns
 
 from kvservice.dispatch.holds import Holds
-from kvservice.protocol.session import Hold, Session
+from kvservice.protocol.session import REMOTE, Hold, Session
 from kvservice.protocol.table import CommandSpec
 
 
@@ -38,7 +38,10 @@ class Pauses:
         if self._is_in_entry and spec.needs_leader and self._runs_here(session, spec):
             return True
         return (
-            self.is_client_pause and spec.is_data and (may_write or not self._writes_only) and session.kind != "remote"
+            self.is_client_pause
+            and spec.is_data
+            and (may_write or not self._writes_only)
+            and session.kind is not REMOTE
         )
 
     @property

@@ -56,7 +56,7 @@ from kvservice.node.starting import StartingNode
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.lanes import NO_LANE, Lanes
 from kvservice.protocol.reply import ErrorReply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import LEADER_ONLY, REMOTE, Kind, Session
 from replication.core.messages import COMMANDS, NOOP
 from replication.errors import NotLeading, OutcomeUnknown, ReplicationError, Stopped
 from replication.node import Node
@@ -182,7 +182,7 @@ class Router:
 
     def _may_batch_on_follower(self, session: Session) -> bool:
         # The forwarder keeps a call behind its session's batches, but nothing keeps a batch behind forwarded calls.
-        return not session.forwarded_calls and session.kind == "normal" and self.sends_batches()
+        return not session.forwarded_calls and session.kind not in LEADER_ONLY and self.sends_batches()
 
     def _asks_for_uses(self, call: Call) -> bool:
         """Return whether a call may ask how a key is used, which only the leader knows for all nodes."""
@@ -207,7 +207,7 @@ class Router:
         if payload:
             if call.db != batch.db:
                 batch.select(call.db)
-            if session.kind == "remote" and (sent_as := session.sent_as_of(call)) is not None:
+            if session.kind is REMOTE and (sent_as := session.sent_as_of(call)) is not None:
                 batch.place(sent_as, batch.payload_bytes, len(payload))
             batch.payload.append(payload)
             batch.payload_bytes += len(payload)
@@ -251,7 +251,7 @@ class Router:
         self.schedule()
 
     def _forward(self, call: Call, raw: bytes) -> None:
-        if call.session.kind == "normal":
+        if call.session.kind not in LEADER_ONLY:
             self.forwarder.take(call, raw)
         else:
             # A call that was forwarded here is not forwarded again, and an eviction is void without leadership.
@@ -543,7 +543,7 @@ class Router:
             calls = [call.refused(WritesStalled()) for call in calls]
         for call in calls:
             # Errors for this node's clients take their turn in the forwarder. Others have no earlier call left.
-            if call.session.kind == "normal" or call.admitted() or call.session in retried:
+            if call.session.kind not in LEADER_ONLY or call.admitted() or call.session in retried:
                 retried.add(call.session)
                 self._try_again([call], RETURNED_SECONDS if batch.payload else None)
             else:
@@ -572,9 +572,9 @@ class Router:
         """Retry calls that have had no effect. For ``wait_s`` see ``Forwarder.take``."""
         for call in calls:
             session = call.session
-            if session.kind == "internal":
+            if session.kind is Kind.EVICTION:
                 self._answer([call], NoLeader())
-            elif session.kind == "remote":
+            elif session.kind is REMOTE:
                 _give_back(call)
             else:
                 session.leave_lane()
@@ -609,7 +609,7 @@ class Router:
     def _end(self, calls: list[Call]) -> None:
         """Refuse the calls of this node's clients because it stops, and return forwarded calls to their nodes."""
         for call in calls:
-            if call.session.kind == "remote":
+            if call.session.kind is REMOTE:
                 _give_back(call)
             else:
                 self._answer([call], ShuttingDown())

@@ -40,7 +40,7 @@ from kvservice.protocol.limits import UNAUTHENTICATED_BULK_BYTES_MAX, Limits
 from kvservice.protocol.parser import Parsed
 from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
-from kvservice.protocol.session import Routing
+from kvservice.protocol.session import CONNECTION, Routing
 from kvservice.security.protected_mode import DENIED, denies
 from persistence.portable import set_keepalive
 
@@ -94,7 +94,7 @@ class Connection(BufferedSession, asyncio.Protocol):
     """The session and asyncio protocol of one Redis client."""
 
     may_subscribe = True
-    is_connection = True
+    kind = CONNECTION
     routing = Routing.RELAYED
 
     def __init__(

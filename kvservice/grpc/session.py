@@ -23,7 +23,7 @@ from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
-from kvservice.protocol.session import Hold, Routing, Session
+from kvservice.protocol.session import Hold, Kind, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from redan.kv.v1 import kv_pb2
 
@@ -59,7 +59,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     """One unary call, or one stream with all its batches."""
 
     routing = Routing.RELAYED
-    is_call = True
+    kind = Kind.CALL
     only_reads = False
     """Whether the call is a stream that changes nothing, so that no outcome is in doubt when it is ended."""
     task: Task[Any] | None = None

@@ -35,7 +35,7 @@ from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Kind, Session
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
@@ -139,7 +139,7 @@ class ThisNode:
 
     def clients(self) -> list[Session]:
         """Return the sessions of this node's own clients, on every protocol."""
-        return [session for session in self.open_sessions() if not session.is_proxy]
+        return [session for session in self.open_sessions() if session.kind is not Kind.PROXY]
 
     def describe(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""

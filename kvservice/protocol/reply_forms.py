@@ -15,7 +15,7 @@ from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.long_reply import KINDS, EncodedPart, LongReply, PackedPieces, Unrolled
 from kvservice.protocol.reply import PairsReply, Reply, SetReply
 from kvservice.protocol.reply_codec import encode_replies
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import REMOTE, Session
 
 PART_BYTES: Final = 2048
 """A connection may write 1,024 parts at once. Parts of this size keep that at a millisecond or two."""
@@ -36,7 +36,7 @@ def made_for(session: Session, reply: LongReply) -> Making:
         return _values(reply)
     if takes_resp(session):
         return _encoded(reply, session.protocol)
-    return _packed(reply) if session.kind == "remote" and not reply.is_heavy else _values(reply)
+    return _packed(reply) if session.kind is REMOTE and not reply.is_heavy else _values(reply)
 
 
 def _counted(reply: LongReply) -> Making:

@@ -25,6 +25,29 @@ SESSION_BYTES: Final = 5_300
 """The memory of an idle connection (session, parser and transport), measured with 3,000 of them."""
 
 
+class Kind(Enum):
+    """Whose commands a session carries."""
+
+    CONNECTION = auto()
+    """Those of a whole network connection."""
+    CALL = auto()
+    """Those of one gRPC or HTTP call, which brings its own credentials."""
+    PROXY = auto()
+    """Those of clients that have sessions of their own, here or on another shard."""
+    OWN = auto()
+    """Those that the node submits itself."""
+    REMOTE = auto()
+    """Those that another member has forwarded."""
+    EVICTION = auto()
+    """The evictions that the leader has chosen."""
+
+
+# The hot path reads a global faster than a member of an enum.
+CONNECTION, REMOTE = Kind.CONNECTION, Kind.REMOTE
+LEADER_ONLY: Final = (REMOTE, Kind.EVICTION)
+"""The commands of these sessions are never forwarded, and never wait for another leader."""
+
+
 class Hold(IntEnum):
     """What a held session waits for (dispatch/holds). The members are integers only because those hash faster."""
 
@@ -87,16 +110,11 @@ class Forbids(Protocol):
 class Session:
     """The state of one client. Subclasses define how replies are sent."""
 
+    kind = Kind.OWN
     may_subscribe = False
     """Whether the client can receive push messages at any time."""
-    is_connection = False
-    """Whether the session is a whole network connection, and not one call on it."""
     is_shared = False
     """Whether the session carries the scripts of several connections (dispatch/scripts/shared_calls)."""
-    is_call = False
-    """Whether the session is a gRPC or HTTP call, which brings its own credentials."""
-    is_proxy = False
-    """Whether the session works for clients that have sessions of their own, here or on another shard."""
     is_for_peer = False
     """Whether it runs a CLIENT command that another node has sent, and which is therefore not passed on."""
     rechecks: tuple[Callable[[Session], None], ...] = ()
@@ -109,8 +127,6 @@ class Session:
     """Whether the client has said that its SYNC is for a copy of the data, and not to become a replica."""
     is_early = False
     """Whether the client connected without a password before the node had caught up (node/acl/users)."""
-    kind = "normal"
-    """The client type for CLIENT LIST. ``internal`` is the node itself, ``remote`` a client of another node."""
     routing = Routing.LOCAL
     due_s = inf
     """The client's deadline on the monotonic clock. After it, commands are no longer proposed or forwarded."""

@@ -40,6 +40,7 @@ from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
+from kvservice.protocol.session import Kind
 from kvservice.protocol.table import Args
 from kvservice.shards import relay_messages as messages
 from kvservice.shards.link import Link
@@ -62,7 +63,7 @@ def watch_of(args: Args) -> bytes:
 class RelayedSession(CollectingSession[OnReplies]):
     """The session of one request."""
 
-    is_proxy = True
+    kind = Kind.PROXY
 
     def __init__(self, connections: Connections, request: Request) -> None:
         replica = connections.replica

@@ -23,7 +23,7 @@ from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, ReadOn
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.session import Routing, Session
+from kvservice.protocol.session import CONNECTION, Routing, Session
 from kvservice.simulation.answers import answers_of
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
@@ -85,7 +85,7 @@ class ClientSession(Session):
     """The server side of a connection. ``sent`` has the unanswered operations in order, None for unchecked ones."""
 
     may_subscribe = True
-    is_connection = True
+    kind = CONNECTION
 
     def __init__(self, session_id: int, client: Client, incarnation: int) -> None:
         super().__init__(session_id, client.name, "", 0.0)

@@ -20,7 +20,7 @@ from tests.simulation.planted_between_paths import edited
 @contextmanager
 def returns_a_partly_applied_call() -> Iterator[None]:
     """A forwarded call is split at a script, and reported as not applied although its first part has committed."""
-    is_forwarded = "session.kind == 'remote'"
+    is_forwarded = "session.kind is REMOTE"
     with (
         edited(Connections, "_begins_call", "session.deferred > 0", f"{is_forwarded} or session.deferred > 0"),
         edited(Connections, "_reason_to_wait", "not self._router.", f"{is_forwarded} or not self._router."),
@@ -32,7 +32,7 @@ def returns_a_partly_applied_call() -> Iterator[None]:
 @contextmanager
 def does_not_close_a_released_connection() -> Iterator[None]:
     """A connection that is to close after its replies is not checked again when its last hold ends."""
-    with edited(Connections, "resume", "session.advance()", "session.is_connection or session.advance()"):
+    with edited(Connections, "resume", "session.advance()", "session.kind is CONNECTION or session.advance()"):
         yield
 
 

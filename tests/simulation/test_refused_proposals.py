@@ -27,7 +27,7 @@ def test_proposal_refused_during_a_submission_loses_and_reorders_nothing(monkeyp
         caller = sys._getframe(2)
         if caller.f_code.co_name in ("enqueue", "enqueue_forwarded") and node.is_leader and random.random() < 0.25:
             call = caller.f_locals.get("call")
-            refused[call.session.kind if call else "batch of a follower"] += 1
+            refused[call.session.kind.name if call else "batch of a follower"] += 1
             raise Overloaded
         return propose(node, *args, **options)
 
@@ -42,4 +42,4 @@ def test_proposal_refused_during_a_submission_loses_and_reorders_nothing(monkeyp
         lasting_faults=(),
     )
     assert simulate(seed, 30, conditions).failure is None
-    assert refused.keys() >= {"normal", "remote", "batch of a follower"}
+    assert refused.keys() >= {"CONNECTION", "REMOTE", "batch of a follower"}

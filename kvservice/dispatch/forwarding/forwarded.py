@@ -35,7 +35,7 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.lanes import Lane
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
-from kvservice.protocol.session import RoutedCall
+from kvservice.protocol.session import REMOTE, RoutedCall
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
 from redan.raft.v1 import raft_pb2
@@ -129,7 +129,7 @@ class Backlog(deque[list[Args]]):
 class RemoteSession(CollectingSession[ReceivedCall]):
     """A client of another node, while it has pending calls."""
 
-    kind = "remote"
+    kind = REMOTE
     is_stale = False
     """Its own node answers stale reads."""
 

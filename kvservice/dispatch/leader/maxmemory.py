@@ -32,7 +32,7 @@ from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.keyspace.memory import SPARSE_KEYS
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.session import Hold, Session
+from kvservice.protocol.session import Hold, Kind, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from replication.feature_level import LEVEL_3
@@ -49,7 +49,7 @@ POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_
 class EvictionSession(Session):
     """The session in which the node proposes evictions."""
 
-    kind = "internal"
+    kind = Kind.EVICTION
 
     def __init__(self, limit: MemoryLimit) -> None:
         super().__init__(0, "", "", 0.0)

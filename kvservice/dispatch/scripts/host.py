@@ -25,7 +25,7 @@ from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.ports import ServerCall
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
 from kvservice.scripting.engine import Engine, new_engine
@@ -186,13 +186,13 @@ class ScriptHost:
         if not replica.router.is_forwarding:
             replica.router.scripts.kill(b" ".join(args).decode().upper())
             return OK
-        if session.kind == "remote":
+        if session.kind is REMOTE:
             raise NotBusy
         return self._ask_leader(args, lambda: ErrorReply(NotBusy()))
 
     def function_stats(self, session: Session, args: Args) -> Reply | Pending:
         """Answer which script is running on the leader, and how many functions there are."""
-        if self._replica.router.is_forwarding and session.kind != "remote":
+        if self._replica.router.is_forwarding and session.kind is not REMOTE:
             return self._ask_leader(args, self._function_stats)
         return self._function_stats()
 

@@ -18,14 +18,14 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.session import RoutedCall, Session
+from kvservice.protocol.session import LEADER_ONLY, REMOTE, RoutedCall, Session
 from kvservice.protocol.table import Args
 
 
 class CallInParts(Session):
     """The session under which the parts of one call run."""
 
-    kind = "remote"
+    kind = REMOTE
     """The router calls ``give_back`` of such a session, instead of forwarding a part."""
 
     def __init__(self, replica: Replica, call: Call, later: list[Call]) -> None:
@@ -76,7 +76,7 @@ class CallInParts(Session):
     def _hand_over(self) -> None:
         """Let the remaining commands run wherever the leader is, or refuse them."""
         call = self._unanswered
-        if call.session.kind == "normal" and not call.session.is_closed:
+        if call.session.kind not in LEADER_ONLY and not call.session.is_closed:
             self._later.insert(0, call)
         else:
             self._replica.runner.answer(call, call.refused(NoLeader()).with_refusals([]))
@@ -86,7 +86,7 @@ class CallInParts(Session):
         """Queue the session's later calls again. Forwarded ones may run only in the term that they were meant for."""
         caller, replica = self.caller, self._replica
         for call in self._later:
-            if caller.kind != "normal" and self._has_lost_leadership:
+            if caller.kind in LEADER_ONLY and self._has_lost_leadership:
                 replica.runner.answer(call, call.refused(NoLeader()).with_refusals([]))
             else:
                 caller.remove_pending()

@@ -27,7 +27,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.lanes import Lane
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import CONNECTION, Kind, Session
 from kvservice.protocol.table import Args, CommandSpec
 
 CALL_BYTES_MAX: Final = 32 * 1024
@@ -92,7 +92,8 @@ class _ConnectionGroup:
 class SharedSession(Session):
     """Stands for the connections whose scripts run together."""
 
-    is_shared = is_proxy = True
+    kind = Kind.PROXY
+    is_shared = True
     client_lane: Lane | None = None
     """The lane of the connections in its ``_ConnectionGroup``s."""
 
@@ -284,7 +285,7 @@ def _may_share_call(session: Session, spec: CommandSpec) -> bool:
     return (
         spec.is_write
         and not spec.deny_oom
-        and session.is_connection
+        and session.kind is CONNECTION
         and not (session.no_touch or session.is_in_doubt)
         and session.on_script_reads is None
     )

@@ -25,7 +25,7 @@ from kvservice.node.acl.log import AUTH, AccessLog
 from kvservice.node.acl.rules import User, digest_of
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Pending
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Kind, Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from kvservice.state_machine.tables.subscriptions import PATTERN
@@ -243,8 +243,8 @@ class Permissions:
         self._limit(session)
         session.permissions_changed()
         # As in Redis, a connection that has logged in outlasts `off`. A call has no login apart from itself.
-        is_disabled = user is not None and not user.is_on and session.is_call
-        if not session.is_proxy and (user is None or is_disabled or self.came_too_early(session)):
+        is_disabled = user is not None and not user.is_on and session.kind is Kind.CALL
+        if session.kind is not Kind.PROXY and (user is None or is_disabled or self.came_too_early(session)):
             session.revoke(WrongPassword())
             return
         if session.forbids is None:

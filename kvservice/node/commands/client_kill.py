@@ -33,7 +33,7 @@ def client_type(word: bytes) -> str:
 
 def kind_of(session: Session) -> str:
     """Return a session's client type, as the TYPE option names it."""
-    return "pubsub" if session.subscribed_names else session.kind
+    return "pubsub" if session.subscribed_names else "normal"
 
 
 class KillFilter:

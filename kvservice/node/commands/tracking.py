@@ -13,7 +13,7 @@ from kvservice.errors import NotWithShards, RequestError
 from kvservice.node.commands.other_nodes import has_other_nodes
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Reply, SetReply
-from kvservice.protocol.session import Routing
+from kvservice.protocol.session import Kind, Routing
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import MODE_OF_CACHING, TrackingMode
 
@@ -58,7 +58,7 @@ def caching_mode(args: Args) -> str | None:
 def _check_redirect(call: ServerCall, client_id: int) -> None:
     """Raise RequestError unless a client is connected to this node, which alone knows what the caller has read."""
     # A gRPC Pipeline has an id too, but cannot receive invalidations.
-    if (receiver := call.node.sessions.get(client_id)) is not None and not receiver.is_call:
+    if (receiver := call.node.sessions.get(client_id)) is not None and receiver.kind is not Kind.CALL:
         return
     text = "The client ID you want redirect to does not exist"
     if has_other_nodes(call):

@@ -4,6 +4,7 @@ import pytest
 
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.reply import OK, ErrorReply
+from kvservice.protocol.session import CONNECTION
 from redan.raft.v1 import raft_pb2
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, error_of, link_from
 
@@ -21,7 +22,7 @@ def cluster():
 def connect(cluster, count):
     peers = [cluster.nodes["n2"].peer() for _ in range(count)]
     for peer in peers:
-        peer.is_connection = True
+        peer.kind = CONNECTION
     return peers
 
 

@@ -10,6 +10,7 @@ from kvservice.keyspace.pausing import pause
 from kvservice.protocol.origins import places_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
+from kvservice.protocol.session import CONNECTION
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.scripts import script_digest
@@ -646,7 +647,7 @@ def test_script_kill_interrupts_long_running_command(call, long_write):
 def test_commands_and_scripts_queued_on_one_connection_share_one_log_entry() -> None:
     node = ScriptNode()
     peer = node.peer()
-    peer.is_connection = True
+    peer.kind = CONNECTION
     for line in ("SET n 1", "EVAL up 1 n", "GET n", "SET n 5", "EVAL up 1 n", "GET n"):
         node.send(peer, line)
     assert node.run(peer, "INCR n") == [OK, 2, b"2", OK, 6, b"6", 7]
