@@ -157,7 +157,8 @@ class Listener:
             listener.listen(BACKLOG)
             self._sockets.append(listener)
             if self._gate is not None:
-                accept_clients(self._loop, listener, log, lambda connected, _address: self._serve(kind, connected))
+                warn = partial(log.warning, Event.ACCEPT_FAILED)
+                accept_clients(listener, lambda connected, _address: self._serve(kind, connected), warn)
                 continue
             is_unix = listener.family == socket.AF_UNIX
             create = self._loop.create_unix_server if is_unix else self._loop.create_server

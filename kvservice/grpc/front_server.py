@@ -124,7 +124,7 @@ class FrontServer:
         self._loop.add_reader(self.front.fileno(), self.front.poll)
         for listener in listeners:
             listener.listen(BACKLOG)
-            accept_clients(self._loop, listener, log, self._accepted)
+            accept_clients(listener, self._accepted, lambda error: log.warning(Event.ACCEPT_FAILED, error=error))
         self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
 
     def start_tls(self, listeners: list[socket.socket], tls: ClientTls) -> None:

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
 from typing import Any, Final
 
-from kvservice.observability.logs import Event, Log
 from kvservice.settings.values import HostPort
 
 ANY_FAMILY: Final = "::"
@@ -60,9 +59,10 @@ async def grpc_addresses(setting: str, address: HostPort) -> list[str]:
 
 
 def accept_clients(
-    loop: asyncio.AbstractEventLoop, listener: socket.socket, log: Log, serve: Callable[[socket.socket, Any], None]
+    listener: socket.socket, serve: Callable[[socket.socket, Any], None], warn: Callable[..., None]
 ) -> None:
     """Call ``serve`` with each new connection and its address. To stop, remove the listener's reader and close it."""
+    loop = asyncio.get_running_loop()
 
     def accept_pending() -> None:
         for _ in range(ACCEPTS_MAX):
@@ -72,9 +72,9 @@ def accept_clients(
                 return
             except OSError as error:
                 # Out of file descriptors. The client stays in the kernel's backlog; retry later instead of spinning.
-                log.warning(Event.ACCEPT_FAILED, error=str(error))
+                warn(error=str(error))
                 loop.remove_reader(listener)
-                loop.call_later(ACCEPT_AGAIN_SECONDS, accept_clients, loop, listener, log, serve)
+                loop.call_later(ACCEPT_AGAIN_SECONDS, accept_clients, listener, serve, warn)
                 return
             connected.setblocking(False)
             if connected.family != socket.AF_UNIX:

@@ -63,8 +63,8 @@ def test_forwarded_replies_of_any_length_arrive_whole_and_in_order(follower):
 
 def test_follower_without_room_for_long_reply_answers_with_error_and_passes_on_the_next_replies(follower):
     follower.receive_three_pieces("GET long", "STRLEN long", "GET long")
-    follower.buffers.pin(follower.budget.all_clients_bytes_max)
-    follower.buffers.unpin(follower.budget.all_clients_bytes_max)
+    follower.buffers.pin(follower.node.replica.this_node.budget.all_clients_bytes_max)
+    follower.buffers.unpin(follower.node.replica.this_node.budget.all_clients_bytes_max)
     assert follower.buffers.held_bytes == 0
     follower.cluster.settle()
     error, *rest = follower.client.taken()
