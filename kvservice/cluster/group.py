@@ -116,7 +116,7 @@ class RaftGroup:
         self._crash_point = crash_point
         self._on_failed = on_failed
         self._on_failed_duty = on_failed_duty
-        self._ticks = Ticks(loop, self._passed, has_leases=config.read_mode == "lease")
+        self.ticks = Ticks(loop, self._passed, has_leases=config.read_mode == "lease")
         self._passed_ticks, self._ticks_to_digest = 0, DIGEST_TICKS
         self._digest_due_s = inf
         self._fitness: Fitness
@@ -204,7 +204,7 @@ class RaftGroup:
         )
         self._is_quarantined = opened.raft.is_quarantined
         self.node.start()
-        self._ticks.start(self.node)
+        self.ticks.start(self.node)
 
     async def replay(self) -> None:
         """Apply what the log holds; see snapshots/replay."""
@@ -375,9 +375,10 @@ class RaftGroup:
         return introduction.databases if introduction is not None else 0
 
     def _check_fitness(self) -> None:
-        self._fitness.check(Resources(self._ticks.late_seconds, process_time(), run_queue_seconds(), self._cores_max))
+        self._fitness.check(Resources(self.ticks.late_seconds, process_time(), run_queue_seconds(), self._cores_max))
 
     def _update_report(self) -> None:
+        self._report = b""  # if the next line fails, the peers must not take the last report for a new one
         self._report = self._peers.own_report()
 
     def _broadcast(self) -> None:
@@ -460,7 +461,7 @@ class RaftGroup:
 
     def stop(self) -> None:
         """Stop taking part in the group: nothing is proposed, answered or ticked from here on."""
-        self._ticks.stop()
+        self.ticks.stop()
         if self.node is not None:
             self.node.stop()
 

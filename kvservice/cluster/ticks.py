@@ -59,7 +59,7 @@ class Ticks:
         self._node: Node | None = None
         self._counted_to = 0.0
         """The moment up to which ticks are counted."""
-        self._due = 0.0
+        self.due_s = 0.0
         self._unreported = 0
         """Ticks that the node has counted but that were not yet reported to ``passed``."""
         self._events = 0
@@ -91,11 +91,11 @@ class Ticks:
         due = self._counted_to + ticks * TICK_SECONDS
         if self._timer is not None:
             # Most events leave the next tick where it was.
-            if abs(due - self._due) < SAME_SECONDS:
+            if abs(due - self.due_s) < SAME_SECONDS:
                 return
             self._timer.cancel()
-        self._due = due
-        self._timer = self._loop.call_later(max(0.0, self._due - self._loop.time()), self._turn)
+        self.due_s = due
+        self._timer = self._loop.call_later(max(0.0, self.due_s - self._loop.time()), self._turn)
 
     def _turn(self) -> None:
         """Count the elapsed ticks, report them to ``passed``, and sleep until the next tick is due."""
@@ -104,15 +104,17 @@ class Ticks:
             return
         self._timer = node.on_event = None
         self._events = 0
-        self._count(node)
-        unreported, self._unreported = self._unreported, 0
-        self._wanted = self._passed(unreported)
-        self._leader = node.raft.leader
-        if self._busy_ticks > 0 and self._node is not None:
-            self._busy_ticks -= 1
-            self._wait(1)
-        else:
-            self._sleep()
+        try:
+            self._count(node)
+            unreported, self._unreported = self._unreported, 0
+            self._wanted = self._passed(unreported)
+            self._leader = node.raft.leader
+        finally:
+            if self._busy_ticks > 0 and self._node is not None:
+                self._busy_ticks -= 1
+                self._wait(1)
+            else:
+                self._sleep()
 
     def _sleep(self) -> None:
         node = self._node
@@ -153,14 +155,14 @@ class Ticks:
         return count
 
     def _gone_by(self, node: Node) -> int:
-        now, due = self._loop.time(), self._due
+        now, due = self._loop.time(), self.due_s
         late = now - due
         if late >= STALL_SECONDS:
             self.late_seconds += now - max(due, self._counted_to)
         if late >= LATE_SECONDS or (late > 0 and self._has_leases):
             slept = round((due - self._counted_to) / TICK_SECONDS)
             # An event may have got here before the overdue timer, which must not count the same time again.
-            self._counted_to = self._due = now
+            self._counted_to = self.due_s = now
             if late < LATE_SECONDS:
                 return slept
             log.warning(Event.TICKS_LATE, seconds=round(late, 3))

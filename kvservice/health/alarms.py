@@ -73,6 +73,7 @@ KINDS: Final = {
     "learner_waiting": Kind(30, "a-learner-has-no-vote", "A learner has caught up, but is not a voter."),
     "diverged": Kind(0, "divergence", "A member's data differs from the other members'."),
     "write_defect": Kind(0, "a-write-has-hit-a-bug", "A bug has interrupted a write within the last day."),
+    "duty_failed": Kind(0, "periodic-work-has-hit-a-bug", "A bug has interrupted periodic work within the last hour."),
     "script_too_large": Kind(
         0, "a-script-writes-too-much", "A script was refused for the size of its writes within the last 10 minutes."
     ),
@@ -155,6 +156,9 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         yield from _of_memory_limit(name, report, facts)
         if report.oversized_bytes:
             yield _oversized(name, report)
+        if report.failed_duties:
+            text = f"It is tried again: {', '.join(report.failed_duties)}. See defect_found in the log of {name}."
+            yield _alarm("duty_failed", name, f"Periodic work on {name} has hit a bug", text)
         if report.rotating:
             yield _rotation(name, report.rotating)
         if report.is_peer_port_open:

@@ -1,8 +1,7 @@
 """A node's health monitor: gathers `Facts`, evaluates alarms, and serves the console, gRPC and /metrics.
 
 Guarantees: it answers from memory, also while the node is loading or there is no leader. It has no timer and sends no
-    messages of its own: it updates on request, and during the digest exchange that runs once a second. An exception in
-    such a periodic update is logged and does not affect Raft.
+    messages of its own: it updates on request, and during the digest exchange that runs once a second.
 Leaves to the caller: checking permissions for the results (health/answers).
 """
 
@@ -260,16 +259,10 @@ class Vitals:
 
     def _own_report(self) -> bytes:
         before_s, self._reported_s = self._reported_s, monotonic()
-        try:
-            if self._may_rest():
-                return self._content
+        if not self._may_rest():
             # After a stall, this node has not yet read the others' latest reports, so it must not evaluate them.
             has_stood_still = self._reported_s - before_s >= STANDSTILL_SECONDS
             self._content = msgpack.encode(self._reporter.report() if has_stood_still else self.assess()[0].own)
-        except Exception as error:
-            # This runs inside a Raft tick, which must not fail.
-            log.error(Event.DEFECT_FOUND, error=repr(error), exc_info=error)
-            self._content = b""
         return self._content
 
     def _may_rest(self) -> bool:

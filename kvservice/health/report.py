@@ -63,6 +63,7 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """If the node has diverged and stopped serving: why it cannot repair itself."""
     disk: DiskFigures | None = None
     snapshot_failed: bool = False
+    failed_duties: tuple[str, ...] = ()
     write_defect_s: int = 0
     """When a bug last interrupted a write, in seconds since the epoch; 0 if never."""
     script_too_large_s: int = 0

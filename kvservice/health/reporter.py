@@ -36,6 +36,8 @@ from persistence.portable import resident_bytes
 DATA_FACTOR: Final = 2
 SPARE_BYTES: Final = 256 * 1024 * 1024
 """A process may take this many times its data, for a snapshot, and this much more, for buffers and the log."""
+FAILED_SECONDS: Final = 3600
+"""For how long a failed periodic duty is reported."""
 FILES_SECONDS: Final = 10.0
 """Interval between reads of memory usage and certificates; shorter than the usual scrape interval."""
 NOTABLE_MS: Final = 10
@@ -137,6 +139,7 @@ class Reporter:
             repair_obstacle=self._repair_obstacle() if "diverged" in not_ready else "",
             disk=node.disk.figures,
             snapshot_failed=not node.snapshots.last_ok,
+            failed_duties=tuple(name for name, at_s in node.failed_duties.items() if now_s - at_s < FAILED_SECONDS),
             write_defect_s=node.machine.context.write_defect_ms // 1000,
             script_too_large_s=stats.script_too_large_s,
             is_unconfirmed=not node.shards.is_confirmed(),

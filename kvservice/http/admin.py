@@ -3,7 +3,7 @@
 Guarantees: an address that cannot be bound raises OSError before anything is served. Signal handling stays with the
     node. A scrape yields to the event loop after every SAMPLES_A_SLICE lines. Probes give only a brief reason, and
     reveal nothing about the keys.
-    /livez     200 whenever the event loop is responsive, regardless of leader, disk and log replay
+    /livez     200 while the event loop and the node's timers run, regardless of leader, disk and log replay
     /startupz  200 once the data is loaded, else 503
     /readyz    200 while the node should receive client traffic, else 503; the JSON body lists the reasons
     /metrics   Prometheus's text format 0.0.4, which every scraper accepts, regardless of the Accept header
@@ -151,7 +151,8 @@ class AdminPlane:
         return [Route("/livez", self._live), Route("/startupz", self._started), Route("/readyz", self._ready)]
 
     async def _live(self, _request: Request) -> Response:
-        return JSONResponse({"live": True})
+        is_live = self._health.is_live()
+        return JSONResponse({"live": is_live}, status_code=200 if is_live else 503)
 
     async def _started(self, _request: Request) -> Response:
         started = self._health.is_started

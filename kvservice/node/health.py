@@ -17,5 +17,8 @@ class NodeHealth(Protocol):
     def is_started(self) -> bool:
         """Whether the snapshot and the log are loaded. Once true, it stays true."""
 
+    def is_live(self) -> bool:
+        """Return False if only a restart can help the node."""
+
     def reasons_not_ready(self) -> Sequence[str]:
         """Return why clients should not be sent here (loading, no leader, draining); empty when they should."""

@@ -108,6 +108,8 @@ class ThisNode:
         """
         self.shutdown: Callable[[], None] = unconnected()
         """Begins a graceful shutdown."""
+        self.failed_duties: dict[str, float] = {}
+        """When each periodic duty last raised an exception, on the monotonic clock."""
         self.must_save_at_shutdown = False
         """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
         self.send_rdb: Callable[[Session], Pending] = unconnected(_refuse_rdb)

@@ -1,4 +1,4 @@
-"""Handles unexpected exceptions that reach the event loop.
+"""Handles unexpected exceptions that reach the event loop, or that a periodic duty raises (node/duties).
 
 Guarantees: each is logged with its traceback, and leaves no client waiting. The first row that applies decides how:
 

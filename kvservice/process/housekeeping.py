@@ -53,7 +53,7 @@ class Housekeeping:
         self._listener = listener
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
-        self._due_s = 0.0
+        self.due_s = 0.0
         self._idle_due_s = 0.0
         """When to look for idle connections."""
         self._work_seen = (0, 0, 0)
@@ -96,18 +96,20 @@ class Housekeeping:
     def _wait(self, seconds: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._due_s = self._loop.time() + seconds
+        self.due_s = self._loop.time() + seconds
         self._timer = self._loop.call_later(seconds, self._tick)
 
     def _tick(self) -> None:
-        late_s = max(0.0, self._loop.time() - self._due_s)
-        self._lag.note(late_s)
-        if not self._replica.stats.is_cron_paused:
-            self._replica.stats.latency.note("event-loop", late_s * 1000)
-            gc_policy.allow_full(False)
-            self._duties.run()
-        seconds = self._rest_seconds()
-        self._wait(seconds)
+        late_s, seconds = max(0.0, self._loop.time() - self.due_s), TICK_SECONDS
+        try:
+            self._lag.note(late_s)
+            if not self._replica.stats.is_cron_paused:
+                self._replica.stats.latency.note("event-loop", late_s * 1000)
+                gc_policy.allow_full(False)
+                self._duties.run()
+            seconds = self._rest_seconds()
+        finally:
+            self._wait(seconds)
         self._connections.on_submit = self.wake if seconds > TICK_SECONDS else None
 
     def _rest_seconds(self) -> float:

@@ -56,7 +56,6 @@ class LazyFreeing:
     def begin(self) -> None:
         """Start freeing if anything is waiting, or if the process has pages that its data no longer needs."""
         if not self._is_running and (self._is_return_due() or any(map(has_pending_frees, self._databases))):
-            self._is_running = True
             self._turn()
 
     def _is_return_due(self) -> bool:
@@ -85,6 +84,7 @@ class LazyFreeing:
         self._retry_seconds, self._retry_at_s = seconds, monotonic() + seconds
 
     def _turn(self) -> None:
+        self._is_running = False  # after an exception, the next tick begins anew
         waiting = list(filter(has_pending_frees, self._databases))
         if waiting:
             keys = min(SLICE_KEYS, SLICE_BYTES // (max(db.retired_key_bytes for db in waiting) + 1) + 1)
@@ -94,6 +94,6 @@ class LazyFreeing:
             self._slices.reset()
             self._long_values.free_region()
             allocator.give_back()
-            self._is_running = len(self._long_values) > 0
-        if self._is_running:
+        if waiting or len(self._long_values):
+            self._is_running = True
             self._after(PAUSE_SECONDS, self._turn)

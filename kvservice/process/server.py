@@ -43,7 +43,6 @@ from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.components import OtherMembers
-from kvservice.node.duties import raise_again
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
@@ -77,6 +76,8 @@ EXIT_CLEAN: Final = 0
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_STORAGE: Final = 3
+TICK_OVERDUE_SECONDS: Final = 5.0
+"""A timer that is this late on a running event loop will not fire any more."""
 DRAIN_POLL_SECONDS: Final = 0.005
 STOP_SNAPSHOT_SECONDS: Final = 20.0
 STOP_SECONDS: Final = 35.0
@@ -179,7 +180,7 @@ class Server:
             resident_bytes=resident_bytes,
             shutdown=self._shut_down,
             on_failed_command=self._command_failed,
-            on_failed_duty=raise_again,
+            on_failed_duty=self._duty_failed,
         )
         self.parts = parts = Parts(config, platform)
         self.machine, self.replica, self.connections = parts.machine, parts.replica, parts.connections
@@ -220,7 +221,7 @@ class Server:
             users.await_users, users.await_users_in_shard, requests.ask, roster.settings, roster.has_serving_member
         )
         parts.join(group=view, members=others, shards=self.shards.others)
-        self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready())
+        self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready(), platform.on_failed_duty)
 
     def _repairs(self) -> Repairs | None:
         return self.group.repairs if self.is_started else None
@@ -334,6 +335,12 @@ class Server:
 
     # -- health (admin plane) ------------------------------------------------------------------------------------------
 
+    def is_live(self) -> bool:
+        """Return False if a timer has stopped that should be running."""
+        if not self.is_started or self._is_draining:
+            return True
+        return self.loop.time() < min(self.housekeeping.due_s, self.group.ticks.due_s) + TICK_OVERDUE_SECONDS
+
     def reasons_not_ready(self) -> list[str]:
         """Return why clients should not be sent here; empty when they should."""
         reasons = []
@@ -366,6 +373,11 @@ class Server:
     def _command_failed(self, spec: CommandSpec, error: BaseException) -> None:
         if command_failed(self.machine, spec, error):
             self.loop.call_soon(self._broken)
+
+    def _duty_failed(self, name: str, error: Exception) -> bool:
+        self.parts.this_node.failed_duties[name] = monotonic()
+        self.loop.call_exception_handler({"message": f"the periodic duty {name} has failed", "exception": error})
+        return not self._has_failed
 
     def _broken(self) -> None:
         """Stop at once after a bug that has left the node in an unknown state (process/defects)."""

@@ -30,6 +30,7 @@ from kvservice.errors import CommitTimeout, RedanError, RequestError
 from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable, user_of, users_of
 from kvservice.node.acl.rules import User
 from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
+from kvservice.node.duties import OnFailure
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, CommandTable
@@ -68,10 +69,11 @@ class Kept(msgspec.Struct):
 class UserFiles:
     """Keeps the users of one node and its files in step."""
 
-    def __init__(self, replica: Replica, is_ready: Callable[[], bool]) -> None:
+    def __init__(self, replica: Replica, is_ready: Callable[[], bool], on_failed_duty: OnFailure) -> None:
         """Read both files, before anything listens. Raise BadUserFile. Blocks on files."""
         self._replica = replica
         self._is_ready = is_ready
+        self._on_failed_duty = on_failed_duty
         self._permissions = permissions = replica.this_node.permissions
         self._table = replica.machine.tables.of(UserTable)
         self._aclfile = replica.config.aclfile
@@ -82,6 +84,8 @@ class UserFiles:
         self._changed = asyncio.Event()
         self._using_aclfile = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._resets_done: set[ResetRequest] = set()
+        """A file that cannot be removed must not undo later changes of its user."""
         self._at_start: Rules | None = None
         """The users of an aclfile that changed while the node was stopped."""
         permissions.use(self._kept.rules, self._kept.revision)
@@ -100,15 +104,24 @@ class UserFiles:
 
     def start(self) -> None:
         """Start maintaining the copy, and watching the aclfile and the requests of `redan reset-admin`."""
-        self._spawn(self._keep())
+        self._spawn(self._restarting("users_copy", self._keep))
         self._spawn(self._forget_lost_copy())
-        self._spawn(self._watch(self._aclfile))
-        self._spawn(self._watch_resets())
+        self._spawn(self._restarting("aclfile", lambda: self._watch(self._aclfile)))
+        self._spawn(self._restarting("admin_resets", self._watch_resets))
 
     def stop(self) -> None:
         """Cancel the background tasks."""
         for task in self._tasks:
             task.cancel()
+
+    async def _restarting(self, name: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
+        while True:
+            try:
+                return await work()
+            except Exception as error:
+                self._on_failed_duty(name, error)
+            await asyncio.sleep(LOOK_SECONDS)
+            self._changed.set()
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
@@ -133,8 +146,7 @@ class UserFiles:
     # -- redan reset-admin ---------------------------------------------------------------------------------------------
 
     async def _watch_resets(self) -> None:
-        # A file that cannot be removed must not undo later changes of its user.
-        done: set[ResetRequest] = set()
+        done = self._resets_done
         while True:
             await asyncio.sleep(RESET_LOOK_SECONDS)
             # The users of a changed aclfile would undo a reset, so they go first.

@@ -238,6 +238,14 @@ groups:
           summary: A bug has interrupted a write of Redan in {{ $labels.namespace }}
           description: The write may be partly applied. The command_defect message in the log of {{ $labels.job }} names it.
           runbook: "#a-write-has-hit-a-bug"
+      - alert: RedanDutyFailed
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="duty_failed"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A bug has interrupted periodic work of Redan in {{ $labels.namespace }}
+          description: The work is tried again. The defect_found message in the log of {{ $labels.job }} names it.
+          runbook: "#periodic-work-has-hit-a-bug"
       - alert: RedanScriptTooLarge
         expr: max by (namespace, job, shard) (redan_alarms{alarm="script_too_large"}) > 0
         for: 1m

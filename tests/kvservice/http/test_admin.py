@@ -21,6 +21,7 @@ class Health:
 
     def __init__(self) -> None:
         self.is_started = False
+        self.is_live = lambda: True
         self.reasons = ["loading"]
 
     def reasons_not_ready(self) -> list[str]:
