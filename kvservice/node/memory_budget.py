@@ -52,6 +52,11 @@ def maxmemory_within(limit_bytes: int) -> int:
     return max(0, limit_bytes - PROGRAM_BYTES - limit_bytes // BUDGET_SHARE_MIN)
 
 
+def data_bytes_within(limit_bytes: int) -> int:
+    """Return up to which size a large write may make the data grow if there is no ``maxmemory``."""
+    return limit_bytes * 2 // 3
+
+
 class MemoryBudget:
     """The limit of one node, and the shares that follow from it."""
 
@@ -83,6 +88,9 @@ class MemoryBudget:
         self.reserve_bytes = min(size_bytes // 2, RESERVE_BYTES_MAX)
         self.short_bytes = target_bytes - self.reserve_bytes
         """The resident memory above which memory is short."""
+        self.nearly_short_bytes = self.short_bytes - self.reserve_bytes // 2
+        self.last_free_bytes = self.reserve_bytes // 4
+        """With less free memory, a snapshot is given up."""
         self.evicting_free_bytes = self.reserve_bytes * 2 // 3
         """With less free memory, as during a snapshot, all clients together get only ``buffer_bytes_max``."""
         self.queued_bytes_max = min(size_bytes // 32, QUEUED_BYTES_MAX)

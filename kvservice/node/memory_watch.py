@@ -25,8 +25,6 @@ from kvservice.state_machine.snapshot import SnapshotWalk
 SAVED_PER_GROWN: Final = 8
 """Once memory is short, it grows by at most an eighth of what the snapshot has left to save."""
 WAIT_SECONDS_MAX: Final = 0.5
-LAST_SHARE: Final = 4
-"""A snapshot is given up when less than this share of the budget's reserve is free."""
 GIVE_BACK_SECONDS: Final = 1.0
 GIVE_BACK_FACTOR: Final = 50
 """However large the heap is, returning its pages takes at most a fiftieth of the time."""
@@ -58,7 +56,7 @@ class MemoryWatch:
         """Measure, and return free pages to the system before memory is short: large blocks cannot reuse them."""
         budget = self._budget
         budget.measure()
-        is_near = budget.resident_bytes > budget.short_bytes - budget.reserve_bytes // 2
+        is_near = budget.resident_bytes > budget.nearly_short_bytes
         last_s, seconds = self._gave_back
         interval_s = max(GIVE_BACK_SECONDS, GIVE_BACK_FACTOR * seconds)
         if is_near and self._now() >= last_s + (SHORT_GIVE_BACK_FACTOR * seconds if budget.is_short else interval_s):
@@ -95,7 +93,7 @@ class MemoryWatch:
     def _abandon_at_limit(self) -> None:
         walk, budget = self._walk(), self._budget
         budget.measure()
-        free_bytes, last_bytes = budget.free_bytes, budget.reserve_bytes // LAST_SHARE
+        free_bytes, last_bytes = budget.free_bytes, budget.last_free_bytes
         # A node that is always near its limit, or beyond one that nothing enforces, must still take snapshots.
         growth_max = free_bytes // 2 if free_bytes > 0 else last_bytes
         if walk is not None and free_bytes < last_bytes and budget.resident_bytes - self._first_bytes > growth_max:

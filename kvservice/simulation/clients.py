@@ -126,6 +126,9 @@ class Client:
     db = 0
     """The database that its connections have selected."""
 
+    is_trusted = False
+    """Whether it may send internal commands, as the gRPC server does for its callers."""
+
     def __init__(
         self,
         name: str,
@@ -249,7 +252,7 @@ class Client:
         if not self._server.is_listening:
             return False
         self._session = self._server.connect(self)
-        self._session.db = self.db
+        self._session.db, self._session.is_trusted = self.db, self.is_trusted
         return True
 
     def _arrive(self, session: ClientSession, data: bytes) -> None:

@@ -37,12 +37,7 @@ class Importer(Client):
     _next: list[bytes] | None = None
     _lives = 0
 
-    def _connects(self) -> bool:
-        if not super()._connects():
-            return False
-        assert self._session is not None
-        self._session.is_trusted = True
-        return True
+    is_trusted = True
 
     def _plan(self) -> Plan:
         if self.is_closing or self.has_ended:

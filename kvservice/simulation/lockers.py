@@ -78,12 +78,7 @@ class Locker(Client):
     _last: tuple[bytes, int] = (NAMES[0], 0)
     """The name and token of the lock that this client acquired last."""
 
-    def _connects(self) -> bool:
-        if not super()._connects():
-            return False
-        assert self._session is not None
-        self._session.is_trusted = True
-        return True
+    is_trusted = True
 
     def _plan(self) -> Plan:
         if self.is_closing:

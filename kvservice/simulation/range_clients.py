@@ -35,12 +35,7 @@ class RangeClient(Client):
     _asked: Sequence[bytes] = ()
     """The last command sent."""
 
-    def _connects(self) -> bool:
-        if not super()._connects():
-            return False
-        assert self._session is not None
-        self._session.is_trusted = True
-        return True
+    is_trusted = True
 
     def _plan(self) -> Plan:
         if self.is_closing:

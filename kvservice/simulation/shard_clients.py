@@ -72,6 +72,8 @@ class Repeater(Client):
     Each needs a database of its own, because the counters of all have the same names.
     """
 
+    is_trusted = True
+
     def __init__(
         self,
         name: str,
@@ -90,13 +92,6 @@ class Repeater(Client):
         """The counter and the value of the request that is being sent."""
         self._length = 0
         """Of the list that the current pipeline pushes to."""
-
-    def _connects(self) -> bool:
-        if not super()._connects():
-            return False
-        assert self._session is not None
-        self._session.is_trusted = True
-        return True
 
     def _plan(self) -> Plan:
         if self.is_closing:

@@ -27,6 +27,7 @@ from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_BYTES_MAX, cost_of
+from kvservice.node.memory_budget import data_bytes_within
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -98,7 +99,7 @@ class AdmittedWrites:
 
     @property
     def _limit_bytes(self) -> int:
-        return self._status.maxmemory or self.process_bytes * 2 // 3
+        return self._status.maxmemory or data_bytes_within(self.process_bytes)
 
     @property
     def room_bytes(self) -> int:

@@ -19,7 +19,7 @@ from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_forms import made_for
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Kind, Session
 from kvservice.structures import Set
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_SERVER, Oracle
@@ -88,7 +88,7 @@ def test_large_reply_is_unaffected_by_writes_made_after_read_began(filled: InPro
         assert reply.whole() == filled.say(line), line
 
 
-def caller(kind: str, protocol: int = 2, fd: int = -1) -> Session:
+def caller(kind: Kind, protocol: int = 2, fd: int = -1) -> Session:
     """Return a session of some kind."""
     session = Session(1, "", "", 0.0)
     session.kind, session.protocol, session.fd = kind, protocol, fd
@@ -109,13 +109,13 @@ def test_large_reply_is_same_for_local_forwarded_and_internal_callers(filled: In
 
     whole = filled.say(line)
     for protocol, encode in ((2, encode_resp2), (3, encode_resp3)):
-        client = caller("normal", protocol, fd=9)
+        client = caller(Kind.CONNECTION, protocol, fd=9)
         assert encode([made(client, started(filled, line))]) == encode([whole])
-        [passed_on] = decode_replies(encode_replies([made(caller("remote"), started(filled, line))]))
+        [passed_on] = decode_replies(encode_replies([made(caller(Kind.REMOTE), started(filled, line))]))
         assert encode([made(client, passed_on)]) == encode([whole])
     assert encode_resp3([started(filled, line)]) == encode_resp3([whole])
     assert encode_replies([started(filled, line)]) == encode_replies([whole])
-    values = made(caller("normal"), started(filled, line))
+    values = made(caller(Kind.CONNECTION), started(filled, line))
     assert (type(values), values) == (type(whole), whole)
 
 
@@ -126,7 +126,7 @@ def test_large_reply_is_built_in_small_pieces(filled: InProcess, line: str) -> N
 
 
 def test_large_list_elements_are_not_concatenated_into_one_buffer_for_reply(filled: InProcess) -> None:
-    parts: Any = at_once(made_for(caller("normal", fd=9), started(filled, "LRANGE heavy 0 -1")))
+    parts: Any = at_once(made_for(caller(Kind.CONNECTION, fd=9), started(filled, "LRANGE heavy 0 -1")))
     assert parts[1:] == filled.say("LRANGE heavy 0 -1")
 
 
