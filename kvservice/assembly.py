@@ -4,13 +4,15 @@ The *owner* of a node is the process (process/server), the simulator (simulation
 
 1. ``Parts(config, platform)`` builds everything that needs no socket and no file.
 2. The owner builds its transports, and calls ``join``. For the process they are the Redis listener, the peer plane, the
-   health monitor, gRPC and HTTP, the Raft group and the links to other shards. Clients can connect, and get LOADING.
+   health monitor, gRPC and HTTP, the Raft group and the links to other shards.
+   Once it has bound their ports, clients can connect and get LOADING.
 3. cluster/state_loader opens the log, loads the newest snapshot, attaches the Raft node and replays.
-4. ``start_serving`` builds the parts that need the loaded keys. The owner then runs ``duties`` ten times a second.
+4. ``start_serving`` builds the parts that need the loaded keys. The owner then runs ``duties`` ten times a second,
+   or once a second on an idle node, until it begins to stop (process/housekeeping).
 
 A new part belongs to step 1, or to step 4 if it needs the keys, and its periodic work to ``duties``. One that uses a
-socket, a file or a thread belongs to step 2, and its periodic work to ``OwnDuties``. Parts add their listeners as they
-are built, so the order of building is also the order in which listeners are called.
+socket, a file or a thread belongs to the owner, which also stops it, and its periodic work to ``OwnDuties``. Parts add
+their listeners as they are built, so the order of building is also the order in which listeners are called.
 
 Guarantees: no argument or field here has a default, so mypy finds one that an owner forgets. The process does not start
 while a callback is still ``unconnected`` (replication/wiring).
