@@ -50,12 +50,11 @@ from persistence.wal import Wal
 from replication.core import membership
 from replication.core.membership import Configuration
 from replication.core.raft import Raft
-from replication.core.settings import Settings
+from replication.core.settings import TICK_MS, Settings
 from replication.salvage import salvage
 from replication.snapshot_receiver import remove_partial_snapshots
 from replication.storage import LogEnd, Storage
 
-TICK_MS: Final = 10
 REPAIRS_MAX: Final = 3
 """META, log and snapshots may each turn out to be damaged. A fourth failure points to a bug."""
 

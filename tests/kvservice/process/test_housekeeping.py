@@ -313,7 +313,7 @@ def rest(ticker: Ticker) -> float:
 def test_idle_node_slows_housekeeping_and_next_command_restores_normal_interval(ticker: Ticker) -> None:
     node = ticker.node
     late: list[float] = []
-    ticker.housekeeping.late = late.append
+    ticker.housekeeping._lag.note = late.append
     assert rest(ticker) == REST_SECONDS
     late.clear()
     node.send(node.peer(), "SET k v PX 250")

@@ -13,7 +13,6 @@ from kvservice.commands.internal.shard_plans import GOAL
 from kvservice.errors import DeadlinePassed, Moved, ShuttingDown
 from kvservice.grpc.fast_path import CallBatch
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.node.client_buffers import ClientBuffers
 from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from kvservice.protocol.session import Routing
 from kvservice.shards import relay_messages
@@ -537,7 +536,7 @@ def test_large_commands_and_replies_are_sent_between_shards_in_pieces(
 def test_forwarded_command_returns_error_if_its_reply_exceeds_buffer_limit_of_other_shard(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ClientBuffers, "bytes_max", 5000)
+    monkeypatch.setattr(cluster.by_number[1].this_node.budget, "client_bytes_max", 2500)
     client, value = cluster.client(), b"x" * 1000
     assert client(f"SET b {value.decode()}", *["GET b"] * 3, "INCR {b}2") == [OK, value, value, "UNKNOWN", 1]
     for link in cluster.by_number[1].shards.links.inbound:

@@ -82,7 +82,7 @@ def test_client_list_shows_every_connection_once() -> None:
 
 def test_client_list_type_filter_excludes_other_types() -> None:
     caller, [other] = with_others("10.0.0.1:1")
-    other.kind = "pubsub"
+    other.subscribed_names[b"cnews"] = None
     assert [described["id"] for described in lines_of(caller, "CLIENT LIST TYPE pubsub")] == ["2"]
 
 
@@ -123,7 +123,7 @@ def test_client_kill_of_own_address_replies_before_closing() -> None:
 
 def test_client_kill_closes_only_connections_matching_all_filters() -> None:
     caller, others = with_others("10.0.0.1:1", "10.0.0.1:1", "10.0.0.3:3")
-    others[1].kind = "pubsub"
+    others[1].subscribed_names[b"cnews"] = None
     assert caller.say("CLIENT KILL ADDR 10.0.0.1:1 TYPE normal LADDR 127.0.0.1:6379 USER default") == 1
     assert [session.is_closed for session in others] == [True, False, False]
 
