@@ -40,6 +40,7 @@ PURE_FOLDERS = (
     "kvservice/rdb",
     "kvservice/state_machine",
     "kvservice/commands",
+    "kvservice/documents",
     "kvservice/keyspace",
 )
 # The modules of kvservice/dispatch that belong to the connections. All others belong to the replica.
@@ -85,6 +86,7 @@ LAYERS = (
     "commands",
     "rdb",
     "state_machine",
+    "documents",
     "keyspace",
     "structures",
     "observability",

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from kvservice.keyspace.paged_string import PagedString, raw_string
 from kvservice.keyspace.values import Value
-from kvservice.structures import COLLECTIONS, Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
+from kvservice.structures import COLLECTIONS, Collection, Document, ExpiringHash, Hash, List, Set, SortedSet, Stream
 
 EMBSTR_BYTES_MAX: Final = 44
 """Redis stores a string up to this size in one allocation with its object; OBJECT ENCODING shows the difference."""
@@ -40,6 +40,9 @@ COLLECTIONS_LEVEL: Final = 2
 
 STRING_PIECE_CODE: Final = 9
 """From feature level 4 on, a ``PagedString`` is written in pieces with this code, as if it were a list of strings."""
+
+DOCUMENT_TYPE: Final = b"ReJSON-RL"
+"""The name that Redis's JSON module gives its type."""
 
 VALUE_TYPES: Final[dict[type, ValueType]] = {}
 VALUE_TYPES_BY_CODE: Final[dict[int, ValueType]] = {}
@@ -107,3 +110,4 @@ register_collection(Set, b"set", 5, (b"intset", b"listpack", b"hashtable"))
 register_collection(SortedSet, b"zset", 6, (b"listpack", b"skiplist"))
 register_collection(Stream, b"stream", 7, (b"stream",))
 register_collection(ExpiringHash, b"hash", 8, (b"listpackex", b"hashtable"))
+register(Document, ValueType(DOCUMENT_TYPE, 10, lambda _value: b"raw", _same, lambda value: value.text, Document))

@@ -13,10 +13,10 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from kvservice.keyspace.paged_string import PagedString
-from kvservice.structures import COLLECTIONS, Collection
+from kvservice.structures import COLLECTIONS, Collection, Document
 
 StringValue: TypeAlias = bytes | bytearray | int | PagedString
-Value: TypeAlias = StringValue | Collection
+Value: TypeAlias = StringValue | Collection | Document
 
 STRING_TYPES: Final = (bytes, int, bytearray, PagedString)
 FREED_IN_PARTS: Final = COLLECTIONS | {PagedString}

@@ -12,6 +12,7 @@ Reference: RESP3 specification.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from kvservice.errors import RedanError, forget_frames
@@ -131,6 +132,18 @@ class Several(list["Reply"]):
     __slots__ = ()
 
 
+@dataclass(frozen=True, slots=True)
+class ByProtocol:
+    """A reply with different shapes in RESP2 and RESP3. It holds both, because commands do not know the protocol."""
+
+    resp2: Reply
+    resp3: Reply
+
+    def form(self, protocol: int) -> Reply:
+        """Return the reply for version 2 or 3 of the protocol."""
+        return self.resp3 if protocol == 3 else self.resp2
+
+
 class Encoded(bytes):
     """Whole replies that are encoded already: a message that many clients get is encoded once."""
 
@@ -183,7 +196,7 @@ class DeferredReply:
 
 Reply: TypeAlias = (
     bytes | int | float | bool | Status | ErrorReply | Verbatim | NullArray | list["Reply"] | dict["Reply", "Reply"]
-    | DeferredReply | None
+    | ByProtocol | DeferredReply | None
 )  # fmt: skip
 
 OK: Final = Status(b"OK")

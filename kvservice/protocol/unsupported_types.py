@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Final
 
 BY_PREFIX: Final = {
-    "JSON": "JSON.",
     "search": "FT. _FT.",
     "probabilistic types": "BF. CF. CMS. TOPK. TDIGEST.",
     "time series": "TS.",

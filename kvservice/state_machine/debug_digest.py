@@ -21,7 +21,7 @@ from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.values import FREED_IN_PARTS, STRING_TYPES, StringValue, Value, text_of
 from kvservice.state_machine.snapshot import parts_of
 from kvservice.state_machine.snapshot_slot import InPieces
-from kvservice.structures import Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
+from kvservice.structures import Collection, Document, ExpiringHash, Hash, List, Set, SortedSet, Stream
 from kvservice.structures.paging import pages_of
 from kvservice.structures.streams import entries_among, parts_of_id
 
@@ -98,6 +98,7 @@ def _type(number: int, take: Callable[[int, Items], int]) -> _Type:
 
 
 _STRING: Final = _type(0, _with_texts)
+_MODULE: Final = _type(5, _with_texts)
 _TYPES: Final[dict[type, _Type]] = {
     List: _type(1, _with_texts),
     Set: _type(2, _with_members),
@@ -112,7 +113,9 @@ def _begun(its_type: _Type, start: int) -> int:
     return _number((start ^ its_type.start).to_bytes(DIGEST_BYTES, "big"))
 
 
-def _string_digest(value: StringValue, start: int) -> int:
+def _string_digest(value: StringValue | Document, start: int) -> int:
+    if type(value) is Document:
+        return _mixed(_begun(_MODULE, start), value.text)
     return _mixed(_begun(_STRING, start), text_of(value))
 
 
@@ -136,8 +139,8 @@ def digesting(value: Value, *, has_expiry: bool) -> Generator[None, None, int]:
             text.add(piece)
             yield
         return _with_ttl(text.digest(0), has_expiry=has_expiry)
-    if type(value) in STRING_TYPES:
-        return _with_ttl(_string_digest(cast("StringValue", value), 0), has_expiry=has_expiry)
+    if type(value) in STRING_TYPES or type(value) is Document:
+        return _with_ttl(_string_digest(cast("StringValue | Document", value), 0), has_expiry=has_expiry)
     value = cast("Collection", value)
     its_type = _TYPES[type(value)]
     digest = _begun(its_type, 0)
@@ -186,7 +189,7 @@ class DatasetDigest:
                 if type(value) in FREED_IN_PARTS:
                     self._add_piece(database, key, cast("InPieces", value), due_ms is not None, is_live)
                 elif is_live:
-                    digest = _string_digest(cast("StringValue", value), _mixed(0, key))
+                    digest = _string_digest(cast("StringValue | Document", value), _mixed(0, key))
                     self._add_key(database, _with_ttl(digest, has_expiry=due_ms is not None))
 
     def _add_piece(self, database: int, key: bytes, value: InPieces, has_expiry: bool, is_live: bool) -> None:

@@ -43,6 +43,7 @@ from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
+from kvservice.structures import Document
 from persistence.compiled import load
 
 CHECKPOINTS_MAX: Final = 600
@@ -335,6 +336,8 @@ class Reading:
                 code, text = 1, b"%d" % value
             elif type(value) is bytearray or type(value) is PagedString:
                 code, text = BYTEARRAY_CODE, value  # type: ignore[assignment]
+            elif type(value) is Document:
+                code, text = type_of(value).code, value.text
             else:
                 code, text = type_of(value).code, _pack(content_of(value))
             if len(text) > SAMPLE_BYTES:

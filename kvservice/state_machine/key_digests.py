@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
-from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
+from kvservice.keyspace.value_types import DOCUMENT_TYPE, VALUE_TYPES_BY_CODE
 from kvservice.state_machine.snapshot import parts_and_records_of
 
 BUCKETS: Final = 16384
@@ -86,7 +86,7 @@ class KeyDigests:
             _form, [text] = content  # The pieces of a string always have the same size.
             digest, beginning = _number(about, self._length, text), text[:VALUE_BYTES_SHOWN]
             self._length += len(text)
-        elif type_name == b"string":
+        elif type_name in (b"string", DOCUMENT_TYPE):
             text = b"%d" % content if type(content) is int else content
             digest, self._length, beginning = _number(about, text), len(text), text[:VALUE_BYTES_SHOWN]
         else:

@@ -1,4 +1,4 @@
-"""The data structures behind hashes, lists, sets, sorted sets and streams.
+"""The data structures behind hashes, lists, sets, sorted sets, streams and JSON documents.
 
 Members keep their insertion positions. With up to 16 members a removal closes the gap; with more, the last member moves
 into it. The order therefore depends only on the commands: a random member is ``at(random position)``, the same on every
@@ -11,6 +11,7 @@ Leaves to the caller: random choices, size limits, and the semantics of commands
 
 from typing import Final, TypeAlias
 
+from kvservice.structures.document import Document
 from kvservice.structures.expiring_hash import ExpiringHash
 from kvservice.structures.selected import Hash, List, Set, SortedSet
 from kvservice.structures.streams import Stream
@@ -27,6 +28,7 @@ __all__ = [
     "COLLECTIONS",
     "LARGE_BYTES",
     "Collection",
+    "Document",
     "ExpiringHash",
     "Hash",
     "List",

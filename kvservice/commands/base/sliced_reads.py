@@ -16,12 +16,12 @@ from typing import Any, Final, TypeVar, cast
 
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import paced, pause
-from kvservice.keyspace.values import FREED_IN_PARTS, STRING_TYPES, Value
+from kvservice.keyspace.values import FREED_IN_PARTS, Value
 from kvservice.protocol.long_reply import Freed, LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.context import Context
-from kvservice.structures import Collection, List, Members
+from kvservice.structures import COLLECTIONS, Collection, List, Members
 
 LONG_FROM: Final = 2000
 """A collection with this many elements is read in slices: reading it at once takes 1 to 5 ms."""
@@ -45,7 +45,7 @@ def is_long(value: Value | None) -> bool:
     """Return whether a value takes long to read."""
     if type(value) is PagedString:
         return len(value) >= LONG_STRING_BYTES
-    return value is not None and type(value) not in STRING_TYPES and len(cast("Collection", value)) >= LONG_FROM
+    return type(value) in COLLECTIONS and len(cast("Collection", value)) >= LONG_FROM
 
 
 def is_long_part(count: int, size: int) -> bool:

@@ -196,7 +196,11 @@ def _filtered_walk(
         keys = [key for key in each(keys) if matches(key)]
     if type_name is not None:
         get = db.get
-        keys = [key for key in each(keys) if (value := get(key)) is not None and type_of(value).type_name == type_name]
+        keys = [
+            key
+            for key in each(keys)
+            if (value := get(key)) is not None and type_of(value).type_name.lower() == type_name
+        ]
     return next_cursor, list(keys)
 
 

@@ -25,7 +25,8 @@ FLAG_ORDER: Final = (
 )  # fmt: skip
 CATEGORY_ORDER: Final = (
     "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo", "stream",
-    "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
+    "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting", "json",
+    "search",
 )  # fmt: skip
 
 HELP: Final = """

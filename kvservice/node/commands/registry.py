@@ -10,6 +10,9 @@ from typing import Final
 
 from kvservice.commands import pubsub
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.documents import changing as json_changing
+from kvservice.commands.documents import reading as json_reading
+from kvservice.commands.documents import writing as json_writing
 from kvservice.commands.fast_cases import with_fast_cases
 from kvservice.commands.generic import dump, expire, keys, objects, scan, sort
 from kvservice.commands.geo import places as geo_places
@@ -88,7 +91,8 @@ DATA_MODULES: Final = (
     strings, counters, lcs, bits, bitfield, hashes, field_expiry, sets, combined, push_pop, positions, members,
     selecting, popping, combining, sampling, entries, ranges, reading, groups, reading_groups, pending, information,
     deleting, releasing, producers, geo_places, searching, hyperloglog, waiting_lists, waiting_sorted_sets, keys,
-    expire, scan, sort, dump, objects, scripts, functions, pubsub, conditions, increx,
+    expire, scan, sort, dump, objects, scripts, functions, pubsub, conditions, increx, json_writing, json_reading,
+    json_changing,
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,

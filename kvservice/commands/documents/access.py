@@ -1,0 +1,158 @@
+"""What the JSON commands share: looking documents up, parsing arguments, storing results, and Redis's error texts.
+
+Leaves to the caller: doing all work that the budget counts before the first ``store``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.commands.base.arguments import integer
+from kvservice.commands.base.declare import OF_VALUE, Options
+from kvservice.documents.limits import DOCUMENT_BYTES_MAX, PATH_BYTES_MAX, Budget
+from kvservice.documents.paths import Path, find, parse_path
+from kvservice.documents.text import check_size, document_of
+from kvservice.documents.tree import Place, Tree
+from kvservice.errors import RequestError, WrongType
+from kvservice.keyspace.events import MODULE
+from kvservice.keyspace.values import INT64_MAX, INT64_MIN
+from kvservice.protocol.table import Args, SizeOf
+from kvservice.state_machine.context import Context
+from kvservice.structures import Document
+from replication.feature_level import LEVEL_6
+
+READ: Final[Options] = {"since": "8.0.0", "level": LEVEL_6, "complexity": OF_VALUE, "keys": "RO access"}
+WRITE: Final[Options] = {**READ, "keys": "RW access update", "keeps_values": True}
+
+ROOTS: Final = (b"$", b".")
+NO_KEY: Final = "could not perform this operation on a key that doesn't exist"
+NO_PATH: Final = "Path does not exist"
+PARSED_BYTES_PER_VISIT: Final = 32
+"""Parsing text is slower than skipping it."""
+
+
+class NotADocument(WrongType):
+    """The key holds another type. As with the next errors, Redis's text has no code, so its first word is one."""
+
+    resp_prefix = "Existing"
+    default_text = "key has wrong Redis type"
+
+
+class NotAnInteger(RequestError):
+    """A position is no integer."""
+
+    resp_prefix = "Couldn't"
+    default_text = "parse as integer"
+
+
+class NotANumber(RequestError):
+    """An operand is JSON, but no number."""
+
+    resp_prefix = "bad"
+    default_text = "input number"
+
+
+class AmbiguousPath(RequestError):
+    """A member cannot be created by a path that may have several matches."""
+
+    resp_prefix = "Err"
+    default_text = "wrong static path"
+
+
+def wrong_kind(expected: str) -> WrongType:
+    """Return the error for a value of another JSON type."""
+    return WrongType(f"wrong type of path value - expected {expected}")
+
+
+def current_document(ctx: Context, key: bytes) -> Document | None:
+    """Return the document at a key, or None, for a write."""
+    value = ctx.db.get(key)
+    if value is None or type(value) is Document:
+        return value
+    raise NotADocument
+
+
+def read_document(ctx: Context, key: bytes) -> Document | None:
+    """Return the document at a key, or None, and count the hit or miss."""
+    value = ctx.db.get(key)
+    if value is None:
+        ctx.missed(key)
+        return None
+    ctx.hits += 1
+    if type(value) is not Document:
+        raise NotADocument
+    return value
+
+
+def store(ctx: Context, key: bytes, document: Document, event: bytes) -> None:
+    """Store a document, and keep the key's expiry time."""
+    ctx.db.put(key, document)
+    if ctx.on_event is not None:
+        ctx.on_event(MODULE, event, key)
+
+
+def optional_path(args: Args, at: int = 2) -> bytes:
+    """Return a path argument, which is the legacy root if it is left out."""
+    return args[at] if len(args) > at else b"."
+
+
+def path_of(text: bytes, budget: Budget) -> Path:
+    """Parse a path argument."""
+    budget.visit(min(len(text), PATH_BYTES_MAX))
+    return parse_path(text)
+
+
+def value_of(text: bytes, budget: Budget) -> Document:
+    """Parse a JSON argument."""
+    check_size(len(text))
+    budget.visit(4 + len(text) // PARSED_BYTES_PER_VISIT)
+    return document_of(text)
+
+
+def position_of(text: bytes) -> int:
+    """Parse a position in an array."""
+    try:
+        return integer(text)
+    except RequestError:
+        raise NotAnInteger from None
+
+
+def nearest_position(position: int, length: int) -> int:
+    """Return the position in an array that is nearest to a given one, which counts from the end if it is negative."""
+    return max(0, position + length if position < 0 else min(position, length - 1))
+
+
+def is_int64(number: float) -> bool:
+    """Return whether Redis treats a number as an integer."""
+    return type(number) is int and INT64_MIN <= number <= INT64_MAX
+
+
+def float_of(number: float) -> float:
+    """Return the nearest float. By way of text, an integer that is too large gives infinity and no exception."""
+    return float(str(number))
+
+
+def select(ctx: Context, document: Document | None, path_text: bytes) -> tuple[Tree, Path, list[Place]]:
+    """Return the tree of a document that must exist, the parsed path, and its matches."""
+    if document is None:
+        raise RequestError(NO_KEY)
+    tree = Tree(document.text, Budget(ctx.expect))
+    path = path_of(path_text, tree.budget)
+    return tree, path, find(tree, path.steps)
+
+
+def may_match_many(path_text: bytes) -> bool:
+    """Return False if a path certainly has one match at most. It is not parsed, because admission cannot pause."""
+    return b".." in path_text or len(path_text.translate(None, b"*?:,")) < len(path_text)
+
+
+def size_after(size: int, path_text: bytes, added: int) -> int:
+    """Predict the size of a document that gets ``added`` bytes at each match of a path."""
+    matches = size // 2 if may_match_many(path_text) else 1
+    return max(size, min(size + added * matches, DOCUMENT_BYTES_MAX))
+
+
+def growing(args: Args, size_of: SizeOf) -> dict[bytes, int]:
+    """``sizes_after`` of a write whose arguments are a key, a path, and what it adds."""
+    path_text = args[2] if len(args) > 3 else b"."
+    return {args[1]: size_after(size_of(args[1]), path_text, sum(map(len, args[2:])) + len(args))}

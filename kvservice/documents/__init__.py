@@ -1,0 +1,1 @@
+"""JSON documents: their text, the paths into them, and the limits on both."""
