@@ -9,6 +9,9 @@ Each of these modules defines:
 A module may also define ``OPENING``, the lines with which its conversations begin, and ``NEEDS_DISTINCT_TIMES``, if
 they compare only when time passes after every command.
 
+``modules/*_calls.py`` have the commands of Redis's modules, in ``CALLS`` and ``STORE``. No server of the tests has
+those, so they are compared only with recorded answers (harness/module_answers).
+
 The real servers run on a clock that starts at ``START_MS`` and moves only when a test says so. Times may therefore be
 short, and ids of streams may be left to the server.
 """
@@ -22,10 +25,16 @@ from types import ModuleType
 
 from tests.kvservice.commands.makers import Maker, either
 
-FAMILIES = {
-    path.stem.removesuffix("_calls"): import_module(f"tests.kvservice.commands.newer.{path.stem}")
-    for path in sorted((Path(__file__).parent / "newer").glob("*_calls.py"))
-}
+
+def _families_in(folder: str) -> dict[str, ModuleType]:
+    return {
+        path.stem.removesuffix("_calls"): import_module(f"tests.kvservice.commands.{folder}.{path.stem}")
+        for path in sorted((Path(__file__).parent / folder).glob("*_calls.py"))
+    }
+
+
+FAMILIES = _families_in("newer")
+EVERY_FAMILY = FAMILIES | _families_in("modules")
 
 
 def gathered(*tables: str, families: Iterable[ModuleType] = FAMILIES.values()) -> dict[str, Maker]:
@@ -38,11 +47,12 @@ def gathered(*tables: str, families: Iterable[ModuleType] = FAMILIES.values()) -
     return {name: either(*makers[name]) for name in sorted(makers)}
 
 
-NEWER = gathered("REDIS", "VALKEY")
-NEWER_STORES: dict[str, Maker] = {f"newer {name}": family.STORE for name, family in FAMILIES.items()}
+TABLES = ("REDIS", "VALKEY", "CALLS")
+NEWER = gathered(*TABLES, families=EVERY_FAMILY.values())
+NEWER_STORES: dict[str, Maker] = {f"newer {name}": family.STORE for name, family in EVERY_FAMILY.items()}
 KIND_OF_NEWER = {
     command: f"newer {name}"
-    for name, family in FAMILIES.items()
-    for command in (*family.REDIS, *getattr(family, "VALKEY", ()))
+    for name, family in EVERY_FAMILY.items()
+    for command in gathered(*TABLES, families=[family])
 }
 """Which of those stores goes with a command."""
