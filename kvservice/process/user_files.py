@@ -7,6 +7,9 @@ copy of the newest users in its data directory, and uses that copy until the app
 cluster's users. So neither a restart nor a failover brings back an old file's users, or undoes ACL SETUSER. The setting
 ``acl_users`` is like an aclfile that is read only at startup.
 
+Below feature level 6, a file's rules about JSON and search are left out, as earlier versions did. At that level the
+file is loaded again with them, unless that would undo a change of the users. Then an alarm asks the operator to act.
+
 Guarantees: an invalid aclfile prevents a start, and changes nothing on a running node.
 Layout of ``USERS``: the fields of ``Kept`` in MessagePack. The file may be deleted.
 """
@@ -27,7 +30,7 @@ import msgspec
 from kvservice.commands.internal.users import ALWAYS, IF_NEW, USER, USERS
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import CommitTimeout, RedanError, RequestError
-from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable, user_of, users_of
+from kvservice.node.acl.file import BadUserFile, FileUsers, file_text, read_users, readable, user_of
 from kvservice.node.acl.rules import User
 from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
 from kvservice.node.duties import OnFailure
@@ -39,9 +42,10 @@ from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
 from persistence.portable import sync_file
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import LEVEL_6, NEWEST_LEVEL
 
 KEPT_NAME: Final = "USERS"
+ONLY_DEFAULT: Final = {DEFAULT: DEFAULT_RULES}
 LOOK_SECONDS: Final = 1.0
 RESET_LOOK_SECONDS: Final = 2.0
 """Short for an operator who waits, and adds only one wake-up a second to an idle node."""
@@ -86,7 +90,7 @@ class UserFiles:
         self._tasks: set[asyncio.Task[None]] = set()
         self._resets_done: set[ResetRequest] = set()
         """A file that cannot be removed must not undo later changes of its user."""
-        self._at_start: Rules | None = None
+        self._at_start: FileUsers | None = None
         """The users of an aclfile that changed while the node was stopped."""
         permissions.use(self._kept.rules, self._kept.revision)
         permissions.on_revision[self._changed.set] = None
@@ -95,12 +99,16 @@ class UserFiles:
             permissions.file = self
             users = read_users(replica.table, self._aclfile, takes_damaged=True)
         else:
-            users = users_of(replica.table, replica.config.acl_users.split("\n"), "acl_users")
-            if users == {DEFAULT: DEFAULT_RULES} and not self._seen:
-                users = {}  # CONFIG REWRITE writes this line unasked, so it replaces only users that came from a file
-        if users and fingerprint(users) != self._seen:
+            users = FileUsers.of(replica.table, replica.config.acl_users.split("\n"), "acl_users")
+            # CONFIG REWRITE writes this line unasked, so it replaces only users that came from a file.
+            if users.full == ONLY_DEFAULT and not self._seen:
+                users = FileUsers({}, {})
+            elif users.reduced == ONLY_DEFAULT and not self._seen:
+                self._seen = fingerprint(users.reduced)
+        self._in_file = users
+        if users.full and self._seen not in map(fingerprint, users):
             self._at_start = users
-            permissions.expect(users)
+            permissions.expect(users.full)
 
     def start(self) -> None:
         """Start maintaining the copy, and watching the aclfile and the requests of `redan reset-admin`."""
@@ -204,16 +212,17 @@ class UserFiles:
             await asyncio.sleep(POLL_SECONDS)
         before = done = None
         said = ""
-        while path is not None or self._at_start is not None:
+        while path is not None or self._at_start is not None or self._is_reduced():
             stamp = None if path is None else await _stamp_of(path)
             try:
                 async with self._using_aclfile:
                     if self._at_start is not None:
-                        await self._propose(self._at_start, IF_NEW)
+                        await self._load_users(self._at_start, IF_NEW)
                     elif path is not None and done != stamp == before:
                         # The file has not changed for a second, so no editor is in the middle of writing it.
                         await self._load_changed(path)
                         done, said = stamp, ""
+                    await self._complete_rules()
             except (BadUserFile, RedanError) as error:
                 if said != str(error):
                     said = str(error)
@@ -223,13 +232,41 @@ class UserFiles:
 
     async def _load_changed(self, path: Path) -> None:
         users = await asyncio.to_thread(read_users, self._replica.table, path, takes_damaged=True)
-        if fingerprint(users) == self._seen:
+        if self._seen in map(fingerprint, users):
+            self._in_file = users
             return
         users = await asyncio.to_thread(read_users, self._replica.table, path)
-        if not users:
+        if not users.full:
             # A file that was emptied by mistake would let everybody in.
             raise BadUserFile(f"{path} has no users; ACL LOAD removes all of them")
-        await self._propose(users, IF_NEW)
+        await self._load_users(users, IF_NEW)
+
+    async def _load_users(self, users: FileUsers, when: bytes) -> None:
+        # The file is not new if another node has loaded it in the reduced form.
+        is_loaded = when == IF_NEW and self._table.loaded == fingerprint(users.reduced)
+        await self._propose(users.reduced if is_loaded or self._replica.machine.level < LEVEL_6 else users.full, when)
+        self._in_file = users
+
+    def _is_reduced(self) -> bool:
+        """Return whether the file has rules that were left out when it was loaded."""
+        full, reduced = self._in_file
+        return full != reduced and self._seen == fingerprint(reduced)
+
+    async def _complete_rules(self) -> None:
+        """Put the rules that were left out into force as soon as the feature level allows, or raise the alarm."""
+        has_ignored_rules = False
+        if self._is_reduced() and self._replica.machine.level >= LEVEL_6 and self._is_caught_up():
+            full, reduced = self._in_file
+            current = ONLY_DEFAULT | self._table.rules
+            if self._table.loaded == fingerprint(full):
+                self._seen = self._table.loaded
+                self._changed.set()
+            elif current == ONLY_DEFAULT | reduced:
+                await self._propose(full, IF_NEW)
+            else:
+                names = full.keys() & current.keys()
+                has_ignored_rules = any(full[name] not in (reduced[name], current[name]) for name in names)
+        self._permissions.has_ignored_rules = has_ignored_rules
 
     async def _propose(self, users: Rules, when: bytes) -> None:
         """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
@@ -272,7 +309,7 @@ class UserFiles:
             raise RequestError(
                 f"{error}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
             ) from None
-        await self._propose(users, ALWAYS)
+        await self._load_users(users, ALWAYS)
         await self._until_everywhere()
 
     async def _save(self, path: Path) -> None:

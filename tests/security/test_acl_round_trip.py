@@ -57,7 +57,7 @@ def test_every_accepted_acl_user_round_trips_through_log_and_aclfile(tmp_path):
     assert len(taken) > 300
     path = tmp_path / "users.acl"
     path.write_bytes(b"".join(b"user %b %b\n" % each for each in taken.items()))
-    assert read_users(TABLE, path) == taken
+    assert read_users(TABLE, path).full == taken
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_aclfile_with_damaged_rules_loads_only_at_startup_and_one_with_typos_nev
     with pytest.raises(BadUserFile):
         read_users(TABLE, path)
     if starts:
-        assert User.read_stored(TABLE, read_users(TABLE, path, takes_damaged=True)[b"v"]).is_damaged
+        assert User.read_stored(TABLE, read_users(TABLE, path, takes_damaged=True).full[b"v"]).is_damaged
     else:
         with pytest.raises(BadUserFile):
             read_users(TABLE, path, takes_damaged=True)

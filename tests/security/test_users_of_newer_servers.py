@@ -23,7 +23,7 @@ def rules(text: str) -> bytes:
 
 
 def test_acl_rules_for_features_that_redan_lacks_are_ignored() -> None:
-    saved = "on ~* db=1 alldbs +@all -@array -@JSON -FT.DROPINDEX -client|capa (alldbs +get +json.get +@search)"
+    saved = "on ~* db=1 alldbs +@all -@array -@BLOOM -TS.DEL -client|capa (alldbs +get +bf.add +@topk)"
     assert rules(saved) == rules("on ~* +@all (+get)")
 
 
@@ -62,7 +62,7 @@ def test_users_saved_by_newer_redis_or_valkey_gain_no_extra_commands(server: Ser
             wanted[b"random%d" % number] = [rng.choice([b"+", b"-"]) + name for name in names]
         setting = [[b"ACL", b"SETUSER", name, b"on", b"~*", b"&*", *words] for name, words in wanted.items()]
         assert set(oracle.send([*setting, [b"ACL", b"SAVE"]])) == {OK}
-        users = read_users(TABLE, path)
+        users = read_users(TABLE, path).full
         specs = [spec for spec in TABLE.with_subcommands() if spec.name.encode() in commands and not spec.subcommands]
         calls = [(spec.name.encode().split(b"|") + [b"1"] * 20)[: abs(spec.arity)] for spec in specs]
         differing = set()

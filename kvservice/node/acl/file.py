@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvservice.errors import RequestError
 from kvservice.node.acl.foreign import without_foreign
@@ -19,6 +19,7 @@ from kvservice.node.acl.rules import BadRule, User, joined, names_first_argument
 from kvservice.protocol.table import CommandTable
 from kvservice.settings.written_text import read_lines
 from kvservice.state_machine.tables.users import Rules
+from replication.feature_level import LEVEL_5, NEWEST_LEVEL
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The size limit of a Kubernetes Secret; enough for some 5,000 users."""
@@ -34,7 +35,21 @@ class BadUserFile(Exception):  # noqa: N818 - says what is the case
     """The file cannot be used; the message names the file and the reason."""
 
 
-def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) -> Rules:
+class FileUsers(NamedTuple):
+    """The users of a file, in the two ways in which versions of Redan read it."""
+
+    full: Rules
+    reduced: Rules
+    """Without the rules about JSON and search, as below feature level 6."""
+
+    @classmethod
+    def of(cls, table: CommandTable, lines: list[str], origin: str, *, takes_damaged: bool = False) -> FileUsers:
+        """Do what ``users_of`` does, in both ways."""
+        full = users_of(table, lines, origin, takes_damaged=takes_damaged)
+        return cls(full, users_of(table, lines, origin, takes_damaged=takes_damaged, level=LEVEL_5))
+
+
+def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) -> FileUsers:
     """Return the users of a file. Raise BadUserFile. Blocks on the file."""
     try:
         lines = read_lines(path, FILE_BYTES_MAX)
@@ -42,10 +57,12 @@ def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) 
         raise BadUserFile(f"{path} cannot be read: {error.strerror}") from None
     except ValueError as error:
         raise BadUserFile(f"{path}: {error}") from None
-    return users_of(table, lines, str(path), takes_damaged=takes_damaged)
+    return FileUsers.of(table, lines, str(path), takes_damaged=takes_damaged)
 
 
-def users_of(table: CommandTable, lines: list[str], origin: str, *, takes_damaged: bool = False) -> Rules:
+def users_of(
+    table: CommandTable, lines: list[str], origin: str, *, takes_damaged: bool = False, level: int = NEWEST_LEVEL
+) -> Rules:
     """Return the users of the lines of a file, which errors call ``origin``. Raise BadUserFile."""
     users: Rules = {}
     for number, line in enumerate(lines, start=1):
@@ -57,16 +74,16 @@ def users_of(table: CommandTable, lines: list[str], origin: str, *, takes_damage
                 raise BadRule("the line should start with the word user and a name")
             if words[1] in users:
                 raise BadRule(f"Duplicate user '{words[1].decode()}' found")
-            users[words[1]] = _rules_of(table, words[2:], takes_damaged)
+            users[words[1]] = _rules_of(table, words[2:], takes_damaged, level)
         except BadRule as bad:
             raise BadUserFile(f"{origin}:{number}: {bad}") from None
     return users
 
 
-def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool) -> bytes:
+def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool, level: int) -> bytes:
     """Return the text to store for the rules of a line. Raise BadRule."""
     try:
-        user = user_of(table, words)
+        user = user_of(table, words, level)
     except BadRule:
         text = b" ".join(words)
         is_known = _MISREAD.search(text) or any(names_first_argument(table, word) for word in words[:-1])
@@ -76,7 +93,7 @@ def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool) -> b
     return user.text() if takes_damaged else user.stored_text()
 
 
-def user_of(table: CommandTable, words: list[bytes]) -> User:
+def user_of(table: CommandTable, words: list[bytes], level: int = NEWEST_LEVEL) -> User:
     """Return the user that the words after its name describe. Raise BadRule."""
     if any(word.startswith(b"#") and len(word) != _HASH_RULE_BYTES for word in words):
         raise BadRule("a comment needs a line of its own; among rules, # begins a password hash of 64 characters")
@@ -85,7 +102,7 @@ def user_of(table: CommandTable, words: list[bytes]) -> User:
     except RequestError:
         raise BadRule("Unmatched parenthesis in selector definition") from None
     user = User(table)
-    for number, rule in enumerate(without_foreign(table, rules), start=1):
+    for number, rule in enumerate(without_foreign(table, rules, level), start=1):
         try:
             user.apply(rule)
         except BadRule as bad:

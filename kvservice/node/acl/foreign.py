@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.node.acl.rules import NO_DATABASE_RULES, BadRule
+from kvservice.node.acl.rules import NO_DATABASE_RULES, BadRule, is_of_json_or_search
 from kvservice.protocol.table import CommandTable
 from kvservice.protocol.unsupported_types import unsupported_type
+from replication.feature_level import LEVEL_6
 
 NAMES: Final = frozenset(
     b"""
-    @array @json @search @bloom @cuckoo @cms @topk @tdigest @timeseries
+    @array @bloom @cuckoo @cms @topk @tdigest @timeseries
     hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop trimslots clusterscan
     commandlog commandlog|get commandlog|help commandlog|len commandlog|reset client|capa client|import-source
     cluster|migration cluster|slot-stats cluster|syncslots cluster|cancelslotmigrations cluster|flushslot
@@ -25,7 +26,7 @@ NAMES: Final = frozenset(
 """Besides the commands of the types that Redan lacks, and of any module, whose names have a dot."""
 
 
-def without_foreign(table: CommandTable, rules: list[bytes]) -> list[bytes]:
+def without_foreign(table: CommandTable, rules: list[bytes], level: int) -> list[bytes]:
     """Return the rules of a user, with each selector joined, and b"" for each that is left out. Raise BadRule."""
     kept: list[bytes] = []
     limits_databases = False
@@ -35,17 +36,21 @@ def without_foreign(table: CommandTable, rules: list[bytes]) -> list[bytes]:
             limits_databases = word != b"alldbs"
             kept.append(b"")
         elif rule[:1] == b"(" and rule[-1:] == b")":
-            kept.append(b"(%b)" % b" ".join(without_foreign(table, rule[1:-1].split())))
+            kept.append(b"(%b)" % b" ".join(without_foreign(table, rule[1:-1].split(), level)))
         else:
-            kept.append(b"" if _is_foreign(table, word) else rule)
+            kept.append(b"" if _is_foreign(table, word, level) else rule)
     if limits_databases:
         raise BadRule(NO_DATABASE_RULES)
     return kept
 
 
-def _is_foreign(table: CommandTable, word: bytes) -> bool:
+def _is_foreign(table: CommandTable, word: bytes, level: int) -> bool:
     name = word[1:]
-    if word[:1] not in (b"+", b"-") or table.named(name) is not None:
+    if word[:1] not in (b"+", b"-"):
+        return False
+    if level < LEVEL_6 and is_of_json_or_search(name):
+        return True
+    if table.named(name) is not None:
         return False
     command = name.partition(b"|")[0]
     is_of_module = b"." in command and not command.startswith(b"redan.")

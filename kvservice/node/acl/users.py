@@ -88,6 +88,8 @@ class Permissions:
         """Whether ``rules`` equals the table, so that a change of one user there is the only difference."""
         self.expected = b""
         """The fingerprint of ``rules`` while they come from a file that the cluster has not loaded yet."""
+        self.has_ignored_rules = False
+        """Whether rules of the file about JSON or search are not in force, although the commands are available."""
         self.file: UserFile | None = None
         self.on_revision: dict[Callable[[], None], None] = {}
         """Called after any change of ``rules``, also one that concerns no session, such as a new user."""
