@@ -298,6 +298,8 @@ def _content_of(client: Client, key: bytes, count: int) -> tuple[str, tuple[str,
             entries: Any = client.execute("XRANGE", key, "-", "+", *(("COUNT", count) if count else ()))
             fields = [(entry_id, *texts[at : at + 2]) for entry_id, texts in entries for at in range(0, len(texts), 2)]
             return kind, ("ID", "FIELD", "VALUE"), fields
+        case "ReJSON-RL":
+            return kind, ("VALUE",), [(client.execute("JSON.GET", key),)]
         case "string":
             return kind, ("VALUE",), [(client.get(key),)]
     return kind, ("VALUE",), []

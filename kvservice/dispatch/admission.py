@@ -13,6 +13,7 @@ from typing import Final
 
 from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.internal.request_ids import COMMAND_AT
+from kvservice.documents import spelling
 from kvservice.errors import NewerVersionNeeded, NoAuthentication, RedanError, RequestError
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.payload import logged_database
@@ -94,6 +95,8 @@ def refusal(
     if session.is_monitor and ((public := spec.counts_as or spec).is_write or "readonly" in public.flags):
         # Redis treats a monitor as a replica, hence the text.
         return RequestError("Replica can't interact with the keyspace")
+    if spelling.DIFFERS and spec.is_write and spec.group == "json":
+        return spelling.SpellingError()
     if level < NEWEST_LEVEL and spec.level_for(args) > level:
         # A node that is loading may still reach that level, so its client is told to retry.
         return node_refusal or too_new(spec)

@@ -2,7 +2,6 @@
 
 Guarantees: every limit is checked before the parser runs. No error quotes the parser, because replies to request ids
 are replicated and its words depend on its version.
-Leaves to the caller: checking that the installed msgspec writes the expected bytes (documents/spelling).
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from kvservice.documents import spelling
 from kvservice.documents.limits import DEPTH_MAX, DIGITS_MAX, DOCUMENT_BYTES_MAX, VALUES_MAX, Budget
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import paced, pause
@@ -36,6 +36,8 @@ _TOKENS: Final = re.compile(
 
 def document_of(text: bytes) -> Document:
     """Return the document that a client's text spells. Raise RequestError. Hot path."""
+    if spelling.DIFFERS:
+        raise spelling.SpellingError
     check_limits(text)
     try:
         value = decode(text)

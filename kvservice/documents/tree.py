@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec import Raw
 
+from kvservice.documents import spelling
 from kvservice.documents.limits import DEPTH_MAX, VALUES_MAX, Budget
 from kvservice.documents.text import check_limits, check_size, decode, encode, trimmed
 from kvservice.structures import Document
@@ -120,6 +121,8 @@ class Tree:
 
     def document(self) -> Document:
         """Return the document with the changes. Raise RequestError if it is past a limit."""
+        if spelling.DIFFERS:
+            raise spelling.SpellingError
         text = self.text(self.root)
         # A value takes at least two bytes, so most documents are spared the count.
         if self._may_be_too_deep or len(text) > 2 * VALUES_MAX:

@@ -19,7 +19,18 @@ from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.grpc.status import code_of, outcome_of, prefix_of, text_of
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.long_reply import ENCODED_LISTS
-from kvservice.protocol.reply import OK, ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
+from kvservice.protocol.reply import (
+    OK,
+    ByProtocol,
+    ErrorReply,
+    MapReply,
+    NullArray,
+    PairsReply,
+    Reply,
+    SetReply,
+    Status,
+    Verbatim,
+)
 from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
 from replication.protobuf_fields import varint
@@ -93,6 +104,8 @@ def to_value(reply: Reply, level: int = 1) -> kv_pb2.Value:
         return kv_pb2.Value(error=to_error(reply.cause))
     if isinstance(reply, Verbatim):
         return kv_pb2.Value(verbatim=kv_pb2.Verbatim(format="txt", text=reply.text))
+    if isinstance(reply, ByProtocol):
+        return to_value(reply.resp3, level)
     if isinstance(reply, (dict, MapReply)):
         items = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
         pairs = [

@@ -25,6 +25,7 @@ READS: Final[dict[bytes, list[bytes]]] = {
     b"set": [b"SMEMBERS"],
     b"zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
     b"stream": [b"XRANGE", b"-", b"+"],
+    b"ReJSON-RL": [b"JSON.GET"],
 }
 """For each type, the command that reads the whole value, and the arguments that follow the key."""
 TRIES_MAX: Final = 8

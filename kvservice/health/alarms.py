@@ -16,6 +16,7 @@ from kvservice.cluster.cluster_meta import recovery_point
 from kvservice.cluster.overview import IF_STOPPED
 from kvservice.cluster.peer_plane import OPEN_PORT_ADVICE
 from kvservice.cluster.readiness import AWAITING_PROMOTION
+from kvservice.documents import spelling
 from kvservice.health.answers import Alarm, Level
 from kvservice.health.facts import Facts, MemberFacts, running
 from kvservice.health.progress import CLIENT_PAUSE, LAG_SECONDS_MAX, LARGE_WRITE, SCRIPT
@@ -96,6 +97,8 @@ KINDS: Final = {
     "password_missing": Kind(
         10, "only-some-nodes-need-a-password", "Some members ask clients for a password, and others do not."
     ),
+    "json_library": Kind(0, "a-node-cannot-write-json", "A member's msgspec writes JSON in an unexpected way."),
+    "acl_rules_ignored": Kind(0, "acl-rules-are-ignored", "An ACL file's rules about JSON or search are not in force."),
     "upgrade_held": Kind(0, "an-upgrade-is-held", "`feature_level_max` holds back the feature level."),
     "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
     "shard_unreachable": Kind(8, "a-shard-is-unreachable", "Another shard has no leader, or cannot be reached."),
@@ -154,6 +157,7 @@ def causes(facts: Facts) -> Iterator[Alarm]:
     for name, report in facts.reports.items():
         yield from _of_files(name, report, facts)
         yield from _of_memory_limit(name, report, facts)
+        yield from _of_documents(name, report)
         if report.oversized_bytes:
             yield _oversized(name, report)
         if report.failed_duties:
@@ -435,6 +439,16 @@ def _oversized(name: str, report: Report) -> Alarm:
         "it, restart the node while the others are up."
     )
     return _alarm("oversized_process", name, f"{name} uses far more memory than its data needs", text)
+
+
+def _of_documents(name: str, report: Report) -> Iterator[Alarm]:
+    if report.spells_json_differently:
+        text = f"It refuses JSON writes, and stops at one from another node. To fix that, {spelling.ADVICE}."
+        yield _alarm("json_library", name, f"The msgspec of {name} writes JSON differently", text)
+    if report.has_ignored_acl_rules:
+        text = "Its rules about JSON and search were left out before the upgrade, and users have changed since. "
+        text += "Apply them with ACL SETUSER, or replace all users with ACL LOAD."
+        yield _alarm("acl_rules_ignored", name, f"Rules in the ACL file of {name} are not in force", text)
 
 
 def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:

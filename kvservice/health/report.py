@@ -68,6 +68,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """When a bug last interrupted a write, in seconds since the epoch; 0 if never."""
     script_too_large_s: int = 0
     """Likewise, when a script was last refused for the size of its writes."""
+    spells_json_differently: bool = False
+    has_ignored_acl_rules: bool = False
     is_unconfirmed: bool = False
     """Whether the node does not know yet that its shard was not replaced (shards/fencing)."""
     memory_bytes: int = 0

@@ -18,6 +18,7 @@ from typing import Final
 
 from kvservice.cluster.addresses import advertised
 from kvservice.cluster.members import Members
+from kvservice.documents import spelling
 from kvservice.health.alarms import CERTIFICATE_SECONDS, DAY_SECONDS
 from kvservice.health.progress import ProgressMeter
 from kvservice.health.report import Report
@@ -142,6 +143,8 @@ class Reporter:
             failed_duties=tuple(name for name, at_s in node.failed_duties.items() if now_s - at_s < FAILED_SECONDS),
             write_defect_s=node.machine.context.write_defect_ms // 1000,
             script_too_large_s=stats.script_too_large_s,
+            spells_json_differently=spelling.DIFFERS,
+            has_ignored_acl_rules=node.permissions.has_ignored_rules,
             is_unconfirmed=not node.shards.is_confirmed(),
             memory_bytes=used_bytes,
             resident_bytes=self._resident_bytes,

@@ -25,6 +25,7 @@ from kvservice.node.acl.checks import COMMAND, KEY
 from kvservice.node.acl.log import AUTH
 from kvservice.node.cluster_shape import is_clustered, mode_of, replicas_of, shard_id
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
+from kvservice.protocol.modules import MODULES, module_line
 from kvservice.protocol.redis_version import redis_version
 from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
@@ -78,6 +79,10 @@ def _installed_version() -> str:
 
 REDAN_VERSION: Final = _installed_version()
 """Read once, at import: looking it up reads files, which the event loop must not wait for."""
+
+
+def _module(name: str) -> Figure:
+    return Figure("module", lambda reading: module_line(name, reading.node.machine.level))
 
 
 def _processor(name: str, who: int) -> list[Figure]:
@@ -402,7 +407,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         *_processor("_children", resource.RUSAGE_CHILDREN),
         *_processor("_main_thread", THREAD_USAGE),
     ],
-    "Modules": [],
+    "Modules": [*map(_module, MODULES)],
     "Commandstats": [LabeledFigure("cmdstat_", "command", Reading.by_command, {
         "calls": ("redan_commands_total", "Commands run, failed ones included."),
         "usec": ("redan_command_execution_seconds_total", "Execution time of commands, without the wait for the log."),

@@ -22,6 +22,7 @@ from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import (
     OK,
     QUEUED,
+    ByProtocol,
     Coordinate,
     Encoded,
     ErrorReply,
@@ -163,6 +164,8 @@ def opened(reply: list[Reply] | dict[Reply, Reply], protocol: int) -> tuple[byte
             return head, list(chain.from_iterable(reply.items()))
         case PackedPieces():
             raise TypeError("a reply that was packed for another node cannot be encoded as RESP")
+        case ByProtocol():
+            return b"", [reply.form(protocol)]
         case Several() | Unrolled():
             return b"", reply
         case PairsReply() | MapReply() if protocol == _PAIRED_IN[type(reply)]:

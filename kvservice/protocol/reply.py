@@ -12,7 +12,6 @@ Reference: RESP3 specification.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from kvservice.errors import RedanError, forget_frames
@@ -132,12 +131,27 @@ class Several(list["Reply"]):
     __slots__ = ()
 
 
-@dataclass(frozen=True, slots=True)
-class ByProtocol:
-    """A reply with different shapes in RESP2 and RESP3. It holds both, because commands do not know the protocol."""
+class ByProtocol(list["Reply"]):
+    """A reply with different shapes in RESP2 and RESP3. It holds both, because commands do not know the protocol.
 
-    resp2: Reply
-    resp3: Reply
+    It is a list of the two, so that code which measures, hashes or frees replies reaches both without a case for it.
+    gRPC and HTTP show the RESP3 form.
+    """
+
+    __slots__ = ()
+
+    def __init__(self, resp2: Reply, resp3: Reply) -> None:
+        super().__init__((resp2, resp3))
+
+    @property
+    def resp2(self) -> Reply:
+        """The form for RESP2."""
+        return self[0]
+
+    @property
+    def resp3(self) -> Reply:
+        """The form for RESP3."""
+        return self[1]
 
     def form(self, protocol: int) -> Reply:
         """Return the reply for version 2 or 3 of the protocol."""
@@ -196,7 +210,7 @@ class DeferredReply:
 
 Reply: TypeAlias = (
     bytes | int | float | bool | Status | ErrorReply | Verbatim | NullArray | list["Reply"] | dict["Reply", "Reply"]
-    | ByProtocol | DeferredReply | None
+    | DeferredReply | None
 )  # fmt: skip
 
 OK: Final = Status(b"OK")

@@ -4,7 +4,8 @@ Layout: a MessagePack array with one element per reply. nil, boolean, integer, f
 is a bulk string and str a status. Extension types: 1 = status that is not UTF-8, 2 = error, 3 = verbatim string, 4 =
 set, 5 = push, 6 = integer beyond 64 bits in decimal, 7 = map as an array of alternating keys and values, 8 = null
 array, 9 = pairs as a flat array, 10 = the same for a map whose keys may repeat, 11 = coordinate as a hexadecimal float,
-12 = long reply as an array of its type, its cursor and its encoded pieces, 13 = double as its text (feature level 3).
+12 = long reply as an array of its type, its cursor and its encoded pieces, 13 = double as its text (feature level 3),
+14 = array of the RESP2 and the RESP3 form of a reply (feature level 6).
 An error is an array of bin: its class name, the name of its nearest base class in kvservice.errors, RESP prefix, gRPC
 status, reason and text. A reader that does not know the class can therefore still report the error as the writer meant
 it.
@@ -31,6 +32,7 @@ from kvservice.protocol.long_reply import ENCODED_LISTS, KINDS, LongReply, Packe
 from kvservice.protocol.reply import (
     NULL_ARRAY,
     OK,
+    ByProtocol,
     Coordinate,
     ErrorReply,
     MapReply,
@@ -55,7 +57,8 @@ _MAP: Final = 7
 _NULL_ARRAY: Final = 8
 _COORDINATE: Final = 11
 _PRINTED_DOUBLE: Final = 13
-_LISTS: Final = {SetReply: 4, PushReply: 5, PairsReply: 9, MapReply: 10, PackedPieces: 12}
+_LISTS: Final = {SetReply: 4, PushReply: 5, PairsReply: 9, MapReply: 10, PackedPieces: 12, ByProtocol: 14}
+_LISTS_BY_CODE: Final[dict[int, Callable[..., Reply]]] = {code: kind for kind, code in _LISTS.items()}
 
 _TREE: Final = {
     name: kind for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, RedanError)
@@ -148,7 +151,7 @@ def _pack(reply: Reply, frames_left: int) -> Packed:
             return msgspec.msgpack.Ext(_VERBATIM, reply.text)
         case Coordinate() | PrintedDouble():
             return _pack_double(reply)
-        case SetReply() | PushReply() | PairsReply() | MapReply() | PackedPieces():
+        case SetReply() | PushReply() | PairsReply() | MapReply() | PackedPieces() | ByProtocol():
             return _pack_extension(_LISTS[type(reply)], reply, frames_left)
         case list() if kind not in ENCODED_LISTS:
             inner = _after_nesting(frames_left, _ARRAY_FRAMES)
@@ -211,10 +214,8 @@ def _extension(code: int, content: memoryview) -> Reply:
             return ErrorReply(_unpack_error(encoded))
         case 3:
             return Verbatim(encoded)
-        case 4:
-            return SetReply(decode_replies(encoded))
-        case 5:
-            return PushReply(decode_replies(encoded))
+        case 4 | 5 | 9 | 10:
+            return _LISTS_BY_CODE[code](decode_replies(encoded))
         case 6:
             return int(encoded)
         case 7:
@@ -222,16 +223,14 @@ def _extension(code: int, content: memoryview) -> Reply:
             return dict(zip(flat[::2], flat[1::2], strict=True))
         case 8:
             return NULL_ARRAY
-        case 9:
-            return PairsReply(decode_replies(encoded))
-        case 10:
-            return MapReply(decode_replies(encoded))
         case 11:
             return Coordinate.fromhex(encoded.decode())
         case 12:
             return _unpack_long(encoded)
         case 13:
             return PrintedDouble(encoded)
+        case 14:
+            return ByProtocol(*decode_replies(encoded))
         case _:
             raise RepliesDamaged(f"extension {code} is unknown")
 

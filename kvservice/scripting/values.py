@@ -17,7 +17,17 @@ from kvservice import errors
 from kvservice.errors import RedanError, RequestError
 from kvservice.protocol.encoding import format_double
 from kvservice.protocol.long_reply import ENCODED_LISTS
-from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
+from kvservice.protocol.reply import (
+    ByProtocol,
+    ErrorReply,
+    MapReply,
+    NullArray,
+    PairsReply,
+    Reply,
+    SetReply,
+    Status,
+    Verbatim,
+)
 
 Call: TypeAlias = Callable[[list[bytes], int], Reply]
 """Runs a command of a script, and returns the reply that a client with this RESP version would get."""
@@ -84,6 +94,8 @@ def to_lua(reply: Reply, protocol: int, make_table: MakeTable) -> LuaValue:
         case None | NullArray():
             # In a table nil would be a hole: with version 3 it is one, as in Redis.
             return None if protocol == 3 else False
+        case ByProtocol():
+            return to_lua(reply.form(protocol), protocol, make_table)
         case _:
             return _structured(reply, protocol, make_table)
 

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Final
 
+from kvservice.documents.spelling import SpellingError
 from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
 from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
@@ -398,6 +399,8 @@ class Machine:
             # Members with more databases apply the write, so this node must not continue without it. Released
             # versions do continue, and their logs may hold a transaction whose database no member has.
             raise error
+        if isinstance(error, SpellingError) and spec.is_write and mode is not DRAFT:
+            raise error  # The other members apply this write too.
         if isinstance(error, RedanError):
             cause = error
         elif isinstance(error, MemoryError) and mode is not Mode.NODE:

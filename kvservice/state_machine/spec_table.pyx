@@ -163,6 +163,15 @@ cdef int _number(const char** place, const char* end) noexcept nogil:
     return number
 
 
+cdef bint _may_match_many(const char* path, Py_ssize_t size) noexcept nogil:
+    """Return False if a JSON path certainly has one match at most, as in commands/documents/access."""
+    cdef Py_ssize_t at
+    for at in range(size):
+        if path[at] in b"*?:," or (at and path[at] == c"." and path[at - 1] == c"."):
+            return True
+    return False
+
+
 cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Command* command) noexcept nogil:
     """Parse a command that is in the spec table; return CALL, POP, CUT or OTHER."""
     cdef const char* place = at + 1
@@ -171,7 +180,7 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
     cdef const Specs* specs = bounds.specs
     cdef const Spec* spec
     cdef Py_ssize_t name_size, size, letter
-    cdef int count, found
+    cdef int count, found, position
     cdef unsigned hashed
     if specs == NULL or at[0] != c"*":
         return OTHER
@@ -209,11 +218,14 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
     found = read_bulk(&place, end, bounds.key_bytes_max, &command.key, &command.key_size)
     if found != 1:
         return found
-    for _ in range(count - 2):
+    for position in range(2, count):
         found = read_bulk(&place, end, bounds.key_bytes_max if spec.key_step else bounds.text_bytes_max, &text, &size)
         if found != 1:
             return found
         if spec.may_wait and size == 5 and _spells(text, "block", 5):
+            return OTHER
+        # Such a write can add far more than its own size, so the leader has to admit it.
+        if position == 2 and spec.deny_oom and memcmp(spec.name, "JSON.", 5) == 0 and _may_match_many(text, size):
             return OTHER
     command.end = place
     command.kind = POP if spec.is_pop else CALL

@@ -246,6 +246,22 @@ groups:
           summary: A bug has interrupted periodic work of Redan in {{ $labels.namespace }}
           description: The work is tried again. The defect_found message in the log of {{ $labels.job }} names it.
           runbook: "#periodic-work-has-hit-a-bug"
+      - alert: RedanJsonLibrary
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="json_library"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A node of Redan in {{ $labels.namespace }} cannot write JSON
+          description: A node of {{ $labels.job }} has an unsuitable msgspec, and stops at the next JSON write.
+          runbook: "#a-node-cannot-write-json"
+      - alert: RedanAclRulesIgnored
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="acl_rules_ignored"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: ACL rules of Redan in {{ $labels.namespace }} are not in force
+          description: The ACL file of {{ $labels.job }} has rules about JSON or search that were never loaded.
+          runbook: "#acl-rules-are-ignored"
       - alert: RedanScriptTooLarge
         expr: max by (namespace, job, shard) (redan_alarms{alarm="script_too_large"}) > 0
         for: 1m

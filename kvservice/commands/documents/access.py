@@ -9,6 +9,7 @@ from typing import Final
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import OF_VALUE, Options
+from kvservice.documents import spelling
 from kvservice.documents.limits import DOCUMENT_BYTES_MAX, PATH_BYTES_MAX, Budget
 from kvservice.documents.paths import Path, find, parse_path
 from kvservice.documents.text import check_size, document_of
@@ -21,38 +22,37 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import Document
 from replication.feature_level import LEVEL_6
 
-READ: Final[Options] = {"since": "8.0.0", "level": LEVEL_6, "complexity": OF_VALUE, "keys": "RO access"}
-WRITE: Final[Options] = {**READ, "keys": "RW access update", "keeps_values": True}
-
 ROOTS: Final = (b"$", b".")
 NO_KEY: Final = "could not perform this operation on a key that doesn't exist"
 NO_PATH: Final = "Path does not exist"
+NUMBER_BYTES: Final = 24
+"""The longest result of a calculation, however short its operands are."""
 PARSED_BYTES_PER_VISIT: Final = 32
 """Parsing text is slower than skipping it."""
 
 
-class NotADocument(WrongType):
+class NotADocumentError(WrongType):
     """The key holds another type. As with the next errors, Redis's text has no code, so its first word is one."""
 
     resp_prefix = "Existing"
     default_text = "key has wrong Redis type"
 
 
-class NotAnInteger(RequestError):
+class NotAnIntegerError(RequestError):
     """A position is no integer."""
 
     resp_prefix = "Couldn't"
     default_text = "parse as integer"
 
 
-class NotANumber(RequestError):
+class NotANumberError(RequestError):
     """An operand is JSON, but no number."""
 
     resp_prefix = "bad"
     default_text = "input number"
 
 
-class AmbiguousPath(RequestError):
+class AmbiguousPathError(RequestError):
     """A member cannot be created by a path that may have several matches."""
 
     resp_prefix = "Err"
@@ -69,7 +69,7 @@ def current_document(ctx: Context, key: bytes) -> Document | None:
     value = ctx.db.get(key)
     if value is None or type(value) is Document:
         return value
-    raise NotADocument
+    raise NotADocumentError
 
 
 def read_document(ctx: Context, key: bytes) -> Document | None:
@@ -80,7 +80,7 @@ def read_document(ctx: Context, key: bytes) -> Document | None:
         return None
     ctx.hits += 1
     if type(value) is not Document:
-        raise NotADocument
+        raise NotADocumentError
     return value
 
 
@@ -114,7 +114,7 @@ def position_of(text: bytes) -> int:
     try:
         return integer(text)
     except RequestError:
-        raise NotAnInteger from None
+        raise NotAnIntegerError from None
 
 
 def nearest_position(position: int, length: int) -> int:
@@ -155,4 +155,17 @@ def size_after(size: int, path_text: bytes, added: int) -> int:
 def growing(args: Args, size_of: SizeOf) -> dict[bytes, int]:
     """``sizes_after`` of a write whose arguments are a key, a path, and what it adds."""
     path_text = args[2] if len(args) > 3 else b"."
-    return {args[1]: size_after(size_of(args[1]), path_text, sum(map(len, args[2:])) + len(args))}
+    return {args[1]: size_after(size_of(args[1]), path_text, sum(map(len, args[2:])) + len(args) + NUMBER_BYTES)}
+
+
+def _refuse_write(*_arguments: object) -> None:
+    raise RequestError(spelling.SpellingError.default_text)
+
+
+READ: Final[Options] = {"since": "8.0.0", "level": LEVEL_6, "complexity": OF_VALUE, "keys": "RO access"}
+WRITE: Final[Options] = {**READ, "keys": "RW access update", "keeps_values": True}
+if spelling.DIFFERS:
+    # This also takes the writes off the fast paths, which skip admission.
+    WRITE["check_growth"] = _refuse_write
+GROWS: Final[Options] = {**WRITE, "sizes_after": growing, "always_batched": not spelling.DIFFERS}
+"""The compiled front batches such a write unless ``may_match_many``: with one match, it adds about its own size."""

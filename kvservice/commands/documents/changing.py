@@ -16,12 +16,12 @@ from msgspec import Raw
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.documents.access import (
+    GROWS,
     NO_PATH,
     WRITE,
-    NotANumber,
+    NotANumberError,
     current_document,
     float_of,
-    growing,
     is_int64,
     nearest_position,
     optional_path,
@@ -35,13 +35,12 @@ from kvservice.documents.text import check_size, decode, encode
 from kvservice.documents.tree import kind_at, place_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each
-from kvservice.protocol.reply import ByProtocol, ErrorReply, Reply
+from kvservice.protocol.reply import ByProtocol, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 
 command = CommandGroup("json")
 
-GROWS: Final = WRITE | {"sizes_after": growing}
 _NOT_FOUND: Final = {
     "array": "not an array", "string": "not a string", "boolean": "not a bool", "number": "does not contains a number",
 }  # fmt: skip
@@ -66,9 +65,6 @@ class _Change:
         if self.places:
             store(self._ctx, self._args[1], self.tree.document(), self._args[0].lower())
 
-    def not_found(self) -> RequestError:
-        return RequestError(f"{NO_PATH} or {_NOT_FOUND[self._kind]}")
-
     def for_each_match(self, results: list[Reply]) -> list[Reply]:
         rest = iter(results)
         return [next(rest) if has_kind else None for has_kind in self._has_kind]
@@ -78,17 +74,17 @@ class _Change:
         if not self.path.is_legacy:
             return self.for_each_match(results)
         if not results:
-            raise self.not_found()
+            raise RequestError(f"{NO_PATH} or {_NOT_FOUND[self._kind]}")
         return results[-1]
 
 
-@command("json.numincrby key:0 path value:double", "write", **GROWS)
+@command("json.numincrby key:0 path value:double", "write denyoom", **GROWS)
 def json_numincrby(ctx: Context, args: Args) -> Reply:
     """Adds to the numbers at a path."""
     return _calculate(ctx, args, operator.add)
 
 
-@command("json.nummultby key:0 path value:double", "write", **GROWS)
+@command("json.nummultby key:0 path value:double", "write denyoom", **GROWS)
 def json_nummultby(ctx: Context, args: Args) -> Reply:
     """Multiplies the numbers at a path."""
     return _calculate(ctx, args, operator.mul)
@@ -106,16 +102,13 @@ def _calculate(ctx: Context, args: Args, operation: Callable[[Any, Any], float])
     if change.places:
         text = value_of(args[3], change.tree.budget).text
         if kind_at(place_of(text)) != "number":
-            raise NotANumber
+            raise NotANumberError
         operand = decode(text)
         for parent, key in change.places:
             results.append(_result(operation, change.tree.scalar((parent, key)), operand))
             parent[key] = Raw(encode(results[-1]))
     change.store()
-    numbers = change.for_each_match(results)
-    if change.path.is_legacy and not results:
-        return ByProtocol(ErrorReply(change.not_found()), numbers)
-    return ByProtocol(encode(change.reply(results)), numbers)
+    return ByProtocol(encode(change.reply(results)), change.for_each_match(results))
 
 
 def _result(operation: Callable[[Any, Any], float], left: float, right: float) -> float:

@@ -15,7 +15,7 @@ from kvservice.commands.documents.access import (
     NO_PATH,
     READ,
     ROOTS,
-    NotADocument,
+    NotADocumentError,
     float_of,
     is_int64,
     nearest_position,
@@ -32,7 +32,7 @@ from kvservice.documents.paths import Path, find, is_legacy
 from kvservice.documents.text import encode, laid_out
 from kvservice.documents.tree import CONTAINERS, Place, Tree, keys_of, kind_at, place_of
 from kvservice.errors import RequestError
-from kvservice.keyspace.pausing import PIECE, each
+from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import ByProtocol, Reply, Status
 from kvservice.protocol.table import Args, KeySpec
 from kvservice.state_machine.context import Context
@@ -99,10 +99,7 @@ def json_mget(ctx: Context, args: Args) -> Reply:
     """Returns the values at one path in several JSON documents."""
     budget = Budget(ctx.expect)
     path = path_of(args[-1], budget)
-    # Once it has paused, a read cannot start over because of a key that has just expired. So all keys come first.
-    ctx.expect(len(args))
-    if len(args) > PIECE:
-        ctx.db.require_logged_expiries()
+    budget.visit(len(args))
     documents = [_document_or_none(ctx, key) for key in each(args[1:-1])]
     return [
         None if document is None else _text_at(Tree(document.text, budget), path, only_first=path.is_legacy)
@@ -113,7 +110,7 @@ def json_mget(ctx: Context, args: Args) -> Reply:
 def _document_or_none(ctx: Context, key: bytes) -> Document | None:
     try:
         return read_document(ctx, key)
-    except NotADocument:
+    except NotADocumentError:
         return None
 
 
@@ -150,7 +147,7 @@ def json_type(ctx: Context, args: Args) -> Reply:
 
 def _type_name(tree: Tree, place: Place) -> Reply:
     kind = kind_at(place)
-    return b"integer" if kind == "number" and is_int64(tree.scalar(place)) else kind.encode()
+    return b"integer" if kind == "number" and type(tree.scalar(place)) is int else kind.encode()
 
 
 @command("json.strlen key:0 [path]", "readonly", **READ)

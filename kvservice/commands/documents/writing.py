@@ -11,12 +11,12 @@ from msgspec import Raw
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.documents.access import (
+    GROWS,
     PARSED_BYTES_PER_VISIT,
     ROOTS,
     WRITE,
-    AmbiguousPath,
+    AmbiguousPathError,
     current_document,
-    growing,
     optional_path,
     path_of,
     select,
@@ -43,7 +43,7 @@ VISITS_PER_MERGED_MEMBER: Final = 10
 _CLEARED: Final = {"object": Raw(b"{}"), "array": Raw(b"[]"), "number": Raw(b"0")}
 
 
-@command("json.set key:0 path value [condition<NX | XX>]", "write denyoom", **WRITE | {"sizes_after": growing})
+@command("json.set key:0 path value [condition<NX | XX>]", "write denyoom", **GROWS)
 def json_set(ctx: Context, args: Args) -> Reply:
     """Sets a JSON document, or the values at a path."""
     if len(args) == 4 and args[2] in ROOTS:
@@ -54,7 +54,7 @@ def json_set(ctx: Context, args: Args) -> Reply:
     return _write(ctx, args, b"json.set", _condition_of(args, b"NX", b"XX"))
 
 
-@command("json.merge key:0 path value", "write denyoom", **WRITE | {"sizes_after": growing, "arity": -4})
+@command("json.merge key:0 path value", "write denyoom", **GROWS | {"arity": -4})
 def json_merge(ctx: Context, args: Args) -> Reply:
     """Merges a JSON merge patch (RFC 7396) into the values at a path."""
     _condition_of(args)
@@ -96,7 +96,7 @@ def _written(old: Document | None, path_text: bytes, text: bytes, budget: Budget
     tree = Tree(old.text, budget)
     matches = find(tree, path.steps)
     if path.keys is None and (mode == b"NX" or not (matches or mode == b"XX")):
-        raise AmbiguousPath
+        raise AmbiguousPathError
     if mode == (b"NX" if matches else b"XX"):
         return None
     places = matches or _new_member(tree, path)

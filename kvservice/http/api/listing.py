@@ -39,7 +39,8 @@ class SearchQuery(Strict):
     prefix: Annotated[str, Meta(description="Only keys that begin with these bytes.")] = ""
     match: Annotated[str, Meta(description="Only keys that match this pattern, as in SCAN.")] = ""
     type: Annotated[
-        Literal["", "string", "hash", "list", "set", "zset", "stream"], Meta(description="Only keys of this type.")
+        Literal["", "string", "hash", "list", "set", "zset", "stream", "ReJSON-RL"],
+        Meta(description="Only keys of this type."),
     ] = ""
     cursor: Cursor = "0"
     db: Database = 0
@@ -62,7 +63,7 @@ class KeySummary(Struct):
     """A key without its value. Fields that the user may not read are omitted."""
 
     key: Bytes
-    type: Annotated[str, Meta(description="string, hash, list, set, zset or stream.")] | UnsetType = UNSET
+    type: Annotated[str, Meta(description="string, hash, list, set, zset, stream or ReJSON-RL.")] | UnsetType = UNSET
     ttl_ms: Annotated[int | None, Meta(description="Time to live; null if it does not expire.")] | UnsetType = UNSET
     bytes: Annotated[int, Meta(description="Memory used by the key.")] | UnsetType = UNSET
     length: Annotated[int, Meta(description="Entries; in /v1/key also the bytes of a string.")] | UnsetType = UNSET

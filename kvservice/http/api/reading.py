@@ -41,6 +41,7 @@ from kvservice.protocol.reply_size import size_of
 from replication.feature_level import LEVEL_3
 
 SCAN_COMMANDS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
+TEXT_COMMANDS: Final = {"string": b"GET", "ReJSON-RL": b"JSON.GET"}
 PAGE_BYTES: Final = 4 * 1024 * 1024
 """A larger page is read again with fewer entries, because hashing and encoding it blocks the event loop."""
 
@@ -72,7 +73,7 @@ class Entry(Struct, omit_defaults=True):
 
 
 class Key(KeySummary, omit_defaults=True):
-    """A string has value and digest. The other types have entries and a cursor, which is null on the last page."""
+    """A string or JSON document has value and digest. Other types have entries and a cursor, null on the last page."""
 
     value: Bytes | UnsetType = UNSET
     digest: str | UnsetType = UNSET
@@ -109,7 +110,7 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
         key.entries = _entries(kind, elements, query)
         if kind == "hash":
             key.entries = await _with_ttls(call, name, elements[::2], key.entries)
-    elif kind == "string" and (value := bytes_of(await call.run(b"GET", name))) is not None:
+    elif kind in TEXT_COMMANDS and (value := bytes_of(await call.run(TEXT_COMMANDS[kind], name))) is not None:
         key.length, key.digest = len(value), digest_of(value)
         key.truncated = 0 < query.truncate < len(value)
         key.value = _cut(value, query.truncate) if key.truncated else string_field(value)

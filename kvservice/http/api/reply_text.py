@@ -11,7 +11,17 @@ from typing import Final, cast
 
 from kvservice.protocol.encoding import format_double
 from kvservice.protocol.long_reply import ENCODED_LISTS
-from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
+from kvservice.protocol.reply import (
+    ByProtocol,
+    ErrorReply,
+    MapReply,
+    NullArray,
+    PairsReply,
+    Reply,
+    SetReply,
+    Status,
+    Verbatim,
+)
 
 LINES_MAX: Final = 1000
 BYTES_MAX: Final = 64 * 1024
@@ -45,6 +55,8 @@ class _Printer:
 
     def lines(self, reply: Reply, depth: int) -> list[str]:
         match reply:
+            case ByProtocol():
+                return self.lines(reply.resp3, depth)
             case Verbatim():
                 return self._verbatim(reply.text)
             case dict():

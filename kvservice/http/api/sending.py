@@ -24,7 +24,7 @@ from kvservice.http.admin import ABORT
 from kvservice.http.api.values import reply_to_json, to_json
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.observability.logs import Event, Log
-from kvservice.protocol.reply import MapReply, PairsReply, Reply
+from kvservice.protocol.reply import ByProtocol, MapReply, PairsReply, Reply
 from kvservice.protocol.reply_size import SLICE_BYTES, memory_of, slices_of
 
 TEXT_SLICE_BYTES: Final = SLICE_BYTES // 3 * 3
@@ -121,6 +121,8 @@ def _sliced(reply: Reply) -> Iterator[bytes]:
     """Yield the JSON of ``reply_to_json(reply)``."""
     if isinstance(reply, bytes):
         yield from _sliced_text(reply)
+    elif isinstance(reply, ByProtocol):
+        yield from _sliced(reply.resp3)
     elif isinstance(reply, dict):
         yield from _sliced(cast("Reply", [*map(list, reply.items())]))
     elif isinstance(reply, (MapReply, PairsReply)):

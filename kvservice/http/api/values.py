@@ -16,7 +16,7 @@ from kvservice.commands.internal.txn import DIGEST_DIGITS
 from kvservice.grpc.commands import MS_MAX
 from kvservice.http.api.errors import HttpError, failure_of
 from kvservice.protocol.long_reply import ENCODED_LISTS
-from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, Status, Verbatim
+from kvservice.protocol.reply import ByProtocol, ErrorReply, MapReply, NullArray, PairsReply, Reply, Status, Verbatim
 
 DEPTH_MAX: Final = 256
 """The nesting of JSON arrays in a reply. Only a script can reach it, and it keeps recursion below Python's limit."""
@@ -95,6 +95,8 @@ def reply_to_json(reply: Reply, depth: int = 0) -> object:
             return to_json(reply.text)
         case ErrorReply():
             return failure_of(reply.cause)
+        case ByProtocol():
+            return reply_to_json(reply.resp3, depth)
         case dict():
             return [[reply_to_json(key, depth + 2), reply_to_json(value, depth + 2)] for key, value in reply.items()]
         case MapReply() | PairsReply():

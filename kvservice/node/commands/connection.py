@@ -15,6 +15,7 @@ from kvservice.errors import NoAuthentication, RequestError, UnknownProtocol, Wr
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.cluster_shape import mode_of
 from kvservice.node.ports import ServerCall
+from kvservice.protocol.modules import module_replies
 from kvservice.protocol.redis_version import redis_version
 from kvservice.protocol.reply import OK, PONG, ErrorReply, Pending, Reply, Status
 from kvservice.protocol.session import Session
@@ -144,7 +145,7 @@ def _greet(call: ServerCall, protocol: int, name: bytes | None) -> Reply:
         b"id": session.id,
         b"mode": mode_of(call.node, session).encode(),
         b"role": b"master" if call.node.group.is_master else b"replica",
-        b"modules": [],
+        b"modules": module_replies(call.node.machine.level),
     }
 
 

@@ -17,6 +17,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoPermission, RequestError
 from kvservice.node.cluster_shape import replicas_of
 from kvservice.node.ports import ServerCall
+from kvservice.protocol.modules import module_replies
 from kvservice.protocol.reply import OK, Pending, Reply, Status
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, KeysAfter, KeySpec, Plane
@@ -252,15 +253,13 @@ def restore_asking(_call: ServerCall, _args: Args) -> Reply:
     raise RequestError("RESTORE-ASKING cannot be used here; use RESTORE")
 
 
-command.container(
-    "module", "Commands about modules.", "LIST\n    Return the loaded modules: there are none.", since="4.0.0"
-)
+command.container("module", "Commands about modules.", "LIST\n    Return the built-in modules.", since="4.0.0")
 
 
 @command("module|list", "admin noscript", since="4.0.0", tips="nondeterministic_output_order")
-def module_list(_call: ServerCall, _args: Args) -> Reply:
-    """Lists modules: there are none."""
-    return []
+def module_list(call: ServerCall, _args: Args) -> Reply:
+    """Lists the modules of Redis whose commands are built in."""
+    return module_replies(call.node.machine.level)
 
 
 command.refuse("module|load path [arg+]", _SAVING, _NO_MODULES, since="4.0.0")

@@ -21,6 +21,7 @@ from kvservice.protocol.limits import Limits
 from kvservice.protocol.reply import (
     NULL_ARRAY,
     OK,
+    ByProtocol,
     Encoded,
     ErrorReply,
     MapReply,
@@ -45,6 +46,7 @@ LARGE = {
     "cut character": TEXT + b"\xe2",
     "mixed": [*SMALL, TEXT, *SMALL, [[BINARY, SMALL]], TEXT],
     "many": [b"%d" % number for number in range(50_000)],
+    "by protocol": [ByProtocol([1, TEXT, SMALL], {b"a": [{b"b": BINARY}]}), ByProtocol(TEXT, None)],
     "map": {b"a": TEXT, BINARY: {b"b": [TEXT]}},
     **{kind.__name__: kind([b"a", TEXT, BINARY, 1.5]) for kind in (SetReply, PairsReply, MapReply, PushReply)},
 }
