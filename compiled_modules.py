@@ -87,6 +87,7 @@ MODULES: Final[dict[str, tuple[Library, ...]]] = {
     "kvservice.rdb.compiled": (),
     "kvservice.rdb.lzf_compiled": (),
     "kvservice.scripting.host_compiled": (LUA,),
+    "kvservice.search.vectors_compiled": (),
     "kvservice.state_machine.digest_compiled": (),
     "kvservice.state_machine.fast_path": (),
     "kvservice.state_machine.spec_table": (),

@@ -129,6 +129,7 @@ class Parts:
             subscriptions=pubsub.tidy,
             master_switches=switches.check,
             key_orders=lambda: replica.runner.long_reads.orders.tidy(replica.runner.wall_clock_ms()),
+            indexes=replica.indexing.tick,
             certificates=own.certificates,
         )
         """They may read and change keys, so the owner runs them through ``Machine.between_entries``."""

@@ -12,6 +12,7 @@ Tree::
     │   ├── UnknownProtocol     HELLO with a version that is not 2 or 3
     │   ├── BusyKey             the target key exists
     │   ├── GroupExists         the stream has a group of that name
+    │   ├── SearchError         a wrong index, definition or query
     │   ├── NoGroup             no stream at the key, or no group of that name
     │   ├── TransactionAborted  EXEC of a transaction that was discarded
     │   ├── LeaseNotFound       the lease has ended, or never existed
@@ -80,6 +81,17 @@ class RequestError(RedanError):
 
     grpc_status = "INVALID_ARGUMENT"
     reason = "INVALID_REQUEST"
+
+
+class SearchError(RequestError):
+    """An error of a search command. Programs match these texts, which have no ``ERR`` in Redis."""
+
+    reason = "SEARCH_FAILED"
+
+    @property
+    def line(self) -> str:
+        """The text alone."""
+        return self.text
 
 
 class WrongType(RequestError):

@@ -41,6 +41,7 @@ PURE_FOLDERS = (
     "kvservice/state_machine",
     "kvservice/commands",
     "kvservice/documents",
+    "kvservice/search",
     "kvservice/keyspace",
 )
 # The modules of kvservice/dispatch that belong to the connections. All others belong to the replica.
@@ -86,6 +87,7 @@ LAYERS = (
     "commands",
     "rdb",
     "state_machine",
+    "search",
     "documents",
     "keyspace",
     "structures",

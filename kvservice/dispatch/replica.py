@@ -40,6 +40,7 @@ from kvservice.dispatch.router import Router
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.shared_calls import SharedCalls
 from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
+from kvservice.dispatch.slicing.indexing import Indexing
 from kvservice.dispatch.slicing.speculator import Speculator
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import OutOfMemory, ShuttingDown
@@ -140,6 +141,7 @@ class Replica:
         self.this_node.on_config_changed.append(self._config_changed)
         budget = self.this_node.budget
         self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
+        self.indexing = Indexing(machine, runner.scheduler, holds, status, timers, budget)
         runner.on_answered.append(self.backpressure.wake_soon)
         permissions = self.this_node.permissions
         self.shared_calls = SharedCalls(runner, router, self.this_node, ids, timers)

@@ -83,6 +83,7 @@ KINDS: Final = {
     "maxmemory_too_high": Kind(
         5, "maxmemory-is-too-high", "`maxmemory` leaves too little of a member's memory limit for the rest."
     ),
+    "index_memory": Kind(0, "an-index-does-not-fit", "A member has too little memory for an index."),
     "overloaded": Kind(5, "a-node-is-overloaded", "A member slows down or refuses clients to save memory."),
     "oversized_process": Kind(
         60, "a-process-is-far-larger-than-its-data", "A member uses far more memory than its data needs."
@@ -160,9 +161,7 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         yield from _of_documents(name, report)
         if report.oversized_bytes:
             yield _oversized(name, report)
-        if report.failed_duties:
-            text = f"It is tried again: {', '.join(report.failed_duties)}. See defect_found in the log of {name}."
-            yield _alarm("duty_failed", name, f"Periodic work on {name} has hit a bug", text)
+        yield from _of_background_work(name, report)
         if report.rotating:
             yield _rotation(name, report.rotating)
         if report.is_peer_port_open:
@@ -449,6 +448,15 @@ def _of_documents(name: str, report: Report) -> Iterator[Alarm]:
         text = "Its rules about JSON and search were left out before the upgrade, and users have changed since. "
         text += "Apply them with ACL SETUSER, or replace all users with ACL LOAD."
         yield _alarm("acl_rules_ignored", name, f"Rules in the ACL file of {name} are not in force", text)
+
+
+def _of_background_work(name: str, report: Report) -> Iterator[Alarm]:
+    if report.failed_duties:
+        text = f"It is tried again: {', '.join(report.failed_duties)}. See defect_found in the log of {name}."
+        yield _alarm("duty_failed", name, f"Periodic work on {name} has hit a bug", text)
+    if report.indexes_given_up:
+        text = f"Queries of {', '.join(report.indexes_given_up)} fail there. Drop an index, delete keys or add memory."
+        yield _alarm("index_memory", name, f"{name} has too little memory for an index", text)
 
 
 def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:

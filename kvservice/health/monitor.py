@@ -84,8 +84,12 @@ class Vitals:
         self.repairs = repairs
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._meter = ProgressMeter(replica, members, peers)
+        self._indexing = replica.indexing
+        self._has_built_indexes = False
         self._reasons_to_avoid: list[str] = []
-        self._reporter = Reporter(node, health, members, self._meter, lag, lambda: peers.is_open, self._repair_obstacle)
+        self._reporter = Reporter(
+            node, health, members, self._meter, lag, replica.indexing, lambda: peers.is_open, self._repair_obstacle
+        )
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)
         self._samples = Samples(time())
@@ -140,7 +144,15 @@ class Vitals:
     def reasons_not_ready(self, of_raft: list[str]) -> list[str]:
         """Add the reasons that follow from the node's progress to those that follow from its Raft state."""
         is_behind = self._meter.lag().is_behind and not self._node.consensus.is_leader
-        return (of_raft or [CATCHING_UP] * is_behind) + self._reasons_to_avoid
+        return (of_raft or [CATCHING_UP] * is_behind or self._reasons_of_indexes()) + self._reasons_to_avoid
+
+    def _reasons_of_indexes(self) -> list[str]:
+        """Make a rolling restart wait for the indexes, but never take all nodes out of service together."""
+        if self._has_built_indexes or not self._indexing.is_building:
+            self._has_built_indexes = True
+            return []
+        others = [name for name in self._members.configuration.members if name != self._members.name]
+        return ["building indexes"] * self.roster.may_have_built_indexes(others)
 
     def history(self) -> History:
         """Return the samples of the last hour."""

@@ -64,6 +64,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     disk: DiskFigures | None = None
     snapshot_failed: bool = False
     failed_duties: tuple[str, ...] = ()
+    is_building_indexes: bool = False
+    indexes_given_up: tuple[str, ...] = ()
     write_defect_s: int = 0
     """When a bug last interrupted a write, in seconds since the epoch; 0 if never."""
     script_too_large_s: int = 0

@@ -18,6 +18,7 @@ from typing import Final
 
 from kvservice.cluster.addresses import advertised
 from kvservice.cluster.members import Members
+from kvservice.dispatch.slicing.indexing import Indexing
 from kvservice.documents import spelling
 from kvservice.health.alarms import CERTIFICATE_SECONDS, DAY_SECONDS
 from kvservice.health.progress import ProgressMeter
@@ -29,6 +30,7 @@ from kvservice.node.info_fields import REDAN_VERSION
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
+from kvservice.search.arguments import shown
 from kvservice.security.client_tls import Expiry, first_expiry
 from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.values import ANY_HOSTS, HostPort
@@ -90,6 +92,7 @@ class Reporter:
         members: Members,
         meter: ProgressMeter,
         lag: LoopLag,
+        indexing: Indexing,
         is_peer_port_open: Callable[[], bool],
         repair_obstacle: Callable[[], str],
     ) -> None:
@@ -103,6 +106,7 @@ class Reporter:
         self._members = members
         self._meter = meter
         self._lag = lag
+        self._indexing = indexing
         self._files_due_s = 0.0
         self._warned_s: dict[str, float] = {}
         self._counted = (0, 0, 0)
@@ -141,6 +145,8 @@ class Reporter:
             disk=node.disk.figures,
             snapshot_failed=not node.snapshots.last_ok,
             failed_duties=tuple(name for name, at_s in node.failed_duties.items() if now_s - at_s < FAILED_SECONDS),
+            is_building_indexes=self._health.is_started and self._indexing.is_building,
+            indexes_given_up=tuple(map(shown, self._indexing.given_up())),
             write_defect_s=node.machine.context.write_defect_ms // 1000,
             script_too_large_s=stats.script_too_large_s,
             spells_json_differently=spelling.DIFFERS,

@@ -27,6 +27,7 @@ cdef Field SAVER = Field(Database, "saver")
 cdef Field WATCHES = Field(Database, "watches")
 cdef Field NOTIFICATIONS = Field(Database, "notifications")
 cdef Field ORDER = Field(Database, "order")
+cdef Field INDEXES = Field(Database, "indexes")
 cdef Field EXPIRY = Field(Database, "expiry")
 cdef Field CHANGES = Field(Database, "changes")
 cdef Field KEY_COUNT = Field(Database, "key_count")
@@ -247,6 +248,8 @@ cdef int commit(object db, Pending* pending) except -1:
 
 cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1:
     """Finish the change of a stored, unobserved collection that is not empty, as ``Database.closed`` does."""
+    if INDEXES.of(db) is not None:
+        INDEXES.of(db).touch(key)
     CHANGES.add(db, changes)
     if growth_bytes:
         BYTES_USED.add(db, growth_bytes)
@@ -268,6 +271,8 @@ cdef inline bint _is_small(PyObject* value, Py_ssize_t cost) noexcept:
 
 cdef int remove_any(object db, Pending* pending, Found* found, bytes key) except -1:
     """Do what ``remove`` does while no snapshot runs, but without Python for a small collection too."""
+    if INDEXES.of(db) is not None:
+        INDEXES.of(db).touch(key)
     cdef Py_ssize_t cost = _cost(found.value)
     if not _is_small(found.value, cost) or not is_unindexed(db, pending, found):
         return remove(db, None, pending, found, key)
@@ -294,6 +299,8 @@ cdef int replace_by_copy(object db, Found* found, bytes key) except -1:
 
 cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, object value, object expiry_ms) except -1:
     """Give a key a value and an expiry time; each may be None."""
+    if INDEXES.of(db) is not None:
+        INDEXES.of(db).touch(key)
     cdef Py_ssize_t cost
     if value is None:
         return 0 if found.value == NULL else remove_any(db, pending, found, key)

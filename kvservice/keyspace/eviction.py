@@ -267,4 +267,5 @@ class Evictor:
         value = db.values[slot][key]
         expires = db.expires[slot]
         expiry_bytes = EXPIRY_BYTES if expires is not None and key in expires else 0
-        return key_cost(key) + cost_of(value) + ENTRY_BYTES + expiry_bytes
+        row_bytes = 0 if db.indexes is None else db.indexes.cost_of(key)
+        return key_cost(key) + cost_of(value) + ENTRY_BYTES + expiry_bytes + row_bytes

@@ -21,6 +21,28 @@ class SlotSaver(Protocol):
         """Copy a slot before it changes, unless it is copied already."""
 
 
+class KeyIndexes(Protocol[Db]):
+    """The secondary indexes over the keys of a database (search/content)."""
+
+    is_in_use: bool
+
+    @property
+    def cost(self) -> int:
+        """Their memory."""
+
+    def touch(self, key: bytes) -> None:
+        """Note that a key changes. A change from one string to another may be left out."""
+
+    def cost_of(self, key: bytes) -> int:
+        """Estimate the memory that they have for a key."""
+
+    def forget(self, key: bytes) -> None:
+        """Free that memory now, for a key that was deleted."""
+
+    def drop_all(self, db: Db) -> None:
+        """Queue all their memory for lazy free."""
+
+
 class Interest(NamedTuple):
     """The keys, in any database, that a watcher needs. Compiled code does not report changes of other keys."""
 

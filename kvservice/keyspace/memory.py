@@ -74,6 +74,7 @@ class MemoryMeter:
             if db.key_count:
                 size += large_slot_bytes(db) + (0 if db.order is None else BYTES_IN_ORDER * db.key_count)
                 size += db.expiring_hashes.cost if len(db.expiring_hashes) else 0
+                size += 0 if db.indexes is None else db.indexes.cost
         return size
 
     def refresh_range(self) -> None:

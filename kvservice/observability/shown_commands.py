@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
+from kvservice.protocol.scopes import without_scope
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.settings.config import SETTINGS
 
@@ -38,6 +39,8 @@ def client_commands(table: CommandTable, args: Args) -> Iterator[Args]:
     if spec is not None and spec.shown_as is not None:
         for command in spec.shown_as(args):
             yield from client_commands(table, command)
+    elif spec is not None and spec.uses_index and len(args) > 1:
+        yield [args[0], without_scope(args[1])[0], *args[2:]]
     elif spec is None or spec.checked_as is not None or not table.is_internal(args[0]):
         yield args
 

@@ -253,6 +253,8 @@ class CommandSpec:
     """The most arguments, counting the name, with which it takes the fast path."""
     is_write: bool = field(init=False)
     is_data: bool = field(init=False)
+    uses_index: bool = field(init=False)
+    """Whether its first argument names an index. It then runs alone, and with a scope (protocol/scopes)."""
     changes_data: bool = field(init=False)
     """Whether it changes keys or libraries for a client, which a replica of Redis would refuse. Not for wrappers."""
     takes_fast_path: bool = field(init=False)
@@ -273,8 +275,9 @@ class CommandSpec:
         fixed(self, "is_data", self.plane is Plane.DATA)
         # A refused command, such as MIGRATE, has the flags that it has in Redis, but writes nothing.
         fixed(self, "is_write", self.is_data and ("write" in uses or (self.is_script and "readonly" not in uses)))
+        fixed(self, "uses_index", self.group == "search" and self.arity != 1)
         takes_fast_path = self.is_data and not (
-            self.subcommands or self.check_growth or self.is_script or self.blocking
+            self.subcommands or self.check_growth or self.is_script or self.blocking or self.uses_index
         )
         takes_fast_path = (
             takes_fast_path and not self.makes_collection and not (self.sizes_after and "denyoom" in self.flags)

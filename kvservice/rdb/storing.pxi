@@ -95,6 +95,8 @@ cdef class Storing:
         ):
             return False
         store(self.db, self.saver, &self.pending, &found, name, value)
+        if not is_text and self.db.indexes is not None:
+            self.db.indexes.touch(name)
         self.pending.changes += 1
         if expiry is not None:
             expiry_ms = expiry

@@ -14,6 +14,7 @@ from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.search.work import IndexLimits
 from kvservice.state_machine.reply_budget import ReplyBudget
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.databases import DatabaseCount
@@ -51,6 +52,7 @@ class Context:
         "expired_fields",
         "hits",
         "index",
+        "index_limits",
         "misses",
         "on_event",
         "on_long",
@@ -88,6 +90,7 @@ class Context:
         """The first reply to each write with a request id, for deduplication; replicated."""
         self.replies = ReplyBudget()
         """How much memory the replies of the commands that run now may still take; not part of the state."""
+        self.index_limits = IndexLimits()
         self.applying = False
         """True while an entry of the log is applied; False for a read outside the log."""
         self.index = 0

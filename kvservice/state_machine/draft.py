@@ -153,6 +153,7 @@ class Draft:
         context.tables = self._tables = _DraftTables(machine.tables)
         context.call = lambda args: self.read(machine.table.spec_for(args), args)
         context.delegate = partial(machine.delegate, context)
+        context.index_limits = machine.context.index_limits
         context.publish = lambda _kind, _channel, _message: None
         context.request_ids = _DraftRequestIds(machine.request_ids)
         self._stamp_ms = self._digest = 0
@@ -337,8 +338,10 @@ class Draft:
                     save(self.journal, other, keys[-1])
         elif spec.find_keys is None and spec.keys.first == 1 and not is_internal:
             self._savers[spec] = save
-        # Of the commands that clients and scripts can name, only SCRIPT and FUNCTION change tables.
-        self._tables.is_writing = is_internal or spec.group == "scripting"
+        # Of the commands that clients and scripts can name, only SCRIPT, FUNCTION, FT and the flushes change tables.
+        self._tables.is_writing = (
+            is_internal or spec.group in ("scripting", "search") or spec.name in ("flushdb", "flushall")
+        )
         [reply] = self._call(self.context, spec, [args], DRAFT)
         self._tables.is_writing = False
         if keys and not is_internal:

@@ -238,6 +238,14 @@ groups:
           summary: A bug has interrupted a write of Redan in {{ $labels.namespace }}
           description: The write may be partly applied. The command_defect message in the log of {{ $labels.job }} names it.
           runbook: "#a-write-has-hit-a-bug"
+      - alert: RedanIndexDoesNotFit
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="index_memory"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} has too little memory for an index
+          description: Its queries fail. `redan ctl status` of {{ $labels.job }} names the index and the node.
+          runbook: "#an-index-does-not-fit"
       - alert: RedanDutyFailed
         expr: max by (namespace, job, shard) (redan_alarms{alarm="duty_failed"}) > 0
         for: 1m

@@ -29,6 +29,7 @@ from kvservice.protocol.reply import OK, Reply, Status
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import check_no_moves
+from kvservice.state_machine.tables.indexes import IndexTable
 from kvservice.state_machine.tables.shards import ShardTable
 from persistence.compiled import load
 
@@ -311,7 +312,7 @@ def flush_db(ctx: Context, args: Args) -> Reply:
     """Removes all keys of the database."""
     _check_flush_mode(args)
     check_no_moves(ctx.tables.of(ShardTable), "FLUSHDB")
-    ctx.db.flush()
+    _flush(ctx, ctx.db)
     return OK
 
 
@@ -324,8 +325,14 @@ def flush_all(ctx: Context, args: Args) -> Reply:
     _check_flush_mode(args)
     check_no_moves(ctx.tables.of(ShardTable), "FLUSHALL")
     for db in ctx.databases:
-        db.flush()
+        _flush(ctx, db)
     return OK
+
+
+def _flush(ctx: Context, db: Database) -> None:
+    db.flush()
+    if not db.index:
+        ctx.tables.of(IndexTable).take(IndexTable())
 
 
 def _check_flush_mode(args: Args) -> None:

@@ -41,6 +41,7 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan, Shard, ShardState
 from kvservice.state_machine.tables.imports import ImportTable
+from kvservice.state_machine.tables.indexes import IndexTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
@@ -67,6 +68,7 @@ def _prepare(context: Context, args: Args) -> Reply:
     if table.plan is not None:
         return table.plan.version
     _check_leases(context)
+    _check_no_indexes(context)
     home = Shard(HOME, args[1].decode(), _addresses(args[2:]), ShardState.ACTIVE)
     # Starting at the log's time keeps versions and epochs above those that a retired shard has from before UNPREPARE.
     first = context.clock.stamp_ms
@@ -202,11 +204,17 @@ def _read(context: Context, _args: Args) -> Reply:
 
 def _begin_empty(context: Context, number: int) -> None:
     """Raise PlanRefused if there is a live key. Nodes differ in which expired keys they have, so drop those."""
+    _check_no_indexes(context)
     filled = [database for database in context.databases if database.key_count]
     if any(next(database.items(), None) for database in filled):
         raise PlanRefused(f"a new shard must be empty, but shard {number} has keys")
     for database in filled:
         database.clear()
+
+
+def _check_no_indexes(context: Context) -> None:
+    if context.tables.of(IndexTable).definitions:
+        raise PlanRefused("indexes need a single shard; drop those of FT._LIST with FT.DROPINDEX first")
 
 
 def _check_leases(context: Context) -> None:

@@ -12,6 +12,7 @@ Reference: Redis ``multi.c``, and ``rejectCommand`` in ``server.c``.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import chain
 from time import perf_counter_ns
 from typing import Final, NamedTuple, cast
@@ -233,6 +234,8 @@ class Transactions:
         if error is None and transaction is not None and session.forbids is not None:
             # ACL rules may have changed since the commands were queued.
             error = next(filter(None, map(session.forbids, transaction.specs, transaction.commands)), None)
+            scoped = partial(self._replica.this_node.permissions.scoped, session)
+            transaction.commands[:] = map(scoped, transaction.specs, transaction.commands)
         has_shards = self._replica.machine.shards.owned is not None and session.routing is Routing.RELAYED
         if error is None and transaction is not None and has_shards:
             # So may the rules of shards.

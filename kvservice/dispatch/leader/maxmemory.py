@@ -188,7 +188,8 @@ class MemoryLimit:
     def evicted(self, count: int) -> None:
         """Note that the victims of the oldest proposal were deleted."""
         self._replica.stats.evicted_keys += count
-        self._evictor.settled(self._leaving.popleft())
+        self._evictor.settled(victims := self._leaving.popleft())
+        self._free_rows(victims)
         self._measure_if_due(count)
         holds = self._replica.holds
         for session in holds.sessions(Hold.EVICTION):
@@ -196,6 +197,16 @@ class MemoryLimit:
             self._replica.timers.soon(partial(holds.release, session, Hold.EVICTION))
         if count and not self._leaving:
             self._replica.timers.after(0.0, self._shrink)
+
+    def _free_rows(self, victims: list[Victim]) -> None:
+        """Take evicted keys out of the indexes now. Otherwise more keys would be evicted for the same memory."""
+        machine = self._replica.machine
+        db = machine.databases[0]
+        if db.indexes is not None:
+            for number, key in victims:
+                if not number and db.peek(key) is None:
+                    db.indexes.forget(key)
+            self._overhead_bytes = machine.memory.overhead_bytes
 
     def _measure_if_due(self, evicted: int) -> None:
         """Count the slot dicts that evictions have freed. By the next regular measurement, all keys could be gone."""

@@ -101,6 +101,7 @@ class _Usage:
         self.is_plain = (
             spec.is_data
             and not (spec.subcommands or spec.check_growth or spec.blocking or "noscript" in spec.flags)
+            and not spec.uses_index
             and spec.name not in ("select", *SORTS)
         )
         """Whether its name and its size alone say that it may run."""
@@ -185,7 +186,8 @@ class ScriptCommands:
         if (error := self._refusal(spec, args)) is not None:
             return self._reject(spec, error)
         db = self._draft.context.db
-        reply = self._run(self._usage_of(spec), sort_in_script(db, args) if spec.name in SORTS else args)
+        scoped = self._prefixes.scoped(spec, args) if spec.uses_index and self._prefixes is not None else args
+        reply = self._run(self._usage_of(spec), sort_in_script(db, args) if spec.name in SORTS else scoped)
         if self._observer is not None:
             self._observer(db.index, spec, args)
         return reply

@@ -44,12 +44,19 @@ class SliceScheduler:
         """The runnable tasks by kind; the first kind runs next. No queue is empty."""
         self._is_busy = False
         """Whether a turn is scheduled or running."""
+        self._factor = 1
         self.until_ns = 0
         """When the budget of this turn is used up."""
 
     def is_over(self) -> bool:
         """Return whether the budget of this turn is used up."""
         return self._now_ns() >= self.until_ns
+
+    def extend(self, factor: int) -> None:
+        """Make this turn's budget so many times as long, for work that must keep up with writes."""
+        if factor > self._factor:
+            self.until_ns += (factor - self._factor) * self.budget_ns
+            self._factor = factor
 
     def add(self, kind: object, task: Task, after_seconds: float | None = None) -> None:
         """Queue a task for a later turn. ``kind`` is any hashable object, usually the owner of the task."""
@@ -72,7 +79,7 @@ class SliceScheduler:
             self.until_ns = self._now_ns() + (0 if self._is_turn_used_up() else self.budget_ns)
 
     def _turn(self) -> None:
-        self.until_ns = self._now_ns() + self.budget_ns
+        self.until_ns, self._factor = self._now_ns() + self.budget_ns, 1
         try:
             # The count is fixed first: tasks that keep adding tasks must not keep the turn from ending.
             for _ in range(sum(map(len, self._queues.values()))):

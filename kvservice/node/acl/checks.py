@@ -22,6 +22,7 @@ from kvservice.errors import NoPermission, RequestError
 from kvservice.node.acl.key_specs import words_of_call
 from kvservice.node.acl.rules import BOTH, READ, WRITE, Selector, User
 from kvservice.protocol.glob import is_literal, literal_start
+from kvservice.protocol.scopes import without_scope
 from kvservice.protocol.table import EVERY_KEY, KEY_RANGE, Args, CheckedAs, CommandSpec, CommandTable
 
 COMMAND: Final = "command"
@@ -153,7 +154,7 @@ def _writes_pattern(selector: Selector, pattern: bytes) -> bool:
 def _denial_of(selector: Selector, spec: CommandSpec, args: Args) -> Denial | None:
     """Return why a selector does not allow a command, or None."""
     if spec.name not in selector.allowed:
-        first = args[1].lower() if len(args) > 1 else b""
+        first = (without_scope(args[1])[0] if spec.uses_index else args[1]).lower() if len(args) > 1 else b""
         if first not in selector.first_arguments.get(spec.name, ()):
             return Denial(COMMAND, spec.name.encode())
     if not selector.has_all_keys:

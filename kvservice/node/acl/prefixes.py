@@ -17,9 +17,10 @@ from weakref import WeakKeyDictionary
 
 from kvservice.node.acl.checks import ACCESS
 from kvservice.node.acl.key_specs import VARIABLE
-from kvservice.node.acl.rules import BOTH, Selector, User
+from kvservice.node.acl.rules import BOTH, READ, Selector, User
 from kvservice.protocol.glob import SHORT_BYTES_MAX, is_literal, translated
-from kvservice.protocol.table import CommandSpec
+from kvservice.protocol.scopes import with_scope, without_scope
+from kvservice.protocol.table import Args, CommandSpec
 
 Prefixes = tuple[bytes | Callable[[bytes], object], ...]
 """A function returns None for a key that does not match."""
@@ -38,6 +39,16 @@ class PrefixesBySpec(dict[CommandSpec, Prefixes]):
     def __missing__(self, spec: CommandSpec) -> Prefixes:
         self[spec] = _prefixes(self._selectors[0], spec) if self._selectors else NO_KEY
         return self[spec]
+
+    def scoped(self, spec: CommandSpec, args: Args) -> Args:
+        """Return a search command with the prefixes that the user may read, or for DD also write (protocol/scopes)."""
+        access = BOTH if spec.name == "ft.dropindex" and any(args[2:]) else READ
+        name, scope = without_scope(args[1])[0].lower(), set()
+        for selector in self._selectors:
+            if spec.name in selector.allowed or name in selector.first_arguments.get(spec.name, ()):
+                patterns = [pattern for pattern, allowed in selector.keys.items() if allowed & access == access]
+                scope |= {b""} if selector.has_all_keys else {each[:-1] for each in patterns if _is_prefix(each)}
+        return [args[0], with_scope(args[1], sorted(scope)), *args[2:]]
 
     def of_each_selector(self, spec: CommandSpec) -> tuple[Prefixes, ...]:
         """Return the allowed keys, or the channels of PUBLISH. One selector has to allow all keys of a command."""
@@ -77,8 +88,12 @@ def _channels(selector: Selector, spec: CommandSpec) -> Prefixes:
     return EVERY_KEY if selector.has_all_channels else _matching([*selector.channels])
 
 
+def _is_prefix(pattern: bytes) -> bool:
+    return pattern.endswith(b"*") and is_literal(pattern[:-1])
+
+
 def _matching(patterns: list[bytes]) -> Prefixes:
-    prefixes = [pattern for pattern in patterns if pattern.endswith(b"*") and is_literal(pattern[:-1])]
+    prefixes = [*filter(_is_prefix, patterns)]
     # Long patterns, and those of stars only, have rules of their own (protocol/glob).
     others = [each for each in patterns if each not in prefixes and len(each) <= SHORT_BYTES_MAX and each.strip(b"*")]
     return *(each[:-1] for each in prefixes), *(re.compile(translated(each), re.DOTALL).fullmatch for each in others)

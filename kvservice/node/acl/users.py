@@ -20,8 +20,9 @@ from time import monotonic
 from typing import Final, Protocol
 
 from kvservice.errors import NoPermission, RedanError, WrongPassword
-from kvservice.node.acl.checks import channels_lost, denial, sort_refusal, unwrapped
+from kvservice.node.acl.checks import COMMAND_AT, channels_lost, denial, sort_refusal, unwrapped
 from kvservice.node.acl.log import AUTH, AccessLog
+from kvservice.node.acl.prefixes import prefixes_of
 from kvservice.node.acl.rules import User, digest_of
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Pending
@@ -265,6 +266,20 @@ class Permissions:
         else:
             session.forbids = partial(self._refusal, session, user)
         session.update_flags()
+
+    def scoped(self, session: Session, spec: CommandSpec, args: Args) -> Args:
+        """Give a restricted user's search command its scope, also inside a wrapper (protocol/scopes)."""
+        if spec.uses_index:
+            return prefixes_of(self.find(session.user)).scoped(spec, args)
+        if spec.take_apart is None:
+            return args
+        inside = [args[COMMAND_AT:]] if spec.inside is None else spec.inside(args)
+        scoped = [self.scoped(session, self._table.spec_for(each), each) for each in inside]
+        if scoped == inside:
+            return args
+        # A wrapper ends with its commands. In a transaction, each has its length before it (commands/base/nested).
+        end = scoped[0] if spec.inside is None else [word for each in scoped for word in (b"%d" % len(each), *each)]
+        return [*args[: -len(end)], *end]
 
     def _refusal(
         self,

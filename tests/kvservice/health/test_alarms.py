@@ -181,6 +181,7 @@ ALARMS = [
     ({"n2": Report(snapshot_failed=True)}, ["n2 cannot write snapshots"]),
     ({"n2": Report(oversized_bytes=1 << 30)}, ["n2 uses far more memory than its data needs"]),
     ({"n2": Report(failed_duties=("snapshots",))}, ["Periodic work on n2 has hit a bug"]),
+    ({"n2": Report(indexes_given_up=("i",))}, ["n2 has too little memory for an index"]),
     ({"n2": Report(write_defect_s=NOW)}, ["A write has hit a bug"]),
     ({"n2": Report(write_defect_s=int(NOW - DAY_SECONDS))}, []),
     ({"n2": Report(script_too_large_s=NOW)}, ["A script writes too much"]),

@@ -1,0 +1,172 @@
+"""The commands that create, change and drop indexes and their aliases. They change only definitions.
+
+As in Redis, an index covers database 0, and a flush of that database drops all indexes.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.generic.keys import delete
+from kvservice.errors import NoPermission, NotWithShards, RequestError, SearchError
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.pausing import each_of
+from kvservice.protocol.reply import OK, Reply, SetReply, Status
+from kvservice.protocol.scopes import Scope, without_scope
+from kvservice.protocol.table import Args
+from kvservice.search.arguments import shown
+from kvservice.search.definitions import Definition, altered, parse_definition
+from kvservice.search.rows import InvalidValueError, Schema, TooLargeError
+from kvservice.search.work import Work
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.indexes import IndexTable
+from kvservice.state_machine.tables.shards import ShardTable
+from kvservice.structures import SortedSet
+
+INDEXES_MAX: Final = 128
+ALIASES_MAX: Final = 1024
+NAME_BYTES_MAX: Final = 1024
+DELETED_KEYS_MAX: Final = 100_000
+DELETION_UNITS_MAX: Final = 5_000_000
+"""With DD, every node reads each key to see whether it is in the index. This much work takes a few seconds."""
+DELETE_YOURSELF: Final = "drop the index without DD, and delete its keys with SCAN and UNLINK"
+
+command = CommandGroup("search")
+
+
+def find(ctx: Context, name: bytes, scope: Scope, if_missing: str = "") -> tuple[bytes, Definition]:
+    """Return the own name and the definition of an index, if the user may access all its keys. Raise RequestError."""
+    table = ctx.tables.of(IndexTable)
+    if (definition := table.find(name)) is None:
+        raise SearchError(if_missing or f"{shown(name)}: no such index")
+    return table.aliases.get(name, name), _allowed(definition, scope)
+
+
+def status_of(text: bytes | str) -> Reply:
+    """Return a name as a simple string, as Redis does, unless only a bulk string can hold it."""
+    text = text.encode() if isinstance(text, str) else text
+    return Status(text) if text.isascii() and text.decode().isprintable() else text
+
+
+def _allowed(definition: Definition, scope: Scope) -> Definition:
+    if not all(prefix.startswith(scope) for prefix in definition.prefixes):
+        raise NoPermission("User does not have the required permissions to query the index")
+    return definition
+
+
+def _check_new_name(name: bytes, count: int, count_max: int, plural: str) -> None:
+    if len(name) > NAME_BYTES_MAX:
+        raise RequestError(f"the names of {plural} may have at most {NAME_BYTES_MAX} bytes")
+    if count >= count_max:
+        raise RequestError(f"there may be at most {count_max} {plural}")
+
+
+@command("ft.create index [option...] SCHEMA field...", "write denyoom", since="8.0.0", level=6, arity=-5)
+def create(ctx: Context, args: Args) -> Reply:
+    """Creates an index on the hashes or documents whose keys have given prefixes."""
+    (name, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
+    if ctx.tables.of(ShardTable).plan is not None:
+        raise NotWithShards("indexes need a single shard, and this cluster is prepared for several")
+    if ctx.db.index:
+        raise SearchError("Cannot create index on db != 0")
+    if table.find(name) is not None:
+        raise SearchError("Index already exists")
+    _check_new_name(name, len(table.definitions), INDEXES_MAX, "indexes")
+    table.put(name, _allowed(parse_definition(args[2:]), scope))
+    return OK
+
+
+@command("ft.alter index SCHEMA ADD field...", "write denyoom", since="8.0.0", level=6)
+def alter(ctx: Context, args: Args) -> Reply:
+    """Adds fields to an index, which every node then builds anew."""
+    name, definition = find(ctx, *without_scope(args[1]))
+    ctx.tables.of(IndexTable).put(name, altered(definition, args[2:]))
+    return OK
+
+
+@command(
+    "ft.dropindex index [DD]", "write", since="8.0.0", level=6, categories="search dangerous",
+    complexity="O(N) with DD, where N is the number of keys",
+)  # fmt: skip
+def drop(ctx: Context, args: Args) -> Reply:
+    """Drops an index and its aliases, and with DD also deletes the keys that are in it."""
+    # Without DD, redis-py 4 and 5 send an empty argument.
+    if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"DD", b"")):
+        raise SearchError(f"Unknown argument `{shown(args[-1])}`")
+    name, definition = find(ctx, *without_scope(args[1]), "Unknown Index name")
+    if any(args[2:]):
+        if not ctx.applying:
+            raise RequestError("FT.DROPINDEX with DD is not supported in or beside a script; send it by itself")
+        keys = _keys_in(ctx.databases[0], definition)
+        selected, ctx.db = ctx.db, ctx.databases[0]
+        delete(ctx, [b"DEL", *keys])
+        ctx.db = selected
+    table = ctx.tables.of(IndexTable)
+    for dropped in [name, *[alias for alias, target in table.aliases.items() if target == name]]:
+        table.put(dropped, None)
+    return OK
+
+
+def _keys_in(db: Database, definition: Definition) -> list[bytes]:
+    """Return the keys of an index in order. The content is not used, because nodes have different parts of it."""
+
+    def check(units: int) -> None:
+        if units > DELETION_UNITS_MAX:
+            raise SearchError(f"The keys of this index are too large for DD; {DELETE_YOURSELF}")
+
+    schema, candidates, work, keys = Schema(definition), SortedSet(), Work(check), []
+    for key in each_of(key for slot in db.filled_slots() for key in [*db.values[slot]]):
+        if key.startswith(definition.prefixes) and type(db.get(key)) in schema.types:
+            candidates.put(key, 0.0)
+            if len(candidates) > DELETED_KEYS_MAX:
+                raise RequestError(f"DD deletes at most {DELETED_KEYS_MAX} keys; {DELETE_YOURSELF}")
+    for key in candidates.names(0, len(candidates)):
+        with suppress(InvalidValueError):
+            with suppress(TooLargeError):
+                for _values in schema.values_of(db.get(key), db.is_expired, work):
+                    pass
+            keys.append(key)
+    check(work.units)
+    return keys
+
+
+@command("ft._list", "readonly", since="8.0.0", level=6)
+def list_indexes(ctx: Context, _args: Args) -> Reply:
+    """Returns the names of all indexes."""
+    return SetReply(map(status_of, sorted(ctx.tables.of(IndexTable).definitions)))
+
+
+@command("ft.aliasadd alias index", "write denyoom", since="8.0.0", level=6)
+def add_alias(ctx: Context, args: Args) -> Reply:
+    """Gives an index another name."""
+    if without_scope(args[1])[0] in ctx.tables.of(IndexTable).aliases:
+        raise SearchError("Alias already exists")
+    return update_alias(ctx, args)
+
+
+@command("ft.aliasupdate alias index", "write denyoom", since="8.0.0", level=6)
+def update_alias(ctx: Context, args: Args) -> Reply:
+    """Gives an index another name, and takes that name from the index that had it."""
+    (alias, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
+    name, _definition = find(ctx, bytes(args[2]), scope)
+    if alias in table.definitions:
+        raise SearchError("Alias conflicts with an existing index name")
+    if alias in table.aliases:
+        find(ctx, alias, scope)
+    else:
+        _check_new_name(alias, len(table.aliases), ALIASES_MAX, "aliases")
+    table.put(alias, name)
+    return OK
+
+
+@command("ft.aliasdel alias", "write", since="8.0.0", level=6)
+def delete_alias(ctx: Context, args: Args) -> Reply:
+    """Removes an alias."""
+    (alias, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
+    if alias not in table.aliases:
+        raise SearchError("Alias does not exist")
+    find(ctx, alias, scope)
+    table.put(alias, None)
+    return OK

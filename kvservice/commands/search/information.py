@@ -1,0 +1,120 @@
+"""FT.INFO. It has all of Redis's fields in Redis's order, because some clients read them by position."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import chain
+from typing import Any, Final
+
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.search.indexes import find, status_of
+from kvservice.commands.search.options import TIMEOUT_MS
+from kvservice.commands.search.reading import current_index, timed_work
+from kvservice.errors import RequestError
+from kvservice.protocol.reply import ByProtocol, Reply
+from kvservice.protocol.scopes import without_scope
+from kvservice.protocol.table import Args
+from kvservice.search.content import Index, Indexes
+from kvservice.search.definitions import TAG, TEXT, Definition, Field
+from kvservice.state_machine.context import Context
+
+MB: Final = 1 << 20
+CAUGHT_UP_KEYS: Final = 2000
+"""With a larger backlog, the command reports that the index is being built instead of catching up."""
+SIZES: Final = "offset_vectors_sz_mb doc_table_size_mb sortable_values_size_mb key_table_size_mb tag_overhead_sz_mb"
+AVERAGES: Final = "records_per_doc_avg bytes_per_record_avg offsets_per_term_avg offset_bits_per_record_avg"
+GC_STATS: Final = (
+    "bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms gc_numeric_trees_missed "
+    "gc_blocks_denied"
+)
+
+command = CommandGroup("search")
+
+
+@command("ft.info index", "readonly", since="8.0.0", level=6, reads_node_state=True)
+def information(ctx: Context, args: Args) -> Reply:
+    """Returns the definition of an index, and its size on this node."""
+    name, definition = find(ctx, *without_scope(args[1]), "Unknown index name")
+    db = ctx.databases[0]
+    indexes = Indexes.of(db)
+    index = indexes.index(definition) or Index(definition)
+    backlog = index.backlog(db)
+    if backlog <= CAUGHT_UP_KEYS or indexes.is_in_use:
+        with suppress(RequestError), current_index(ctx, definition, timed_work(ctx, TIMEOUT_MS)):
+            backlog = 0
+    is_given_up = definition in indexes.given_up
+    failed = index.too_large if len(index.too_large) else index.invalid
+    failures = len(index.too_large) + len(index.invalid)
+    fields = {
+        "index_name": status_of(name),
+        "index_options": [*definition.tuning],
+        "index_definition": _of_definition(definition),
+        "attributes": [],
+        "num_docs": len(index.rows),
+        "max_doc_id": len(index.rows),
+        "num_terms": 0,
+        "num_records": sum(map(len, index.postings.values())),
+        "inverted_sz_mb": sum(each.cost for each in index.postings.values()) / MB,
+        "vector_index_sz_mb": sum(each.cost for each in index.vectors.values()) / MB,
+        "total_inverted_index_blocks": 0,
+        **dict.fromkeys(SIZES.split(), 0.0),
+        "text_overhead_sz_mb": index.word_bytes / MB,
+        "total_index_memory_sz_mb": (index.cost + index.word_bytes) / MB,
+        "geoshapes_sz_mb": 0.0,
+        **dict.fromkeys(AVERAGES.split(), 0.0),
+        "hash_indexing_failures": failures,
+        "total_indexing_time": 0.0,
+        "indexing": int(backlog > 0 and not is_given_up),
+        "percent_indexed": max(0.0, 1 - backlog / max(1, db.key_count)),
+        "number_of_uses": 0,
+        "cleaning": 0,
+        "gc_stats": dict.fromkeys(GC_STATS.split(), 0.0),
+        "cursor_stats": dict.fromkeys(("global_idle", "global_total", "index_capacity", "index_total"), 0),
+        **({} if definition.stop_words is None else {"stopwords_list": [*definition.stop_words]}),
+        "dialect_stats": {f"dialect_{number}": 0 for number in range(1, 5)},
+        "Index Errors": (_errors(failures, *failed.at(len(failed) - 1)) if failures else _errors())
+        | {"background indexing status": "OOM failure" if is_given_up else "OK"},
+        "field statistics": [_names(field) | {"Index Errors": _errors()} for field in definition.fields],
+    }
+    as_arrays = [[*chain(*_of_field(field).items()), *field.flags] for field in definition.fields]
+    as_maps = [_of_field(field) | {"flags": [*field.flags]} for field in definition.fields]
+    return ByProtocol(_reply(fields | {"attributes": as_arrays}), _reply(fields | {"attributes": as_maps}))
+
+
+def _reply(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {status_of(name): _reply(each) for name, each in value.items()}
+    return [*map(_reply, value)] if isinstance(value, list) else status_of(value) if isinstance(value, str) else value
+
+
+def _of_definition(definition: Definition) -> dict[str, Any]:
+    return {
+        "key_type": "JSON" if definition.is_on_json else "HASH",
+        "prefixes": [*map(status_of, definition.prefixes)],
+        **({} if definition.language == "english" else {"default_language": definition.language}),
+        "default_score": definition.score,
+        "indexes_all": "false",
+    }
+
+
+def _names(field: Field) -> dict[str, Any]:
+    return {"identifier": status_of(field.path), "attribute": status_of(field.name)}
+
+
+def _of_field(field: Field) -> dict[str, Any]:
+    shown = _names(field) | {"type": field.kind}
+    if field.kind == TAG:
+        shown["SEPARATOR"] = status_of(field.separator)
+    elif field.kind == TEXT:
+        shown["WEIGHT"] = field.weight
+    elif (form := field.vector) is not None:
+        shown.update(
+            algorithm=form.algorithm, data_type=form.data_type, dim=form.dimensions, distance_metric=form.metric
+        )
+        if form.algorithm == "HNSW":
+            shown.update(M=form.m, ef_construction=form.ef_construction)
+    return shown
+
+
+def _errors(count: int = 0, key: bytes = b"N/A", reason: bytes = b"N/A") -> dict[str, Any]:
+    return {"indexing failures": count, "last indexing error": status_of(reason), "last indexing error key": key}

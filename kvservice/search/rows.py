@@ -1,0 +1,234 @@
+"""Turns a document or a hash into its *row*: the key, and one *cell* for each field of an index.
+
+A cell is None if the key lacks the field. The others are single objects, so that a row unpacks quickly and most tests
+are one search for a substring. The two marks below never occur in UTF-8.
+
+    TAG       each tag between two TERM marks
+    TEXT      likewise the words, in order; then each stem that differs from its word, between two STEM marks
+    NUMERIC   a float; or packed doubles, if there are none or several
+    GEO       packed doubles: longitude, latitude, longitude …
+    VECTOR    see search/vectors
+
+Guarantees: ``values_of`` decides whether a key is in the index, and does so alike on every node, because
+FT.DROPINDEX DD depends on it. Letter case and stems may differ between versions of Python and of the stemmer.
+"""
+
+from __future__ import annotations
+
+import re
+from array import array
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
+from itertools import islice
+from typing import Any, Final
+
+import snowballstemmer  # type: ignore[import-untyped]
+from msgspec import json
+
+from kvservice.documents.limits import Budget
+from kvservice.documents.paths import Path, parse_path, texts_at
+from kvservice.errors import RequestError, SearchError
+from kvservice.search import vectors
+from kvservice.search.arguments import NUMBER_BYTES_MAX, number_in, shown
+from kvservice.search.definitions import GEO, NUMERIC, TAG, TEXT, VECTOR, Definition, Field
+from kvservice.search.work import Work
+from kvservice.structures import Document, ExpiringHash, Hash
+
+Row = list[Any]
+TERM: Final = b"\xff"
+STEM: Final = b"\xfe"
+
+ROW_BYTES_MAX: Final = 16 << 20
+"""The indexed values of one key together."""
+LIST_BYTES_MAX: Final = 1 << 20
+"""The values of any field that is not a single text. They are parsed or split without a pause."""
+LATITUDE_MAX: Final = 85.05112878
+STOP_WORDS: Final = (
+    b"a an and are as at be but by for if in into is it no not of on or such that the their then there these they this "
+    b"to was will with"
+).split()
+WORD: Final = rb"(?:[0-9A-Za-z_\x80-\xff]++|\\[\x00-\xff]){1,256}+"
+"""Punctuation separates words unless it is escaped. The bound keeps the time for one match short."""
+STEMMED_BYTES: Final = range(4, 48)
+
+_WORDS: Final = re.compile(WORD)
+_ESCAPE: Final = re.compile(rb"\\([\x00-\xff])")
+_DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {
+    TAG: json.Decoder(str | bool | list[str | bool | None] | None).decode,
+    TEXT: json.Decoder(str | list[str | None] | None).decode,
+    GEO: json.Decoder(str | list[str | None] | None).decode,
+    NUMERIC: json.Decoder(float | list[float | None] | None).decode,
+    VECTOR: json.Decoder(float | list[float] | None).decode,
+}
+
+
+class InvalidValueError(Exception):
+    """A value has the wrong type for its field, which keeps its key out of the index, as in Redis."""
+
+
+class TooLargeError(Exception):
+    """A key belongs in the index, but exceeds a limit."""
+
+
+def unescaped(text: bytes) -> bytes:
+    """Remove the backslashes that escape other characters."""
+    return _ESCAPE.sub(rb"\1", text) if b"\\" in text else text
+
+
+def term_of(text: bytes, *, keeps_case: bool = False) -> bytes:
+    """Return a tag or a word as a cell holds it. Bytes that are not UTF-8 stay distinct, and never become a mark."""
+    if text.isascii():
+        return text if keeps_case else text.lower()
+    decoded = text.decode("utf-8", "surrogateescape")
+    return (decoded if keeps_case else decoded.lower()).encode("utf-8", "surrogatepass")
+
+
+@lru_cache(20_000)
+def _stem(language: str, word: bytes) -> bytes:
+    stem: str = snowballstemmer.stemmer(language).stemWord(word.decode("utf-8", "surrogatepass"))
+    return stem.encode("utf-8", "surrogatepass")
+
+
+def is_place(longitude: float, latitude: float) -> bool:
+    """Return whether coordinates are within the bounds that Redis has."""
+    return abs(longitude) <= 180 and abs(latitude) <= LATITUDE_MAX
+
+
+def matches_in(document: Document, paths: Sequence[Path], work: Work) -> list[list[bytes]]:
+    """Return the texts of what each path matches. Raise RequestError at a limit of documents/limits."""
+    work.spend(len(paths) * (1 + (len(document.text) >> 11)))
+    before = work.units
+    return texts_at(document.text, paths, Budget(lambda visits: work.spend(before + visits // 2 - work.units)))
+
+
+def live_field(value: Hash | ExpiringHash, name: bytes, is_expired: Callable[[int], bool]) -> bytes | None:
+    """Return a field of a hash, unless it has expired."""
+    if not isinstance(value, ExpiringHash):
+        return value.get(name)
+    deadline_ms = value.deadline_of(name)
+    return None if deadline_ms is not None and is_expired(deadline_ms) else value.fields.get(name)
+
+
+class Schema:
+    """A definition, prepared for reading keys."""
+
+    def __init__(self, definition: Definition) -> None:
+        self.definition = definition
+        self.types = (Document,) if definition.is_on_json else (Hash, ExpiringHash)
+        self.fields = dict(enumerate(definition.fields, 1))
+        """By *column*, which is the position of a field's cell in a row."""
+        self.columns = {field.name: column for column, field in self.fields.items()}
+        self.stop_words = frozenset(
+            map(term_of, STOP_WORDS if definition.stop_words is None else definition.stop_words)
+        )
+        self._paths = [parse_path(field.path) for field in definition.fields] if definition.is_on_json else []
+
+    def stem(self, word: bytes) -> bytes:
+        """Return the stem of a word. Identifiers with digits are left alone, because the stemmer takes 30 us."""
+        is_stemmed = len(word) in STEMMED_BYTES and (word.isalpha() or not word.isascii())
+        return _stem(self.definition.language, word) if is_stemmed else word
+
+    def values_of(self, value: Any, is_expired: Callable[[int], bool], work: Work) -> Iterator[list[Any] | None]:
+        """Yield the values of each field, or None if it is missing. Raise InvalidValueError or TooLargeError."""
+        fields, is_on_json, left_bytes = self.definition.fields, self.definition.is_on_json, ROW_BYTES_MAX
+        work.spend(5 * len(fields))
+        if is_on_json:
+            try:
+                found = matches_in(value, self._paths, work)
+            except RequestError as error:
+                raise error if isinstance(error, SearchError) else TooLargeError(error.text) from None
+        else:
+            found = [[] if (text := live_field(value, each.path, is_expired)) is None else [text] for each in fields]
+        for field, texts in zip(fields, found, strict=True):
+            size_bytes = sum(map(len, texts))
+            left_bytes -= size_bytes
+            if size_bytes > 64:
+                is_one_text = field.kind == TEXT and len(texts) == 1 and not (is_on_json and texts[0].startswith(b"["))
+                if left_bytes < 0 or (size_bytes > LIST_BYTES_MAX and not is_one_text):
+                    raise TooLargeError(f"its field `{shown(field.name)}` is too large")
+                work.spend(size_bytes >> (6 if is_on_json else 12))
+            try:
+                yield (_json_values if is_on_json else _hash_values)(field, texts, work) if texts else None
+            except ValueError:
+                raise InvalidValueError(f"Invalid {field.kind} value in field `{shown(field.name)}`") from None
+
+    def row_of(self, key: bytes, value: Any, is_expired: Callable[[int], bool], work: Work) -> Row:
+        """Return the row of a key whose value has one of ``types``. Raise InvalidValueError or TooLargeError."""
+        row: Row = [key]
+        for field, values in zip(self.definition.fields, self.values_of(value, is_expired, work), strict=True):
+            if values is None:
+                row.append(None)
+            elif field.kind == TAG:
+                row.append(_tag_cell(field, values, work))
+            elif field.kind == TEXT:
+                row.append(self._text_cell(field, values, work))
+            elif field.kind == VECTOR:
+                row.append(b"".join(values))
+            else:
+                row.append(values[0] if len(values) == 1 else array("d", values).tobytes())
+        return row
+
+    def _text_cell(self, field: Field, texts: list[bytes], work: Work) -> bytes:
+        cell, stems = bytearray(), bytearray()
+        for text in texts:
+            # The space keeps a phrase from matching across two values.
+            cell += (b" " + TERM if cell else TERM) + (b"" if text else TERM)
+            work.spend(1)
+            matches = _WORDS.finditer(text)
+            while words := [term_of(unescaped(found[0])) for found in islice(matches, 100)]:
+                work.spend(5 * len(words))
+                words = [word for word in words if word not in self.stop_words]
+                cell += TERM.join([*words, b""])
+                if "NOSTEM" not in field.flags:
+                    stems += STEM.join([b"", *[stem for word in words if (stem := self.stem(word)) != word]])
+        return bytes(cell + stems + STEM if stems else cell)
+
+
+def _tag_cell(field: Field, texts: list[bytes], work: Work) -> bytes:
+    cell, keeps_case = bytearray(TERM), "CASESENSITIVE" in field.flags
+    for text in texts:
+        for tag in map(bytes.strip, text.split(field.separator)) if field.separator else (text,):
+            work.spend(1)
+            cell += term_of(tag, keeps_case=keeps_case) + TERM
+    return bytes(cell)
+
+
+def _hash_values(field: Field, texts: list[bytes], _work: Work) -> list[Any]:
+    if field.vector is not None:
+        return [vectors.from_blob(field.vector, texts[0])]
+    return [_number(texts[0])] if field.kind == NUMERIC else _place(texts[0]) if field.kind == GEO else texts
+
+
+def _json_values(field: Field, texts: list[bytes], work: Work) -> list[Any]:
+    values = [value for value in map(_DECODERS[field.kind], texts) if value is not None]
+    if field.vector is not None:
+        several = [values] if values and type(values[0]) is float else values
+        if float in map(type, several):
+            raise ValueError
+        return [vectors.from_numbers(field.vector, numbers) for numbers in several]
+    if list in map(type, values):
+        [items] = values  # only a single match may be an array
+        values = [item for item in items if item is not None]
+    if field.kind == NUMERIC:
+        return values
+    values = [value.encode() if type(value) is str else b"true" if value else b"false" for value in values]
+    if field.kind != GEO:
+        return values
+    coordinates = []
+    for text in values:
+        work.spend(1)
+        coordinates += _place(text)
+    return coordinates
+
+
+def _number(text: bytes) -> float:
+    if (number := number_in(text)) is None:
+        raise ValueError
+    return number
+
+
+def _place(text: bytes) -> list[float]:
+    longitude, latitude = map(_number, text[: 3 * NUMBER_BYTES_MAX].replace(b",", b" ", 1).split())
+    if not is_place(longitude, latitude):
+        raise ValueError
+    return [longitude, latitude]

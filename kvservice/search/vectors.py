@@ -1,0 +1,75 @@
+"""Packed vectors, and the distances between them.
+
+An index holds FLOAT64 vectors as they are, and all others as FLOAT32. A document may have several in one field, which
+are concatenated; its distance is the smallest. L2 is the squared distance. IP and COSINE are one minus the product or
+the cosine. A distance that is not a number, such as the cosine of a zero vector, counts as infinite.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from math import dist, hypot, inf, isnan
+from operator import mul
+from typing import Final
+
+from kvservice.search.definitions import VectorFormat
+from persistence.compiled import load
+
+_compiled: Final = load("kvservice.search.vectors_compiled")
+
+CODES: Final = {"FLOAT32": "f", "FLOAT64": "d", "FLOAT16": "e", "BFLOAT16": "H", "INT8": "b", "UINT8": "B"}
+BYTES_PER_UNIT: Final = 64 if _compiled is None else 16_384
+"""How much of vectors is compared in one unit of work (search/work)."""
+
+Vectors = list[tuple[bytes, bytes]]
+"""Keys with their packed vectors."""
+
+
+def blob_bytes(form: VectorFormat) -> int:
+    """Return the length of a vector as clients send it."""
+    return form.dimensions * struct.calcsize(CODES[form.data_type])
+
+
+def from_blob(form: VectorFormat, blob: bytes) -> bytes:
+    """Pack the vector of a hash or a query. Raise ValueError."""
+    if len(blob) != blob_bytes(form):
+        raise ValueError
+    if form.data_type in ("FLOAT32", "FLOAT64"):
+        return blob
+    if form.data_type == "BFLOAT16":
+        # It is the upper half of a FLOAT32.
+        wide = bytearray(2 * len(blob))
+        wide[2::4], wide[3::4] = blob[::2], blob[1::2]
+        return bytes(wide)
+    return from_numbers(form, struct.unpack(f"<{form.dimensions}{CODES[form.data_type]}", blob))
+
+
+def from_numbers(form: VectorFormat, numbers: Sequence[float]) -> bytes:
+    """Pack a vector of a document. Raise ValueError."""
+    try:
+        return struct.pack(f"<{form.dimensions}{'d' if form.data_type == 'FLOAT64' else 'f'}", *numbers)
+    except (struct.error, OverflowError):
+        raise ValueError from None
+
+
+def within_in_python(form: VectorFormat, query: bytes, vectors: Vectors, radius: float) -> list[tuple[bytes, float]]:
+    """Return the keys that are at most ``radius`` away from a packed vector, with their distances."""
+    layout = struct.Struct(f"<{form.dimensions}{'d' if form.data_type == 'FLOAT64' else 'f'}")
+    target = layout.unpack(query)
+
+    def distance(other: tuple[float, ...]) -> float:
+        if form.metric == "L2":
+            length = dist(target, other)
+            return inf if isnan(length) else length * length
+        scale = hypot(*target) * hypot(*other) if form.metric == "COSINE" else 1
+        found: float = 1 - sum(map(mul, target, other)) / scale if scale else inf
+        return inf if isnan(found) else max(0.0, found) if form.metric == "COSINE" else found
+
+    distances = [(key, min(map(distance, layout.iter_unpack(packed)))) for key, packed in vectors]
+    return [each for each in distances if each[1] <= radius]
+
+
+within: Final[Callable[[VectorFormat, bytes, Vectors, float], list[tuple[bytes, float]]]] = (
+    within_in_python if _compiled is None else _compiled.within
+)
