@@ -248,7 +248,7 @@ def show(
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Show the value of a key: a string, hash, list, set, sorted set or stream; exit code 1 if it does not exist."""
+    """Show the value of a key of any type; exit code 1 if it does not exist."""
     name = argument_bytes(key, escapes)
     kind, headings, elements = with_client(
         connection, timeout, database, lambda client: _content_of(client, name, limit + 1 if limit else 0)

@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import Final
+from math import isinf
+from typing import Any, Final
 
 import msgspec
 
@@ -23,7 +24,6 @@ PIECE_BYTES: Final = 32 * 1024
 """Checking this much text takes a millisecond at most."""
 
 encode: Final = msgspec.json.Encoder().encode
-decode: Final = msgspec.json.Decoder().decode
 
 _SIMPLIFIED: Final = bytes.maketrans(b"{}123456789", b"[]000000000")
 _LONG_NUMBER: Final = b"0" * (DIGITS_MAX + 1)
@@ -32,6 +32,24 @@ _NOT_BRACKETS: Final = bytes(byte for byte in range(256) if byte not in b"[]")
 _TOKENS: Final = re.compile(
     rb'(?P<open>\[(?!\])|\{(?!\}))|(?P<close>[\]}])|(?:"[^"]*"|\[\]|\{\}|[^\]},]+)(?P<name>:)?|,'
 )
+
+
+def _float_with_pause(text: str) -> float:
+    pause()
+    number = float(text)
+    if isinf(number):
+        raise ValueError("out of range")
+    return number
+
+
+_decode_short: Final = msgspec.json.Decoder().decode
+_decode_long: Final = msgspec.json.Decoder(float_hook=_float_with_pause).decode
+
+
+def decode(text: bytes) -> Any:
+    """Parse text that is within the limits."""
+    # msgspec needs 15 us for a float such as 5e-324, so a document of them would block the node for seconds.
+    return _decode_short(text) if len(text) <= PIECE_BYTES else _decode_long(text)
 
 
 def document_of(text: bytes) -> Document:
@@ -43,7 +61,7 @@ def document_of(text: bytes) -> Document:
         value = decode(text)
     except UnicodeDecodeError:
         raise RequestError("invalid JSON: the text is not UTF-8") from None
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, ValueError):
         raise RequestError("invalid JSON: a syntax error, or a number out of range") from None
     if len(text) > PIECE_BYTES:
         pause()
@@ -78,11 +96,11 @@ def check_limits(text: bytes) -> None:
         depths = list(accumulate(changes, initial=depth))
         if max(depths) > DEPTH_MAX:
             raise RequestError(f"recursion limit exceeded: JSON cannot be nested more than {DEPTH_MAX} levels deep")
-        # A value follows each comma and each opening bracket, unless the container is empty.
-        values += piece.count(b",") + piece.count(b"[") - (tail[-1:] + piece).count(b"[]")
+        # A value or name follows each comma, colon and opening bracket, unless the container is empty.
+        values += piece.count(b",") + piece.count(b":") + piece.count(b"[") - (tail[-1:] + piece).count(b"[]")
         tail += piece
         if values - tail.endswith(b"[") > VALUES_MAX:
-            raise RequestError(f"a JSON document cannot have more than {VALUES_MAX} values")
+            raise RequestError(f"a JSON document cannot have more than {VALUES_MAX} values and names")
         if _LONG_NUMBER in tail:
             raise RequestError(f"a JSON number cannot have more than {DIGITS_MAX} digits")
         depth, tail = depths[-1], tail[-DIGITS_MAX:]

@@ -6,6 +6,7 @@ It must refuse them with its own error, or give the result of its reference. Err
 
 from __future__ import annotations
 
+import json
 import os
 import time
 from collections.abc import Callable, Sequence
@@ -18,7 +19,9 @@ import pytest
 
 from kvservice.commands.generic.dump import FOOTER_BYTES, payload_of
 from kvservice.commands.internal import importing
-from kvservice.errors import RedanError
+from kvservice.documents.paths import parse_path, texts_at
+from kvservice.documents.text import document_of
+from kvservice.errors import RedanError, RequestError
 from kvservice.gateway.gate import is_built
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
@@ -33,6 +36,8 @@ from replication import wire
 from tests.fuzz.mutations import mutated
 from tests.harness.disk import FaultyDisk
 from tests.harness.inprocess import InProcess
+from tests.harness.module_answers import MODULES
+from tests.harness.scripts import steps_of
 from tests.kvservice.commands.payloads import RECORDED as PAYLOADS
 from tests.kvservice.dispatch.api_clients import ApiClients
 from tests.kvservice.gateway import test_front_against_fallback
@@ -198,6 +203,35 @@ def test_fuzzed_wal_segment_yields_its_first_entries_or_raises_storage_error():
         return True
 
     fuzz("log frames", [whole.rstrip(b"\0")] * 4 + [encode_records(records)], is_opened)
+
+
+def test_fuzzed_json_paths_are_refused_or_select_valid_json():
+    setting, *reads = steps_of((MODULES / "one-client" / "json_paths.txt").read_text())
+    document = document_of(setting.command[3])
+
+    def is_accepted(path: bytes) -> bool:
+        try:
+            [texts] = texts_at(document.text, [parse_path(path)])
+        except RequestError:
+            return False
+        assert all(text in document.text and document_of(text).text == text for text in texts)
+        return True
+
+    fuzz("JSON paths", [step.command[2] for step in reads if step.command[2]], is_accepted)
+
+
+def test_fuzzed_json_text_is_refused_or_keeps_its_value():
+    steps = steps_of((MODULES / "one-client" / "json_text.txt").read_text())
+
+    def is_accepted(text: bytes) -> bool:
+        try:
+            document = document_of(text)
+        except RequestError:
+            return False
+        assert json.loads(document.text) == json.loads(text)
+        return True
+
+    fuzz("JSON text", [step.command[3] for step in steps if step.command[0] == b"JSON.SET"], is_accepted)
 
 
 DOCUMENT = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 
+import httpx
 import pytest
 import redis
 
@@ -100,6 +101,31 @@ def test_cluster_users_are_replaced_by_aclfile_change_or_acl_load_but_not_by_res
         all_have("app")
         aclfile.write_text(USERS.replace("user app", "user other"))
         all_have("other")
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_rules_about_json_take_effect_at_level_6_or_raise_an_alarm(tmp_path, aclfile, has_changed):
+    aclfile.write_text(USERS + "user plain on >word ~* +@all -@json -@search -ft.search\n")
+    with NodeProcess(tmp_path, "--aclfile", str(aclfile), "--feature-level-max", "5") as node, admin(node) as client:
+        node.wait_for_events("users_loaded")
+        for rule in ("-@json", "+@search", "+json.get", "-json.numpowby"):
+            with pytest.raises(redis.ResponseError, match="newer version"):
+                client.execute_command("ACL SETUSER plain", rule)
+        if has_changed:
+            client.acl_setuser("later")
+        node.stop()
+    with NodeProcess(tmp_path, "--aclfile", str(aclfile)) as node, admin(node) as client:
+
+        def has_alarm():
+            metrics = httpx.get("http://{}:{}/metrics".format(*node.addresses["admin"])).text
+            return 'alarm="acl_rules_ignored"} 1' in metrics
+
+        if has_changed:
+            until(has_alarm)
+            assert "later" in names(node)
+            client.acl_load()
+        until(lambda: first_words(node, "AUTH plain word", "JSON.GET k") == [b"+OK", b"-NOPERM"])
+        until(lambda: not has_alarm())
 
 
 def test_emptied_or_invalid_aclfile_leaves_users_unchanged(tmp_path, aclfile):

@@ -54,7 +54,7 @@ def json_set(ctx: Context, args: Args) -> Reply:
     return _write(ctx, args, b"json.set", _condition_of(args, b"NX", b"XX"))
 
 
-@command("json.merge key:0 path value", "write denyoom", **GROWS | {"arity": -4})
+@command("json.merge key:0 path value [FORMAT=format]", "write denyoom", **GROWS)
 def json_merge(ctx: Context, args: Args) -> Reply:
     """Merges a JSON merge patch (RFC 7396) into the values at a path."""
     _condition_of(args)
