@@ -171,7 +171,7 @@ def _field(arguments: Arguments, is_on_json: bool) -> Field:
         parse_path(path)
     vector = _vector_format(arguments) if kind == VECTOR else None
     flags, separator, weight = set(), b"" if is_on_json else b",", 1.0
-    while option := arguments.keyword(*OPTIONS_OF_KIND[kind], "INDEXMISSING", "SORTABLE", "UNF", "NOINDEX"):
+    while option := arguments.keyword(*OPTIONS_OF_KIND[kind], "INDEXMISSING"):
         flags.add(option)
         if option == "SEPARATOR" and len(separator := arguments.word(option)) != 1:
             raise SearchError(f"Tag separator must be a single character. Got `{shown(separator)}`")
@@ -179,6 +179,8 @@ def _field(arguments: Arguments, is_on_json: bool) -> Field:
             weight = arguments.number("weight")
         if option == "PHONETIC":
             raise unsupported(option)
+    while option := arguments.keyword("SORTABLE", "UNF", "NOINDEX"):
+        flags.add(option)
     if "SORTABLE" in flags and (is_on_json or kind == NUMERIC or "CASESENSITIVE" in flags):
         flags.add("UNF")
     return Field(name, path, kind, tuple(flag for flag in FLAGS if flag in flags), separator, weight, vector)

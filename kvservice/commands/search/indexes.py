@@ -63,7 +63,7 @@ def _check_new_name(name: bytes, count: int, count_max: int, plural: str) -> Non
         raise RequestError(f"there may be at most {count_max} {plural}")
 
 
-@command("ft.create index [option...] SCHEMA field...", "write denyoom", since="8.0.0", level=6, arity=-5)
+@command("ft.create index [option+] SCHEMA field+", "write denyoom", since="8.0.0", level=6, arity=-5)
 def create(ctx: Context, args: Args) -> Reply:
     """Creates an index on the hashes or documents whose keys have given prefixes."""
     (name, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
@@ -78,7 +78,7 @@ def create(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command("ft.alter index SCHEMA ADD field...", "write denyoom", since="8.0.0", level=6)
+@command("ft.alter index SCHEMA ADD field+", "write denyoom", since="8.0.0", level=6)
 def alter(ctx: Context, args: Args) -> Reply:
     """Adds fields to an index, which every node then builds anew."""
     name, definition = find(ctx, *without_scope(args[1]))

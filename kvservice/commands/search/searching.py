@@ -37,7 +37,7 @@ command = CommandGroup("search")
 
 
 @command(
-    "ft.search index query [option...]", "readonly", since="8.0.0", level=6, reads_node_state=True,
+    "ft.search index query [option+]", "readonly", since="8.0.0", level=6, reads_node_state=True,
     complexity="O(N) where N is the number of keys that the narrowest condition matches",
 )  # fmt: skip
 def search(ctx: Context, args: Args) -> Reply:
