@@ -124,7 +124,7 @@ class FrontServer:
         self._loop.add_reader(self.front.fileno(), self.front.poll)
         for listener in listeners:
             listener.listen(BACKLOG)
-            accept_clients(listener, self._accepted, lambda error: log.warning(Event.ACCEPT_FAILED, error=error))
+            accept_clients(listener, self._serve, lambda error: log.warning(Event.ACCEPT_FAILED, error=error))
         self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
 
     def start_tls(self, listeners: list[socket.socket], tls: ClientTls) -> None:
@@ -140,14 +140,6 @@ class FrontServer:
             lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane="grpc_tls", address=host, error=error),
         )
         self._handshakes.listen(listeners, BACKLOG)
-
-    def _accepted(self, connected: socket.socket, address: tuple[str, int]) -> None:
-        try:
-            self._serve(connected, address)
-        except Exception:
-            with suppress(OSError):
-                connected.shutdown(socket.SHUT_RDWR)
-            raise
 
     def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
         if self.front.connections >= self._connections_max:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
 from typing import Any, Final
 
@@ -79,7 +80,12 @@ def accept_clients(
             connected.setblocking(False)
             if connected.family != socket.AF_UNIX:
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            serve(connected, address)
+            try:
+                serve(connected, address)
+            except Exception:
+                with suppress(OSError):
+                    connected.shutdown(socket.SHUT_RDWR)
+                raise
 
     if listener.fileno() >= 0:
         loop.add_reader(listener, accept_pending)
