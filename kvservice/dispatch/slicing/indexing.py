@@ -10,6 +10,7 @@ Leaves to the caller: calling ``tick`` ten times a second, between entries.
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Final
 
 from kvservice.commands.search.reading import BUILDING
@@ -36,6 +37,7 @@ STEPS_EACH: Final = 50
 """The indexes take turns after so many keys, so that a build does not hold up the others."""
 SPARE_DIRTY_KEYS: Final = 100_000
 RETRY_SECONDS: Final = 60.0
+_INDEXES_OF: Final = attrgetter("indexes")
 
 
 class Indexing:
@@ -116,7 +118,7 @@ class Indexing:
 
     def tick(self) -> None:
         """Follow the definitions, and start the work that is due."""
-        if not (self._table.definitions or self._db.indexes):
+        if not (self._table.definitions or any(map(_INDEXES_OF, self._machine.databases))):
             return
         indexes, wanted = Indexes.of(self._db), dict.fromkeys(self._table.definitions.values())
         if any(db.indexes is not None and db.indexes.is_in_use for db in self._machine.databases):

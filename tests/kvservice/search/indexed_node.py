@@ -1,0 +1,87 @@
+"""A fake node for the tests of indexes, and the comparison of its indexes with ones that are built afresh."""
+
+import shlex
+
+import pytest
+
+from kvservice.protocol.reply import ByProtocol, ErrorReply
+from kvservice.search.content import NUMBER_BYTES, Indexes
+from kvservice.search.work import IndexLimits, Work
+from kvservice.state_machine.tables.indexes import IndexTable
+from kvservice.state_machine.tables.registry import FeatureLevel
+from replication.feature_level import NEWEST_LEVEL
+from tests.kvservice.dispatch.slicing.long_work import next_slices
+from tests.kvservice.fake_node import FakeNode
+
+
+def plain(reply):
+    if isinstance(reply, ByProtocol):
+        return plain(reply.resp2)
+    if isinstance(reply, list):
+        return [*map(plain, reply)]
+    return reply.text.decode() if hasattr(reply, "text") else reply
+
+
+class IndexedNode(FakeNode):
+    def __init__(self, *lines, **settings):
+        super().__init__(**settings)
+        self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+        self.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
+        self.replica.runner.scheduler.budget_ns = 1 << 50
+        self.client, self.db = self.peer(), self.machine.databases[0]
+        for line in lines:
+            self.submit(line)
+            self.until(lambda: self.client.replies)
+            assert not isinstance(reply := self.client.taken()[0], ErrorReply), reply
+
+    def submit(self, *commands, peer=None):
+        words = [[word.encode() for word in shlex.split(each)] if isinstance(each, str) else each for each in commands]
+        self.connections.submit(peer or self.client, words, None)
+
+    def until(self, condition):
+        for _ in range(100_000):
+            self.turn()
+            if condition():
+                return
+            self.end_round()
+            self.commit() if self.driver.queued else next_slices(self)
+        raise AssertionError("the condition is never met")
+
+    def say(self, *commands, peer=None):
+        """Send a pipeline, and return its last reply."""
+        peer = peer or self.client
+        self.submit(*commands, peer=peer)
+        self.until(lambda: len(peer.replies) == len(commands))
+        return plain(peer.taken()[-1])
+
+    def work_in_background(self):
+        self.replica.indexing.tick()
+        self.until(lambda: not self.replica.indexing._is_running)
+
+    def fill(self, count, fields=lambda number: f"n {number}"):
+        self.say(*(f"HSET k:{number} {fields(number)}".encode().split() for number in range(count)))
+
+
+def content_of(indexes, db, definition):
+    """Return an up-to-date index without its local numbers."""
+    index, limits = indexes.index(definition), IndexLimits()
+    with indexes.in_use():
+        assert indexes.catch_up(db, index, limits, Work())
+    for column, field in index.schema.fields.items():
+        while field.kind == "TEXT" and index.complete_postings(column) is None:
+            index.post_words()
+    keys = {number: key for key, number in index.numbers.items()}
+    postings = {
+        column: {(name[:-NUMBER_BYTES], keys[name[-NUMBER_BYTES:]], score) for name, score in each.items()}
+        for column, each in index.postings.items()
+    }
+    rows = {keys[number]: row for number, row in index.rows.items()}
+    others = [dict(each.items()) for each in (index.invalid, index.too_large, *index.vectors.values())]
+    return rows, postings, {keys[number] for number in index.unposted.items()}, others
+
+
+def assert_indexes_equal_fresh_ones(machine, after=None):
+    db = machine.databases[0]
+    machine.begin_read(0)
+    for definition in machine.tables.of(IndexTable).definitions.values():
+        assert content_of(Indexes.of(db), db, definition) == content_of(Indexes(), db, definition), after

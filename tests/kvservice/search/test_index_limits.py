@@ -1,0 +1,178 @@
+"""Queries wait for their index, are never partial, and keep within the node's time and memory."""
+
+from itertools import count
+
+import pytest
+
+from kvservice.commands.search import indexes, reading
+from kvservice.dispatch.slicing import indexing
+from kvservice.keyspace.lazy_free import free_slice
+from kvservice.state_machine.tables.indexes import IndexTable
+from tests.kvservice.dispatch.slicing.long_work import next_slices
+from tests.kvservice.search.indexed_node import IndexedNode, assert_indexes_equal_fresh_ones, plain
+
+CREATE = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC t TAG s TEXT"
+COUNT = "FT.SEARCH i * LIMIT 0 0"
+
+
+def test_query_waits_for_the_build_while_other_clients_are_served():
+    node = IndexedNode(CREATE)
+    node.fill(1000)
+    node.submit(COUNT, "PING")
+    assert node.say("DEL k:1", peer=node.peer()) == 1
+    assert not node.client.replies
+    node.until(lambda: len(node.client.replies) == 2)
+    assert plain(node.client.taken()) == [[999], "PONG"]
+
+
+def test_query_gets_loading_after_a_bounded_wait_and_a_plain_error_where_it_cannot_wait(monkeypatch):
+    monkeypatch.setattr(reading, "BACKLOG_MAX", 500)
+    node = IndexedNode(CREATE)
+    node.fill(1000)
+    assert node.say("MULTI", "SET a b", COUNT, "EXEC") == ["OK", f"ERR {reading.BUILDING}"]
+    node.replica.runner.scheduler.budget_ns = 0
+    node.submit(COUNT)
+    node.now_s += indexing.WAIT_SECONDS
+    next_slices(node)
+    assert plain(node.client.taken()) == [f"LOADING {reading.BUILDING}"]
+    assert node.say(COUNT) == [1000]
+
+
+def test_index_without_memory_is_given_up_before_an_older_one_and_is_built_once_it_fits():
+    node = IndexedNode("FT.CREATE old SCHEMA n NUMERIC")
+    node.fill(4000, lambda number: f"n {number} t {number},a,b,c,d")
+    node.work_in_background()
+    node.this_node.budget.indexed_bytes_max = node.machine.memory.used_bytes + 300_000
+    assert node.say(CREATE, COUNT) == f"ERR {reading.NO_MEMORY}"
+    node.work_in_background()
+    assert (node.replica.indexing.given_up(), node.replica.indexing.is_building) == ([b"i"], False)
+    assert node.say("FT.SEARCH old * LIMIT 0 0") == [4000]
+    node.this_node.budget.update()
+    node.work_in_background()
+    assert node.say(COUNT) == [4000]
+
+
+@pytest.mark.parametrize("share_bytes", [0, 1 << 30])
+def test_postings_of_words_keep_to_their_share_and_do_not_count_towards_maxmemory(share_bytes):
+    node = IndexedNode(CREATE)
+    node.fill(2000, lambda number: f"s word{number}")
+    node.work_in_background()
+    node.this_node.budget.word_bytes_max, used_bytes = share_bytes, node.machine.memory.used_bytes
+    for _ in range(2):
+        assert node.say("FT.SEARCH i word7 NOCONTENT") == [1, b"k:7"]
+        node.work_in_background()
+    [index] = node.db.indexes.by_definition.values()
+    assert (index.word_bytes > 0, node.machine.memory.used_bytes) == (share_bytes > 0, used_bytes)
+
+
+def test_eviction_credits_the_rows_of_its_victims_at_once():
+    node = IndexedNode(CREATE, maxmemory_policy="allkeys-random")
+    node.fill(2000, lambda number: f"t {','.join(map(str, range(number, number + 20)))}")
+    node.work_in_background()
+    node.eviction.refresh()
+    limit_bytes = node.machine.memory.used_bytes * 3 // 4
+    node.say(f"CONFIG SET maxmemory {limit_bytes}")
+    node.until(lambda: not node.driver.queued and not any(seconds < 1 for seconds, _act in node.timers))
+    node.work_in_background()
+    assert 0.9 * limit_bytes < node.machine.memory.used_bytes <= limit_bytes
+
+
+@pytest.mark.parametrize("ending", ["FT.DROPINDEX i", "FLUSHALL", "FLUSHDB", "SWAPDB 0 1; FT.DROPINDEX i"])
+def test_dropped_index_leaves_no_content(ending):
+    node = IndexedNode(CREATE, "HSET k:1 n 1", COUNT, *ending.split(";"))
+    node.work_in_background()
+    free_slice(node.machine.databases, 10**6)
+    assert not any(db.indexes or db.dropped for db in node.machine.databases)
+
+
+def test_query_ends_at_its_timeout_without_a_partial_answer():
+    node = IndexedNode(CREATE)
+    node.fill(3000)
+    node.work_in_background()
+    node.machine.context.index_limits.now_s = count().__next__
+    assert node.say("FT.SEARCH i * TIMEOUT 1500").startswith("Timeout limit was reached")
+    assert node.say("FT.SEARCH i @n:[7,7] NOCONTENT TIMEOUT 1500") == [1, b"k:7"]
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("write", ["'DEL', 'k:1'", "'HSET', 'k:new', 'n', 1"])
+def test_query_beside_a_script_that_has_paused_in_a_query_sees_no_uncommitted_write(write, is_killed):
+    node = IndexedNode(CREATE)
+    node.fill(3000)
+    node.work_in_background()
+    other, scripts = node.peer(), node.replica.router.scripts
+    scripts.is_slice_over = lambda: node.db.indexes.is_in_use
+    node.replica.runner.scheduler.budget_ns = 0
+    node.submit(f"""EVAL "redis.call({write}) return redis.call('FT.SEARCH', 'i', '*')[1]" 0""")
+    node.until(lambda: node.db.indexes.is_in_use)
+    node.replica.indexing.tick()
+    node.submit(COUNT, peer=other)
+    assert not other.replies
+    if is_killed:
+        assert node.say("SCRIPT KILL", peer=node.peer()) == "OK"
+    node.until(lambda: other.replies and node.client.replies)
+    expected = 3000 if is_killed else 2999 if "DEL" in write else 3001
+    assert plain(other.taken()) == [[expected]]
+    assert is_killed or node.client.taken() == [expected]
+    assert_indexes_equal_fresh_ones(node.machine)
+
+
+def test_key_that_is_too_large_to_index_fails_queries_until_it_is_gone():
+    node = IndexedNode(CREATE, "HSET k:1 t a", [b"HSET", b"k:2", b"t", b"a," * 600_000])
+    assert node.say(COUNT).startswith("ERR the key 'k:2' cannot be indexed: its field `t` is too large")
+    assert node.say("HSET k:2 t a", COUNT) == [2]
+
+
+def test_reply_beyond_the_output_limit_is_refused():
+    node = IndexedNode(CREATE, output_buffer_bytes_max=1 << 20, value_bytes_max=1 << 20)
+    node.fill(30, lambda _number: "other " + "x" * 50_000)
+    assert "ask for fewer" in node.say("FT.SEARCH i * LIMIT 0 30")
+    assert node.say("FT.SEARCH i *")[0] == 30
+
+
+PAST_A_LIMIT = {
+    "levels deep": [b"FT.SEARCH", b"i", b"(" * 200 + b"x" + b")" * 200],
+    "nested": [b"FT.SEARCH", b"i", b"@s:-" * 200 + b"x"],
+    "terms": [b"FT.SEARCH", b"i", b"@t:{" + b"a|" * 10_000 + b"a}"],
+    "bytes in all": [b"FT.SEARCH", b"i", b"$p " * 99, *b"DIALECT 2 PARAMS 2 p".split(), b"x" * 10_000],
+    "524288 bytes": [b"FT.SEARCH", b"i", b"x" * 600_000],
+    "fuzzy": [b"FT.SEARCH", b"i", b"%" + b"x" * 101 + b"%"],
+    "arguments": [b"FT.SEARCH", b"i", b"*", *[b"VERBATIM"] * 5000],
+    "fields": "FT.ALTER i SCHEMA ADD " + " ".join(f"f{number} TAG" for number in range(254)),
+    "prefixes": f"FT.CREATE j PREFIX 65 {'p ' * 65} SCHEMA t TAG",
+    "definition": [b"FT.CREATE", b"j", b"SCHEMA", b"x" * 40_000, b"TAG"],
+    "dimensions": "FT.CREATE j SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 32769 DISTANCE_METRIC L2",
+    "names of aliases": f"FT.ALIASADD {'a' * 1025} i",
+    "DD deletes": "FT.DROPINDEX i DD",
+}
+
+
+@pytest.mark.parametrize("limit", PAST_A_LIMIT)
+def test_input_past_a_limit_is_refused_and_changes_nothing(limit, monkeypatch):
+    monkeypatch.setattr(indexes, "DELETED_KEYS_MAX", 1)
+    node = IndexedNode(CREATE, "HSET k:1 n 1", "HSET k:2 n 2")
+    before = node.machine.tables.of(IndexTable).records()
+    refusal = node.say(PAST_A_LIMIT[limit])
+    assert limit in refusal
+    assert "at most" in refusal
+    assert (node.machine.tables.of(IndexTable).records(), node.db.key_count) == (before, 2)
+
+
+@pytest.mark.parametrize("dialect", "12")
+def test_query_at_the_greatest_depth_runs_in_a_script(dialect):
+    node, query = IndexedNode(CREATE, "HSET k:1 s x"), "(y|x " * 127 + "x" + ")" * 127
+    assert node.say(f"""EVAL "return redis.call(unpack(ARGV))[1]" 0 FT.SEARCH i '{query}' DIALECT {dialect}""") == 1
+
+
+def test_deleting_the_keys_of_an_index_is_refused_in_a_draft_but_not_in_a_pipeline_with_scripts():
+    node, script = IndexedNode(CREATE, "HSET k:1 n 1"), "EVAL 'return 1' 0"
+    assert "send it by itself" in node.say("MULTI", script, "FT.DROPINDEX i DD", "EXEC")[1]
+    assert node.say("EXISTS k:1") == 1
+    assert node.say(script, "FT.DROPINDEX i DD", script, "EXISTS k:1") == 0
+
+
+def test_indexes_and_shards_exclude_each_other():
+    node, prepare = IndexedNode(CREATE), "REDAN.SHARD.PREPARE id a:1"
+    node.client.is_trusted = True
+    assert "indexes need a single shard" in node.say(prepare)
+    assert "indexes need a single shard" in node.say("FT.DROPINDEX i", prepare, CREATE)

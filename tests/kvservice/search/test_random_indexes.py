@@ -1,0 +1,203 @@
+"""After any write, an index equals one that is built afresh, and a query equals a plain filter over all keys."""
+
+import json
+import math
+import struct
+from random import Random
+
+import pytest
+
+from kvservice.search import content, vectors
+from kvservice.search.definitions import VECTOR_CHOICES, VectorFormat
+from kvservice.structures import Document, ExpiringHash, Hash
+from tests.kvservice.commands.declared_keys import SPECS, calls_of, key_positions, stores_before
+from tests.kvservice.search.indexed_node import IndexedNode, assert_indexes_equal_fresh_ones
+
+CALLING = b"return redis.pcall(unpack(ARGV))"
+UNDONE = b"""redis.pcall(unpack(ARGV))
+for _, name in ipairs({'hashes', 'documents'}) do redis.pcall('FT.SEARCH', name, '*') end
+redis.call('SET', 'too long', string.rep('x', 2^21))"""
+FORMS = (
+    lambda call: [call],
+    lambda call: [[b"MULTI"], call, [b"EXEC"]],
+    lambda call: [[b"EVAL", CALLING, b"0", *call]],
+    lambda call: [[b"EVAL", UNDONE, b"0", *call]],
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("spec", [spec for spec in SPECS if spec.is_write], ids=lambda spec: spec.name)
+def test_index_equals_a_fresh_one_after_every_write_command_on_leader_and_follower(spec):
+    rng, follower = Random(spec.name), IndexedNode()
+    node = IndexedNode(script_write_bytes_max=1 << 20, value_bytes_max=1 << 20)
+
+    def run(*commands):
+        reply = node.say(*commands)
+        for entry in node.driver.log[follower.machine.index :]:
+            follower.replica.runner.apply(entry, None)
+        assert follower.machine.is_equal(node.machine), commands
+        for each in (node, follower):
+            assert_indexes_equal_fresh_ones(each.machine, commands)
+        return reply
+
+    for number in range(32 if spec.group == "hash" else 8):
+        call, form = rng.choice(calls_of(spec)), FORMS[number % 4 or bool(spec.blocking)]
+        # Any word of the call may be a field.
+        fields = [word for word in dict.fromkeys([b"f", *call[2:10]]) if len(word) < 99 and word.upper() != b"AS"]
+        schema = [word for at, field in enumerate(fields) for word in (field, b"AS", b"f%d" % at, b"TAG")]
+        stores = [
+            rng.choice(
+                [[b"HSET", key, rng.choice(fields), b"1"], [b"JSON.SET", key, b"$", b'{"n":1,"s":"x"}'], [b"PING"]]
+            )
+            for key in [b"other", *(call[at] for at in key_positions(call))]
+        ]
+        run(
+            "FLUSHALL",
+            [b"FT.CREATE", b"hashes", b"SCHEMA", *schema],
+            "FT.CREATE documents ON JSON SCHEMA $..n AS n NUMERIC $.s AS s TEXT $.t AS t TAG $.a[-1] AS a NUMERIC",
+            *stores[: 1 if rng.random() < 0.4 else None],
+            *stores_before(spec, rng),
+        )
+        node.driver.now_ms += rng.choice((0, 0, 5000))
+        reply = run(*form(call))
+        assert form is not FORMS[3] or "none of it was applied" in reply
+        node.driver.now_ms += rng.choice((0, 5000))
+        node.say("SET time passes")
+        for name, types in (("hashes", (Hash, ExpiringHash)), ("documents", (Document,))):
+            if isinstance(found := node.say(f"FT.SEARCH {name} * NOCONTENT LIMIT 0 999"), list):
+                keys = [key for key, value in node.db.items() if type(value) in types and node.say([b"EXISTS", key])]
+                assert found[1:] == sorted(keys) if name == "hashes" else set(found[1:]) <= set(keys), call
+
+
+TAGS = ["red", "reed", "Blue", "a-b", "grün", "x" * 300 + "1", "x" * 300 + "2"]
+STEMS = {"sail": "sail", "sails": "sail", "sailing": "sail", "island": "island", "islands": "island", "tug": "tug"}
+
+
+def random_record(rng):
+    record = {
+        "t": rng.sample(TAGS, rng.randint(1, 3)),
+        "n": rng.randint(-5, 5) / 2,
+        "s": " ".join(rng.choices([*STEMS], k=rng.randint(1, 4))),
+        "g": f"0,{rng.randint(-3, 3)}",
+        "v": [rng.randint(-3, 3), rng.randint(-3, 3)],
+    }
+    return {name: value for name, value in record.items() if rng.random() < 0.85}
+
+
+def random_query(rng, depth=0):
+    """Return a query, and the same condition as a function of a record."""
+    if depth < 3 and rng.random() < 0.5:
+        (one, first), (other, second) = random_query(rng, depth + 1), random_query(rng, depth + 1)
+        return rng.choice(
+            [
+                (f"(({one}) ({other}))", lambda it: first(it) and second(it)),
+                (f"(({one})|({other}))", lambda it: first(it) or second(it)),
+                (f"(-({one}))", lambda it: not first(it)),
+            ]
+        )
+    tags, (word, other) = rng.sample(TAGS, rng.randint(1, 5)), rng.choices([*STEMS], k=2)
+    low, high = sorted(rng.choices(range(-3, 4), k=2))
+    return rng.choice(
+        [
+            ("@t:{" + "|".join(tags).replace("-", r"\-").upper() + "}", lambda it: set(tags) & set(it.get("t", ()))),
+            ("@t:{re*}", lambda it: any(tag.startswith("re") for tag in it.get("t", ()))),
+            ("@t:{*ue}", lambda it: "Blue" in it.get("t", ())),
+            (f"@n:[({low} {high}]", lambda it: low < it.get("n", math.nan) <= high),
+            (word, lambda it: STEMS[word] in map(STEMS.get, it.get("s", "").split())),
+            (f'@s:"{word} {other}"', lambda it: f" {word} {other} " in f" {it.get('s')} "),
+            ("*ili*", lambda it: "ili" in it.get("s", "")),
+            ("%sailz%", lambda it: {"sail", "sails"} & set(it.get("s", "").split())),
+            (f"@g:[0 {low} 120 km]", lambda it: "g" in it and abs(int(it["g"][2:]) - low) <= 1),
+        ]
+    )
+
+
+def as_fields(record):
+    spelled = {"t": lambda tags: ", ".join(tags).encode(), "v": lambda vector: struct.pack("<2f", *vector)}
+    return [
+        word
+        for name, it in record.items()
+        for word in (name.encode(), spelled.get(name, lambda it: str(it).encode())(it))
+    ]
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 8))])
+def test_query_equals_a_plain_filter_over_all_keys(seed, monkeypatch):
+    monkeypatch.setattr(content, "POSTED_ROW_BYTES", 600)
+    rng, is_json, records, expiries = Random(seed), seed % 2, {}, {}
+    kinds = {
+        "t": "TAG",
+        "n": "NUMERIC",
+        "s": "TEXT",
+        "g": "GEO",
+        "v": "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
+    }
+    schema = " ".join(f"{'$.' * is_json}{name} AS {name} {kind}" for name, kind in kinds.items())
+    node = IndexedNode(f"FT.CREATE i ON {'JSON' if is_json else 'HASH'} PREFIX 1 k SCHEMA {schema}")
+    node.replica.runner.scheduler.budget_ns = 0
+    for _ in range(400):
+        key, record = b"k%d" % rng.randrange(60), random_record(rng)
+        write = (
+            [b"JSON.SET", key, b"$", json.dumps(record).encode()]
+            if is_json
+            else [b"HSET", key, b"x", b"", *as_fields(record)]
+        )
+        life_ms = rng.choice((0, 30, 10**6, 10**6))
+        node.say([b"DEL", key], write, [b"PEXPIRE", key, b"%d" % life_ms])
+        records[key], expiries[key] = record, node.driver.now_ms + life_ms
+        node.driver.now_ms += 1
+        # Background work is left at any point.
+        node.replica.indexing.tick()
+        for _ in range(rng.randrange(6)):
+            node.fire_timers()
+        (query, test), offset, options = random_query(rng), rng.randrange(3), [b"DIALECT", rng.choice((b"1", b"2"))]
+        keys = sorted(key for key, record in records.items() if expiries[key] > node.driver.now_ms and test(record))
+        match rng.randrange(4):
+            case 0:
+                options += [b"SORTBY", b"n"]
+                keys.sort(key=lambda key: records[key].get("n", math.inf))
+            case 1:
+                options += [b"SORTBY", b"s", b"DESC"]
+                keys = sorted(keys, key=lambda key: records[key].get("s", ""))[::-1]
+            case 2:
+                query, options = f"({query})=>[KNN 7 @v $q]", [b"DIALECT", b"2", b"PARAMS", b"2", b"q", bytes(8)]
+                keys = sorted(
+                    [key for key in keys if "v" in records[key]], key=lambda key: math.hypot(*records[key]["v"])
+                )[:7]
+        found = node.say([b"FT.SEARCH", b"i", query.encode(), b"NOCONTENT", b"LIMIT", b"%d" % offset, b"9", *options])
+        assert found == [len(keys), *keys[offset : offset + 9]], (query, options)
+    node.say("SET time passes")
+    assert_indexes_equal_fresh_ones(node.machine)
+
+
+@pytest.mark.parametrize("data_type", ["FLOAT32", "FLOAT64"])
+@pytest.mark.parametrize("metric", VECTOR_CHOICES["DISTANCE_METRIC"])
+def test_compiled_distances_equal_those_of_python(data_type, metric):
+    rng = Random(metric)
+    for dimensions in [*range(1, 40), 1536]:
+        form = VectorFormat(data_type, dimensions, metric, "FLAT", 0, 0)
+        query, *others = [vectors.from_numbers(form, [rng.uniform(-1, 1) for _ in range(dimensions)]) for _ in range(4)]
+        others += [query, b"".join(others), bytes(len(query)), vectors.from_numbers(form, [math.nan] * dimensions)]
+        arguments = form, query, [(b"%d" % at, other) for at, other in enumerate(others)], math.inf
+        assert dict(vectors.within(*arguments)) == pytest.approx(dict(vectors.within_in_python(*arguments)), 1e-5, 1e-4)
+
+
+@pytest.mark.parametrize(
+    ("data_type", "blob"),
+    [
+        ("FLOAT16", struct.pack("<2e", 3, 4)),
+        ("BFLOAT16", b"\x40\x40\x80\x40"),
+        ("INT8", b"\xfd\x04"),
+        ("UINT8", b"\x03\x04"),
+    ],
+)
+def test_vectors_of_narrow_types_have_their_distances(data_type, blob):
+    node = IndexedNode(f"FT.CREATE i SCHEMA v VECTOR HNSW 6 TYPE {data_type} DIM 2 DISTANCE_METRIC L2")
+    query = [
+        b"FT.SEARCH",
+        b"i",
+        b"*=>[KNN 1 @v $q AS d]",
+        *b"RETURN 1 d DIALECT 2 PARAMS 2 q".split(),
+        bytes(len(blob)),
+    ]
+    assert node.say([b"HSET", b"k", b"v", blob], query) == [1, b"k", {b"d": b"25"}]
