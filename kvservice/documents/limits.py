@@ -14,7 +14,7 @@ from kvservice.keyspace.pausing import PIECE, pause
 
 DOCUMENT_BYTES_MAX: Final = 16 * 1024 * 1024
 VALUES_MAX: Final = 500_000
-"""Names count too. The parser cannot pause, and needs up to 130 bytes for each; 16 MiB could spell eight million."""
+"""Names count too. A path that opens them all needs up to 130 bytes for each; 16 MiB could spell eight million."""
 DEPTH_MAX: Final = 127
 """As in Redis."""
 DIGITS_MAX: Final = 309

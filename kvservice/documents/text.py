@@ -8,48 +8,41 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from itertools import accumulate
-from math import isinf
-from typing import Any, Final
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple
 
 import msgspec
 
 from kvservice.documents import spelling
 from kvservice.documents.limits import DEPTH_MAX, DIGITS_MAX, DOCUMENT_BYTES_MAX, VALUES_MAX, Budget
 from kvservice.errors import RequestError
-from kvservice.keyspace.pausing import paced, pause
+from kvservice.keyspace.pausing import each, paced, pause
 from kvservice.structures import Document
 
 PIECE_BYTES: Final = 32 * 1024
-"""Checking this much text takes a millisecond at most."""
+"""Parsing this much text usually takes under a millisecond."""
 
 encode: Final = msgspec.json.Encoder().encode
+decode: Final = msgspec.json.Decoder().decode
+"""It cannot pause, and needs 15 us for a float such as 5e-324. Give it no long container."""
 
 _SIMPLIFIED: Final = bytes.maketrans(b"{}123456789", b"[]000000000")
 _LONG_NUMBER: Final = b"0" * (DIGITS_MAX + 1)
 _DEPTH_CHANGES: Final = bytes.maketrans(b"[]", b"\x01\xff")
 _NOT_BRACKETS: Final = bytes(byte for byte in range(256) if byte not in b"[]")
+_PUNCTUATION: Final = re.compile(rb"[\[\]{},]")
 _TOKENS: Final = re.compile(
     rb'(?P<open>\[(?!\])|\{(?!\}))|(?P<close>[\]}])|(?:"[^"]*"|\[\]|\{\}|[^\]},]+)(?P<name>:)?|,'
 )
 
 
-def _float_with_pause(text: str) -> float:
-    pause()
-    number = float(text)
-    if isinf(number):
-        raise ValueError("out of range")
-    return number
+class _Container(NamedTuple):
+    """Where an array or object can be cut into runs of children. A run is short, or has only one child."""
 
-
-_decode_short: Final = msgspec.json.Decoder().decode
-_decode_long: Final = msgspec.json.Decoder(float_hook=_float_with_pause).decode
-
-
-def decode(text: bytes) -> Any:
-    """Parse text that is within the limits."""
-    # msgspec needs 15 us for a float such as 5e-324, so a document of them would block the node for seconds.
-    return _decode_short(text) if len(text) <= PIECE_BYTES else _decode_long(text)
+    cuts: list[int]
+    """The offsets of its opening bracket, of some of its commas, and of its closing bracket."""
+    long_children: dict[int, _Container]
+    """The long containers among its children, by the cut before each."""
 
 
 def document_of(text: bytes) -> Document:
@@ -58,18 +51,81 @@ def document_of(text: bytes) -> Document:
         raise spelling.SpellingError
     check_limits(text)
     try:
-        value = decode(text)
+        compact = encode(decode(text)) if len(text) <= PIECE_BYTES else _compact_in_pieces(text)
     except UnicodeDecodeError:
         raise RequestError("invalid JSON: the text is not UTF-8") from None
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError:
         raise RequestError("invalid JSON: a syntax error, or a number out of range") from None
-    if len(text) > PIECE_BYTES:
-        pause()
-    compact = encode(value)
     if compact == text:
         return Document(text)
     check_size(len(compact))  # 1e15 has become longer.
     return Document(trimmed(compact))
+
+
+def _compact_in_pieces(text: bytes) -> bytes:
+    """Return ``encode(decode(text))``, with pauses, and without holding all parsed values at once."""
+    root = _first_container(text)
+    if root is None:
+        value = decode(text)
+        pause()
+        return encode(value)
+    decode(_without(root, text, 0, len(text)))  # Only white space may be around it.
+    return _compact_container(text, root)
+
+
+def _first_container(text: bytes) -> _Container | None:
+    stack: list[_Container] = []
+    for at in _punctuation(text):
+        mark = text[at]
+        if mark in b"[{":
+            stack.append(_Container([at], {}))
+            continue
+        if not stack:
+            raise msgspec.DecodeError
+        cuts = stack[-1].cuts
+        if len(cuts) > 1 and at - cuts[-2] <= PIECE_BYTES:
+            cuts[-1] = at
+        else:
+            cuts.append(at)
+        if mark in b"]}":
+            closed = stack.pop()
+            if not stack:
+                return closed
+            if at - cuts[0] > PIECE_BYTES:
+                # Of two without a comma between them, keep the first: the parser then fails before it reads either.
+                stack[-1].long_children.setdefault(stack[-1].cuts[-1], closed)
+    if stack:
+        raise msgspec.DecodeError
+    return None
+
+
+def _compact_container(text: bytes, container: _Container) -> bytes:
+    opening, closing = text[container.cuts[0]], text[container.cuts[-1]]
+    # The runs of an array by offset, or the members of an object by name, because a name may be repeated.
+    parts: dict[int | str, bytes] = {}
+    for start, end in pairwise(container.cuts):
+        child = container.long_children.get(start)
+        inner = text[start + 1 : end] if child is None else _without(child, text, start + 1, end)
+        run = decode(b"%c%b%c" % (opening, inner, closing))
+        if not run and len(container.cuts) > 2:
+            raise msgspec.DecodeError  # a comma too many
+        if child is not None:
+            run[0 if type(run) is list else next(iter(run))] = msgspec.Raw(_compact_container(text, child))
+        pause()
+        if type(run) is list:
+            parts[start] = encode(run)[1:-1]
+        else:
+            parts |= {name: encode({name: value})[1:-1] for name, value in run.items()}
+    pause()
+    compact = b"%c%b%c" % (opening, b",".join(parts.values()), closing)
+    for _ in each(range(len(parts))):
+        parts.popitem()  # Freeing them at once would take as long as joining them.
+    return compact
+
+
+def _without(container: _Container, text: bytes, start: int, end: int) -> bytes:
+    """Return a part of the text, with an empty array in place of a container."""
+    return text[start : container.cuts[0]] + b"[]" + text[container.cuts[-1] + 1 : end]
 
 
 def trimmed(encoded: bytes) -> bytes:
@@ -115,6 +171,16 @@ def _without_escapes(text: bytes) -> Iterator[bytes]:
             piece = piece.replace(b"\\\\", b"__").replace(b'\\"', b"__")
         is_escaped = piece.endswith(b"\\")
         yield piece
+
+
+def _punctuation(text: bytes) -> Iterator[int]:
+    """Yield the offsets of the brackets and commas that are outside strings."""
+    in_string = 0
+    for number, piece in enumerate(_without_escapes(text)):
+        parts, strings = piece.split(b'"'), slice(1 - in_string, None, 2)
+        parts[strings] = map(bytes, map(len, parts[strings]))
+        in_string = (in_string + len(parts) - 1) % 2
+        yield from [number * PIECE_BYTES + found.start() for found in _PUNCTUATION.finditer(b'"'.join(parts))]
 
 
 def _outlines(text: bytes) -> Iterator[bytes]:

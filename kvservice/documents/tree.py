@@ -9,6 +9,7 @@ Leaves to the caller: calling ``reserve`` before it adds anything.
 
 from __future__ import annotations
 
+from abc import ABC
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
@@ -18,6 +19,7 @@ from msgspec import Raw
 from kvservice.documents import spelling
 from kvservice.documents.limits import DEPTH_MAX, VALUES_MAX, Budget
 from kvservice.documents.text import check_limits, check_size, decode, encode, trimmed
+from kvservice.keyspace.pausing import pause
 from kvservice.structures import Document
 
 Place: TypeAlias = tuple[Any, str | int]
@@ -26,7 +28,22 @@ Place: TypeAlias = tuple[Any, str | int]
 open_object: Final = msgspec.json.Decoder(dict[str, Raw]).decode
 _OPENERS: Final[dict[int, Any]] = {ord("{"): open_object, ord("["): msgspec.json.Decoder(list[Raw]).decode}
 _KINDS: Final = dict(zip(b'{["tfn', ("object", "array", "string", "boolean", "boolean", "null"), strict=True))
+LONG_OBJECT_BYTES: Final = 256 * 1024
+"""Opening a shorter object takes 20 ms at most."""
 CONTAINERS: Final = ("object", "array")
+
+
+class _Name(ABC):  # noqa: B024 - only a marker
+    """A string that msgspec passes through a hook, which is the only way to pause while it reads many names."""
+
+
+def _name_after_pause(_type: type, name: str) -> str:
+    pause()
+    return name
+
+
+_Name.register(str)
+_open_long_object: Final = msgspec.json.Decoder(dict[_Name, Raw], dec_hook=_name_after_pause).decode
 
 
 def place_of(text: bytes) -> Place:
@@ -63,6 +80,8 @@ class Tree:
         node = parent[key]
         if type(node) is Raw and (opener := _OPENERS.get(memoryview(node)[0])):
             self.budget.scan(len(node))
+            if opener is open_object and len(node) > LONG_OBJECT_BYTES:
+                opener = _open_long_object
             node = parent[key] = opener(node)
             self.budget.visit(len(node))
         else:

@@ -27,7 +27,7 @@ ERRORS_MAX: Final = 128
 """Kinds of errors that are counted one by one; more count in the total only, as in Redis."""
 OWN_PREFIXES: Final = frozenset(
     {kind.resp_prefix for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, RedanError)}
-    | {"DENIED", "NOQUORUM", "NOTBUSY"}
+    | {"DENIED", "NOQUORUM", "NOTBUSY", "Existing", "Couldn't", "Err", "bad"}
 )
 """The first words of Redan's own errors. They are counted even beyond ERRORS_MAX, which scripts can use up."""
 PREFIX_CHARACTERS_MAX: Final = 32

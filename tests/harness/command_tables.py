@@ -23,6 +23,8 @@ from tests.harness.resp2 import bulk_of, parts_of
 PROSE = (b"summary", b"complexity", b"history", b"replaced_by", b"notes", b"subcommands")
 FOREIGN_GROUPS = (b"module", b"array")
 """Command groups that Redan does not implement."""
+MODULE_GROUPS = ("json", "search")
+"""Redan's groups for the commands of modules, which these servers lack. See harness/module_answers."""
 _TOKEN = re.compile(rb"\$5\r\ntoken\r\n\$\d+\r\n(.*?)\r\n")
 
 

@@ -38,6 +38,8 @@ MONITORED = re.compile(r"^\d+\.\d{6} \[(\d+) (?!lua\])[^]]+\]")
 """What a line of MONITOR begins with."""
 OF_SCRIPT = re.compile(r"^\d+\.\d{6}(?= \[\d+ lua\])")
 """The time in a line of MONITOR about a command that a script has called."""
+MODULES = re.compile(r'(?<="modules"[:,] \[).*(?=\].$)')
+"""The modules in the reply to HELLO. The scripts come from a Redis without any."""
 SEVERAL = SCRIPTS.parent / "several"
 SLOW_STEP_S = 0.29
 """A step that takes this long may outlast the shortest timeout or TTL that it sets, which is 0.3 s."""
@@ -127,7 +129,7 @@ def play(path: Path, place: Place, without: Collection[str] = ()) -> None:
             place.send(client, command)
         expected += step.expected
         received += [
-            (client, OF_SCRIPT.sub("<time>", MONITORED.sub(r"<time> [\1 <address>]", shown(reply))))
+            (client, OF_SCRIPT.sub("<time>", MONITORED.sub(r"<time> [\1 <address>]", MODULES.sub("", shown(reply)))))
             for client, reply in place.received(max(0, len(expected) - len(received)))
         ]
         if hidden:

@@ -90,8 +90,8 @@ async def converse(node: LocalServer, number: int, *, plain_share: float, protoc
     reader, writer = await node.connect()
     expected = b""
     if protocol == 3:
-        writer.write(encode_command([b"HELLO", b"3"]))
-        await reader.readuntil(b"modules\r\n*0\r\n")
+        writer.write(encode_command([b"HELLO", b"3"]) + encode_command([b"ECHO", b"greeted"]))
+        await reader.readuntil(b"greeted\r\n")
     encode = encode_resp3 if protocol == 3 else encode_resp2
     for _ in range(60):
         commands = [some_command(rng, prefix, plain_share) for _ in range(rng.choice([1, 2, 16, 100]))]

@@ -19,7 +19,8 @@ MB = 1024 * 1024
 
 
 def test_info_field_names_and_metric_names_are_unique() -> None:
-    fields = [row.field for rows in FIGURES.values() for row in rows if row.field]
+    # As in Redis, each module has a line of the same name.
+    fields = [row.field for rows in FIGURES.values() for row in rows if row.field not in ("", "module")]
     names = [name for name, _help in metrics()]
     assert len(fields) == len(set(fields))
     assert len(names) == len(set(names))

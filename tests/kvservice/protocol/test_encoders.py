@@ -41,6 +41,8 @@ TYPES = [
 def example_of(kind):
     if kind is long_reply.LongReply:
         return kind(int, iter([[b"a", b"b"]]))
+    if kind is reply.ByProtocol:
+        return kind(b"a", [b"b"])
     if kind is reply.ErrorReply:
         return kind(RequestError("wrong"))
     if issubclass(kind, (list, tuple, set)):

@@ -102,7 +102,7 @@ def test_every_reply_type_can_be_sent_between_nodes() -> None:
         if isinstance(kind, type) and kind.__module__ == reply_module.__name__
     }
     carried = {Status, ErrorReply, Verbatim, NullArray, SetReply, PairsReply, MapReply, PushReply, Coordinate}
-    carried.add(PrintedDouble)
+    carried |= {PrintedDouble, reply_module.ByProtocol}
     assert classes - carried == {
         reply_module.Pending,
         reply_module.Several,

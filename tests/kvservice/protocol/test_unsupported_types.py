@@ -11,7 +11,6 @@ from tests.kvservice.fake_node import FakeNode, texts
 @pytest.mark.parametrize(
     ("name", "kind"),
     [
-        ("JSON.SET", "JSON"),
         ("ft._list", "search"),
         ("BF.ADD", "probabilistic types"),
         ("TDIGEST.ADD", "probabilistic types"),
@@ -23,11 +22,11 @@ from tests.kvservice.fake_node import FakeNode, texts
 def test_error_for_command_of_unsupported_data_type_names_the_type(name: str, kind: str) -> None:
     node, refusal = FakeNode(), f"ERR unknown command '{name}': Redan does not support {kind}"
     assert texts(run(node, f"{name} k v", f"EVAL return(redis.pcall('{name}','k')) 0")) == [refusal, refusal]
-    assert run(node, f"COMMAND INFO {name}", "MODULE LIST") == [[None], []]
+    assert run(node, f"COMMAND INFO {name}") == [[None]]
 
 
 def test_command_of_unsupported_data_type_aborts_transaction() -> None:
-    *_, executed, exists = texts(run(FakeNode(), "MULTI", "SET k v", "JSON.SET j $ 1", "EXEC", "EXISTS k"))
+    *_, executed, exists = texts(run(FakeNode(), "MULTI", "SET k v", "BF.ADD j 1", "EXEC", "EXISTS k"))
     assert (executed.split()[0], exists) == ("EXECABORT", 0)
 
 

@@ -105,6 +105,34 @@ def test_limits_and_layout_of_json_are_exact_wherever_its_pieces_end(monkeypatch
             check_limits(text)
 
 
+def compact_or_none(text: bytes) -> bytes | None:
+    try:
+        return document_of(text).text
+    except RequestError:
+        return None
+
+
+def test_json_parsed_in_pieces_equals_json_parsed_at_once_even_if_damaged(monkeypatch):
+    rng = Random(2)
+    for _ in range(2000):
+        text = json.dumps(random_value(rng, 4)).encode().replace(b'{"', rng.choice([b'{"', b'{"":[1, 2],"']))
+        at = rng.randint(0, len(text))
+        text = (
+            text[:at] + rng.choice([b"", b" " * 9, *b', [ ] { } " : [1,2,3]'.split()]) + text[at + rng.randrange(2) :]
+        )
+        expected = compact_or_none(text)
+        with monkeypatch.context() as patch:
+            patch.setattr(texts, "PIECE_BYTES", rng.randint(1, 20))
+            assert compact_or_none(text) == expected, text
+
+
+def test_opening_a_wide_json_object_pauses():
+    node, pauses = InProcess(), []
+    node.run(b"JSON.SET", b"k", b"$", json.dumps(dict.fromkeys(range(3000), "x" * 100)).encode())
+    Sliced(lambda: pauses.append(True)).begin(lambda: node.say("JSON.DEL k $.7"))
+    assert node.say("JSON.OBJLEN k") == 2999 <= len(pauses)
+
+
 @pytest.mark.parametrize("line", ["GET k $..a", "GET k INDENT _", "DEL k $[?@>1]", "RESP k", "ARRINDEX k $ 1", "SET"])
 def test_long_json_command_announces_itself_and_pauses(line):
     node, announced, pauses = InProcess(), [], []

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from kvservice.protocol.encoding import encode_resp2
-from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply
+from kvservice.protocol.reply import NULL_ARRAY, ByProtocol, ErrorReply, Reply
 from kvservice.protocol.table import CommandSpec
 from kvservice.scripting.values import from_lua
 from kvservice.structures import Collection
@@ -34,6 +34,8 @@ def in_script(call: list[bytes]) -> list[bytes]:
 
 def through_lua(reply: Reply) -> Reply:
     """Return what is left of a reply when Lua has had it: its numbers have 53 bits."""
+    if isinstance(reply, ByProtocol):
+        return through_lua(reply.resp2)
     if isinstance(reply, list):
         return [through_lua(each) for each in reply]
     if reply is NULL_ARRAY:

@@ -12,7 +12,7 @@ from kvservice.node.commands.introspection import documented
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import SetReply, Status
 from kvservice.protocol.syntax import Argument
-from tests.harness.command_tables import descriptions_of, fields_of
+from tests.harness.command_tables import MODULE_GROUPS, descriptions_of, fields_of
 from tests.harness.oracle import Oracle
 
 ROWS = {
@@ -23,6 +23,7 @@ ROWS = {
 }
 DESCRIBED = {name for name, spec in ROWS.items() if spec.arguments or not spec.summary.startswith(REFUSED)}
 """What is refused takes no arguments that a client could complete."""
+OF_MODULES = {name for name, spec in ROWS.items() if spec.group in MODULE_GROUPS}
 DIFFERENCES = {
     "client|kill": "MAXAGE came later",
     "command|getkeys": "was described later",
@@ -64,7 +65,7 @@ def flat(value: Any, name: str = "arguments") -> Any:
     return sorted(value) if name == "flags" else value
 
 
-@pytest.mark.parametrize("name", sorted(DESCRIBED - DIFFERENCES.keys()))
+@pytest.mark.parametrize("name", sorted(DESCRIBED - DIFFERENCES.keys() - OF_MODULES))
 def test_command_docs_arguments_match_redis(oracle: Oracle, name: str) -> None:
     ours, theirs = plain(documented(ROWS[name].arguments)), []
     for description in descriptions_of(name, oracle):

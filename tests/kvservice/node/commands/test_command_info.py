@@ -8,11 +8,11 @@ import pytest
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import CommandSpec, Plane
-from tests.harness.command_tables import descriptions_of, fields_of, recordings
+from tests.harness.command_tables import MODULE_GROUPS, descriptions_of, fields_of, recordings
 from tests.harness.oracle import RECORDED, REDIS_7_0, REDIS_7_2, Oracle
 from tests.harness.resp2 import bulk_of, parts_of
 
-ROWS = {spec.name: spec for spec in TABLE.specs if spec.plane is Plane.DATA}
+ROWS = {spec.name: spec for spec in TABLE.specs if spec.plane is Plane.DATA and spec.group not in MODULE_GROUPS}
 ROWS |= {sub.name: sub for spec in ROWS.values() for sub in spec.subcommands.values()}
 OTHER_ARITY = {"zrank": -3, "zrevrank": -3}
 """Since 7.2, which is what we answer."""

@@ -62,7 +62,8 @@ def test_hello_returns_server_name_version_mode_and_role() -> None:
     assert reply[b"version"] == b"7.4.5"
     assert reply[b"proto"] == 3
     assert reply[b"id"] == caller.session.id
-    assert (reply[b"mode"], reply[b"role"], reply[b"modules"]) == (b"standalone", b"master", [])
+    assert (reply[b"mode"], reply[b"role"]) == (b"standalone", b"master")
+    assert [module[b"name"] for module in reply[b"modules"]] == [b"ReJSON", b"search"]
     assert caller.session.name == b"worker"
 
 

@@ -9,7 +9,7 @@ from kvservice.node.acl.key_specs import VARIABLE
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import Pending
 from kvservice.protocol.table import CommandSpec
-from tests.harness.command_tables import descriptions_of
+from tests.harness.command_tables import MODULE_GROUPS, descriptions_of
 from tests.harness.oracle import REDIS_7_0, Oracle
 from tests.harness.resp2 import bulk_of, encode_reply, parts_of
 from tests.harness.server_plane import Caller
@@ -182,7 +182,6 @@ CLUSTER NONSENSE
 READONLY
 READWRITE
 ASKING
-MODULE LIST
 MODULE NONSENSE
 ACL WHOAMI
 ACL NONSENSE
@@ -236,7 +235,7 @@ def test_command_info_of_each_command_matches_redis(spec: CommandSpec, oracle: O
     if spec.summary.startswith(declare.REFUSED) and not (described and described[0].server == REDIS_7_0):
         return
     if not described:
-        assert spec.group == "sentinel"
+        assert spec.group in ("sentinel", *MODULE_GROUPS)
         return
     reply = caller.run([b"COMMAND", b"INFO", spec.name.encode()])
     assert not isinstance(reply, Pending)
