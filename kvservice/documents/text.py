@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import accumulate, pairwise
+from math import isinf
 from typing import Final, NamedTuple
 
 import msgspec
@@ -16,7 +17,7 @@ import msgspec
 from kvservice.documents import spelling
 from kvservice.documents.limits import DEPTH_MAX, DIGITS_MAX, DOCUMENT_BYTES_MAX, VALUES_MAX, Budget
 from kvservice.errors import RequestError
-from kvservice.keyspace.pausing import each, paced, pause
+from kvservice.keyspace.pausing import paced, pause, pieces
 from kvservice.structures import Document
 
 PIECE_BYTES: Final = 32 * 1024
@@ -99,6 +100,17 @@ def _first_container(text: bytes) -> _Container | None:
     return None
 
 
+def _finite_float(text: str) -> float:
+    number = float(text)
+    if isinf(number):
+        raise msgspec.DecodeError
+    return number
+
+
+_decode_run: Final = msgspec.json.Decoder(float_hook=_finite_float).decode
+"""Python reads the same floats as msgspec: the common ones more slowly, but the hardest ones ten times faster."""
+
+
 def _compact_container(text: bytes, container: _Container) -> bytes:
     opening, closing = text[container.cuts[0]], text[container.cuts[-1]]
     # The runs of an array by offset, or the members of an object by name, because a name may be repeated.
@@ -106,7 +118,7 @@ def _compact_container(text: bytes, container: _Container) -> bytes:
     for start, end in pairwise(container.cuts):
         child = container.long_children.get(start)
         inner = text[start + 1 : end] if child is None else _without(child, text, start + 1, end)
-        run = decode(b"%c%b%c" % (opening, inner, closing))
+        run = _decode_run(b"%c%b%c" % (opening, inner, closing))
         if not run and len(container.cuts) > 2:
             raise msgspec.DecodeError  # a comma too many
         if child is not None:
@@ -117,10 +129,8 @@ def _compact_container(text: bytes, container: _Container) -> bytes:
         else:
             parts |= {name: encode({name: value})[1:-1] for name, value in run.items()}
     pause()
-    compact = b"%c%b%c" % (opening, b",".join(parts.values()), closing)
-    for _ in each(range(len(parts))):
-        parts.popitem()  # Freeing them at once would take as long as joining them.
-    return compact
+    runs = [b",".join(map(parts.pop, keys)) for keys in pieces(list(parts))]
+    return b"%c%b%c" % (opening, b",".join(runs), closing)
 
 
 def _without(container: _Container, text: bytes, start: int, end: int) -> bytes:

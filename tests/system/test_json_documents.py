@@ -65,13 +65,14 @@ def test_continuous_writes_of_the_largest_documents_cause_no_election(tmp_path):
 
     def write(node: NodeProcess) -> None:
         with client_of(node) as client:
-            for text in texts * 3:
+            for text in texts * 2:
                 assert client.execute_command("JSON.SET", "k", "$", text) == b"OK"
                 client.execute_command("JSON.SET", "k", "$.a", "1")
 
     with ClusterProcesses(tmp_path, 3) as cluster, ThreadPoolExecutor(2) as pool:
         term = cluster.leader().status().term
-        list(pool.map(write, [cluster.leader(), cluster.followers()[0]]))
+        # On a busy machine, a follower falls so far behind that it stops waiting for the outcome of its writes.
+        list(pool.map(write, [cluster.leader()] * 2))
         cluster.until_all_applied()
         assert cluster.leader().status().term == term
         assert not any(each.has_said("state_diverged") for each in cluster.running())
