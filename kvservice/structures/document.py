@@ -10,6 +10,10 @@ class Document(msgspec.Struct, frozen=True, gc=False):
 
     text: bytes
 
+    def __len__(self) -> int:
+        """Count as one element, for code that takes the length of a value before it has checked the type."""
+        return 1
+
     @property
     def cost(self) -> int:
         """The bytes that CPython allocates for this object and its text."""
