@@ -61,7 +61,7 @@ FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/tes
 	tests/system/test_durability.py
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
-SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol/test_bulk_strings.py \
+SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
 	gateway/test_front_against_fallback.py gateway/test_script_groups.py \
 	grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
 	state_machine/tables/test_sets_with_request_ids.py \

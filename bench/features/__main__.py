@@ -18,6 +18,7 @@ SUITE: Final = Suite(
         "shard_move": "--keys 1000",
         "shard_costs": "--rounds 1 --scale 0.01",
         "key_order": "--keys 20000",
+        "documents": "--documents 10000",
         "watchers": "--watchers 10 --changes 100 --seconds 1",
         "idle": "1",
     },

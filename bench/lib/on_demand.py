@@ -17,7 +17,7 @@ from typing import Final
 from bench.lib.report import SCRATCH
 
 INSTALL_SECONDS_MAX: Final = 120.0
-PINNED: Final = {"rocksdict": "0.3.29"}
+PINNED: Final = {"numpy": "2.3.4", "rocksdict": "0.3.29"}
 
 
 def module_on_demand(name: str) -> ModuleType | None:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from io import BytesIO
+from itertools import takewhile
 from random import Random
 
 import grpc
@@ -46,6 +47,7 @@ from tests.kvservice.grpc import test_fast_path
 from tests.kvservice.migration.servers import RECORDED as FILES
 from tests.kvservice.scripting.hosts import engine_with, evaluate
 from tests.kvservice.scripting.test_compiled_against_lupa import PATTERN_PARTS
+from tests.kvservice.search.indexed_node import IndexedNode
 from tests.persistence.logs import entry, log_of, read_back, segment_paths
 from tests.replication import test_forward_wire, test_wire_compiled
 
@@ -218,6 +220,22 @@ def test_fuzzed_json_paths_are_refused_or_select_valid_json():
         return True
 
     fuzz("JSON paths", [step.command[2] for step in reads if step.command[2]], is_accepted)
+
+
+@pytest.mark.parametrize("recording", ["tags_and_numbers", "text", "geo", "vectors", "definitions"])
+def test_fuzzed_queries_and_definitions_get_an_answer_or_an_error(recording):
+    commands = [step.command for step in steps_of((MODULES / "one-client" / f"search_{recording}.txt").read_text())]
+    name = b"FT.CREATE" if recording == "definitions" else b"FT.SEARCH"
+    node = IndexedNode(*takewhile(lambda command: command[0] != name, commands))
+
+    def is_accepted(words: bytes) -> bool:
+        reply = node.say([name, *words.split(b"\n")])
+        if reply == "OK":
+            node.say("FLUSHALL")
+        node.driver.log.clear()
+        return reply == "OK" or isinstance(reply, list)
+
+    fuzz(f"search: {recording}", [b"\n".join(command[1:]) for command in commands if command[0] == name], is_accepted)
 
 
 def test_fuzzed_json_text_is_refused_or_keeps_its_value():
