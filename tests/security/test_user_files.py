@@ -48,7 +48,7 @@ def test_aclfile_parsing_ignores_bom_line_endings_comments_and_whitespace(aclfil
     clean = read_users(TABLE, aclfile)
     aclfile.write_bytes(text.encode())
     assert read_users(TABLE, aclfile) == clean
-    assert set(clean) == {b"default", b"admin", b"app"}
+    assert set(clean.full) == {b"default", b"admin", b"app"}
 
 
 @pytest.mark.parametrize(

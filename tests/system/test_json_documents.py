@@ -71,8 +71,12 @@ def test_continuous_writes_of_the_largest_documents_cause_no_election(tmp_path):
 
     with ClusterProcesses(tmp_path, 3) as cluster, ThreadPoolExecutor(2) as pool:
         term = cluster.leader().status().term
-        # On a busy machine, a follower falls so far behind that it stops waiting for the outcome of its writes.
-        list(pool.map(write, [cluster.leader()] * 2))
+        follower = cluster.followers()[0]
+        # A new follower replaces its link once, and gives the writes on the old link only two seconds.
+        with client_of(follower) as client:
+            client.set("first", 1)
+        cluster.until_all_applied()
+        list(pool.map(write, [cluster.leader(), follower]))
         cluster.until_all_applied()
         assert cluster.leader().status().term == term
         assert not any(each.has_said("state_diverged") for each in cluster.running())
