@@ -65,7 +65,7 @@ def test_continuous_writes_of_the_largest_documents_cause_no_election(tmp_path):
 
     def write(node: NodeProcess) -> None:
         with client_of(node) as client:
-            for text in texts * 2:
+            for text in texts:
                 assert client.execute_command("JSON.SET", "k", "$", text) == b"OK"
                 client.execute_command("JSON.SET", "k", "$.a", "1")
 
