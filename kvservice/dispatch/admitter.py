@@ -91,8 +91,6 @@ class Admitter:
                 error = self.refusal_of(session, spec, args)
                 if error is None and session.forbids is not None:
                     args = replica.this_node.permissions.scoped(session, spec, args)
-                if spec.uses_index:
-                    error = error or replica.indexing.refusal(session)
             except RequestError as refused:
                 error = refused
             except Exception as defect:

@@ -141,7 +141,7 @@ class Replica:
         self.this_node.on_config_changed.append(self._config_changed)
         budget = self.this_node.budget
         self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
-        self.indexing = Indexing(machine, runner.scheduler, holds, status, timers, budget)
+        self.indexing = Indexing(runner, status, timers, budget, self.finish_reads)
         runner.on_answered.append(self.backpressure.wake_soon)
         permissions = self.this_node.permissions
         self.shared_calls = SharedCalls(runner, router, self.this_node, ids, timers)

@@ -65,8 +65,6 @@ class Hold(IntEnum):
     """The eviction that its last write has caused (dispatch/leader/maxmemory)."""
     SPECULATION = auto()
     """The speculative run of its long write (dispatch/slicing/speculator)."""
-    INDEX = auto()
-    """The index of its query, which is far behind (dispatch/slicing/indexing)."""
     SLOT = auto()
     """A slot that is on its way to this shard (shards/routing)."""
     REROUTING = auto()

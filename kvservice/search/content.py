@@ -20,10 +20,11 @@ from typing import Any, Final, NamedTuple, cast
 
 from msgspec import msgpack
 
-from kvservice.keyspace.database import Database
+from kvservice.errors import SearchError
+from kvservice.keyspace.database import Database, TimestampNeeded
 from kvservice.keyspace.slots import SLOTS
 from kvservice.search.definitions import GEO, NUMERIC, TAG, TEXT, VECTOR, Definition
-from kvservice.search.rows import STEM, TERM, InvalidValueError, Row, Schema, TooLargeError
+from kvservice.search.rows import STEM, TERM, InvalidValueError, Row, Schema, UnreadableError
 from kvservice.search.work import IndexLimits, Work
 from kvservice.structures import Hash, Set, SortedSet
 
@@ -69,7 +70,7 @@ class Index:
         self.postings = {column: SortedSet() for column, kind in searched.items() if kind in (TAG, NUMERIC, GEO)}
         self.vectors = {column: Hash() for column, field in schema.fields.items() if field.kind == VECTOR}
         """By key. They are apart from the rows, so that other queries need not unpack them."""
-        self.invalid, self.too_large = Hash(), Hash()
+        self.invalid, self.unreadable = Hash(), Hash()
         """The keys that have no row, with the reason."""
         self.dirty = Set()
         self.is_built = False
@@ -84,7 +85,7 @@ class Index:
 
     def collections(self) -> list[Any]:
         """Return all that the index holds."""
-        rest = self.numbers, self.rows, self.unposted, self.invalid, self.too_large, self.dirty, self._taken
+        rest = self.numbers, self.rows, self.unposted, self.invalid, self.unreadable, self.dirty, self._taken
         return [*rest, *self.postings.values(), *self.vectors.values()]
 
     @property
@@ -134,18 +135,24 @@ class Index:
 
     def read(self, key: bytes, value: object, is_expired: Callable[[int], bool], work: Work) -> Row | Exception | None:
         """Return a key's row, or why it has none; None if it has another type. This may pause, and changes nothing."""
-        work.spend(5)
+        # This also counts the removal of its old postings.
+        work.spend(5 + min(len(self.rows.get(self.numbers.get(key) or b"") or b""), POSTED_ROW_BYTES) // 4)
         try:
             return self.schema.row_of(key, value, is_expired, work) if type(value) in self.schema.types else None
-        except (InvalidValueError, TooLargeError) as error:
+        except (InvalidValueError, UnreadableError) as error:
             return type(error)(*error.args)  # without the traceback, which holds the value
+        except (SearchError, TimestampNeeded):
+            raise
+        except Exception as error:
+            # Otherwise a bug, such as one of the stemmer, would let one key stop every node at every start.
+            return UnreadableError(f"internal error ({type(error).__name__})")
 
     def store(self, key: bytes, found: Row | Exception | None) -> None:
         """Replace what the index has of a key by a result of ``read``."""
-        for each in (self._taken, self.invalid, self.too_large):
+        for each in (self._taken, self.invalid, self.unreadable):
             each.remove(key)
         if isinstance(found, Exception):
-            (self.too_large if isinstance(found, TooLargeError) else self.invalid).put(key, str(found).encode())
+            (self.unreadable if isinstance(found, UnreadableError) else self.invalid).put(key, str(found).encode())
             found = None
         for column, vectors in self.vectors.items():
             if found and found[column]:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from kvservice.documents.paths import parse_path
 from kvservice.errors import RequestError, SearchError
+from kvservice.keyspace.pausing import pause
 from kvservice.search.arguments import Arguments, shown, unsupported
 
 FIELDS_MAX: Final = 256
@@ -169,6 +170,7 @@ def _field(arguments: Arguments, is_on_json: bool) -> Field:
         raise unsupported(kind) if kind else SearchError(f"Invalid field type for field `{shown(name)}`")
     if is_on_json:
         parse_path(path)
+        pause()
     vector = _vector_format(arguments) if kind == VECTOR else None
     flags, separator, weight = set(), b"" if is_on_json else b",", 1.0
     while option := arguments.keyword(*OPTIONS_OF_KIND[kind], "INDEXMISSING"):

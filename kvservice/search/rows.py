@@ -28,6 +28,7 @@ from msgspec import json
 from kvservice.documents.limits import Budget
 from kvservice.documents.paths import Path, parse_path, texts_at
 from kvservice.errors import RequestError, SearchError
+from kvservice.keyspace.pausing import each
 from kvservice.search import vectors
 from kvservice.search.arguments import NUMBER_BYTES_MAX, number_in, shown
 from kvservice.search.definitions import GEO, NUMERIC, TAG, TEXT, VECTOR, Definition, Field
@@ -41,7 +42,9 @@ STEM: Final = b"\xfe"
 ROW_BYTES_MAX: Final = 16 << 20
 """The indexed values of one key together."""
 LIST_BYTES_MAX: Final = 1 << 20
-"""The values of any field that is not a single text. They are parsed or split without a pause."""
+"""The values of any field that is not a single text. Tags are parsed or split without a pause."""
+NUMBERS_PIECE_BYTES: Final = 1024
+"""A longer array is parsed in pieces, because a float such as 5e-324 takes 15 us."""
 LATITUDE_MAX: Final = 85.05112878
 STOP_WORDS: Final = (
     b"a an and are as at be but by for if in into is it no not of on or such that the their then there these they this "
@@ -51,7 +54,8 @@ WORD: Final = rb"(?:[0-9A-Za-z_\x80-\xff]++|\\[\x00-\xff]){1,256}+"
 """Punctuation separates words unless it is escaped. The bound keeps the time for one match short."""
 STEMMED_BYTES: Final = range(4, 48)
 
-_WORDS: Final = re.compile(WORD)
+_WORDS: Final = re.compile(rb"[^0-9A-Za-z_\x80-\xff\\]{0,4096}+(%b)?" % WORD)
+"""A long run of punctuation gives matches without a word, so that it can pause too."""
 _ESCAPE: Final = re.compile(rb"\\([\x00-\xff])")
 _DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {
     TAG: json.Decoder(str | bool | list[str | bool | None] | None).decode,
@@ -66,8 +70,8 @@ class InvalidValueError(Exception):
     """A value has the wrong type for its field, which keeps its key out of the index, as in Redis."""
 
 
-class TooLargeError(Exception):
-    """A key belongs in the index, but exceeds a limit."""
+class UnreadableError(Exception):
+    """A key belongs in the index, but exceeds a limit. Queries then fail, because they would be partial."""
 
 
 def unescaped(text: bytes) -> bytes:
@@ -121,7 +125,15 @@ class Schema:
         self.stop_words = frozenset(
             map(term_of, STOP_WORDS if definition.stop_words is None else definition.stop_words)
         )
-        self._paths = [parse_path(field.path) for field in definition.fields] if definition.is_on_json else []
+        self._paths: list[Path] = []
+
+    def _parse_paths(self, work: Work) -> list[Path]:
+        paths = []
+        for field in self.definition.fields:
+            work.spend(len(field.path))
+            paths.append(parse_path(field.path))
+        self._paths = paths
+        return paths
 
     def stem(self, word: bytes) -> bytes:
         """Return the stem of a word. Identifiers with digits are left alone, because the stemmer takes 30 us."""
@@ -129,31 +141,31 @@ class Schema:
         return _stem(self.definition.language, word) if is_stemmed else word
 
     def values_of(self, value: Any, is_expired: Callable[[int], bool], work: Work) -> Iterator[list[Any] | None]:
-        """Yield the values of each field, or None if it is missing. Raise InvalidValueError or TooLargeError."""
+        """Yield the values of each field, or None if it is missing. Raise InvalidValueError or UnreadableError."""
         fields, is_on_json, left_bytes = self.definition.fields, self.definition.is_on_json, ROW_BYTES_MAX
         work.spend(5 * len(fields))
         if is_on_json:
             try:
-                found = matches_in(value, self._paths, work)
+                found = matches_in(value, self._paths or self._parse_paths(work), work)
             except RequestError as error:
-                raise error if isinstance(error, SearchError) else TooLargeError(error.text) from None
+                raise error if isinstance(error, SearchError) else UnreadableError(error.text) from None
         else:
-            found = [[] if (text := live_field(value, each.path, is_expired)) is None else [text] for each in fields]
+            found = [[] if (text := live_field(value, it.path, is_expired)) is None else [text] for it in fields]
         for field, texts in zip(fields, found, strict=True):
             size_bytes = sum(map(len, texts))
             left_bytes -= size_bytes
             if size_bytes > 64:
                 is_one_text = field.kind == TEXT and len(texts) == 1 and not (is_on_json and texts[0].startswith(b"["))
                 if left_bytes < 0 or (size_bytes > LIST_BYTES_MAX and not is_one_text):
-                    raise TooLargeError(f"its field `{shown(field.name)}` is too large")
-                work.spend(size_bytes >> (6 if is_on_json else 12))
+                    raise UnreadableError(f"its field `{shown(field.name)}` is too large")
+                work.spend(size_bytes >> (8 if is_on_json else 12))
             try:
                 yield (_json_values if is_on_json else _hash_values)(field, texts, work) if texts else None
             except ValueError:
                 raise InvalidValueError(f"Invalid {field.kind} value in field `{shown(field.name)}`") from None
 
     def row_of(self, key: bytes, value: Any, is_expired: Callable[[int], bool], work: Work) -> Row:
-        """Return the row of a key whose value has one of ``types``. Raise InvalidValueError or TooLargeError."""
+        """Return the row of a key whose value has one of ``types``. Raise InvalidValueError or UnreadableError."""
         row: Row = [key]
         for field, values in zip(self.definition.fields, self.values_of(value, is_expired, work), strict=True):
             if values is None:
@@ -175,8 +187,9 @@ class Schema:
             cell += (b" " + TERM if cell else TERM) + (b"" if text else TERM)
             work.spend(1)
             matches = _WORDS.finditer(text)
-            while words := [term_of(unescaped(found[0])) for found in islice(matches, 100)]:
-                work.spend(5 * len(words))
+            while piece := [*islice(matches, 50)]:
+                work.spend(10 * len(piece))
+                words = [term_of(unescaped(found[1])) for found in piece if found[1]]
                 words = [word for word in words if word not in self.stop_words]
                 cell += TERM.join([*words, b""])
                 if "NOSTEM" not in field.flags:
@@ -199,13 +212,26 @@ def _hash_values(field: Field, texts: list[bytes], _work: Work) -> list[Any]:
     return [_number(texts[0])] if field.kind == NUMERIC else _place(texts[0]) if field.kind == GEO else texts
 
 
+def _decoded(kind: str, text: bytes, work: Work) -> Any:
+    work.spend(1)
+    if len(text) <= NUMBERS_PIECE_BYTES or kind not in (NUMERIC, VECTOR) or not text.startswith(b"["):
+        return _DECODERS[kind](text)
+    numbers, start = [], 1
+    while start:
+        work.spend(NUMBERS_PIECE_BYTES >> 6)
+        end = text.find(b",", start + NUMBERS_PIECE_BYTES)
+        numbers += _DECODERS[kind](b"[%b]" % text[start:end])
+        start = end + 1
+    return numbers
+
+
 def _json_values(field: Field, texts: list[bytes], work: Work) -> list[Any]:
-    values = [value for value in map(_DECODERS[field.kind], texts) if value is not None]
+    values = [value for text in texts if (value := _decoded(field.kind, text, work)) is not None]
     if field.vector is not None:
         several = [values] if values and type(values[0]) is float else values
         if float in map(type, several):
             raise ValueError
-        return [vectors.from_numbers(field.vector, numbers) for numbers in several]
+        return [vectors.from_numbers(field.vector, numbers) for numbers in each(several)]
     if list in map(type, values):
         [items] = values  # only a single match may be an array
         values = [item for item in items if item is not None]

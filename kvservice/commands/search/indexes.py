@@ -18,7 +18,7 @@ from kvservice.protocol.scopes import Scope, without_scope
 from kvservice.protocol.table import Args
 from kvservice.search.arguments import shown
 from kvservice.search.definitions import Definition, altered, parse_definition
-from kvservice.search.rows import InvalidValueError, Schema, TooLargeError
+from kvservice.search.rows import InvalidValueError, Schema, UnreadableError
 from kvservice.search.work import Work
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.indexes import IndexTable
@@ -124,7 +124,7 @@ def _keys_in(db: Database, definition: Definition) -> list[bytes]:
                 raise RequestError(f"DD deletes at most {DELETED_KEYS_MAX} keys; {DELETE_YOURSELF}")
     for key in candidates.names(0, len(candidates)):
         with suppress(InvalidValueError):
-            with suppress(TooLargeError):
+            with suppress(UnreadableError):
                 for _values in schema.values_of(db.get(key), db.is_expired, work):
                     pass
             keys.append(key)

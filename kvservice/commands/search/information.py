@@ -43,8 +43,8 @@ def information(ctx: Context, args: Args) -> Reply:
         with suppress(RequestError), current_index(ctx, definition, timed_work(ctx, TIMEOUT_MS)):
             backlog = 0
     is_given_up = definition in indexes.given_up
-    failed = index.too_large if len(index.too_large) else index.invalid
-    failures = len(index.too_large) + len(index.invalid)
+    failed = index.unreadable if len(index.unreadable) else index.invalid
+    failures = len(index.unreadable) + len(index.invalid)
     fields = {
         "index_name": status_of(name),
         "index_options": [*definition.tuning],

@@ -55,7 +55,8 @@ class Target(NamedTuple):
 
     def within(self, radius: float, found: vectors.Vectors, work: Work) -> list[tuple[bytes, float]]:
         """Return those of some keys that are at most so far away, with their distances."""
-        work.spend(1 + sum([len(packed) for _key, packed in found]) // vectors.BYTES_PER_UNIT + len(found) // 16)
+        size_bytes = len(found) * self.stored.cost // len(self.stored)
+        work.spend(1 + size_bytes // vectors.BYTES_PER_UNIT + len(found) // 16)
         return vectors.within(self.form, self.packed, found, radius)
 
     def distance(self, key: bytes, work: Work) -> float | None:

@@ -47,8 +47,8 @@ def search(ctx: Context, args: Args) -> Reply:
     work = timed_work(ctx, options.timeout_ms)
     with current_index(ctx, definition, work) as index:
         query = Query(bytes(args[2]), index, work, options.parameters, options.dialect, options.is_verbatim)
-        if len(index.too_large):
-            key, reason = index.too_large.at(0)
+        if len(index.unreadable):
+            key, reason = index.unreadable.at(0)
             raise RequestError(f"the key '{shown(key)}' cannot be indexed: {reason.decode()}; shorten or delete it")
         total, keys = _Search(ctx, index, query, options, work).page()
         return reply_of(ctx.databases[0], index.schema, query, options, total, keys, work, ctx.replies.bytes_max)
@@ -60,25 +60,26 @@ class _Ranking:
     def __init__(self, count: int, bytes_max: int, *, is_descending: bool = False) -> None:
         self._count, self._bytes_max, self._is_descending = count, bytes_max, is_descending
         self._kept = SortedSet()
-        self.last: tuple[float, bytes] | None = None
+        self.last: tuple[float, bytes, bytes] | None = None
         """Once there are enough keys, a place that is too far back."""
 
     def add(self, key: bytes, number: float, text: bytes = b"") -> None:
-        # Zero bytes end the text and the key, so that a shorter one comes first.
-        member, kept = b"%b\0%b\0%b" % (text, key, len(key).to_bytes(4)), self._kept
-        if self.last is not None and ((number, member) > self.last) != self._is_descending:
+        if self.last is not None and ((number, text, key) > self.last) != self._is_descending:
             return
-        kept.put(member, number)
+        kept = self._kept
+        # Two zero bytes end the text, so that members sort as the pairs of text and key do.
+        kept.put(text.replace(b"\0", b"\0\1") + b"\0\0" + key, number)
         if len(kept) > self._count:
             [(member, number)] = kept.take(0 if self._is_descending else self._count, 1)
-            self.last = number, member
+            text, _, key = member.partition(b"\0\0")
+            self.last = number, text.replace(b"\0\1", b"\0"), key
         if kept.cost > self._bytes_max:
             raise too_many_results()
 
     def in_order(self, offset: int = 0) -> Iterator[bytes]:
         for rank in range(len(self._kept))[:: -1 if self._is_descending else 1][offset:]:
             [member] = self._kept.names(rank, 1)
-            yield member[-5 - int.from_bytes(member[-4:]) : -5]
+            yield member.partition(b"\0\0")[2]
 
 
 class _Search:
@@ -101,7 +102,8 @@ class _Search:
         for row in self._matches() if query.nearest is None else self._nearest(*query.nearest):
             total += 1
             if count:
-                ranking.add(row[0], *place_of(row))
+                number, text = place_of(row)
+                ranking.add(row[0], number, text)
         return total, ranking.in_order(options.offset)
 
     def _order(self) -> Callable[[Row], tuple[float, bytes]]:
@@ -131,8 +133,11 @@ class _Search:
         test, spend, db = self._query.filter.test, self._work.spend, self._db
         units = 1 + self._query.filter.tests // TESTS_PER_UNIT
         for piece in self._candidates(units):
+            if is_light := units == 1 and sum(map(len, piece)) >> 12 < PIECE:
+                spend(len(piece))
             for packed in piece:
-                spend(units + (len(packed) >> 12))
+                if not is_light:
+                    spend(units + (len(packed) >> 12))
                 row = unpack(packed)
                 if test(row) and not (self._has_expired_keys and db.get(row[0]) is None):
                     yield row

@@ -30,6 +30,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.keyspace.memory import SPARSE_KEYS
+from kvservice.keyspace.pausing import paced
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Hold, Kind, Session
@@ -189,7 +190,8 @@ class MemoryLimit:
         """Note that the victims of the oldest proposal were deleted."""
         self._replica.stats.evicted_keys += count
         self._evictor.settled(victims := self._leaving.popleft())
-        self._free_rows(victims)
+        if count:
+            self._free_rows(victims)
         self._measure_if_due(count)
         holds = self._replica.holds
         for session in holds.sessions(Hold.EVICTION):
@@ -203,7 +205,7 @@ class MemoryLimit:
         machine = self._replica.machine
         db = machine.databases[0]
         if db.indexes is not None:
-            for number, key in victims:
+            for number, key in paced(victims):
                 if not number and db.peek(key) is None:
                     db.indexes.forget(key)
             self._overhead_bytes = machine.memory.overhead_bytes

@@ -1,7 +1,7 @@
 """Builds this node's indexes and keeps them up to date in slices (search/content), and lets queries wait for that.
 
-A query catches up by itself, but blocks other clients meanwhile. So one that finds its index far behind is held before
-it is admitted, for WAIT_SECONDS at most. It then gets LOADING.
+A query catches up by itself, but blocks other clients meanwhile. So one that finds its index far behind waits once its
+read is confirmed, and then sees a later state. After WAIT_SECONDS it gets LOADING.
 
 Guarantees: the slices grow while writes outrun them. An index that was given up for lack of memory is tried again once
 it may fit, and holds up neither queries nor readiness.
@@ -10,22 +10,24 @@ Leaves to the caller: calling ``tick`` ten times a second, between entries.
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Callable
 from operator import attrgetter
 from typing import Final
 
-from kvservice.commands.search.reading import BUILDING
-from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, SliceScheduler, Task
+from kvservice.commands.search import reading
+from kvservice.dispatch.batch import Call
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, Task
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import Loading
 from kvservice.keyspace.pausing import Sliced, pause
 from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.node.memory_budget import MemoryBudget
+from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.scopes import without_scope
-from kvservice.protocol.session import Hold, Session
 from kvservice.search.content import GivenUp, Index, Indexes
 from kvservice.search.work import Work
-from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.indexes import IndexTable
 
 WAIT_SECONDS: Final = 4.0
@@ -45,20 +47,15 @@ class Indexing:
 
     def __init__(
         self,
-        machine: Machine,
-        scheduler: SliceScheduler,
-        holds: Holds,
+        runner: Runner,
         status: ReplicaStatus,
         timers: Timers,
         budget: MemoryBudget,
+        finish_reads: Callable[[Call, list[Reply]], None],
     ) -> None:
-        self._machine, self._scheduler, self._holds, self._status, self._now = (
-            machine,
-            scheduler,
-            holds,
-            status,
-            timers.now,
-        )
+        self._runner, self._status, self._now, self._finish_reads = runner, status, timers.now, finish_reads
+        self._machine = machine = runner.machine
+        self._scheduler = scheduler = runner.scheduler
         self._db, self._table = machine.databases[0], machine.tables.of(IndexTable)
         self._limits = limits = machine.context.index_limits
         limits.now_s = timers.now
@@ -67,41 +64,38 @@ class Indexing:
         self._slices = Sliced(scheduler.is_over)
         self._factor = WorkFactor(FACTOR_MAX)
         self._is_running = False
-        self._waiting: dict[Session, tuple[bytes, float]] = {}
-        """The held sessions, with the name of their index and the end of their wait."""
-        self._overdue: Session | None = None
+        self._waiting: dict[bytes, deque[tuple[float, Call]]] = {}
+        """The pending queries by the name of their index, each with the end of its wait."""
+        runner.long_reads.waits_for_index = self._let_wait
 
     # -- queries ------------------------------------------------------------------------------------------------------
 
-    def refusal(self, session: Session) -> Loading | None:
-        """Return the error for a query that has waited long enough."""
-        if session is not self._overdue:
-            return None
-        self._overdue = None
-        return Loading(BUILDING)
-
-    def makes_wait(self, session: Session, argument: bytes) -> bool:
-        """Return whether a query of this index has to be held, with ``Hold.INDEX``."""
-        name = without_scope(argument)[0]
-        if not self._is_behind(name):
+    def _let_wait(self, call: Call) -> bool:
+        name = without_scope(call.commands[0][1])[0]
+        # A wide query comes here again with its entry. Under a load of writes, it must not go back and forth for ever.
+        if self._backlog(name) <= (reading.BACKLOG_MAX if self._machine.context.applying else SHORT_BACKLOG):
             return False
-        self._waiting[session] = name, self._now() + WAIT_SECONDS
+        self._waiting.setdefault(name, deque()).append((self._now() + WAIT_SECONDS, call))
         self._start()
         return True
 
-    def _is_behind(self, name: bytes) -> bool:
+    def _backlog(self, name: bytes) -> int:
         index = None if (definition := self._table.find(name)) is None else Indexes.of(self._db).index(definition)
-        return index is not None and index.backlog(self._db) > SHORT_BACKLOG
+        return 0 if index is None else index.backlog(self._db)
 
-    def _release(self) -> None:
-        is_behind = {name: self._is_behind(name) for name in {name for name, _due_s in self._waiting.values()}}
-        now_s, is_refusing = self._now(), self._status.refusal is not None or self._status.is_cut_off
-        for session, (name, due_s) in [*self._waiting.items()]:
-            if not is_behind[name] or now_s >= due_s or is_refusing or session.is_closed:
-                del self._waiting[session]
-                self._overdue = session if is_behind[name] else None
-                self._holds.release(session, Hold.INDEX)
-        self._overdue = None
+    def _end_waits(self) -> None:
+        refusal = self._status.refusal
+        for name, queue in [*self._waiting.items()]:
+            is_ready = refusal is None and self._backlog(name) <= SHORT_BACKLOG
+            while queue and (is_ready or refusal or queue[0][0] <= self._now()):
+                _due_s, call = queue.popleft()
+                if is_ready and not call.session.is_closed:
+                    call.session.remove_pending()
+                    self._finish_reads(call, self._runner.read_call(call))
+                else:
+                    self._runner.answer_long(call, ErrorReply(refusal or Loading(reading.BUILDING)), 0)
+            if not queue:
+                del self._waiting[name]
 
     # -- background work ----------------------------------------------------------------------------------------------
 
@@ -162,7 +156,7 @@ class Indexing:
                 is_paused = self._slices.resume() if is_paused else self._slices.begin(self._catch_up)
             del behind  # an index that is dropped meanwhile is freed in slices only if nothing else refers to it
             if self._waiting:
-                self._release()
+                self._machine.between_entries(self._end_waits)
             yield POLL_SECONDS if is_idle else None
         self._factor.reset()
         self._is_running = False

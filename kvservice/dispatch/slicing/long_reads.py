@@ -22,6 +22,7 @@ from kvservice.protocol.table import Walk
 from kvservice.state_machine.call_modes import WALK
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.machine import Machine
+from replication.wiring import unconnected
 
 SLICE_KEYS: Final = 500
 """Keys per step: about 0.2 ms."""
@@ -42,16 +43,20 @@ class LongReads:
         self._answer = answer
         self._touch = touch
         self._scheduler = scheduler
+        self.waits_for_index: Callable[[Call], bool] = unconnected(lambda _call: False)
+        """Takes over a query whose index is far behind, and returns whether it has (slicing/indexing)."""
         self.orders = KeyOrders(machine, self._run, scheduler)
 
     def begin(self, call: Call, wall_clock_ms: int) -> bool:
-        """Take over a call if it is one long read or has to wait for the sorted key index; return whether it was.
+        """Take over a call if it is one long read or has to wait for an index; return whether it was.
 
         Raise TimestampNeeded if the log's time must advance first. The call then begins while that entry is applied.
         """
         spec = call.spec
-        if spec is None or len(call.commands) != 1 or not (spec.needs_order or spec.may_be_long(call.commands[0])):
+        if spec is None or len(call.commands) != 1:
             return False
+        if not (spec.needs_order or spec.may_be_long(call.commands[0])):
+            return spec.name == "ft.search" and self.waits_for_index(call)
         machine = self._machine
         machine.begin_read(wall_clock_ms)
         if spec.needs_order:

@@ -76,7 +76,7 @@ def content_of(indexes, db, definition):
         for column, each in index.postings.items()
     }
     rows = {keys[number]: row for number, row in index.rows.items()}
-    others = [dict(each.items()) for each in (index.invalid, index.too_large, *index.vectors.values())]
+    others = [dict(each.items()) for each in (index.invalid, index.unreadable, *index.vectors.values())]
     return rows, postings, {keys[number] for number in index.unposted.items()}, others
 
 

@@ -25,6 +25,27 @@ def test_query_waits_for_the_build_while_other_clients_are_served():
     assert plain(node.client.taken()) == [[999], "PONG"]
 
 
+def test_query_waits_for_an_index_that_its_node_learns_of_only_while_it_confirms_the_read(monkeypatch):
+    monkeypatch.setattr(reading, "BACKLOG_MAX", 500)
+    node = IndexedNode()
+    node.fill(1000)
+    node.driver.reads_at_once = False
+    node.submit(COUNT)
+    node.submit(CREATE, peer=node.peer())
+    node.turn()
+    node.commit()
+    node.until(lambda: node.client.replies)
+    assert plain(node.client.taken()) == [[1000]]
+
+
+def test_long_array_of_numbers_is_indexed_whole_or_is_invalid():
+    node = IndexedNode("FT.CREATE i ON JSON SCHEMA $ AS n NUMERIC")
+    for key, last in ((b"good", 5000), (b"bad", [1, 2])):
+        node.say([b"JSON.SET", key, b"$", str([*range(1000), last]).encode()])
+    for number in (*range(0, 1000, 7), 5000):
+        assert node.say(f"FT.SEARCH i @n:[{number}] NOCONTENT") == [1, b"good"]
+
+
 def test_query_gets_loading_after_a_bounded_wait_and_a_plain_error_where_it_cannot_wait(monkeypatch):
     monkeypatch.setattr(reading, "BACKLOG_MAX", 500)
     node = IndexedNode(CREATE)
