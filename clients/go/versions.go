@@ -10,7 +10,7 @@ import (
 type Versioned struct {
 	// Version is the key's version, for Transaction.ExpectVersion; 0 if the key does not exist.
 	Version uint64
-	// Type is string, hash, list, set, zset, stream, or none.
+	// Type is string, hash, list, set, zset, stream, ReJSON-RL, or none.
 	Type string
 	// Value is the value of a string key; nil for other types.
 	Value []byte

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 BY_PREFIX: Final = {
-    "this search command": "FT. _FT.",
+    "advanced search": "FT. _FT.",
     "probabilistic types": "BF. CF. CMS. TOPK. TDIGEST.",
     "time series": "TS.",
 }

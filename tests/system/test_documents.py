@@ -109,8 +109,9 @@ def test_readme_examples_for_http_backup_and_rdb_export_work(tmp_path: Path) -> 
 
 
 @needs("redis-cli")
-def test_examples_in_scripting_docs_print_documented_output(tmp_path: Path) -> None:
-    conversation = CONVERSATION.findall((ROOT / "docs" / "scripts.md").read_text(encoding="utf-8"))
+@pytest.mark.parametrize("page", ["scripts.md", "documents.md"])
+def test_examples_in_guides_print_documented_output(tmp_path: Path, page: str) -> None:
+    conversation = CONVERSATION.findall((ROOT / "docs" / page).read_text(encoding="utf-8"))
     assert conversation
     with NodeProcess(tmp_path) as node:
         for command, shown in conversation:

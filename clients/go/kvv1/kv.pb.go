@@ -770,7 +770,7 @@ type GetResponse struct {
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3,oneof" json:"value,omitempty"`
 	// With versioning: the version, which is 0 if the key does not exist.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// With versioning: string, hash, list, set, zset, stream, or none if the key does not exist.
+	// With versioning: string, hash, list, set, zset, stream, ReJSON-RL, or none if the key does not exist.
 	Type string `protobuf:"bytes,4,opt,name=type,proto3" json:"type,omitempty"`
 	// With versioning, for a key that is not a string: its whole content, as returned by HGETALL, LRANGE, SMEMBERS,
 	// ZRANGE WITHSCORES or XRANGE.

@@ -112,7 +112,7 @@ class Versioned(NamedTuple):
     version: int
     """The key's version, for `transaction().expect_version`; 0 if the key does not exist."""
     type: str
-    """string, hash, list, set, zset, stream, or none."""
+    """string, hash, list, set, zset, stream, ReJSON-RL, or none."""
     value: bytes | None
     """The value of a string key; None for other types."""
     collection: Any

@@ -43,7 +43,7 @@ pub struct GetResponse {
     /// With versioning: the version, which is 0 if the key does not exist.
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// With versioning: string, hash, list, set, zset, stream, or none if the key does not exist.
+    /// With versioning: string, hash, list, set, zset, stream, ReJSON-RL, or none if the key does not exist.
     #[prost(string, tag = "4")]
     pub r#type: ::prost::alloc::string::String,
     /// With versioning, for a key that is not a string: its whole content, as returned by HGETALL, LRANGE, SMEMBERS,

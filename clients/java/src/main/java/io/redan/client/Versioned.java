@@ -7,7 +7,7 @@ import java.util.Optional;
  *
  * @param version the key's version, for {@link Transaction#expectVersion}; 0 if the key does not
  *     exist
- * @param type string, hash, list, set, zset, stream, or none
+ * @param type string, hash, list, set, zset, stream, ReJSON-RL, or none
  * @param value the string, if the key holds one
  * @param collection the whole content of a key that is not a string, as HGETALL, LRANGE and similar
  *     commands return it
