@@ -18,7 +18,7 @@ from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
 from kvservice.rdb import file as rdb
 from kvservice.rdb.file import Skip, counted, fixed, sequence, skip_length, skip_string
-from kvservice.rdb.strings import BadPayload, byte_at, encoded_length, length_at, string_at
+from kvservice.rdb.strings import BadPayload, CutShort, byte_at, encoded_length, length_at, string_at
 from kvservice.rdb.values import ARRAY, MODULE, ZIPMAP
 from kvservice.rdb.versions import NEWER_TYPES, REDIS_8_8, VALKEY_9, own_type
 
@@ -46,6 +46,8 @@ class Keys(NamedTuple):
     expanded_bytes: int
     is_newer: bool = False
     """Whether it is a single key of a type that needs feature level 3."""
+    is_document: bool = False
+    """Whether it is a single document, which needs feature level 6."""
 
 
 class Piece(NamedTuple):
@@ -75,6 +77,13 @@ class Refusal(NamedTuple):
 
 
 Part = Keys | Piece | Library | Refusal
+
+INDEXES: Final = Refusal(None, b"indexes", "the definitions of indexes cannot be read from a file")
+"""Stands for the state of a search module. It is not listed, because a running server can be asked for them."""
+_SEARCH_MODULES: Final = ("ft_index0", "Vk-Search")
+_EMPTY_STATE: Final = re.compile(rb"\x81.{8}\x02.(?:\x02\x00)?\x00", re.DOTALL)
+"""A module's id and when it is loaded, and then nothing or a count of 0. Redis Stack writes that into every file."""
+_EMPTY_STATE_BYTES: Final = 14
 
 _IGNORED: Final[dict[int, Skip]] = {
     rdb.SIZES: sequence(skip_length, skip_length),
@@ -170,7 +179,7 @@ class RdbReader:
         elif mark == rdb.FUNCTIONS:
             yield Library(self._string())
         elif mark == rdb.MODULE_STATE:
-            yield Refusal(None, self._module().encode(), "state of a module; Redan has no modules")
+            yield from self._module_state()
         elif mark == rdb.AUXILIARY:
             name, value = self._string(), self._string()
             if name == b"repl-stream-db" and re.fullmatch(rb"\d{1,9}", value):
@@ -198,13 +207,12 @@ class RdbReader:
             yield Refusal(self._database, key, "what a module has attached to the key; Redan has no modules")
         if kind in rdb.ELEMENTS:
             yield from self._collection(head, kind, key)
+        elif kind == MODULE and not self._buffer.parse(_is_document_at):
+            yield Refusal(self._database, key, _lacking(self._module()))
         elif kind in rdb.VALUES:
             value = self._take(rdb.VALUES[kind])
-            yield Keys(
-                self._database, head + value, 1, len(head) + rdb.expanded_bytes(kind, value), kind in NEWER_TYPES
-            )
-        elif kind == MODULE:
-            yield Refusal(self._database, key, f"a value of the module type {self._module()}; Redan has no modules")
+            size = len(head) + rdb.expanded_bytes(kind, value)
+            yield Keys(self._database, head + value, 1, size, kind in NEWER_TYPES, kind == MODULE)
         elif kind == ARRAY:
             self._array()
             yield Refusal(self._database, key, "an array (ARSET), which Redan does not have")
@@ -238,6 +246,16 @@ class RdbReader:
         else:
             yield Piece(self._database, key, record, is_first=False, is_last=True, is_newer=is_newer)
 
+    def _module_state(self) -> Iterator[Refusal]:
+        is_empty = _EMPTY_STATE.match(self._buffer.peek(_EMPTY_STATE_BYTES))
+        name = self._module()
+        if is_empty:
+            return
+        if name in _SEARCH_MODULES:
+            yield INDEXES
+        else:
+            yield Refusal(None, name.encode(), "state of a module; Redan has no modules")
+
     def _module(self) -> str:
         """Skip what a module has written; return the name of its type."""
         identifier = self._length()
@@ -262,6 +280,22 @@ class RdbReader:
         if tag not in skips:
             raise BadPayload
         self._take(skips[tag])
+
+
+def _is_document_at(content: bytes, at: int) -> tuple[bool, int]:
+    try:
+        rdb.skip_document(content, at)
+    except CutShort:
+        raise
+    except BadPayload:
+        return False, at
+    return True, at
+
+
+def _lacking(module_type: str) -> str:
+    if module_type == "ReJSON-RL":
+        return "a document in an unknown format; Redan reads versions 3 and 4 of ReJSON-RL"
+    return f"a value of the module type {module_type}; Redan has no modules"
 
 
 def _record(head: bytes, elements: list[bytes]) -> bytes:

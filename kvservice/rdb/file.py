@@ -23,6 +23,8 @@ from persistence.compiled import load
 
 SLOT_SIZES, FUNCTIONS, MODULE_STATE, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF4, 0xF5, 0xF7, 0xF8, 0xF9, 0xFA, 0xFB
 EXPIRY_MS, EXPIRY_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
+TEXT_DOCUMENT, CBOR_DOCUMENT = bytes.fromhex("81 45e25238df912c03 05"), bytes.fromhex("81 45e25238df912c04 05")
+"""What precedes the string of a document (rdb/documents)."""
 
 Key = tuple[int | None, bytes, bytes]
 """Expiry time in ms, name and value."""
@@ -99,6 +101,8 @@ def expanded_bytes(rdb_type: int, element: bytes) -> int:
         at = skip_length(element, 0)
     elif rdb_type == expiring_hashes.LISTPACK:
         at = expiring_hashes.DEADLINE.size
+    elif rdb_type == types.MODULE:
+        at = len(TEXT_DOCUMENT)
     if rdb_type in _PAIRS:
         at = skip_string(element, at)
     return max(len(element), string_bytes(element, at))
@@ -123,6 +127,16 @@ def skip_string(content: bytes, at: int) -> int:
 def skip_length(content: bytes, at: int) -> int:
     """Return where a length ends."""
     return length_at(content, at)[1]
+
+
+def skip_document(content: bytes, at: int) -> int:
+    """Return where a module's value ends. Raise BadPayload if it is not a document."""
+    if bytes_at(content, at, len(TEXT_DOCUMENT)) not in (TEXT_DOCUMENT, CBOR_DOCUMENT):
+        raise BadPayload
+    at = skip_string(content, at + len(TEXT_DOCUMENT))
+    if byte_at(content, at):
+        raise BadPayload
+    return at + 1
 
 
 def fixed(size: int) -> Skip:
@@ -210,5 +224,6 @@ VALUES: Final[dict[int, Skip]] = {
     **{rdb_type: sequence(counted(ELEMENTS[rdb_type]), state) for rdb_type, state in STREAM_STATES.items()},
     expiring_hashes.TABLE: sequence(PREFIXES[expiring_hashes.TABLE], counted(ELEMENTS[expiring_hashes.TABLE])),
     expiring_hashes.LISTPACK: sequence(PREFIXES[expiring_hashes.LISTPACK], skip_string),
+    types.MODULE: skip_document,
 }
 """Skips a whole value, for each type that Redan can store. A type without a count is packed into one string."""

@@ -34,7 +34,7 @@ STRING, LIST, SET, TEXT_SORTED_SET, HASH, SORTED_SET = range(6)
 LIST_ZIPLIST, SET_INTSET, SORTED_SET_ZIPLIST, HASH_ZIPLIST, QUICKLIST_ZIPLISTS = range(10, 15)
 HASH_LISTPACK, SORTED_SET_LISTPACK, QUICKLIST, SET_LISTPACK = 16, 17, 18, 20
 MODULE, ZIPMAP, ARRAY = 7, 9, 28
-"""Types that Redan does not store."""
+"""Types that Redan does not store, except for the documents of the JSON module (rdb/documents)."""
 
 PLAIN_NODE, PACKED_NODE = 1, 2
 """The containers of a quicklist node: a single raw element, or a listpack."""

@@ -30,6 +30,9 @@ from kvservice.migration.rdb_reader import Keys, RdbReader
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK
+from kvservice.rdb.cbor import json_of
+from kvservice.rdb.documents import STRING_AT
+from kvservice.rdb.strings import BadPayload, string_at
 from kvservice.settings.values import HostPort
 from persistence.errors import StorageError
 from persistence.record import decode_records, encode_records
@@ -45,6 +48,7 @@ from tests.kvservice.gateway import test_front_against_fallback
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.grpc import test_fast_path
 from tests.kvservice.migration.servers import RECORDED as FILES
+from tests.kvservice.rdb.test_documents import DUMPS
 from tests.kvservice.scripting.hosts import engine_with, evaluate
 from tests.kvservice.scripting.test_compiled_against_lupa import PATTERN_PARTS
 from tests.kvservice.search.indexed_node import IndexedNode
@@ -121,7 +125,20 @@ def test_fuzzed_dump_payloads_are_restored_or_rejected_cleanly():
         return reply == OK
 
     bodies = [case.payload[:-FOOTER_BYTES] for case in PAYLOADS if len(case.payload) < INPUT_BYTES_MAX]
+    bodies += [payload[:-FOOTER_BYTES] for case in DUMPS for payload in (case.as_cbor, case.as_text)]
     fuzz("DUMP", bodies, is_restored)
+
+
+def test_fuzzed_cbor_becomes_valid_json_or_is_rejected_cleanly():
+    def is_converted(cbor: bytes) -> bool:
+        try:
+            text = json_of(cbor)
+        except (BadPayload, RequestError):
+            return False
+        json.loads(text, parse_constant=pytest.fail)
+        return True
+
+    fuzz("CBOR", [string_at(case.as_cbor, STRING_AT)[0] for case in DUMPS], is_converted)
 
 
 def test_fuzzed_rdb_files_are_imported_or_rejected_cleanly():

@@ -3,7 +3,8 @@
 Layout of a payload: a type byte, the value (rdb/strings, rdb/collections), RDB version (2 bytes),
 CRC-64/Redis of all before it (8 bytes), both little endian. The version written is the oldest that has the type: for
 most values 10, which Redis 7.0 and everything after it restores. Payloads of Redis up to 8.8 and of Valkey 9 are read,
-and below feature level 3 those up to Redis 7.2.
+and below feature level 3 those up to Redis 7.2. Documents (rdb/documents) need level 6; below it, they fail as
+the values of other modules do.
 
 Guarantees: RESTORE accepts or raises RequestError, whatever the payload; no length in it is trusted beyond what the
 payload can hold.
@@ -28,6 +29,7 @@ from kvservice.commands.base.declare import OF_VALUE, CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import expect_bytes, raw_of
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
+from kvservice.documents import spelling
 from kvservice.errors import BusyKey, RequestError
 from kvservice.keyspace.access import LFU_START
 from kvservice.keyspace.encoding_limits import EncodingLimits
@@ -39,13 +41,14 @@ from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.rdb.collections import body_pieces, collection_of
+from kvservice.rdb.documents import CBOR_GROWTH_MAX, document_pieces, is_document, read_document, text_bytes_max
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.strings import LZF, BadPayload, byte_at, encoded_in_pieces, encoded_string, length_at, string_at
 from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, version_for
 from kvservice.state_machine.context import Context
-from kvservice.structures import Collection
-from replication.feature_level import LEVEL_3, LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
+from kvservice.structures import Collection, Document
+from replication.feature_level import LEVEL_3, LEVEL_4, LEVEL_6, NEWEST_LEVEL, OLDEST_LEVEL
 
 WHOLE_STRING_BYTES_MAX: Final = 32 * 1024 * 1024
 """A longer string is dumped and restored in pieces. What RESTORE does depends on this, so it must not change."""
@@ -75,6 +78,8 @@ def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
     elif type(value) in STRING_TYPES:
         # Compressing it as a whole gives the same bytes as in Redis.
         return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
+    elif type(value) is Document:
+        pieces = document_pieces(value)
     else:
         pieces = body_pieces(cast("Collection", value), limits)
     for piece in pieces:
@@ -145,6 +150,8 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
             if level < LEVEL_4 or len(text) <= WHOLE_STRING_BYTES_MAX:
                 return compact(text)
             return PagedString(text[at : at + PIECE_BYTES] for at in paced(range(0, len(text), PIECE_BYTES)))
+        if level >= LEVEL_6 and is_document(body):
+            return read_document(body)
         if rdb_type in LACKING_TYPES and _is_newer(version):
             raise RequestError(f"{BAD_FORMAT}: {LACKING_TYPES[rdb_type]}")
         return collection_of(body if rdb_type == body[0] else bytes((rdb_type,)) + body[1:], limits, level)
@@ -157,6 +164,8 @@ def check_restored(args: Args, length_of: Callable[[bytes], int], bytes_max: int
 
     The elements of a collection are not checked, because that would take as long as restoring them.
     """
+    if spelling.DIFFERS and is_document(args[3]):
+        raise RequestError(spelling.SpellingError.default_text)  # it would stop when it applies the entry
     check_length(_length_unpacked(args), 0, bytes_max)
 
 
@@ -169,6 +178,14 @@ def _length_unpacked(args: Args) -> int:
             _, position = length_at(payload, 2)
             return length_at(payload, position)[0]
     return 0
+
+
+def _length_restored(args: Args) -> int:
+    """Like ``_length_unpacked``, with an estimate for a document."""
+    if is_document(args[3]):
+        with suppress(BadPayload):
+            return text_bytes_max(args[3])
+    return _length_unpacked(args)
 
 
 def begin_dump(ctx: Context, args: Args) -> LongRead | None:
@@ -194,6 +211,8 @@ def dump(ctx: Context, args: Args) -> Reply:
         return None
     if isinstance(value, PagedString) or _is_in_pieces(value):
         expect_bytes(ctx, len(value))
+    elif type(value) is Document:
+        expect_bytes(ctx, len(value.text))
     elif is_long(value):
         ctx.expect(len(cast("Collection", value)))
     ctx.hits += 1
@@ -245,7 +264,7 @@ class RestoreOptions:
     "restore key:0 ttl:integer serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME=seconds:integer@5.0.0] "
     "[FREQ=frequency:integer@5.0.0]", "write denyoom", keys="OW update", since="2.6.0", level=1,
     categories="keyspace dangerous", complexity=OF_VALUE, check_growth=check_restored, find_level=level_of,
-    sizes_after=extending(_length_unpacked), touches_keys=False,
+    sizes_after=extending(_length_restored), touches_keys=False,
 )  # fmt: skip
 def restore(ctx: Context, args: Args) -> Reply:
     """Creates a key from the output of DUMP."""
@@ -261,6 +280,8 @@ def restore(ctx: Context, args: Args) -> Reply:
         # The entry was written by a release without this type or version. Replay must give its error too.
         body_of_payload(args[3], ctx.tables.level)
         raise RequestError(BAD_FORMAT)
+    if is_document(args[3]):
+        ctx.expect(_length_restored(args) // CBOR_GROWTH_MAX)  # each byte of CBOR can be an element
     value = restored(args[3], ctx.thresholds, ctx.tables.level)
     if expiry_ms and ctx.clock.is_due(expiry_ms):
         dropped(ctx, key)

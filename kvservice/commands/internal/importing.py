@@ -45,6 +45,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs, CommandSpec, CommandTable
 from kvservice.rdb import expiring_hashes
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
+from kvservice.rdb.documents import is_document, read_document
 from kvservice.rdb.file import head_at, keys_in, string_bytes
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.streams import extend_stream
@@ -56,7 +57,7 @@ from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
 from persistence.compiled import load
-from replication.feature_level import LEVEL_3, LEVEL_5
+from replication.feature_level import LEVEL_3, LEVEL_5, LEVEL_6
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
@@ -118,12 +119,15 @@ class _Import:
             self._store(key, compact(text), expiry_ms)
 
     def add_other(self, expiry_ms: int | None, key: bytes, body: bytes) -> None:
-        """Store a collection, or refuse a string that exceeds the limits."""
+        """Store a collection or document, or refuse a string that exceeds the limits."""
         if not (self.is_live(expiry_ms) and self.admits(key)):
             return
         if body[0] == STRING:
             size = string_bytes(body, 1)
             self.refuse(key, f"the string has {size} bytes, allowed are {self.value_bytes_max} (value-bytes-max)")
+            return
+        if is_document(body):
+            self._add_document(expiry_ms, key, body)
             return
         try:
             value = collection_of(body, self._ctx.thresholds, self._ctx.tables.level)
@@ -137,6 +141,16 @@ class _Import:
                 self._expired += 1
                 return
         self._store(key, value, expiry_ms)
+
+    def _add_document(self, expiry_ms: int | None, key: bytes, body: bytes) -> None:
+        try:
+            document = read_document(body)
+        except BadPayload:
+            self.refuse(key, DAMAGED)
+        except RequestError as error:
+            self.refuse(key, error.text)
+        else:
+            self._store(key, document, expiry_ms)
 
     def _store(self, key: bytes, value: Value, expiry_ms: int | None) -> None:
         self._ctx.db.set(key, value)
@@ -157,6 +171,9 @@ def import_keys(ctx: Context, args: Args) -> Reply:
         strings, others = keys_in(args[4], KEYS_MAX, run.key_bytes_max, run.value_bytes_max)
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
+    # Earlier releases could not parse these records, so this error comes before any other.
+    if ctx.tables.level < LEVEL_6 and any(is_document(body) for _expiry_ms, _key, body in others):
+        raise RequestError(BAD_FORMAT)
     _check_owned(ctx, (key for keys in (strings, others) for _expiry_ms, key, _value in keys))
     if ctx.tables.level < LEVEL_3 and any(body[0] in NEWER_TYPES for _expiry_ms, _key, body in others):
         raise RequestError(BAD_FORMAT)
