@@ -145,8 +145,8 @@ def _verify(connection: Connection, timeout: float, source: Source | list[Path])
     from kvservice.migration.verifier import verify
 
     opening = partial(_sources, connection, timeout), partial(_target, connection, timeout)
-    with _running(connection) as display:
-        listed = verify(source, *opening, display)
+    with _running(connection) as display, _target(connection, timeout, connection.endpoints) as target:
+        listed = verify(source, target, *opening, display)
     if listed:
         raise typer.Exit(EXIT_PARTIAL)
 

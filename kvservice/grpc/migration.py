@@ -19,6 +19,7 @@ from kvservice.commands.internal.import_record import BATCH, PACKED, failures_in
 from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY
 from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
+from kvservice.documents import spelling
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
@@ -30,6 +31,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.payload import leading_commands
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import NAME_OF, QUOTED_BYTES_MAX, Args, CommandSpec
+from kvservice.rdb.file import CBOR_DOCUMENT, TEXT_DOCUMENT
 from kvservice.state_machine.tables.shards import ShardTable
 from redan.kv.v1.kv_pb2 import READ_MODE_LINEARIZABLE
 from redan.migration.v1 import migration_pb2 as pb
@@ -40,7 +42,7 @@ SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
 HOLDER_CHARACTERS_MAX: Final = 64
 HOLD_SECONDS_MAX: Final = 3600
 TEXT_BYTES_MAX: Final = 4096
-MODULE_KEYS: Final = dict.fromkeys((b"JSON.MSET", b"TS.MADD"), slice(1, None, 3))
+MODULE_KEYS: Final = {b"TS.MADD": slice(1, None, 3)}
 """The keys of the commands that Redan lacks, unless the first argument is the only one."""
 
 
@@ -127,6 +129,8 @@ class MigrationService:
 
     async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
         """REDAN.IMPORT.KEYS."""
+        if spelling.DIFFERS and any(start in request.records for start in (TEXT_DOCUMENT, CBOR_DOCUMENT)):
+            raise spelling.SpellingError  # this node would stop when it applies the entry
         expired, refusals = await self._store(request, context, KEYS, 0, request.records)
         level = self._backend.replica.machine.level
         return pb.ImportKeysResponse(

@@ -41,6 +41,11 @@ LOADED_BY: Final = {
     REDIS_8_8: "its streams need Redis 8.8 or later",
     VALKEY_9: "hash fields expire, so only Valkey 9 and later load it",
 }
+NEEDS_JSON: Final = (
+    "it has JSON documents, so only a server with a JSON module loads it: Redis 8, Redis Stack, or Valkey with "
+    "valkey-json"
+)
+NO_INDEXES: Final = "the definitions of indexes are not in the file; create them again with FT.CREATE"
 
 
 def export(
@@ -56,6 +61,10 @@ def export(
     display.say(f"wrote {path} as of {moment:%F %T} UTC; keys: {writer.keys:,}, libraries: {writer.libraries}")
     if writer.version in LOADED_BY:
         display.say(LOADED_BY[writer.version])
+    if writer.has_documents:
+        display.say(NEEDS_JSON)
+    if writer.has_indexes:
+        display.say(NO_INDEXES)
     return writer.reported
 
 

@@ -23,23 +23,23 @@ from typing import Final, NamedTuple
 from uuid import uuid4
 
 from kvservice.errors import ImportRefused
-from kvservice.migration import memory_estimate, record
+from kvservice.migration import indexes, memory_estimate, record
 from kvservice.migration.display import Display
 from kvservice.migration.errors import CannotResumeError, MigrationError
 from kvservice.migration.files import Files
 from kvservice.migration.following import Follower, following
 from kvservice.migration.loader import Loader, release_deadlines
-from kvservice.migration.rdb_reader import Library
+from kvservice.migration.rdb_reader import INDEXES, Library
 from kvservice.migration.record import Progress
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.slot_checks import check_slots, missing_range
-from kvservice.migration.source import Source, naming
+from kvservice.migration.source import RefusedError, Source, naming
 from kvservice.migration.source_memory import watching
 from kvservice.migration.target import Target
 from kvservice.state_machine.shard_plan import HOME
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
-from replication.feature_level import LEVEL_5
+from replication.feature_level import LEVEL_5, LEVEL_6
 
 NO_FOLLOWING: Final = (
     "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
@@ -61,6 +61,7 @@ NO_RECORD: Final = (
 )
 NOTHING_LEFT: Final = "nothing is left: the cluster has every write of the source; point your clients at it"
 LOOK_FIRST: Final = "the source has no more writes; look at the listed keys before you move your clients"
+CREATE_INDEXES: Final = f"warning: {INDEXES.reason}; create them again with FT.CREATE after the import"
 HOW_TO_END: Final = "`redan import --release-deadlines` ends it"
 
 
@@ -76,6 +77,12 @@ class _Cluster(NamedTuple):
     @property
     def has_records(self) -> bool:
         return self.level >= LEVEL_5
+
+    @property
+    def obstacle_to_indexes(self) -> str:
+        if self.level < LEVEL_6:
+            return indexes.NOT_UPGRADED
+        return "" if self.layout is None else indexes.HAS_SHARDS
 
 
 @dataclass(slots=True)
@@ -135,6 +142,9 @@ class Importer:
                 libraries: set[Library] = set()
                 for files in sources:
                     for part in files.read(advance):
+                        if part is INDEXES:
+                            self.display.say(CREATE_INDEXES)
+                            continue
                         if isinstance(part, Library):
                             if part in libraries:
                                 continue  # every primary of a Redis Cluster has the same ones
@@ -179,19 +189,28 @@ class Importer:
             spools = job.flushes and any(self._content())
             spool = stack.enter_context(TemporaryFile(prefix="redan-import-")) if spools else None
             parts = () if resumes else follower.first_copy(spool)
+            copier = indexes.IndexCopier(
+                source, self.target, self.display, obstacle=cluster.obstacle_to_indexes, replaces=job.replaces,
+                follows=follows,
+            )  # fmt: skip
             with self._loading(cluster, job) as loader:
                 # The source is let go before the import ends its record, which may wait long for the cluster.
                 with connections:
                     for part in parts:
-                        loader.add(part)
+                        if part is not INDEXES:
+                            loader.add(part)
                     loader.flush()
                     stack.close()
                     if follows:
                         assert isinstance(loader, Loader)
                         loader.reach(follower.progress)
                         loader.flush()
+                        # The follower reconnects to a lost source, and the copy at the switch makes up for this one.
+                        with suppress(OSError, RefusedError):
+                            copier.copy(loader)
                         _switch_on_signal(follower)
                         follower.follow(loader)
+                copier.copy(loader)
                 job.of_source = memory.evictions()
         if follows and not job.evicted:
             self._conclude(job, LOOK_FIRST if job.refused else NOTHING_LEFT)
@@ -238,6 +257,9 @@ class Importer:
                     f"the cluster is not empty (keys: {keys:,}, libraries: {libraries}), and replayed commands could "
                     "change or remove what it has; --flush empties it first"
                 )
+            with suppress(RequestError):  # the user may lack the permission
+                if not cluster.obstacle_to_indexes and self.target.index_names():
+                    raise MigrationError("the cluster has indexes, which this import would drop; --flush allows that")
         return cluster
 
     def _warn_of_cluster_mode(self) -> None:

@@ -27,14 +27,14 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import BATCH_BYTES, BATCH_KEYS, Keys, Library, Part, Piece, Refusal
 from kvservice.migration.record import Progress
-from kvservice.migration.rewriting import is_unchanged, rewritten
+from kvservice.migration.rewriting import is_harmless, is_unchanged, rewritten
 from kvservice.migration.target import Target
 from kvservice.protocol.encoding import encode_commands
 from kvservice.rdb.file import FUNCTIONS, head_at, keys_in
 from kvservice.rdb.strings import encoded_string
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, LEVEL_6
 
 __all__ = ["Loader", "Progress", "release_deadlines"]
 
@@ -48,11 +48,13 @@ COMMANDS_BYTES: Final = 512 * 1024
 DATABASE_OF, ARGS_OF = itemgetter(0), itemgetter(1)
 NOWHERE: Final = Progress("", "")
 NEWER_WEIGHT, NEWER_BYTES_MIN = 4, 512
-"""A node takes 30 µs for a small hash with deadlines, so such keys count as larger, to keep a batch at about 15 ms."""
+"""A node takes 30 µs for a small hash with deadlines, so such keys count as larger, to keep a batch at about 15 ms.
+So do documents, which it has to parse."""
 NOT_UPGRADED: Final = (
     "its format is newer than Redis 7.2 (a stream, or a hash with field expiry); upgrade every member of the cluster "
     "and import it again"
 )
+NO_DOCUMENTS: Final = "a JSON document; upgrade every member of the cluster and import it again"
 
 
 class Loader:
@@ -64,6 +66,7 @@ class Loader:
     ) -> None:  # fmt: skip
         # importer: the id in the cluster's record; empty if the import has no record.
         self._is_upgraded = level >= LEVEL_3
+        self._takes_documents = level >= LEVEL_6
         self._target = target
         self._report = report
         self._replaces = replaces
@@ -96,6 +99,9 @@ class Loader:
             return
         if self._writes:
             self.flush()
+        if isinstance(part, Refusal):
+            self._refuse(part)
+            return
         self._progress = NOWHERE
         match part:
             case Keys(is_newer=True) if not self._is_upgraded:
@@ -103,7 +109,9 @@ class Loader:
             case Piece(is_newer=True) if not self._is_upgraded:
                 if part.is_first:
                     self._refuse(Refusal(part.database, part.key, NOT_UPGRADED))
-            case Keys(is_newer=True):
+            case Keys(is_document=True) if not self._takes_documents:
+                self._refuse(Refusal(part.database, head_at(part.records, 0)[0][2], NO_DOCUMENTS))
+            case Keys(is_newer=True) | Keys(is_document=True):
                 self._add_keys(part._replace(expanded_bytes=max(NEWER_BYTES_MIN, NEWER_WEIGHT * part.expanded_bytes)))
             case Keys():
                 self._add_keys(part)
@@ -111,8 +119,11 @@ class Loader:
                 self._send_piece(part)
             case Library():
                 self._load(part.source)
-            case Refusal():
-                self._refuse(part)
+
+    def run_in_place(self, writes: list[Write]) -> None:
+        """Run commands that are not from the source's stream now, and keep the position from which to resume."""
+        self.flush()
+        self._replay(writes, self._progress)
 
     def reach(self, progress: Progress) -> None:
         """Note that the cluster will be at ``progress`` once it has all that was added."""
@@ -239,7 +250,8 @@ class Loader:
         response = self._run(writes, progress)
         self.commands += len(writes) - response.failed
         for refusal in response.refusals:
-            self._refuse(refusal)
+            if not is_harmless(refusal.key, refusal.reason, map(ARGS_OF, writes)):
+                self._refuse(refusal)
 
     def _send(self, writes: list[Write], progress: Progress, refused: int) -> pb.ReplayResponse:
         if not self._importer:

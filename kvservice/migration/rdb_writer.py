@@ -31,6 +31,7 @@ from kvservice.migration.rdb_reader import Refusal
 from kvservice.protocol.encoding import encode_command
 from kvservice.rdb import file as rdb
 from kvservice.rdb.collections import body_pieces
+from kvservice.rdb.documents import document_pieces
 from kvservice.rdb.expiring_hashes import PIECE, valkey_pieces
 from kvservice.rdb.streams import needs_redis_8, stream_pieces
 from kvservice.rdb.strings import encoded_length, encoded_strings
@@ -38,9 +39,10 @@ from kvservice.rdb.values import STRING
 from kvservice.rdb.versions import REDIS_7_0, VALKEY_9, version_for
 from kvservice.state_machine.snapshot import parts_and_records_of
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from kvservice.state_machine.tables.indexes import IndexTable
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
-from kvservice.structures import Collection, ExpiringHash, Stream
+from kvservice.structures import Collection, Document, ExpiringHash, Stream
 from persistence.snapshot_format import KIND_FOOTER, KIND_ZSTD, ChunkHeader
 
 _LIMITS: Final = ClusterSettings().thresholds
@@ -84,6 +86,7 @@ class RdbWriter:
         self._last: tuple[int, bytes, int | None, Any] | None = None
         """(database, key, expiry time, value) of the last key, held back because more pieces of it may follow."""
         self.keys = self.libraries = self.reported = 0
+        self.has_documents = self.has_indexes = False
         self._write(b"%c%b" % (rdb.AUXILIARY, encoded_strings([b"ctime", b"%d" % (stamp_ms // 1000)])))
 
     @property
@@ -118,6 +121,7 @@ class RdbWriter:
                     self._write_key(*self._last)
                 self._last = database, key, expiry_ms, value
         for code, record in records:
+            self.has_indexes |= code == TABLE_FORMATS[IndexTable].code
             if code == TABLE_FORMATS[Libraries].code and self._is_first:
                 self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
                 self.libraries += 1
@@ -160,7 +164,10 @@ class RdbWriter:
         for piece in pieces:
             self._write(piece)
 
-    def _pieces(self, database: int, key: bytes, value: Collection) -> Iterator[bytes]:
+    def _pieces(self, database: int, key: bytes, value: Collection | Document) -> Iterator[bytes]:
+        if isinstance(value, Document):
+            self.has_documents = True
+            return document_pieces(value)
         if isinstance(value, Stream) and self._format is not Format.REDIS and needs_redis_8(value):
             self.reported += 1
             self._report(Refusal(database, key, STREAM_LOSS))

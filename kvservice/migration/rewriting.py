@@ -9,7 +9,7 @@ Guarantees: a malformed command is left unchanged, so the cluster refuses it wit
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, payload_of, restored
@@ -210,6 +210,48 @@ def _xadd(args: Command, _times: Times) -> list[Command]:
     return [*commands, [b"XTRIM", key, *options.trimming, *options.policy]] if options.trimming else commands
 
 
+# -- indexes -----------------------------------------------------------------------------------------------------------
+
+INDEX_WRITES: Final = {
+    prefix + replicated: b"FT." + name
+    for name, others in {
+        b"CREATE": [b"_CREATEIFNX"],
+        b"ALTER": [b"_ALTERIFNX"],
+        b"DROPINDEX": [b"_DROPINDEXIFX"],
+        b"DROP": [b"_DROPIFX"],
+        b"ALIASADD": [b"_ALIASADDIFNX"],
+        b"ALIASDEL": [b"_ALIASDELIFX"],
+        b"ALIASUPDATE": [],
+    }.items()
+    for replicated in (name, *others)
+    for prefix in (b"FT.", b"_FT.")
+}
+"""The public command for each name under which some version of RediSearch replicates it."""
+ALREADY_DONE: Final = (
+    "FT.CREATE: Index already exists", "FT.ALTER: Duplicate field", "FT.ALIASADD: Alias already exists",
+    "FT.ALIASDEL: Alias does not exist",
+)  # fmt: skip
+
+
+def _index_write(args: Command, _times: Times) -> list[Command]:
+    name = INDEX_WRITES[args[0]]
+    if name not in (b"FT.DROP", b"FT.DROPINDEX"):
+        return [[name, *args[1:]]]
+    # Newer versions replicate a DEL for each key, and then the option _FORCEKEEPDOCS.
+    deletes = [word.upper() for word in args[2:]] == ([] if name == b"FT.DROP" else [b"DD"])
+    return [[b"FT.DROPINDEX", args[1], *[b"DD"] * deletes]]
+
+
+def is_harmless(name: bytes, reason: str, batch: Iterable[Command]) -> bool:
+    """Return whether a command of a batch has failed only because an index or alias was already as it should be.
+
+    That is expected, because the definitions that an import copies are newer than the start of the stream.
+    """
+    if reason == "FT.DROPINDEX: Unknown Index name":
+        return [b"FT.DROPINDEX", name, b"DD"] not in batch
+    return reason.startswith(ALREADY_DONE)
+
+
 # -- payloads ----------------------------------------------------------------------------------------------------------
 
 
@@ -247,6 +289,7 @@ _REWRITES: Final[dict[bytes, Callable[[Command, Times], list[Command]]]] = {
     **dict.fromkeys((b"SETEX", b"PSETEX"), _setex),
     **dict.fromkeys((b"DELEX", b"DELIFEQ"), _delete),
     **dict.fromkeys((b"RESTORE", b"RESTORE-ASKING"), _restore),
+    **dict.fromkeys(INDEX_WRITES, _index_write),
     b"SET": _set,
     b"MSETEX": _msetex,
     b"HSETEX": _hsetex,

@@ -20,10 +20,12 @@ from xxhash import xxh3_64_intdigest
 
 from kvservice.commands.hyperloglog import registers
 from kvservice.commands.scripting.shebang import library_name
+from kvservice.documents.spelling import SpellingError
 from kvservice.errors import RequestError
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.rdb_reader import Keys, Library, Piece, shown
 from kvservice.rdb import expiring_hashes, streams
+from kvservice.rdb.documents import is_document, read_document
 from kvservice.rdb.file import head_at, keys_in
 from kvservice.rdb.strings import BadPayload
 from kvservice.rdb.values import reader_of
@@ -110,7 +112,22 @@ def _of_keys(keys: Keys) -> Iterator[Summary]:
         due_ms = NEVER if expiry_ms is None else expiry_ms
         yield Summary(keys.database, key, "", "string", f"{len(text):,} bytes", digest, due_ms, due_ms)
     for expiry_ms, key, body in others:
-        yield from _Collection(keys.database, key, expiry_ms).add(body, is_last=True)
+        if is_document(body):
+            due_ms = NEVER if expiry_ms is None else expiry_ms
+            yield Summary(keys.database, key, "", "document", *_of_document(body), due_ms, due_ms)
+        else:
+            yield from _Collection(keys.database, key, expiry_ms).add(body, is_last=True)
+
+
+def _of_document(body: bytes) -> tuple[str, int]:
+    """Return the size and the digest. The order of names does not count, because deleting one changes it in Redis."""
+    try:
+        text = read_document(body).text
+    except RequestError:
+        return "beyond Redan's limits", 0
+    except SpellingError as error:
+        raise MigrationError(error.text) from None
+    return f"{len(text):,} bytes", _digest([msgspec.json.encode(msgspec.json.decode(text), order="sorted")])
 
 
 def _registers_of(text: bytes) -> bytes:

@@ -48,6 +48,10 @@ class Target(Client):
                 self._has_answered = True
                 return response
 
+    def index_names(self) -> list[bytes]:
+        """Return the names of the indexes, from feature level 6 on. Raise RedanError."""
+        return [name.encode() if isinstance(name, str) else name for name in self.execute("FT._LIST")]
+
     def key_counts(self) -> list[int]:
         """Return how many keys each database has. Raise RedanError."""
         counts: list[int] = []

@@ -26,8 +26,9 @@ from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.exporter import write_file
 from kvservice.migration.files import Files
+from kvservice.migration.indexes import index_differences
 from kvservice.migration.key_reader import KeyReader, key_counts, parts_of
-from kvservice.migration.rdb_reader import Part, Refusal
+from kvservice.migration.rdb_reader import INDEXES, Part, Refusal
 from kvservice.migration.rdb_writer import Format
 from kvservice.migration.shard_targets import read_layout
 from kvservice.migration.source import Source, change_count, naming
@@ -53,11 +54,12 @@ Row = tuple[Any, ...]
 
 def verify(
     source: Source | Sequence[Path],
+    target: Target,
     open_sources: Callable[[], ShardSources],
     open_target: Callable[[Sequence[str]], Target],
     display: Display,
 ) -> int:
-    """Compare, and return how many keys and libraries were listed. Raise MigrationError, RedanError, OSError."""
+    """Compare, and return how many items were listed. Raise MigrationError, RedanError, OSError."""
     read_layout(open_sources)  # a wrong endpoint should not show only after the source was read
     try:
         with (
@@ -78,6 +80,7 @@ def verify(
             if not isinstance(source, Source):
                 return comparison.report(stamp_ms, [])
             with naming(source):
+                comparison.compare_indexes(source, target)
                 comparison.warn_of_writes(source)
             return comparison.report(stamp_ms, memory.evictions())
     except sqlite3.Error as error:
@@ -93,7 +96,7 @@ class _Comparison:
         self._table.execute("PRAGMA journal_mode = OFF")
         self._table.execute("PRAGMA synchronous = OFF")
         self._table.execute("CREATE TABLE summaries (db, name, detail, kind, size, digest, expiry_ms, gone_ms, side)")
-        self._rows = 0
+        self._rows = self._different_indexes = 0
         self._unreadable: set[tuple[int | None, bytes]] = set()
         self._source_ms = self._inexact_ms = 0
         self._changes: object = None
@@ -126,11 +129,18 @@ class _Comparison:
         summarizer = Summarizer()
         insert = f"INSERT INTO summaries VALUES (?, ?, ?, ?, ?, ?, ?, ?, {side})"
         for part in parts:
-            if isinstance(part, Refusal):
+            if part is INDEXES:
+                self._display.say(f"warning: {INDEXES.reason}, so they are not compared")
+            elif isinstance(part, Refusal):
                 self._unreadable.add((part.database, part.key))
                 self._display.refusal(part)
             else:
                 self._rows += self._table.executemany(insert, summarizer.summaries(part)).rowcount
+
+    def compare_indexes(self, source: Source, target: Target) -> None:
+        for difference in index_differences(source, target, self._display):
+            self._different_indexes += 1
+            self._display.refusal(difference)
 
     def warn_of_writes(self, source: Source) -> None:
         if change_count(source.info()) != self._changes:
@@ -140,7 +150,7 @@ class _Comparison:
         """List the differences, print the last line, and return how many keys and libraries were listed."""
         now_ms = max(self._source_ms, cluster_ms) + self._inexact_ms
         keys = libraries = unreplicated = 0
-        listed = len(self._unreadable)
+        listed = len(self._unreadable) + self._different_indexes
         self._display.status("sorting")
         rows = self._table.execute("SELECT * FROM summaries WHERE gone_ms > ? ORDER BY db, name, detail", [now_ms])
         with self._display.bar("comparing", self._rows, "items") as advance:

@@ -10,7 +10,9 @@ import redis
 
 from kvservice.commands.generic.dump import crc64
 from tests.harness.cluster_processes import ClusterProcesses
+from tests.kvservice.migration.search_source import INFOS, search_source
 from tests.kvservice.migration.servers import RECORDED, Following, Node, logged, redis_server
+from tests.kvservice.rdb.test_documents import DUMPS
 from tests.released.programs import TODAY, released_program
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
@@ -63,3 +65,22 @@ def test_import_from_running_redis_works_when_leader_or_import_tool_runs_release
             following.ends_with(0, "nothing is left")
         assert node("MGET before during") == ["2", "1"]
         assert (node("PEXPIRETIME before"), node("PEXPIRETIME during")) == (4000000000000, 4000000000001)
+
+
+def test_documents_and_indexes_are_listed_and_restore_fails_alike_until_every_member_is_upgraded(
+    tmp_path: Path,
+) -> None:
+    cluster = ClusterProcesses(tmp_path, 2, "--election-timeout-ms", "2000")
+    released_program("510fe46").is_run_by(cluster["n1"])
+    with cluster, search_source() as source:
+        for name, member in cluster.nodes.items():
+            cluster.ctl("transfer", name, at=member)
+            with closing(Node(member)) as node:
+                code, listed, _ = node.redan("import", source.url, "--no-follow", "--flush")
+                assert (code, node("KEYS *")) == (4, ["port:1"])
+                assert listed.count("a JSON document; upgrade every member") == 25
+                assert listed.count("an index: upgrade every member") == len(INFOS)
+                assert node.redan("import", source.url, "--verify").listed.count("an index: only in") == len(INFOS)
+                for payload, text in ((DUMPS[0].as_text, ""), (DUMPS[0].as_cbor, ": Redan has no modules")):
+                    with pytest.raises(redis.ResponseError, match=f"^Bad data format{text}$"):
+                        node("RESTORE k 0", payload)

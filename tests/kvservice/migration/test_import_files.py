@@ -230,7 +230,7 @@ def test_aof_import_tolerates_truncated_write_only_at_end_of_last_file(node: Nod
 
 def test_aof_import_lists_every_key_affected_by_failed_command(node: Node, tmp_path: Path) -> None:
     commands = f"""ARSET array 0 x; COPY array copy REPLACE DB 2; RENAME array renamed; MOVE renamed 3; SET text 1;
-        JSON.MSET one $ 1 two $ 2; MSET short 1 long {"v" * 300_000}; ZUNIONSTORE union 1 text"""
+        TS.MADD one 1 1 two 1 2; MSET short 1 long {"v" * 300_000}; ZUNIONSTORE union 1 text"""
     (tmp_path / "a.aof").write_bytes(logged(commands))
     ended = node.redan("import", tmp_path / "a.aof")
     assert {line.split(":")[0].replace('"', "") for line in ended.listed.splitlines()} == {

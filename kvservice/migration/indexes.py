@@ -1,0 +1,145 @@
+"""Copies the definitions of a running server's indexes, and compares them with those of the cluster.
+
+An RDB file has them only in a private format, so they are read with FT._LIST and FT.INFO. That shows a later moment
+than the snapshot, and a scan misses their changes. So an import that follows a server copies them again at the switch.
+Guarantees: no key is deleted. A missing permission on either side is a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any, Final
+
+from kvservice.errors import RequestError
+from kvservice.migration.command_reader import Write
+from kvservice.migration.display import Display
+from kvservice.migration.index_info import creation_words
+from kvservice.migration.loader import Loader
+from kvservice.migration.rdb_reader import Refusal
+from kvservice.migration.record import state_of
+from kvservice.migration.shard_targets import ShardLoader
+from kvservice.migration.source import Pipeline, RefusedError, Source
+from kvservice.migration.target import Target
+from kvservice.search.definitions import parse_definition
+from redan_client import errors
+from replication.feature_level import LEVEL_6
+
+NOT_UPGRADED: Final = "upgrade every member of the cluster, and import it again"
+HAS_SHARDS: Final = "a cluster with shards cannot have indexes"
+EXISTS: Final = "it exists already with another definition (--replace overwrites it)"
+NO_ALIASES: Final = "warning: the source does not show the aliases of its indexes; if it has any, run FT.ALIASADD again"
+
+Infos = dict[bytes, Any]
+"""The reply of FT.INFO for each index."""
+
+
+class IndexCopier:
+    """The indexes of one import."""
+
+    def __init__(
+        self, source: Source, target: Target, display: Display, *, obstacle: str, replaces: bool, follows: bool
+    ) -> None:
+        # obstacle: why the cluster cannot have indexes; empty if it can.
+        self._source = source
+        self._target = target
+        self._display = display
+        self._obstacle = obstacle
+        self._replaces = replaces
+        self._follows = follows
+        self._listed: set[Refusal] = set()
+        self._has_warned = False
+
+    def copy(self, loader: Loader | ShardLoader) -> None:
+        """Give the cluster the definitions that the source has now. Raise MigrationError, OSError, RedanError."""
+        with _warning_if_refused(self._display, "imported"):
+            if (wanted := _of_source(self._source)) is None:
+                return
+            present = {} if self._obstacle else _of_cluster(self._target)
+            commands = [[b"FT.DROPINDEX", name] for name in present if self._follows and name not in wanted]
+            for name, info in wanted.items():
+                try:
+                    commands += self._commands_for(name, info, present)
+                except RequestError as error:
+                    if (refusal := _refusal(name, error.text)) not in self._listed:
+                        self._listed.add(refusal)
+                        loader.add(refusal)
+            if commands:
+                assert isinstance(loader, Loader)
+                loader.run_in_place([Write(0, args) for args in commands])
+                if not self._has_warned:
+                    self._has_warned = True
+                    self._display.say(NO_ALIASES)
+
+    def _commands_for(self, name: bytes, info: Any, present: Infos) -> list[list[bytes]]:
+        if self._obstacle:
+            raise RequestError(self._obstacle)
+        definition, creation = _definition_of(info), [b"FT.CREATE", name, *creation_words(info)]
+        if name not in present:
+            return [creation]
+        if definition == _definition_of(present[name]):
+            return []
+        if not self._replaces:
+            raise RequestError(EXISTS)
+        return [[b"FT.DROPINDEX", name], creation]
+
+
+def index_differences(source: Source, target: Target, display: Display) -> Iterator[Refusal]:
+    """Yield the indexes that differ, if the source can have any. Raise MigrationError, OSError, RedanError."""
+    with _warning_if_refused(display, "compared"):
+        if (wanted := _of_source(source)) is None:
+            return
+        present = _of_cluster(target) if state_of(target).feature_level >= LEVEL_6 else {}
+        for name in sorted(wanted | present):
+            try:
+                if name not in wanted or name not in present:
+                    yield _refusal(name, f"only in the {'source' if name in wanted else 'cluster'}")
+                elif _definition_of(wanted[name]) != _definition_of(present[name]):
+                    yield _refusal(name, "the definition differs")
+            except RequestError as error:
+                yield _refusal(name, error.text)
+
+
+def _refusal(name: bytes, reason: str) -> Refusal:
+    return Refusal(None, name, f"an index: {reason}")
+
+
+def _definition_of(info: Any) -> object:
+    return parse_definition(creation_words(info))
+
+
+def _of_source(source: Source) -> Infos | None:
+    """Return None for a server without search."""
+    with closing(Pipeline(source)) as pipeline:
+        try:
+            names = pipeline.ask("FT._LIST")
+        except RefusedError as error:
+            if "unknown command" in error.text.lower():
+                return None
+            raise
+        infos = {}
+        for name in sorted(names):
+            try:
+                infos[name] = pipeline.ask("FT.INFO", name)
+            except RefusedError:
+                if name in pipeline.ask("FT._LIST"):  # otherwise it has just been dropped
+                    raise
+        return infos
+
+
+def _of_cluster(target: Target) -> Infos:
+    return {name: target.execute("FT.INFO", name) for name in target.index_names()}
+
+
+@contextmanager
+def _warning_if_refused(display: Display, action: str) -> Iterator[None]:
+    try:
+        yield
+    except RefusedError as error:
+        if error.is_temporary:
+            raise
+        display.say(f"warning: indexes are not {action}, because the source refuses {error.command}: {error.text}")
+    except errors.RedanError as error:
+        if error.code != "PERMISSION_DENIED":
+            raise
+        display.say(f"warning: indexes are not {action}, because the cluster refuses: {error}")

@@ -1,0 +1,164 @@
+"""Import, --verify and export of documents and the definitions of indexes."""
+
+import json
+from contextlib import closing
+from copy import deepcopy
+
+import pytest
+
+from kvservice.errors import RequestError
+from kvservice.migration.index_info import creation_words
+from kvservice.migration.rewriting import rewritten
+from kvservice.search.definitions import parse_definition
+from tests.harness.process import NodeProcess
+from tests.kvservice.migration.search_source import INFOS, SNAPSHOT, search_source
+from tests.kvservice.migration.servers import Following, Node, logged, run
+from tests.kvservice.rdb.test_documents import body_of, record_of
+
+pytestmark = pytest.mark.slow
+
+EXPECTED = json.loads(SNAPSHOT.with_suffix(".expected.json").read_text())["databases"]["0"]
+
+
+@pytest.fixture
+def source():
+    with search_source() as server:
+        yield server
+
+
+def check_documents(node):
+    assert sorted(node("KEYS *")) == sorted(EXPECTED)
+    for key, expected in EXPECTED.items():
+        assert (node("TYPE", key), node("PEXPIRETIME", key)) == (expected["type"], expected["pexpiretime"])
+        assert expected["type"] == "hash" or node("JSON.GET", key) == expected["value"]
+
+
+def with_filter():
+    info = deepcopy(INFOS["o"]["info"])
+    info[5] += ["filter", "@c>1"]
+    return info
+
+
+@pytest.mark.parametrize("name", INFOS)
+def test_recorded_ft_info_gives_the_definition_that_was_created(name):
+    created = INFOS[name]["created"].encode().split()
+    assert parse_definition(creation_words(INFOS[name]["info"])) == parse_definition(created)
+
+
+@pytest.mark.parametrize("field", [None, ["a"], ["identifier", "v", "attribute", "v", "type", "VECTOR"]])
+def test_ft_info_in_an_unknown_form_is_refused(field):
+    with pytest.raises(RequestError, match="known form"):
+        creation_words(["index_definition", [], "attributes", [field]])
+
+
+@pytest.mark.parametrize(
+    ("replicated", "replayed"),
+    [("_FT._DROPINDEXIFX i _FORCEKEEPDOCS", "i"), ("FT._DROPINDEXIFX i", "i"), ("FT._DROPINDEXIFX i dd", "i DD"),
+     ("FT._DROPIFX i", "i DD"), ("FT._DROPIFX i KEEPDOCS", "i")],
+)  # fmt: skip
+def test_replayed_drop_of_an_index_deletes_keys_only_if_a_replica_would(replicated, replayed):
+    assert rewritten(replicated.encode().split(), 0) == [[b"FT.DROPINDEX", *replayed.encode().split()]]
+
+
+@pytest.mark.parametrize("kind", ["rdb", "aof"])
+def test_documents_of_a_file_are_imported_and_exported_without_indexes(node, tmp_path, kind):
+    code, listed, said = node.redan("import", SNAPSHOT)
+    assert (code, listed, "create them again" in said) == (0, "", True)
+    check_documents(node)
+    node("FT.CREATE i SCHEMA t TAG")
+    code, _, said = node.redan("export", f"--{kind}", tmp_path / "out")
+    assert (code, "JSON module" in said, "indexes are not in the file" in said) == (0, True, True)
+    assert node.redan("import", tmp_path / "out", "--flush").code == 0
+    check_documents(node)
+
+
+def test_verify_compares_the_values_of_documents_and_not_the_order_of_names(node):
+    node.redan("import", SNAPSHOT)
+    node('JSON.SET nested $ {"a":1e100,"z":[1,"x",null,{"y":false}]}')
+    assert node.redan("import", SNAPSHOT, "--verify")[:2] == (0, "")
+    node("JSON.SET nested $.z[0] true")
+    code, listed, _ = node.redan("import", SNAPSHOT, "--verify")
+    assert (code, listed.partition(" (")[0]) == (4, 'db0 "nested": the content differs')
+
+
+def test_document_past_a_limit_is_listed_and_empty_search_state_is_not(node, tmp_path):
+    no_indexes = bytes.fromhex("f7 817edfe29dd7b1d018 0201 0200 00")
+    texts = {b"deep": b"[" * 200 + b"]" * 200, b"fits": b"1"}
+    records = b"".join(record_of(key, body_of(text)) for key, text in texts.items())
+    (tmp_path / "in").write_bytes(b"REDIS0011" + no_indexes + records + b"\xff" + bytes(8))
+    for options in ([], ["--verify"]):
+        code, listed, said = node.redan("import", tmp_path / "in", *options)
+        assert (code, len(listed.splitlines()), "indexes" in said, node("KEYS *")) == (4, 1, False, ["fits"])
+        assert options or "levels deep" in listed
+
+
+def test_append_only_file_replays_json_and_index_commands_and_lists_refused_ones(node, tmp_path):
+    commands = """JSON.SET d $ {"n":1}; _FT._CREATEIFNX i ON JSON SCHEMA $.t AS t TAG; JSON.NUMINCRBY d $.n 2;
+        FT._ALTERIFNX i SCHEMA ADD $.n AS n NUMERIC; FT._ALIASADDIFNX a i; JSON.NUMPOWBY d $.n 2;
+        FT._CREATEIFNX shapes SCHEMA s GEOSHAPE; FT._DROPINDEXIFX shapes DD"""
+    (tmp_path / "in").write_bytes(logged(commands))
+    node("FT.CREATE mine SCHEMA t TAG")
+    assert "the cluster has indexes" in node.redan("import", tmp_path / "in").said
+    code, listed, _ = node.redan("import", tmp_path / "in", "--flush")
+    refused = sorted(line.split(": ")[1] for line in listed.splitlines())
+    assert (code, refused) == (4, ["FT.CREATE", "FT.DROPINDEX", "JSON.NUMPOWBY"])
+    assert node("FT.SEARCH a", "@n:[3 3]", "NOCONTENT") == [1, "d"]
+
+
+def test_followed_server_gives_its_indexes_after_the_copy_and_at_the_switch(node, source, tmp_path):
+    source.indexes["filtered"] = with_filter()
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        check_documents(node)
+        assert sorted(node("FT._LIST")) == sorted(INFOS)
+        # The copied definitions already show the first four of these.
+        source.replicate(
+            """_FT._CREATEIFNX o SCHEMA a TAG; _FT._ALTERIFNX o SCHEMA ADD b TEXT; _FT._ALIASDELIFX old;
+            _FT._DROPINDEXIFX gone _FORCEKEEPDOCS; _FT._ALIASADDIFNX fleet i; JSON.SET b:1 $ {"kind":"tug"}"""
+        )
+        source.indexes["late"] = source.indexes["COSINE"] = source.indexes.pop("L2")
+        following.terminate()
+        following.ends_with(4, "not imported: 1\n")
+        assert following.said.count("FILTER") == 1
+    assert sorted(node("FT._LIST")) == ["COSINE", "i", "late", "o"]
+    assert creation_words(node("FT.INFO COSINE")) == creation_words(node("FT.INFO late"))
+    assert node("FT.SEARCH fleet @kind:{tug} NOCONTENT") == [1, "b:1"]
+
+
+def test_scan_copies_documents_and_indexes_and_verify_compares_them(node, source):
+    source.forbidden = {"PSYNC"}
+    assert node.redan("import", source.url, "--no-follow")[:2] == (0, "")
+    assert node("DBSIZE") == len(source.payloads)
+    assert node.redan("import", source.url, "--verify")[:2] == (0, "")
+    run(node, "FT.DROPINDEX L2; FT.ALTER o SCHEMA ADD d TAG; FT.CREATE mine SCHEMA t TAG")
+    only_here = '"mine": an index: only in the cluster\n'
+    listed = f'"L2": an index: only in the source\n{only_here}"o": an index: the definition differs\n'
+    assert node.redan("import", source.url, "--verify")[:2] == (4, listed)
+    assert '"o": an index: it exists already' in node.redan("import", source.url, "--no-follow").listed
+    assert node.redan("import", source.url, "--no-follow", "--replace").code == 0
+    assert node.redan("import", source.url, "--verify").listed == only_here
+
+
+@pytest.mark.parametrize("command", ["FT._LIST", "FT.INFO"])
+def test_missing_permission_for_the_indexes_of_the_source_only_warns(node, source, command):
+    source.forbidden = {command}
+    code, _, said = node.redan("import", source.url, "--no-follow")
+    assert (code, f"indexes are not imported, because the source refuses {command}" in said) == (0, True)
+
+
+@pytest.mark.parametrize("rule", ["-@search", "-ft.create"])
+def test_missing_permission_for_the_indexes_of_the_cluster_only_warns(node, source, tmp_path, rule):
+    node("ACL SETUSER mover reset on >secret ~* +@all", rule)
+    (tmp_path / "password").write_text("secret")
+    with Following(tmp_path, node, source.url, "--user=mover", f"--password-file={tmp_path}/password") as following:
+        following.until_it_says("in sync")
+        following.terminate()
+        following.ends_with(0, "indexes are not imported, because the cluster refuses")
+
+
+def test_cluster_with_shards_takes_documents_and_lists_indexes(source, tmp_path):
+    with NodeProcess(tmp_path) as process, closing(Node(process)) as node:
+        assert (prepared := node.redan("ctl", "shard", "prepare")).code == 0, prepared
+        code, listed, _ = node.redan("import", source.url, "--no-follow")
+        assert (code, listed.count("a cluster with shards cannot have indexes")) == (4, len(INFOS))
+        check_documents(node)
