@@ -2,7 +2,7 @@
 
 import { fromUrl, inUrl } from "./bytes.js";
 
-const ADDRESS = /^#(\w+)(?:\/(.*?))?(?:\?db=(\d+))?(?:[?&]type=(\w+))?$/;
+const ADDRESS = /^#(\w+)(?:\/(.*?))?(?:\?db=(\d+))?(?:[?&]type=([\w-]+))?$/;
 
 export function currentAddress() {
   const [, page = "now", name = "", db = 0, type = ""] = location.hash.match(ADDRESS) ?? [];

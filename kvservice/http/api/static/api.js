@@ -45,6 +45,10 @@ export async function call(method, target, options) {
 
 export const get = (route, query) => call("GET", url(route, query));
 
+export async function command(db, args) {
+  return (await call("POST", url("command"), { body: JSON.stringify({ db, command: args }) })).reply;
+}
+
 export async function authenticate(user, password) {
   const headers = { authorization: `Basic ${base64Of(bytesOf(`${user}:${password}`))}` };
   const identity = await call("GET", url("whoami"), { headers });

@@ -9,6 +9,7 @@ import { drawCharts } from "./charts.js";
 import { showCommands, startCommands } from "./commands.js";
 import { byId } from "./dom.js";
 import { setNodeTime } from "./format.js";
+import { showIndexes, startIndexes } from "./indexes.js";
 import { showKeys, startKeys } from "./keys.js";
 import { showLocks, startLocks } from "./locks.js";
 import { drawNow, drawSilence } from "./now.js";
@@ -22,6 +23,7 @@ const SILENCE_MS = 5000;
 const PAGES = {
   now: showHistory,
   keys: showKeys,
+  indexes: showIndexes,
   locks: showLocks,
   commands: showCommands,
   activity: showActivity,
@@ -84,6 +86,7 @@ for (const link of document.querySelectorAll("nav a")) {
 }
 startAccount(showPage);
 startKeys();
+startIndexes();
 startLocks();
 startCommands();
 addEventListener("hashchange", showPage);

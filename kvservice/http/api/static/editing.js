@@ -137,7 +137,7 @@ export function changeFieldExpiry(opened, entry) {
 
 export function deleteKey(opened) {
   const { db, key, type, length } = opened;
-  const content = type === "string" ? size(length) : `${count(length)} ${length === 1 ? "entry" : "entries"}`;
+  const content = !TYPES[type].unit ? size(length) : `${count(length)} ${length === 1 ? "entry" : "entries"}`;
   return changeKey(opened, {
     title: `Delete ${printable(key)}?`,
     text: `${TYPES[type].label} of ${content} in database ${db}. This cannot be undone.`,

@@ -1,7 +1,7 @@
 // The consumer groups of a stream: how far each has read, and the consumers and pending entries of the chosen one.
 
 import { refusal } from "./account.js";
-import { call, url } from "./api.js";
+import { command } from "./api.js";
 import { inUrl, printable } from "./bytes.js";
 import { shown } from "./cells.js";
 import { button, h, mono, shortened, soft, table } from "./dom.js";
@@ -24,9 +24,9 @@ const PENDING_COLUMNS = [
 ];
 
 // Returns { rows } or { error }. The commands need different permissions, so each may be refused on its own.
-async function rowsOf(db, command, rowOf = (row) => row) {
+async function rowsOf(db, args, rowOf = (row) => row) {
   try {
-    const { reply } = await call("POST", url("command"), { body: JSON.stringify({ db, command }) });
+    const reply = await command(db, args);
     return { rows: reply.map((row) => rowOf(row)) };
   } catch (error) {
     return { error };

@@ -10,7 +10,8 @@ import { button, byId, draw, h, soft, table } from "./dom.js";
 import { addEntry, changeExpiry, changeFieldExpiry, deleteKey, editEntry, editString, removeEntry } from "./editing.js";
 import { count, counted, duration, indentedJson, size } from "./format.js";
 import { groupsView, readGroups } from "./groups.js";
-import { TYPES, entryName } from "./types.js";
+import { treeOf, treeView } from "./tree.js";
+import { DOCUMENT, TYPES, entryName } from "./types.js";
 
 // A longer value is cut and cannot be edited here: saving it would drop the rest.
 const VALUE_BYTES_MAX = 256 * 1024;
@@ -43,6 +44,8 @@ async function read({ name, db, filter, key: before }, cursor) {
   const wanted = filter.match ? PAGE_ENTRIES_MAX : Math.max(PAGE_ENTRIES, cursor ? 0 : (before?.entries?.length ?? 0));
   const query = { key: name, db, ...filter, limit: Math.min(wanted, PAGE_ENTRIES_MAX), truncate: VALUE_BYTES_MAX };
   let key = await get("key", { ...query, cursor, with_version: !cursor });
+  // A part of a document cannot be shown as a tree.
+  if (key.type === DOCUMENT && key.truncated) key = await get("key", { ...query, truncate: 0, with_version: true });
   // Entries of earlier pages stay in view, so the version stays that of the first page.
   const { version } = cursor ? before : key;
   for (let requests = 1; requests < REQUESTS_MAX && key.cursor && !key.entries.length; requests += 1) {
@@ -116,11 +119,11 @@ function drawKey() {
       null,
       key.entries
         ? button("Add entry", editing(addEntry, key))
-        : !key.truncated && button("Edit value", editing(editString, key)),
+        : key.type === "string" && !key.truncated && button("Edit value", editing(editString, key)),
       button("Expiry", editing(changeExpiry, key)),
       button("Delete key", remove, { class: "danger far" }),
     ),
-    opened.groups ? streamView(key) : key.entries ? entriesView(key) : stringView(key),
+    ({ string: stringView, stream: streamView, [DOCUMENT]: documentView }[key.type] ?? entriesView)(key),
   );
 }
 
@@ -145,6 +148,19 @@ function streamView(key) {
     "Consumer groups": () => groupsView(opened.groups, choose),
   });
   return [h("p.row.views", { role: "group", "aria-label": "Show" }, buttons), view];
+}
+
+function documentView(key) {
+  key.tree ??= treeOf(key.value);
+  const isLong = key.value.length > VALUE_BYTES_MAX;
+  const [buttons, view] = chosenView({
+    Tree: () => treeView(key.tree, drawKey),
+    Text: () => [
+      h("pre", { tabindex: 0 }, (!isLong && indentedJson(key.value)) || key.value.slice(0, VALUE_BYTES_MAX)),
+      isLong && soft("Only the beginning is shown. The tree has all of it."),
+    ],
+  });
+  return [h("p.row.views", { role: "group", "aria-label": "Show the document as" }, buttons), view];
 }
 
 function stringView({ value, length, truncated }) {

@@ -10,7 +10,7 @@ import { addKey } from "./editing.js";
 import { count, counted, duration, size } from "./format.js";
 import { closeKey, openKey } from "./key.js";
 import { filterOf, searchFor, shorterPrefixes } from "./search.js";
-import { TYPES } from "./types.js";
+import { DOCUMENT, TYPES } from "./types.js";
 
 const PAGE_KEYS = 50;
 const REQUESTS_MAX = 10; // for one press: each examines up to 20,000 keys
@@ -192,8 +192,8 @@ function drawList() {
   const { keys, cursor, db, error, tally, text, filter } = search;
   const columns = [
     ["Key", (key) => keyLink(key.key, db), "wide"],
-    ["Type", (key) => key.type],
-    ["Length", (key) => key.type !== "string" && key.length !== undefined && count(key.length), "number"],
+    ["Type", (key) => (key.type === DOCUMENT ? "JSON" : key.type)],
+    ["Length", (key) => TYPES[key.type]?.unit && key.length !== undefined && count(key.length), "number"],
     ["Expires in", (key) => key.ttl_ms && duration(key.ttl_ms / 1000), "number"],
     ["Size", (key) => key.bytes && size(key.bytes), "number"],
   ];

@@ -9,6 +9,8 @@ import { printable } from "./bytes.js";
 import { bytesField, lineField } from "./dialogs.js";
 import { button, h } from "./dom.js";
 
+export const DOCUMENT = "ReJSON-RL";
+
 export const TYPES = {
   string: {
     label: "String",
@@ -66,6 +68,11 @@ export const TYPES = {
     fields: () => [pairsField()],
     add: (key, pairs) => [["XADD", key, "*", ...pairs]],
     remove: (key, { id }) => [["XDEL", key, id]],
+  },
+  [DOCUMENT]: {
+    label: "Document",
+    fields: () => [bytesField("JSON")],
+    add: (key, text) => [["JSON.SET", key, "$", text]],
   },
 };
 

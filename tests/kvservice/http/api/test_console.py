@@ -95,6 +95,11 @@ def test_web_console_can_browse_keys_and_run_commands(tmp_path):
         play("operating", {"n1": node})
 
 
+def test_console_shows_documents_as_trees_and_queries_indexes(tmp_path):
+    with NodeProcess(tmp_path) as node:
+        play("documents", {"n1": node})
+
+
 def test_console_javascript_is_formatted_with_prettier():
     run(
         MODULES / ".bin/prettier",
