@@ -24,7 +24,7 @@ SOURCES: Final = {
     "java/src/main/java/io/redan/client/Commands.java": " " * 10,
 }
 """Each file, with the indentation of its lists."""
-LIST: Final = re.compile(r"\b[A-Z_]{3,}(?:\s+[A-Z_]{3,}){50,}")
+LIST: Final = re.compile(r"\b[A-Z_.]{3,}(?:\s+[A-Z_.]{3,}){50,}")
 
 
 def updated(text: str, indent: str) -> str:

@@ -218,6 +218,8 @@ class Query:
             parse = {VECTOR: self._vector_range, GEO: self._circle, NUMERIC: self._range}[kind]
             columns = self._columns(names, kind, offset)
             found = any_of([parse(column, words) for column in columns])
+        elif self._take(rb"(?=[-(\s]*+(?:[\[{]|\Z))"):
+            raise self._syntax_error()
         else:
             columns = self._columns(names, TEXT, offset)
             found = self._any(columns) if self._is_old else self._operand(columns)

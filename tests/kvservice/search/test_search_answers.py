@@ -46,7 +46,7 @@ DIFFERENCES = {
     "FT.DROPINDEX has the error that Redis OM knows": replies("DROPINDEX", r"\) Unknown Index name$", redis="no such"),
     "FT.INFO has the error that Redis OM knows": replies("FT.INFO", r"\) Unknown index name$", redis="no such"),
     "FT.SEARCH has the error that LangGraph knows": replies("FT.SEARCH", ": no such index$", redis="No such index"),
-    "a bad query has Redan's own details": replies("", r"\) (Syntax error|Expected a TEXT)", redis=r"\) Syntax error"),
+    "a bad query has Redan's own details": replies("", r"\) Syntax error", redis=r"\) Syntax error"),
     "a bad separator is quoted properly": replies("SEPARATOR ab", "Got `ab`$"),
     "errors name commands in lower case": after(
         lambda text: re.sub(r"'_?(FT\.\w+)'", lambda it: f"'{it[1].lower()}'", text)
