@@ -232,6 +232,10 @@ kubernetes-tools: install ## Install Kubernetes, containerd and CoreDNS into bui
 user-tools: install ## Install third-party packages, such as Django, into build/user-tools, at pinned versions
 	@.ci/install/user_tools
 
+.PHONY: all-user-tools
+all-user-tools: user-tools ## Also install LangGraph, RedisVL and Redis OM for Node, which CI does not need
+	@.ci/install/user_tools nightly
+
 .PHONY: http2-tools
 http2-tools: ## Build h2spec into build/http2-tools, at a pinned version
 	@.ci/install/http2_tools
@@ -264,8 +268,8 @@ test-console: console-tools ## Test the HTTP API, and the console in headless Ch
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/kvservice/http/api $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
-test-ecosystem: debian-clients user-tools ## Test third-party clients and frameworks through a failover
-	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages connect operator_tools) $(PYTEST_ARGS)
+test-ecosystem: debian-clients all-user-tools ## Test third-party clients and frameworks through a failover
+	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages search_packages connect operator_tools) $(PYTEST_ARGS)
 
 .PHONY: test-helm
 test-helm: debian-deployment chart-tools helm-check ## Check the chart with Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
@@ -312,7 +316,7 @@ nightly: ## Run test-all, then other platforms, all tests without compiled modul
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
-nightly-tests: tools debian-degraded debian-bench bench-tools
+nightly-tests: tools all-user-tools debian-degraded debian-bench bench-tools
 	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
 nightly-simulations: install
 	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
@@ -383,6 +387,8 @@ lock: ## Write the lock files from the installed versions
 	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/locks/write_locks.py chart; fi
 	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/locks/write_locks.py user; fi
 	if [ -x build/user-tools/arq/bin/python ]; then build/user-tools/arq/bin/python .ci/locks/write_locks.py arq; fi
+	if [ -x build/user-tools/redis-om/bin/python ]; then build/user-tools/redis-om/bin/python .ci/locks/write_locks.py redis-om; fi
+	if [ -x build/user-tools/langgraph/bin/python ]; then build/user-tools/langgraph/bin/python .ci/locks/write_locks.py langgraph; fi
 	if [ -x build/console-tools/venv/bin/python ]; then build/console-tools/venv/bin/python .ci/locks/write_locks.py console; fi
 	if [ -x build/s3-tools/bin/python ]; then build/s3-tools/bin/python .ci/locks/write_locks.py s3; fi
 	if [ -x build/wheel-tools/3.11/bin/python ]; then build/wheel-tools/3.11/bin/python .ci/locks/write_locks.py wheel; fi

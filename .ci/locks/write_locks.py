@@ -22,6 +22,8 @@ LOCKS = {
     "chart": (".ci/locks/chart-tools/requirements.lock", "Tools for the chart"),
     "user": (".ci/locks/user-tools/requirements.lock", "Third-party packages for the tests"),
     "arq": (".ci/locks/user-tools/arq.lock", "arq and what it needs"),
+    "redis-om": (".ci/locks/user-tools/redis-om.lock", "Redis OM and what it needs"),
+    "langgraph": (".ci/locks/user-tools/langgraph.lock", "LangGraph, RedisVL and what they need"),
     "console": (".ci/locks/console-tools/requirements.lock", "Tools for the HTTP API"),
     "s3": (".ci/locks/s3-tools/requirements.lock", "The S3 server of tests"),
     "wheel": (".ci/locks/wheel-tools/requirements.lock", "Tools for wheels"),
