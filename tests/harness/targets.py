@@ -32,6 +32,7 @@ MARKED_PATHS: Final = {
         "tests/system/test_documents.py",
         "tests/system/test_operator_tools.py",
         "tests/system/test_packages.py",
+        "tests/system/test_search_packages.py",
         "tests/kvservice/http/api/test_console.py",
         "tests/kvservice/http/api/test_documents.py",
     ),
@@ -84,6 +85,7 @@ JOB_PATHS: Final = {
         "tests/system/test_connect.py",
         "tests/system/test_operator_tools.py",
         "tests/system/test_packages.py",
+        "tests/system/test_search_packages.py",
         "tests/system/test_shard_clients.py",
     ),
 }
