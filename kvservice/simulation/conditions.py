@@ -47,6 +47,8 @@ class Conditions(NamedTuple):
     """The number of clients that take jobs from a stream of Redis 8."""
     field_clients: int = 0
     """The number of clients that use hashes with expiring fields."""
+    document_clients: int = 0
+    """The number of clients that use documents, and with one shard also indexes."""
     shards: int = 1
     """With more than one, the clients are those of simulation/shard_workloads, and there are more faults."""
     evicts: bool = False

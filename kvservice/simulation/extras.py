@@ -13,6 +13,7 @@ from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.consumers import check_stream, consumer_clients
+from kvservice.simulation.document_clients import check_documents, document_clients
 from kvservice.simulation.field_clients import check_fields, field_clients
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.lockers import check_locks, locking_clients
@@ -51,10 +52,11 @@ def extra_clients(
         *mixing_clients(conditions.mixers, conditions.evicts, *of_run),
         *field_clients(conditions.field_clients, timeline, *of_run),
         *working_clients(conditions.workers, *of_run),
+        *document_clients(conditions.document_clients, *of_run),
     ]
 
 
 def check_extras(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if the state stays wrong. Clients must not send new commands meanwhile."""
-    for check in (check_fields, check_queue, check_stream, check_stream_jobs, check_locks):
+    for check in (check_fields, check_queue, check_stream, check_stream_jobs, check_locks, check_documents):
         check(clients, clock, machine)

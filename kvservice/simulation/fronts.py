@@ -29,6 +29,7 @@ from kvservice.gateway.outbox import Outbox
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.simulation.clients import Client, ClientSession
+from kvservice.simulation.document_clients import DocumentClient
 from kvservice.simulation.queues import Pusher, Taker, Worker
 from kvservice.simulation.scripters import Scripter
 from kvservice.simulation.shared_connections import SharedConnection
@@ -36,7 +37,17 @@ from kvservice.simulation.state import ENDLESS_NS, SimulatedState
 from kvservice.simulation.transactors import Transactor
 from kvservice.simulation.waiting_clients import WaitingWorker
 
-RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker, WaitingWorker, SharedConnection)
+RESP_CLIENTS: Final = (
+    Client,
+    Transactor,
+    Scripter,
+    Pusher,
+    Taker,
+    Worker,
+    WaitingWorker,
+    SharedConnection,
+    DocumentClient,
+)
 """The clients that send only public commands, and need no more of a reply than RESP2 keeps."""
 ERRORS: Final[dict[str, type[RedanError]]] = {
     "UNKNOWN": OutcomeUnknownError, "EXECABORT": TransactionAborted, "MOVED": Moved, "READONLY": ReadOnly,

@@ -9,12 +9,14 @@ Leaves to the caller: using one clock for all clients, and giving results in the
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 Answer = bytes | int | None | tuple[bytes | None, ...]
 """A command's result. A status is its bytes, an error its first word (b"ERR"), and a float its string form."""
 Args = tuple[bytes, ...]
 """One command on one key, which is its second argument."""
+REFUSED: Final = b"refused"
+"""The result of a read that was refused within a transaction or a script. It fits any value."""
 
 
 class Operation(NamedTuple):

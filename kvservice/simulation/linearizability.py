@@ -31,7 +31,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from kvservice.simulation.collection_models import MOVES, Step, Value
-from kvservice.simulation.history import Args, Operation
+from kvservice.simulation.history import REFUSED, Args, Operation
 from kvservice.simulation.models import READS, STEPS, keys_of
 
 CONFIGURATIONS_MAX: Final = 200_000
@@ -242,7 +242,7 @@ def _happen(values: Values, pending: _Pending) -> Values | None:
             changed[place], answer = pending.steps[args[0]](changed[place], args)
         else:
             changed[place], changed[places[1]], answer = MOVES[args[0]](changed[place], changed[places[1]], args)
-        if answers is not None and answers[number] != answer:
+        if answers is not None and answers[number] != answer and answers[number] is not REFUSED:
             return None
     return tuple(changed)
 

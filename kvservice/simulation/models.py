@@ -9,7 +9,7 @@ Reference: the Redis command pages.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvservice.simulation import collection_models
@@ -17,6 +17,14 @@ from kvservice.simulation.collection_models import ERROR, MOVES, OK, Step, Value
 from kvservice.simulation.history import Answer, Args
 
 INTEGER_MAX: Final = (1 << 63) - 1
+QUERIES: Final[dict[bytes, Callable[[int], bool]]] = {
+    b"*": lambda _number: True,
+    b"@n:[50 +inf]": lambda number: number >= 50,
+    b"@t:{odd}": lambda number: number % 2 == 1,
+    b"-@t:{odd}": lambda number: number % 2 == 0,
+    b"@w:odd @n:[0 70]": lambda number: number % 2 == 1 and number <= 70,
+}
+"""Which numbers each query of simulation/document_clients finds."""
 
 
 def _text(value: Value) -> bytes:
@@ -83,6 +91,17 @@ def increment(value: Value, args: Args) -> tuple[Value, Answer]:
     return str(number + amount).encode(), number + amount
 
 
+def increment_member(value: Value, args: Args) -> tuple[Value, Answer]:
+    """JSON.NUMINCRBY key path amount, where the value is the document's number."""
+    total = b"%d" % (int(_text(value)) + int(args[3])) if value else None
+    return total, total or ERROR
+
+
+def search(value: Value, args: Args) -> tuple[Value, Answer]:
+    """FT.SEARCH key query: the fields that a query returns for one key."""
+    return value, (b"n", _text(value)) if value and QUERIES[args[2]](int(_text(value))) else None
+
+
 STEPS: Final[dict[bytes, Step]] = collection_models.STEPS | {
     b"GET": get,
     b"EXISTS": exists,
@@ -95,8 +114,10 @@ STEPS: Final[dict[bytes, Step]] = collection_models.STEPS | {
     b"APPEND": append,
     b"INCR": increment,
     b"INCRBY": increment,
+    b"JSON.NUMINCRBY": increment_member,
+    b"FT.SEARCH": search,
 }
-READS: Final = collection_models.READS | {b"GET", b"EXISTS", b"STRLEN"}
+READS: Final = collection_models.READS | {b"GET", b"EXISTS", b"STRLEN", b"FT.SEARCH"}
 
 
 def keys_of(args: Sequence[bytes]) -> Sequence[bytes]:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from kvservice.simulation.conditions import Conditions, Stress
 from kvservice.simulation.environment import first_level_of
 from kvservice.simulation.lasting_faults import NODE_FAULTS, SHARED_FAULTS
-from kvservice.simulation.thresholds import LONG_REPLY, SMALL_VALUES, SORTED_AT_ONCE
+from kvservice.simulation.thresholds import LONG_REPLY, SMALL_INDEX_VALUES, SMALL_VALUES, SORTED_AT_ONCE
 from kvservice.simulation.workloads import WORKLOADS
 from replication.feature_level import OLDEST_LEVEL
 
@@ -60,7 +60,14 @@ def conditions_of(seed: int) -> Conditions:
     if options.entry_pause_us:
         # A range deletion without an index would pause after each of the 16,384 slots, and take many seconds.
         drawn["thresholds"] = tuple(each for each in options.thresholds if each[0] != SORTED_AT_ONCE)
-    return options._replace(**drawn)
+    return _with_documents(options._replace(**drawn), Random(f"{seed} indexes"))
+
+
+def _with_documents(conditions: Conditions, random: Random) -> Conditions:
+    if conditions.is_prepared or conditions.evicts or random.random() < 0.6:
+        return conditions
+    small = [(name, random.choice(values)) for name, values in SMALL_INDEX_VALUES.items() if random.random() < 0.5]
+    return conditions._replace(document_clients=3, thresholds=(*conditions.thresholds, *small))
 
 
 def with_options_by_seed(conditions: Conditions, seed: int) -> Conditions:

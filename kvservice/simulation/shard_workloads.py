@@ -5,6 +5,7 @@
     subscribers  Messages of different shards have no order, and some may be lost. None arrives twice
     fields       The time of their slot is that of the shard which has it, or to which it is on its way
     lockers      Their keys have the hash tag {home}
+    documents    They have no indexes
 
 Guarantees: each client has its own random source.
 Leaves to the caller: moving the slots of a workload's keys, and running its check after healing.
@@ -24,6 +25,7 @@ from kvservice.simulation import consumers, queues, stream_jobs, swappers
 from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.document_clients import JSON, check_documents, document_clients
 from kvservice.simulation.field_clients import check_fields, field_clients
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.lockers import check_locks, locking_clients
@@ -60,7 +62,7 @@ class ShardWorkload(NamedTuple):
 
 
 def with_workloads_by_seed(conditions: Conditions, seed: int) -> Conditions:
-    """Add one workload whose clients block on keys, since its check counts all that do, and one other."""
+    """Add one workload whose clients block on keys, since its check counts all that do, one other, and documents."""
     blocking = [
         conditions._replace(takers=3, faults=TAKER_FAULTS, fault_mean_us=2_000_000),
         conditions._replace(workers=2),
@@ -77,7 +79,7 @@ def with_workloads_by_seed(conditions: Conditions, seed: int) -> Conditions:
         chosen._replace(publishers=2),
         chosen._replace(swappers=3),
     ]
-    return others[seed % len(others)]
+    return others[seed % len(others)]._replace(document_clients=3 if seed % 3 == 2 else 0)
 
 
 def shard_workloads(conditions: Conditions, timeline: Timeline, of_run: OfRun) -> Iterator[ShardWorkload]:
@@ -94,6 +96,8 @@ def shard_workloads(conditions: Conditions, timeline: Timeline, of_run: OfRun) -
         yield ShardWorkload(clients, (stream_jobs.KEY,), stream_jobs.check_stream_jobs)
     if count := conditions.field_clients:
         yield ShardWorkload(field_clients(count, timeline, *of_run, tag=FIELDS_TAG), (FIELDS_TAG,), check_fields)
+    if count := conditions.document_clients:
+        yield ShardWorkload(document_clients(count, *of_run, has_indexes=False), (JSON,), check_documents)
     if count := conditions.lockers:
         yield ShardWorkload(locking_clients(count, *of_run, tag=HOME_KEY), (HOME_KEY,), check_locks)
     if count := conditions.swappers:

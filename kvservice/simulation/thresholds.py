@@ -43,6 +43,18 @@ SMALL_VALUES: Final = {
     "gateway.connection.READ_SLICE_BYTES": (200,),
 }
 """The values that a seed may give to a constant, by its path below ``kvservice``."""
+SMALL_INDEX_VALUES: Final = {
+    "dispatch.slicing.indexing.SHORT_BACKLOG": (1, 3),
+    "dispatch.slicing.indexing.WAIT_SECONDS": (0,),
+    "dispatch.slicing.indexing.STEPS_EACH": (1, 3),
+    "commands.search.reading.BACKLOG_MAX": (4, 20),
+    "commands.search.searching.PIECE": (1, 3),
+    "search.content.POSTED_ROW_BYTES": (37, 0),
+    "search.content.POSTED_TERM_BYTES": (2,),
+    "search.content.SCANNED_KEYS": (2, 20),
+    "search.content.MEASURED_BYTES": (100,),
+}
+"""Likewise, in runs with indexes."""
 
 
 @contextmanager

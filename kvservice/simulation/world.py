@@ -25,6 +25,7 @@ from kvservice.observability.logs import Event, diverted
 from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.cluster import Cluster
 from kvservice.simulation.conditions import ANY, Conditions, Stress
+from kvservice.simulation.document_clients import wrong_index
 from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.extras import check_extras, extra_clients
 from kvservice.simulation.faults import FAULTS
@@ -307,6 +308,7 @@ class World(Cluster):
         self._compare()
         check_lifetime(self)
         check_extras(self.clients, self.clock, self._leading_machine)
+        settle("indexes equal the keys", self._wrong_index, self.clock, self._leading_machine)
         settle("every call is answered", self._unanswered, self.clock, self._leading_machine)
         for client in self.clients:
             client.is_closing = False
@@ -372,6 +374,12 @@ class World(Cluster):
         for host in self.members():
             if host.process is not None and (clients := host.process.unanswered()):
                 return f"{host.name} has not answered {', '.join(clients)}"
+        return ""
+
+    def _wrong_index(self, _machine: Machine) -> str:
+        for host in self.members():
+            if host.process is not None and (complaint := wrong_index(host.process.machine)):
+                return f"on {host.name}, {complaint}"
         return ""
 
     def _leading_machine(self) -> Machine | None:

@@ -45,6 +45,7 @@ from tests.simulation import (
     planted_in_fields,
     planted_in_followers,
     planted_in_fronts,
+    planted_in_indexes,
     planted_in_local_state,
     planted_in_locks,
     planted_in_messages,
@@ -81,6 +82,7 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_events)
     | _plants(planted_in_locks)
     | _plants(planted_in_ranges)
+    | _plants(planted_in_indexes)
     | _plants(planted_in_fields)
     | _plants(planted_between_paths)
     | _plants(planted_in_followers)
@@ -122,6 +124,10 @@ QUEUES: Final = Conditions(3, ("transfer",), 700_000, 200_000, takers=4, fault_s
 MESSAGES: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, publishers=3)
 EVENTS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, watchers=4)
 LOCKS: Final = Conditions(3, ("transfer", "kill", "partition", "clock step", "snapshot"), 700_000, 100_000, lockers=5)
+DOCUMENTS: Final = Conditions(
+    3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, document_clients=3, fault_seconds=10
+)
+"""Queries at nodes that restart and fall behind."""
 RANGES: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, rangers=3)
 FIELDS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, field_clients=4)
 LISTS: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, types=("list",))
@@ -259,6 +265,11 @@ EXPECTED: Final = {
     "lets old tokens write": Expected("old holders write nothing", LOCKS),
     "gives a lock that is held": Expected("one holder a token", LOCKS),
     "ends no lease after a failover": Expected("leases end", LOCKS),
+    "queries without catching up": Expected("linearizability", DOCUMENTS),
+    "keeps its indexes when it installs a snapshot": Expected(
+        ("linearizability", "indexes equal the keys"), DOCUMENTS._replace(faults=("partition", "snapshot"))
+    ),
+    "keeps the postings of old values": Expected("indexes equal the keys", DOCUMENTS),
     "removes ranges by what a node still stores": Expected("equal states", RANGES),
     "keeps the deadline of an overwritten field": Expected("expiring fields", FIELDS),
     "loads fields without their deadlines": Expected(
@@ -315,6 +326,8 @@ COSTLY: Final = frozenset(
         "reads by answers to an earlier round",
         "reads before the no op is committed",
         "forwards twice",
+        "keeps its indexes when it installs a snapshot",
+        "keeps the postings of old values",
         "returns a partly applied call",
         "keeps the writes of a killed script",
         "redoes scripts without their listeners",

@@ -18,7 +18,7 @@ from kvservice.simulation.queues import Queue
 from kvservice.simulation.report import simulate
 from kvservice.simulation.seeds import conditions_of
 from kvservice.simulation.state import SimulatedState
-from kvservice.simulation.thresholds import SMALL_VALUES, replaced
+from kvservice.simulation.thresholds import SMALL_INDEX_VALUES, SMALL_VALUES, replaced
 from kvservice.state_machine.machine import Machine
 
 
@@ -28,7 +28,7 @@ def test_simulator_seeds_vary_every_simulation_setting_and_server_limit():
     drawn_by_the_world = {"nodes", "fault_mean_us", "fault_seconds", "pause_us", "first_level"}
     # Imports have runs of their own (test_imports.py), because the models of most clients do not know READONLY.
     assert unused == drawn_by_the_world | {"shards", "adopts", "keyless_clients", "imports"}
-    assert {name for each in drawn for name, _ in each.thresholds} == SMALL_VALUES.keys()
+    assert {name for each in drawn for name, _ in each.thresholds} == {*SMALL_VALUES, *SMALL_INDEX_VALUES}
 
 
 def test_constants_overridden_by_simulator_change_in_every_module_and_are_restored_afterwards():

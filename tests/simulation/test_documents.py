@@ -1,0 +1,36 @@
+"""Documents and queries are linearizable under simulated faults, and documents move with their slots."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.document_clients import DocumentClient, DocumentLedger
+from kvservice.simulation.sharded_world import ShardedWorld
+from kvservice.simulation.thresholds import SMALL_INDEX_VALUES
+from kvservice.simulation.world import World
+from tests.simulation.planted_bugs import DOCUMENTS
+
+pytestmark = pytest.mark.slow
+
+
+def ledger_after_run(world: World) -> DocumentLedger:
+    with closing(world):
+        world.run(1.0)
+    return next(client.ledger for client in world.clients if isinstance(client, DocumentClient))
+
+
+def test_queries_that_wait_and_pause_are_linearizable_and_a_seed_repeats_them() -> None:
+    small = tuple((name, values[-1]) for name, values in SMALL_INDEX_VALUES.items())
+    first, second = (World(0, DOCUMENTS._replace(thresholds=small, entry_pause_us=200)) for _ in range(2))
+    assert ledger_after_run(first).queries == ledger_after_run(second).queries > 20
+    assert first.events() == second.events()
+
+
+@pytest.mark.nightly
+def test_documents_are_linearizable_while_slots_move() -> None:
+    assert (
+        ledger_after_run(ShardedWorld(0, Conditions(shards=2, document_clients=3, pause_us=300_000))).acknowledged > 20
+    )
