@@ -51,6 +51,9 @@ class Histories(Checker):
         if self.plan.shards > 1 and not self.plan.tls:
             flags["cluster"] = ",".join(f"{HOST}:{ports.cluster}" for ports in machines)
         flags["redis-8"] = self.cluster.has_redis_8()
+        flags["documents"] = not self.plan.released_nodes and self.cluster.insist("COMMAND", "INFO", "FT.SEARCH") != [
+            None
+        ]
         if files := self.cluster.certificate:
             flags |= {"tls-cert": files.certificate, "tls-key": files.key, "tls-ca": files.authority}
         return [f"-{name}={value}" for name, value in flags.items()]
@@ -85,6 +88,8 @@ class Histories(Checker):
             self.report.add_violation("client failed", self._other_output.decode(errors="replace")[:2500])
 
     def judge(self) -> None:
+        if "documents" in self.report.operations:
+            self.OPERATIONS_PER_SECOND_MIN = self.OPERATIONS_PER_SECOND_MIN | {"documents": 1}
         if self.plan.shards > 1 and not self.plan.tls and not self.report.operations["redirections"]:
             self.report.add_violation("too few operations", "no client has followed MOVED")
         # Nodes leave expired keys out of their digests, each by its own clock.

@@ -111,6 +111,12 @@ def coordination_goes_wrong() -> None:
     txn.holds = lambda *_arguments: True
 
 
+def queries_ignore_dirty_keys() -> None:
+    from kvservice.search.content import Indexes
+
+    Indexes.catch_up = lambda *_arguments: True
+
+
 def one_node_diverges() -> None:
     """The node n2 stores something else than the others, and says so in its replies."""
     if "n2" in sys.argv:

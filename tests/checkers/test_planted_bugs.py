@@ -53,6 +53,10 @@ def test_linearizability_checker_detects_lost_repeated_and_partial_writes(failed
     failed_run("histories", planted_bug=bug, uncompiled_nodes=3, until_found=at_once, at_the_end=at_the_end, seconds=5)
 
 
+def test_linearizability_checker_detects_queries_of_a_stale_index(failed_run):
+    failed_run("histories", planted_bug="queries_ignore_dirty_keys", until_found={"stale or partial documents"})
+
+
 def test_linearizability_checker_detects_keys_lost_during_slot_migration(failed_run):
     bug, kinds = "parcels_lose_the_first_string_of_a_slot", {"lost write", "wrong balances"}
     failed_run("histories", planted_bug=bug, shards=2, nodes=1, until_found=kinds, seconds=0)
