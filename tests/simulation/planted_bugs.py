@@ -267,7 +267,9 @@ EXPECTED: Final = {
     "ends no lease after a failover": Expected("leases end", LOCKS),
     "queries without catching up": Expected("linearizability", DOCUMENTS),
     "keeps its indexes when it installs a snapshot": Expected(
-        ("linearizability", "indexes equal the keys"), DOCUMENTS._replace(faults=("partition", "snapshot"))
+        ("linearizability", "indexes equal the keys"),
+        DOCUMENTS._replace(faults=JOBS.faults, fault_mean_us=3_000_000, fault_seconds=30),
+        seed=3,
     ),
     "keeps the postings of old values": Expected("indexes equal the keys", DOCUMENTS),
     "removes ranges by what a node still stores": Expected("equal states", RANGES),
@@ -326,7 +328,6 @@ COSTLY: Final = frozenset(
         "reads by answers to an earlier round",
         "reads before the no op is committed",
         "forwards twice",
-        "keeps its indexes when it installs a snapshot",
         "keeps the postings of old values",
         "returns a partly applied call",
         "keeps the writes of a killed script",
