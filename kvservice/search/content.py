@@ -75,6 +75,8 @@ class Index:
         self.dirty = Set()
         self.is_built = False
         self.added_bytes = 0
+        self.version = 0
+        """Changes whenever background work that has paused must not store its result."""
         self._taken = Set()
         """The dirty keys that are being worked off. A script marks its keys anew at each of its pauses."""
         self._next_slot = 0
@@ -233,8 +235,6 @@ class Indexes:
         self.by_definition: dict[Definition, Index] = {}
         self.given_up: dict[Definition, GivenUp] = {}
         self.is_in_use = False
-        self._version = 0
-        """Changes whenever background work that has paused must not store its result."""
 
     @staticmethod
     def of(db: Database) -> Indexes:
@@ -249,7 +249,7 @@ class Indexes:
 
     def drop(self, db: Database, definition: Definition) -> None:
         """Free an index."""
-        self._version += 1
+        self.by_definition[definition].version += 1
         db.free_lazily(self.by_definition.pop(definition).collections())
 
     # -- for the database (keyspace/listeners) ------------------------------------------------------------------------
@@ -301,7 +301,6 @@ class Indexes:
     def in_use(self) -> Iterator[None]:
         """Reserve the indexes for one query."""
         self.is_in_use = True
-        self._version += 1
         try:
             yield
         finally:
@@ -310,6 +309,7 @@ class Indexes:
     def catch_up(self, db: Database, index: Index, limits: IndexLimits, work: Work) -> bool:
         """Bring an index up to date, while ``in_use``; return False if it was given up instead."""
         definition = index.schema.definition
+        index.version += 1
         if not definition.is_on_json and (due := db.expiring_hashes.below(db.clock.due_by(db.clock.now_ms) + 0.5)):
             hashes = db.expiring_hashes.copy()
             for first in range(0, due, SCANNED_KEYS):
@@ -330,12 +330,12 @@ class Indexes:
         return True
 
     def _update_next(self, db: Database, index: Index, is_expired: Callable[[int], bool], work: Work) -> bytes | None:
-        version = self._version
+        version = index.version
         if (key := index.next_key(db)) is None:
             work.spend(SCANNED_KEYS // 20)
             return None
         found = index.read(key, db.peek(key), is_expired, work)
-        if version == self._version:
+        if version == index.version:
             index.store(key, found)
         return key
 

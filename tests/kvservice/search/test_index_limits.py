@@ -38,6 +38,17 @@ def test_query_waits_for_an_index_that_its_node_learns_of_only_while_it_confirms
     assert plain(node.client.taken()) == [[1000]]
 
 
+def test_queries_on_one_index_do_not_restart_a_large_key_of_another():
+    node = IndexedNode(CREATE, "FT.CREATE other PREFIX 1 other: SCHEMA n NUMERIC")
+    node.fill(1, lambda _number: "s " + ",".join(map(str, range(10_000))))
+    node.replica.runner.scheduler.budget_ns = 0
+    node.replica.indexing.tick()
+    for _ in range(1000):
+        assert node.say("FT.SEARCH other *") == [0]
+        next_slices(node)
+    assert not node.replica.indexing.is_building
+
+
 def test_long_array_of_numbers_is_indexed_whole_or_is_invalid():
     node = IndexedNode("FT.CREATE i ON JSON SCHEMA $ AS n NUMERIC")
     for key, last in ((b"good", 5000), (b"bad", [1, 2])):
