@@ -12,7 +12,9 @@ import pytest
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, PairsReply, Status
 from kvservice.simulation.answers import answer_of, answers_of
+from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.collection_models import ERROR
+from kvservice.simulation.document_clients import document_clients
 from kvservice.simulation.models import READS, STEPS
 from kvservice.simulation.seeds import conditions_of
 from kvservice.simulation.workloads import WORKLOADS, unchecked_collection_command
@@ -54,11 +56,13 @@ def test_simulator_command_models_return_same_replies_as_redis(type_name: str, o
     assert asked - READS
 
 
-def test_simulator_workloads_send_every_modelled_command_except_four_known_ones() -> None:
+def test_simulator_workloads_send_every_modelled_command_except_three_known_ones() -> None:
     random, asked = Random(1), set()
     for workload in WORKLOADS.values():
         asked |= {workload.choose(random, KEYS[0], KEYS, lambda: b"1")[0] for _ in range(1000)}
-    assert set(STEPS) - asked == {b"EXISTS", b"STRLEN", b"GETDEL", b"INCRBY"}
+    [client] = document_clients(1, 1, VirtualClock(), None, list, 1)
+    asked |= {args[0] for _ in range(1000) for args in client._step(client.ledger.choose())[1]}
+    assert set(STEPS) - asked == {b"EXISTS", b"STRLEN", b"GETDEL"}
 
 
 def test_random_collection_commands_of_simulator_have_valid_redis_syntax(oracle: Oracle) -> None:
