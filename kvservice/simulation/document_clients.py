@@ -18,13 +18,13 @@ from kvservice.protocol.reply import ByProtocol, ErrorReply, Reply
 from kvservice.search.content import NUMBER_BYTES, Index, Indexes
 from kvservice.search.work import Work
 from kvservice.simulation.answers import answer_of
-from kvservice.simulation.clients import Client, Plan, Server
+from kvservice.simulation.clients import TIMEOUT_US, Client, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.collection_models import ERROR, OK
 from kvservice.simulation.history import REFUSED, Answer
 from kvservice.simulation.ledger import Cell, Ledger, OpenOperation
 from kvservice.simulation.models import QUERIES
-from kvservice.simulation.queues import settle
+from kvservice.simulation.queues import SETTLE_SECONDS, settle
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, arguments_for
 from kvservice.simulation.workloads import STRINGS
@@ -216,7 +216,8 @@ def check_documents(clients: Sequence[Client], clock: VirtualClock, machine: Cal
 
     if own := [client for client in clients if isinstance(client, DocumentClient)]:
         own[0].ledger.close_all()
-        settle("liveness", unsettled, clock, machine)
+        # Each client may first time out on a connection whose node has lost power.
+        settle("liveness", unsettled, clock, machine, SETTLE_SECONDS + len(own) * TIMEOUT_US // 1_000_000)
 
 
 def wrong_index(machine: Machine) -> str:
