@@ -23,6 +23,7 @@ from msgspec import msgpack
 from kvservice.errors import SearchError
 from kvservice.keyspace.database import Database, TimestampNeeded
 from kvservice.keyspace.slots import SLOTS
+from kvservice.protocol.name_indexes import PrefixIndex
 from kvservice.search.definitions import GEO, NUMERIC, TAG, TEXT, VECTOR, Definition
 from kvservice.search.rows import STEM, TERM, InvalidValueError, Row, Schema, UnreadableError
 from kvservice.search.work import IndexLimits, Work
@@ -32,7 +33,11 @@ NUMBER_BYTES: Final = 5
 """Postings end with the number of their row, which is shorter than its key."""
 POSTED_TERM_BYTES: Final = 200
 POSTED_ROW_BYTES: Final = 16 * 1024
-"""A longer row has no postings, because changing them could not pause. Every query tests it."""
+"""Changing postings cannot pause, so the long cells of a longer row have only the posting LONG_CELL."""
+LONG_CELL: Final = STEM
+"""No other posting begins like this. Every query on the field tests these rows."""
+LARGE_KEY_UNITS: Final = 100_000
+LAG_ROW_BYTES: Final = 2048
 SCANNED_KEYS: Final = 1000
 MEASURED_BYTES: Final = 16 * 1024
 """Memory is checked whenever rows of this size have been added."""
@@ -48,7 +53,15 @@ def numbers_in(cell: float | bytes | None) -> Any:
     return (cell,) if isinstance(cell, float) else memoryview(cell or b"").cast("d")
 
 
+def _posted_cells(row: Row, size_bytes: int) -> Row:
+    if size_bytes <= POSTED_ROW_BYTES:
+        return row
+    return [LONG_CELL if type(cell) is bytes and len(cell) * len(row) > POSTED_ROW_BYTES else cell for cell in row]
+
+
 def _postings_of(kind: str, cell: Any) -> dict[bytes, float]:
+    if cell is LONG_CELL:
+        return {LONG_CELL: 0.0}
     if kind in (TAG, TEXT):
         terms = cell.replace(STEM, TERM).split(TERM) if cell else ()
         return {(term + TERM)[:POSTED_TERM_BYTES]: 0.0 for term in terms if term}
@@ -65,7 +78,6 @@ class Index:
         self.numbers = Hash()
         """The number of each key's row."""
         self.rows = Hash()
-        self.unposted = Set()
         searched = {column: field.kind for column, field in schema.fields.items() if "NOINDEX" not in field.flags}
         self.postings = {column: SortedSet() for column, kind in searched.items() if kind in (TAG, NUMERIC, GEO)}
         self.vectors = {column: Hash() for column, field in schema.fields.items() if field.kind == VECTOR}
@@ -77,6 +89,9 @@ class Index:
         self.added_bytes = 0
         self.version = 0
         """Changes whenever background work that has paused must not store its result."""
+        self.large_key: bytes | None = None
+        """A key on which a query has run out of time. Queries leave it to the background work, which has no limit."""
+        self._posted_bytes = sum([each.cost for each in self.postings.values()])
         self._taken = Set()
         """The dirty keys that are being worked off. A script marks its keys anew at each of its pauses."""
         self._next_slot = 0
@@ -87,8 +102,10 @@ class Index:
 
     def collections(self) -> list[Any]:
         """Return all that the index holds."""
-        rest = self.numbers, self.rows, self.unposted, self.invalid, self.unreadable, self.dirty, self._taken
-        return [*rest, *self.postings.values(), *self.vectors.values()]
+        return [*self._apart_from_postings(), *self.postings.values()]
+
+    def _apart_from_postings(self) -> list[Any]:
+        return [self.numbers, self.rows, self.invalid, self.unreadable, self.dirty, self._taken, *self.vectors.values()]
 
     @property
     def word_bytes(self) -> int:
@@ -98,12 +115,18 @@ class Index:
     @property
     def cost(self) -> int:
         """The memory of the rest. Only this counts towards ``maxmemory``, because a query must not cause evictions."""
-        return int(sum([each.cost for each in self.collections()])) - self.word_bytes
+        return int(sum([each.cost for each in self._apart_from_postings()])) + self._posted_bytes
 
     @property
     def changed_keys(self) -> int:
         """The part of the backlog that writes have caused."""
         return len(self.dirty) + (len(self._taken) if self.is_built else 0)
+
+    @property
+    def lag(self) -> int:
+        """``changed_keys``, where each counts several times if the rows are large."""
+        changed = self.changed_keys
+        return changed and changed * (1 + self.cost // (LAG_ROW_BYTES * (len(self.rows) + changed)))
 
     def backlog(self, db: Database) -> int:
         """Estimate how many keys have yet to be looked at; 0 only if the index is up to date."""
@@ -153,6 +176,8 @@ class Index:
         """Replace what the index has of a key by a result of ``read``."""
         for each in (self._taken, self.invalid, self.unreadable):
             each.remove(key)
+        if key == self.large_key:
+            self.large_key = None
         if isinstance(found, Exception):
             (self.unreadable if isinstance(found, UnreadableError) else self.invalid).put(key, str(found).encode())
             found = None
@@ -176,19 +201,20 @@ class Index:
             self.numbers.remove(key)
         else:
             self.rows.put(number, new)
-        is_long = new is not None and len(new) > POSTED_ROW_BYTES
-        (self.unposted.put if is_long else self.unposted.remove)(number)
-        before = unpack(old) if old and len(old) <= POSTED_ROW_BYTES else None
+        before = old and _posted_cells(unpack(old), len(old))
+        after = found and new and _posted_cells(found, len(new))
         for column in self.postings:
-            self._post(column, number, before and before[column], found[column] if found and not is_long else None)
+            self._post(column, number, before and before[column], after and after[column])
 
     def _post(self, column: int, number: bytes, before: object, after: object) -> None:
         if before != after:
             postings, kind = self.postings[column], self.schema.fields[column].kind
+            old_bytes = postings.cost
             for start in () if before is None else _postings_of(kind, before):
                 postings.remove(start + number)
             for start, score in _postings_of(kind, after).items():
                 postings.put(start + number, score)
+            self._posted_bytes += 0 if kind == TEXT else postings.cost - old_bytes
 
     # -- the postings of TEXT fields ----------------------------------------------------------------------------------
 
@@ -212,7 +238,7 @@ class Index:
             if position >= 0:
                 number, row = self.rows.at(position)
                 self.added_bytes += len(row)
-                self._post(column, number, None, unpack(row)[column] if len(row) <= POSTED_ROW_BYTES else None)
+                self._post(column, number, None, _posted_cells(unpack(row), len(row))[column])
 
     def drop_words(self, db: Database) -> None:
         """Do without the postings of TEXT fields. Queries then test all rows."""
@@ -235,6 +261,7 @@ class Indexes:
         self.by_definition: dict[Definition, Index] = {}
         self.given_up: dict[Definition, GivenUp] = {}
         self.is_in_use = False
+        self._by_prefix: PrefixIndex[list[Index]] = PrefixIndex()
 
     @staticmethod
     def of(db: Database) -> Indexes:
@@ -244,20 +271,27 @@ class Indexes:
     def index(self, definition: Definition) -> Index | None:
         """Return an index, which may be new and empty; None if it was given up."""
         if definition not in self.by_definition and definition not in self.given_up:
-            self.by_definition[definition] = Index(definition)
+            self.by_definition[definition] = index = Index(definition)
+            for prefix in index.prefixes:
+                self._by_prefix.setdefault(prefix, []).append(index)
         return self.by_definition.get(definition)
 
     def drop(self, db: Database, definition: Definition) -> None:
         """Free an index."""
-        self.by_definition[definition].version += 1
-        db.free_lazily(self.by_definition.pop(definition).collections())
+        index = self.by_definition.pop(definition)
+        index.version += 1
+        for prefix in index.prefixes:
+            self._by_prefix[prefix].remove(index)
+            if not self._by_prefix[prefix]:
+                del self._by_prefix[prefix]
+        db.free_lazily(index.collections())
 
     # -- for the database (keyspace/listeners) ------------------------------------------------------------------------
 
     def touch(self, key: bytes) -> None:
         """Note that a key changes. Hot path."""
-        for index in self.by_definition.values():
-            if key.startswith(index.prefixes):
+        for prefix in self._by_prefix.prefixes_of(key):
+            for index in self._by_prefix.by_prefix[prefix]:
                 index.dirty.put(key)
 
     @property
@@ -330,11 +364,15 @@ class Indexes:
         return True
 
     def _update_next(self, db: Database, index: Index, is_expired: Callable[[int], bool], work: Work) -> bytes | None:
-        version = index.version
+        version, units = index.version, work.units
         if (key := index.next_key(db)) is None:
             work.spend(SCANNED_KEYS // 20)
             return None
-        found = index.read(key, db.peek(key), is_expired, work)
+        try:
+            found = index.read(key, db.peek(key), is_expired, work)
+        except SearchError:
+            index.large_key = key if work.units - units > LARGE_KEY_UNITS else None
+            raise
         if version == index.version:
             index.store(key, found)
         return key

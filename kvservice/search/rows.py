@@ -50,8 +50,8 @@ STOP_WORDS: Final = (
     b"a an and are as at be but by for if in into is it no not of on or such that the their then there these they this "
     b"to was will with"
 ).split()
-WORD: Final = rb"(?:[0-9A-Za-z_\x80-\xff]++|\\[\x00-\xff]){1,256}+"
-"""Punctuation separates words unless it is escaped. The bound keeps the time for one match short."""
+WORD: Final = rb"(?:[0-9A-Za-z_\x80-\xff]{1,64}+|\\[\x00-\xff]){1,256}+"
+"""Punctuation separates words unless it is escaped. The bounds keep the time for one match short."""
 STEMMED_BYTES: Final = range(4, 48)
 
 _WORDS: Final = re.compile(rb"[^0-9A-Za-z_\x80-\xff\\]{0,4096}+(%b)?" % WORD)
@@ -76,7 +76,7 @@ class UnreadableError(Exception):
 
 def unescaped(text: bytes) -> bytes:
     """Remove the backslashes that escape other characters."""
-    return _ESCAPE.sub(rb"\1", text) if b"\\" in text else text
+    return b"".join(_ESCAPE.split(text)) if b"\\" in text else text
 
 
 def term_of(text: bytes, *, keeps_case: bool = False) -> bytes:
@@ -188,10 +188,12 @@ class Schema:
             work.spend(1)
             matches = _WORDS.finditer(text)
             while piece := [*islice(matches, 50)]:
-                work.spend(10 * len(piece))
+                work.spend(10 * len(piece) + ((piece[-1].end() - piece[0].start()) >> 6))
                 words = [term_of(unescaped(found[1])) for found in piece if found[1]]
                 words = [word for word in words if word not in self.stop_words]
                 cell += TERM.join([*words, b""])
+                if len(cell) > ROW_BYTES_MAX * 9 // 8:  # a byte that is not UTF-8 becomes three
+                    raise UnreadableError(f"its field `{shown(field.name)}` is too large")
                 if "NOSTEM" not in field.flags:
                     stems += STEM.join([b"", *[stem for word in words if (stem := self.stem(word)) != word]])
         return bytes(cell + stems + STEM if stems else cell)

@@ -239,7 +239,7 @@ def wrong_index(machine: Machine) -> str:
 def _content(index: Index) -> set[object]:
     """Return the rows and postings, without the rows' local numbers."""
     rows = dict(index.rows.items(0, len(index.rows)))
-    return {(row, number in index.unposted.items(0, len(index.unposted))) for number, row in rows.items()} | {
+    return {*rows.values()} | {
         (column, name[:-NUMBER_BYTES], score, rows.get(name[-NUMBER_BYTES:]))
         for column, postings in index.postings.items()
         for name, score in postings.items(0, len(postings))

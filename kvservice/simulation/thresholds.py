@@ -45,6 +45,7 @@ SMALL_VALUES: Final = {
 """The values that a seed may give to a constant, by its path below ``kvservice``."""
 SMALL_INDEX_VALUES: Final = {
     "dispatch.slicing.indexing.SHORT_BACKLOG": (1, 3),
+    "dispatch.slicing.indexing.LAG_MAX": (0, 3),
     "dispatch.slicing.indexing.WAIT_SECONDS": (0,),
     "dispatch.slicing.indexing.STEPS_EACH": (1, 3),
     "commands.search.reading.BACKLOG_MAX": (4, 20),

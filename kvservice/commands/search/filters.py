@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from kvservice.commands.geo.shapes import DEGREE, EARTH_RADIUS_M, distance_m
-from kvservice.search.content import POSTED_TERM_BYTES, Index, numbers_in
+from kvservice.search.content import LONG_CELL, POSTED_TERM_BYTES, Index, numbers_in
 from kvservice.search.rows import STEM, TERM, Row
 from kvservice.search.work import Work
 from kvservice.structures import SortedSet
@@ -90,8 +90,11 @@ class Column:
         self._work = work
 
     def _between(self, low: tuple[float, bytes], high: tuple[float, bytes]) -> list[Span] | None:
-        postings = self._index.complete_postings(self.position)
-        return None if postings is None else [Span(postings, range(postings.below(*low), postings.below(*high)))]
+        self._work.spend(10)
+        if (postings := self._index.complete_postings(self.position)) is None:
+            return None
+        bounds = (low, high), ((0.0, LONG_CELL), (0.0, LONG_CELL + AFTER_ALL))
+        return [Span(postings, range(postings.below(*first), postings.below(*end))) for first, end in bounds]
 
     def _containing(self, part: bytes, posted: bytes = b"") -> Filter:
         """Match the cells with a substring. ``posted`` is how one of their postings begins, if that is known."""

@@ -26,6 +26,8 @@ from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import SortedSet
 
 INDEXES_MAX: Final = 128
+OVERLAP_MAX: Final = 16
+"""A write notes its key once for each prefix that it has, and a command with thousands of keys does not pause."""
 ALIASES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 1024
 DELETED_KEYS_MAX: Final = 100_000
@@ -63,7 +65,15 @@ def _check_new_name(name: bytes, count: int, count_max: int, plural: str) -> Non
         raise RequestError(f"there may be at most {count_max} {plural}")
 
 
-@command("ft.create index [option+] SCHEMA field+", "write denyoom", since="8.0.0", level=6, arity=-5)
+def _check_overlap(definitions: list[Definition]) -> None:
+    matching: list[bytes] = []
+    for prefix in each_of(sorted(prefix for definition in definitions for prefix in definition.prefixes)):
+        matching = [*filter(prefix.startswith, matching), prefix]
+        if len(matching) > OVERLAP_MAX:
+            raise RequestError(f"at most {OVERLAP_MAX} prefixes of indexes may match one key; use a narrower PREFIX")
+
+
+@command("ft.create index [option+] SCHEMA field field-option+", "write denyoom", since="8.0.0", level=6)
 def create(ctx: Context, args: Args) -> Reply:
     """Creates an index on the hashes or documents whose keys have given prefixes."""
     (name, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
@@ -74,7 +84,9 @@ def create(ctx: Context, args: Args) -> Reply:
     if table.find(name) is not None:
         raise SearchError("Index already exists")
     _check_new_name(name, len(table.definitions), INDEXES_MAX, "indexes")
-    table.put(name, _allowed(parse_definition(args[2:]), scope))
+    definition = _allowed(parse_definition(args[2:]), scope)
+    _check_overlap([definition, *table.definitions.values()])
+    table.put(name, definition)
     return OK
 
 

@@ -29,6 +29,7 @@ from kvservice.structures import Hash
 QUERY_BYTES_MAX: Final = 512 * 1024
 """For the query, and likewise for all its terms with their parameters, once for each field that they apply to."""
 TERMS_MAX: Final = 10_000
+TERM_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 128
 FUZZY_BYTES_MAX: Final = 100
 VECTOR_TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE", "SHARD_K_RATIO")
@@ -96,6 +97,8 @@ class Query:
 
     def _take(self, pattern: bytes) -> re.Match[bytes] | None:
         if found := _compiled(pattern).match(self._text, self._at):
+            if found.end() - self._at > TERM_BYTES_MAX:
+                raise RequestError(f"a term of a query may have at most {TERM_BYTES_MAX} bytes")
             self._at = found.end()
         return found
 
@@ -184,7 +187,7 @@ class Query:
             self._count(b"-")
             found = self._all(columns, _END + rb"|(?=-)") if self._is_old else self._operand(columns)
             found = found if found is None or found is UNKNOWN_FIELD else negated(found)
-        elif names := self._take(rb"@(%b(?:\|%b)*+)" % (WORD, WORD)):
+        elif names := self._take(rb"@(%b(?:\|%b){0,255}+)" % (WORD, WORD)):
             found = self._in_fields([*map(unescaped, re.findall(WORD, names[1]))], names.start(1) - 1)
         elif not self._is_old and (name := self._take(rb"(?i:ismissing)\s*+\(\s*+@(%b)\s*+\)" % WORD)):
             found = self._missing(self._given(name[1]), name.start(1) - 1)

@@ -48,7 +48,7 @@ def current_index(ctx: Context, definition: Definition, work: Work) -> Iterator[
         ctx.expect(LONG_ELEMENTS)
         raise RequestError("a script is using the index; try again")
     index = indexes.index(definition)
-    if index is not None and index.backlog(db) > BACKLOG_MAX:
+    if index is not None and (index.large_key is not None or index.backlog(db) > BACKLOG_MAX):
         raise RequestError(BUILDING)
     with indexes.in_use():
         if index is None or not indexes.catch_up(db, index, ctx.index_limits, work):

@@ -32,6 +32,7 @@ from kvservice.structures import Set, SortedSet
 
 PIECE: Final = 128
 TESTS_PER_UNIT: Final = 8
+SORTED_BYTES: Final = 4096
 
 command = CommandGroup("search")
 
@@ -125,7 +126,7 @@ class _Search:
 
         def by_text(row: Row) -> tuple[float, bytes]:
             text = dict(fields.of(row[0])).get(name)
-            return last if text is None else (0.0, term_of(text, keeps_case=keeps_case))
+            return last if text is None else (0.0, term_of(text[:SORTED_BYTES], keeps_case=keeps_case))
 
         return by_text
 
@@ -144,15 +145,13 @@ class _Search:
 
     def _candidates(self, units: int) -> Iterator[list[Any]]:
         """Yield the packed rows that may match, each once."""
-        rows, unposted, spans = self._index.rows, self._index.unposted, self._query.filter.spans
-        count = len(rows) if spans is None else min(len(rows), postings_in(spans) + len(unposted))
+        rows, spans = self._index.rows, self._query.filter.spans
+        count = len(rows) if spans is None else min(len(rows), postings_in(spans))
         self._ctx.expect(count * units)
         if spans is None or count == len(rows):
             for first in range(0, len(rows), PIECE):
                 yield [packed for _number, packed in rows.items(first, PIECE)]
             return
-        for first in range(0, len(unposted), PIECE):
-            yield rows.get_all(unposted.items(first, PIECE), 0)
         seen = Set()
         for postings, ranks in spans:
             for first in ranks[::PIECE]:

@@ -3,15 +3,18 @@
 A query catches up by itself, but blocks other clients meanwhile. So one that finds its index far behind waits once its
 read is confirmed, and then sees a later state. After WAIT_SECONDS it gets LOADING.
 
-Guarantees: the slices grow while writes outrun them. An index that was given up for lack of memory is tried again once
-it may fit, and holds up neither queries nor readiness.
+Writes can be ten times as fast as indexing them. So the slices grow, and then the leader's entries wait, which slows
+the writers. A follower's entries never wait, because it must be able to take over at once.
+
+Guarantees: an entry waits only in proportion to the keys that the one before has added to the backlog. An index that
+was given up for lack of memory is tried again once it may fit, and holds up neither queries nor readiness.
 Leaves to the caller: calling ``tick`` ten times a second, between entries.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Final
 
@@ -34,6 +37,9 @@ WAIT_SECONDS: Final = 4.0
 """Less than the recommended timeout of clients."""
 SHORT_BACKLOG: Final = 200
 """A query catches up with so many keys in about 10 ms."""
+LAG_MAX: Final = 2000
+DELAY_SECONDS_PER_KEY: Final = 0.001
+DELAY_SECONDS_MAX: Final = 0.5
 FACTOR_MAX: Final = 16
 STEPS_EACH: Final = 50
 """The indexes take turns after so many keys, so that a build does not hold up the others."""
@@ -66,27 +72,48 @@ class Indexing:
         self._is_running = False
         self._waiting: dict[bytes, deque[tuple[float, Call]]] = {}
         """The pending queries by the name of their index, each with the end of its wait."""
+        self._lag = 0
+        """Of all built indexes, when the last entry began."""
+        self._delayed_until_s: float | None = None
         runner.long_reads.waits_for_index = self._let_wait
+        runner.long_entries.waits_for_indexes = self._delays_entry
+
+    def _delays_entry(self) -> bool:
+        """Return whether the next entry has to wait. It asks again until it does not."""
+        lag = sum([index.lag for index in self._all() if index.is_built])
+        if lag > LAG_MAX and self._status.node.is_leader:
+            if self._delayed_until_s is None:
+                self._delayed_until_s = self._now() + min(DELAY_SECONDS_MAX, (lag - self._lag) * DELAY_SECONDS_PER_KEY)
+            if self._now() < self._delayed_until_s:
+                self._start()
+                return True
+        self._lag, self._delayed_until_s = lag, None
+        return False
 
     # -- queries ------------------------------------------------------------------------------------------------------
 
     def _let_wait(self, call: Call) -> bool:
         name = without_scope(call.commands[0][1])[0]
-        # A wide query comes here again with its entry. Under a load of writes, it must not go back and forth for ever.
-        if self._backlog(name) <= (reading.BACKLOG_MAX if self._machine.context.applying else SHORT_BACKLOG):
+        if self._may_catch_up(name):
             return False
         self._waiting.setdefault(name, deque()).append((self._now() + WAIT_SECONDS, call))
         self._start()
         return True
 
-    def _backlog(self, name: bytes) -> int:
+    def _may_catch_up(self, name: bytes) -> bool:
         index = None if (definition := self._table.find(name)) is None else Indexes.of(self._db).index(definition)
-        return 0 if index is None else index.backlog(self._db)
+        if index is None or index.large_key is not None:
+            return index is None
+        # Under a load of writes, the backlog never becomes short.
+        if index.is_built:
+            return index.lag <= reading.BACKLOG_MAX
+        # A wide query comes here again with its entry, and must not go back and forth for ever.
+        return index.backlog(self._db) <= (reading.BACKLOG_MAX if self._machine.context.applying else SHORT_BACKLOG)
 
     def _end_waits(self) -> None:
         refusal = self._status.refusal
         for name, queue in [*self._waiting.items()]:
-            is_ready = refusal is None and self._backlog(name) <= SHORT_BACKLOG
+            is_ready = refusal is None and self._may_catch_up(name)
             while queue and (is_ready or refusal or queue[0][0] <= self._now()):
                 _due_s, call = queue.popleft()
                 if is_ready and not call.session.is_closed:
@@ -135,9 +162,11 @@ class Indexing:
         has_fewer_keys = self._db.bytes_used < given_up.key_bytes and self._now() >= given_up.at_s + RETRY_SECONDS
         return has_fewer_keys or self._limits.room_bytes() > given_up.index_bytes * 9 // 8
 
+    def _all(self) -> Iterable[Index]:
+        return () if self._db.indexes is None else Indexes.of(self._db).by_definition.values()
+
     def _with_work(self) -> list[Index]:
-        indexes = () if self._db.indexes is None else Indexes.of(self._db).by_definition.values()
-        return [index for index in indexes if index.backlog(self._db) or index.lacks_words or not index.is_built]
+        return [index for index in self._all() if index.backlog(self._db) or index.lacks_words or not index.is_built]
 
     def _start(self) -> None:
         if not self._is_running:

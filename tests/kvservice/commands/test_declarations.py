@@ -29,7 +29,7 @@ from tests.kvservice.commands.declared_keys import (
 from tests.simulation.planted_in_shards import rewritten
 
 CALLS = 8
-WITHOUT_DECLARED_KEYS = {*OF_ALL_KEYS, "swapdb"}
+WITHOUT_DECLARED_KEYS = {*OF_ALL_KEYS, "swapdb", "ft.dropindex"}
 
 
 def content(node: InProcess) -> dict:

@@ -107,6 +107,8 @@ def test_command_returns_same_reply_inside_multi_as_outside(spec: CommandSpec) -
             assert type(reply[0]) is type(expected), call
         else:
             assert encode_resp2(reply) == encode_resp2([expected]), call
-    if spec.group != "pubsub" and spec.name != "acl|setuser":
+    if spec.group == "search":
+        assert inside.machine.tables.digest == outside.machine.tables.digest
+    elif spec.group != "pubsub" and spec.name != "acl|setuser":
         # Subscriptions and ACL users are replicated, so those commands change the digest.
         assert inside.machine.tables.digest == new_node().machine.tables.digest

@@ -70,6 +70,7 @@ def content_of(indexes, db, definition):
     for column, field in index.schema.fields.items():
         while field.kind == "TEXT" and index.complete_postings(column) is None:
             index.post_words()
+    assert index.cost + index.word_bytes == sum(each.cost for each in index.collections())
     keys = {number: key for key, number in index.numbers.items()}
     postings = {
         column: {(name[:-NUMBER_BYTES], keys[name[-NUMBER_BYTES:]], score) for name, score in each.items()}
@@ -77,7 +78,7 @@ def content_of(indexes, db, definition):
     }
     rows = {keys[number]: row for number, row in index.rows.items()}
     others = [dict(each.items()) for each in (index.invalid, index.unreadable, *index.vectors.values())]
-    return rows, postings, {keys[number] for number in index.unposted.items()}, others
+    return rows, postings, others
 
 
 def assert_indexes_equal_fresh_ones(machine, after=None):

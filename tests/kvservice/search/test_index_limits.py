@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from kvservice.commands.search import indexes, reading
+from kvservice.commands.search import indexes, reading, searching
 from kvservice.dispatch.slicing import indexing
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.state_machine.tables.indexes import IndexTable
@@ -47,6 +47,53 @@ def test_queries_on_one_index_do_not_restart_a_large_key_of_another():
         assert node.say("FT.SEARCH other *") == [0]
         next_slices(node)
     assert not node.replica.indexing.is_building
+
+
+def test_entry_waits_until_a_built_index_has_caught_up_with_the_writes_before_it(monkeypatch):
+    monkeypatch.setattr(indexing, "LAG_MAX", 100)
+    node = IndexedNode(CREATE, COUNT)
+    node.replica.runner.scheduler.budget_ns = 0
+    node.fill(1000)
+    [index] = node.db.indexes.by_definition.values()
+    assert index.lag > 100
+    assert node.say("SET a b") == "OK"
+    assert index.lag <= 100
+
+
+def test_index_that_makes_no_progress_delays_only_the_entry_after_its_keys(monkeypatch):
+    monkeypatch.setattr(indexing, "LAG_MAX", 100)
+    monkeypatch.setattr(indexing.Indexing, "_start", lambda _self: None)
+    node = IndexedNode(CREATE, COUNT)
+    node.fill(1000)
+    waits = node.replica.runner.long_entries.waits_for_indexes
+    assert [waits(), waits()] == [True, True]
+    node.now_s += indexing.DELAY_SECONDS_MAX
+    assert [waits(), waits()] == [False, False]
+
+
+def test_key_on_which_a_query_has_timed_out_is_left_to_the_background_work():
+    node = IndexedNode(CREATE, COUNT)
+    node.fill(1, lambda _number: "s " + "a," * 100_000)
+    ticks = count()
+    node.machine.context.index_limits.now_s = lambda: next(ticks) / 100
+    assert node.say(COUNT).startswith("Timeout")
+    assert node.say("MULTI", COUNT, "EXEC") == [f"ERR {reading.BUILDING}"]
+    assert node.say(COUNT) == [1]
+
+
+def test_long_text_does_not_make_a_query_on_another_field_wide(monkeypatch):
+    node = IndexedNode(CREATE)
+    node.fill(5, lambda number: f"t {number} s " + "word," * 4000)
+    tested = []
+    monkeypatch.setattr(searching, "unpack", lambda row, unpack=searching.unpack: tested.append(row) or unpack(row))
+    assert node.say("FT.SEARCH i @t:{3} NOCONTENT") == [1, b"k:3"]
+    assert len(tested) == 1
+
+
+def test_only_so_many_indexes_may_cover_one_key():
+    node = IndexedNode(*(f"FT.CREATE i{n} PREFIX 1 {'a' * (n + 1)} SCHEMA t TAG" for n in range(indexes.OVERLAP_MAX)))
+    assert node.say("FT.CREATE apart PREFIX 1 ab SCHEMA t TAG") == "OK"
+    assert "narrower PREFIX" in node.say("FT.CREATE all SCHEMA t TAG")
 
 
 def test_long_array_of_numbers_is_indexed_whole_or_is_invalid():
