@@ -87,7 +87,9 @@ def origins(results: Path) -> str:
     rows: list[list[Cell]] = [[", ".join(names[each]), *each] for each in sorted(names) if each != commonest]
     rows.append(["all others" if rows else "all", *commonest])
     text = table_text({"title": "", "head": ["Results", "Date", "Commit", "Machine"], "rows": rows})
-    text += "\n\nThe other sides are " + "; ".join(sorted({peers(environment) for _, environment in measured})) + "."
+    sides = sorted({peers(environment) for _, environment in measured})
+    complete = [each for each in sides if "not installed" not in each]
+    text += f"\n\nThe other sides are {'; '.join(complete or sides)}."
     if busy := sorted({name for name, environment in measured if environment["busy_cores"] > BUSY_CORES_MAX}):
         text += f" The machine had other work during: {', '.join(busy)}."
     return text
