@@ -21,7 +21,7 @@ from typing import NamedTuple
 from tests.checkers.client_steps import WORDS, Step
 from tests.harness.oracle import TIMEOUT_S, Connection
 from tests.harness.resp2 import bulk_of, encode_command, parts_of
-from tests.harness.several_clients import MONITORED, OF_SCRIPT, replies_in, shown
+from tests.harness.several_clients import MODULES, MONITORED, OF_SCRIPT, replies_in, shown
 
 BARRIER = "UNLINK barrier"
 OWN_COMMANDS = frozenset({"unlink", "info", "client|list", "client|id", "acl|log", "debug"})
@@ -168,7 +168,7 @@ class Served:
                 self._sockets.pop(name).close()
 
     def _comparable(self, text: str) -> str:
-        text = OF_SCRIPT.sub("<time>", MONITORED.sub(r"<time> [\1]", text))
+        text = OF_SCRIPT.sub("<time>", MONITORED.sub(r"<time> [\1]", MODULES.sub("", text)))
         return re.sub(r'("version"[:,]) "[\d.]+"', r"\1 <version>", self._named(text))
 
     def _named(self, text: str) -> str:

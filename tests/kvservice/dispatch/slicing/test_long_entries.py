@@ -51,6 +51,8 @@ def test_every_command_that_slows_with_data_size_runs_in_steps_or_is_listed_as_e
     specs = [spec for spec in TABLE.with_subcommands() if spec.is_data and not spec.subcommands]
     growing = [spec for spec in specs if spec.complexity.split(" where ")[0] not in ("O(1)", "O(log(N))")]
     tried = {TABLE.spec_for(line.encode().split()).name for line in AHEAD + IN_THE_ENTRY + UNLIKE_REDIS} | {"restore"}
+    # These pause where they count their work. The oracle lacks them, so see test_json_limits and test_index_limits.
+    tried |= {spec.name for spec in specs if spec.group in ("json", "search")}
     assert {spec.name for spec in growing if spec.start is None and spec.begin is None} - tried == set(IN_ONE_PIECE)
 
 
