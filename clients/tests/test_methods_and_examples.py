@@ -124,7 +124,7 @@ def test_each_client_library_agrees_with_server_on_which_commands_are_retryable(
     ):
         text = (ROOT / "clients" / source).read_text(encoding="utf-8")
         listed = text.partition(begin)[2].partition(end)[0]
-        assert set(re.findall(r"\b[A-Z]{3,}(?:_RO)?\b", listed)) == data, source
+        assert set(re.findall(r"\b[A-Z][A-Z._]{2,}\b", listed)) == data, source
 
 
 def test_each_client_library_agrees_with_server_on_which_commands_are_read_only() -> None:
@@ -137,7 +137,7 @@ def test_each_client_library_agrees_with_server_on_which_commands_are_read_only(
     ):
         text = (ROOT / "clients" / source).read_text(encoding="utf-8")
         listed, known = (
-            set(re.findall(r"\b[A-Z]{3,}(?:_RO)?\b", text.partition(start)[2].partition(end)[0]))
+            set(re.findall(r"\b[A-Z][A-Z._]{2,}\b", text.partition(start)[2].partition(end)[0]))
             for start in (begin, begin.replace("READ", "DATA").replace("read", "data"))
         )
         specs = {name: TABLE.by_name[name.encode()] for name in known}

@@ -48,7 +48,7 @@ NEED_A_VALUE = (
 """Calls of commands whose generated arguments seldom succeed."""
 VALUES = (
     "RPUSH l1 e f", "SET a 1", "SET b 2", "PFADD h d", "ZADD z1 1 m", "ZADD z2 1 m", "XGROUP CREATE x g 0 MKSTREAM",
-    "XADD x * f v", "XREADGROUP GROUP g c COUNT 1 STREAMS x >",
+    "XADD x * f v", "XREADGROUP GROUP g c COUNT 1 STREAMS x >", "FT.CREATE i SCHEMA n NUMERIC", "FT.ALIASADD al i",
 )  # fmt: skip
 """What those calls need."""
 SOURCES = [b"return %d" % number for number in range(4)]
