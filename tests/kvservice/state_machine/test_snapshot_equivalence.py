@@ -27,7 +27,9 @@ from tests.kvservice.state_machine.snapshot_copies import loaded_from
 START_MS = 1_700_000_000_000
 SHARD_SEEDS = (6, 7)
 """These give the logs of shards 0 and 1. They are logs of their own, because shards refuse many other commands."""
-SEEDS = (*range(6), *SHARD_SEEDS)
+INDEX_SEED = 8
+"""This log keeps an index and an alias, which random entries flush before they use them."""
+SEEDS = (*range(6), *SHARD_SEEDS, INDEX_SEED)
 ENTRIES = 250
 SHARD_ENTRIES = 50
 FOLLOWED = 4
@@ -102,6 +104,8 @@ def compared(seed):
         copy = Observed(replaced_by(loaded) if number % 3 == 2 else loaded)
         (recent if number % 50 else lasting).append((number, copy))
         commands = entries.entry()
+        if seed == INDEX_SEED:
+            commands += map(words, ["SELECT 0", "FT.CREATE i SCHEMA n NUMERIC", "FT.ALIASADD al i"])
         stamp_ms += entries.pick([0, 1, 20, 200])
         replies, expected = running.apply(stamp_ms, commands)
         for loaded_at, copy in (*recent, *lasting):
