@@ -23,7 +23,7 @@ from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
 README = ROOT / "README.md"
 FIRST = "## Start one node\n"
-CONVERSATION = re.compile(r"^\$ redis-cli (.+)\n(.+)$", re.MULTILINE)
+CONVERSATION = re.compile(r"^\$ redis-cli (.+)\n(.+(?:\n(?!\$ |```).+)*)$", re.MULTILINE)
 BUF_CURL = re.compile(r"^\$ buf (curl .+)$", re.MULTILINE)
 GRPCURL = re.compile(r"^\$ grpcurl -plaintext -format text -d '(.+)' \S+ redan.kv.v1.KVService/(\w+)$", re.MULTILINE)
 SHOWN_ADDRESS = "127.0.0.1:7400"
