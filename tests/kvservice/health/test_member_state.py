@@ -53,7 +53,8 @@ def test_cluster_status_has_null_for_fields_that_older_member_does_not_report(tm
 
         def reported():
             members = http.get("/v1/members").json()["members"]
-            return all(member["memory_bytes"] for member in members) and members
+            # A node's first report can precede the thread that reads its resident memory.
+            return all(member["memory_bytes"] for member in members) and members[0]["resident_bytes"] and members
 
         new, old = until(reported, "both members to report their data")
         assert (new["unreachable"], new["console_url"]) == ([], f"{url_of(cluster['n1'])}/")
