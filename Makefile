@@ -366,7 +366,7 @@ bench-features: debian-bench bench-tools ## Benchmark large data, backups, shard
 	$(BIN)/python -m bench.features $(BENCH_ARGS)
 
 .PHONY: bench-decisions
-bench-decisions: debian-bench bench-tools ## Repeat the measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
+bench-decisions: debian-bench bench-tools ## Repeat the measurements behind docs/internals/decisions.md; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs

@@ -24,7 +24,7 @@ from bench.lib.comparison import figure_table, load_table
 from bench.lib.experiment import Cell, table_text
 from bench.lib.report import RESULTS, ROOT
 
-PAGES: Final = ("README.md", "docs/performance.md", "docs/decisions.md")
+PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/internals/decisions.md")
 LOADS: Final = ("commands", "limits", "connections", "feeds", "servers")
 """Parts whose figures are loads: one row for each."""
 APPS: Final[dict[str, Callable[[apps.Result], str]]] = {

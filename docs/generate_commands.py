@@ -1,4 +1,4 @@
-"""Writes docs/commands.md from the command table, the one place that knows what commands exist.
+"""Writes docs/reference/commands.md from the command table, the one place that knows what commands exist.
 
 Guarantees: the text depends on the table alone, so that a test can tell whether the committed page is fresh.
 Leaves to the caller: running it after a row has changed: ``python docs/generate_commands.py``.
@@ -16,7 +16,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import NO_KEYS, CommandSpec, CommandTable
 from kvservice.protocol.unsupported_types import BY_NAME, BY_PREFIX
 
-PAGE: Final = Path(__file__).resolve().parent / "commands.md"
+PAGE: Final = Path(__file__).resolve().parent / "reference" / "commands.md"
 
 GROUPS: Final = {
     "string": "Strings and counters",
@@ -65,7 +65,7 @@ Every command with subcommands also has HELP. CLUSTER needs [`cluster_enabled`](
 
 
 def page(table: CommandTable) -> str:
-    """Return the text of docs/commands.md."""
+    """Return the text of docs/reference/commands.md."""
     names = sorted({spec.group for spec in table.specs}, key=lambda group: ([*GROUPS, group].index(group), group))
     parts = [OPENING]
     parts += ["\n".join(_section(name, [spec for spec in table.specs if spec.group == name])) for name in names]

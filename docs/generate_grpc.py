@@ -1,4 +1,4 @@
-"""Writes docs/grpc.md from the comments of the protobuf sources and from the classes of errors.
+"""Writes docs/reference/grpc.md from the comments of the protobuf sources and from the classes of errors.
 
 Guarantees: the text depends only on these, so a test can check that the committed page is current.
 Leaves to the caller: running it after one of them has changed: ``python docs/generate_grpc.py``.
@@ -30,7 +30,7 @@ from kvservice.grpc.status import code_of, outcome_of
 from redan.kv.v1 import kv_pb2
 
 ROOT: Final = Path(__file__).resolve().parents[1]
-PAGE: Final = ROOT / "docs" / "grpc.md"
+PAGE: Final = ROOT / "docs/reference/grpc.md"
 SOURCES: Final = tuple(
     f"redan/{name}/v1/{name}.proto" for name in ("kv", "cluster", "backup", "migration", "repair", "shard")
 )
@@ -215,7 +215,7 @@ def sources() -> list[Source]:
 
 
 def page() -> str:
-    """Return the text of docs/grpc.md."""
+    """Return the text of docs/reference/grpc.md."""
     kv, *others = sources()
     said = dict(text.split(": ", 1) for text in kv.opening[1:])
     errors = said.pop("Errors")

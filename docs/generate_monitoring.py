@@ -1,4 +1,4 @@
-"""Writes the tables of docs/monitoring.md: alarms, alerts, metrics and log events.
+"""Writes the tables of docs/guides/monitoring.md: alarms, alerts, metrics and log events.
 
 Guarantees: the tables depend only on the source, so a test can check that the committed page is current.
 Leaves to the caller: running it after a metric or an event has changed: ``python docs/generate_monitoring.py``.
@@ -18,7 +18,7 @@ from kvservice.health.alarms import KINDS
 from kvservice.node.info_fields import metrics
 from kvservice.observability.logs import LEVELS, Event
 
-PAGE: Final = Path(__file__).resolve().parent / "monitoring.md"
+PAGE: Final = Path(__file__).resolve().parent / "guides" / "monitoring.md"
 SOURCE: Final = PAGE.parents[1] / "kvservice"
 ALERTS: Final = PAGE.parents[1] / "helm" / "redan" / "files" / "alerts.yaml"
 METRICS: Final = ("node/metrics.py", "grpc/metrics.py", "health/metrics.py")

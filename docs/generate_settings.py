@@ -1,4 +1,4 @@
-"""Writes docs/settings.md from the declarations in kvservice/settings/config.py.
+"""Writes docs/reference/settings.md from the declarations in kvservice/settings/config.py.
 
 Guarantees: the text depends only on the source, so a test can check that the committed page is current.
 Leaves to the caller: running ``python docs/generate_settings.py`` after a setting has changed.
@@ -13,7 +13,7 @@ from kvservice.settings.config import SECTIONS, SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.rows import Setting
 
-PAGE: Final = Path(__file__).resolve().parent / "settings.md"
+PAGE: Final = Path(__file__).resolve().parent / "reference" / "settings.md"
 
 OPENING: Final = """\
 # Settings
@@ -35,7 +35,7 @@ TABLE_HEAD: Final = "| setting | default | description | `CONFIG SET` |\n|---|--
 
 
 def page() -> str:
-    """Return the text of docs/settings.md."""
+    """Return the text of docs/reference/settings.md."""
     parts = [OPENING]
     for section, title in SECTIONS.items():
         rows = [_row(setting) for setting in SETTINGS.values() if setting.section == section]

@@ -17,7 +17,7 @@ import os
 
 REMEDY_DAMAGED = (
     "a node repairs itself from its peers or from an older snapshot; if it exits instead, restore a backup "
-    "(docs/trouble.md); `redan verify DIR` shows the extent"
+    "(docs/guides/trouble.md); `redan verify DIR` shows the extent"
 )
 
 

@@ -1,4 +1,4 @@
-"""Runs Redan for the tests of your own program; see docs/testing.md."""
+"""Runs Redan for the tests of your own program; see docs/guides/testing.md."""
 
 from redan_testing.cluster import Cluster, ClusterError, Node
 

@@ -64,7 +64,7 @@ class Node:
 class Cluster:
     """Starts nodes on free ports of this machine, and waits until they are ready.
 
-    ``settings`` are those of docs/settings.md, as in ``Cluster(3, maxmemory="100mb")``. ``cluster_enabled`` is "never"
+    ``settings`` are those of docs/reference/settings.md, as in ``Cluster(3, maxmemory="100mb")``. ``cluster_enabled`` is "never"
     unless you set it. ``timeout`` limits each wait, in seconds. The nodes and their files are removed by ``close``, or
     when this process ends in any way.
     """

@@ -26,8 +26,8 @@ DOCUMENTS = sorted(
     for path in ROOT.glob(pattern)
     if not path.name.startswith(".")
 )
-RUN = ROOT / "docs" / "run.md"
-MONITORING = ROOT / "docs" / "monitoring.md"
+RUN = ROOT / "docs/guides/run.md"
+MONITORING = ROOT / "docs/guides/monitoring.md"
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 SPAN = re.compile(r"`([^`\n]+)`")
@@ -175,7 +175,7 @@ def test_settings_reference_shows_config_set_name_only_for_changeable_settings(f
 
 
 def test_every_internal_write_command_is_documented() -> None:
-    listed = re.findall(r"`(REDAN\.[A-Z0-9.]+)(<NAME>)?", (ROOT / "docs" / "log.md").read_text(encoding="utf-8"))
+    listed = re.findall(r"`(REDAN\.[A-Z0-9.]+)(<NAME>)?", (ROOT / "docs/internals/log.md").read_text(encoding="utf-8"))
     prefixes = tuple(name for name, placeholder in listed if placeholder)
     writes = {spec.name.upper() for spec in TABLE.internal_specs if spec.is_write}
     assert writes
@@ -191,7 +191,7 @@ def test_throughput_figures_in_readme_appear_in_performance_docs() -> None:
     rate = re.compile(r"\d+(?:,\d{3})+")
     shown = set(rate.findall(section_of(ROOT / "README.md", "Performance")))
     assert shown
-    assert shown <= set(rate.findall((ROOT / "docs" / "performance.md").read_text(encoding="utf-8")))
+    assert shown <= set(rate.findall((ROOT / "docs/reference/performance.md").read_text(encoding="utf-8")))
 
 
 def test_settings_named_in_production_and_port_docs_exist() -> None:

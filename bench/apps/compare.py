@@ -1,7 +1,7 @@
 """What applications do, on one node and on three, beside Redis with ``appendfsync always``.
 
 Usage: python -m bench.apps [--baseline CHECKOUT] [--rounds N] [--seconds S] [--quick]. A full run takes about 15
-minutes, or 21 with a baseline, and needs ``make bench-tools``. docs/performance.md describes the method.
+minutes, or 21 with a baseline, and needs ``make bench-tools``. docs/reference/performance.md describes the method.
 
 Guarantees: the servers of one size take turns in every round of a load; who goes first rotates. A load is left out of
 the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes. Only a

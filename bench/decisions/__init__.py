@@ -1,1 +1,1 @@
-"""The measurements behind docs/decisions.md. ``python -m bench.decisions`` runs them all."""
+"""The measurements behind docs/internals/decisions.md. ``python -m bench.decisions`` runs them all."""

@@ -1,4 +1,4 @@
-"""``python -m bench.decisions`` runs the measurements behind docs/decisions.md, in the order of that page."""
+"""``python -m bench.decisions`` runs the measurements behind docs/internals/decisions.md, in the order of that page."""
 
 import sys
 from typing import Final

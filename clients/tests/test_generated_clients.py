@@ -1,4 +1,4 @@
-"""The examples of docs/grpc-clients.md apply a write once, although its first response is lost."""
+"""The examples of docs/guides/grpc-clients.md apply a write once, although its first response is lost."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ import pytest
 from tests.harness.cluster_processes import free_ports
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
-BLOCKS = dict(block.split("\n", 1) for block in (ROOT / "docs" / "grpc-clients.md").read_text().split("```")[1::2])
+BLOCKS = dict(block.split("\n", 1) for block in (ROOT / "docs/guides/grpc-clients.md").read_text().split("```")[1::2])
 NODE_MODULES = ROOT / "build" / "clients" / "node" / "node_modules"
 
 

@@ -305,7 +305,7 @@ class Backup:
             await self._archive.write_gap(gap)
             self._report.warn(
                 f"gap: no node has all of {gap} any more, so the moments between them cannot be restored; "
-                "back up more often, or let the nodes keep more log (docs/backup.md)"
+                "back up more often, or let the nodes keep more log (docs/guides/backup.md)"
             )
         await self._archive.promise(catalog.archived_index)
 

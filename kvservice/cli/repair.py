@@ -2,7 +2,7 @@
 
 Guarantees: the exit code is 0 if all members were compared and are equal (diff) or all have the trusted state (repair),
     1 otherwise, and 2 for a usage error. `-o json` prints one JSON document.
-Leaves to the caller: deciding which member is right (docs/trouble.md).
+Leaves to the caller: deciding which member is right (docs/guides/trouble.md).
 """
 
 from __future__ import annotations

@@ -208,7 +208,7 @@ def _problems(seen: Overview) -> list[str]:
     if seen.verdict is not None:
         found += _stalls(seen.verdict)
     found += [
-        f"{name} has diverged from the leader: see docs/trouble.md"
+        f"{name} has diverged from the leader: see docs/guides/trouble.md"
         for name, peer in seen.peers.items()
         if peer.digest == cluster_pb2.DIGEST_STATE_DIVERGED
     ]

@@ -52,7 +52,7 @@ class Kind(NamedTuple):
 
     delay_s: int
     section: str
-    """The anchor in docs/trouble.md."""
+    """The anchor in docs/guides/trouble.md."""
     meaning: str
 
 

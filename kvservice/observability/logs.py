@@ -30,7 +30,7 @@ _SECRET_WORDS: Final = ("password", "requirepass", "secret", "token", "auth")
 
 
 class Event(StrEnum):
-    """Names of everything that is logged, with what an operator should know; docs/monitoring.md is made of them.
+    """Names of everything that is logged, with what an operator should know; docs/guides/monitoring.md is made of them.
 
     A name never changes its meaning: alerts match on it.
     """

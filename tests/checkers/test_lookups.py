@@ -15,7 +15,7 @@ pytestmark = pytest.mark.checkers
 
 KINDS = {**dict.fromkeys(HASHES, ("hashes",)), **dict.fromkeys(SETS, ("sets",)), **KIND_OF}
 LEFT_OUT = {"spop", "scan"}
-"""SPOP leaves different data behind. For SCAN, see docs/differences.md."""
+"""SPOP leaves different data behind. For SCAN, see docs/reference/differences.md."""
 TWICE_IN_REDIS = {"xread", "xreadgroup"}
 
 

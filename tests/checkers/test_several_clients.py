@@ -73,5 +73,5 @@ def test_multi_client_comparison_with_redis_detects_injected_bug(tmp_path, bug, 
 
 
 def test_every_difference_from_redis_that_consistency_checker_tolerates_is_documented():
-    page = " ".join((ROOT / "docs" / "differences.md").read_text().split())
+    page = " ".join((ROOT / "docs/reference/differences.md").read_text().split())
     assert [words for words in STATED.values() if words not in page] == []

@@ -19,7 +19,7 @@ from tests.harness.shard_processes import ShardProcesses
 from tests.released.programs import TODAY, Program, released_node, released_program
 from tests.released.releases import LATEST, LEVELS, level_of
 
-[LEVEL] = map(int, re.findall(r"--feature-level-max (\d+)", section("docs/upgrade.md", "Hold an upgrade")))
+[LEVEL] = map(int, re.findall(r"--feature-level-max (\d+)", section("docs/guides/upgrade.md", "Hold an upgrade")))
 
 
 def restart(node: NodeProcess, program: Program, *, is_held: bool = False, is_killed: bool = False) -> None:
@@ -64,7 +64,7 @@ def test_node_can_be_downgraded_while_cluster_version_is_pinned_and_later_only_f
         node.client().set("after", "yes")
         back_up(target, node)
         assert "written by a newer version" in back_up_with(old, target, node).stderr
-        restore_before(*commands("docs/upgrade.md", "Go back after the level has risen"), tmp_path)
+        restore_before(*commands("docs/guides/upgrade.md", "Go back after the level has risen"), tmp_path)
         node.data_dir = tmp_path / "restored"
         restart(node, old)
         assert node.client().mget("held", "before", "after") == [b"yes", b"yes", None]

@@ -290,7 +290,7 @@ def test_continuous_backup_starts_over_when_target_directory_is_removed(tmp_path
 
 
 def test_backup_walkthrough_in_manual_produces_documented_output(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "backup.md").read_text().split("\n## ")[1]
+    page = (ROOT / "docs/guides/backup.md").read_text().split("\n## ")[1]
     steps = re.findall(r"^\$ (.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
     assert len(steps) >= 8
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}

@@ -1,4 +1,4 @@
-"""The clients of docs/connect.md, with the settings of that page, through the death of the leader.
+"""The clients of docs/guides/connect.md, with the settings of that page, through the death of the leader.
 
 The programs in ``connect`` contain the page's snippets. Their arguments are the password, the address in front of all
 nodes, and the addresses of the nodes. For each input line "CLIENT KEY" they send one INCR, and print the key with the
@@ -28,7 +28,7 @@ from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.links import ReachableCluster, cut_off, has_namespaces
 from tests.harness.process import ROOT
 
-PAGE: Final = ROOT / "docs" / "connect.md"
+PAGE: Final = ROOT / "docs/guides/connect.md"
 SOURCES: Final = Path(__file__).parent / "connect"
 PACKAGES: Final = ROOT / "build" / "user-tools"
 JAVA: Final = PACKAGES / "clients" / "java"
@@ -69,7 +69,7 @@ def _installed() -> None:
 
 
 class Row(NamedTuple):
-    """A library's row in the table of docs/connect.md."""
+    """A library's row in the table of docs/guides/connect.md."""
 
     version: str
     repeats: bool

@@ -197,7 +197,7 @@ def test_diverged_leader_stops_serving_and_leading_until_operator_repairs_it(tmp
 
         alarm = alarm_of(cluster, other, "it may have answered writes")
         assert (alarm.node, odd.has_said("repair_started")) == (odd.name, False)
-        complaint = f"{odd.name} has diverged from the leader: see docs/trouble.md"
+        complaint = f"{odd.name} has diverged from the leader: see docs/guides/trouble.md"
         cluster.until(lambda: complaint in ctl("status", "--endpoint", other.grpc_endpoint)[1], "the status to say so")
         with urllib.request.urlopen("http://{}:{}/metrics".format(*odd.addresses["admin"]), timeout=TIMEOUT_S) as page:
             assert f'redan_state_divergence{{peer="{survivor.name}"}} 1' in page.read().decode()

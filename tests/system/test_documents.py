@@ -68,7 +68,7 @@ def test_readme_quickstart_works_with_redan_cli_instead_of_redis_cli(tmp_path: P
 
 
 def test_buf_curl_examples_in_grpc_docs_work(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "grpc.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/grpc.md").read_text(encoding="utf-8")
     commands = [shlex.split(text) for text in BUF_CURL.findall(page.replace("\\\n", ""))]
     assert [command[4].rpartition("/")[2] for command in commands] == ["Set", "Get", "Scan"]
     buf = str(Path(sys.executable).with_name("buf"))
@@ -84,7 +84,7 @@ def test_buf_curl_examples_in_grpc_docs_work(tmp_path: Path) -> None:
 
 
 def test_grpcurl_example_requests_in_grpc_docs_work(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "grpc.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/grpc.md").read_text(encoding="utf-8")
     with NodeProcess(tmp_path) as node, grpc.insecure_channel("{}:{}".format(*node.addresses["grpc"])) as channel:
         for text, method in GRPCURL.findall(page):
             request = text_format.Parse(text, getattr(kv_pb2, f"{method}Request")())
@@ -119,8 +119,8 @@ def test_examples_in_guides_print_documented_output(tmp_path: Path, page: str) -
 
 
 def blocks_of_security() -> list[str]:
-    """Return the code blocks of docs/security.md: create a user, deny scripts, the aclfile, TLS, and reset-admin."""
-    blocks = (ROOT / "docs" / "security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
+    """Return the code blocks of docs/guides/security.md: create a user, deny scripts, the aclfile, TLS, and reset-admin."""
+    blocks = (ROOT / "docs/guides/security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
     assert len(blocks) == 5, "a new block of the page needs a test"
     return [block.strip() for block in blocks]
 

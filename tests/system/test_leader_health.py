@@ -25,7 +25,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 def service_config() -> str:
     """Return the one that the page of gRPC shows."""
-    page = (ROOT / "docs" / "grpc.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/grpc.md").read_text(encoding="utf-8")
     [config] = re.findall(r'^\{"loadBalancingConfig".+$', page, re.MULTILINE)
     return str(config)
 

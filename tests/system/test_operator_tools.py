@@ -76,6 +76,6 @@ def test_redis_commander_lists_shows_and_changes_keys(tmp_path):
                 )
                 web.post(f"/apiv2/exec/{name}", data={"cmd": f"HSET profile visits {count}"}).raise_for_status()
                 if leader.is_running:
-                    # It lists the keys of the master that it knew at its start (docs/differences.md).
+                    # It lists the keys of the master that it knew at its start (docs/reference/differences.md).
                     assert "profile" in web.get(f"/apiv2/keystree/{name}").text
                 assert web.get(f"/apiv2/key/{name}/profile").json()["data"] == {"visits": str(count)}

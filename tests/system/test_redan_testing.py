@@ -16,7 +16,7 @@ from tests.harness.process import ROOT, TIMEOUT_S
 from tests.harness.tls_nodes import Certificates
 
 FIXTURE_EXAMPLE, API_EXAMPLE = (
-    block.removeprefix("python\n") for block in (ROOT / "docs" / "testing.md").read_text().split("```")[1::2]
+    block.removeprefix("python\n") for block in (ROOT / "docs/guides/testing.md").read_text().split("```")[1::2]
 )
 
 

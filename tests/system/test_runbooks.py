@@ -54,7 +54,7 @@ def test_redan_recover_uses_snapshot_and_wal_that_startup_moved_aside(tmp_path):
         while_running = redan("recover", survivor.data_dir, "--name", "n3", "--yes", code=3)
         survivor.kill()
         [snapshot] = survivor.data_dir.glob("damaged/*/*.snap")
-        [recover] = commands("docs/trouble.md", "The majority is lost", survivor.data_dir)
+        [recover] = commands("docs/guides/trouble.md", "The majority is lost", survivor.data_dir)
         assert str(snapshot) in shell(recover, tmp_path, code=2)
         point = re.findall("recovery point (.+)", while_running)[0]
         shell(f"{recover} --yes --at {point}", tmp_path)
@@ -113,7 +113,7 @@ def test_a_flushall_is_undone_from_a_copy_of_the_data_directory(tmp_path, has_sn
             client.mset(dict.fromkeys(KEYS, "value"))
         client.pipeline(transaction=False).set("in-the-same-entry", 1).delete("in-the-same-entry").flushall().execute()
         client.save()
-        copy, find, restore = commands("docs/trouble.md", "Data was deleted", node.data_dir)
+        copy, find, restore = commands("docs/guides/trouble.md", "Data was deleted", node.data_dir)
         shell(copy, tmp_path)
     restore_before(find, restore, tmp_path)
     node.data_dir = tmp_path / "restored"
@@ -152,7 +152,7 @@ def test_forgotten_admin_password_can_be_reset_without_changing_other_users(tmp_
                 client.execute_command("ACL", "SETUSER", *rules.split())
             others = client.acl_list()[1:]
         (tmp_path / "new-password").write_text("a new one\n")
-        [reset] = commands("docs/security.md", "Reset a forgotten password", chosen.data_dir)
+        [reset] = commands("docs/guides/security.md", "Reset a forgotten password", chosen.data_dir)
         shell(reset, tmp_path)
         assert chosen.has_said("admin_reset", user="admin")
         chosen.kill()

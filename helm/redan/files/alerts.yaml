@@ -1,4 +1,4 @@
-# Alerts on the metrics of a node. `runbook` is an anchor of docs/trouble.md. One Raft group is one (namespace, job, shard);
+# Alerts on the metrics of a node. `runbook` is an anchor of docs/guides/trouble.md. One Raft group is one (namespace, job, shard);
 # nodes have the label `shard` only once their cluster is prepared for shards.
 groups:
   - name: redan

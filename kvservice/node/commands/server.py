@@ -27,7 +27,7 @@ _SAVING: Final = "admin noscript no_async_loading"
 _COPIED: Final = "nodes replicate through the Raft log"
 _NO_REPLICAS: Final = (
     "a Redis replica cannot follow Redan; copy the data with `redan export` or `redis-cli --rdb`, and see "
-    "docs/migrate.md to follow later writes"
+    "docs/guides/migrate.md to follow later writes"
 )
 _NO_MODULES: Final = "there are no modules; write functions in Lua"
 

@@ -179,7 +179,7 @@ async def test_cli_lock_command_stops_program_when_lock_is_lost(capsys: pytest.C
 
 
 async def test_examples_in_locks_documentation_print_documented_output(capsys: pytest.CaptureFixture[str]) -> None:
-    text = (ROOT / "docs" / "locks.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/guides/locks.md").read_text(encoding="utf-8")
     [program] = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     conversation = re.findall(r"^\$ redan ctl (.+)\n(.+)\n", text, re.MULTILINE)
     assert len(conversation) == 3

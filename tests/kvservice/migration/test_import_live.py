@@ -246,7 +246,7 @@ def test_migration_walkthrough_in_manual_prints_documented_output(
     node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    steps = re.findall(r"^\$ (.+)\n((?:[^$`].*\n)*)", (ROOT / "docs/migrate.md").read_text(), re.MULTILINE)
+    steps = re.findall(r"^\$ (.+)\n((?:[^$`].*\n)*)", (ROOT / "docs/guides/migrate.md").read_text(), re.MULTILINE)
     assert len(steps) > 5
     for line, shown in steps:
         program, *arguments = shlex.split(line.replace("6380", str(source.port)))

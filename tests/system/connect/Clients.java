@@ -21,7 +21,7 @@ import org.redisson.config.Config;
 import redis.clients.jedis.DefaultJedisClientConfig;
 
 /**
- * The Java clients of docs/connect.md. tests/system/test_connect.py describes the arguments, input and output.
+ * The Java clients of docs/guides/connect.md. tests/system/test_connect.py describes the arguments, input and output.
  *
  * <p>Each library has a class of its own, so that Lettuce also runs without the jars of the others.
  */

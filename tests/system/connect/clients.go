@@ -1,4 +1,4 @@
-// The Go clients of docs/connect.md. tests/system/test_connect.py describes the arguments, input and output.
+// The Go clients of docs/guides/connect.md. tests/system/test_connect.py describes the arguments, input and output.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// The Node clients of docs/connect.md. tests/system/test_connect.py describes the arguments, input and output.
+// The Node clients of docs/guides/connect.md. tests/system/test_connect.py describes the arguments, input and output.
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 

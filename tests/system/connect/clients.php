@@ -1,5 +1,5 @@
 <?php
-// The PHP clients of docs/connect.md. tests/system/test_connect.py describes the arguments, input and output.
+// The PHP clients of docs/guides/connect.md. tests/system/test_connect.py describes the arguments, input and output.
 
 $password = $argv[1];
 [$host, $port] = explode(':', $argv[2]);

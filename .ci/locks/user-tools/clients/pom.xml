@@ -3,7 +3,7 @@
   <groupId>redan</groupId>
   <artifactId>user-clients</artifactId>
   <version>1</version>
-  <description>The Java clients of docs/connect.md</description>
+  <description>The Java clients of docs/guides/connect.md</description>
   <dependencies>
     <dependency>
       <groupId>redis.clients</groupId>

@@ -85,7 +85,7 @@ pub struct Verdict {
 /// Something that an operator should act on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alarm {
-    /// The kind of alarm; docs/monitoring.md lists them.
+    /// The kind of alarm; docs/guides/monitoring.md lists them.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The member that it is about; empty if it is about the cluster.
@@ -352,7 +352,7 @@ pub enum DigestState {
     Unspecified = 0,
     /// The states are equal.
     Equal = 1,
-    /// The states differ, so one of them is wrong. See docs/trouble.md.
+    /// The states differ, so one of them is wrong. See docs/guides/trouble.md.
     Diverged = 2,
 }
 impl DigestState {

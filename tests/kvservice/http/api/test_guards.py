@@ -77,7 +77,7 @@ BODY_BYTES_MAX = body_bytes_max(Config())
 
 
 def test_manual_states_current_http_body_size_limit():
-    assert f"body can have up to {BODY_BYTES_MAX // 2**20} MiB" in (ROOT / "docs" / "http.md").read_text()
+    assert f"body can have up to {BODY_BYTES_MAX // 2**20} MiB" in (ROOT / "docs/reference/http.md").read_text()
 
 
 @pytest.mark.parametrize(("table", "depth_max"), [("{t}", 256), ("{map={k=t}}", 128)])
