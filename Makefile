@@ -92,6 +92,11 @@ install: program ## Also install what `make test` needs
 run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
+.PHONY: demo
+demo: program ## Run a job queue on three nodes, kill their leader three times, and count the jobs
+	@.ci/install/demo
+	@$(BIN)/python examples/demo.py
+
 .PHONY: test
 test: check-and-core pytest-basic ## Run the linters and the main tests, which need no root and no other toolchain; 5 minutes
 
@@ -156,7 +161,7 @@ format: install ## Apply ruff's fixes and formatting
 	$(BIN)/ruff format .
 
 .PHONY: typecheck
-typecheck: install ## Run mypy --strict on the program, the Python client and the chart's generator
+typecheck: install ## Run mypy --strict on the program, the Python client, the examples and the chart's generator
 	$(BIN)/mypy
 
 .PHONY: proto

@@ -83,6 +83,7 @@ JOB_PATHS: Final = {
     "clients": (
         "clients/tests/",
         "tests/system/test_connect.py",
+        "tests/system/test_examples.py",
         "tests/system/test_operator_tools.py",
         "tests/system/test_packages.py",
         "tests/system/test_search_packages.py",
