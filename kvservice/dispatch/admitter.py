@@ -53,7 +53,7 @@ class Admitter:
     def __init__(self, replica: Replica, watches: ClientWatches, monitors: Monitors) -> None:
         self._replica = replica
         self._watches = watches
-        self._status, self._pauses, self._monitoring = replica.status, replica.pauses, monitors.sessions
+        self._status, self._pauses, self._monitoring = replica.status, replica.pauses, monitors.readers
         self.transactions = Transactions(replica, watches, monitors, self.refusal_of, self.needs_admission)
         self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = unconnected()
         """Returns Moved for a command of the cluster port whose slot is on another shard."""

@@ -14,6 +14,7 @@ from typing import Final
 from kvservice.dispatch.replica import Replica
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.work_factor import WorkFactor
+from kvservice.observability.logs import Event, Log
 
 EXPIRE_KEYS: Final = 200
 """Maximum keys removed between two reads of the clock: about 0.2 ms, unless their values are large."""
@@ -25,6 +26,8 @@ FACTOR_MAX: Final = 16
 """By how much that time can grow, unless clients write even more (keyspace/work_factor)."""
 USUAL_KEYS: Final = 1000
 """About as many keys are removed in the usual time."""
+
+log = Log("expiry")
 
 
 class KeyUpkeep:
@@ -39,12 +42,15 @@ class KeyUpkeep:
         """Keys to remove per slice, adapted to the duration of the last slice."""
         self._factor = WorkFactor(FACTOR_MAX, USUAL_KEYS)
         self._is_continuing = False
+        self._logged: tuple[int, int] | None = None
+        """The counts of expired keys and fields that the debug log has reported; None while it is off."""
 
     def expire(self) -> None:
         """Advance the log's time if a key or field is due, and remove the keys that have expired by that time."""
         replica = self._replica
         if not replica.may_expire():
             return
+        self._logged = self._log_expired() if replica.config.log_level == "debug" else None
         replica.stats.expired_keys += replica.machine.notifications.take_expired()
         has_expiring_keys = sum([db.expiry_count for db in replica.machine.databases]) > 0
         if replica.machine.notifications.table.is_needed:
@@ -54,6 +60,13 @@ class KeyUpkeep:
         if has_expiring_keys and not self._is_continuing:
             self._remove_expired()
         replica.field_expiry.tick()
+
+    def _log_expired(self) -> tuple[int, int]:
+        counts = self._replica.stats.expired_keys, self._replica.machine.context.expired_fields
+        keys, fields = (max(0, now - before) for now, before in zip(counts, self._logged or counts, strict=True))
+        if keys or fields:
+            log.debug(Event.KEYS_EXPIRED, keys=keys, fields=fields)
+        return counts
 
     def _move_time_if_due(self) -> None:
         """Propose an empty entry once an expiry time has passed by the wall clock, since only the log advances time."""

@@ -149,6 +149,7 @@ class Connection(BufferedSession, asyncio.Protocol):
                 keep_alive(sock, self._connections.config.tcp_keepalive)
         transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
         self._connections.this_node.sessions[self.id] = self
+        log.debug(Event.CLIENT_CONNECTED, protocol="resp", client=self.id, address=self.address)
         self._track_login()
 
     def _deny(self, transport: asyncio.Transport) -> None:
@@ -171,7 +172,8 @@ class Connection(BufferedSession, asyncio.Protocol):
             self.awaited.resolve(None)
         self._connections.disconnected(self)
         self._drop_buffers()
-        self._connections.this_node.sessions.pop(self.id, None)
+        if self._connections.this_node.sessions.pop(self.id, None) is not None:
+            log.debug(Event.CLIENT_DISCONNECTED, client=self.id, address=self.address)
 
     def data_received(self, data: bytes) -> None:
         """Parse a chunk of input and submit its commands. Hot path."""

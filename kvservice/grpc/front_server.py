@@ -150,6 +150,7 @@ class FrontServer:
         is_ipv6 = connected.family == socket.AF_INET6
         peer = f"ipv6:[{address[0]}]:{address[1]}" if is_ipv6 else f"ipv4:{address[0]}:{address[1]}"
         self.front.add(connected, peer)
+        log.debug(Event.CLIENT_CONNECTED, protocol="grpc", address=peer.partition(":")[2])
         # There is one for each health Watch, but half of the descriptors remain for TLS handshakes and real clients.
         wanted = max(UNAUTHENTICATED_CONNECTIONS_MIN, self._unauthenticated.open_max())
         if self.front.unauthenticated_connections > min(wanted, max(1, self._connections_max // 2)):

@@ -280,6 +280,15 @@ class Event(StrEnum):
         "Commands were still waiting for the disk or the leader at `shutdown_timeout_seconds`.",
     )
     COMMAND_DEFECT = "command_defect", "A command hit a bug and returned an error. Please report it with the traceback."
+    CLIENT_CONNECTED = "client_connected", "A client has connected to a Redis port, or to Redan's own gRPC server."
+    CLIENT_DISCONNECTED = "client_disconnected", "The connection of a Redis client has ended."
+    COMMAND_RECEIVED = (
+        "command_received",
+        "A client of this node, or a script, has sent a command. Only its first `keys` are shown, and no other "
+        "argument. `refused` is the first word of the error if it was not admitted.",
+    )
+    KEYS_EVICTED = "keys_evicted", "The leader has evicted `count` keys; `chosen` names the first that it proposed."
+    KEYS_EXPIRED = "keys_expired", "How many expired `keys` and hash `fields` were removed since the last such line."
     SCRIPT_LOGGED = "script_logged", "A script's message to `redis.log`."
     DEFECT_FOUND = (
         "defect_found",

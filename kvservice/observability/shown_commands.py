@@ -1,4 +1,4 @@
-"""How MONITOR and the slow log show a command: without its internal wrappers, and without secrets.
+"""How MONITOR, the slow log and the debug log show a command: without its internal wrappers, and without secrets.
 
 Guarantees: the arguments of an internal command are shown only if it declares ``shown_as`` or ``checked_as``. The
 others administer the cluster, and may carry password hashes.
@@ -6,10 +6,12 @@ others administer the cluster, and may carry password hashes.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import chain
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import chain, islice
 from typing import Final
 
+from kvservice.errors import RequestError
 from kvservice.protocol.scopes import without_scope
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.settings.config import SETTINGS
@@ -31,6 +33,8 @@ SECRET_FROM: Final = {b"ACL SETUSER": 2, b"SENTINEL SET": 4}
 """The commands in which any argument from some position on may be a secret."""
 NAME_BYTES_MAX: Final = 32
 """Longer than any name above, so that large values need not be copied to be compared."""
+LOGGED_KEYS: Final = 5
+LOGGED_KEY_BYTES: Final = 100
 
 
 def client_commands(table: CommandTable, args: Args) -> Iterator[Args]:
@@ -49,6 +53,23 @@ def as_one_command(table: CommandTable, args: Args) -> Args:
     """Return a command for the slow log, where a transaction is one EXEC with the arguments of all its commands."""
     commands = [*client_commands(table, args)] or [[args[0]]]
     return commands[0] if len(commands) == 1 else [b"EXEC", *chain.from_iterable(map(redacted, commands[1:-1]))]
+
+
+def logged_keys(keys: Iterable[bytes]) -> str:
+    """Return the beginnings of the first keys, for the debug log."""
+    return b" ".join(key[:LOGGED_KEY_BYTES] for key in islice(keys, LOGGED_KEYS)).decode("utf-8", "backslashreplace")
+
+
+def logged_command(table: CommandTable, args: Args) -> dict[str, object]:
+    """Return the fields of the debug log for any command. An unknown name is left out: it may be a password."""
+    spec = table.find(args[0])
+    keys: Iterable[bytes] = ()
+    if spec is not None:
+        with suppress(RequestError):
+            spec = table.spec_for(args)
+            keys = spec.keys_of(args)
+    spec = spec or table.find_any(args[0])
+    return {"command": spec.name if spec else "(unknown)", "keys": logged_keys(keys), "arguments": len(args) - 1}
 
 
 def redacted(args: Args) -> Args:

@@ -111,7 +111,7 @@ class ShardRouting:
             transaction, watch = session.transaction, session.watch
             spec, args = connections.admit(session, sent)
             is_independent = not spec.is_data and connections.node_commands.is_independent(session, spec, args)
-            if is_independent and collected and not connections.monitors.sessions:
+            if is_independent and collected and not connections.monitors.readers:
                 spec, args = connections.node_commands.join_call(session, spec, args, perf_counter_ns())
             command = Routed(spec, args, NO_SLOT) if spec is ANSWERED else self._relay.routed(spec, args)
             start = None if spec is ANSWERED else self._start_of(session, command)
@@ -163,7 +163,7 @@ class ShardRouting:
     def _serve(self, session: Session, command: Routed) -> bool:
         """Run a node command here; return False if the session is now held or closed."""
         monitors = self._connections.monitors
-        if monitors.sessions:
+        if monitors.readers:
             monitors.send()
             monitors.note(session, command.args, None, session.transaction)
         return self._connections.node_commands.serve(session, command.spec, command.args, perf_counter_ns())

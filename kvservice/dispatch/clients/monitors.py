@@ -1,6 +1,6 @@
-"""MONITOR: a line for each command that this node's clients send.
+"""MONITOR and the debug log: a line for each command that this node's clients send.
 
-While there is a monitor, the fast paths are off and commands are admitted one by one (dispatch/connections). Scripts
+While either is on, the fast paths are off and commands are admitted one by one (dispatch/connections). Scripts
 run on the leader, so the commands that they call are shown there, whichever node their client is connected to.
 
 Guarantees: no password is shown. A monitor gets the reply to its own command before the line that shows it, unless the
@@ -18,7 +18,8 @@ from typing import Final
 
 from kvservice.commands.generic.keys import selected_database
 from kvservice.errors import RequestError
-from kvservice.observability.shown_commands import client_commands, redacted
+from kvservice.observability.logs import Event, Log
+from kvservice.observability.shown_commands import client_commands, logged_command, redacted
 from kvservice.protocol.reply import QUEUED, ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
@@ -34,6 +35,8 @@ _ESCAPES = {
     **{ord(char): f"\\{letter}" for char, letter in zip('\\"\n\r\t\a\b', '\\"nrtab', strict=True)},
 }
 
+log = Log("clients")
+
 
 class Monitors:
     """The sessions that have sent MONITOR to this node."""
@@ -45,13 +48,23 @@ class Monitors:
         self._table = table
         self._call_soon = call_soon
         self.sessions: dict[Session, None] = {}
+        self.readers: set[Session | Log] = set()
+        """The sessions, and the log if its level is debug. So the hot path tests for both at once."""
         self._lines: list[str] = []
         self._waiting_bytes = 0
+
+    def log_commands(self, is_on: bool) -> None:
+        """Begin or stop writing commands to the debug log."""
+        if is_on:
+            self.readers.add(log)
+        else:
+            self.readers.discard(log)
 
     def add(self, session: Session) -> None:
         """Make a session a monitor, from the next command on."""
         self.send()
         self.sessions[session] = None
+        self.readers.add(session)
         session.is_monitor = True
         session.update_flags()
 
@@ -59,15 +72,18 @@ class Monitors:
         """Stop showing commands to a session, if it is a monitor."""
         if session in self.sessions:
             del self.sessions[session]
+            self.readers.remove(session)
             session.is_monitor = False
             session.update_flags()
 
     def note(self, session: Session, args: Args, answer: object, transaction: Transaction | None) -> None:
         """Show an admitted command. ``answer`` is its reply if admission gave one; ``transaction`` is the open MULTI.
 
-        Refused commands are not shown. Queued commands are shown just before their EXEC.
+        Monitors do not see refused commands, and see queued commands just before their EXEC.
         """
-        if not session.address or answer is QUEUED or isinstance(answer, ErrorReply):
+        if log in self.readers and session.address:
+            self._log(session, args, answer)
+        if not self.sessions or not session.address or answer is QUEUED or isinstance(answer, ErrorReply):
             return
         queued = transaction.commands if transaction is not None and args[0].upper() == b"EXEC" else []
         db, address = session.db, f"{'unix:' if session.is_unix else ''}{session.address}"
@@ -82,8 +98,18 @@ class Monitors:
             if its_spec is None or not _is_hidden(its_spec, each):
                 self._show(f"[{db} {address}]", each)
 
+    def _log(self, session: Session, args: Args, answer: object) -> None:
+        fields = {"client": session.id, "address": session.address, "db": session.db}
+        if isinstance(answer, ErrorReply):
+            fields["refused"] = answer.cause.resp_prefix
+        # A refused command may be malformed, so it is not unwrapped.
+        for each in [args] if "refused" in fields else client_commands(self._table, args):
+            log.debug(Event.COMMAND_RECEIVED, **logged_command(self._table, each), **fields)
+
     def note_of_script(self, db: int, spec: CommandSpec, args: Args) -> None:
         """Show a command that a script has called."""
+        if log in self.readers:
+            log.debug(Event.COMMAND_RECEIVED, **logged_command(self._table, args), address="lua", db=db)
         if not _is_hidden(spec, args):
             self._show(f"[{db} lua]", args)
 

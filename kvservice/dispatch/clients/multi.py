@@ -281,7 +281,7 @@ class Transactions:
         return ANSWERED, answered(ErrorReply(error)), None
 
     def _show(self, session: Session, args: Args) -> None:
-        if self._monitors.sessions:
+        if self._monitors.readers:
             self._monitors.note(session, args, None, None)
 
     def end(self, session: Session) -> None:

@@ -31,6 +31,8 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.keyspace.memory import SPARSE_KEYS
 from kvservice.keyspace.pausing import paced
+from kvservice.observability.logs import Event, Log
+from kvservice.observability.shown_commands import logged_keys
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Hold, Kind, Session
@@ -45,6 +47,8 @@ MEASURE_SHARE: Final = 8
 """A small keyspace whose dicts take this fraction of the limit is measured again once as many of its keys are gone."""
 TXN_NAME: Final = TXN.writing.decode().lower()
 POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_log_factor", "lfu_decay_time"})
+
+log = Log("eviction")
 
 
 class EvictionSession(Session):
@@ -192,6 +196,9 @@ class MemoryLimit:
         self._evictor.settled(victims := self._leaving.popleft())
         if count:
             self._free_rows(victims)
+            if self._replica.config.log_level == "debug":
+                chosen = logged_keys(key for _database, key in victims)
+                log.debug(Event.KEYS_EVICTED, count=count, db=victims[0][0], chosen=chosen)
         self._measure_if_due(count)
         holds = self._replica.holds
         for session in holds.sessions(Hold.EVICTION):

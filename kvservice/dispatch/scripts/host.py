@@ -5,7 +5,7 @@ It also serves SCRIPT KILL and FUNCTION STATS, which a follower passes to the le
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Sized
 from functools import cached_property, partial
 from typing import Final, Protocol, cast
 
@@ -56,8 +56,8 @@ class Monitors(Protocol):
     """What scripts need of dispatch/clients/monitors."""
 
     @property
-    def sessions(self) -> Collection[Session]:
-        """The sessions that have sent MONITOR."""
+    def readers(self) -> Sized:
+        """Empty unless a monitor or the debug log wants the commands."""
 
     def note_of_script(self, db: int, spec: CommandSpec, args: Args) -> None:
         """Show a command that a script has called."""
@@ -138,13 +138,13 @@ class ScriptHost:
 
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
         """Return what tells MONITOR, client tracking and eviction of a script's commands; None if none needs them."""
-        is_observed = self._monitors.sessions or session.on_script_reads or self._replica.runner.touch is not None
+        is_observed = self._monitors.readers or session.on_script_reads or self._replica.runner.touch is not None
         return partial(self._observe, session) if is_observed else None
 
     def _observe(self, session: Session, db: int, spec: CommandSpec, args: Args) -> None:
         if (touch := self._replica.runner.touch) is not None:
             touch(Call(session, db, [spec], [args], 0, spec))
-        if self._monitors.sessions:
+        if self._monitors.readers:
             self._monitors.note_of_script(db, spec, args)
         if session.on_script_reads is not None:
             self._replica.router.scripts.reads.note(session, spec, args)
