@@ -31,6 +31,7 @@ OWNED = {
     "shard",
     "home",
     "promote_learners",
+    "read_replica",
     "requirepass",
     "protected_mode",
     "cluster_secret",
@@ -93,16 +94,23 @@ def schema_of(setting: Setting) -> dict[str, Any]:
     match setting.kind:
         case "switch":
             return {"type": "boolean", **described}
-        case "switch or never":
-            return {"enum": [True, False, "yes", "no", "never"], **described}
         case "whole":
             bounds = {"minimum": setting.least, "maximum": setting.most}
             kept = {name: max(-EXACT_MAX, min(EXACT_MAX, bound)) for name, bound in bounds.items() if bound is not None}
             return {"type": "integer", **kept, **described}
         case "size":
-            return {"type": ["string", "integer"], "pattern": "^[0-9]+[kKmMgG]?[bB]?$", "minimum": 0, **described}
+            return {
+                "type": ["string", "integer"],
+                "pattern": "^[0-9]+([kKmMgG][iI]?)?[bB]?$",
+                "minimum": 0,
+                **described,
+            }
         case "choice":
-            return {"type": "string", "enum": list(setting.choices), **described}
+            # Unlike a pattern, a list lets Helm name the allowed values. YAML reads a plain yes or no as a boolean.
+            is_switch = "yes" in setting.choices
+            words = dict.fromkeys([*setting.choices, *["no"] * is_switch])
+            spellings = [*words, *map(str.upper, words), *map(str.capitalize, words)]
+            return {"enum": [*spellings, *[True, False] * is_switch], **described}
     return {"type": "string", **described}
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 
+from kvservice.cli.command_advice import advice_on_command
 from kvservice.cli.command_table import COMMANDS, LazyCommands
 from kvservice.cli.complaint import complain
 from kvservice.cli.redis_cli_flags import HOST_ADVICE, REDIS_CLI_ADVICE
@@ -82,11 +83,15 @@ def _note_host_flag(arguments: list[str]) -> None:
         complain(f"-h shows the help; {HOST_ADVICE}")
 
 
-class _Command(TyperCommand):
+class Command(TyperCommand):
+    """A command in the common style."""
+
     def get_params(self, ctx: Any) -> list[Any]:
+        """Return the options and arguments."""
         return _restyled(super().get_params(ctx))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse the arguments, and explain an option of redis-cli."""
         if not any("--endpoint" in parameter.opts for parameter in self.params):
             return super().parse_args(ctx, args)
         given = [*args]
@@ -116,6 +121,12 @@ class _Group(TyperGroup):
             if flag := getattr(error, "option_name", ""):
                 _add_advice(error, self.advice_on(flag))
             raise
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        is_unknown = args[0] not in self.commands and not ctx.resilient_parsing
+        if self.name in COMMANDS and is_unknown and (advice := advice_on_command(self.name, args[0])):
+            ctx.fail(f"No such command {args[0]!r}; {advice}")
+        return super().resolve_command(ctx, args)
 
     def advice_on(self, flag: str) -> str | None:
         """Return what to type instead of an unknown option."""
@@ -148,6 +159,8 @@ class App(typer.Typer):
     def __init__(self, *, cls: type[TyperGroup] = _Group, **options: Any) -> None:
         super().__init__(cls=cls, **options)
 
-    def command(self, *names: Any, **options: Any) -> Callable[[Function], Function]:
+    def command(
+        self, *names: Any, cls: type[TyperCommand] | None = Command, **options: Any
+    ) -> Callable[[Function], Function]:
         """Return a decorator that adds a command."""
-        return super().command(*names, cls=_Command, **options)
+        return super().command(*names, cls=cls, **options)

@@ -19,6 +19,7 @@ COMMANDS: Final = {
     "ctl": {
         "ctl": "status members add promote remove transfer snapshot",
         "keys": "get put set del scan show",
+        "execute": "exec",
         "locks": "lock",
         "ranges": "range",
         "changes": "watch",

@@ -14,8 +14,6 @@ import typer
 COMPLETE_VARIABLE: Final = "_REDAN_COMPLETE"
 """Set by the completion script when it runs the program."""
 
-_SWITCH_WORDS = {"switch": ["yes", "no"], "switch or never": ["yes", "no", "never"]}
-
 
 def stand_in(parser: argparse.ArgumentParser) -> Callable[..., None]:
     """Return a Typer command that has the flags of an argparse parser and does nothing."""
@@ -35,7 +33,7 @@ def _parameter(action: argparse.Action) -> inspect.Parameter:
 
     choices = list(action.choices or ())
     if setting := SETTINGS.get(action.dest):
-        choices = _SWITCH_WORDS.get(setting.kind, list(setting.choices))
+        choices = ["yes", "no"] if setting.kind == "switch" else list(setting.choices)
     first_sentence = (action.help or "").partition(". ")[0]
     option = typer.Option(None, *action.option_strings, help=first_sentence, autocompletion=lambda: choices)
     kind = bool if action.nargs == 0 else str

@@ -12,10 +12,13 @@ from __future__ import annotations
 
 import inspect
 import os
+import re
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import wraps
 from pathlib import Path
+from time import monotonic, sleep
 from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 import typer
@@ -23,6 +26,7 @@ import typer
 from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
 from kvservice.grpc.grpc_poller import keep_quiet
+from kvservice.settings.durations import format_duration
 from kvservice.settings.values import parse_reachable_address
 from kvservice.settings.written_text import SECRET_FILE_BYTES_MAX, bare, read_written
 
@@ -33,6 +37,8 @@ if TYPE_CHECKING:
     from redan_client import Client, Tls
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:7400"
+DEFAULT_ENDPOINT_ADVICE: Final = "; start one with `redan serve`, or for `redan dev` add --endpoint 127.0.0.1:7101"
+RETRY_SECONDS: Final = 0.1
 PASSWORD_VARIABLE: Final = "REDANCTL_PASSWORD"
 CONNECT_MS: Final = 20_000
 """gRPC's default. A channel has no other node to fall back to, so a slow node is worth waiting for."""
@@ -70,20 +76,37 @@ class Connection:
 
         return open_channel(grpc.aio, endpoint, self.tls, CONNECT_MS)
 
-    def check(self) -> None:
-        """Exit with an explanation if the endpoints have the wrong port or a TLS problem, which no retry would fix."""
-        from kvservice.cli.handshakes import connection_problems
+    def check(self, timeout_seconds: float = 0.0) -> None:
+        """Exit with an explanation for a wrong port or a TLS problem, or if no node appears within the timeout.
 
-        if problems := connection_problems(self.endpoints, self.channel, self.tls):
-            for problem in problems:
-                complain(problem)
+        A caller that reports or outlasts absent nodes by itself gives no timeout.
+        """
+        from kvservice.cli.handshakes import absence_of, are_all_unavailable, connection_problems
+
+        if not are_all_unavailable(self.endpoints, self.channel):
+            return
+        deadline = monotonic() + timeout_seconds
+        problems = connection_problems(self.endpoints, self.tls)
+        is_watched = sys.stderr.isatty()
+        advice = DEFAULT_ENDPOINT_ADVICE if self.endpoints == (DEFAULT_ENDPOINT,) else ""
+        while timeout_seconds and not problems and (absence := absence_of(self.endpoints)):
+            if monotonic() >= deadline:
+                problems = [absence + advice]
+            elif is_watched:
+                complain(f"{absence}{advice}; waiting up to {format_duration(timeout_seconds)}")
+                is_watched, advice = False, ""
+            else:
+                sleep(RETRY_SECONDS)
+        for problem in problems:
+            complain(problem)
+        if problems:
             raise typer.Exit(EXIT_FAILURE)
 
-    def cluster_client(self, timeout_seconds: float) -> ClusterClient:
+    def cluster_client(self, timeout_seconds: float, *, needs_node: bool = True) -> ClusterClient:
         """Return a client of ClusterService, after ``check``."""
         from kvservice.cluster.client import ClusterClient
 
-        self.check()
+        self.check(timeout_seconds if needs_node else 0)
         return ClusterClient(
             self.endpoints, open_channel=self.channel, metadata=self.metadata, timeout_seconds=timeout_seconds
         )
@@ -92,7 +115,7 @@ class Connection:
         """Return a client for keys, after ``check``."""
         from redan_client import Client, Settings
 
-        self.check()
+        self.check(timeout_seconds)
         settings = Settings(timeout=timeout_seconds, attempt_timeout=min(3.0, timeout_seconds))
         return Client(
             self.endpoints, user=self.user, password=self.password, tls=self.tls, database=database, settings=settings
@@ -198,7 +221,7 @@ def checked(parse: Callable[[str], object], text: str) -> str:
     try:
         parse(text)
     except ValueError as error:
-        refuse(f"{text!r} is {error}")
+        refuse(f"{re.sub(r'://.*@', '://…@', text)!r} is {error}")
     return text
 
 

@@ -27,7 +27,7 @@ from kvservice.settings.values import parse_member_name, parse_reachable_address
 app = App()
 
 OutputFormat = Literal["table", "json"]
-Output = Annotated[OutputFormat, typer.Option("-o", "--output", help="Output format.")]
+Output = Annotated[OutputFormat, typer.Option("-o", "--output", help="Output format.", case_sensitive=False)]
 Timeout = Annotated[
     float, duration_option("--timeout", "Total timeout, including retries; waits at most 5 s for a leader.")
 ]

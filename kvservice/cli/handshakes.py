@@ -1,9 +1,9 @@
-"""Diagnoses a wrong port or a TLS problem that keeps a command from its endpoints, and says what to change.
+"""Diagnoses what keeps a command from its endpoints: a wrong port, a TLS problem, or no node at all.
 
 gRPC reports most failed handshakes as a closed socket, which clients retry until they time out. So if gRPC cannot reach
 an endpoint, this module tries one more handshake with the standard library, whose errors name the cause.
 
-Guarantees: no password is sent. A node that is down or slow is not reported; the command waits for it as usual.
+Guarantees: no password is sent. A node that is slow is not reported; the command waits for it as usual.
 Leaves to the caller: printing, and the exit code.
 """
 
@@ -34,17 +34,28 @@ OUTSIDE_VALIDITY_PERIOD: Final = (9, 10)
 NAME_MISMATCH: Final = (62, 64)
 
 
-def connection_problems(
-    endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel], tls: Tls | None
-) -> list[str]:
-    """Return a line for each endpoint with a wrong port or a TLS problem, or no line if some endpoint may work."""
-    if not _are_all_unavailable(endpoints, open_channel):
-        return []
+def connection_problems(endpoints: Sequence[str], tls: Tls | None) -> list[str]:
+    """Return a line for each of the unavailable endpoints that has a wrong port or a TLS problem."""
     causes = {one: _cause_without_tls(one) if tls is None else _cause_with_tls(one, tls) for one in endpoints}
     return [f"{endpoint}: {cause}" for endpoint, cause in causes.items() if cause]
 
 
-def _are_all_unavailable(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel]) -> bool:
+def absence_of(endpoints: Sequence[str]) -> str:
+    """Return why no endpoint accepts a connection, or "" if one does or may yet."""
+    absent = []
+    for endpoint in endpoints:
+        address = parse_reachable_address(endpoint)
+        try:
+            socket.create_connection((address.host, address.port), PROBE_SECONDS).close()
+            return ""
+        except (TimeoutError, ValueError):
+            return ""
+        except OSError as error:
+            absent.append(f"{endpoint} ({str(error.strerror).lower()})")
+    return f"no node at {' or '.join(absent)}"
+
+
+def are_all_unavailable(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel]) -> bool:
     """Probe all endpoints concurrently, so that a hung endpoint causes no delay if another one responds."""
     ended: SimpleQueue[Any] = SimpleQueue()
     with ExitStack() as channels:

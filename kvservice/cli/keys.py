@@ -14,12 +14,12 @@ import os
 import re
 import sys
 from base64 import b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 from math import isfinite
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
 
 import typer
 
@@ -34,7 +34,7 @@ from kvservice.cli.typed import Escapes, typed
 from kvservice.settings.printable import printable
 
 if TYPE_CHECKING:
-    from redan_client import Client, Entry
+    from redan_client import Client, Entry, RangeEntry
 
 
 T = TypeVar("T")
@@ -43,6 +43,12 @@ _LATIN: Final = {code: f"\\u{code:04x}" for code in (*range(0x80, 0xA1), 0xAD)}
 Database = Annotated[int, typer.Option("--database", metavar="N", min=0, max=2**31, help="Database number.")]
 KeyTimeout = Annotated[
     float, duration_option("--timeout", "Total timeout, including retries and waiting for a leader.")
+]
+ValueOutput = Annotated[
+    Literal["table", "json", "raw"],
+    typer.Option(
+        "-o", "--output", help="Output format; raw prints each value as it is, with a newline.", case_sensitive=False
+    ),
 ]
 Keys = Annotated[list[str], typer.Argument(metavar="KEY...", show_default=False)]
 KeysOrNone = Annotated[list[str] | None, typer.Argument(metavar="KEY...", show_default=False)]
@@ -70,7 +76,7 @@ def get(
     ] = False,
     escapes: Escapes = False,
     database: Database = 0,
-    output: Output = "table",
+    output: ValueOutput = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show the string values of keys; exit code 1 if a key has none."""
@@ -92,6 +98,8 @@ def get(
                 indent=2,
             )
         )
+    elif output == "raw":
+        print_raw([values])
     else:
         print(
             table(("KEY", "VALUE"), [(escaped(one), escaped(value)) for one, value in zip(keys, values, strict=True)])
@@ -108,6 +116,8 @@ def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
     if output == "json":
         rows = [{**as_json("key", key), "version": version, **as_json("value", value)} for key, version, value in found]
         print(json.dumps(rows, indent=2))
+    elif output == "raw":
+        print_raw((version, value) for _key, version, value in found)
     else:
         cells = [(escaped(key), str(version), escaped(value)) for key, version, value in found]
         print(table(("KEY", "VERSION", "VALUE"), cells))
@@ -213,7 +223,7 @@ def scan(
     values: Annotated[bool, typer.Option("--values", help="Also show string values.")] = False,
     limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Show at most N keys; 0 for all.")] = 1000,
     database: Database = 0,
-    output: Output = "table",
+    output: ValueOutput = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List keys."""
@@ -226,6 +236,8 @@ def scan(
     shown = found[:limit] if limit else found
     if output == "json":
         print(json.dumps([_entry_as_json(entry, values) for entry in shown], indent=2))
+    elif output == "raw":
+        print_raw_entries(shown, values)
     elif values:
         rows = [(escaped(entry.key), "(too long)" if entry.value_omitted else escaped(entry.value)) for entry in shown]
         print(table(("KEY", "VALUE"), rows))
@@ -245,7 +257,7 @@ def show(
     ] = 1000,
     escapes: Escapes = False,
     database: Database = 0,
-    output: Output = "table",
+    output: ValueOutput = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show the value of a key of any type; exit code 1 if it does not exist."""
@@ -258,6 +270,8 @@ def show(
         columns = [heading.lower() for heading in headings]
         document = [_element_as_json(columns, element) for element in shown]
         print(json.dumps({**as_json("key", name), "type": kind, "elements": document}, indent=2))
+    elif output == "raw":
+        print_raw(shown)
     else:
         rows = [tuple(repr(part) if isinstance(part, float) else escaped(part) for part in one) for one in shown]
         print(table(headings, rows))
@@ -347,6 +361,21 @@ def as_json(name: str, content: bytes | None) -> dict[str, str | None]:
         return {name: content.decode("utf-8"), f"{name}_encoding": "utf-8"}
     except UnicodeDecodeError:
         return {name: b64encode(content).decode("ascii"), f"{name}_encoding": "base64"}
+
+
+def print_raw(rows: Iterable[Iterable[bytes | float | None]]) -> None:
+    """Print each cell unchanged and followed by a newline, and a missing one as an empty line, as redis-cli does."""
+    for cell in chain.from_iterable(rows):
+        sys.stdout.buffer.writelines((str(cell).encode() if isinstance(cell, (int, float)) else cell or b"", b"\n"))
+    sys.stdout.buffer.flush()
+
+
+def print_raw_entries(entries: Sequence[Entry | RangeEntry], with_values: bool) -> None:
+    """Print keys, each followed by its value if asked. Exit if a value is left out, because it would look empty."""
+    if with_values and (omitted := [entry.key for entry in entries if entry.value_omitted]):
+        complain(f"the value of {escaped(omitted[0])} is too long for a listing; read it with `redan ctl get`")
+        raise typer.Exit(EXIT_FAILURE)
+    print_raw((entry.key, entry.value) if with_values else (entry.key,) for entry in entries)
 
 
 def escaped(content: bytes | None) -> str:

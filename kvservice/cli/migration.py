@@ -227,9 +227,10 @@ def _running(connection: Connection) -> Iterator[Display]:
     """Yield the display; turn a failure or a signal into a message and an exit code."""
     from kvservice.migration.display import Display
     from kvservice.migration.errors import MigrationError
+    from kvservice.migration.target import FIRST_ANSWER_SECONDS
     from redan_client import RedanError
 
-    connection.check()
+    connection.check(FIRST_ANSWER_SECONDS)
     display = Display()
     stopping = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup ignores it

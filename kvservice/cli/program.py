@@ -190,7 +190,9 @@ def config_print(context: typer.Context) -> None:
     "example", epilog=examples("redan config example > redan.toml", "redan config example --format env > .env")
 )
 def config_example(
-    file_format: Annotated[Literal["env", "toml"], typer.Option("--format", help="Format of the example.")] = "toml",
+    file_format: Annotated[
+        Literal["env", "toml"], typer.Option("--format", help="Format of the example.", case_sensitive=False)
+    ] = "toml",
 ) -> None:
     """Print a config file with every setting, its description and its default, commented out."""
     from kvservice.settings.examples import example_environment, example_toml
@@ -279,7 +281,9 @@ def help_of(
     )
 )
 def completion(
-    shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(metavar="SHELL", help="bash, zsh or fish.")],
+    shell: Annotated[
+        Literal["bash", "zsh", "fish"], typer.Argument(metavar="SHELL", help="bash, zsh or fish.", case_sensitive=False)
+    ],
 ) -> None:
     """Print a shell completion script for commands, flags and their values."""
     from typer.completion import get_completion_script  # type: ignore[attr-defined]

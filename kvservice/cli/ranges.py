@@ -13,9 +13,18 @@ import typer
 from kvservice.cli.app import App
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
-from kvservice.cli.ctl import Output, table
+from kvservice.cli.ctl import table
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, escaped, with_client
+from kvservice.cli.keys import (
+    Database,
+    KeyTimeout,
+    ValueOutput,
+    argument_bytes,
+    as_json,
+    escaped,
+    print_raw_entries,
+    with_client,
+)
 from kvservice.cli.typed import Escapes
 from kvservice.settings.printable import printable
 
@@ -44,7 +53,7 @@ def range_(
     limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Show at most N keys; 0 for all.")] = 1000,
     escapes: Escapes = False,
     database: Database = 0,
-    output: Output = "table",
+    output: ValueOutput = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List keys in order."""
@@ -60,6 +69,8 @@ def range_(
     shown = found[:limit] if limit else found
     if output == "json":
         print(json.dumps([_as_json(entry, keys_only) for entry in shown], indent=2))
+    elif output == "raw":
+        print_raw_entries(shown, not keys_only)
     elif keys_only:
         print(table(("KEY",), [(escaped(entry.key),) for entry in shown]))
     else:

@@ -13,7 +13,7 @@ _ADVICE: Final = {
     "-c": "leave it out; any node takes any request",
     "-e": "leave it out; a failure always has exit code 1",
     "-2 -3": "leave it out; this command uses gRPC",
-    "--raw --no-raw --csv --json --quoted-json -d -D": "use --output json or --output table",
+    "--raw --no-raw --csv --json --quoted-json -d -D": "use --output json or --output table, or for values -o raw",
     "--quoted-input": "the commands on keys take --escapes",
     "--sni": "use --server-name NAME",
     "--cacertdir --insecure": "certificates are always verified; use --cacert FILE, and --server-name NAME if needed",

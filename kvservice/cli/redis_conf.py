@@ -17,7 +17,7 @@ from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
 from kvservice.settings.config import SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.sources import ConfigError, Given, Loaded, load_sources
-from kvservice.settings.values import HostPort
+from kvservice.settings.values import REDIS_WORDS, HostPort
 from kvservice.settings.written_text import bare
 
 REDIS_PORT: Final = 6379
@@ -27,8 +27,8 @@ MISSPELT_LETTERS_MAX: Final = 4
 """The largest length difference that counts as a misspelling, as in `requirepassword`."""
 _OUTPUT_LIMITS: Final = "client-output-buffer-limit"
 _WORDS: Final[Mapping[str, Mapping[str, str]]] = {
-    "loglevel": {"verbose": "info", "notice": "info", "nothing": "error"},
-    "appendfsync": {"everysec": "interval", "no": "os"},
+    "loglevel": REDIS_WORDS["log_level"],
+    "appendfsync": REDIS_WORDS["fsync"],
 }
 _VALKEY_NAMES: Final[Mapping[str, str]] = {
     "commandlog-execution-slower-than": "slowlog-log-slower-than",

@@ -52,7 +52,6 @@ _METAVARS: Final[Mapping[str, str]] = {
     "size": "SIZE",
     "whole": "N",
     "switch": "yes|no",
-    "switch or never": "yes|no|never",
     "listening": "HOST:PORT,…",
     "optional listening": "HOST:PORT,…",
     "optional address": "HOST:PORT",

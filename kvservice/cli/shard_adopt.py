@@ -31,7 +31,7 @@ def adopt(
     from kvservice.backup.shard_sources import ShardSources
 
     endpoints = [checked(parse_reachable_address, node) for node in nodes]
-    connection.check()
+    connection.check(TIMEOUT_SECONDS)
 
     async def run() -> list[str]:
         sources = ShardSources(connection.endpoints, connection.aio_channel, connection.metadata, TIMEOUT_SECONDS)

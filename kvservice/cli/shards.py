@@ -206,10 +206,11 @@ def _range_of(text: str) -> dict[str, int]:
     return {"first": int(found[1]), "last": int(found[2] or found[1])}
 
 
-def _lister(connection: Connection, timeout_s: float) -> Callable[[], Any]:
+def _lister(connection: Connection, timeout_s: float, *, needs_node: bool = True) -> Callable[[], Any]:
     from redan.shard.v1 import shard_pb2
 
-    return lambda: connection.cluster_client(timeout_s).call("ListShards", shard_pb2.ListShardsRequest())
+    client = connection.cluster_client(timeout_s, needs_node=needs_node)
+    return lambda: client.call("ListShards", shard_pb2.ListShardsRequest())
 
 
 def _lists_until(connection: Connection, deadline_s: float, say: Callable[[str], None]) -> Iterable[Any]:
@@ -219,7 +220,7 @@ def _lists_until(connection: Connection, deadline_s: float, say: Callable[[str],
     times_seen: dict[str, int] = {}
     while (left_s := deadline_s - monotonic()) > 0:
         try:
-            listed = _lister(connection, min(left_s, 10.0))()
+            listed = _lister(connection, min(left_s, 10.0), needs_node=False)()
             yield listed
             problems = set(_problems(listed))
         except CallFailed as error:

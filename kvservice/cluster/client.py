@@ -22,6 +22,7 @@ from grpc_status import rpc_status  # type: ignore[import-untyped]
 
 from kvservice.errors import NotLeader
 from redan.cluster.v1 import cluster_pb2
+from redan.kv.v1 import kv_pb2
 from redan.repair.v1 import repair_pb2
 from redan.shard.v1 import shard_pb2
 
@@ -34,6 +35,7 @@ PROBE_SECONDS: Final = 2.0
 """Timeout for one endpoint when there are others to try."""
 _METHODS: Final = {
     **cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name,
+    **{name: kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods_by_name[name] for name in ("Execute", "Txn")},
     **repair_pb2.DESCRIPTOR.services_by_name["RepairService"].methods_by_name,
     **shard_pb2.DESCRIPTOR.services_by_name["ShardService"].methods_by_name,
 }
@@ -82,15 +84,20 @@ class ClusterClient:
             )
             return call(request, timeout=timeout_seconds, metadata=self._metadata)
 
+    def first_answering(self) -> str:
+        """Return the first endpoint that answers, or else the last one."""
+        for endpoint in self._endpoints[:-1]:
+            try:
+                self.ask(endpoint, "Status", cluster_pb2.StatusRequest(), PROBE_SECONDS)
+            except grpc.RpcError as error:
+                if error.code() is not grpc.StatusCode.PERMISSION_DENIED:
+                    continue
+            return endpoint
+        return self._endpoints[-1]
+
     def call_long(self, method: str, request: Message) -> Any:
         """Make a single call, with the full timeout, at the first endpoint that answers. Raises CallFailed."""
-        for endpoint in self._endpoints:
-            try:
-                if endpoint != self._endpoints[-1]:
-                    self.ask(endpoint, "Status", cluster_pb2.StatusRequest(), PROBE_SECONDS)
-            except grpc.RpcError:
-                continue
-            break
+        endpoint = self.first_answering()
         try:
             return self.ask(endpoint, method, request, self._timeout_seconds)
         except grpc.RpcError as error:
@@ -155,6 +162,8 @@ def explained(endpoint: str, error: Any) -> tuple[CallFailed, str]:
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         return CallFailed(f"{endpoint}: not the gRPC address of a node: what answers there knows no such call"), ""
     if error.code() is grpc.StatusCode.UNAVAILABLE:
+        if "Connection refused" in (error.details() or ""):
+            return CallFailed(f"no node at {endpoint} (connection refused)"), ""
         return CallFailed(f"{endpoint}: cannot be reached ({_first_line(error.details())})"), ""
     return CallFailed(f"{endpoint}: {error.code().name}: {_first_line(error.details())}"), ""
 

@@ -45,7 +45,7 @@ def is_clustered(node: ThisNode, session: Session | None = None) -> bool:
         return True
     wanted, plan = node.config.cluster_enabled, node.shard_map.plan
     return wanted != "never" and (
-        wanted or len(node.group.members()) > 1 or (plan is not None and len(plan.shards) > 1)
+        wanted == "yes" or len(node.group.members()) > 1 or (plan is not None and len(plan.shards) > 1)
     )
 
 

@@ -15,7 +15,7 @@ of a value nor unknown names. kvservice.settings.sources needs both.
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal, Self
+from typing import Annotated, Any, Final, Literal, Self, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainValidator, PrivateAttr, model_validator
 
@@ -33,6 +33,8 @@ from kvservice.settings.values import (
     ClusterMember,
     HostPort,
     parse_addresses,
+    parse_choice,
+    parse_cluster_mode,
     parse_domain,
     parse_host_names,
     parse_integer,
@@ -47,7 +49,6 @@ from kvservice.settings.values import (
     parse_permissions,
     parse_size,
     parse_switch,
-    parse_switch_or_never,
 )
 
 KB: Final = 1024
@@ -79,7 +80,9 @@ Permissions = Annotated[str, PlainValidator(parse_permissions)]
 Size = Annotated[int, BeforeValidator(parse_size)]
 Whole = Annotated[int, BeforeValidator(parse_integer)]
 Switch = Annotated[bool, BeforeValidator(parse_switch)]
-SwitchOrNever = Annotated[bool | Literal["never"], PlainValidator(parse_switch_or_never)]
+ClusterMode = Annotated[Literal["never", "auto", "yes"], BeforeValidator(parse_cluster_mode)]
+T = TypeVar("T")
+Choice = Annotated[T, BeforeValidator(parse_choice)]
 NodeName = Annotated[str, PlainValidator(parse_member_name)]
 Members = Annotated[tuple[ClusterMember, ...], PlainValidator(parse_members)]
 Directory = Annotated[Path, BeforeValidator(lambda value: parse_directory(value))]
@@ -180,11 +183,11 @@ class Config(BaseModel):
     )
     tls_key: OptionalFile = _node(None, "Private key (PEM) for tls_cert.", mutable=True)
     tls_ca: OptionalFile = _node(None, "CA certificates (PEM) used to verify client certificates.", mutable=True)
-    tls_auth_clients: TlsAuthClients = _node(
+    tls_auth_clients: Choice[TlsAuthClients] = _node(
         "yes", "Whether clients must present a certificate: yes = always, which needs tls_ca; optional = a "
         "certificate is verified if presented, except that grpc.aio requests none; no = never.",
     )  # fmt: skip
-    read_mode: ReadMode = _node(
+    read_mode: Choice[ReadMode] = _node(
         "linearizable", "Consistency of reads: linearizable = a read sees every acknowledged write, confirmed by a "
         "majority (ReadIndex); lease = the same unless one clock runs a seventh faster than another, and the leader "
         "skips the confirmation while all nodes have this mode and the same election_timeout_ms; stale = read this "
@@ -199,12 +202,12 @@ class Config(BaseModel):
         mutable=True, aliases=("shutdown-timeout",), ge=0, le=3600,
     )  # fmt: skip
 
-    cluster_enabled: SwitchOrNever = _node(
-        False, "Whether the node presents itself as a Redis Cluster: never = as a standalone server, however many "
-        "members there are, which suits ordinary clients; yes = as a cluster, even if it is alone; no = as a cluster "
-        "only if there are several members. Use the same on every node.",
+    cluster_enabled: ClusterMode = _node(
+        "auto", "Whether the node presents itself as a Redis Cluster: never = as a standalone server, however many "
+        "members there are, which suits ordinary clients; yes = as a cluster, even if it is alone; auto = as a cluster "
+        "only if there are several members. no is an older name of auto. Use the same on every node.",
     )  # fmt: skip
-    client_scope: Literal["node", "cluster"] = _node(
+    client_scope: Choice[Literal["node", "cluster"]] = _node(
         "node", "Which connections CLIENT LIST, KILL, PAUSE and UNPAUSE cover: node = those of the node that receives "
         "the command; cluster = those of all nodes, which suits programs that reach the nodes through one address. "
         "A client id is found on any node either way. Use the same on every node.",
@@ -236,6 +239,10 @@ class Config(BaseModel):
     promote_learners: Switch = _cluster(
         False, "Whether this node, while it is a learner, is promoted to a voter once it has caught up. It is not "
         "ready until then. A single voter waits for two such learners.",
+    )  # fmt: skip
+    read_replica: Switch = _cluster(
+        False, "Whether this node is meant to stay a learner, which serves clients but never votes or leads. It then "
+        "raises no alarm for that, and cannot be promoted. It needs join, and does not take away a voter's vote.",
     )  # fmt: skip
     feature_level_max: Whole = _cluster(
         0, "Feature level above which the cluster is not raised while any member has this setting, so that an upgrade "
@@ -328,7 +335,7 @@ class Config(BaseModel):
         "Until then the certificates keep nobody out. Needs the compiled modules.",
     )  # fmt: skip
 
-    fsync: FsyncMode = _disk(
+    fsync: Choice[FsyncMode] = _disk(
         "always", "When the log is synced to disk: always = before a write is acknowledged; interval = every "
         "fsync_interval_ms; os = when the operating system decides. With interval and os, a power failure can lose "
         "acknowledged writes.",
@@ -357,7 +364,7 @@ class Config(BaseModel):
         0, "Memory limit for the whole process, to which it fits its queues and buffers; 0 = the limit of its cgroup "
         "or machine.", unit="bytes", ge=0,
     )  # fmt: skip
-    maxmemory_policy: EvictionPolicy = _memory(
+    maxmemory_policy: Choice[EvictionPolicy] = _memory(
         "noeviction", "Which keys are evicted at maxmemory, as in Redis. With noeviction, writes that need memory are "
         "refused.", mutable=True,
     )  # fmt: skip
@@ -444,7 +451,7 @@ class Config(BaseModel):
     protected_mode: Switch = _clients(
         True, "Whether to serve only clients on this machine while no password is set.", mutable=True
     )
-    enable_debug_command: DebugMode = _clients(
+    enable_debug_command: Choice[DebugMode] = _clients(
         "no", "Who may run DEBUG: no = nobody, local = connections from this machine, yes = everybody."
     )
     busy_reply_threshold: Whole = _clients(
@@ -490,14 +497,18 @@ class Config(BaseModel):
         0, "Record events that take at least this long for the LATENCY command; 0 = none.", unit="milliseconds",
         mutable=True, ge=0, le=2**63 - 1,
     )  # fmt: skip
-    log_level: LogLevel = _observability("info", "Minimum level of log messages.", mutable=True)
-    log_format: LogFormat = _observability("auto", "Log format; auto = text on a terminal, otherwise JSON.")
+    log_level: Choice[LogLevel] = _observability(
+        "info", "Minimum level of log messages. debug adds connections, commands with their keys but no values, "
+        "evictions and expiry, and makes the node much slower.", mutable=True,
+    )  # fmt: skip
+    log_format: Choice[LogFormat] = _observability("auto", "Log format; auto = text on a terminal, otherwise JSON.")
 
     @model_validator(mode="after")
     def _check_settings_together(self) -> Self:
         """Reject settings that are valid on their own but conflict with each other."""
         self.derive_limits(None)
         self._check_cluster()
+        self._check_read_replica()
         self._check_client_tls()
         self._check_rotation()
         if self.acl_users and self.aclfile is not None:
@@ -549,6 +560,12 @@ class Config(BaseModel):
                 raise ValueError(f"{name} has {length} characters, but needs at least {SECRET_CHARACTERS_MIN}")
         if len({self.peer_tls_cert is None, self.peer_tls_key is None, self.peer_tls_ca is None}) > 1:
             raise ValueError("peer_tls_cert, peer_tls_key and peer_tls_ca must be set together")
+
+    def _check_read_replica(self) -> None:
+        if self.read_replica and self.promote_learners:
+            raise ValueError("read_replica and promote_learners: set only one of them; a read replica has no vote")
+        if self.read_replica and not self.join:
+            raise ValueError("read_replica needs join, because the members that found a cluster are voters")
 
     def _check_rotation(self) -> None:
         for name in self.rotating:

@@ -85,7 +85,7 @@ _PARAMETERS: Final = (
     _plain("busy-reply-threshold"),
     _plain("client-query-buffer-limit", "query_buffer_bytes_max"),
     RedisSetting(_OUTPUT_LIMITS, "output_buffer_bytes_max", _write_output_limit),
-    RedisSetting("cluster-enabled", "cluster_enabled", lambda config: format_switch(config.cluster_enabled is True)),
+    RedisSetting("cluster-enabled", "cluster_enabled", lambda config: format_switch(config.cluster_enabled == "yes")),
     RedisSetting("latency-tracking", "latency_tracking", lambda config: format_switch(config.latency_tracking)),
     RedisSetting("protected-mode", "protected_mode", lambda config: format_switch(config.protected_mode)),
     RedisSetting("loglevel", "log_level", lambda config: _LEVELS_PRINTED[config.log_level]),

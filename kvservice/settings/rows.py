@@ -32,7 +32,6 @@ from kvservice.settings.values import (
     parse_permissions,
     parse_size,
     parse_switch,
-    parse_switch_or_never,
 )
 
 ENVIRONMENT_PREFIX: Final = "REDAN_"
@@ -94,7 +93,7 @@ class Setting(NamedTuple):
         match self.kind:
             case "size":
                 return format_size(int(str(value)))
-            case "switch" | "switch or never" if isinstance(value, bool):
+            case "switch" if isinstance(value, bool):
                 return format_switch(value)
             case "members" if isinstance(value, tuple):
                 return format_members(value)
@@ -107,7 +106,6 @@ class Setting(NamedTuple):
 
 _ALLOWED_BY_KIND: Final[Mapping[str, str]] = {
     "switch": "yes or no",
-    "switch or never": "yes, no or never",
     "listening": "host:port, or several with one port: host:port,host:port",
     "optional listening": "host:port, several with one port, or nothing",
     "host names": "name,…",
@@ -133,7 +131,6 @@ def _kind_of(annotation: object, parser: object) -> str:
         parse_size: "size",
         parse_integer: "whole",
         parse_switch: "switch",
-        parse_switch_or_never: "switch or never",
         parse_listening: "listening",
         parse_optional_listening: "optional listening",
         parse_host_names: "host names",

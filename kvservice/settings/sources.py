@@ -19,6 +19,7 @@ from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.env_file import is_env_file, read_variables
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
 from kvservice.settings.toml_file import read_table
+from kvservice.settings.values import REDIS_WORDS
 from kvservice.settings.written_paths import path_of
 from kvservice.settings.written_text import BYTE_ORDER_MARK, SECRET_FILE_BYTES_MAX, bare, read_written, unquoted
 
@@ -281,6 +282,8 @@ def _explain(detail: Mapping[str, Any], chosen: Mapping[str, Given]) -> str:
         return f"{given.where}: {shown} is refused: it is not UTF-8; save the file that sets it as UTF-8"
     if setting.kind == "size" and detail["type"] == "value_error":
         return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}, written as 64kb, 16mb, 1gb"
+    if meant := REDIS_WORDS.get(setting.field, {}).get(str(detail["input"])):
+        return f"{given.where}: {shown} is Redis's word; write {meant}. {setting.field} takes {setting.allowed}"
     if setting.kind in EXPLAINED_KINDS:
         return f"{given.where}: {shown} is refused: {reason}"
     return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}"

@@ -10,19 +10,19 @@ Reference: Redis `memtoull` for sizes ("64mb" = 64 * 1024 * 1024, "64m" = 64 * 1
 import ipaddress
 import re
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
-# Redis's own units: with a "b" they are powers of 1024, without it powers of 1000.
-SIZE_UNITS = {
-    "": 1,
-    "b": 1,
-    "k": 1000,
-    "kb": 1024,
-    "m": 1000**2,
-    "mb": 1024**2,
-    "g": 1000**3,
-    "gb": 1024**3,
+# As in Redis, "k" is 1000 and "kb" is 1024. Kubernetes writes the latter as "Ki", and others as "KiB".
+SIZE_UNITS: dict[str, int] = {"": 1, "b": 1} | {
+    letter + ending: (1024 if ending else 1000) ** power
+    for power, letter in enumerate("kmg", 1)
+    for ending in ("", "b", "i", "ib")
 }
+REDIS_WORDS = {
+    "log_level": {"verbose": "info", "notice": "info", "nothing": "error"},
+    "fsync": {"everysec": "interval", "no": "os"},
+}
+"""For some settings, the choices of Redis and the closest one here."""
 LABEL_CHARACTERS_MAX = 100
 _SIZE = re.compile(r"([0-9]{1,19})([a-z]*)")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
@@ -66,7 +66,7 @@ class ClusterMember(NamedTuple):
 
 
 def parse_size(value: object) -> int:
-    """Read a number of bytes: 65536, "64kb", "1gb", as Redis reads them."""
+    """Read a number of bytes: 65536, "64kb", "1gb" as Redis reads them, and "1Gi" or "1GiB"."""
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     if isinstance(value, str):
@@ -106,14 +106,19 @@ def parse_switch(value: object) -> bool:
     raise ValueError("must be yes or no")
 
 
-def parse_switch_or_never(value: object) -> bool | Literal["never"]:
-    """Read a switch that has the third value never."""
-    if str(value).strip().lower() == "never":
-        return "never"
+def parse_choice(value: object) -> object:
+    """Return a choice as it is declared: in lower case, and with yes or no for a boolean of TOML or YAML."""
+    if isinstance(value, bool):
+        return format_switch(value)
+    return value.strip().lower() if isinstance(value, str) else value
+
+
+def parse_cluster_mode(value: object) -> object:
+    """Read cluster_enabled. It was released as a switch, whose no is now called auto."""
     try:
-        return parse_switch(value)
+        return "yes" if parse_switch(value) else "auto"
     except ValueError:
-        raise ValueError("must be yes, no or never") from None
+        return parse_choice(value)
 
 
 def format_switch(on: bool) -> str:
@@ -129,6 +134,9 @@ def parse_address(value: object) -> HostPort:
     if isinstance(value, HostPort):
         return value
     text = value.strip() if isinstance(value, str) else ""
+    if "://" in text:
+        plain = re.split(r"[/?#]", text.partition("://")[2].rpartition("@")[2])[0]
+        raise ValueError(f"a URL; write only {plain if re.fullmatch(r'.+:[0-9]+', plain) else 'host:port'}")
     host, colon, port = text.rpartition(":")
     if not colon or not re.fullmatch(r"[0-9]{1,5}", port) or int(port) > 65535:
         raise ValueError("not an address; write host:port with a port of 0 to 65535, for example 127.0.0.1:6379")

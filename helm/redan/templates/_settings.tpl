@@ -30,6 +30,6 @@ output_buffer_bytes_max: {{ $share | min 256 | max $least }}mb
 {{- $unit := regexFind "[A-Za-z]*$" $text -}}
 {{- $bytes := trimSuffix $unit $text | float64 -}}
 {{- $power := get (dict "k" 1 "m" 2 "g" 3 "t" 4 "p" 5) (trunc 1 $unit | lower) | default 0 -}}
-{{- range until $power }}{{ $bytes = mulf $bytes (eq (len $unit) 2 | ternary 1024 1000) }}{{ end -}}
+{{- range until $power }}{{ $bytes = mulf $bytes (ge (len $unit) 2 | ternary 1024 1000) }}{{ end -}}
 {{- int64 $bytes -}}
 {{- end -}}

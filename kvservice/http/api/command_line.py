@@ -19,9 +19,9 @@ from kvservice.grpc.commands import needs_connection
 from kvservice.http.api.call import Call
 from kvservice.http.api.commands import checked, reply_of
 from kvservice.http.api.errors import HttpError
-from kvservice.http.api.reply_text import printed
 from kvservice.http.api.values import Database, Strict
 from kvservice.node.commands.server import wait_timeout_ms
+from kvservice.protocol.reply_text import printed
 from kvservice.protocol.strict_parser import split_inline
 from kvservice.protocol.table import Args, CommandSpec
 

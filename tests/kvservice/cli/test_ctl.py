@@ -124,7 +124,7 @@ def test_cli_cluster_commands_exit_with_code_2_on_invalid_arguments(
 
 def test_cli_names_unreachable_endpoint_when_listing_members_fails(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "members", "--timeout", "0.3", "--endpoint", CLOSED]) == 1
-    assert f"redan: {CLOSED}: cannot be reached" in capsys.readouterr().err
+    assert f"redan: no node at {CLOSED} (connection refused)" in capsys.readouterr().err
 
 
 Answer = Callable[[Any], Any]

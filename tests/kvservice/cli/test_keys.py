@@ -170,8 +170,7 @@ async def test_cli_get_reports_authentication_and_database_errors(
 def test_cli_get_command_names_unreachable_endpoint_in_its_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "get", "k", "--timeout", "0.3", "--endpoint", CLOSED]) == 1
     said = capsys.readouterr().err
-    # The time limit may end the last attempt before the system has refused the connection.
-    assert said.startswith((f"redan: {CLOSED}: UNAVAILABLE: ", f"redan: {CLOSED}: DEADLINE_EXCEEDED: "))
+    assert said.startswith(f"redan: no node at {CLOSED} (connection refused)")
     assert said.count("\n") == 1
 
 

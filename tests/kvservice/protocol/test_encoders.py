@@ -4,11 +4,11 @@ import pytest
 
 from kvservice.errors import RequestError
 from kvservice.grpc.convert import encode_values, to_value
-from kvservice.http.api.reply_text import printed
 from kvservice.http.api.values import reply_to_json
 from kvservice.protocol import long_reply, reply
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_text import printed
 from kvservice.scripting.values import as_tables
 
 ENCODERS = {

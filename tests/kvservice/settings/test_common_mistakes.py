@@ -14,7 +14,7 @@ from kvservice.settings.sources import ConfigError, Loaded, load_config
     [
         (b"\r\n\r\n\r\nmaxmemory = 64mb\r\n", "at line 4,"),
         (b'maxmemory = "64 MB"', "written as 64kb, 16mb, 1gb"),
-        (b'maxmemory = "512Mi"', "written as 64kb, 16mb, 1gb"),
+        (b'maxmemory = "512 megs"', "written as 64kb, 16mb, 1gb"),
         (b"requirepass = 123456", "the value is refused: not a text; put it in quotes"),
     ],
 )

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvservice.http.api.command_line import DESTRUCTIVE
-from kvservice.http.api.reply_text import BYTES_MAX, DEPTH_MAX, LINES_MAX, printed
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import MapReply, Status, Verbatim
+from kvservice.protocol.reply_text import BYTES_MAX, DEPTH_MAX, LINES_MAX, printed
 from kvservice.protocol.strict_parser import split_inline
 from tests.harness.process import TIMEOUT_S
 from tests.kvservice.http.api.calling import refusal

@@ -1,12 +1,13 @@
 """Prints a reply as `redis-cli -3` does in a terminal, except that printable UTF-8 is not escaped.
 
 Guarantees: the text has no control, invisible or direction-changing characters besides its line ends, and a quoted
-    string can be pasted back into a command. The work is bounded by the limits below, however large the reply is.
+    string can be pasted back into a command. The work of ``printed`` is bounded, however large the reply is.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from sys import maxsize
 from typing import Final, cast
 
 from kvservice.protocol.encoding import format_double
@@ -33,8 +34,13 @@ ESCAPES: Final = {"\n": r"\n", "\r": r"\r", "\t": r"\t", "\a": r"\a", "\b": r"\b
 
 def printed(reply: Reply) -> tuple[str, bool]:
     """Return the text of a reply, and whether a part of the reply was left out."""
-    printer = _Printer()
+    printer = _Printer(LINES_MAX, BYTES_MAX, DEPTH_MAX)
     return "\n".join(printer.lines(reply, 0)), printer.is_truncated
+
+
+def printed_whole(reply: Reply) -> str:
+    """Return the text of a reply without any limit. A node must not use this."""
+    return "\n".join(_Printer(maxsize, maxsize, maxsize).lines(reply, 0))
 
 
 def _escaped(value: bytes, also: str = "") -> str:
@@ -48,10 +54,11 @@ def _in_hex(character: str) -> str:
 
 
 class _Printer:
-    def __init__(self) -> None:
+    def __init__(self, lines_max: int, bytes_max: int, depth_max: int) -> None:
         self.is_truncated = False
-        self._lines_left = LINES_MAX
-        self._bytes_left = BYTES_MAX
+        self._lines_left = lines_max
+        self._bytes_left = bytes_max
+        self._depth_max = depth_max
 
     def lines(self, reply: Reply, depth: int) -> list[str]:
         match reply:
@@ -115,7 +122,7 @@ class _Printer:
         lines: list[str] = []
         width = len(str(count))
         for number, element in enumerate(elements, 1):
-            if self._lines_left <= 0 or self._bytes_left <= 0 or depth == DEPTH_MAX:
+            if self._lines_left <= 0 or self._bytes_left <= 0 or depth == self._depth_max:
                 self.is_truncated = True
                 self._lines_left -= 1
                 return [*lines, f"… ({count - number + 1:,} more)"]

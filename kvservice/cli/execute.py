@@ -1,0 +1,120 @@
+"""`redan ctl exec`: runs Redis commands on one node over gRPC, from its arguments, a prompt or standard input.
+
+Guarantees: exit codes are 0 success, 1 an error reply or no reply, 2 usage. Input that is no terminal ends at its first
+    error, because the later commands may depend on the failed one.
+Leaves to the caller: sending and printing (cli/execute_session), which is imported only when a command runs.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from contextlib import suppress
+from importlib import import_module
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from kvservice.cli.app import GLOBAL_OPTIONS, App, Command
+from kvservice.cli.complaint import complain
+from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.durations import duration_option
+from kvservice.cli.help_text import examples
+from kvservice.cli.keys import Database, ValueOutput, argument_bytes
+from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.typed import Escapes
+
+if TYPE_CHECKING:
+    from kvservice.cli.execute_session import ExecuteSession
+
+_OPTION: Final = re.compile(r"-h|-o(table|json|raw)?|--[a-z][a-z-]*(=.*)?")
+
+app = App()
+
+
+class _RedisCommand(Command):
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Separate the options from a command's arguments, which often begin with a dash, as -1 and -@admin do."""
+        options: list[str] = []
+        words: list[str] = []
+        rest = iter(args)
+        for word in rest:
+            if word == "--":
+                words += rest
+            elif _OPTION.fullmatch(word) or (word.startswith("-") and not words):
+                options.append(word)
+                if GLOBAL_OPTIONS.get(word):
+                    if (value := next(rest, None)) is None:
+                        return super().parse_args(ctx, options)
+                    options.append(value)
+            else:
+                words.append(word)
+        has_dashes = any(word.startswith("-") for word in words)
+        return super().parse_args(ctx, [*options, *["--"] * has_dashes, *words])
+
+
+@app.command(
+    "exec",
+    cls=_RedisCommand,
+    epilog=examples("redan ctl exec HGETALL user:1", "redan ctl exec LRANGE jobs 0 -1 -o raw", "redan ctl exec"),
+)
+@connects
+def execute(
+    connection: Connection,
+    command: Annotated[list[str] | None, typer.Argument(metavar="COMMAND...", show_default=False)] = None,
+    escapes: Escapes = False,
+    database: Database = 0,
+    output: ValueOutput = "table",
+    timeout: Annotated[float, duration_option("--timeout", "Timeout of each command, also of a blocking one.")] = 10.0,
+) -> None:
+    """Run a Redis command on the first endpoint that answers; exit code 1 if it fails.
+
+    Without a command, read commands from a prompt or from standard input. SELECT, MULTI and EXEC work there, but
+    WATCH, SUBSCRIBE and MONITOR need a Redis client. Put -- before a command whose arguments look like options.
+    """
+    from kvservice.cli.execute_session import ExecuteSession
+
+    args = [argument_bytes(word, escapes) for word in command or ()]
+    connection.check(timeout)
+    session = ExecuteSession(connection, database, output, timeout)
+    if not args and sys.stdin.isatty():
+        _prompt(session)
+    elif not (session.run(args) if args else _run_input(session)):
+        raise typer.Exit(EXIT_FAILURE)
+    elif session.queued is not None:
+        complain("MULTI has no EXEC, so its commands were not run")
+        raise typer.Exit(EXIT_FAILURE)
+
+
+def _is_quit(line: bytes) -> bool:
+    return line.strip().lower() in (b"quit", b"exit")
+
+
+def _run_input(session: ExecuteSession) -> bool:
+    for number, line in enumerate(sys.stdin.buffer, 1):
+        if line.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+            refuse("the input is UTF-16; save it as UTF-8")
+        if _is_quit(line):
+            break
+        if not session.run_line(line.removeprefix(BOM_UTF8)):
+            complain(f"stopped at line {number}")
+            return False
+    return True
+
+
+def _prompt(session: ExecuteSession) -> None:
+    with suppress(ImportError):
+        import_module("readline")  # It gives input() line editing, and a history that is never saved.
+    while True:
+        try:
+            line = os.fsencode(input(session.prompt))
+            if _is_quit(line):
+                return
+            session.run_line(line)
+        except KeyboardInterrupt:
+            print()
+        except EOFError:
+            print()
+            return

@@ -1,0 +1,37 @@
+"""Every size and choice takes the spellings that people bring from Kubernetes, Redis and YAML."""
+
+import pytest
+
+from kvservice.cli.program import run_command
+from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.values import REDIS_WORDS, format_size
+
+
+def value_of(field, text):
+    return getattr(Config.model_validate({field: text}), field)
+
+
+def test_every_size_takes_binary_units():
+    for field, setting in SETTINGS.items():
+        if setting.kind == "size":
+            size = setting.default or 2**30
+            for ending in ("i", "iB", "B"):
+                assert value_of(field, format_size(size).upper().replace("B", ending)) == size, field
+
+
+def test_every_choice_ignores_case():
+    for field, setting in SETTINGS.items():
+        for choice in setting.choices:
+            assert value_of(field, choice.upper()) == choice
+
+
+def test_cluster_enabled_keeps_the_spellings_of_a_switch():
+    assert {value_of("cluster_enabled", no) for no in ("no", "Off", False, 0)} == {Config().cluster_enabled} == {"auto"}
+    assert {value_of("cluster_enabled", yes) for yes in ("true", "on", True, 1)} == {"yes"}
+
+
+@pytest.mark.parametrize("field", REDIS_WORDS)
+def test_choice_of_redis_is_answered_with_the_one_to_write(capsys, field):
+    for word, meant in REDIS_WORDS[field].items():
+        assert run_command(["config", "print", SETTINGS[field].flag, word.upper()]) == 2
+        assert f"write {meant}." in capsys.readouterr().err
