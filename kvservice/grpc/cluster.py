@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.duration_pb2 import Duration
 
 from kvservice.cluster.admin import CATCH_UP_SECONDS, Administration
-from kvservice.cluster.errors import NotTheLeader
+from kvservice.cluster.errors import ChangeRefused, NotTheLeader
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.replica import Replica
@@ -131,6 +131,9 @@ class ClusterService:
         if not 0 < seconds <= CATCH_UP_SECONDS_MAX:
             description = f"must be above 0 and at most {CATCH_UP_SECONDS_MAX} s, got {seconds:g} s"
             raise InvalidField("catch_up_timeout", description)
+        report = self._vitals.roster.last_report(request.name) if self._vitals is not None else None
+        if report is not None and report.is_read_replica and self._members.configuration.is_learner(request.name):
+            raise ChangeRefused(f"{request.name} is a read replica; restart it without read_replica to promote it")
         with self._leader_hint(context):
             await self._administration.promote(_checked_name(request.name), seconds)
         return cluster_pb2.PromoteMemberResponse(header=self._header(), members=self._member_rows(context))

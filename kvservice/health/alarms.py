@@ -283,13 +283,15 @@ def _of_members(facts: Facts) -> Iterator[Alarm]:
 
 
 def _is_waiting_learner(member: MemberFacts) -> bool:
+    if member.report is not None and member.report.is_read_replica:
+        return False
     return member.is_up and not member.is_voter and member.not_ready in ([], [AWAITING_PROMOTION])
 
 
 def _learner_waiting(member: MemberFacts, facts: Facts) -> Alarm:
     text = "It has caught up, but does not count toward the majority, so no more nodes may fail than without it. "
     if not member.not_ready:
-        text += "Promote it, or start it with promote_learners."
+        text += "Promote it, or start it with promote_learners. If it is to stay a learner, set read_replica."
     elif len(facts.voters) == 1:
         text += "It is promoted together with a second learner, because two voters would tolerate no failure either."
     else:

@@ -115,13 +115,21 @@ class Series(Struct, frozen=True):
     """Time series for the whole cluster, oldest first; null where the responding node was not running."""
 
     reads: list[float | None]
-    """Per second, as are writes and evicted."""
+    """Per second, as are writes, evicted and errors."""
     writes: list[float | None]
     p50_ms: list[float | None]
     """Null also where no command ran, as is p99_ms."""
     p99_ms: list[float | None]
     memory: list[int | None]
     evicted: list[float | None]
+    errors: list[float | None]
+
+
+class Period(Struct, frozen=True):
+    """A span of time, in seconds since the epoch."""
+
+    start: int
+    end: int
 
 
 class History(Struct, frozen=True):
@@ -133,6 +141,8 @@ class History(Struct, frozen=True):
     """maxmemory; 0 = no limit."""
     policy: str
     series: Series
+    without_leader: list[Period]
+    """When the responding node knew no leader, to about a second. A quick failover has no length."""
 
 
 class SlowRow(Struct, frozen=True):

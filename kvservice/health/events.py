@@ -10,10 +10,12 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-from kvservice.health.answers import ClusterEvent
+from kvservice.health.answers import ClusterEvent, Period
 from kvservice.health.facts import Facts, MemberFacts
 
 EVENTS_MAX: Final = 50
+FIRST_LEADER_SECONDS: Final = 5
+"""A node that has just started needs a moment to find the leader, which is no outage."""
 
 
 class Events:
@@ -21,7 +23,9 @@ class Events:
 
     def __init__(self) -> None:
         self.newest: deque[ClusterEvent] = deque(maxlen=EVENTS_MAX)
+        self.without_leader: deque[Period] = deque(maxlen=EVENTS_MAX)
         self._before: Facts | None = None
+        self._has_had_leader = False
 
     def add(self, now_s: float, text: str) -> None:
         """Record an event."""
@@ -37,6 +41,17 @@ class Events:
                 self.add(facts.now_s, text)
         if facts.leader and (before is None or (before.leader, before.own.term) != (facts.leader, facts.own.term)):
             self.add(facts.now_s, f"{facts.leader} is the leader in term {facts.own.term}")
+        self._note_leader(before, facts)
+
+    def _note_leader(self, before: Facts | None, facts: Facts) -> None:
+        periods, now = self.without_leader, int(facts.now_s)
+        if before is not None and before.leader is None:
+            start = periods.pop().start
+            if facts.leader is None or self._has_had_leader or now - start > FIRST_LEADER_SECONDS:
+                periods.append(Period(min(start, now), now))
+        elif facts.leader is None or (before is not None and before.own.term != facts.own.term):
+            periods.append(Period(now, now))
+        self._has_had_leader |= facts.leader is not None
 
 
 def _member_changes(before: Facts, facts: Facts) -> Iterator[str]:

@@ -18,7 +18,7 @@ Supervisor: TypeAlias = Literal["systemd", "kubernetes", ""]
 
 WORKING_SYNC_SECONDS: Final = 2
 """The longest sync that counts as slow but working."""
-_NOT_ACKNOWLEDGING: Final = frozenset({"no leader", CATCHING_UP, LOADING_SNAPSHOT})
+_NOT_ACKNOWLEDGING: Final = frozenset({"no leader", "loading", CATCHING_UP, LOADING_SNAPSHOT})
 
 
 def supervisor_of(name: str, environment: Mapping[str, str]) -> Supervisor:
@@ -151,12 +151,18 @@ class Facts(Struct, frozen=True):
         able = [voter for voter in self.reachable_voters if not voter.progress.is_disk_hung]
         if self.is_stalled or not self.reaches_majority:
             return min(-1, len(able) - self.majority)
+        return max(0, len(self.working_voters) - self.majority)
+
+    @property
+    def working_voters(self) -> set[str]:
+        """The names of the voters that would help to commit after a failure."""
+        able = [voter for voter in self.reachable_voters if not voter.progress.is_disk_hung]
         names = {voter.name for voter in able if self.leader is None or _NOT_ACKNOWLEDGING.isdisjoint(voter.not_ready)}
         names -= {voter.name for voter in able if voter.progress.is_disk_full}
         # Any voter may have to lead next, so count only voters that all reach each other.
         while ends := Counter(end for link in self.broken_links if names.issuperset(link[:2]) for end in link[:2]):
             names.remove(ends.most_common(1)[0][0])
-        return max(0, len(names) - self.majority)
+        return names
 
     def unreachable_from(self, member: MemberFacts) -> list[str] | None:
         """Return the members to which a member has no working link, or None if it has not reported its links."""

@@ -158,7 +158,8 @@ class Vitals:
         """Return the samples of the last hour."""
         own = self.assess()[0].own
         start, series = self._samples.series()
-        return History(start, STEP_SECONDS, own.memory_bytes_max, own.policy, series)
+        without_leader = [period for period in self._events.without_leader if period.end >= start]
+        return History(start, STEP_SECONDS, own.memory_bytes_max, own.policy, series, without_leader)
 
     async def activity(self) -> Activity:
         """Return the slow logs and the clients of all members."""

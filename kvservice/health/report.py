@@ -94,6 +94,7 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """The names of the settings that admit more callers while a credential is being changed."""
     needs_password: bool | None = None
     """Whether clients have to log in; None while the node may not know its users, and from an earlier version."""
+    is_read_replica: bool = False
     is_upgrade_held: bool = False
     is_peer_port_open: bool = False
     """Whether it listens beyond loopback with neither a cluster secret nor TLS."""

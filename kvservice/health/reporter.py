@@ -165,6 +165,7 @@ class Reporter:
             certificate_settings={purpose: expiry.setting for purpose, expiry in expiries},
             rotating=config.rotating,
             needs_password=self._needs_password(),
+            is_read_replica=config.read_replica,
             is_upgrade_held=node.is_upgrade_held,
             is_peer_port_open=self._is_peer_port_open(),
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),

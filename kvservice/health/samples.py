@@ -28,6 +28,7 @@ class Sample(NamedTuple):
     p99_ms: float | None = None
     memory: int | None = None
     evicted: float | None = None
+    errors: float | None = None
 
 
 class Samples:
@@ -79,4 +80,5 @@ class Samples:
             p99_ms=latency.p99_ms if latency else None,
             memory=self._memory_bytes,
             evicted=traffic.evicted / STEP_SECONDS,
+            errors=traffic.errors / STEP_SECONDS,
         )

@@ -54,14 +54,20 @@ def _while_serving(facts: Facts, alarms: list[Alarm]) -> tuple[State, str]:
     if alarms and alarms[0].level == "down":
         return "down", alarms[0].title
     missing = [member.name for member in facts.members if not member.is_up]
-    missing = missing or [member.name for member in facts.members if member.not_ready]
+    not_ready = [member.name for member in facts.members if member.not_ready]
+    # A node that takes no clients may still vote, and then counts among the failures that are tolerated.
+    missing = missing or [name for name in not_ready if name != facts.leader and name not in facts.working_voters]
     if missing:
-        if missing == [facts.leader]:
-            return "attention", f"{facts.leader} is not ready"
-        return "attention", f"Serving without {' and '.join(missing) if len(missing) < 3 else f'{len(missing)} nodes'}"
+        return "attention", f"Serving without {_listed(missing)}"
+    if not_ready:
+        return "attention", f"{_listed(not_ready)} {'are' if not_ready[1:] else 'is'} not ready"
     if any(alarm.kind == "slow" for alarm in alarms):
         return "attention", "Serving, but slow"
     return ("attention", "Serving, but needs attention") if alarms else ("well", "Healthy")
+
+
+def _listed(names: list[str]) -> str:
+    return " and ".join(names) if len(names) < 3 else f"{len(names)} nodes"
 
 
 def _shard(facts: Facts) -> str:

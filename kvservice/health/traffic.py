@@ -26,6 +26,8 @@ class Traffic(Struct, frozen=True, omit_defaults=True):
     evicted: int = 0
     refused: int = 0
     """The number of OOM replies."""
+    errors: int = 0
+    """The number of all error replies."""
     ran: dict[int, int] = {}
     """Latencies at the node that ran the commands."""
     forwarded: dict[int, int] = {}
@@ -55,6 +57,7 @@ def traffic_of(stats: Stats) -> Traffic:
         writes=sum(counts.calls - counts.forwarded for spec, counts in public if spec.is_write),
         evicted=stats.evicted_keys,
         refused=stats.errors.get("OOM", 0),
+        errors=stats.error_replies,
         ran=_less(_summed(counts.buckets for counts in timed), forwarded),
         forwarded=forwarded,
     )
@@ -67,6 +70,7 @@ def growth(before: Traffic, now: Traffic) -> Traffic:
         writes=max(0, now.writes - before.writes),
         evicted=max(0, now.evicted - before.evicted),
         refused=max(0, now.refused - before.refused),
+        errors=max(0, now.errors - before.errors),
         ran=_less(now.ran, before.ran),
         forwarded=_less(now.forwarded, before.forwarded),
     )
@@ -79,6 +83,7 @@ def combined(one: Traffic, other: Traffic) -> Traffic:
         writes=one.writes + other.writes,
         evicted=one.evicted + other.evicted,
         refused=one.refused + other.refused,
+        errors=one.errors + other.errors,
         ran=dict(Counter(one.ran) + Counter(other.ran)),
         forwarded=dict(Counter(one.forwarded) + Counter(other.forwarded)),
     )

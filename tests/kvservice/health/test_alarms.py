@@ -364,3 +364,23 @@ def test_health_event_list_keeps_only_newest_events():
     for term in range(100):
         events.update(facts(n1=Report(term=term)))
     assert (len(events.newest), events.newest[0].text) == (EVENTS_MAX, "n1 is the leader in term 99")
+
+
+def test_only_a_learner_that_is_no_read_replica_raises_an_alarm():
+    alarms = lasting(3600, count=5, learners="n4 n5", n4=Report(is_read_replica=True))
+    assert [(alarm.kind, alarm.node) for alarm in alarms] == [("learner_waiting", "n5")]
+
+
+@pytest.mark.parametrize("reason", ["loading", "catching up", "building indexes", "draining", "diverged", "any other"])
+def test_summary_never_counts_on_a_voter_that_it_serves_without(reason):
+    assert verdict_of(facts(n2=saying(reason)), [])[1:3] in (
+        ("Serving without n2", "Tolerates no further failure."),
+        ("n2 is not ready", "Tolerates one failure."),
+    )
+
+
+def test_periods_without_a_leader_include_quick_failovers_but_not_the_start():
+    events = Events()
+    for after_s, leader, term in (0, None, 0), (1, "n1", 1), (9, "n2", 2), (20, None, 2), (30, None, 2), (39, "n1", 3):
+        events.update(facts(after_s=after_s, leader=leader, n1=Report(term=term)))
+    assert [(period.start - NOW, period.end - NOW) for period in events.without_leader] == [(9, 9), (20, 39)]

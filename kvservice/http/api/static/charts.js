@@ -1,4 +1,4 @@
-// The three charts of the last hour, and the slider that moves all of them to one moment.
+// The charts of the last hour, and the slider that moves all of them to one moment.
 
 import { byId, draw, h } from "./dom.js";
 import { clock, duration, milliseconds, rate, size } from "./format.js";
@@ -10,7 +10,7 @@ const isNow = () => slider.value === slider.max;
 
 export function drawCharts(history, cluster) {
   const { series } = history;
-  byId("hour").hidden = !cluster?.keys && ![...series.reads, ...series.writes].some(Boolean);
+  byId("hour").hidden = !cluster?.keys && ![...series.reads, ...series.writes, ...history.without_leader].some(Boolean);
   const wasNow = isNow();
   slider.max = series.reads.length - 1;
   // A node that started a few minutes ago would otherwise draw a sliver at the right edge.
@@ -23,9 +23,10 @@ export function drawCharts(history, cluster) {
   slider.ariaValueText = isNow() ? "now" : clock(history.start + at * history.step_s);
   draw("at-time", slider.ariaValueText);
   const own = cluster?.members.find(({ name }) => name === cluster.node);
+  const charts = [commands(series, at), latency(series, at), errors(history, at), memory(history, at, own)];
   draw(
     "charts",
-    [commands(series, at), latency(series, at), memory(history, at, own)].map((figures) => chart(figures, history)),
+    charts.map((figures) => chart(figures, history)),
   );
 }
 
@@ -43,6 +44,13 @@ function latency({ p99_ms: p99, p50_ms: p50 }, at) {
     detail: `median ${milliseconds(p50[at])} (grey)`,
   };
   return { title: "Latency (p99)", format: milliseconds, lines: [p99, p50], topMin: 4, ...figures };
+}
+
+function errors({ series, without_leader: periods }, at) {
+  const seconds = periods.reduce((sum, { start, end }) => sum + end - start, 0);
+  const detail = periods.length ? `no leader for ${seconds ? duration(seconds) : "a moment"} (shaded)` : "";
+  const figures = series.errors[at] !== null && { value: rate(series.errors[at]) };
+  return { title: "Errors per second", format: rate, lines: [series.errors], detail, ...figures };
 }
 
 function memory({ series, memory_max: limit, policy }, at, own) {
@@ -78,6 +86,9 @@ function chart({ title, format, lines, value = NO_SAMPLE, detail = "", limit = 0
     if (amount === null) return "";
     return x === 0 || amounts[x - 1] === null ? `M${x} ${y(amount)}h0` : `L${x} ${y(amount)}`;
   }
+  // A sample is drawn at the middle of its time. The outline keeps a short period visible.
+  const xOf = (time) => Math.max(first, Math.min(last, (time - history.start) / history.step_s - 0.5));
+  const shade = ({ start, end }) => h("path.no-leader", { d: `M${xOf(start)} 0H${xOf(end)}V100H${xOf(start)}z` });
   return h(
     "div.chart",
     null,
@@ -93,6 +104,7 @@ function chart({ title, format, lines, value = NO_SAMPLE, detail = "", limit = 0
         role: "img",
         "aria-label": `${title}, the last ${period}. ${peak}`,
       },
+      history.without_leader.map(shade),
       [0, 50].map((y) => h("line.grid", { x1: first, x2: last, y1: y, y2: y })),
       limit > 0 && h("line", { x1: first, x2: last, y1: y(limit), y2: y(limit) }),
       lines.map((amounts, index) => h(index ? "path.second" : "path", { d: amounts.map(point).join("") })),

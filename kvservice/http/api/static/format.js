@@ -22,10 +22,10 @@ export const counted = (number, noun, plural = `${noun}s`) => `${count(number)} 
 export const rate = (number) => (number < 10 ? String(Number(number.toPrecision(2))) : count(number));
 export const milliseconds = (number) => `${rate(number)} ms`;
 
-export function clock(seconds) {
+export function clock(seconds, options = {}) {
   const date = new Date(seconds * 1000);
   const day = date.toDateString() === new Date().toDateString() ? {} : { month: "short", day: "numeric" };
-  return date.toLocaleString("en", { ...day, hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
+  return date.toLocaleString("en", { ...day, hour: "2-digit", minute: "2-digit", hourCycle: "h23", ...options });
 }
 
 export function size(bytes) {

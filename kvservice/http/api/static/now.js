@@ -133,5 +133,6 @@ const memberColumns = ({ node, members }) => [
 ];
 
 function event({ time, text }) {
-  return h("li", null, h("time", { title: new Date(time * 1000).toISOString() }, clock(time)), h("span", null, text));
+  const shown = clock(time, { second: "2-digit" });
+  return h("li", null, h("time", { title: new Date(time * 1000).toISOString() }, shown), h("span", null, text));
 }

@@ -28,7 +28,20 @@ test("the charts have both axes", async () => {
   const labels = (axis) => page.locator(`.chart:last-child ${axis} span`).allTextContents();
   assert.deepEqual(await labels(".y-axis"), ["64 MB", "32 MB", "0"]);
   assert.match((await labels(".x-axis")).join(" "), /\d\d:\d\d .*\d\d:\d\d now$/);
-  assert.equal(await page.locator(".y-axis, .x-axis").count(), 6);
+  assert.equal(await page.locator(".y-axis, .x-axis").count(), 8);
+});
+
+test("only the newest events are shown until all are asked for", async () => {
+  const other = await newPage(nodes.n1);
+  const cluster = await (await fetch(`${nodes.n1.url}/v1/cluster`)).json();
+  const json = { ...cluster, events: Array(12).fill(cluster.events[0]) };
+  await other.route("**/v1/cluster", (route) => route.fulfill({ json }));
+  await other.goto("/");
+  await sees(other, "Show all 12");
+  assert.equal(await other.locator("#events li:visible").count(), 8);
+  await other.getByLabel("Show all 12").check();
+  assert.equal(await other.locator("#events li:visible").count(), 12);
+  await other.close();
 });
 
 test("the keyboard moves the charts, and the focus survives a refresh", async () => {
@@ -202,6 +215,9 @@ test("an open page follows the death of the leader, of the majority, and of its 
   process.kill(nodes[other].pid, "SIGKILL");
   await sees(page, "Not serving");
   await sees(page, "No majority", "#alarms");
+  await sees(page, /no leader for .* \(shaded\)/, "#charts");
+  assert.equal(await page.locator(".chart:has(.no-leader)").count(), 4);
+  assert.match(await page.locator("#events time").first().textContent(), /\d\d:\d\d:\d\d$/);
   await inspect(page, "no-majority");
   await sees(keys, "No majority: 1 of 3 can vote", "#outage");
   await inspect(keys, "keys-no-majority");
