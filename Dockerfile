@@ -5,12 +5,12 @@
 # Without the cluster secret (16 characters or more), any container on the same network can join and read all keys.
 # Three nodes and Prometheus: compose.yaml. With TLS and users: compose/tls.yaml, compose/users.yaml.
 #
-# The first stage has the compiler, pip and the sources, the second only what runs. Nothing is written outside /data.
-# A mirror of PyPI: docker build --secret id=pip.conf,src=pip.conf … leaves nothing of it in the image.
+# The first stage builds Redan, and the second contains only what it needs to run. A node writes only to /data.
+# To build through a PyPI mirror, add --secret id=pip.conf,src=pip.conf. That file does not end up in the image.
 
 FROM python:3.11-slim-bookworm AS build
-# Compiles the modules that have a twin in Python, with what Debian has today: none of it goes further. libnghttp2 is for
-# gRPC, and libssl for TLS between nodes.
+# The compiled modules need a compiler, libnghttp2 for gRPC, and libssl for TLS between nodes. The versions are not
+# pinned, so that each build gets Debian's security fixes.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev liblua5.1-0-dev libnghttp2-dev libssl-dev \
@@ -29,15 +29,15 @@ COPY clients/python clients/python
 COPY persistence persistence
 COPY replication replication
 COPY kvservice kvservice
-# The environment that runs never has pip: that of the build installs into it, offline.
+# The build's pip installs the wheels into /opt/redan, so that the final image needs no pip.
 RUN python compiled_modules.py require \
     && /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir /wheels . \
     && python -m venv --without-pip /opt/redan \
     && /opt/build/bin/pip --python /opt/redan/bin/python install --no-index --no-deps /wheels/*.whl
 
 FROM python:3.11-slim-bookworm
-# gRPC needs libnghttp2, backups to S3 need authorities, and certificates and TLS between nodes need openssl.
-# Scripts need liblua5.1. The base brings a pip of its own, which nothing here needs.
+# gRPC needs libnghttp2, scripts need liblua5.1, and backups to S3 need the CA certificates. openssl generates
+# certificates and provides TLS between nodes. The base image's pip is removed, because nothing uses it.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates liblua5.1-0 libnghttp2-14 openssl \
@@ -56,7 +56,7 @@ ENV PATH=/opt/redan/bin:$PATH \
     REDAN_GRPC_ADDR=[::]:7400 \
     REDAN_PEER_ADDR=[::]:7401 \
     REDAN_ADMIN_ADDR=[::]:7402
-# Last, for what changes with every commit needs no other layer anew.
+# Labels come last, so that a new commit does not rebuild the other layers.
 ARG VERSION=0.4.0
 ARG REVISION=""
 LABEL org.opencontainers.image.title="Redan" \
@@ -71,9 +71,9 @@ VOLUME /data
 # The last three are for TLS: REDAN_RESP_TLS_ADDR, REDAN_GRPC_TLS_ADDR and REDAN_ADMIN_TLS_ADDR open them.
 EXPOSE 6379 7400 7401 7402 6380 7443 7444
 STOPSIGNAL SIGTERM
-# Past every proxy that the container is told of.
+# http.client ignores HTTP_PROXY, so the check reaches the node even if the container has a proxy.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
     CMD ["python", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 7402, timeout=4); c.request('GET', '/livez'); exit(c.getresponse().status != 200)"]
-# A container's first process loses a signal that it does not handle yet; blocked, it waits until redan does.
+# The kernel drops a signal for PID 1 that has no handler. Blocking SIGTERM keeps it pending until redan can handle it.
 ENTRYPOINT ["env", "--block-signal=TERM", "redan"]
 CMD ["serve"]

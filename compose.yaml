@@ -1,4 +1,4 @@
-# Three nodes on this machine, and Prometheus, which scrapes them and has their alerts.
+# Three nodes on this machine, and Prometheus, which scrapes them and evaluates the alerting rules.
 #
 #   (umask 022; openssl rand -hex 24 >redan-password; openssl rand -hex 24 >redan-cluster-secret)   # uid 10001 reads them
 #   export REDAN_REQUIREPASS_FILE=./redan-password REDAN_CLUSTER_SECRET_FILE=./redan-cluster-secret
@@ -6,8 +6,8 @@
 #   REDISCLI_AUTH=$(cat redan-password) redis-cli -p 6380 SET greeting hello      # any node: 6379, 6380, 6381
 #   docker compose exec redan-1 redan ctl status --password-file /run/secrets/password
 #
-# The console is at http://localhost:7402/. compose/tls.yaml adds TLS, compose/users.yaml users.
-# Only this machine reaches the ports. `docker compose down` keeps the data; with --volumes it goes too.
+# The console is at http://localhost:7402/. compose/tls.yaml adds TLS, and compose/users.yaml adds users.
+# The ports are published only on 127.0.0.1. `docker compose down` keeps the data, unless you add --volumes.
 
 name: redan
 
@@ -21,13 +21,13 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   secrets: [password, cluster-secret]
   restart: unless-stopped
-  # Healthy is ready here, for `--wait`: nothing restarts a container that is not.
+  # Checks readiness, so that `--wait` returns once the cluster serves. Compose does not restart unhealthy containers.
   healthcheck:
     test: [CMD, python, -c, "import http.client as h; c = h.HTTPConnection('127.0.0.1', 7402, timeout=4); c.request('GET', '/readyz'); exit(c.getresponse().status != 200)"]
     interval: 5s
     timeout: 5s
     start_period: 60s
-  # Running commands, the hand-over and the last snapshot all have their time.
+  # Leaves time to transfer leadership, finish running commands and write a snapshot.
   stop_grace_period: 60s
 
 x-settings: &settings
@@ -74,7 +74,7 @@ secrets:
   password:
     file: ${REDAN_REQUIREPASS_FILE:?name a file that holds the password}
   cluster-secret:
-    file: ${REDAN_CLUSTER_SECRET_FILE:?name a file that holds what the nodes prove to each other}
+    file: ${REDAN_CLUSTER_SECRET_FILE:?name a file that holds the cluster secret}
 
 volumes:
   redan-1:

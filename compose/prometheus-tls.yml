@@ -13,7 +13,7 @@ scrape_configs:
     static_configs:
       - targets: [redan-1:7444, redan-2:7444, redan-3:7444]
         labels: {namespace: compose}
-    # The alerts name a node by its pod, which here is the container.
+    # The alerts identify a node by the label `pod`, so set that to the container's name.
     relabel_configs:
       - source_labels: [__address__]
         regex: "([^:]+):.*"

@@ -11,7 +11,7 @@ scrape_configs:
     static_configs:
       - targets: [redan-1:7402, redan-2:7402, redan-3:7402]
         labels: {namespace: compose}
-    # The alerts name a node by its pod, which here is the container.
+    # The alerts identify a node by the label `pod`, so set that to the container's name.
     relabel_configs:
       - source_labels: [__address__]
         regex: "([^:]+):.*"

@@ -1,4 +1,4 @@
-# Added to compose.yaml: TLS alone, for clients, the console, Prometheus and between the nodes. The published ports stay.
+# Extends compose.yaml to require TLS for clients, the console, Prometheus and peers, on the same published ports.
 #
 # ./redan-tls holds tls.crt, tls.key and ca.crt, which uid 10001 has to read.
 # Files that are replaced there need no restart. To try it with a self-signed certificate:

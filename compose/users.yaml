@@ -1,10 +1,10 @@
-# Added to compose.yaml: the users of ./redan-users/users.acl, in the format of Redis. A change needs no restart.
+# Extends compose.yaml with the users in ./redan-users/users.acl, a Redis ACL file. A change needs no restart.
 #
 #   mkdir redan-users && echo 'user shop on >PASSWORD ~shop:* +@all -@dangerous' >redan-users/users.acl
 #   docker compose -f compose.yaml -f compose/users.yaml up --build --detach --wait
 
 x-users: &users
-  # The folder is mounted, because a mounted file stays the old one when an editor replaces it.
+  # The folder is mounted, because a mounted file keeps its old content when an editor replaces it.
   volumes: ["./redan-users:/run/secrets/users:ro"]
   environment:
     REDAN_ACLFILE: /run/secrets/users/users.acl

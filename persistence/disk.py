@@ -99,8 +99,7 @@ class Disk(Protocol):
 def write_zeros(disk: Disk, handle: int, start: int, end: int, wait_for_space: Callable[[], bool] = bool) -> None:
     """Fill a range with real zeros. The caller syncs them.
 
-    Real zeros rather than fallocate: a later fdatasync then has no extent to convert. Measured on ext4, 1 KiB write and
-    fdatasync: 165 us into zeros, 200 us into fallocated space, 270 us when the file grows.
+    Real zeros rather than fallocate: a later fdatasync then has no extent to convert.
 
     If the disk is full, a write is repeated for as long as ``wait_for_space`` returns True.
     """

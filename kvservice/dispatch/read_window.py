@@ -10,8 +10,7 @@ States: closed → open (a round was answered) → closed (most clients are back
 Guarantees: no read waits longer than WINDOW_SECONDS for others; a single client never waits.
 Leaves to the caller: running at most one round at a time.
 
-Measured with three nodes and 50 clients that send GET without pipelining (medians of three runs): the window raises
-throughput from 16,400 to 19,300 a second and reads per round from 25 to 45. CPU time per read falls from 66 to 56 us.
+The window puts more reads into each round, which lowers the CPU time per read for clients that do not pipeline.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ APPLY_SECONDS: Final = 0.002
 APPLY_SECONDS_PER_CALL: Final = 0.0005
 """After a batch of more than four calls, the wait is this long per call: the node is busy, and larger entries pay."""
 APPLY_SECONDS_MAX: Final = 0.01
-"""Reached at twenty calls. 30 ms gained nothing more, and cost streams with 1,000 clients on three nodes a tenth."""
+"""Reached at twenty calls. A longer wait only delays clients, without raising throughput."""
 ENTRY_BYTES_MAX: Final = 16 * 1024 * 1024
 """A batch is proposed before it would exceed this, because each of its clients waits for all of it."""
 RETRY_SECONDS: Final = 0.01

@@ -1,4 +1,4 @@
-# To try it out: one node, nothing kept, no password.
+# To try it out: one node, no volume, no password.
 replicaCount: 1
 persistence:
   enabled: false

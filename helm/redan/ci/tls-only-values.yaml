@@ -1,4 +1,4 @@
-# Nothing in the clear: self-signed certificates that clients have to show too, users, and backups to a volume.
+# TLS only, with self-signed server and client certificates, users, and backups to a volume.
 peerTls:
   issuedBy: selfSigned
 clientTls:

@@ -1,9 +1,8 @@
-"""Makes passwords and self-signed certificates as secrets, unless they exist: a job runs this before the first pods.
+"""Creates missing Secrets with passwords and self-signed certificates. A job runs this before the first pods start.
 
-Guarantees: a secret that exists is neither read nor changed, so what is in it stays the same for the life of the
-    namespace's secret. A password has 190 bits from the system's generator. Each secret of certificates has an
-    authority of its own, whose key is thrown away. Nothing secret is printed. Exit code 0 only when all are there.
-Leaves to the caller: the right to create secrets, and taking them away when nobody needs them any more.
+Guarantees: an existing Secret is neither read nor changed. A password has 190 random bits. Each TLS Secret has its own
+    CA, whose key is discarded. Nothing secret is printed. The exit code is 0 only if all Secrets exist.
+Leaves to the caller: the permission to create Secrets, and deleting them when they are no longer needed.
 Reference: Kubernetes API, core/v1 Secret; how a pod finds the API: KUBERNETES_SERVICE_HOST and the mounted token.
 """
 
@@ -36,7 +35,7 @@ def password() -> bytes:
 
 
 def certificates(name: str, hosts: str, *, for_peers: bool) -> dict[str, bytes]:
-    """Return ca.crt, tls.crt and tls.key for hosts with commas; for clients also client.crt and client.key."""
+    """Return ca.crt, tls.crt and tls.key for comma-separated hosts; for clients also client.crt and client.key."""
     with tempfile.TemporaryDirectory() as folder:
 
         def issue(stem: str, *extensions: str) -> None:
@@ -109,7 +108,7 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
 
 
 def main() -> None:
-    """Create the secrets; exit code 1 if one could not be."""
+    """Create the secrets; exit code 1 if that fails for any of them."""
     arguments = parse(sys.argv[1:])
     trusted = ssl.create_default_context(cafile=str(ACCOUNT / "ca.crt"))
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ.get("KUBERNETES_SERVICE_PORT", "443"))

@@ -1,4 +1,4 @@
-"""Sets and gets a key through both planes: over RESP what gRPC wrote, over gRPC what RESP wrote. `helm test` runs this.
+"""Writes a key over gRPC and reads it over RESP, and the other way round. `helm test` runs this.
 
 Guarantees: its keys are new ones that expire after a minute. Exit code 0 only if both values came back; else one line
     says which step failed. Each step takes at most DEADLINE_SECONDS.
@@ -51,7 +51,7 @@ class RespCaller:
 
 
 def await_value(read: Callable[[], bytes], wanted: bytes, what: str) -> None:
-    """Read until it is what was written: with read_mode = stale a node may be a little behind. Raises ValueError."""
+    """Read until the written value appears, because a node with read_mode = stale may lag. Raises ValueError."""
     deadline = monotonic() + DEADLINE_SECONDS
     while (got := read()) != wanted:
         if monotonic() > deadline:
@@ -60,13 +60,13 @@ def await_value(read: Callable[[], bytes], wanted: bytes, what: str) -> None:
 
 
 def tls_of_environment() -> Tls | None:
-    """Return how to connect by TLS; None without. Raises OSError, ValueError."""
+    """Return the TLS settings, or None if TLS is off. Raises OSError, ValueError."""
     name, authority, cert, key = (os.environ.get(f"REDANCTL_{end}") for end in ("SERVER_NAME", "CACERT", "CERT", "KEY"))
     return Tls(authority, cert=cert, key=key, server_name=name) if name else None
 
 
 def round_trip(resp_address: str, grpc_address: str, password: str) -> None:
-    """Go both ways. Raises ValueError, OSError, grpc.RpcError."""
+    """Write with each protocol, and read with the other. Raises ValueError, OSError, grpc.RpcError."""
     stem = f"redan-test-{secrets.token_hex(8)}".encode()
     tls, user = tls_of_environment(), os.environ.get("REDANCTL_USER")
     caller = RespCaller(resp_address, tls)
@@ -96,7 +96,7 @@ def round_trip(resp_address: str, grpc_address: str, password: str) -> None:
 
 
 def main() -> None:
-    """Say whether it went both ways."""
+    """Run the round trips, and print the result."""
     parser = argparse.ArgumentParser(description="Set and get a key over RESP and over gRPC.")
     parser.add_argument("--resp", required=True, metavar="HOST:PORT")
     parser.add_argument("--grpc", required=True, metavar="HOST:PORT")

@@ -24,7 +24,7 @@ import signal
 import sys
 
 if __name__ == "__main__":
-    # Before the other imports, which take their time.
+    # The handler is installed before the other imports, because they are slow.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
@@ -85,7 +85,7 @@ def cluster_addresses(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def has_log(directory: Path) -> bool:
-    """Tell whether a node has been here that belonged to a cluster: it wrote a log at once."""
+    """Tell whether the directory belongs to a member. Every member writes a log as soon as it enters a cluster."""
     wal = directory / "wal"
     return wal.is_dir() and any(wal.iterdir())
 
