@@ -1,8 +1,4 @@
-"""Writes the tables of docs/guides/monitoring.md: alarms, alerts, metrics and log events.
-
-Guarantees: the tables depend only on the source, so a test can check that the committed page is current.
-Leaves to the caller: running it after a metric or an event has changed: ``python docs/generate_monitoring.py``.
-"""
+"""Generates the tables of docs/reference/metrics.md from the declarations of metrics and log events."""
 
 from __future__ import annotations
 
@@ -12,49 +8,19 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-import yaml
-
-from kvservice.health.alarms import KINDS
 from kvservice.node.info_fields import metrics
 from kvservice.observability.logs import LEVELS, Event
 
-PAGE: Final = Path(__file__).resolve().parent / "guides" / "monitoring.md"
-SOURCE: Final = PAGE.parents[1] / "kvservice"
-ALERTS: Final = PAGE.parents[1] / "helm" / "redan" / "files" / "alerts.yaml"
+SOURCE: Final = Path(__file__).resolve().parents[1] / "kvservice"
 METRICS: Final = ("node/metrics.py", "grpc/metrics.py", "health/metrics.py")
 COUNTER: Final = "CounterMetricFamily"
 """The class that creates a counter. Prometheus appends _total to a counter's name."""
 ANY_LEVEL: Final = "any"
 
 
-def filled(page: str) -> str:
-    """Return the page with regenerated tables. Each table is between two HTML comments that name it."""
-    tables = {"alarms": alarm_table(), "alerts": alert_table(), "metrics": metric_table(), "events": event_table()}
-    for name, table in tables.items():
-        mark = re.compile(rf"(<!-- {name}: .*? -->\n).*?(<!-- end of {name} -->)", re.DOTALL)
-        assert mark.search(page), f"{PAGE.name} has no place for {name}"
-        page = mark.sub(lambda found, table=table: f"{found[1]}{table}{found[2]}", page)  # type: ignore[misc]
-    return page
-
-
-def alarm_table() -> str:
-    """Return every kind of alarm that a node raises."""
-    rows = [
-        f"| [`{name}`](trouble.md#{kind.section}) | {kind.delay_s} s | {kind.meaning} |\n"
-        for name, kind in KINDS.items()
-    ]
-    return "| alarm | after | meaning |\n|---|---|---|\n" + "".join(rows)
-
-
-def alert_table() -> str:
-    """Return every rule for Prometheus."""
-    [group] = yaml.safe_load(ALERTS.read_text(encoding="utf-8"))["groups"]
-    table = "| alert | after | severity | summary |\n|---|---|---|---|\n"
-    for rule in group["rules"]:
-        link = f"[{rule['alert']}](trouble.md{rule['annotations']['runbook']})"
-        summary = re.sub(r"{{ \$labels\.(\w+) }}", r"*\1*", rule["annotations"]["summary"])
-        table += f"| {link} | {rule['for']} | {rule['labels']['severity']} | {summary} |\n"
-    return table
+def parts() -> dict[str, str]:
+    """Return both tables."""
+    return {"metrics": metric_table(), "events": event_table()}
 
 
 def metric_table() -> str:
@@ -92,7 +58,3 @@ def levels_by_event() -> dict[Event, list[str]]:
     return {
         event: [level for level in reversed(LEVELS) if (event.name, level) in found] or [ANY_LEVEL] for event in Event
     }
-
-
-if __name__ == "__main__":
-    PAGE.write_text(filled(PAGE.read_text(encoding="utf-8")), encoding="utf-8")

@@ -64,9 +64,9 @@ class Node:
 class Cluster:
     """Starts nodes on free ports of this machine, and waits until they are ready.
 
-    ``settings`` are those of docs/reference/settings.md, as in ``Cluster(3, maxmemory="100mb")``. ``cluster_enabled`` is "never"
-    unless you set it. ``timeout`` limits each wait, in seconds. The nodes and their files are removed by ``close``, or
-    when this process ends in any way.
+    ``settings`` are those of docs/reference/settings.md, as in ``Cluster(3, maxmemory="100mb")``.
+    ``cluster_enabled`` is "never" unless you set it. ``timeout`` limits each wait, in seconds. The nodes and their
+    files are removed by ``close``, or when this process ends in any way.
     """
 
     def __init__(self, nodes: int = 3, *, timeout: float = 60.0, **settings: str | int | float | Path) -> None:

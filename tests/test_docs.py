@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from docs import generate_grpc, generate_monitoring, generate_settings
-from docs.generate_commands import PAGE, page
+from docs import generate, generate_monitoring, generate_settings
+from docs.generate_commands import page
 from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
 from kvservice.node.info_fields import metrics
@@ -27,11 +27,13 @@ DOCUMENTS = sorted(
     if not path.name.startswith(".")
 )
 RUN = ROOT / "docs/guides/run.md"
-MONITORING = ROOT / "docs/guides/monitoring.md"
+METRICS = ROOT / "docs/reference/metrics.md"
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 SPAN = re.compile(r"`([^`\n]+)`")
 PYTHON_NAMES = {"redan_client", "redan_testing", "redan_cluster", "redan_single"}
+NAMED_PAGE = re.compile(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?")
+BUILT = {"__pycache__", "build", "data", "dist", "node_modules", "target"}
 PYTHON_FILE = re.compile(r"[a-z_/]+\.py")
 
 
@@ -73,13 +75,18 @@ def first_cells(table: str) -> set[str]:
     return {span for cell in specs for span in SPAN.findall(cell)}
 
 
-def test_generated_command_reference_is_up_to_date() -> None:
-    assert PAGE.read_text(encoding="utf-8") == page(TABLE), "run: python docs/generate_commands.py"
-
-
-def test_generated_grpc_reference_is_up_to_date() -> None:
+@pytest.mark.parametrize("name", generate.PAGES)
+def test_generated_reference_page_is_up_to_date(name: str) -> None:
     _made_at_run_time = type("Foreign", (RequestError,), {"reason": "FOREIGN", "__module__": RequestError.__module__})
-    assert generate_grpc.PAGE.read_text(encoding="utf-8") == generate_grpc.page(), "run: python docs/generate_grpc.py"
+    written = (generate.REFERENCE / name).read_text(encoding="utf-8")
+    assert written == generate.text_of(name), "run: python -m docs.generate"
+
+
+def test_docs_generator_replaces_marked_parts_and_rejects_unmatched_ones() -> None:
+    text = "kept\n<!-- generated: a -->\nold\n<!-- end of a -->\n"
+    assert generate.filled(text, {"a": "new\n"}) == text.replace("old", "new")
+    with pytest.raises(ValueError, match="'a', 'b'"):
+        generate.filled(text, {"b": ""})
 
 
 def test_command_reference_generator_renders_new_command() -> None:
@@ -94,8 +101,10 @@ def test_every_documentation_link_points_to_existing_file_and_heading(path: Path
     assert list(broken_links(path)) == []
 
 
-def test_no_two_headings_of_the_grpc_reference_have_the_same_anchor() -> None:
-    assert len(re.findall(r"^#+ ", prose_of(generate_grpc.PAGE), re.MULTILINE)) == len(anchors_of(generate_grpc.PAGE))
+@pytest.mark.parametrize("name", generate.PAGES)
+def test_no_two_headings_of_a_generated_page_have_the_same_anchor(name: str) -> None:
+    path = generate.REFERENCE / name
+    assert len(re.findall(r"^#+ ", prose_of(path), re.MULTILINE)) == len(anchors_of(path))
 
 
 def test_documentation_link_check_detects_broken_links(tmp_path: Path) -> None:
@@ -105,18 +114,43 @@ def test_documentation_link_check_detects_broken_links(tmp_path: Path) -> None:
 
 
 @cache
-def python_files() -> list[str]:
-    """Return the project's Python files. Git is not asked, because a source archive has no repository."""
+def source_files() -> list[Path]:
+    """Return the project's files. Git is not asked, because a source archive has no repository."""
     found = []
     for folder, folders, names in os.walk(ROOT):
-        folders[:] = set(folders) - {".git", ".venv", "__pycache__", "build", "node_modules", "target"}
-        found += [f"{folder.removeprefix(str(ROOT))}/{name}" for name in names if name.endswith(".py")]
+        visible = {name for name in folders if not name.startswith(".") or name in (".ci", ".github")}
+        folders[:] = {name for name in visible - BUILT if not name.endswith(".egg-info")}
+        found += [Path(folder, name) for name in names]
     return found
+
+
+def missing_pages(text: str) -> Iterator[str]:
+    """Yield the pages and headings of the manual that a text names, but that do not exist."""
+    for found in NAMED_PAGE.finditer(text):
+        path = ROOT / found[1]
+        if not path.exists() or (found[2] and found[2] not in anchors_of(path)):
+            yield found[0]
+
+
+def test_every_manual_page_and_heading_named_in_a_source_file_exists() -> None:
+    missing = [
+        (name_of(path), name)
+        for path in source_files()
+        # The folders of released versions are frozen.
+        if path.is_file() and path.suffix != ".so" and ROOT / "tests/released" not in path.parents[1:]
+        for name in missing_pages(path.read_text(encoding="utf-8", errors="replace"))
+    ]
+    assert missing == []
+
+
+def test_check_of_named_manual_pages_detects_missing_page_and_heading() -> None:
+    names = [f"docs/guides/{name}" for name in ("run.md", "run.md#ports", "run.md#none", "none.md")]
+    assert list(missing_pages(", ".join(names))) == names[2:]
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
 def test_python_files_named_in_documentation_exist(path: Path) -> None:
-    files = python_files()
+    files = [str(file) for file in source_files()]
     named = {span for span in SPAN.findall(prose_of(path)) if PYTHON_FILE.fullmatch(span)}
     assert {span for span in named if not any(file.endswith("/" + span) for file in files)} == set()
 
@@ -125,19 +159,14 @@ def test_monitoring_docs_list_exactly_the_exported_metrics() -> None:
     sources = [(ROOT / "kvservice" / name).read_text(encoding="utf-8") for name in generate_monitoring.METRICS]
     made = set(re.findall(r'"(redan_[a-z_]+)"', "\n".join(sources)))
     made |= {name.removesuffix("_total") for name, _help in metrics()}
-    told = {name.removesuffix("_total") for name in first_cells(section_of(MONITORING, "Metrics"))}
+    told = {name.removesuffix("_total") for name in first_cells(section_of(METRICS, "Metrics"))}
     assert told == made
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
 def test_metrics_named_in_documentation_exist(path: Path) -> None:
-    table = first_cells(section_of(MONITORING, "Metrics"))
+    table = first_cells(section_of(METRICS, "Metrics"))
     assert set(re.findall(r"`(redan_[a-z_]+)", prose_of(path))) - PYTHON_NAMES <= table
-
-
-def test_generated_metric_and_event_tables_are_up_to_date() -> None:
-    written = MONITORING.read_text(encoding="utf-8")
-    assert generate_monitoring.filled(written) == written, "run: python docs/generate_monitoring.py"
 
 
 def test_docs_generator_extracts_metrics_from_constructor_calls() -> None:
@@ -151,12 +180,6 @@ def test_docs_generator_finds_log_level_of_every_event() -> None:
     assert [event for event, found in levels.items() if found == [generate_monitoring.ANY_LEVEL]] == [
         Event.LIBRARY_MESSAGE
     ]
-
-
-def test_the_settings_reference_is_current() -> None:
-    assert generate_settings.PAGE.read_text(encoding="utf-8") == generate_settings.page(), (
-        "run: python docs/generate_settings.py"
-    )
 
 
 @pytest.mark.parametrize(
@@ -184,7 +207,7 @@ def test_every_internal_write_command_is_documented() -> None:
 
 def test_documentation_index_links_every_page() -> None:
     linked = set(LINK.findall(prose_of(ROOT / "docs" / "README.md")))
-    assert {path.name for path in ROOT.glob("docs/*.md")} - linked == {"README.md"}
+    assert {str(path.relative_to(ROOT / "docs")) for path in ROOT.glob("docs/**/*.md")} - linked == {"README.md"}
 
 
 def test_throughput_figures_in_readme_appear_in_performance_docs() -> None:
@@ -195,7 +218,7 @@ def test_throughput_figures_in_readme_appear_in_performance_docs() -> None:
 
 
 def test_settings_named_in_production_and_port_docs_exist() -> None:
-    named = first_cells(section_of(RUN.with_name("production.md"), "Settings to review")) | first_cells(
+    named = first_cells(section_of(RUN.with_name("cluster.md"), "Settings to review")) | first_cells(
         section_of(RUN, "Ports")
     )
     assert len(named) > 6

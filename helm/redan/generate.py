@@ -1,4 +1,4 @@
-"""Generates what follows from elsewhere: the table of README.md, the settings in values.schema.json, defaults.json.
+"""Generates the table of VALUES.md, the settings in values.schema.json, and defaults.json.
 
 Guarantees: a value of values.yaml without a comment that begins with "--" ends with an error, so the table is whole.
     With --check nothing is written; exit code 1 says that a file is stale.
@@ -125,26 +125,26 @@ def settings_schema() -> dict[str, Any]:
 
 def generated() -> dict[Path, str]:
     """Return the files as they should be."""
-    schema_file, readme_file = CHART / "values.schema.json", CHART / "README.md"
+    schema_file, page_file = CHART / "values.schema.json", CHART / "VALUES.md"
     schema = json.loads(schema_file.read_text(encoding="utf-8"))
     schema["properties"]["settings"]["properties"] = settings_schema()
-    readme = readme_file.read_text(encoding="utf-8")
-    before, begins, rest = readme.partition(TABLE_BEGINS)
+    page = page_file.read_text(encoding="utf-8")
+    before, begins, rest = page.partition(TABLE_BEGINS)
     _, ends, after = rest.partition(TABLE_ENDS)
     if not begins or not ends:
-        raise ValueError("README.md has no place for the table")
+        raise ValueError("VALUES.md has no place for the table")
     values = (CHART / "values.yaml").read_text(encoding="utf-8")
     defaults = {name: value for name, value in yaml.safe_load(values).items() if name in GROWN}
     return {
         schema_file: json.dumps(schema, indent=2, ensure_ascii=False) + "\n",
-        readme_file: before + begins + table(values) + ends + after,
+        page_file: before + begins + table(values) + ends + after,
         CHART / "files" / "defaults.json": json.dumps(defaults, indent=2) + "\n",
     }
 
 
 def main() -> None:
     """Write the files, or tell what is stale."""
-    parser = argparse.ArgumentParser(description="Generate the README table and the schema of settings.")
+    parser = argparse.ArgumentParser(description="Generate the table of values and the schema of settings.")
     parser.add_argument("--check", action="store_true", help="write nothing; exit code 1 if a file is stale")
     arguments = parser.parse_args()
     is_stale = False

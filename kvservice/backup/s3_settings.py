@@ -73,7 +73,9 @@ def _credentials(given: Mapping[str, str]) -> dict[str, str]:
             return {}
         given = _profile(given)
     if missing := [name for name in KEY_VARIABLES[:2] if not given.get(name)]:
-        raise UsageError(f"no credentials for S3: set {' and '.join(missing)}; docs/guides/backup.md has the other ways")
+        raise UsageError(
+            f"no credentials for S3: set {' and '.join(missing)}; docs/reference/cli.md has the other ways"
+        )
     keys = {name: given[name] for name in KEY_VARIABLES if given.get(name)}
     for name, value in keys.items():
         if not value.isprintable():

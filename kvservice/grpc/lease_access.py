@@ -1,4 +1,4 @@
-"""Decides what a restricted user may do with a lease. docs/guides/security.md has the rules as a table.
+"""Decides what a restricted user may do with a lease. docs/reference/permissions.md has the rules as a table.
 
 A lease's id is no secret. What protects it is its owner, and as in etcd the permissions on its keys. The lease is read
 before the call's own command, because each node interprets the rules of users itself, and a log entry must not.

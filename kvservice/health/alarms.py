@@ -52,7 +52,7 @@ class Kind(NamedTuple):
 
     delay_s: int
     section: str
-    """The anchor in docs/guides/trouble.md."""
+    """The anchor in docs/reference/alarms.md."""
     meaning: str
 
 
@@ -78,7 +78,7 @@ KINDS: Final = {
     "script_too_large": Kind(
         0, "a-script-writes-too-much", "A script was refused for the size of its writes within the last 10 minutes."
     ),
-    "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
+    "slow": Kind(30, "it-is-slow", "Commands are slow."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
     "maxmemory_too_high": Kind(
         5, "maxmemory-is-too-high", "`maxmemory` leaves too little of a member's memory limit for the rest."

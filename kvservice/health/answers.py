@@ -64,7 +64,7 @@ class Alarm(Struct, frozen=True):
     """A problem that needs an operator's attention."""
 
     id: str
-    """The related section of docs/guides/trouble.md."""
+    """The related section of docs/reference/alarms.md."""
     kind: str
     """The label `alarm` of the metric redan_alarms."""
     node: str

@@ -9,7 +9,7 @@ keeps. So the resident memory is measured too. Once half of the budget is in use
 (dispatch/backpressure), and writes wait for a running snapshot (node/memory_watch). The other half is for the
 largest request or script, which has to run whatever the shares are.
 
-Leaves to the caller: keeping to the shares. docs/guides/sizing.md lists them.
+Leaves to the caller: keeping to the shares. docs/reference/limits.md lists those that clients notice.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ _SECRET_WORDS: Final = ("password", "requirepass", "secret", "token", "auth")
 
 
 class Event(StrEnum):
-    """Names of everything that is logged, with what an operator should know; docs/guides/monitoring.md is made of them.
+    """Names of everything that is logged, with what an operator should know; see docs/reference/metrics.md.
 
     A name never changes its meaning: alerts match on it.
     """
@@ -48,12 +48,13 @@ class Event(StrEnum):
     CLUSTER_MODE_NOT_CHOSEN = (
         "cluster_mode_not_chosen",
         "`cluster_enabled` has no value, so these nodes [present themselves as a Redis "
-        "Cluster](cluster.md#what-clients-see). Some programs then use only database 0, or stall after a failover.",
+        "Cluster](../guides/cluster.md#what-clients-see). Some programs then use only database 0, or "
+        "stall after a failover.",
     )
     COMPILED_MODULES_MISSING = (
         "compiled_modules_missing",
         "Slower Python code is used instead of these compiled `modules`. Install a C compiler and the headers that "
-        "[install.md](install.md#compiled-modules) lists, then install Redan again. `REDAN_COMPILED=no` turns it off.",
+        "[node.md](node.md#build-requirements) lists, then install Redan again. `REDAN_COMPILED=no` turns it off.",
     )
     TIMEOUTS_CONFLICT = "timeouts_conflict", "The configured timeouts weaken a guarantee; `advice` says what to change."
     NODE_READY = "node_ready", "The node is ready to serve clients."
@@ -87,7 +88,7 @@ class Event(StrEnum):
     SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
     MEMORY_LIMIT = (
         "memory_limit",
-        "The node fits its [memory budget](sizing.md#the-memory-budget) to these `bytes`. `system_bytes` is what its "
+        "The node fits its [memory budget](limits.md#the-memory-budget) to these `bytes`. `system_bytes` is what its "
         "cgroup and machine allow.",
     )
     MEMORY_LIMIT_CHANGED = (
@@ -227,9 +228,9 @@ class Event(StrEnum):
         "ticks_late",
         "The Raft timer was 100 ms or more late: the machine lacks CPU, the disk stalled, or there is a bug.",
     )
-    STATE_DIVERGED = "state_diverged", "A peer holds other data: [divergence](trouble.md#divergence)."
+    STATE_DIVERGED = "state_diverged", "A peer holds other data: [divergence](alarms.md#divergence)."
     STATE_AGREES_AGAIN = "state_agrees_again", "A peer that had diverged has the right data again."
-    SERVING_STOPPED = "serving_stopped", "This node's data [differs](trouble.md#divergence): it refuses data commands."
+    SERVING_STOPPED = "serving_stopped", "This node's data [differs](alarms.md#divergence): it refuses data commands."
     SERVING_RESUMED = "serving_resumed", "This node's data matches the other members' again, and it serves clients."
     REPAIR_STARTED = "repair_started", "This node has requested the state of `source`, to replace its own."
     REPAIR_FINISHED = (
@@ -266,7 +267,7 @@ class Event(StrEnum):
         "A certificate or CA for clients or for peers (`purpose`) expires within 30 days. Replace it in `file`. "
         "Logged once a day.",
     )
-    ALARM_RAISED = "alarm_raised", "One of the [alarms](#alarms) has begun."
+    ALARM_RAISED = "alarm_raised", "One of the [alarms](alarms.md) has begun."
     ALARM_ENDED = "alarm_ended", "The cause of an alarm is gone."
     CRASH_POINT_ARMED = (
         "crash_point_armed",

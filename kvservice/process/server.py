@@ -305,7 +305,7 @@ class Server:
         # Some modules are loaded only when the ports and the log are opened.
         if missing := missing_modules():
             advice = (
-                "slower Python code is used; install a C compiler and the headers of docs/guides/install.md, and reinstall"
+                "slower Python code is used; install a C compiler and the headers of docs/guides/run.md, and reinstall"
             )
             log.warning(Event.COMPILED_MODULES_MISSING, modules=missing, advice=advice)
         # Do not wait for a leader: `systemctl start` would hang until a majority runs.

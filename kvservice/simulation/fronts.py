@@ -1,6 +1,6 @@
 """Serves simulated clients through the real gateway and its compiled front, over pairs of sockets.
 
-These clients learn only what RESP tells: an error is classified by its prefix, as docs/guides/guarantees.md describes it.
+These clients learn only what RESP tells: an error is classified by its prefix, as docs/guides/guarantees.md says.
 
 Guarantees: a run still depends only on its seed, because the sockets are written and read within the simulated events.
 Leaves to the caller: calling ``settle`` after each event of the process, and ``close`` at its end.

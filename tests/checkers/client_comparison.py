@@ -1,7 +1,7 @@
 """Plays the same conversation of several clients to Redis 7.2 and to a node, and compares them after each step.
 
 Compared are each client's replies and pushes, the counters and gauges of INFO, CLIENT LIST and ACL LOG. Wherever the
-comparison tolerates a difference, or the generator avoids one, STATED has the words of docs/reference/differences.md for it.
+comparison tolerates a difference, or the generator avoids one, STATED quotes docs/reference/differences.md on it.
 """
 
 from __future__ import annotations

@@ -82,7 +82,7 @@ class Coordination(Checker):
         raise StuckError(f"{method} got no answer from any node")
 
     def _note_lease_ended(self, sign: str, lives_until: float) -> None:
-        # A clock that is ahead ends leases early, as docs/guides/locks.md says. Tokens must protect the data all the same.
+        # A clock that is ahead ends leases early, as docs/guides/locks.md says. Tokens must still protect the data.
         if self.plan.clocks_are_right and (early_s := lives_until - monotonic()) > TOLERANCE_S:
             self.report.add_violation("lease ended early", f"{sign}, {early_s:.3f} s before its time")
 

@@ -148,8 +148,8 @@ class RandomCommands:
         count = 1 if way == "plain" else self.random.randint(2, 6)
         commands = [self._command(may_be_long=way in WAYS_WITHOUT_LUA) for _ in range(count)]
         if way == "WATCH" and (commands[0][0] == "PFCOUNT" or "OVERFLOW" in commands[0]):
-            # As docs/reference/differences.md says: PFCOUNT writes in Redis and only reads here, and a BITFIELD that fails but
-            # makes its string longer breaks a WATCH only here.
+            # As docs/reference/differences.md says: PFCOUNT writes in Redis and only reads here, and a BITFIELD
+            # that fails but makes its string longer breaks a WATCH only here.
             way = "MULTI"
         keys = [word for command in commands for word in command[:12] if word.startswith(f"{self.prefix}:")]
         return Request(way, commands, keys)

@@ -1,7 +1,7 @@
 """Runs real clusters with slow, hung, full and overloaded parts, and prints a row for each situation.
 
 Exits with 1 if Redan misses an expectation or a situation cannot be set up. What etcd misses is only noted. Several
-runs can go on side by side. The nodes' logs are left in build/degraded; docs/reference/performance.md describes the method.
+runs can go on side by side. The nodes' logs are left in build/degraded.
 """
 
 from __future__ import annotations

@@ -310,7 +310,7 @@ def test_helm_chart_renders_dashboard_unchanged_and_alerts_with_runbook_urls() -
 
 
 def test_every_prometheus_alert_links_to_an_existing_runbook_section() -> None:
-    trouble = (CHART.parents[1] / "docs/guides/trouble.md").read_text(encoding="utf-8")
+    trouble = (CHART.parents[1] / "docs/reference/alarms.md").read_text(encoding="utf-8")
     headings = re.findall(r"^##+ (.+)$", trouble, re.MULTILINE)
     anchors = {"#" + re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
     (group,) = yaml.safe_load((CHART / "files" / "alerts.yaml").read_text(encoding="utf-8"))["groups"]

@@ -1,4 +1,4 @@
-"""The README's commands for a held upgrade, a forgotten password, deleted data and damage work in the chart's pods."""
+"""The manual's commands for a held upgrade, a forgotten password, deleted data and damage work in the chart's pods."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from tests.helm.test_recover import restart_all
 from tests.released.releases import LATEST, LEVELS, level_of
 from tests.system.test_runbooks import KEYS, damage_entry, fill, keys_of
 
-README = "helm/redan/README.md"
+OPERATIONS = "helm/redan/OPERATIONS.md"
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 
 def execute(pod, heading, folder):
     """Run what a section passes to `kubectl exec`; return the output of the last command."""
-    lines = [line.partition(" -- ")[2].replace("/data", str(pod.volume)) for line in commands(README, heading)]
+    lines = [line.partition(" -- ")[2].replace("/data", str(pod.volume)) for line in commands(OPERATIONS, heading)]
     return [shell(line, folder) for line in lines][-1]
 
 
 def test_helm_runbooks_work_for_postponing_upgrade_resetting_password_and_undoing_flushall(tmp_path):
-    hold, finish = (line.split()[-2:] for line in commands(README, "Hold an upgrade"))
+    hold, finish = (line.split()[-2:] for line in commands(OPERATIONS, "Hold an upgrade"))
     with PodSet(tmp_path, *hold) as pods:
         pods.scale(1)
         pods.wait_until_ready()

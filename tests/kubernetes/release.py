@@ -8,7 +8,7 @@ import re
 
 from tests.kubernetes.namespace import ROOT, SECONDS_MAX, Namespace, expect, wait_until
 
-README = ROOT / "helm" / "redan" / "README.md"
+OPERATIONS = ROOT / "helm" / "redan" / "OPERATIONS.md"
 NODES = "--selector app.kubernetes.io/instance=keys,app.kubernetes.io/component=node"
 WAIT = f"--wait --timeout {SECONDS_MAX}s"
 # Shorter waits than the chart's, and requests that leave room for seven pods and their hooks on two cores.
@@ -19,9 +19,9 @@ QUICK = (
 
 
 def documented(heading: str) -> list[str]:
-    """Return the code blocks of a section of the chart's README."""
-    section = re.search(rf"^#+ {heading}\n(.*?)(?=^#+ |\Z)", README.read_text(), re.MULTILINE | re.DOTALL)
-    assert section, f"{README} has no section {heading!r}"
+    """Return the code blocks of a section of the chart's OPERATIONS.md."""
+    section = re.search(rf"^#+ {heading}\n(.*?)(?=^#+ |\Z)", OPERATIONS.read_text(), re.MULTILINE | re.DOTALL)
+    assert section, f"{OPERATIONS} has no section {heading!r}"
     return re.findall(r"^ *```\w*\n(.*?)^ *```$", section[1], re.MULTILINE | re.DOTALL)
 
 
@@ -56,7 +56,7 @@ class Release:
         self.wait_until_healthy(replicas)
 
     def follow(self, commands: str, replicas: int = 3) -> None:
-        """Run commands of the README in this release's namespace, and wait for the result."""
+        """Run commands of OPERATIONS.md in this release's namespace, and wait for the result."""
         self.namespace.run(re.sub(r"--namespace [\w-]+", f"--namespace {self.namespace.name}", commands))
         self.wait_until_healthy(replicas)
 

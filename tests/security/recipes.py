@@ -8,7 +8,7 @@ import yaml
 from tests.harness.process import ROOT
 
 DOCUMENTS = (
-    *("*.md", "docs/**/*.md", "clients/*/README.md", "helm/redan/README.md"),
+    *("*.md", "docs/**/*.md", "clients/*/README.md", "helm/redan/*.md"),
     *("Dockerfile", "systemd/*", "kvservice/cli/*.py"),
 )
 

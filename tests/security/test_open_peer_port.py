@@ -24,7 +24,11 @@ def is_open(settings):
 
 def test_every_documented_deployment_secures_peer_port_or_binds_it_to_loopback():
     found = dict(recipes())
-    assert {"docker run in Dockerfile 1", "redan serve in docs/guides/cluster.md 1", "redan-1 in compose.yaml"} <= found.keys()
+    assert {
+        "docker run in Dockerfile 1",
+        "redan serve in docs/guides/cluster.md 1",
+        "redan-1 in compose.yaml",
+    } <= found.keys()
     assert [name for name, settings in found.items() if is_open(settings)] == []
 
 

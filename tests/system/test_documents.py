@@ -111,7 +111,7 @@ def test_readme_examples_for_http_backup_and_rdb_export_work(tmp_path: Path) -> 
 @needs("redis-cli")
 @pytest.mark.parametrize("page", ["scripts.md", "documents.md"])
 def test_examples_in_guides_print_documented_output(tmp_path: Path, page: str) -> None:
-    conversation = CONVERSATION.findall((ROOT / "docs" / page).read_text(encoding="utf-8"))
+    conversation = CONVERSATION.findall((ROOT / "docs/guides" / page).read_text(encoding="utf-8"))
     assert conversation
     with NodeProcess(tmp_path) as node:
         for command, shown in conversation:
@@ -119,7 +119,7 @@ def test_examples_in_guides_print_documented_output(tmp_path: Path, page: str) -
 
 
 def blocks_of_security() -> list[str]:
-    """Return the code blocks of docs/guides/security.md: create a user, deny scripts, the aclfile, TLS, and reset-admin."""
+    """Return the code blocks of the security guide: create a user, deny scripts, the aclfile, TLS, and reset-admin."""
     blocks = (ROOT / "docs/guides/security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
     assert len(blocks) == 5, "a new block of the page needs a test"
     return [block.strip() for block in blocks]

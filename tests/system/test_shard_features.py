@@ -1,4 +1,4 @@
-"""The table "What changes for programs" of docs/guides/shards.md, as clients of a real node of shard 1 see it."""
+"""The table "With shards" of docs/reference/differences.md, as clients of a real node of shard 1 see it."""
 
 import json
 import threading

@@ -525,7 +525,7 @@ func (x *Verdict) GetAlarms() []*Alarm {
 // Something that an operator should act on.
 type Alarm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The kind of alarm; docs/guides/monitoring.md lists them.
+	// The kind of alarm; docs/reference/alarms.md lists them.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The member that it is about; empty if it is about the cluster.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`

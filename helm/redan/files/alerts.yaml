@@ -1,5 +1,6 @@
-# Alerts on the metrics of a node. `runbook` is an anchor of docs/guides/trouble.md. One Raft group is one (namespace, job, shard);
-# nodes have the label `shard` only once their cluster is prepared for shards.
+# Alerts on the metrics of a node. `runbook` is an anchor of docs/reference/alarms.md.
+# One Raft group is one (namespace, job, shard).
+# Nodes have the label `shard` only once their cluster is prepared for shards.
 groups:
   - name: redan
     rules:
@@ -94,7 +95,7 @@ groups:
           description: No key of {{ $labels.job }} expires meanwhile. The process of the import may be gone.
           runbook: "#an-import-has-not-ended"
       - alert: RedanQuorumAtRisk
-        # The second way to count is for nodes of an earlier version: the leader and those it hears, less the majority.
+        # Earlier versions lack redan_cluster_may_fail. For them, count the leader and its active peers, minus a majority.
         expr: >-
           (max by (namespace, job, shard) (redan_cluster_may_fail)
           or sum by (namespace, job, shard) (redan_raft_peer_active) - floor(max by (namespace, job, shard) (redan_raft_voters) / 2))
@@ -112,7 +113,7 @@ groups:
         annotations:
           summary: Redan in {{ $labels.namespace }} elects leaders too often
           description: "{{ $value | humanize }} elections in 15 minutes. Check for slow disks, CPU starvation, and an election_timeout_ms that is too short for the network."
-          runbook: "#what-you-see"
+          runbook: "#the-leader-changes-often"
       - alert: RedanFollowerLags
         expr: max by (namespace, job, shard, peer) (redan_raft_peer_lag_entries) > 10000
         for: 10m

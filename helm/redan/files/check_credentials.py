@@ -46,7 +46,7 @@ VARIABLES = ("REDAN_REQUIREPASS", "REDAN_CLUSTER_SECRET", "REDAN_PEER_TLS_")
 ASK_SECONDS = 3.0
 NAME = "upgrade-check"
 """The name under which a node logs this program, if it refuses it."""
-STEPS = 'Follow the steps under "Rotate credentials" in the README of the chart. To go ahead with an outage: --no-hooks'
+STEPS = 'Follow the steps under "Rotate credentials" in OPERATIONS.md of the chart. To accept an outage: --no-hooks'
 
 
 class Via(NamedTuple):

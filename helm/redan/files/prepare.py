@@ -107,7 +107,7 @@ def rollout_refusal(release: Release, members: Sequence[Node]) -> str:
     return (
         f"{names(down)} of {len(voters)} voters down: {release.pod(max(healthy))} would be replaced first, which "
         "leaves no majority. Wait until all are ready. If only an upgrade can make them ready, see 'Repair a failed "
-        "upgrade' in the chart's README"
+        "upgrade' in the chart's OPERATIONS.md"
     )
 
 
@@ -204,7 +204,9 @@ def shards_refusal(states: dict[int, str] | None, before: int, after: int, confi
     if states is None:
         return f"shards={after} needs a leader of shard 0. {keep} until the cluster works"
     if after > before and not states:
-        return f"shards={after} needs `redan ctl shard prepare` first: see 'Shards' in the chart's README. {keep}"
+        return (
+            f"shards={after} needs `redan ctl shard prepare` first: see 'Shards' in the chart's OPERATIONS.md. {keep}"
+        )
     if unconfirmed := [number for number in in_use(states, after, before) if number not in confirmed]:
         numbers = ",".join(map(str, unconfirmed))
         return (
@@ -312,8 +314,8 @@ def main() -> None:
     shards = number_in(arguments.replicas_file.with_name("shards"), 1)
     clusters = {}
     for release in map(home.shard, range(min(shards, arguments.shards))):
-        # The service has the pods of all shards. Otherwise it is better than their names: DNS would remember that
-        # those of pending pods do not exist, which delays their start.
+        # The service has the pods of all shards. With one shard it is better than the pods' names, because DNS
+        # would cache that the names of pending pods do not exist, which delays their start.
         pods = [f"{release.pod(ordinal)}.{release.domain}" for ordinal in range(replicas)]
         cluster = clusters[release] = Cluster(pods if shards > 1 else [home.domain], arguments.port, for_ctl)
         cluster.refresh()

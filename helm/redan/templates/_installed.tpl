@@ -22,7 +22,7 @@ change too, but only after Helm has run the hooks and changed other objects. */ 
 {{- range .volumeClaimTemplates -}}
 {{- $size := .spec.resources.requests.storage -}}
 {{- if ne (include "redan.bytes" $size) (include "redan.bytes" $wanted.size) -}}
-{{- fail (printf "persistence.size is %v in the StatefulSet, where Kubernetes lets no upgrade change it. Keep it, or follow \"Grow the volumes\" in the chart's README" $size) -}}
+{{- fail (printf "persistence.size is %v in the StatefulSet, where Kubernetes lets no upgrade change it. Keep it, or follow \"Grow the volumes\" in the chart's OPERATIONS.md" $size) -}}
 {{- else if ne (.spec.storageClassName | default "") ($wanted.storageClassName | default "") -}}
 {{- fail (printf "persistence.storageClassName is %q in the StatefulSet, where Kubernetes lets no upgrade change it. Keep it (helm upgrade --reuse-values)" (.spec.storageClassName | default "")) -}}
 {{- else if not (and (deepEqual .spec.accessModes $wanted.accessModes) (deepEqual (.metadata.annotations | default dict) ($wanted.annotations | default dict))) -}}

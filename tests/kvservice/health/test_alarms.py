@@ -254,7 +254,7 @@ def test_health_summary_and_alarms_name_the_affected_shard():
 
 def test_every_kind_of_alarm_has_test_case_and_troubleshooting_section():
     assert {alarm.kind for scene, _ in ALARMS for alarm in lasting(60, **scene)} == KINDS.keys()
-    headings = re.findall(r"^## (.+)$", (ROOT / "docs/guides/trouble.md").read_text(), re.MULTILINE)
+    headings = re.findall(r"^## (.+)$", (ROOT / "docs/reference/alarms.md").read_text(), re.MULTILINE)
     assert {kind.section for kind in KINDS.values()} <= {heading.lower().replace(" ", "-") for heading in headings}
 
 

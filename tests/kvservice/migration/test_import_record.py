@@ -201,7 +201,9 @@ def test_final_cutover_of_import_fails_after_source_failover_and_resumes_from_ne
 
 
 def test_documented_migration_steps_work_for_primary_under_sentinel(node: Node, source: Server, tmp_path: Path) -> None:
-    section = (ROOT / "docs/guides/migrate.md").read_text().partition("### A primary under Sentinel")[2].partition("###")[0]
+    section = (
+        (ROOT / "docs/guides/migrate.md").read_text().partition("### A primary under Sentinel")[2].partition("###")[0]
+    )
     start, patient, pause, remove = re.findall(r"[Rr]un `([^`]+)`", section)
     sentinel = Server(free_ports(1)[0])
     (tmp_path / "sentinel.conf").write_text(

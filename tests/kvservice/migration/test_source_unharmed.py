@@ -398,7 +398,7 @@ def test_switch_of_a_replica_waits_for_writes_that_info_does_not_count(
 
 
 def test_documented_user_for_redis_6_can_scan_several_databases(node: Node, tmp_path: Path) -> None:
-    manual = (ROOT / "docs/guides/migrate.md").read_text()
+    manual = (ROOT / "docs/reference/import.md").read_text()
     rules = re.findall(r"`(~\* \+@read [^`]+)`", manual)[-1]
     assert "function" not in rules  # Redis 6 refuses a rule about a command that it lacks
     with redis_server(tmp_path / "version") as probe:

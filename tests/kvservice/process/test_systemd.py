@@ -90,7 +90,9 @@ def start_instance(stack: ExitStack, root: Path, number: int, core: int) -> subp
 @pytest.mark.slow
 def test_documented_systemd_setup_runs_two_shards_on_one_cpu_core_each(tmp_path: Path) -> None:
     files = re.findall(
-        r"^# /etc/redan/(shard-\d.toml)\n(.*?)^```", (ROOT / "docs/guides/run.md").read_text(), re.MULTILINE | re.DOTALL
+        r"^# /etc/redan/(shard-\d.toml)\n(.*?)^```",
+        (ROOT / "docs/guides/shards.md").read_text(),
+        re.MULTILINE | re.DOTALL,
     )
     written = sorted({port for _, text in files for port in re.findall(r":(\d+)", text)})
     ports = dict(zip(written, free_ports(len(written)), strict=True))

@@ -1,4 +1,4 @@
-"""The Python clients of docs/guides/connect.md. tests/system/test_connect.py describes the arguments, input and output."""
+"""The Python clients of docs/guides/connect.md. tests/system/test_connect.py describes how they are run."""
 # The snippets of the page end with an assignment.
 # ruff: noqa: RET504
 

@@ -85,7 +85,7 @@ pub struct Verdict {
 /// Something that an operator should act on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alarm {
-    /// The kind of alarm; docs/guides/monitoring.md lists them.
+    /// The kind of alarm; docs/reference/alarms.md lists them.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The member that it is about; empty if it is about the cluster.

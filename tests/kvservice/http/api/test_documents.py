@@ -36,7 +36,7 @@ def test_http_responses_conform_to_openapi_document_under_schemathesis(node, res
     assert f"Tested: {len(ROUTES)}" in ended.stdout
 
 
-@pytest.mark.parametrize("page", ["http.md", "console.md"])
+@pytest.mark.parametrize("page", ["reference/http.md", "guides/monitoring.md"])
 def test_http_examples_in_manual_print_documented_output(node, resp, page):
     examples = EXAMPLE.findall((ROOT / "docs" / page).read_text())
     assert examples
