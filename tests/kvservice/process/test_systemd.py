@@ -60,7 +60,7 @@ def test_systemd_notification_to_missing_socket_is_dropped_without_error(
 
 def test_systemd_template_for_shards_matches_single_node_unit_except_for_names_and_paths() -> None:
     unit, template = (path.read_text().partition("[Unit]")[2].splitlines() for path in (UNIT, TEMPLATE))
-    template = [line for line in template if "CORES=" not in line and "A core that" not in line]
+    template = [line for line in template if "CORES=" not in line and "no such core" not in line]
     own = [(ours, line) for ours, line in zip(template, unit, strict=True) if ours != line]
     assert all("%i" in ours for ours, _ in own)
     assert [line.partition("=")[0] for _, line in own] == [
