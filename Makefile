@@ -193,7 +193,7 @@ config-check: install ## Check that .env.example and redan.toml are up to date
 	$(BIN)/redan config example --format toml | diff -u redan.toml -
 
 .PHONY: helm-docs
-helm-docs: install ## Generate the table of helm/redan/README.md and the schema of its settings
+helm-docs: install ## Generate the table of helm/redan/VALUES.md and the schema of its settings
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
 .PHONY: helm-check

@@ -22,7 +22,15 @@ from kvservice.settings.config import SETTINGS
 ROOT = Path(__file__).resolve().parents[1]
 DOCUMENTS = sorted(
     path
-    for pattern in ("*.md", "docs/**/*.md", "tests/*.md", "helm/redan/*.md", "clients/*/README.md")
+    for pattern in (
+        "*.md",
+        "docs/**/*.md",
+        "tests/*.md",
+        "examples/*.md",
+        "bench/*.md",
+        "helm/redan/*.md",
+        "clients/*/README.md",
+    )
     for path in ROOT.glob(pattern)
     if not path.name.startswith(".")
 )
