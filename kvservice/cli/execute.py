@@ -29,7 +29,9 @@ from kvservice.cli.typed import Escapes
 if TYPE_CHECKING:
     from kvservice.cli.execute_session import ExecuteSession
 
-_OPTION: Final = re.compile(r"-h|-o(table|json|raw)?|--[a-z][a-z-]*(=.*)?")
+_OPTION: Final = re.compile(r"-[a-zA-Z]|-o(table|json|raw)|--[a-z][a-z-]*(=.*)?")
+"""Includes unknown options, so that `DEL k -n 1` is refused instead of deleting three keys."""
+PROMPT_HELP: Final = "Type a Redis command, COMMAND DOCS NAME for its arguments, or quit."
 
 app = App()
 
@@ -71,8 +73,9 @@ def execute(
 ) -> None:
     """Run a Redis command on the first endpoint that answers; exit code 1 if it fails.
 
-    Without a command, read commands from a prompt or from standard input. SELECT, MULTI and EXEC work there, but
-    WATCH, SUBSCRIBE and MONITOR need a Redis client. Put -- before a command whose arguments look like options.
+    Without a command, read commands from a prompt, or from standard input up to the first that fails. SELECT, MULTI
+    and EXEC work there, but WATCH, SUBSCRIBE and MONITOR need a Redis client. Put -- before a command whose arguments
+    look like options.
     """
     from kvservice.cli.execute_session import ExecuteSession
 
@@ -112,7 +115,10 @@ def _prompt(session: ExecuteSession) -> None:
             line = os.fsencode(input(session.prompt))
             if _is_quit(line):
                 return
-            session.run_line(line)
+            if line.lower().split()[:1] in ([b"help"], [b"?"]):
+                print(PROMPT_HELP)
+            else:
+                session.run_line(line)
         except KeyboardInterrupt:
             print()
         except EOFError:

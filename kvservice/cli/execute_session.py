@@ -8,9 +8,11 @@ Guarantees: a command is sent once, to the node itself and not to the leader, so
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterator
 from math import isfinite
+from time import monotonic
 from typing import Any
 
 import grpc
@@ -24,6 +26,7 @@ from kvservice.protocol.encoding import format_double
 from kvservice.protocol.reply import OK, QUEUED, ErrorReply, MapReply, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.reply_text import printed_whole
 from kvservice.protocol.strict_parser import split_inline
+from kvservice.settings.durations import format_duration
 from redan.kv.v1 import kv_pb2
 from redan_client.errors import OutcomeUnknownError, error_of_failure
 
@@ -58,10 +61,17 @@ class ExecuteSession:
 
     def run(self, args: list[bytes]) -> bool:
         """Run a command and print its reply. Return whether it succeeded, and for EXEC whether all commands did."""
+        if args[0].upper() == b"AUTH":
+            complain("to log in, start this command with --password-file FILE, and --user NAME if needed")
+            return False
+        started_s = monotonic()
         try:
             reply = self._reply_to(args)
         except grpc.RpcError as failure:
             self._report(failure)
+            # The node gives up shortly before the deadline.
+            if monotonic() - started_s > 0.8 * self._timeout_seconds:
+                complain(f"--timeout is {format_duration(self._timeout_seconds)}; a blocking command may need more")
             return False
         if self._output == "json":
             print(json.dumps(_as_json(reply)), flush=True)
@@ -100,7 +110,11 @@ class ExecuteSession:
     def _report(self, failure: grpc.RpcError) -> None:
         error = error_of_failure(failure)
         if error.reason:
-            complain(f"{error.metadata.get('prefix', 'ERR')} {str(error).removeprefix('args: ')}")
+            # The node names the fields of the request, which this user has never seen.
+            text = str(error).removeprefix("args: ").removesuffix("; set the field database")
+            if found := re.match(r"success\[(\d+)\]\S*:", text):
+                text = f"nothing was run, because of command {int(found[1]) + 1}:{text[found.end() :]}"
+            complain(f"{error.metadata.get('prefix', 'ERR')} {text}")
             return
         doubt = "; a write may or may not have been applied" if isinstance(error, OutcomeUnknownError) else ""
         complain(f"{explained(self._endpoint, failure)[0]}{doubt}")

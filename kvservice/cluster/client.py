@@ -90,7 +90,7 @@ class ClusterClient:
             try:
                 self.ask(endpoint, "Status", cluster_pb2.StatusRequest(), PROBE_SECONDS)
             except grpc.RpcError as error:
-                if error.code() is not grpc.StatusCode.PERMISSION_DENIED:
+                if error.code() not in (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED):
                     continue
             return endpoint
         return self._endpoints[-1]

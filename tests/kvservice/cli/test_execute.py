@@ -54,7 +54,7 @@ def test_exec_prints_replies_in_each_format(ctl):
 def test_exec_passes_arguments_with_dashes_but_no_misspelt_option(ctl):
     ctl("exec RPUSH l -1 -inf -foo -@hash - -- --tls -o")
     assert ctl("exec LRANGE l 0 -1 -o raw") == b"-1\n-inf\n-foo\n-@hash\n-\n--tls\n-o\n"
-    for line in ("exec DEL l --endpont other:7400", "exec -p 7001 DEL l", "exec DEL l --user"):
+    for line in ("exec DEL l --endpont other:7400", "exec -p 7001 DEL l", "exec DEL l --user", "exec DEL l -n 1"):
         ctl(line, code=2)
     assert ctl("exec EXISTS l") == b"(integer) 1\n"
 
@@ -69,6 +69,13 @@ def test_exec_reads_commands_with_select_and_transactions_from_its_input(ctl):
 def test_exec_runs_nothing_of_its_input_after_a_failure(ctl, first):
     ctl("exec", code=1, typed=first + b"\nSET k 1\n")
     assert ctl("exec GET k") == b"(nil)\n"
+
+
+def test_exec_errors_name_what_the_user_can_change(ctl):
+    assert b"because of command 2: " in ctl("exec", code=1, typed=b"MULTI\nSET k 1\nNOPE\nEXEC")
+    assert b"--timeout is 1s" in ctl("exec BLPOP empty 0 --timeout 1s", code=1)
+    assert b"--password-file" in ctl("exec AUTH secret", code=1)
+    assert b"WRONGPASS" in ctl(f"exec PING --user nobody --endpoint {CLOSED}", code=1)
 
 
 def test_exec_prompt_skips_a_dead_endpoint_and_goes_on_after_an_error(node):
