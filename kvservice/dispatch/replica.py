@@ -107,6 +107,8 @@ class Replica:
         self.divergence = Divergence(machine.digests)
         self.holds = holds = Holds(lambda session: self.connections.resume(session), call_soon)
         self.pauses = Pauses(holds, self._runs_here, call_later)
+        self.paused_since_s: float | None = None
+        """Since when paused entries have held this node's clients without a break."""
         self.admitted_writes = AdmittedWrites(config, machine, status, timers, holds)
         self.make_room: Callable[[Sequence[Args], int], bool] = unconnected(lambda _commands, _bytes: True)
         """Evicts keys before some writes, given as commands or as a size; False if they must be refused as OOM.
@@ -351,6 +353,8 @@ class Replica:
 
     def _entry_paused(self) -> None:
         """Hold commands while a long entry is half applied, and send the replies that it has produced so far."""
+        if self.paused_since_s is None:
+            self.paused_since_s = self.timers.now()
         self.pauses.begin_entry()
         self.forwarder.batches.retry_reads()
         self.runner.answered()
@@ -359,4 +363,5 @@ class Replica:
         """Resume the held sessions, but only after catching up: other nodes may have answered from later entries."""
         self.status.node.applied()
         if not self.machine.is_paused:
+            self.paused_since_s = None
             self.pauses.end_entry()

@@ -15,6 +15,7 @@ Reference: Raft thesis, section 6.4.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from kvservice.dispatch.batch import COMMAND_BYTES, ForwardedBatch
 from kvservice.dispatch.replica import Replica
@@ -22,6 +23,11 @@ from kvservice.state_machine.tables.users import UserTable
 from redan.raft.v1 import raft_pb2
 from replication.batch_messages import BatchResponse, ForwardBatch
 from replication.forward_wire import Request
+
+PAUSED_SECONDS_MAX: Final = 0.05
+"""A leader whose entries have paused for this long refuses batches of writes. It holds all other commands until it has
+caught up, which might never happen while a faster follower answers its own clients and sends their next writes. The
+follower then forwards those as calls, which are held too. That is slower, so a short pause must not cause it."""
 
 
 class ReceivedBatches:
@@ -74,9 +80,11 @@ class ReceivedBatches:
         )
 
     def _admits(self, payload: bytes) -> bool:
-        """Return whether the log and the memory have room for some writes, and if so reserve it."""
+        """Return whether this node keeps up with its log and has room for some writes, and if so reserve the room."""
         replica = self._replica
         if replica.status.is_log_behind():
+            return False
+        if replica.paused_since_s is not None and replica.timers.now() - replica.paused_since_s >= PAUSED_SECONDS_MAX:
             return False
         if not (replica.status.is_room_limited and payload):
             return True

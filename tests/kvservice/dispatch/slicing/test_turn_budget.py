@@ -4,6 +4,7 @@ from itertools import pairwise
 
 import pytest
 
+from kvservice.dispatch.forwarding.received_batches import PAUSED_SECONDS_MAX
 from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.registry import FeatureLevel
@@ -11,6 +12,7 @@ from replication.core.membership import Configuration, encode
 from replication.core.messages import Entry, EntryKind
 from replication.errors import NotLeading
 from replication.feature_level import NEWEST_LEVEL
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
 from tests.kvservice.dispatch.slicing.long_work import next_slices
 from tests.kvservice.fake_node import FakeNode, resp
 from tests.kvservice.gateway.paired_nodes import SteppedNode
@@ -164,3 +166,26 @@ def test_postponed_read_is_not_overtaken_by_next_one_after_change_of_leader(is_p
         node.turn()
         node.commit()
     assert reader.taken() == [0, 1]
+
+
+@pytest.mark.parametrize(("paused_s", "entries"), [(0, 1), (PAUSED_SECONDS_MAX, 0)])
+def test_leader_that_has_held_its_clients_for_long_also_holds_writes_of_followers(paused_s, entries):
+    cluster = cluster_led_by_n1(sends_batches=True)
+    cluster.settle()
+    leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
+    leader.replica.runner.long_entries.must_wait = lambda: True
+    leader.send(leader.peer(), "INCR count")
+    leader.turn()
+    cluster.commit()
+    cluster.pass_time(paused_s)
+    follower.send(writer := follower.peer(), "INCR count")
+    for _ in range(5):
+        cluster.turn()
+        link_from(cluster, "n2").carry()
+        cluster.pass_time()
+    assert len(leader.driver.queued) == entries
+    leader.replica.runner.long_entries.must_wait = lambda: False
+    while leader.machine.is_paused:
+        cluster.pass_time()
+    cluster.settle()
+    assert (writer.taken(), leader.replica.paused_since_s) == ([2], None)
