@@ -196,6 +196,17 @@ class Replica:
         self.status.refusal = ShuttingDown()
         self.pauses.unpause()
 
+    def end_drain(self) -> bool:
+        """Put back what was popped for clients that are still unanswered; return whether that has begun a write."""
+        # This also makes the compiled front hand over the pops in its batches.
+        self.forwarder.stop_waiting_for_log()
+        if (command := self.blocked.take_undelivered()) is not None:
+            session = self.client.new_session(0)
+            session.waiting.append((1, lambda _replies: None))
+            # Admission refuses every command by now.
+            self.dispatch(session, [self.table.spec_for(command)], [command], perf_counter_ns())
+        return command is not None
+
     # -- running and proposing ----------------------------------------------------------------------------------------
 
     def dispatch(

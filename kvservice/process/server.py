@@ -79,6 +79,8 @@ EXIT_STORAGE: Final = 3
 TICK_OVERDUE_SECONDS: Final = 5.0
 """A timer that is this late on a running event loop will not fire any more."""
 DRAIN_POLL_SECONDS: Final = 0.005
+PUT_BACK_SECONDS: Final = 1.0
+"""For one write, even if the drain has timed out, as it does with a hung disk."""
 STOP_SNAPSHOT_SECONDS: Final = 20.0
 STOP_SECONDS: Final = 35.0
 """For the snapshot and for closing the log. The chart allows 45 s, which leaves some for freeing the memory."""
@@ -411,6 +413,8 @@ class Server:
             self.replica.router.flush()
             self.replica.drain()
             await self._finish_pending(deadline_s)
+            if not self._has_failed and self.replica.end_drain():
+                await self._finish_pending(max(deadline_s, self.loop.time() + PUT_BACK_SECONDS))
             await self.file_watch.check_before_stop()
         if self._disk_failure is not None:
             await self.file_watch.rescue(self.replica)

@@ -1,6 +1,7 @@
 """Real nodes with hung disks: the leader hands over if it can, and every client gets an answer."""
 
 import os
+import signal
 from contextlib import ExitStack
 
 import pytest
@@ -91,3 +92,18 @@ def test_writes_fail_but_reads_work_while_majority_of_disks_hang(tmp_path):
         store(leader.client(), "after", "1")
         assert leader.client().mget("pending", "refused") == [b"3", None]
         assert cluster.leader() is leader
+
+
+@pytest.mark.nightly
+def test_follower_that_is_stopped_while_its_log_stands_still_loses_no_job(tmp_path):
+    cluster, disks = with_disks(tmp_path)
+    with cluster, (hung := cluster.followers()[0]).connect() as worker:
+        client, pid = cluster.leader().client(), hung.client().info()["process_id"]
+        worker.sendall(b"BLPOP jobs 0\r\n")
+        cluster.until(lambda: hung.client().info()["blocked_clients"] == 1, "the worker to block")
+        with disks[hung.name].slow(HUNG_S):
+            for _ in range(20):
+                store(client, "large", os.urandom(1 << 20))
+            client.rpush("jobs", "job")
+            os.kill(pid, signal.SIGTERM)
+            cluster.until(lambda: client.llen("jobs") == 1, "the job to be put back")

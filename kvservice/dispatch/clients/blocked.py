@@ -40,6 +40,7 @@ from kvservice.commands.internal.blocked_clients import (
     LOOK,
     PREFIX,
     UNWAIT,
+    UNWAIT_LEFT,
     UNWAIT_NODE,
     WAITS,
 )
@@ -127,8 +128,10 @@ class BlockedClients:
         self._has_begun_pops = False
         """Whether the front may have waits in flight that are not among ``_clients``."""
         self.undelivered = UndeliveredElements(machine.table, ids, timers, internal)
-        self._is_withdrawal_due = False
+        self._is_withdrawal_due = self._is_stopping = False
         self._confirmations = Confirmations(machine, ids, timers, internal, self._is_open)
+        self._left_while_stopping: list[bytes] = []
+        """The waits whose elements ``undelivered`` cannot put back, because this node refuses its commands."""
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._needed = NeededKeys(machine, internal)
         self._due_keys = DueKeys(machine, internal)
@@ -408,7 +411,10 @@ class BlockedClients:
             return
         if client.has_left or client.session.is_closed:
             self.undelivered.wait_ended(name)
-            self.undelivered.put_back(client.session.db, client.args, reply, name)
+            if self._is_stopping:
+                self._left_while_stopping.append(name)
+            else:
+                self.undelivered.put_back(client.session.db, client.args, reply, name)
         elif reply == LEFT:
             # The wait ended, or never began, without a result for the client, which is still there.
             self._send(client)
@@ -487,6 +493,15 @@ class BlockedClients:
         if self._clients or self._has_begun_pops or self._table.offer_count:
             self._end_incarnation(self._ids.incarnation, NEVER_MS)
         self.undelivered.flush()
+        self._is_stopping = True
+
+    def take_undelivered(self) -> Args | None:
+        """After ``end_all``, deliver no more replies. Return the command that puts back the elements of the rest."""
+        names = [*self._clients, *sorted(self.undelivered.withdrawing), *self._left_while_stopping]
+        if not names or self._machine.level < LEVEL_6:
+            return None
+        self._clients.clear()
+        return [UNWAIT_LEFT, *names]
 
     def _end_incarnation(self, incarnation: bytes, index: int) -> None:
         self._internal.ask(0, [[UNWAIT_NODE, incarnation, b"%d" % index]], lambda _replies: None)

@@ -196,3 +196,34 @@ def test_cluster_at_level_5_keeps_replies_as_that_release_does(monkeypatch):
     scene.send_away(workers[0])
     assert scene.kept() == 2
     assert not any(b"DELIVERED" in entry.payload or b"UNWAIT.LEFT" in entry.payload for entry in scene.cluster.log)
+
+
+@pytest.mark.parametrize("blocks", [True, False], ids=["blocked", "popped at once"])
+@pytest.mark.parametrize("pop", POPS)
+def test_follower_that_stops_while_it_is_behind_puts_job_back_and_does_not_deliver_it(pop, blocks):
+    scene, (push, listing) = Scene(), POPS[pop]
+    worker = scene.pop(pop) if blocks else None
+    scene.stand_still()
+    scene.run(push)
+    worker = worker or scene.pop(pop)
+    for step in (scene.follower.replica.drain, scene.follower.replica.end_drain):
+        step()
+        scene.cluster.settle()
+    assert scene.run(listing) == [[b"job"]]
+    scene.catch_up()
+    assert (scene.run(listing, "EXISTS taken"), worker.taken()) == ([[b"job"], 0], [])
+
+
+@pytest.mark.parametrize("leaves", [True, False])
+def test_follower_that_catches_up_while_it_stops_puts_job_back_only_if_its_client_has_left(leaves):
+    scene = Scene()
+    worker = scene.pop()
+    scene.stand_still()
+    scene.run("RPUSH q job")
+    scene.follower.replica.drain()
+    if leaves:
+        worker.close()
+    scene.catch_up()
+    scene.follower.replica.end_drain()
+    scene.cluster.settle()
+    assert (scene.run("LLEN q"), worker.taken()) == (([1], []) if leaves else ([0], [[b"q", b"job"]]))
