@@ -28,7 +28,7 @@ Leaves to the caller: holding the client's later commands (dispatch/node_command
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, cast
@@ -122,7 +122,7 @@ class BlockedClients:
         """By the name of the wait."""
         self._by_session: dict[Session, BlockedClient] = {}
         self._late: dict[bytes, Reply] = {}
-        """Replies that a follower keeps until it has applied every entry that it knows to be committed."""
+        """Replies that a follower keeps until it has applied every entry that it then knew to be committed."""
         self._snapshots = 0
         """How many snapshots this node has installed."""
         self._has_begun_pops = False
@@ -391,12 +391,21 @@ class BlockedClients:
             self._timers.after(RETURNED_SECONDS if age_ms >= OLD_MS else 0, self._answer_late)
         self._late[name] = reply
 
-    def _answer_late(self) -> None:
+    def _answer_late(self, names: Sequence[bytes] = (), index: int = 0) -> None:
+        """Deliver all kept replies if this node has caught up, and otherwise ``names`` once ``index`` is applied."""
         node = self._status.node
-        if node.lag_entries != 0 or node.is_restoring:
-            self._timers.after(LATE_SECONDS, self._answer_late)
-            return
-        late, self._late = self._late, {}
+        lag = None if node.is_restoring else node.lag_entries
+        late: dict[bytes, Reply] = {}
+        if lag is None:
+            names, index = (), 0
+        elif not lag:
+            late, self._late = self._late, {}
+        elif node.applied_index >= index:
+            # Under load a follower may never catch up, so a reply waits only for the entries that are committed now.
+            late = {name: self._late.pop(name) for name in names}
+            names, index = [*self._late], node.applied_index + lag
+        if self._late:
+            self._timers.after(LATE_SECONDS, partial(self._answer_late, names, index))
         for name, reply in late.items():
             self._answer(name, reply)
 

@@ -227,3 +227,17 @@ def test_follower_that_catches_up_while_it_stops_puts_job_back_only_if_its_clien
     scene.follower.replica.end_drain()
     scene.cluster.settle()
     assert (scene.run("LLEN q"), worker.taken()) == (([1], []) if leaves else ([0], [[b"q", b"job"]]))
+
+
+@pytest.mark.parametrize("loses_leader", [False, True])
+def test_follower_that_never_catches_up_delivers_job_after_entries_that_were_committed_with_it(loses_leader):
+    scene = Scene()
+    worker, driver = scene.pop(), scene.follower.driver
+    driver.lag_entries = 2
+    scene.run("RPUSH q job")
+    steps = [(0, 2), (1, 2), (0, None), (1, 2), (2, 2)] if loses_leader else [(0, 2), (1, 2), (1, 2)]
+    for applied, lag in steps:
+        assert worker.taken() == []
+        driver.applied_index, driver.lag_entries = driver.applied_index + applied, lag
+        scene.cluster.pass_time()
+    assert worker.taken() == [[b"q", b"job"]]
