@@ -66,6 +66,9 @@ TURNS_MAX: Final = 16
 """How many turns of the event loop a batch waits for more."""
 ENTRIES_FOR_TIME_MAX: Final = 32
 """With so many entries waiting to be committed, as behind a large one, no empty one is added to advance time."""
+OVERDUE_COMMIT_MS: Final = 1000
+"""After so long without a commit, reads that need no entry do not wait for one. A stall is declared only seconds later,
+and only on the leader."""
 CALLS_ENOUGH: Final = 64
 """Beyond this many calls, a larger entry gains next to nothing."""
 APPLY_SECONDS: Final = 0.002
@@ -147,8 +150,9 @@ class Router:
 
     @property
     def expects_entries(self) -> bool:
-        """Whether an entry that is asked for now is likely to be committed."""
-        return self.node.leader_id is not None and not self.node.is_stalled
+        """Whether an entry that is asked for now is likely to be committed soon."""
+        node = self.node
+        return node.leader_id is not None and not node.is_stalled and node.commit_age_ms < OVERDUE_COMMIT_MS
 
     def check_invariants(self) -> None:
         """Assert that every call that waits here counts as pending, and that something is going to send it."""

@@ -53,7 +53,7 @@ class QueueNode:
         self.is_stalled = self.is_disk_hung = False
         self.reads_at_once = True
         self.applied_index = 0
-        self.lag_entries = 0
+        self.lag_entries = self.commit_age_ms = 0
         self.missed: dict[str, int] = {}
         """What each peer was told that is not heard of."""
 

@@ -5,6 +5,7 @@ from itertools import pairwise
 import pytest
 
 from kvservice.dispatch.forwarding.received_batches import PAUSED_SECONDS_MAX
+from kvservice.dispatch.router import OVERDUE_COMMIT_MS
 from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.registry import FeatureLevel
@@ -131,7 +132,7 @@ def test_membership_change_never_waits_because_raft_node_goes_on_with_next_entry
     assert (node.replica.runner.apply(entry, None), node.machine.index) == (False, 1)
 
 
-@pytest.mark.parametrize("state", [{"is_stalled": True}, {"leader_id": None}])
+@pytest.mark.parametrize("state", [{"is_stalled": True}, {"leader_id": None}, {"commit_age_ms": OVERDUE_COMMIT_MS}])
 def test_reads_run_at_once_if_no_entry_can_be_committed(state):
     node = FakeNode()
     use_up_at_once(node)
