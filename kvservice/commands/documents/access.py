@@ -5,14 +5,15 @@ Leaves to the caller: doing all work that the budget counts before the first ``s
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import OF_VALUE, Options
 from kvservice.documents import spelling
-from kvservice.documents.limits import DOCUMENT_BYTES_MAX, PATH_BYTES_MAX, Budget
+from kvservice.documents.limits import DOCUMENT_BYTES_MAX, MATCHES_MAX, PATH_BYTES_MAX, Budget
 from kvservice.documents.paths import Path, find, parse_path
-from kvservice.documents.text import check_size, document_of
+from kvservice.documents.text import PIECE_BYTES, check_size, document_of
 from kvservice.documents.tree import Place, Tree
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.events import MODULE
@@ -29,6 +30,10 @@ NUMBER_BYTES: Final = 24
 """The longest result of a calculation, however short its operands are."""
 PARSED_BYTES_PER_VISIT: Final = 32
 """Parsing text is slower than skipping it."""
+EXPONENT_GROWTH_MAX: Final = 4
+"""A document holds 1e15 with all its digits."""
+_EXPONENT: Final = re.compile(rb"[0-9][eE]")
+_LAST_NAME: Final = re.compile(rb"\.([A-Za-z0-9_]++)\Z")
 
 
 class NotADocumentError(WrongType):
@@ -146,16 +151,36 @@ def may_match_many(path_text: bytes) -> bool:
     return b".." in path_text or len(path_text.translate(None, b"*?:,")) < len(path_text)
 
 
-def size_after(size: int, path_text: bytes, added: int) -> int:
-    """Predict the size of a document that gets ``added`` bytes at each match of a path."""
-    matches = size // 2 if may_match_many(path_text) else 1
-    return max(size, min(size + added * matches, DOCUMENT_BYTES_MAX))
+def _matches_max(size: int, path_text: bytes, *, counts_repeats: bool) -> int:
+    """Return how many matches a path can have in a document of some size."""
+    # A document that seems to be missing may come from a write that is not applied yet, or from another database.
+    if not size or len(path_text) > PATH_BYTES_MAX or (counts_repeats and path_text.count(b"..") > 1):
+        return MATCHES_MAX
+    name = _LAST_NAME.search(path_text)
+    distinct = size // (len(b'{"%b":}' % name[1]) if name else 2)
+    # A list such as [0,0] repeats its matches, and each comma at most doubles them.
+    return min(MATCHES_MAX, distinct << path_text.count(b",") if counts_repeats else distinct)
+
+
+def size_after(size: int, name: bytes, path_text: bytes, values: Args) -> int:
+    """Predict the size of a document after the command of this name has put values at each match of a path."""
+    added = sum(map(len, values)) + len(values)
+    if not may_match_many(path_text):
+        added += len(path_text) + NUMBER_BYTES
+    else:
+        name = name.lower()
+        if name.startswith(b"json.num"):
+            added = NUMBER_BYTES
+        elif added > PIECE_BYTES or _EXPONENT.search(b",".join(values)):
+            added *= EXPONENT_GROWTH_MAX
+        added *= _matches_max(size, path_text, counts_repeats=name.endswith((b"append", b"insert")))
+    return max(size, min(size + added, DOCUMENT_BYTES_MAX))
 
 
 def growing(args: Args, size_of: SizeOf) -> dict[bytes, int]:
     """``sizes_after`` of a write whose arguments are a key, a path, and what it adds."""
-    path_text = args[2] if len(args) > 3 else b"."
-    return {args[1]: size_after(size_of(args[1]), path_text, sum(map(len, args[2:])) + len(args) + NUMBER_BYTES)}
+    path_text, values = (args[2], args[3:]) if len(args) > 3 else (b".", args[2:])
+    return {args[1]: size_after(size_of(args[1]), args[0], path_text, values)}
 
 
 def _refuse_write(*_arguments: object) -> None:

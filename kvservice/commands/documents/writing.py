@@ -139,7 +139,7 @@ def _merge(tree: Tree, place: Place, patch: Place) -> None:
 def _sizes_after_mset(args: Args, size_of: SizeOf) -> dict[bytes, int]:
     sizes: dict[bytes, int] = {}
     for key, path_text, text in zip(args[1::3], args[2::3], args[3::3], strict=False):
-        sizes[key] = size_after(sizes.get(key) or size_of(key), path_text, len(text))
+        sizes[key] = size_after(sizes.get(key) or size_of(key), args[0], path_text, [text])
     return sizes
 
 
