@@ -19,11 +19,15 @@ from msgspec import DecodeError, msgpack
 MARK: Final = b"\0redan.scope\0"
 Scope = tuple[bytes, ...]
 ALL_KEYS: Final[Scope] = (b"",)
+SCOPED_BYTES_MAX: Final = 256 * 1024
+"""Room for thousands of prefixes. A client may write a scope itself, and decoding one cannot pause."""
 
 
 def without_scope(argument: bytes) -> tuple[bytes, Scope]:
     """Return the first argument of a search command as the client sent it, and its scope."""
     if argument.startswith(MARK):
+        if len(argument) > SCOPED_BYTES_MAX:
+            return MARK, ()
         with suppress(DecodeError):
             return msgpack.decode(argument[len(MARK) :], type=tuple[bytes, Scope])
     return bytes(argument), ALL_KEYS

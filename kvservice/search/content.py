@@ -99,6 +99,8 @@ class Index:
         self._last_number = 0
         self._word_cursors: dict[int, int] = {}
         """For each TEXT field whose postings were asked for: below which position rows may still lack them."""
+        self.words_dropped_s: float | None = None
+        """When these postings were dropped for lack of memory."""
 
     def collections(self) -> list[Any]:
         """Return all that the index holds."""
@@ -240,10 +242,16 @@ class Index:
                 self.added_bytes += len(row)
                 self._post(column, number, None, _posted_cells(unpack(row), len(row))[column])
 
-    def drop_words(self, db: Database) -> None:
+    def drop_words(self, db: Database, now_s: float) -> None:
         """Do without the postings of TEXT fields. Queries then test all rows."""
         db.free_lazily([self.postings.pop(column) for column in self._word_cursors if column in self.postings])
         self._word_cursors = dict.fromkeys(self._word_cursors, 0)
+        self.words_dropped_s = now_s
+
+    def allow_words(self) -> None:
+        """Let queries ask again for the postings that were dropped."""
+        self._word_cursors = {column: at for column, at in self._word_cursors.items() if column in self.postings}
+        self.words_dropped_s = None
 
 
 class GivenUp(NamedTuple):
@@ -383,7 +391,7 @@ class Indexes:
         grown.added_bytes = 0
         indexes = self.by_definition.values()
         if sum([each.word_bytes for each in indexes]) > limits.word_bytes_max():
-            max(indexes, key=lambda each: each.word_bytes).drop_words(db)
+            max(indexes, key=lambda each: each.word_bytes).drop_words(db, limits.now_s())
         if limits.room_bytes() < 0 and (large := [each for each in indexes if each.cost > SMALL_BYTES]):
             # A new index must not displace one that programs depend on already.
             index = max(large, key=lambda each: (not each.is_built, each.cost))

@@ -28,6 +28,8 @@ from kvservice.structures import SortedSet
 INDEXES_MAX: Final = 128
 OVERLAP_MAX: Final = 16
 """A write notes its key once for each prefix that it has, and a command with thousands of keys does not pause."""
+PARSED_BYTES_MAX: Final = 256 * 1024
+"""The paths and stop words of all indexes. Parsed, they take up to 300 times as much, outside ``maxmemory``."""
 ALIASES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 1024
 DELETED_KEYS_MAX: Final = 100_000
@@ -65,12 +67,22 @@ def _check_new_name(name: bytes, count: int, count_max: int, plural: str) -> Non
         raise RequestError(f"there may be at most {count_max} {plural}")
 
 
-def _check_overlap(definitions: list[Definition]) -> None:
+def _parsed_bytes(definition: Definition) -> int:
+    paths = [field.path for field in definition.fields if definition.is_on_json]
+    return sum(map(len, [*paths, *(definition.stop_words or ())]))
+
+
+def _define(table: IndexTable, name: bytes, definition: Definition) -> None:
+    """Store a definition, if it keeps to the limits for all indexes together."""
+    definitions = (table.definitions | {name: definition}).values()
+    if sum(map(_parsed_bytes, definitions)) > PARSED_BYTES_MAX:
+        raise RequestError(f"the paths and stop words of all indexes may have at most {PARSED_BYTES_MAX} bytes")
     matching: list[bytes] = []
     for prefix in each_of(sorted(prefix for definition in definitions for prefix in definition.prefixes)):
         matching = [*filter(prefix.startswith, matching), prefix]
         if len(matching) > OVERLAP_MAX:
             raise RequestError(f"at most {OVERLAP_MAX} prefixes of indexes may match one key; use a narrower PREFIX")
+    table.put(name, definition)
 
 
 @command("ft.create index [option+] SCHEMA field field-option+", "write denyoom", since="8.0.0", level=6)
@@ -84,9 +96,7 @@ def create(ctx: Context, args: Args) -> Reply:
     if table.find(name) is not None:
         raise SearchError("Index already exists")
     _check_new_name(name, len(table.definitions), INDEXES_MAX, "indexes")
-    definition = _allowed(parse_definition(args[2:]), scope)
-    _check_overlap([definition, *table.definitions.values()])
-    table.put(name, definition)
+    _define(table, name, _allowed(parse_definition(args[2:]), scope))
     return OK
 
 
@@ -94,7 +104,7 @@ def create(ctx: Context, args: Args) -> Reply:
 def alter(ctx: Context, args: Args) -> Reply:
     """Adds fields to an index, which every node then builds anew."""
     name, definition = find(ctx, *without_scope(args[1]))
-    ctx.tables.of(IndexTable).put(name, altered(definition, args[2:]))
+    _define(ctx.tables.of(IndexTable), name, altered(definition, args[2:]))
     return OK
 
 

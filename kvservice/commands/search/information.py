@@ -37,11 +37,11 @@ def information(ctx: Context, args: Args) -> Reply:
     name, definition = find(ctx, *without_scope(args[1]), "Unknown index name")
     db = ctx.databases[0]
     indexes = Indexes.of(db)
-    index = indexes.index(definition) or Index(definition)
+    index = indexes.by_definition.get(definition) or Index(definition)
     backlog = index.backlog(db)
     if backlog <= CAUGHT_UP_KEYS or indexes.is_in_use:
-        with suppress(RequestError), current_index(ctx, definition, timed_work(ctx, TIMEOUT_MS)):
-            backlog = 0
+        with suppress(RequestError), current_index(ctx, definition, timed_work(ctx, TIMEOUT_MS)) as current:
+            index, backlog = current, 0
     is_given_up = definition in indexes.given_up
     failed = index.unreadable if len(index.unreadable) else index.invalid
     failures = len(index.unreadable) + len(index.invalid)
@@ -75,6 +75,7 @@ def information(ctx: Context, args: Args) -> Reply:
         "Index Errors": (_errors(failures, *failed.at(len(failed) - 1)) if failures else _errors())
         | {"background indexing status": "OOM failure" if is_given_up else "OK"},
         "field statistics": [_names(field) | {"Index Errors": _errors()} for field in definition.fields],
+        **({} if index.words_dropped_s is None else {"text_postings_dropped": 1}),
     }
     as_arrays = [[*chain(*_of_field(field).items()), *field.flags] for field in definition.fields]
     as_maps = [_of_field(field) | {"flags": [*field.flags]} for field in definition.fields]

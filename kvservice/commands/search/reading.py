@@ -18,9 +18,12 @@ from kvservice.search.content import Index, Indexes
 from kvservice.search.definitions import Definition
 from kvservice.search.work import Work
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
+from kvservice.state_machine.tables.indexes import IndexTable
 
 BACKLOG_MAX: Final = 20_000
 """A command catches up with at most so many keys itself, which takes about a second."""
+DROPPED_MAX: Final = 8
+"""The content of a dropped index is freed only between entries, so a transaction or a script could pile it up."""
 NO_MEMORY: Final = "this node has too little memory for the index; drop an index, delete keys or add memory"
 BUILDING: Final = "the index is being built on this node; try again later"
 
@@ -47,6 +50,10 @@ def current_index(ctx: Context, definition: Definition, work: Work) -> Iterator[
         # A script has paused in a query, so the rows may show its uncommitted writes. No entry runs before it ends.
         ctx.expect(LONG_ELEMENTS)
         raise RequestError("a script is using the index; try again")
+    if definition not in indexes.by_definition:
+        dropped = indexes.by_definition.keys() - ctx.tables.of(IndexTable).definitions.values()
+        if len(dropped) >= DROPPED_MAX:
+            raise RequestError(BUILDING)
     index = indexes.index(definition)
     if index is not None and (index.large_key is not None or index.backlog(db) > BACKLOG_MAX):
         raise RequestError(BUILDING)

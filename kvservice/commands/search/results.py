@@ -24,6 +24,8 @@ FIELD_BYTES: Final = 150
 """These two are the memory of the objects of a reply, in both its forms."""
 OBJECT_BYTES_MAX: Final = 100 << 20
 """Freeing more of these objects would block the node. This is about 100,000 results."""
+PATHS_BYTES_MAX: Final = 64 * 1024
+"""Of all returned fields together. A parsed path takes up to 300 times its length."""
 _LITERALS: Final = {b"true": b"1", b"false": b"0", b"null": None}
 _ID, _ATTRIBUTES, _VALUES = Status(b"id"), Status(b"extra_attributes"), Status(b"values")
 
@@ -40,11 +42,14 @@ class Fields:
         self._db, self._work, self._as_arrays = db, work, as_arrays
         self._sources: dict[bytes, Any] = {}
         self._numeric = set()
+        paths_bytes = 0
         for label, name in names.items():
-            work.spend(1 + len(name))
             if field := schema.fields.get(schema.columns.get(name, 0)):
                 self._numeric.update([label] * (field.kind == NUMERIC))
             path = field.path if field else name
+            if (paths_bytes := paths_bytes + len(path)) > PATHS_BYTES_MAX:
+                raise RequestError(f"the fields and paths of RETURN may have at most {PATHS_BYTES_MAX} bytes in all")
+            work.spend(1 + len(path))
             if not schema.definition.is_on_json:
                 self._sources[label] = path
             elif field or path.startswith(b"$"):

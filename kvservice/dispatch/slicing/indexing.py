@@ -30,6 +30,7 @@ from kvservice.node.memory_budget import MemoryBudget
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.scopes import without_scope
 from kvservice.search.content import GivenUp, Index, Indexes
+from kvservice.search.definitions import Definition
 from kvservice.search.work import Work
 from kvservice.state_machine.tables.indexes import IndexTable
 
@@ -42,9 +43,13 @@ DELAY_SECONDS_PER_KEY: Final = 0.001
 DELAY_SECONDS_MAX: Final = 0.5
 FACTOR_MAX: Final = 16
 STEPS_EACH: Final = 50
-"""The indexes take turns after so many keys, so that a build does not hold up the others."""
+"""The indexes take turns after the work of so many small keys, so that a build does not hold up the others."""
+STEP_UNITS: Final = 100
+"""What each step costs beyond the work that it counts itself (search/work)."""
 SPARE_DIRTY_KEYS: Final = 100_000
 RETRY_SECONDS: Final = 60.0
+WORDS_RETRY_SECONDS: Final = 600.0
+"""Postings of TEXT fields that still do not fit waste some seconds of work at each attempt."""
 _INDEXES_OF: Final = attrgetter("indexes")
 
 
@@ -72,6 +77,8 @@ class Indexing:
         self._is_running = False
         self._waiting: dict[bytes, deque[tuple[float, Call]]] = {}
         """The pending queries by the name of their index, each with the end of its wait."""
+        self._units: dict[Definition, int] = {}
+        """For each index that has work: how much more it has had than the one that has had least."""
         self._lag = 0
         """Of all built indexes, when the last entry began."""
         self._delayed_until_s: float | None = None
@@ -150,6 +157,8 @@ class Indexing:
             # Keys that come and go leave dirty keys without bound. Beyond this, a new build is also less work.
             if definition not in wanted or len(index.dirty) > self._db.key_count + len(index.rows) + SPARE_DIRTY_KEYS:
                 indexes.drop(self._db, definition)
+            elif index.words_dropped_s is not None and self._now() >= index.words_dropped_s + WORDS_RETRY_SECONDS:
+                index.allow_words()
         indexes.given_up = {
             each: why for each, why in indexes.given_up.items() if each in wanted and not self._may_fit(why)
         }
@@ -193,10 +202,18 @@ class Indexing:
     def _catch_up(self) -> None:
         db, work = self._db, Work()
         indexes = Indexes.of(db)
-        for definition in [index.schema.definition for index in self._with_work()]:
-            for _ in range(STEPS_EACH):
-                if db.indexes is not indexes or not indexes.step(db, definition, self._limits, work):
+        behind = [index.schema.definition for index in self._with_work()]
+        least = min([self._units.get(definition, 0) for definition in behind], default=0)
+        # One large key can take the work of many turns, which its index then sits out.
+        self._units = units = {definition: self._units.get(definition, 0) - least for definition in behind}
+        for definition in behind:
+            while units[definition] < STEPS_EACH * STEP_UNITS and db.indexes is indexes:
+                before = work.units
+                if not indexes.step(db, definition, self._limits, work):
+                    # The turn counts in full, or a trickle of writes to this index would stop the others.
+                    units[definition] = STEPS_EACH * STEP_UNITS
                     break
+                units[definition] += STEP_UNITS + work.units - before
                 pause()
 
     def abandon(self) -> None:

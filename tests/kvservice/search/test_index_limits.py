@@ -222,6 +222,7 @@ PAST_A_LIMIT = {
     "definition": [b"FT.CREATE", b"j", b"SCHEMA", b"x" * 40_000, b"TAG"],
     "dimensions": "FT.CREATE j SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 32769 DISTANCE_METRIC L2",
     "names of aliases": f"FT.ALIASADD {'a' * 1025} i",
+    "paths of RETURN": [*b"FT.SEARCH i * RETURN 20".split(), *(b"$.%04000d" % number for number in range(20))],
     "DD deletes": "FT.DROPINDEX i DD",
 }
 
@@ -255,3 +256,47 @@ def test_indexes_and_shards_exclude_each_other():
     node.client.is_trusted = True
     assert "indexes need a single shard" in node.say(prepare)
     assert "indexes need a single shard" in node.say("FT.DROPINDEX i", prepare, CREATE)
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["CREATE j ON JSON SCHEMA $.other TAG", "CREATE j STOPWORDS 1 other SCHEMA t TAG", "ALTER i SCHEMA ADD $.bc TAG"],
+)
+def test_paths_and_stop_words_of_all_indexes_share_one_limit(line, monkeypatch):
+    monkeypatch.setattr(indexes, "PARSED_BYTES_MAX", 10)
+    node = IndexedNode("FT.CREATE i ON JSON SCHEMA $.first TAG")
+    assert "of all indexes may have at most" in node.say(f"FT.{line}")
+    assert node.say("FT.ALTER i SCHEMA ADD $.b TAG") == "OK"
+
+
+@pytest.mark.parametrize("read", [COUNT, "FT.INFO i"])
+def test_transaction_cannot_pile_up_the_content_of_dropped_indexes(read):
+    node = IndexedNode(CREATE, "HSET k:1 n 1")
+    node.say("MULTI", *(line for n in range(30) for line in (f"FT.ALTER i SCHEMA ADD f{n} TAG", read)), "EXEC")
+    assert len(node.db.indexes.by_definition) < 10
+    assert node.say(COUNT) == [1]
+
+
+def test_index_on_large_keys_does_not_hold_up_the_build_of_another():
+    node = IndexedNode("FT.CREATE slow PREFIX 1 large: SCHEMA s TEXT", CREATE)
+    node.say(*([b"HSET", b"large:%d" % number, b"s", b"x " * 5000] for number in range(30)))
+    node.fill(1000)
+    node.replica.runner.scheduler.budget_ns = 0
+    node.replica.indexing.tick()
+    slow, quick = node.db.indexes.by_definition.values()
+    node.until(lambda: quick.is_built)
+    assert 0 < len(slow.rows) < 10
+
+
+def test_postings_of_words_that_were_dropped_are_reported_and_built_again_later():
+    node = IndexedNode(CREATE)
+    node.fill(2000, lambda number: f"s word{number}")
+    for share_bytes in (0, 1 << 30):
+        node.this_node.budget.word_bytes_max = share_bytes
+        node.now_s += 3600
+        node.work_in_background()
+        assert node.say("FT.SEARCH i word7 NOCONTENT") == [1, b"k:7"]
+        node.work_in_background()
+        assert ("text_postings_dropped" in str(node.say("FT.INFO i"))) == (not share_bytes)
+    assert all(index.word_bytes for index in node.db.indexes.by_definition.values())
+    assert_indexes_equal_fresh_ones(node.machine)

@@ -4,7 +4,7 @@ import pytest
 
 from kvservice.commands.internal import request_ids, txn
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.scopes import with_scope
+from kvservice.protocol.scopes import with_scope, without_scope
 from tests.kvservice.search.indexed_node import IndexedNode
 
 CALLS = [
@@ -89,3 +89,7 @@ def test_slow_log_and_monitor_show_a_query_as_the_user_sent_it():
     for shown in (str(monitor.taken()), str(node.say("SLOWLOG GET"))):
         assert shown.count("FT.SEARCH") == 2
         assert "scope" not in shown
+
+
+def test_huge_scope_is_not_decoded_and_allows_nothing():
+    assert without_scope(with_scope(b"own", [b""] * 200_000))[1] == ()
