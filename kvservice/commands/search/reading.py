@@ -22,6 +22,7 @@ from kvservice.state_machine.tables.indexes import IndexTable
 
 BACKLOG_MAX: Final = 20_000
 """A command catches up with at most so many keys itself, which takes about a second."""
+REPLY_BYTES_PER_ELEMENT: Final = 100
 DROPPED_MAX: Final = 8
 """The content of a dropped index is freed only between entries, so a transaction or a script could pile it up."""
 NO_MEMORY: Final = "this node has too little memory for the index; drop an index, delete keys or add memory"
@@ -44,6 +45,8 @@ def timed_work(ctx: Context, timeout_ms: int) -> Work:
 @contextmanager
 def current_index(ctx: Context, definition: Definition, work: Work) -> Iterator[Index]:
     """Bring an index up to date, and keep it unchanged within the block."""
+    # The replies of many narrow queries in one transaction need pauses too while they are encoded.
+    ctx.expect((ctx.replies.bytes_max - ctx.replies.left) // REPLY_BYTES_PER_ELEMENT)
     db = ctx.databases[0]
     indexes = Indexes.of(db)
     if indexes.is_in_use:

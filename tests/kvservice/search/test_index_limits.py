@@ -300,3 +300,12 @@ def test_postings_of_words_that_were_dropped_are_reported_and_built_again_later(
         assert ("text_postings_dropped" in str(node.say("FT.INFO i"))) == (not share_bytes)
     assert all(index.word_bytes for index in node.db.indexes.by_definition.values())
     assert_indexes_equal_fresh_ones(node.machine)
+
+
+@pytest.mark.parametrize(("pages", "is_long"), [(2, False), (50, True)])
+def test_transaction_with_many_pages_of_results_counts_as_long(pages, is_long):
+    node = IndexedNode(CREATE)
+    node.fill(100)
+    node.work_in_background()
+    node.say("MULTI", "SET a b", *["FT.SEARCH i * LIMIT 0 100"] * pages, "EXEC")
+    assert node.replica.runner.long_entries.is_long == is_long
