@@ -1,4 +1,6 @@
-"""Run three nodes with large data for a long time, and fail if a job is lost, a defect is logged, or anything grows.
+"""Run three nodes with large data for a long time.
+
+The run fails if a job is lost, a query has a wrong result, a defect is logged, or anything grows.
 
 In the first half one node leads, so that no restart hides a leak, and only one follower restarts. In the second half
 the leader changes and all nodes restart. Snapshots and backups happen throughout. The first eighth is the warm-up.
@@ -20,7 +22,7 @@ from bench.lib.chart import CHART_SETTINGS, POD_MIB_MAX
 from bench.lib.clusters import RedanCluster
 from bench.lib.report import ROOT, TOOLS
 from bench.lib.resp_client import RespClient
-from bench.soak import loads
+from bench.soak import documents, loads
 from bench.soak.samples import GROWTH_MAX, Sample, growth_in, picture, sample
 
 JOBS_PER_SECOND: Final = 50
@@ -147,7 +149,8 @@ def run(cluster: RedanCluster, seconds: float, elements: int) -> list[str]:
     done = {step.__name__: 0 for step in loads.STEPS}
     threads = [Thread(target=soak.measure, args=(stopped,))]
     for number, step in enumerate(loads.STEPS):
-        threads.append(Thread(target=loads.repeat, args=(step, ports[number % len(ports)], elements, stopped, done)))
+        arguments = (step, ports[number % len(ports)], elements, stopped, done, soak.problems)
+        threads.append(Thread(target=loads.repeat, args=arguments))
     command = ["node", Path(__file__).with_name("queue.mjs"), TOOLS, elements, JOBS_PER_SECOND, *ports]
     with subprocess.Popen(list(map(str, command)), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as queue:
         for thread in threads:
@@ -161,6 +164,12 @@ def run(cluster: RedanCluster, seconds: float, elements: int) -> list[str]:
             queue.kill()
     for thread in threads:
         thread.join()
+    for node, port in enumerate(ports):
+        try:
+            with RespClient(port) as client:
+                documents.check_all(client)
+        except (documents.WrongResultError, OSError, RuntimeError) as error:
+            soak.problems.append(f"the index of node {node}: {error}")
     PICTURE.write_text(picture(soak.samples))
     print(f"{added} jobs, {lost} lost; steps of the other loads: {done}; picture: {PICTURE.relative_to(ROOT)}")
     problems = [*soak.problems, *soak.judge(), *[f"{name} never ran" for name, steps in done.items() if not steps]]

@@ -10,6 +10,7 @@ from threading import Event
 from typing import Final
 
 from bench.lib.resp_client import RespClient, encode
+from bench.soak import documents
 
 LIMITER: Final = (
     b"local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], 1000) end return n"
@@ -30,13 +31,14 @@ Step = Callable[[RespClient, int, int], None]
 
 
 def fill(client: RespClient, keys: int, elements: int) -> None:
-    """Store strings, a stream, and a queue that has reached its retention."""
+    """Store strings, a stream, indexed documents, and a queue that has reached its retention."""
     job = [word.encode() for field in COMPLETED_JOB.items() for word in field]
     client.fill(keys - elements)
     client.run_many(elements, lambda number: encode(b"HSET", b"bull:soak:old%d" % number, *job))
     client.run_many(elements, lambda number: encode(b"ZADD", b"bull:soak:completed", b"%d" % number, b"old%d" % number))
     client.run_many(elements, lambda number: encode(b"XADD", b"events", b"*", b"number", b"%d" % number))
     client.run_many(1, lambda _number: encode(b"XGROUP", b"CREATE", b"events", b"workers", b"$"))
+    documents.fill(client)
 
 
 def limit_rates(client: RespClient, step: int, _elements: int) -> None:
@@ -80,14 +82,20 @@ def leave(client: RespClient, step: int, _elements: int) -> None:
         client.call(b"GET", b"probe")
 
 
-STEPS: Final[tuple[Step, ...]] = (limit_rates, keep_sessions, consume_events, fail, leave)
+STEPS: Final[tuple[Step, ...]] = (limit_rates, keep_sessions, consume_events, fail, leave, documents.change_and_query)
 
 
-def repeat(step: Step, port: int, elements: int, stopped: Event, done: dict[str, int]) -> None:
-    """Run a load until it is stopped, and count its completed steps. Connect again after a failover or a restart."""
+def repeat(step: Step, port: int, elements: int, stopped: Event, done: dict[str, int], problems: list[str]) -> None:
+    """Run a load until it is stopped or gets a wrong result, and count its completed steps.
+
+    Connect again after a failover or a restart.
+    """
     numbers = count()
-    while not stopped.wait(PAUSE_SECONDS):
-        with suppress(OSError, RuntimeError), RespClient(port) as client:
-            while not stopped.wait(PAUSE_SECONDS):
-                step(client, next(numbers), elements)
-                done[step.__name__] += 1
+    try:
+        while not stopped.wait(PAUSE_SECONDS):
+            with suppress(OSError, RuntimeError), RespClient(port) as client:
+                while not stopped.wait(PAUSE_SECONDS):
+                    step(client, next(numbers), elements)
+                    done[step.__name__] += 1
+    except documents.WrongResultError as error:
+        problems.append(str(error))
