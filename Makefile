@@ -351,7 +351,7 @@ core-coverage: install ## Check that the tests of the consensus core cover all i
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: debian-bench bench-tools ## Compare with Redis, 40 minutes; JSON into bench/results; BENCH_ARGS="--quick"
+bench: debian-bench bench-tools ## Measure all published figures, 30 minutes; needs root, Go and Node; BENCH_ARGS="--help"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: cost
@@ -362,9 +362,9 @@ cost: install bullmq ## Count the bytecodes of a job, and compare them with the 
 soak: install bench-tools ## Run three nodes with large data and real applications for 40 minutes; SOAK_ARGS="--minutes 10"
 	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
-.PHONY: bench-cluster
-bench-cluster: debian-bench ## Compare three nodes with three of etcd, 10 minutes, needs Go; BENCH_ARGS="--quick"
-	$(BIN)/python -m bench.cluster $(BENCH_ARGS)
+.PHONY: bench-redis
+bench-redis: debian-bench bench-tools ## Compare more commands and settings with Redis, 20 minutes; BENCH_ARGS="--only NAME"
+	$(BIN)/python -m bench.redis $(BENCH_ARGS)
 
 .PHONY: bench-features
 bench-features: debian-bench bench-tools ## Benchmark large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
@@ -375,7 +375,7 @@ bench-decisions: debian-bench bench-tools ## Repeat the measurements behind docs
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs
-bench-docs: install ## Update the figures in docs from bench/results
+bench-docs: install ## Update the published tables and the chart from bench/results
 	$(BIN)/python -m bench.render
 
 .PHONY: wheels

@@ -1,1 +1,1 @@
-"""Benchmarks: Redan beside redis-server in one run, and a small measurement for each decision in docs."""
+"""The benchmarks. bench/README.md says what each is for."""

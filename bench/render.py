@@ -1,163 +1,112 @@
-"""Fill the figures of docs from bench/results, so that no number there comes from memory.
+"""Fill the published tables and draw the chart from bench/results, so that no figure is typed by hand.
 
-Usage: python -m bench.render [--check]. Between ``<!-- figures: NAME -->`` and ``<!-- /figures -->`` stands what NAME
-means: a result file, or ``compare`` or ``apps`` with one of its parts. ``apps headlines`` is the few figures that the
-README shows. ``origin`` says where the results were measured.
+A page has the block NAME of ``blocks`` between ``<!-- figures: NAME -->`` and ``<!-- /figures -->``.
 
-Guarantees: rendering the same results again changes nothing; --check writes nothing and ends with 1 if a page is stale.
-Leaves to the caller: the words around the tables.
+Guarantees: rendering the same results again changes nothing, and no page is written from results that
+``bench.published.problems`` objects to. Leaves to the caller: the words around the tables.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import re
 import sys
-from collections.abc import Callable, Iterator
-from functools import partial
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from bench.apps import tables as apps
-from bench.lib.comparison import figure_table, load_table
-from bench.lib.experiment import Cell, table_text
-from bench.lib.report import RESULTS, ROOT
+from bench.apps.picture import picture
+from bench.lib.comparison import figure_table
+from bench.lib.experiment import progress, table_text
+from bench.lib.report import ROOT
+from bench.published import PARTS, PUBLISHED, QUICK, Results, problems, read
 
-PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/internals/decisions.md")
-LOADS: Final = ("commands", "limits", "connections", "feeds", "servers")
-"""Parts whose figures are loads: one row for each."""
-APPS: Final[dict[str, Callable[[apps.Result], str]]] = {
-    "one-node": partial(apps.beside_peers, nodes=1),
-    "three-nodes": partial(apps.beside_peers, nodes=3),
-    "latency": apps.latencies,
-    "read-modes": apps.read_modes,
-    "limited-user": apps.limited_user,
-    "first-script": apps.first_scripts,
-    "headlines": apps.headlines,
-}
+PAGES: Final = ("README.md", "docs/reference/performance.md")
+CHART: Final = "docs/reference/performance.svg"
 BUSY_CORES_MAX: Final = 0.25
-NOT_YET: Final = "*Not measured yet.*"
-_BLOCK: Final = re.compile(r"<!-- figures: (?P<name>[a-z_ -]+) -->\n.*?<!-- /figures -->", re.DOTALL)
+BLOCK: Final = re.compile(r"<!-- figures: (?P<name>[a-z-]+) -->\n.*?<!-- /figures -->", re.DOTALL)
 
 
-def render_page(text: str, results: Path = RESULTS) -> str:
-    """Return a page with all its figures filled in."""
-    return _BLOCK.sub(
-        lambda block: f"<!-- figures: {block['name']} -->\n{figures_of(block['name'], results)}\n<!-- /figures -->",
-        text,
+def files(results: Results) -> dict[str, str]:
+    """Return the content of each page and of the chart, by its path in the repository."""
+    texts = blocks(results)
+    pages = {page: render_page((ROOT / page).read_text(encoding="utf-8"), texts) for page in PAGES}
+    return pages | {CHART: picture(_both_sizes(results))}
+
+
+def render_page(page: str, texts: dict[str, str]) -> str:
+    """Return a page with its blocks filled in."""
+    return BLOCK.sub(
+        lambda block: f"<!-- figures: {block['name']} -->\n{texts[block['name']]}\n<!-- /figures -->", page
     )
 
 
-def figures_of(name: str, results: Path) -> str:
-    """Return the Markdown that a name means."""
-    if name == "origin":
-        return origins(results)
-    source, _, part = name.partition(" ")
-    try:
-        content: dict[str, Any] = json.loads((results / f"{source}.json").read_text())
-    except FileNotFoundError:
-        return NOT_YET
-    if source == "compare":
-        return compared(content["runs"], part)
-    if source == "degraded":
-        return table_text(
-            {"title": "", "head": content["head"], "rows": [run["row"] for run in content["runs"].values()]}
-        )
-    if source == "apps":
-        return APPS[part](content)
-    return "\n\n".join(map(table_text, tables_of(content)))
+def blocks(results: Results) -> dict[str, str]:
+    """Return the Markdown of each block, by its name."""
+    both = _both_sizes(results)
+    return {
+        "origin": origin(results),
+        "chart": "![Rates and latencies of Redan and Redis, on one node and on three](performance.svg)",
+        "headline-rates": apps.headlines(both),
+        "headline-latencies": apps.headline_latencies(both),
+        "latency": apps.latencies(both),
+        "read-modes": apps.read_modes(both),
+        "limited-user": apps.limited_user(both),
+        **{name: tables_of(results[name]) for name in PARTS},
+    }
 
 
-def environments(results: Path) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the name and environment of every result, and of every section that was run on its own."""
-    for path in results.glob("*.json"):
-        content = json.loads(path.read_text())
-        for name, run in content.get("runs", {path.stem: content}).items():
-            yield run.get("part_of", name), run["environment"]
+def tables_of(result: apps.Result) -> str:
+    """Return the main tables of one part."""
+    if "series" in result:
+        return apps.beside_peers(result, result["series"][0]["nodes"])
+    if "figures" in result:
+        return figure_table(result["figures"])
+    return "\n\n".join(map(table_text, result["tables"]))
 
 
-def origins(results: Path) -> str:
-    """Return the commit and machine of each result, and during which of them the machine had other work."""
-    measured = sorted(environments(results), key=lambda pair: pair[0])
-    names: dict[tuple[str, str, str], dict[str, None]] = {}
-    for name, environment in measured:
-        names.setdefault((environment["date"].split()[0], environment["commit"], machine(environment)), {})[name] = None
-    commonest = max(names, key=lambda origin: len(names[origin]))
-    rows: list[list[Cell]] = [[", ".join(names[each]), *each] for each in sorted(names) if each != commonest]
-    rows.append(["all others" if rows else "all", *commonest])
-    text = table_text({"title": "", "head": ["Results", "Date", "Commit", "Machine"], "rows": rows})
-    sides = sorted({peers(environment) for _, environment in measured})
-    complete = [each for each in sides if "not installed" not in each]
-    text += f"\n\nThe other sides are {'; '.join(complete or sides)}."
-    if busy := sorted({name for name, environment in measured if environment["busy_cores"] > BUSY_CORES_MAX}):
-        text += f" The machine had other work during: {', '.join(busy)}."
+def origin(results: Results) -> str:
+    """Return what was measured, when, and on which machine."""
+    environments = {name: result["environment"] for name, result in results.items()}
+    last = max(environments.values(), key=lambda environment: environment["date"])
+    facts = last | last["versions"] | {"day": last["date"].split()[0]}
+    text = (
+        "Redan {redan} (commit {commit}), Redis {redis-server} and etcd {etcd} were measured on {day}.\n"
+        "The machine had {cores} cores of {cpu}, {memory_gib} GiB of memory, {system} and {file_system}.\n"
+        "Redan ran with its compiled modules on {python}."
+    ).format_map(facts)
+    if busy := [name for name, environment in environments.items() if environment["busy_cores"] > BUSY_CORES_MAX]:
+        text += f"\nThe machine had other work when these parts began: {', '.join(busy)}."
     return text
 
 
-def compared(runs: dict[str, Any], part: str) -> str:
-    """Return one part of the comparison with redis-server."""
-    chosen = [figure for run in runs.values() for figure in run["figures"] if figure["section"] == part]
-    if not chosen:
-        return NOT_YET
-    return load_table(chosen) if part in LOADS else figure_table(chosen)
-
-
-def tables_of(content: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the tables of a result; one that has none is {settings, row: {column: figure or {…}}}."""
-    if "tables" in content:
-        tables: list[dict[str, Any]] = content["tables"]
-        return tables
-    own = {key: entry for key, entry in content.items() if key not in ("name", "environment")}
-    settings = [f"{entry:,} {_words(key)}" for key, entry in own.items() if not isinstance(entry, dict)]
-    flat = {key: flattened(entry) for key, entry in own.items() if isinstance(entry, dict)}
-    columns = list(dict.fromkeys(column for figures in flat.values() for column in figures))
-    rows: list[list[Cell]] = [[key, *map(figures.get, columns)] for key, figures in flat.items()]
-    return [{"title": ", ".join(settings), "head": ["", *columns], "rows": rows}]
-
-
-def flattened(figures: dict[str, Any], before: str = "") -> dict[str, Cell]:
-    """Return nested figures as one level, with names that people read."""
-    flat: dict[str, Cell] = {}
-    for key, entry in figures.items():
-        words = f"{before}, {_words(key)}" if before else _words(key)
-        flat |= flattened(entry, words) if isinstance(entry, dict) else {words: entry}
-    return flat
-
-
-def machine(environment: dict[str, Any]) -> str:
-    """Return the hardware and system on which figures were measured."""
-    system = f"{environment['system']}, {environment['file_system']}, Python {environment['versions']['python']}"
-    return f"{environment['cores']} cores of {environment['cpu']}, {system}"
-
-
-def peers(environment: dict[str, Any]) -> str:
-    """Return the versions of the servers with which Redan was compared."""
-    versions = environment["versions"]
-    return f"Redis {versions['redis-server']}, Valkey {versions['valkey-server']} and etcd {versions['etcd']}"
-
-
-def _words(key: str) -> str:
-    return key.replace("_", " ")
+def _both_sizes(results: Results) -> apps.Result:
+    return {"series": results["one-node"]["series"] + results["three-nodes"]["series"]}
 
 
 def main(arguments: list[str]) -> int:
     """Render or check all pages; return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m bench.render")
     parser.add_argument("--check", action="store_true", help="only tell whether the pages show the results")
-    check = parser.parse_args(arguments).check
-    stale: list[str] = []
-    for page in PAGES:
-        path = ROOT / page
-        before = path.read_text(encoding="utf-8")
-        after = render_page(before)
-        if after != before:
-            stale.append(page)
-            if not check:
-                path.write_text(after, encoding="utf-8")
-    for page in stale:
-        print(f"{page} {'is stale: make bench-docs' if check else 'filled'}")
-    return int(check and bool(stale))
+    parser.add_argument("--quick", action="store_true", help="show a quick run, in copies of the pages under build/")
+    options = parser.parse_args(arguments)
+    results = read(QUICK if options.quick else PUBLISHED)
+    is_preview = options.quick and results.keys() == PARTS.keys()
+    if not is_preview and (found := list(problems(results))):
+        progress("\n  ".join(["These results cannot be shown; run make bench:", *found]))
+        return 1
+    is_stale = False
+    for name, text in files(results).items():
+        path = (QUICK if options.quick else ROOT) / name
+        if path.exists() and path.read_text(encoding="utf-8") == text:
+            continue
+        if options.check:
+            is_stale = True
+            print(f"{name} is stale: make bench-docs")
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text, encoding="utf-8")
+            print(f"Written: {path}")
+    return int(is_stale)
 
 
 if __name__ == "__main__":

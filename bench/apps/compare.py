@@ -1,11 +1,10 @@
 """What applications do, on one node and on three, beside Redis with ``appendfsync always``.
 
-Usage: python -m bench.apps [--baseline CHECKOUT] [--rounds N] [--seconds S] [--quick]. A full run takes about 15
-minutes, or 21 with a baseline, and needs ``make bench-tools``. docs/reference/performance.md describes the method.
+Usage: python -m bench.apps [--rounds N] [--seconds S] [--quick]. It needs ``make bench-tools``.
+docs/reference/performance.md describes the method.
 
 Guarantees: the servers of one size take turns in every round of a load; who goes first rotates. A load is left out of
-the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes. Only a
-complete run replaces bench/results/apps.json; others go to bench/results/quick/.
+the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes.
 Leaves to the caller: a machine that does nothing else.
 """
 
@@ -16,7 +15,6 @@ import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from pathlib import Path
 from time import monotonic, sleep
 from typing import Final, get_args
 
@@ -26,12 +24,14 @@ from bench.apps.first_script import measure_first_scripts
 from bench.apps.loads import LIMITED_USER, LOADS, READS
 from bench.apps.tables import SIZES, Result, Series, all_tables
 from bench.lib import interpreter
-from bench.lib.report import commit_of, environment, median, percentile, significant, write
+from bench.lib.report import median, percentile, significant, write
 
 Say = Callable[[str], None]
 ROUNDS: Final = 3
 SECONDS: Final = 5.0
 WARM_UP_SHARE: Final = 0.2
+LATENCY_TURN_SHARE: Final = 0.6
+"""Turns with random arrivals are shorter, because there are twice as many. They still have thousands of jobs."""
 SHARES_OF_CAPACITY: Final = (0.2, 0.5)
 SETTLE_SECONDS: Final = 0.03
 """After its last reply a load leaves work to followers and replicas, which belongs to its processor time."""
@@ -120,7 +120,6 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, help=f"length of each side's turn in a round (default {SECONDS})")
     parser.add_argument("--load", nargs="+", choices=names, default=list(DEFAULT_LOADS), dest="loads")
     parser.add_argument("--product", nargs="+", choices=products, default=["redis", "redan"], dest="products")
-    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="another Redan, built with `make program`")
     parser.add_argument(
         "--latency",
         nargs="*",
@@ -135,22 +134,10 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--redan-option", action="append", default=[], metavar="=--FLAG=VALUE", dest="redan_options")
     parser.add_argument("--delays", action="store_true", help="a round trip of 1 ms and syncs of 2 ms, for all")
     parser.add_argument("--shared-connection", action="store_true", help="all clients use one connection")
-    parser.add_argument("--quick", action="store_true", help="to see that it works; results stay apart")
+    parser.add_argument("--quick", action="store_true", help="to see that it works")
     options = parser.parse_args(arguments)
     options.rounds = options.rounds or (1 if options.quick else ROUNDS)
     options.seconds = options.seconds or (0.1 if options.quick else SECONDS)
-    is_whole = all(
-        set(parser.get_default(name)) <= set(getattr(options, name))
-        for name in ("loads", "products", "sizes", "latency")
-    )
-    is_whole &= options.seconds >= SECONDS and options.rounds >= ROUNDS
-    is_whole &= not (options.delays or options.shared_connection)
-    options.is_complete = is_whole and not (options.quick or options.routes or options.redan_options)
-    if options.baseline:
-        options.baseline = options.baseline.resolve()
-        if not (options.baseline / ".venv").is_dir():
-            parser.error(f"{options.baseline} has no .venv: run `make program` there")
-        options.products = [*options.products, "baseline"]
     return options
 
 
@@ -197,12 +184,11 @@ def measure_rates(contestants: Sequence[Contestant], options: argparse.Namespace
 
 def measure_latencies(contestants: Sequence[Contestant], options: argparse.Namespace, say: Say) -> None:
     """Add the latencies with random arrivals to each series. All get the same arrivals."""
-    # A slow baseline must not lighten the load of the published figures.
-    capacities = [median(each.series["rates"]) for each in contestants if each.deployment.product != "baseline"]
+    capacities = [median(each.series["rates"]) for each in contestants]
     for share in SHARES_OF_CAPACITY:
         for number, contestant in in_turns(contestants, options.rounds):
             rate = significant(share * min(capacities))
-            p50, p99 = contestant.latency(options.seconds, rate, seed=number)
+            p50, p99 = contestant.latency(options.seconds * LATENCY_TURN_SHARE, rate, seed=number)
             found = contestant.series["latency"].setdefault(f"{share:.0%}", {"rate": rate, "p50": [], "p99": []})
             found["p50"].append(p50)
             found["p99"].append(p99)
@@ -242,17 +228,11 @@ def measure(options: argparse.Namespace, say: Say) -> Result:
     """Run the chosen loads. One that fails does not stop the others."""
     result: Result = {"series": [], "first_scripts": {}, "failures": []}
     names = [name for name in LOADS if name in options.loads]
-    if options.baseline:
-        result["baseline"] = commit_of(options.baseline)
     for nodes in options.sizes if names else ():
         compares_reads = nodes > 1 and READS in names and "redan" in options.products and not options.routes
         with ExitStack() as stack:
             deployments = [
-                stack.enter_context(
-                    deployed(
-                        product, nodes, options.redan_options, has_delays=options.delays, baseline=options.baseline
-                    )
-                )
+                stack.enter_context(deployed(product, nodes, options.redan_options, has_delays=options.delays))
                 for product in [*options.products, *["lease"] * compares_reads]
             ]
             for deployment in deployments:
@@ -282,12 +262,9 @@ def main(arguments: list[str]) -> int:
     def say(text: str) -> None:
         print(f"{monotonic() - started:6.0f} s  {text}", file=sys.stderr, flush=True)
 
-    machine = environment()
-    machine["versions"]["python of the nodes"] = interpreter.description()
     result = measure(options, say)
     settings = {"rounds": options.rounds, "seconds": options.seconds}
-    content = {"environment": machine, "settings": settings, "took_seconds": round(monotonic() - started), **result}
-    path = write("apps", content, quick=not options.is_complete or bool(result["failures"]))
+    path = write("apps", {"settings": settings, **result})
     print(f"Redan runs on {interpreter.description()}.\n\n{all_tables(result)}")
     for failure in result["failures"]:
         print(f"\nFAILED {failure}")

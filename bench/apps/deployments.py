@@ -14,13 +14,12 @@ from typing import Final, Literal
 
 from bench.apps.delays import distant, on_slow_disk
 from bench.lib.clusters import RedanCluster
-from bench.lib.interpreter import optimised_redan
 from bench.lib.report import TOOLS
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import Redis, cpu_seconds
 
-Product = Literal["redis", "valkey", "redan", "baseline", "lease"]
-"""The baseline is another checkout of Redan, and the last is this one with ``read_mode = lease``."""
+Product = Literal["redis", "valkey", "redan", "lease"]
+"""The last is Redan with ``read_mode = lease``."""
 Route = Literal["all", "leader", "follower"]
 """The nodes that clients connect to. The only server of Redis that takes every command is the primary."""
 PEERS: Final[dict[Product, Path]] = {
@@ -88,14 +87,12 @@ class Deployment:
 
 
 class _Nodes(RedanCluster):
-    """Redan on an optimised Python. With ``distant_ports``, its peers reach it through those, and its disk is slow."""
+    """With ``distant_ports``, a node's peers reach it through those, and its disk is slow."""
 
     distant_ports: Sequence[int] = ()
-    checkout: Path | None = None
 
     def command(self, number: int) -> list[str]:
-        arguments = super().command(number)
-        command = [*optimised_redan(self.checkout), *arguments[arguments.index("serve") :]]
+        command = super().command(number)
         if not self.distant_ports:
             return command
         addresses = [f"127.0.0.1:{port}" for port in self.distant_ports]
@@ -115,14 +112,12 @@ def deployed(
     redan_options: Sequence[str] = (),
     *,
     has_delays: bool = False,
-    baseline: Path | None = None,
 ) -> Iterator[Deployment]:
     """Start servers, wait until they replicate, and remove them afterwards. For ``has_delays`` see apps/delays."""
     with ExitStack() as stack:
         if product not in PEERS:
             read_mode = ["--read-mode=lease"] if product == "lease" else []
             cluster = stack.enter_context(_Nodes(nodes, [*redan_options, *read_mode]))
-            cluster.checkout = baseline if product == "baseline" else None
             cluster.distant_ports = stack.enter_context(distant(cluster.peer_ports)) if has_delays else ()
             cluster.start()
             yield Deployment(product, cluster.resp_ports, cluster.pids)

@@ -7,12 +7,13 @@ from statistics import median
 from typing import Any, Final
 
 from bench.apps.loads import COMMANDS, LOADS, READS
-from bench.lib.experiment import Cell, Table, cell_text
+from bench.lib.experiment import Cell, Table, cell_text, side_by_side
 from bench.lib.report import table
 
 Result = dict[str, Any]
 Series = dict[str, Any]
 """The rounds of one load on one deployment, as ``Contestant`` records them."""
+PERCENTILES: Final = ("p50", "p99")
 SIZES: Final = {1: "One node", 3: "Three nodes"}
 
 
@@ -42,18 +43,26 @@ def beside_peers(result: Result, nodes: int) -> str:
 def latencies(result: Result) -> str:
     """Return the latencies with random arrivals."""
     names = _names(result)
-    others = [product for product in names if product != "redan"]
     rows: list[list[Cell]] = []
     for ours in _matching(result, product="redan", route="all"):
-        sides = {product: _find(result, ours["load"], product, ours["nodes"]) for product in names}
+        sides = [_find(result, ours["load"], product, ours["nodes"]) for product in names]
         for share, own in ours["latency"].items():
-            found = {product: series["latency"][share] if series else None for product, series in sides.items()}
+            found = [series["latency"][share] if series else None for series in sides]
             load = [LOADS[ours["load"]].title, ours["nodes"], f"{cell_text(own['rate'])} ({share})"]
-            for what in ("p50", "p99"):
-                ratios = [_ratio(own, found[product], what) for product in others]
-                rows.append([*load, what, _medians(found.values(), what), *ratios])
-    head = ["Load", "Nodes", "Arrivals/s", "Percentile", f"ms: {' / '.join(names.values())}"]
-    return _table([*head, *(f"Ratio to {names[product]}" for product in others)], rows)
+            rows.append([*load, *(_medians(found, what) for what in PERCENTILES)])
+    head = [f"{what}, ms: {side_by_side(names.values())}" for what in PERCENTILES]
+    return _table(["Load", "Nodes", "Arrivals/s", *head], rows)
+
+
+def lightest_latency(series: Series) -> Series:
+    """Return the rate and the percentiles of the lightest load with random arrivals."""
+    return min(series["latency"].values(), key=lambda each: each["rate"])
+
+
+def pairs(result: Result, nodes: int) -> dict[str, tuple[Series, Series]]:
+    """Return the series of Redis and of Redan for each load that both have run."""
+    found = {name: (_find(result, name, "redis", nodes), _find(result, name, "redan", nodes)) for name in LOADS}
+    return {name: (theirs, ours) for name, (theirs, ours) in found.items() if theirs and ours}
 
 
 def read_modes(result: Result) -> str:
@@ -68,7 +77,7 @@ def read_modes(result: Result) -> str:
     rows: list[list[Cell]] = []
     for title, series in sides.items() if _matching(result, product="lease") else ():
         if series:
-            light = next(iter(series["latency"].values()), None)
+            light = lightest_latency(series) if series["latency"] else None
             latency = [light and light["rate"], _medians([light], "p50"), _medians([light], "p99")]
             ratio = None if series is redis else _ratio(series, redis)
             rows.append([title, _medians([series], "rates"), ratio, _medians([series], "cpu_us"), *latency])
@@ -106,7 +115,7 @@ def first_scripts(result: Result) -> str:
 
 
 def headlines(result: Result) -> str:
-    """Return the few figures that the README shows."""
+    """Return the rates that the README shows."""
     rows: list[list[Cell]] = []
     for name in dict.fromkeys(series["load"] for series in result["series"]):
         row: list[Cell] = [f"{LOADS[name].title}, {'commands' if name in COMMANDS else 'jobs'}/s"]
@@ -115,6 +124,16 @@ def headlines(result: Result) -> str:
             row += [_medians([ours], "rates"), _ratio(ours, _find(result, name, "redis", nodes))]
         rows.append(row)
     return _table(["Load", *(word for size in SIZES.values() for word in (size, "Ratio to Redis"))], rows)
+
+
+def headline_latencies(result: Result) -> str:
+    """Return the latency of a read and of a write on three nodes, for the README."""
+    rows: list[list[Cell]] = []
+    for name in (READS, "set-1"):
+        theirs, ours = map(lightest_latency, pairs(result, 3)[name])
+        figures = [median(side[what]) for what in PERCENTILES for side in (ours, theirs)]
+        rows.append([f"{LOADS[name].title}, {cell_text(ours['rate'])} a second", *figures])
+    return _table(["Latency, ms", *(f"{name}, {what}" for what in PERCENTILES for name in ("Redan", "Redis"))], rows)
 
 
 def all_tables(result: Result) -> str:
@@ -129,7 +148,7 @@ def all_tables(result: Result) -> str:
 
 
 def _names(result: Result) -> dict[str, str]:
-    names = {"redis": "Redis", "valkey": "Valkey", "baseline": result.get("baseline") or "baseline", "redan": "Redan"}
+    names = {"redis": "Redis", "valkey": "Valkey", "redan": "Redan"}
     return {product: name for product, name in names.items() if _matching(result, product=product)}
 
 
@@ -142,7 +161,7 @@ def _find(result: Result, load: str, product: str, nodes: int, route: str = "all
 
 
 def _medians(sides: Iterable[Series | None], what: str) -> str:
-    return " / ".join(cell_text(median(series[what]) if series else None) for series in sides)
+    return side_by_side(median(series[what]) if series else None for series in sides)
 
 
 def _ratio(series: Series | None, base: Series | None, what: str = "rates") -> str | None:

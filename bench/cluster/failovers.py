@@ -5,7 +5,7 @@ acknowledged. A gap is the time from the moment of the fault to the answer of th
 for a planned hand-over, in which writes may go on, it is the longest time without an answer around it.
 
 Guarantees: both sides meet the same faults under the same client; a node that was killed or stopped is whole again
-before the next fault. Percentiles are of all faults of a kind.
+before the next fault.
 Reference: shared by both sides, the client's own pace bounds the resolution: 5 ms for each node.
 """
 
@@ -16,18 +16,18 @@ import signal
 import subprocess
 from itertools import pairwise
 from pathlib import Path
+from statistics import median
 from threading import Lock, Thread
 from time import monotonic, sleep, time_ns
 from types import TracebackType
 from typing import Final, Literal, Self
 
 from bench.lib.clusters import SIDES, Cluster, make_cluster
-from bench.lib.experiment import Cell, Table, progress, publish
+from bench.lib.experiment import Cell, Table, print_and_save, progress, side_by_side
 from bench.lib.go_load import build
-from bench.lib.report import percentile
 
 Fault = Literal["killed", "silent", "planned"]
-FAULTS: Final[tuple[Fault, ...]] = ("killed", "silent", "planned")
+FAULTS: Final[dict[Fault, str]] = {"killed": "is killed", "silent": "goes silent", "planned": "hands over"}
 GAP_SECONDS_MAX: Final = 30.0
 STEADY_SECONDS: Final = 0.3
 AROUND_NS: Final = 1_000_000_000
@@ -138,17 +138,19 @@ def _wait_for_answer(writer: Writer, moment_ns: int) -> int:
 def main() -> None:
     """Cause every kind of fault on both sides."""
     parser = argparse.ArgumentParser(prog="python -m bench.cluster.failovers", description=__doc__)
-    parser.add_argument("--faults", type=int, default=30, help="of each kind, on each side")
+    parser.add_argument("--faults", type=int, default=10, help="of each kind, on each side")
     count, program = parser.parse_args().faults, build()
     rows: list[list[Cell]] = []
-    for fault in FAULTS:
+    for fault, title in FAULTS.items():
+        gaps: list[list[float]] = []
         for side in SIDES:
             with make_cluster(side) as cluster:
                 cluster.start()
-                gaps = measure_faults(program, cluster, fault, count)
-            rows.append([fault, side, percentile(gaps, 50), percentile(gaps, 90), gaps[-1]])
-            progress(f"{side}, {fault}: at most {gaps[-1]:.0f} ms")
-    publish("failovers", Table("", ["Leader", "Side", "p50, ms", "p90, ms", "Longest, ms"], rows))
+                gaps.append(measure_faults(program, cluster, fault, count))
+            progress(f"{side}, {fault}: at most {max(gaps[-1]):.0f} ms")
+        rows.append([title, count, side_by_side(map(median, gaps)), side_by_side(map(max, gaps))])
+    head = ["The leader", "Times", "Median, ms: etcd / Redan", "Longest, ms: etcd / Redan"]
+    print_and_save("failovers", Table("", head, rows))
 
 
 if __name__ == "__main__":

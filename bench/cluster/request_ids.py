@@ -10,7 +10,7 @@ import argparse
 from typing import Final
 
 from bench.lib.clusters import Cluster, Etcd, RedanCluster
-from bench.lib.experiment import Table, publish
+from bench.lib.experiment import Table, print_and_save
 from bench.lib.go_load import Target, build, run_grpc_load
 from bench.lib.report import median
 from kvservice.state_machine.tables.request_ids import REQUESTS_MAX
@@ -28,8 +28,8 @@ LOADS: Final[dict[Target, str]] = {
 def main() -> None:
     """Print the rates."""
     parser = argparse.ArgumentParser(prog="python -m bench.cluster.request_ids", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=2.0)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=3.0)
     parser.add_argument("--filled", type=int, default=REQUESTS_MAX, help="request ids that the first load sends")
     options, program = parser.parse_args(), build()
 
@@ -53,7 +53,7 @@ def main() -> None:
                 rates[target].append(rate(etcd if target == "etcd" else redan, target))
     medians = {target: median(each) for target, each in rates.items()}
     rows = [(title, medians[target], medians[target] / medians["etcd"]) for target, title in LOADS.items()]
-    publish("request_ids", Table("", ["Load", "Writes/s", "Ratio to etcd"], rows))
+    print_and_save("request_ids", Table("", ["Load", "Writes/s", "Ratio to etcd"], rows))
 
 
 if __name__ == "__main__":

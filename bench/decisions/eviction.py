@@ -1,7 +1,6 @@
 """Exact LRU against sampling: how many reads find their key, and what each way costs.
 
-Run ``python -m bench.decisions.eviction [--keys 100000] [--reads 500000]``; prints JSON and writes
-bench/results/eviction.json.
+Run ``python -m bench.decisions.eviction [--keys 100000] [--reads 500000]``; prints JSON.
 
 Workload: reads by a Zipf law (exponent 1.0) over ten times as many keys as fit; a miss stores the key, and the least
 worthy goes. ``exact`` is one dict in order of use, moved at each read; ``dict`` is sampling with a dict of times, what
@@ -172,7 +171,7 @@ def main() -> None:
     gc.disable()
     for name, run in ways.items():
         figures[name] = rounded(run())
-    write("eviction", figures, quick=options.keys < 100_000)
+    write("eviction", figures)
     sys.stdout.write(json.dumps(figures, indent=1) + "\n")
 
 

@@ -1,6 +1,6 @@
 """Three ways to know which keys expire next, measured side by side: a heap, a timing wheel, and Redan's slot minima.
 
-Run ``python -m bench.decisions.ttl_index [--keys 1000000]``; prints JSON and writes it to bench/results/ttl_index.json.
+Run ``python -m bench.decisions.ttl_index [--keys 1000000]``; prints JSON.
 
 Workloads: new keys (deadlines over a day, as SETEX gives them); renewals (sessions: the same keys again and again, each
 time with a later deadline); due (time passes, everything is taken in slices of 200). All three keep the deadlines in
@@ -230,7 +230,7 @@ def main() -> None:
         # A process each, so that none inherits the memory that another has left.
         with ProcessPoolExecutor(1, get_context("spawn")) as pool:
             figures[name] = pool.submit(measure, name, count).result()
-    write("ttl_index", figures, quick=count < 1_000_000)
+    write("ttl_index", figures)
     sys.stdout.write(json.dumps(figures, indent=1) + "\n")
 
 

@@ -1,4 +1,4 @@
-"""``python -m bench.features`` runs the benchmarks of single features. It needs `make bench-tools`."""
+"""``python -m bench.features`` runs the unpublished benchmarks of single features. It needs `make bench-tools`."""
 
 import sys
 from typing import Final
@@ -8,8 +8,6 @@ from bench.lib.suite import Suite
 SUITE: Final = Suite(
     "bench.features",
     {
-        "delays": "--quick",
-        "process_memory": "--scale 0.02",
         "long_commands": "--elements 3000",
         "large_queue": "--completed 1000 --rounds 1",
         "size_sweep": "--dimensions consumers",
@@ -18,7 +16,6 @@ SUITE: Final = Suite(
         "shard_move": "--keys 1000",
         "shard_costs": "--rounds 1 --scale 0.01",
         "key_order": "--keys 20000",
-        "documents": "--documents 10000",
         "watchers": "--watchers 10 --changes 100 --seconds 1",
         "idle": "1",
     },

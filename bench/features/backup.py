@@ -20,7 +20,7 @@ from statistics import median
 from time import perf_counter
 from typing import Final, NamedTuple
 
-from bench.lib.experiment import Cell, Table, publish
+from bench.lib.experiment import Cell, Table, print_and_save
 from bench.lib.report import ROOT
 from bench.lib.servers import Redan, Redis, Server
 
@@ -87,7 +87,7 @@ def main() -> None:
     for name, rounds in costs.items():
         seconds, cpu_seconds, peaks = zip(*rounds, strict=True)
         rows.append([name, median(seconds), median(seconds) / base, median(cpu_seconds), max(peaks) / 2**20])
-    publish("backup", Table("", ["Step", "Seconds", "Ratio", "Processor, s", "Peak, MiB"], rows))
+    print_and_save("backup", Table("", ["Step", "Seconds", "Ratio", "Processor, s", "Peak, MiB"], rows))
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from statistics import median
 from time import perf_counter, sleep
 from typing import Any, Final
 
-from bench.lib.experiment import Cell, Table, publish
+from bench.lib.experiment import Cell, Table, print_and_save
 from bench.lib.load import RUN_SECONDS_MAX, read_output
 from bench.lib.on_demand import module_on_demand
 from bench.lib.resp_client import RespClient, encode
@@ -32,7 +32,7 @@ CREATE: Final = (
 )
 DOCUMENT_BYTES: Final = 1000
 DIMENSIONS: Final = 1536
-ROUNDS: Final = 5
+ROUNDS: Final = 3
 BUILD_TRIES_MAX: Final = 200
 
 
@@ -126,7 +126,7 @@ def queries(count: int) -> Iterator[list[Cell]]:
         build_ms, ping_ms = beside_pings(server, partial(search, client, count, b"orders", b"*", b"LIMIT", b"0", b"0"))
         yield ["Memory of its index, bytes", (server.rss_bytes() - filled_bytes) / count, "", None, None]
         yield [f"Indexing {count:,} documents, s", build_ms / 1000, "", None, None]
-        yield ["PING meanwhile, ms", ping_ms, "", None, None]
+        yield ["Longest PING meanwhile, ms", ping_ms, "", None, None]
         small_client.call(*CREATE.split())
         times: dict[RespClient, list[float]] = {each: [] for each in sides}
         for each, size in [*sides.items()] * 1000:
@@ -137,7 +137,7 @@ def queries(count: int) -> Iterator[list[Cell]]:
         )
         wide_ms, ping_ms = beside_pings(server, partial(search, client, count // 2, b"orders", b"-@state:{paid}"))
         yield ["Query that tests all documents, ms", wide_ms, "", None, None]
-        yield ["PING meanwhile, ms", ping_ms, "", None, None]
+        yield ["Longest PING meanwhile, ms", ping_ms, "", None, None]
 
 
 def nearest(count: int) -> list[Cell]:
@@ -170,12 +170,12 @@ def nearest(count: int) -> list[Cell]:
 
 
 def main() -> None:
-    """Measure and publish."""
+    """Print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--documents", type=int, default=1_000_000)
+    parser.add_argument("--documents", type=int, default=200_000)
     count = parser.parse_args().documents
-    rows = [*rates(count // 10), *queries(count), nearest(max(100, count // 100))]
-    publish("documents", Table("", ["Measure", "Result", "Compared with", "Its result", "Ratio"], rows))
+    rows = [*rates(count // 5), *queries(count), nearest(max(100, count // 20))]
+    print_and_save("documents", Table("", ["Measure", "Result", "Compared with", "Its result", "Ratio"], rows))
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import Final, NamedTuple
 
-from bench.lib.experiment import Cell, Table, progress, publish
+from bench.lib.experiment import Cell, Table, print_and_save, progress
 from bench.lib.report import SCRATCH
 from bench.lib.servers import cpu_seconds
 from kvservice.cli.local_cluster import LocalCluster
@@ -82,7 +82,7 @@ def main() -> None:
     parser.add_argument("--threads", action="store_true", help="print the wake-ups of each thread")
     arguments = parser.parse_args()
     rows = [measure(nodes, arguments.seconds, with_threads=arguments.threads) for nodes in (1, 3)]
-    publish("idle", Table("", ["Nodes", "Busiest node, % of a core", "Its wake-ups/s"], rows))
+    print_and_save("idle", Table("", ["Nodes", "Busiest node, % of a core", "Its wake-ups/s"], rows))
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from sys import getsizeof
 from time import thread_time
 from typing import Any, Final
 
-from bench.lib.experiment import Cell, Table, publish
+from bench.lib.experiment import Cell, Table, print_and_save
 from kvservice.keyspace.database import Clock, Database
 from persistence.compiled import load
 
@@ -75,7 +75,7 @@ def main() -> None:
     assert order is not None
     size = (getsizeof(order.blocks) + sum(map(getsizeof, order.blocks))) / count
     head = ["Index", "New key, µs", "Overwrite, µs", "Delete, µs", "Building it, s", "Bytes/key"]
-    publish("key_order", Table("", head, [without, ["with", *changes(), seconds, size]]))
+    print_and_save("key_order", Table("", head, [without, ["with", *changes(), seconds, size]]))
 
 
 if __name__ == "__main__":

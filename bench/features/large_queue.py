@@ -15,7 +15,7 @@ from typing import Final
 from bench.apps.drivers import Driver, driving
 from bench.apps.loads import LOADS
 from bench.lib.clusters import RedanCluster
-from bench.lib.experiment import Table, publish
+from bench.lib.experiment import Table, print_and_save
 from bench.lib.resp_client import RespClient, encode
 
 SECONDS: Final = 2.0
@@ -48,7 +48,7 @@ def main() -> None:
     empty, large = (median(rates) for rates in zip(*rounds, strict=True))
     ratio = median(large / empty for empty, large in rounds)
     head = ["Empty queue, jobs/s", f"With {options.completed:,} completed jobs", "Ratio"]
-    publish("large_queue", Table("", head, [[empty, large, ratio]]))
+    print_and_save("large_queue", Table("", head, [[empty, large, ratio]]))
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from time import perf_counter, sleep, time
 from typing import Final
 
-from bench.lib.experiment import Cell, Table, cell_text, publish
+from bench.lib.experiment import Cell, Table, cell_text, print_and_save
 from bench.lib.resp_client import RespClient, encode
 from bench.lib.servers import SIDES, Server, make_server
 
@@ -171,7 +171,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--elements", type=int, default=1_000_000)
     count = parser.parse_args().elements
-    publish("long_commands", commands_table(count), expiry_table(count))
+    print_and_save("long_commands", commands_table(count), expiry_table(count))
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from statistics import median
 from time import perf_counter
 from typing import Final
 
-from bench.lib.experiment import Cell, Table, publish
+from bench.lib.experiment import Cell, Table, print_and_save
 from bench.lib.report import ROOT
 from bench.lib.resp_client import encode, key_of
 from bench.lib.servers import Redan, Redis, cpu_seconds
@@ -124,7 +124,7 @@ def main() -> None:
             rounds = [one_round(redis, plan.keys) for _ in range(plan.rounds)]
         rows.append([kind, *map(median, zip(*rounds, strict=True))])
     following = [following_round(plan.keys) for _ in range(plan.rounds)]
-    publish(
+    print_and_save(
         "migration",
         Table("", ["Keys", "Redis, s", "Import, s", "Ratio", "Importer, MiB", "Export, s"], rows),
         Table(

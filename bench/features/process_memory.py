@@ -10,8 +10,8 @@ from collections.abc import Callable
 from time import sleep
 from typing import Final
 
-from bench.lib.experiment import Cell, Table, publish
-from bench.lib.resp_client import encode
+from bench.lib.experiment import Cell, Table, print_and_save
+from bench.lib.resp_client import encode, key_of, value_of
 from bench.lib.servers import Redan, Redis, Server
 
 REST_SECONDS: Final = 2.0
@@ -25,9 +25,10 @@ def _ten(start: bytes, element: bytes) -> Callable[[int], bytes]:
 
 
 DATA: Final[dict[str, tuple[int, Callable[[int], bytes]]]] = {
+    "strings of 64 bytes": (1_000_000, lambda n: b"SET %b %b" % (key_of(n), value_of(n))),
     "strings of 100 bytes with a TTL": (500_000, lambda n: b"SET key:%d %0100d EX 9999" % (n, n)),
     "hashes of 3 fields": (
-        2_000_000,
+        500_000,
         lambda n: b"HSET user:%d name user%d email u%d@x.org age %d" % (n, n, n, n % 90),
     ),
     "hashes with 2 expiring fields": (200_000, lambda n: b"HSETEX s:%d EX 9999 FIELDS 2 a value%d b 1" % (n, n)),
@@ -42,15 +43,19 @@ DATA: Final[dict[str, tuple[int, Callable[[int], bytes]]]] = {
 }
 
 
-def growth_of(server: Server, count: int, line_of: Callable[[int], bytes]) -> int:
-    """Start a server, send it commands, and return by how many bytes it has grown."""
+def memory_of(server: Server, count: int, line_of: Callable[[int], bytes]) -> tuple[int, int]:
+    """Start a server and send it commands; return its bytes while it was empty, and by how many it has grown."""
     with server:
         server.start()
         before = server.rss_bytes()
         with server.client() as client:
             client.run_many(count, lambda number: encode(*line_of(number).split()))
         sleep(REST_SECONDS)
-        return server.rss_bytes() - before
+        return before, server.rss_bytes() - before
+
+
+def _row(title: str, theirs: int, ours: int) -> list[Cell]:
+    return [title, theirs / 2**20, ours / 2**20, ours / theirs if theirs > 0 else None]
 
 
 def main() -> None:
@@ -61,9 +66,11 @@ def main() -> None:
     rows: list[list[Cell]] = []
     for name, (full_count, line_of) in DATA.items():
         count = int(scale * full_count)
-        theirs, ours = (growth_of(server("os"), count, line_of) for server in (Redis, Redan))
-        rows.append([f"{count:,} {name}", theirs / 2**20, ours / 2**20, ours / theirs if theirs > 0 else None])
-    publish("process_memory", Table("", ["Data", "Redis, MiB", "Redan, MiB", "Ratio"], rows))
+        empty, growth = zip(*(memory_of(server("os"), count, line_of) for server in (Redis, Redan)), strict=True)
+        if not rows:
+            rows.append(_row("The empty process", *empty))
+        rows.append(_row(f"{count:,} {name}", *growth))
+    print_and_save("process_memory", Table("", ["Data", "Redis, MiB", "Redan, MiB", "Ratio"], rows))
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ from statistics import mean, median
 from typing import Final, NamedTuple
 
 from bench.lib.clusters import RedanCluster
-from bench.lib.experiment import Cell, Table, publish
+from bench.lib.experiment import Cell, Table, print_and_save
 from bench.lib.load import KEYS, RUN_SECONDS_MAX, VALUE_BYTES
 from bench.lib.servers import cpu_seconds
 from bench.lib.shards import start_shards
@@ -142,7 +142,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="how often each cluster gets each load")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests")
     arguments = parser.parse_args()
-    publish("shard_costs", measure(arguments.rounds, arguments.scale))
+    print_and_save("shard_costs", measure(arguments.rounds, arguments.scale))
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 import hiredis
 
 from bench.apps.deployments import PEERS
-from bench.lib.experiment import Cell, Table, publish
+from bench.lib.experiment import Cell, Table, print_and_save
 from bench.lib.resp_client import RespClient, key_of, value_of
 from bench.lib.servers import Redis, free_port
 from bench.lib.shards import start_shards
@@ -155,7 +155,7 @@ def main() -> None:
         with side() as pair:
             rows.append([name, *measure(pair, keys)])
     head = ["Shards", "Seconds", "Longest wait on a moving slot, ms", "On another slot, ms"]
-    publish("shard_move", Table("", head, rows))
+    print_and_save("shard_move", Table("", head, rows))
 
 
 if __name__ == "__main__":

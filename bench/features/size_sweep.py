@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 
 import hiredis
 
-from bench.lib.experiment import Cell, Table, progress, publish
+from bench.lib.experiment import Cell, Table, print_and_save, progress
 from bench.lib.report import TOOLS
 from bench.lib.resp_client import RespClient, encode
 from bench.lib.servers import Redan, Redis, Server, cpu_seconds
@@ -331,7 +331,7 @@ def main() -> None:
         rows = [*sweep_commands(ours, theirs, dimensions, options.only)]
         if not options.only:
             rows += sweep_events(ours, theirs, Moves(stack), dimensions)
-    publish("size_sweep", Table("", HEAD, rows))
+    print_and_save("size_sweep", Table("", HEAD, rows))
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from select import select
 from time import monotonic, process_time, sleep
 from typing import Final
 
-from bench.lib.experiment import Table, publish
+from bench.lib.experiment import Table, print_and_save
 from bench.lib.resp_client import encode
 from bench.lib.servers import Redan
 from bench.lib.watch_streams import WatchConnection
@@ -120,7 +120,7 @@ def main() -> None:
     shares = [100 * seconds / (ended - began) for seconds in (cpu, readers_cpu)]
     row = [given.watchers, count / (written - began), 1000 * (ended - written), *shares]
     head = ["Watchers", "Changes/s", "Delay of the last, ms", "Node, % of a core", "Watchers, %"]
-    publish("watchers", Table("", head, [row]))
+    print_and_save("watchers", Table("", head, [row]))
 
 
 if __name__ == "__main__":

@@ -10,7 +10,6 @@ import json
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import urllib.request
 from collections.abc import Callable, Sequence
@@ -22,6 +21,7 @@ from typing import Any, Final, Literal, Self, TypeVar
 import grpc
 from google.protobuf.message import Message
 
+from bench.lib.interpreter import optimised_redan
 from bench.lib.report import ROOT, SCRATCH
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import cpu_seconds, free_port
@@ -223,7 +223,7 @@ class RedanCluster(Cluster):
             for word in (f"--{plane}-addr", f"{self.hosts[number]}:{ports[number]}")
         ]
         fixed = ["--name", f"n{number}", "--data-dir", str(self.folder / f"n{number}"), *self._membership(number)]
-        return [sys.executable, "-m", "kvservice", "serve", *fixed, *addresses, "--log-format", "json", *self._options]
+        return [*optimised_redan(), "serve", *fixed, *addresses, "--log-format", "json", *self._options]
 
     def _membership(self, number: int) -> list[str]:
         return ["--initial-cluster", ",".join(f"n{n}={self.hosts[n]}:{self.peer_ports[n]}" for n in self.numbers)]

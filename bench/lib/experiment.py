@@ -1,4 +1,4 @@
-"""A measurement whose result is some tables: printed, and kept as JSON from which the documents are filled.
+"""A measurement whose result is some tables: printed, and kept as JSON under build/.
 
 Guarantees: the same frame for all, so that one renderer knows every result: {"tables": [{title, head, rows}]}, where
 cells are texts or numbers. Nothing is asserted about times.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import multiprocessing
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from time import perf_counter_ns
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
@@ -45,6 +45,11 @@ def cell_text(cell: Cell) -> str:
     return cell if isinstance(cell, str) else spelled(cell)
 
 
+def side_by_side(cells: Iterable[Cell]) -> str:
+    """Return the same figure of several servers as one cell."""
+    return " / ".join(map(cell_text, cells))
+
+
 def table_text(content: dict[str, Any]) -> str:
     """Return a table of a result file as Markdown."""
     rows = [[cell_text(cell) for cell in row] for row in content["rows"]]
@@ -57,10 +62,10 @@ def progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def publish(name: str, *tables: Table) -> None:
-    """Print and write a result. The documents show it only if it was measured without command-line options."""
+def print_and_save(name: str, *tables: Table) -> None:
+    """Print and write a result."""
     content = [each.as_json() for each in tables]
-    path = write(name, {"tables": content}, quick=len(sys.argv) > 1)
+    path = write(name, {"tables": content})
     print("\n\n".join(map(table_text, content)))
     print(f"\nWritten: {path}")
 
@@ -68,8 +73,8 @@ def publish(name: str, *tables: Table) -> None:
 def run(name: str, measure: Callable[[bool], Sequence[Table]]) -> None:
     """Read the command line (``--quick``), measure, print the tables, write the result."""
     parser = argparse.ArgumentParser(prog=f"python -m bench.decisions.{name}")
-    parser.add_argument("--quick", action="store_true", help="small sizes, to see that it works; results stay apart")
-    publish(name, *measure(parser.parse_args().quick))
+    parser.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
+    print_and_save(name, *measure(parser.parse_args().quick))
 
 
 def apart(act: Callable[Parameters, Result], *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:

@@ -19,18 +19,15 @@ def _is_optimised() -> bool:
     return sys.base_prefix == "/usr" or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
 
 
-def optimised_redan(checkout: Path | None = None) -> list[str]:
-    """Return the beginning of a command line that runs Redan: this one, or another checkout with its own .venv."""
-    python, packages, prefix = sys.executable, sysconfig.get_path("purelib"), []
-    if checkout:
-        python = str(checkout / ".venv" / "bin" / "python")
-        packages = sysconfig.get_path("purelib", "venv", {"base": str(checkout / ".venv")})
-        # The working directory and PYTHONPATH come first in sys.path, and would supply this checkout's code.
-        prefix = ["env", "-C", str(checkout), "-u", "PYTHONPATH"]
+def optimised_redan() -> list[str]:
+    """Return the beginning of a command line that runs Redan."""
     if _is_optimised() or not SYSTEM_PYTHON.exists():
-        return [*prefix, python, "-m", "kvservice"]
-    start = f"import runpy, site; site.addsitedir({packages!r}); runpy.run_module('kvservice', run_name='__main__')"
-    return [*prefix, str(SYSTEM_PYTHON), "-S", "-c", start]
+        return [sys.executable, "-m", "kvservice"]
+    packages = sysconfig.get_path("purelib")
+    # The node's child processes would not find the packages with the system's Python.
+    start = f"import runpy, site, sys; site.addsitedir({packages!r}); sys.executable = {sys.executable!r}; "
+    start += "runpy.run_module('kvservice', run_name='__main__')"
+    return [str(SYSTEM_PYTHON), "-S", "-c", start]
 
 
 def description() -> str:
@@ -38,5 +35,5 @@ def description() -> str:
     if _is_optimised():
         return f"Python {platform.python_version()}, optimised"
     if SYSTEM_PYTHON.exists():
-        return f"the system's {SYSTEM_PYTHON.name}, optimised"
+        return "the system's Python {}.{}, optimised".format(*sys.version_info)
     return f"Python {platform.python_version()}, NOT optimised"

@@ -1,7 +1,7 @@
 """Results as JSON, each with the machine, the versions and the settings that made it.
 
 Guarantees: a result file is replaced as a whole; figures in it are medians of the values that stand beside them.
-Leaves to the caller: measuring. Results of a quick run go to a folder of their own, which no document reads.
+Leaves to the caller: measuring. No document reads these files; bench/published.py describes the results that are shown.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import re
 import shutil
 import statistics
 import subprocess
+import tomllib
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from importlib.metadata import PackageNotFoundError, version
@@ -21,16 +22,18 @@ from pathlib import Path
 from time import sleep
 from typing import Any, Final
 
+from bench.lib import interpreter
+
 ROOT: Final = Path(__file__).resolve().parents[2]
-RESULTS: Final = Path(os.environ.get("BENCH_RESULTS", ROOT / "bench" / "results"))
-QUICK_RESULTS: Final = RESULTS / "quick"
 SCRATCH: Final = ROOT / "build" / "bench"
 """Data directories of measured servers: beside the source, because /tmp is memory on some machines."""
+RESULTS: Final = Path(os.environ.get("BENCH_RESULTS", SCRATCH / "results"))
 TOOLS: Final = ROOT / "build" / "bench-tools"
 """What ``make bench-tools`` installs."""
 REDIS_SERVER: Final = shutil.which(TOOLS / "redis" / "bin" / "redis-server") or "redis-server"
 """The current Redis if it is installed there, and otherwise the system's. Each result names the version."""
 PACKAGES: Final = ("uvloop", "hiredis", "grpcio", "google-crc32c", "zstandard", "msgspec")
+PROGRAM_PATHS: Final = ("kvservice", "replication", "persistence", "proto", "compiled_modules.py", "setup.py")
 TIMEOUT_SECONDS: Final = 10.0
 BUSY_SECONDS: Final = 0.3
 
@@ -39,7 +42,7 @@ def environment(data_directory: Path = ROOT) -> dict[str, Any]:
     """Return what a figure depends on besides the program: machine, system, versions, date."""
     return {
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
-        "commit": commit_of(ROOT),
+        "commit": program_commit(),
         "cpu": _cpu_model(),
         "cores": os.cpu_count(),
         "memory_gib": round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30),
@@ -47,8 +50,8 @@ def environment(data_directory: Path = ROOT) -> dict[str, Any]:
         "file_system": file_system(data_directory),
         "busy_cores": round(_busy_cores(), 2),
         "versions": {
-            "python": platform.python_version(),
-            "redan": _package_version("redan"),
+            "python": interpreter.description(),
+            "redan": redan_version(),
             "redis-server": program_version(REDIS_SERVER, r"v=(\S+)"),
             "valkey-server": program_version(str(TOOLS / "valkey" / "bin" / "valkey-server"), r"v=(\S+)"),
             "etcd": program_version("etcd", r"Version: (\S+)"),
@@ -57,18 +60,28 @@ def environment(data_directory: Path = ROOT) -> dict[str, Any]:
     }
 
 
-def commit_of(checkout: Path) -> str:
-    """Return the short name of a checkout's commit, or an empty string if git does not know it."""
-    return _output("git", "-C", str(checkout), "rev-parse", "--short", "HEAD")
+def redan_version() -> str:
+    """Return the version of this checkout, which the installed package may lag behind."""
+    return str(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"])
 
 
-def write(name: str, content: dict[str, Any], *, quick: bool) -> Path:
+def program_commit() -> str:
+    """Return the last commit that changed the server, or an empty string if its source is not that of a commit.
+
+    It is not HEAD, so that one part can be measured again after a commit of results or documents.
+    """
+    git = ("git", "-C", str(ROOT))
+    if _output(*git, "status", "--porcelain", "--", *PROGRAM_PATHS):
+        return ""
+    return _output(*git, "log", "-1", "--format=%H", "--", *PROGRAM_PATHS)[:8]
+
+
+def write(name: str, content: dict[str, Any], folder: Path = RESULTS) -> Path:
     """Write a result with its environment to ``NAME.json``; return the path."""
-    folder = QUICK_RESULTS if quick else RESULTS
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{name}.json"
     temporary = path.with_suffix(".json.tmp")
-    temporary.write_text(json.dumps({"name": name, "environment": environment(), **content}, indent=1) + "\n")
+    temporary.write_text(json.dumps({"environment": environment(), **content}, indent=1) + "\n")
     temporary.replace(path)
     return path
 

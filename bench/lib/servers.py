@@ -13,7 +13,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,6 +22,7 @@ from time import clock_gettime, monotonic, perf_counter, sleep
 from types import TracebackType
 from typing import Final, Literal, Self
 
+from bench.lib.interpreter import optimised_redan
 from bench.lib.report import REDIS_SERVER, ROOT, SCRATCH
 from bench.lib.resp_client import RespClient
 
@@ -225,7 +225,7 @@ class Redan(Server):
         addresses = [word for plane, port in ports.items() for word in (f"--{plane}-addr", f"127.0.0.1:{port}")]
         fixed = ["--data-dir", str(self.folder / "data"), "--fsync", self.durability, "--maxclients", str(CLIENTS_MAX)]
         quiet = [*NO_SNAPSHOTS, "--log-format", "json"]
-        return [sys.executable, "-m", "kvservice", "serve", *addresses, *fixed, *quiet, *self._options]
+        return [*optimised_redan(), "serve", *addresses, *fixed, *quiet, *self._options]
 
     def stop(self) -> None:
         """Stop it in order; it takes a snapshot and seals its log."""

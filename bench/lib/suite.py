@@ -1,6 +1,6 @@
 """Runs the measurements of a package one after the other, each as a program of its own.
 
-Leaves to the caller: a machine that does nothing else, and ``python -m bench.render`` afterwards.
+Leaves to the caller: a machine that does nothing else.
 """
 
 from __future__ import annotations
@@ -30,9 +30,7 @@ class Suite(NamedTuple):
     def main(self) -> int:
         """Run those that the command line names; return 1 if one of them failed."""
         parser = argparse.ArgumentParser(prog=f"python -m {self.package}")
-        parser.add_argument(
-            "--quick", action="store_true", help="small sizes, to see that it works; results stay apart"
-        )
+        parser.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
         parser.add_argument("--only", nargs="+", choices=self.scripts, default=list(self.scripts))
         options = parser.parse_args()
         failed: list[str] = []

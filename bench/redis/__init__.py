@@ -1,1 +1,1 @@
-"""Redan compared with redis-server: the sections of ``python -m bench``."""
+"""Redan compared with redis-server: the sections of ``python -m bench.redis``."""

@@ -22,7 +22,7 @@ from bench.lib.comparison import Figures
 from bench.lib.servers import Redan, cpu_seconds
 from redan.kv.v1 import kv_pb2
 
-SECTION: Final = "servers"
+SECTION: Final = "grpc"
 CONNECTIONS: Final = 50
 KEY: Final = b"key:000000000001"
 REQUESTS: Final = {

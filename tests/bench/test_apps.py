@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -15,8 +12,6 @@ from bench.apps.compare import measure_load, parse
 from bench.apps.deployments import REDIS_DEFAULTS, Deployment, deployed
 from bench.apps.drivers import driving
 from bench.apps.loads import LIMITED_USER, LOADS, Load, reading, steps_file
-from bench.lib.interpreter import optimised_redan
-from bench.lib.report import ROOT
 from bench.lib.servers import Redis
 
 
@@ -82,24 +77,8 @@ def test_benchmark_adds_waitaof_only_to_write_steps() -> None:
     assert [waits(name) for name in ("lock", "sessions", "set-16", "get-16")] == [2, 1, 1, 0]
 
 
-def test_benchmark_run_is_not_marked_complete_when_options_shorten_or_narrow_it() -> None:
-    assert parse(["--rounds", "7"]).is_complete
-    for arguments in (
-        "--quick",
-        "--load lock",
-        "--product redan",
-        "--nodes 3",
-        "--route leader",
-        "--delays",
-        "--seconds 4.9",
-        "--rounds 2",
-        "--latency",
-    ):
-        assert not parse(arguments.split()).is_complete
-
-
 def test_benchmark_table_shows_median_over_rounds_of_throughput_ratio_between_servers() -> None:
-    rounds = {"redis": [100, 200, 400], "baseline": [45, 10, 100], "redan": [90, 20, 300]}
+    rounds = {"redis": [100, 200, 400], "valkey": [45, 10, 100], "redan": [90, 20, 300]}
     common = {"load": "lock", "nodes": 3, "route": "all", "is_limited": False, "cpu_us": [7] * 3, "snapshots": 0}
     result = {"series": [common | {"product": product, "rates": rates} for product, rates in rounds.items()]}
     [row] = tables.rates(result, 3).rows
@@ -159,9 +138,3 @@ def test_benchmark_runs_redis_with_default_save_setting_and_counts_snapshots(red
         redis.wait_for_snapshots()
         assert client.info(b"persistence")["rdb_bgsave_in_progress"] == "0"
     assert redis.snapshots() == before + 1
-
-
-def test_benchmark_baseline_runs_code_from_its_own_checkout(tmp_path: Path) -> None:
-    (tmp_path / ".venv").symlink_to(sys.prefix)
-    (tmp_path / "kvservice.py").write_text("print('baseline')")
-    assert subprocess.check_output(optimised_redan(tmp_path), cwd=ROOT, timeout=30) == b"baseline\n"

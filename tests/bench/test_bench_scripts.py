@@ -1,4 +1,4 @@
-"""Every benchmark runs at a small size and writes a result that the docs can show. No timings are asserted."""
+"""Every benchmark runs at a small size and writes a result. No timings are asserted."""
 
 from __future__ import annotations
 
@@ -13,16 +13,17 @@ from typing import Any
 
 import pytest
 
+from bench.__main__ import measure, unmet_requirements
+from bench.apps import tables
 from bench.apps.compare import missing_tools, parse
 from bench.apps.loads import LOADS
-from bench.cluster.__main__ import SUITE as CLUSTER
 from bench.decisions.__main__ import SUITE as DECISIONS
 from bench.features.__main__ import SUITE as FEATURES
-from bench.lib.go_load import go_program
 from bench.lib.report import ROOT
-from bench.render import APPS, figures_of
+from bench.published import PARTS, read
+from bench.render import tables_of
 
-SUITES = {name: suite for suite in (CLUSTER, DECISIONS, FEATURES) for name in suite.scripts}
+SUITES = {name: suite for suite in (DECISIONS, FEATURES) for name in suite.scripts}
 SCRIPT_SECONDS_MAX = 240
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -43,7 +44,7 @@ def ran(command: list[str], results: Path) -> dict[str, Any]:
         command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=SCRIPT_SECONDS_MAX, check=False
     )
     assert done.returncode == 0, done.stderr[-3000:]
-    [path] = (results / "quick").glob("*.json")
+    [path] = results.glob("*.json")
     content: dict[str, Any] = json.loads(path.read_text())
     return content
 
@@ -54,28 +55,36 @@ def skip_without_bench_tools() -> None:
 
 
 @pytest.mark.parametrize("name", SUITES)
-def test_each_benchmark_script_runs_and_its_result_renders_as_table(name: str, tmp_path: Path) -> None:
+def test_each_benchmark_script_runs_and_writes_its_result(name: str, tmp_path: Path) -> None:
     skip_without_redis()
     skip_without_bench_tools()
-    if SUITES[name] is CLUSTER and not (shutil.which("etcd") and go_program()):
-        pytest.skip("needs etcd and Go")
     content = ran(SUITES[name].command_of(name, quick=True), tmp_path)
-    assert content["name"] == name
     assert content["environment"]["cores"] == os.cpu_count()
-    lines = [line for line in figures_of(name, tmp_path / "quick").splitlines() if line.startswith("|")]
-    assert len(lines) >= (2 if name == "size_sweep" else 3), "a head, a rule, and a row unless nothing was found"
-    assert content["environment"]["commit"] in figures_of("origin", tmp_path / "quick")
+    assert content.keys() > {"environment"}
+    # The sweep lists only what it finds wrong.
+    assert name == "size_sweep" or all(table["rows"] for table in content.get("tables", ()))
+
+
+@pytest.mark.parametrize("name", PARTS)
+def test_each_published_benchmark_runs_and_its_result_renders_as_table(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if unmet := list(unmet_requirements([name], is_quick=True)):
+        pytest.skip(f"needs {', '.join(unmet)}")
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    measure(name, tmp_path, is_quick=True)
+    assert tables_of(read(tmp_path)[name]).count("\n|") >= 2, "a head, a rule and a row"
 
 
 def numbers_of(figure: dict[str, Any]) -> list[float]:
     return [*figure["redis"]["values"], *figure["redan"]["values"]]
 
 
-@pytest.mark.parametrize("section", ["commands", "connections", "million", "grpc"])
+@pytest.mark.parametrize("section", ["commands", "connections", "stall", "grpc"])
 def test_redis_comparison_benchmark_records_one_value_per_server_and_round(section: str, tmp_path: Path) -> None:
     skip_without_redis()
-    command = [sys.executable, "-m", "bench", "--quick", "--rounds", "1", "--seconds", "0.05", "--only", section]
-    figures = ran(command, tmp_path)["runs"][section]["figures"]
+    command = [sys.executable, "-m", "bench.redis", "--quick", "--rounds", "1", "--seconds", "0.05", "--only", section]
+    figures = ran(command, tmp_path)["figures"]
     assert figures
     for figure in figures:
         assert all(number >= 0 for number in numbers_of(figure))
@@ -86,16 +95,15 @@ def test_redis_comparison_benchmark_records_one_value_per_server_and_round(secti
 
 def test_every_application_benchmark_runs_on_redis_valkey_and_redan_and_yields_a_table(tmp_path: Path) -> None:
     skip_without_bench_tools()
-    command = [sys.executable, "-m", "bench.apps", "--quick", "--baseline", str(ROOT), "--load", *LOADS, "first-script"]
+    command = [sys.executable, "-m", "bench.apps", "--quick", "--load", *LOADS, "first-script"]
     content = ran([*command, "--product", "redis", "valkey", "redan"], tmp_path)
     measured = [(each["load"], each["product"], each["nodes"]) for each in content["series"] if each["route"] == "all"]
     left_out = {("set-alone", "redis", 3), ("set-alone", "valkey", 3)}
-    assert set(measured) == set(product(LOADS, ("redis", "valkey", "redan", "baseline"), (1, 3))) - left_out
+    assert set(measured) == set(product(LOADS, ("redis", "valkey", "redan"), (1, 3))) - left_out
     assert len(content["first_scripts"]) == 3
-    for part in APPS:
-        shown = figures_of(f"apps {part}", tmp_path / "quick")
-        assert shown.count("\n|") >= (2 if part == "limited-user" else 3)
-        assert all("one client" in row for row in shown.splitlines() if "–" in row), "a figure is missing"
+    incomplete = [row for row in tables.all_tables(content).splitlines() if "–" in row]
+    # Redis has no ratio to itself.
+    assert [row for row in incomplete if "one client" not in row and "Redis, clients at" not in row] == []
 
 
 def test_benchmark_comparing_two_git_checkouts_reports_a_result_for_each(tmp_path: Path) -> None:

@@ -1,19 +1,17 @@
-"""Tests of benchmark medians, ratios and tables, and that the docs show the stored results."""
+"""Tests of benchmark medians, ratios and tables."""
 
 from __future__ import annotations
 
-import json
 import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from bench import render
 from bench.decisions.placement import SCHEMES, moved
 from bench.lib.comparison import Figures, figure_table, load_table
 from bench.lib.load import read_output
-from bench.lib.report import RESULTS, ROOT, environment, percentile, significant, spelled
+from bench.lib.report import percentile, significant, spelled
 from bench.lib.servers import in_turn
 from bench.redis.compare import main as compare_main
 from bench.redis.compare import parse
@@ -140,42 +138,3 @@ def test_redis_comparison_benchmark_reports_missing_redis_server(
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent / "nowhere"))
     assert compare_main(["--quick"]) == 1
     assert "redis-server" in capsys.readouterr().err
-
-
-def test_inserting_benchmark_results_into_docs_changes_only_text_between_markers(tmp_path: Path) -> None:
-    tables = [{"title": "Speeds", "head": ["who", "ns"], "rows": [["it", 12.0], ["that", None]]}]
-    (tmp_path / "speed.json").write_text(json.dumps({"name": "speed", "environment": environment(), "tables": tables}))
-    page = (
-        "Before.\n<!-- figures: speed -->\nold\n<!-- /figures -->\nAfter.\n<!-- figures: none -->\n<!-- /figures -->\n"
-    )
-    filled = render.render_page(page, tmp_path)
-    assert "| it   | 12 |" in filled
-    assert "| that | –  |" in filled
-    assert "old" not in filled
-    assert filled.startswith("Before.\n")
-    assert render.NOT_YET in filled
-    assert render.render_page(filled, tmp_path) == filled
-
-
-def test_benchmark_table_shows_nested_results_as_one_column_per_metric() -> None:
-    content = {"name": "x", "environment": {}, "keys": 1000, "heap": {"new_key": {"ns": 5}}, "wheel": {"bytes": 7}}
-    assert render.tables_of(content) == [
-        {"title": "1,000 keys", "head": ["", "new key, ns", "bytes"], "rows": [["heap", 5, None], ["wheel", None, 7]]}
-    ]
-
-
-def test_docs_match_stored_benchmark_results() -> None:
-    assert render.main(["--check"]) == 0, "run make bench-docs"
-
-
-def test_every_stored_benchmark_result_appears_in_docs() -> None:
-    pages = "".join((ROOT / page).read_text() for page in render.PAGES)
-    assert [path.stem for path in RESULTS.glob("*.json") if f"<!-- figures: {path.stem} " not in pages] == []
-
-
-def test_benchmark_report_lists_results_that_were_measured_at_different_commits(tmp_path: Path) -> None:
-    machine = environment() | {"busy_cores": 0}
-    for name, commit in {"apps": "new", "backup": "old", "idle": "old"}.items():
-        (tmp_path / f"{name}.json").write_text(json.dumps({"environment": machine | {"commit": commit}}))
-    rows = [line.split("|") for line in render.origins(tmp_path).splitlines() if line.startswith("|")][2:]
-    assert [(row[1].strip(), row[3].strip()) for row in rows] == [("apps", "new"), ("all others", "old")]

@@ -1,14 +1,12 @@
 """Runs real clusters with slow, hung, full and overloaded parts, and prints a row for each situation.
 
 Exits with 1 if Redan misses an expectation or a situation cannot be set up. What etcd misses is only noted. Several
-runs can go on side by side. The nodes' logs are left in build/degraded.
+runs can go on side by side. The nodes' logs are left in build/degraded; bench/README.md describes the method.
 """
 
 from __future__ import annotations
 
 import argparse
-import fcntl
-import json
 import os
 import shutil
 import signal
@@ -19,7 +17,7 @@ from typing import Final
 
 from bench.lib import report
 from bench.lib.clusters import SIDES, ClusterSide
-from bench.lib.experiment import Cell, Table, cell_text, progress, table_text
+from bench.lib.experiment import Cell, Table, cell_text, print_and_save, progress
 from tests.degraded.clusters import MIB, DegradedEtcd, DegradedRedan
 from tests.degraded.situations import Situation, situations
 from tests.degraded.trial import Trial
@@ -47,19 +45,6 @@ def row_of(title: str, trial: Trial) -> list[Cell]:
     return [title, trial.cluster.side, *figures, trial.status_text(), trial.by_role(outcome)]
 
 
-def store(name: str, side: ClusterSide, row: list[Cell]) -> None:
-    """Replace one row of the stored results, and keep the others."""
-    run = {"part_of": f"degraded ({side})", "environment": report.environment(), "row": row}
-    order = [f"{each} {its_side}" for each, situation in DEFAULTS.items() for its_side in situation.sides]
-    path = report.RESULTS / "degraded.json"
-    LOGS.mkdir(parents=True, exist_ok=True)
-    with (LOGS / "results.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        runs = json.loads(path.read_text())["runs"] if path.exists() else {}
-        runs[f"{name} {side}"] = run
-        report.write("degraded", {"head": HEAD, "runs": {key: runs[key] for key in order if key in runs}}, quick=False)
-
-
 def parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.degraded", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"by default all: {', '.join(DEFAULTS)}")
@@ -67,7 +52,6 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--side", choices=SIDES, help="by default both")
     parser.add_argument("--overload-seconds", type=int, default=OVERLOAD_S, help="by default %(default)s")
     parser.add_argument("--keys", type=int, default=KEYS, help="for many-keys; by default %(default)s")
-    parser.add_argument("--store", action="store_true", help="keep the rows in bench/results, for make bench-docs")
     options = parser.parse_args(arguments)
     if unknown := {*options.names, *options.skip} - DEFAULTS.keys():
         parser.error(f"no such situation: {', '.join(sorted(unknown))}")
@@ -98,9 +82,7 @@ def main(arguments: list[str]) -> int:
         progress(f"  {' | '.join(map(cell_text, row[2:]))} | took {time.monotonic() - began_s:.0f} s")
         if side == "redan" and trial.failures:
             failed.append(name)
-        if options.store:
-            store(name, side, row)
-    print(table_text(Table("", HEAD, rows).as_json()))
+    print_and_save("degraded", Table("", HEAD, rows))
     if failed:
         print(f"\nFailed: {', '.join(failed)}. The logs are in {LOGS}.")
     return int(bool(failed))
@@ -112,9 +94,14 @@ def exit_in_order(number: int, _frame: object) -> None:
     sys.exit(128 + number)
 
 
-if __name__ == "__main__":
+def prepare_process() -> None:
+    """Set the signal handlers and the environment that ``measure`` needs."""
     signal.signal(signal.SIGTERM, exit_in_order)
     signal.signal(signal.SIGINT, exit_in_order)
     # The nodes' network has no way out, so neither they nor their clients could reach a proxy.
     os.environ.update(no_proxy="*", NO_PROXY="*")
+
+
+if __name__ == "__main__":
+    prepare_process()
     sys.exit(main(sys.argv[1:]))

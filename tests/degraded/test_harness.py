@@ -1,4 +1,4 @@
-"""The checks of `make test-degraded` can fail, and its results reach the documents."""
+"""The checks of `make test-degraded` can fail."""
 
 from __future__ import annotations
 
@@ -8,9 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import render
-from bench.lib import report
-from tests.degraded.__main__ import HEAD, measure, parse, store
+from tests.degraded.__main__ import measure, parse
 from tests.degraded.faults import Disk, NoEffectError
 from tests.degraded.situations import Situation
 from tests.degraded.trial import Trial, Write, longest_pause_s
@@ -41,21 +39,6 @@ def test_degraded_cluster_benchmark_rejects_unknown_or_empty_list_of_scenarios(
     with pytest.raises(SystemExit):
         parse(arguments.split())
     assert error in capsys.readouterr().err
-
-
-@pytest.mark.slow
-def test_results_of_separate_runs_of_degraded_cluster_benchmark_are_merged_into_one_table(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    machine = report.environment()
-    monkeypatch.setattr(report, "RESULTS", tmp_path)
-    monkeypatch.setattr(report, "environment", machine.copy)
-    runs = [("cut-link", "redan"), ("syncs-2s", "etcd"), ("syncs-2s", "redan"), ("cut-link", "redan")]
-    for number, (name, side) in enumerate(runs):
-        machine["commit"] = f"run{number}"
-        store(name, side, [number] * len(HEAD))
-    assert [line.split()[1] for line in render.figures_of("degraded", tmp_path).splitlines()[2:]] == ["2", "1", "3"]
-    assert [number for number in range(len(runs)) if f"run{number}" in render.origins(tmp_path)] == [1, 2, 3]
 
 
 @pytest.mark.nightly

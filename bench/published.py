@@ -1,0 +1,72 @@
+"""Which measurements are published, and what their results must have in common.
+
+``python -m bench`` measures the parts, and is the only writer of bench/results. ``python -m bench.render`` shows them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from bench.lib.report import ROOT, SCRATCH, redan_version
+
+PUBLISHED: Final = ROOT / "bench" / "results"
+QUICK: Final = SCRATCH / "quick"
+MACHINE: Final = ("cpu", "cores", "memory_gib", "system", "file_system")
+
+Results = dict[str, dict[str, Any]]
+"""The content of each part's file, by the part's name."""
+
+
+class Part(NamedTuple):
+    """One run of a benchmark, which writes one result."""
+
+    command: str
+    """A module and its arguments."""
+    quick: str
+    """Further arguments that make the run small."""
+
+
+_LOADS: Final = "--load bullmq limiter lock get-1 set-1 set-16"
+PARTS: Final = {
+    "one-node": Part(f"bench.apps --nodes 1 {_LOADS}", "--quick"),
+    "three-nodes": Part(f"bench.apps --nodes 3 {_LOADS}", "--quick"),
+    "delay": Part("bench.apps --nodes 3 --delays --route all --load limiter lock get-1 set-1 --latency", "--quick"),
+    "tls": Part("bench.redis --only tls --rounds 3 --seconds 2.5", "--quick --rounds 1 --seconds 0.1"),
+    "failover": Part("bench.cluster.failovers", "--faults 1"),
+    "grpc": Part("bench.cluster.request_ids", "--rounds 1 --seconds 0.3 --filled 1000"),
+    "memory": Part("bench.features.process_memory", "--scale 0.02"),
+    "start": Part("bench.redis --only start --rounds 3", "--quick --rounds 1"),
+    "documents": Part("bench.features.documents", "--documents 10000"),
+    "slow-disks": Part("bench.cluster.slow_disks", "--only syncs-350ms"),
+}
+
+
+def read(folder: Path = PUBLISHED) -> Results:
+    """Return the results in a folder."""
+    return {path.stem: json.loads(path.read_text()) for path in sorted(folder.glob("*.json"))}
+
+
+def problems(results: Results) -> Iterator[str]:
+    """Yield the reasons why results must not be published together."""
+    if missing := [name for name in PARTS if name not in results]:
+        yield f"not measured: {' '.join(missing)}"
+    version = redan_version()
+    for name, result in results.items():
+        environment = result["environment"]
+        if name not in PARTS or "is_quick" not in result:
+            yield f"{name} is not a result of make bench"
+        elif result["is_quick"]:
+            yield f"{name} is a quick run"
+        if not environment["commit"]:
+            yield f"{name} was measured with uncommitted changes"
+        if environment["versions"]["redan"] != version:
+            yield f"{name} is of version {environment['versions']['redan']}, and this is {version}"
+    for what, fields in (("commits", ["commit"]), ("machines", MACHINE), ("versions of software", ["versions"])):
+        groups: dict[str, list[str]] = {}
+        for name, result in results.items():
+            groups.setdefault(", ".join(str(result["environment"][field]) for field in fields), []).append(name)
+        if len(groups) > 1:
+            yield f"different {what}: " + "; ".join(f"{' '.join(names)} ({each})" for each, names in groups.items())

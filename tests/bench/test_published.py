@@ -1,0 +1,117 @@
+"""The published figures come from one full run of `make bench`, and the pages show them."""
+
+from __future__ import annotations
+
+import copy
+from itertools import product
+from pathlib import Path
+from typing import Any
+from xml.etree import ElementTree
+
+import pytest
+
+from bench import __main__ as runner
+from bench import render
+from bench.lib.report import ROOT, redan_version
+from bench.published import MACHINE, PARTS, Part, Results, problems, read
+
+
+@pytest.fixture
+def results() -> Results:
+    """Return made-up results that may be published, in which Redan has half the rate and twice the latency."""
+    versions = {"redan": redan_version(), "redis-server": "8", "etcd": "3", "python": "Python 3"}
+    environment = dict.fromkeys([*MACHINE, "commit", "date"], "same") | {"versions": versions, "busy_cores": 0}
+    made: Results = {
+        name: {"environment": copy.deepcopy(environment), "is_quick": False, "tables": []} for name in PARTS
+    }
+    for name, nodes in (("one-node", 1), ("three-nodes", 3)):
+        common = {"nodes": nodes, "route": "all", "is_limited": False, "cpu_us": [1], "snapshots": 0}
+        made[name]["series"] = [
+            common
+            | {"load": load, "product": side, "rates": [6000 / ms]}
+            | {"latency": {"20%": {"rate": 200, "p50": [ms], "p99": [10 * ms]}}}
+            for load, (side, ms) in product(("get-1", "set-1"), (("redis", nodes), ("redan", 2 * nodes)))
+        ]
+    return made
+
+
+def test_published_benchmark_results_are_one_full_run_of_this_version() -> None:
+    assert list(problems(read())) == [], "run make bench"
+
+
+def test_docs_match_stored_benchmark_results() -> None:
+    assert render.main(["--check"]) == 0, "run make bench-docs"
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ({"commit": "other"}, "different commits"),
+        ({"commit": ""}, "tls was measured with uncommitted changes"),
+        ({"versions": {"redan": "0.0.1"}}, "tls is of version 0.0.1"),
+        ({"versions": {"redan": redan_version(), "etcd": "other"}}, "different versions of software"),
+        *[({field: "other"}, "different machines") for field in MACHINE],
+    ],
+)
+def test_benchmark_result_of_another_origin_is_refused(results: Results, change: dict[str, Any], problem: str) -> None:
+    assert list(problems(results)) == []
+    results["tls"]["environment"] |= change
+    assert next(problems(results)).startswith(problem)
+
+
+def test_renderer_refuses_quick_missing_and_unknown_benchmark_results(
+    results: Results, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    results["tls"]["is_quick"] = True
+    results["other"] = results.pop("start")
+    monkeypatch.setattr(render, "read", lambda _folder: results)
+    monkeypatch.setattr(render, "ROOT", tmp_path)
+    assert render.main([]) == 1
+    reasons = [line.strip() for line in capsys.readouterr().err.splitlines()[1:]]
+    assert reasons == ["not measured: start", "tls is a quick run", "other is not a result of make bench"]
+
+
+def test_every_block_of_benchmark_figures_appears_once_in_docs(results: Results) -> None:
+    shown = [name for page in render.PAGES for name in render.BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))]
+    assert sorted(shown) == sorted(render.blocks(results))
+
+
+def test_inserting_benchmark_results_into_docs_changes_only_text_between_markers() -> None:
+    page = "Before.\n<!-- figures: speed -->\n{}\n<!-- /figures -->\nAfter.\n"
+    assert render.render_page(page.format("old") * 2, {"speed": "new"}) == page.format("new") * 2
+
+
+def test_readme_shows_latency_of_three_nodes_under_each_servers_name(results: Results) -> None:
+    lines = render.blocks(results)["headline-latencies"].splitlines()
+    head, _rule, get, _set = ([cell.strip() for cell in line.split("|")[2:-1]] for line in lines)
+    assert (head, get) == (["Redan, p50", "Redis, p50", "Redan, p99", "Redis, p99"], ["6", "3", "60", "30"])
+
+
+def test_benchmark_chart_draws_slower_server_with_shorter_bar_and_later_dot(results: Results) -> None:
+    chart = ElementTree.fromstring(render.files(results)[render.CHART])
+    # The first rectangle of each side is in the legend.
+    bars = [float(chart.findall(f"{{*}}rect[@class='{side}']")[1].attrib["width"]) for side in ("redis", "redan")]
+    dots = [float(chart.findall(f"{{*}}circle[@class='{side}']")[0].attrib["cx"]) for side in ("redis", "redan")]
+    assert bars[0] == 2 * bars[1]
+    assert dots[0] < dots[1]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("is_quick", [False, True])
+def test_benchmark_run_continues_after_failed_part_and_can_repeat_it(
+    is_quick: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    working = Part("bench.decisions.placement --quick", "")
+    parts = {"first": Part("bench.missing", ""), "second": working}
+    monkeypatch.setattr(runner, "PARTS", parts)
+    monkeypatch.setattr(runner, "unmet_requirements", lambda *_names, **_options: ())
+    for name in ("PUBLISHED", "QUICK"):
+        monkeypatch.setattr(runner, name, tmp_path / name)
+    folder, options = (tmp_path / "QUICK", ["--quick"]) if is_quick else (tmp_path / "PUBLISHED", [])
+    assert runner.main(options) == 1
+    [second] = read(folder).values()
+    parts["first"] = working
+    assert runner.main([*options, "--only", "first"]) == 0
+    assert read(folder)["second"] == second
+    assert read(folder)["first"]["is_quick"] == is_quick
+    assert list(tmp_path.iterdir()) == [folder]
