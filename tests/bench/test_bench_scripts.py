@@ -83,7 +83,9 @@ def numbers_of(figure: dict[str, Any]) -> list[float]:
 @pytest.mark.parametrize("section", ["commands", "connections", "stall", "grpc"])
 def test_redis_comparison_benchmark_records_one_value_per_server_and_round(section: str, tmp_path: Path) -> None:
     skip_without_redis()
-    command = [sys.executable, "-m", "bench.redis", "--quick", "--rounds", "1", "--seconds", "0.05", "--only", section]
+    # h2load stops after its time even if no call has been answered yet.
+    seconds = "1" if section == "grpc" else "0.05"
+    command = [sys.executable, "-m", "bench.redis", "--quick", "--rounds", "1", "--seconds", seconds, "--only", section]
     figures = ran(command, tmp_path)["figures"]
     assert figures
     for figure in figures:
