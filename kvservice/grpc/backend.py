@@ -12,12 +12,10 @@ from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
-from google.protobuf.message import Message
-
 from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
 from kvservice.grpc.callers import address_of, is_tls
-from kvservice.grpc.calls import CallContext, UnaryCall
+from kvservice.grpc.calls import CallContext, Response, UnaryCall
 from kvservice.grpc.commands import check_database
 from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
 from kvservice.grpc.session import ApiSession, SessionEnded
@@ -114,11 +112,12 @@ class Backend:
             raise ReplyDropped
         return reply
 
-    def check_size(self, reply: Reply) -> None:
-        """Raise ReplyTooLarge for a reply that cannot be sent, before encoding doubles its memory."""
+    def check_size(self, reply: Reply) -> int:
+        """Return the size of a reply. Raise ReplyTooLarge if it cannot be sent, before encoding doubles its memory."""
         size_bytes, size_bytes_max = size_of(reply), self.config.grpc_max_message_bytes
         if size_bytes > size_bytes_max:
             raise ReplyTooLarge(size_bytes, size_bytes_max)
+        return size_bytes
 
     def session(self, context: CallContext, read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED) -> ApiSession:
         """Return the session of a call, in a read mode. Raise InvalidField."""
@@ -158,7 +157,7 @@ class Backend:
         """Wrap an administrative method in its ACL check."""
         command = NEEDS[name]
 
-        async def guard(request: Any, context: CallContext) -> Message:
+        async def guard(request: Any, context: CallContext) -> Response:
             self.session(context).require_command_named(command)
             return await call(request, context)
 

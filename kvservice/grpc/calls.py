@@ -45,7 +45,7 @@ from kvservice.state_machine.defects import InternalError
 
 CallContext: TypeAlias = grpc.aio.ServicerContext[bytes, bytes]
 Request = TypeVar("Request", bound=Message)
-UnaryCall: TypeAlias = Callable[[Any, CallContext], Awaitable[Message]]
+UnaryCall: TypeAlias = Callable[[Any, CallContext], Awaitable["Response"]]
 StreamingCall: TypeAlias = Callable[[Any, CallContext], "AsyncGenerator[Response, None]"]
 BytesCall: TypeAlias = Callable[[CallContext], Awaitable[None]]
 
@@ -239,7 +239,7 @@ def decoder(method: MethodDescriptor) -> Callable[[bytes], Message]:
     return decode
 
 
-def _encoded(gate: Gate, context: CallContext, response: Message) -> bytes:
+def _encoded(gate: Gate, context: CallContext, response: Response) -> bytes:
     """Encode the response of a unary call. Raise ReplyTooLarge."""
     encoded = response.SerializeToString()
     if len(encoded) > gate.message_bytes_max:

@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator
 from google.protobuf.duration_pb2 import Duration
 
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext, Gate
+from kvservice.grpc.calls import CallContext, Gate, Response
 from kvservice.grpc.commands import (
     ARGS_MAX,
     bytes_of,
@@ -33,6 +33,7 @@ from kvservice.grpc.commands import (
 )
 from kvservice.grpc.convert import to_value
 from kvservice.grpc.lease_access import check_attach
+from kvservice.grpc.long_values import LONG_BYTES, with_values
 from kvservice.grpc.pipeline import Pipeline
 from kvservice.grpc.scan import read_page, scan_query_of, token_of
 from kvservice.grpc.status import InvalidField
@@ -66,7 +67,7 @@ class KeyValueService:
         self._loop = loop
         self._config = backend.config
 
-    async def get(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
+    async def get(self, request: kv_pb2.GetRequest, context: CallContext) -> Response:
         """GET."""
         key = check_key(request.key, "key", self._config)
         if request.versioning:
@@ -74,7 +75,7 @@ class KeyValueService:
         value = bytes_of(await self._backend.read(context, request, [b"GET", key]))
         return kv_pb2.GetResponse(header=self._backend.header(), value=value)
 
-    async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
+    async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> Response:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
         session = self._backend.session(context, request.read_mode)
         session.select(check_database(request.database, self._backend.replica.machine))
@@ -89,7 +90,7 @@ class KeyValueService:
         if isinstance(found.content, bytes):
             response.value = found.content
         elif found.content is not None:
-            response.collection.CopyFrom(to_value(found.content))
+            return await with_values(response, "collection", [found.content])
         return response
 
     async def set(self, request: kv_pb2.SetRequest, context: CallContext) -> kv_pb2.SetResponse:
@@ -213,7 +214,7 @@ class KeyValueService:
                 return
             query = query._replace(cursor=page.cursor)
 
-    async def execute(self, request: kv_pb2.ExecuteRequest, context: CallContext) -> kv_pb2.ExecuteResponse:
+    async def execute(self, request: kv_pb2.ExecuteRequest, context: CallContext) -> Response:
         """Run any command that is not about a connection."""
         args = request.args[:]
         error = refusal(args, self._config, self._backend.replica.table)
@@ -221,17 +222,20 @@ class KeyValueService:
             raise InvalidField("args", error.text)
         command = self._backend.session(context).once(args, request.request_id)
         reply = succeeded(await self._backend.one(context, request.database, command, request.read_mode))
-        self._backend.check_size(reply)
+        if self._backend.check_size(reply) > LONG_BYTES:
+            return await with_values(kv_pb2.ExecuteResponse(header=self._backend.header()), "value", [reply])
         return kv_pb2.ExecuteResponse(header=self._backend.header(), value=to_value(reply))
 
-    async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> kv_pb2.TxnResponse:
+    async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> Response:
         """Evaluate comparisons and run the success or failure commands, atomically."""
         command = txn(request, self._config, self._backend.replica.table)
         reply = succeeded(await self._backend.once(context, request, command))
         assert isinstance(reply, list)
-        self._backend.check_size(reply)
         has_held, values = reply
         assert isinstance(values, list)
+        if self._backend.check_size(reply) > LONG_BYTES:
+            head = kv_pb2.TxnResponse(header=self._backend.header(), succeeded=bool(has_held))
+            return await with_values(head, "values", values)
         return kv_pb2.TxnResponse(
             header=self._backend.header(), succeeded=bool(has_held), values=[to_value(value) for value in values]
         )

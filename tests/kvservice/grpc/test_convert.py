@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvservice.errors import Loading, WrongType
 from kvservice.grpc.convert import ReplyTooLarge, encode_values, to_value
-from kvservice.protocol.reply import OK, ErrorReply, MapReply, PairsReply, PushReply, Reply, SetReply, Status, Verbatim
+from kvservice.grpc.long_values import encode_long_values, with_values
+from kvservice.protocol.reply import (
+    OK,
+    ByProtocol,
+    ErrorReply,
+    MapReply,
+    PairsReply,
+    PushReply,
+    Reply,
+    SetReply,
+    Status,
+    Verbatim,
+)
 from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
 from replication.protobuf_fields import varint
@@ -105,3 +119,19 @@ def test_error_reply_converted_to_protobuf_says_why_it_failed_and_whether_write_
 
 def test_varint_encoder_writes_seven_bits_per_byte() -> None:
     assert [varint(number) for number in (0, 127, 128, 300)] == [b"\x00", b"\x7f", b"\x80\x01", b"\xac\x02"]
+
+
+@pytest.mark.slow
+@given(st.lists(replies, max_size=10))
+def test_protobuf_encoder_for_long_replies_matches_the_one_for_short_replies(batch: list[Reply]) -> None:
+    deep: Reply = []
+    for _ in range(60):
+        deep = [deep]
+    batch += [MapReply(batch * 2), PairsReply(batch * 2), ByProtocol(1, [b"x" * 2000]), deep, [b"x" * (1 << 20)], OK]
+    encoded = asyncio.run(encode_long_values(batch, 1 << 20, b""))
+    assert read_back(encoded) == read_back(encode_values(batch, 1 << 20))
+
+
+def test_long_reply_is_encoded_as_protobuf_over_many_turns() -> None:
+    reply: Reply = ByProtocol(None, {b"results": [{b"id": b"key"}] * 5000})
+    assert len([*with_values(kv_pb2.ExecuteResponse(), "value", [reply]).__await__()]) > 5
