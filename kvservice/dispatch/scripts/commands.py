@@ -39,6 +39,9 @@ _compiled: Final = load("kvservice.dispatch.scripts.commands_compiled")
 
 UNKNOWN: Final = RequestError("Unknown Redis command called from script")
 WRONG_COUNT: Final = RequestError("Wrong number of args calling Redis command from script")
+KEEPS_TOO_MUCH: Final = (
+    "the node has too little memory to keep the old values of the keys that the script changes; none of it was applied"
+)
 NOT_ALLOWED: Final = RequestError("This Redis command is not allowed from script")
 READ_ONLY: Final = RequestError("Write commands are not allowed from read-only scripts.")
 OTHER_SLOT: Final = (
@@ -280,7 +283,7 @@ class ScriptCommands:
                 self._count_growth(spec, args)
             reply = draft.write(spec, args, size_bytes)
             if draft.size_bytes > self._written_bytes_max:
-                raise NoRoom(self._too_much_written())
+                self.check_written()
         elif usage.is_plain or (spec.is_data and spec.name != "select"):
             reply = draft.read(spec, args)
         else:
@@ -296,8 +299,16 @@ class ScriptCommands:
             self.has_written = True
         return reply
 
+    def refuse_writes(self) -> None:
+        """Let the next write of this batch raise NoRoom, because the node is about to run out of memory."""
+        self._written_bytes_max = -1
+        if self._plain_calls is not None:
+            self._plain_calls.update_checks()
+
     def check_written(self) -> None:
         """Raise NoRoom if the draft has become too large."""
+        if self._written_bytes_max < 0:
+            raise NoRoom(OutOfMemory(KEEPS_TOO_MUCH))
         if self._draft.size_bytes > self._written_bytes_max:
             raise NoRoom(self._too_much_written())
 

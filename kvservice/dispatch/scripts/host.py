@@ -75,6 +75,7 @@ class ScriptHost:
         self._session.transaction = Transaction()
         self.disk_refusal: OutOfMemory | None = None
         self.config = replica.config
+        self.budget = replica.this_node.budget
         replica.router.scripts.attach(self)
 
     @cached_property

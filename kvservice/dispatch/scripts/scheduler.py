@@ -29,6 +29,7 @@ from kvservice.dispatch.slicing.scheduler import Task
 from kvservice.dispatch.status import Timers
 from kvservice.errors import RequestError, ScriptStopped
 from kvservice.keyspace.pausing import Sliced
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.node.starting import StartingNode
 from kvservice.protocol.table import Args
 from kvservice.state_machine.draft import Draft
@@ -72,6 +73,8 @@ class Proposer(Protocol):
 
 class SchedulerHost(ScriptsHost, Protocol):
     """What the scheduler needs of the node (dispatch/scripts/host)."""
+
+    budget: MemoryBudget
 
     def is_short_of_memory(self) -> bool:
         """Evict keys if memory is above the limit; return whether writes that need memory must be refused."""
@@ -257,7 +260,16 @@ class ScriptScheduler:
         return True
 
     def _later_slices(self, batch: Batch) -> Task:
+        budget = self._host.budget
+        lowest_bytes = budget.resident_bytes
         while self._may_go_on(batch):
+            # The journal keeps the old value of each changed key, so small writes can double the data.
+            budget.measure()
+            lowest_bytes, margin_bytes = min(lowest_bytes, budget.resident_bytes), 2 * budget.last_free_bytes
+            # A node that is always near its limit, or beyond one that nothing enforces, must still run scripts.
+            growth_max = budget.free_bytes if budget.free_bytes > 0 else margin_bytes
+            if budget.free_bytes < margin_bytes and budget.resident_bytes - lowest_bytes > growth_max:
+                self._runs.commands.refuse_writes()
             length_ns = self._runner.scheduler.budget_ns + SLICE_NS_PER_KEY * self._draft.journal.key_count
             if not self._run_slice(batch, self._slices.resume, length_ns):
                 return
