@@ -32,7 +32,7 @@ ANY: Final = b"."
 _SPECIAL: Final = re.compile(rb"[*?[\\]")
 _CLASS_ITEM: Final = re.compile(rb"\\.|[^\]]-.|[^\]]", re.DOTALL)
 _TOKEN: Final = re.compile(
-    rb"(?P<stars>\*+)|\[(?P<not>\^?)(?P<items>(?:%b)*+)\]?|\\?." % _CLASS_ITEM.pattern, re.DOTALL
+    rb"(?P<stars>\*+)|\[(?P<not>\^?)(?P<items>(?>%b)*+)\]?|\\?." % _CLASS_ITEM.pattern, re.DOTALL
 )
 """A run of stars, or else the part of a pattern that matches one byte."""
 

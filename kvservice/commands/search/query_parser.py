@@ -36,9 +36,9 @@ VECTOR_TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE", 
 
 UNKNOWN_FIELD: Final = Filter(lambda _row: False, [])
 """In dialect 1 it matches nothing, and neither does its negation."""
-_SEPARATORS: Final = rb"(?:[\x00-\x20\x7f.,/#&!?^+<>`%b]|=(?!>)|@(?![\w\\\x80-\xff]))*+"
+_SEPARATORS: Final = rb"(?>[\x00-\x20\x7f.,/#&!?^+<>`%b]|=(?!>)|@(?![\w\\\x80-\xff]))*+"
 _SIGNED: Final = rb"-?[0-9]++\.[0-9]++|-[0-9]++"
-_QUOTED: Final = rb"""(["'])((?:\\.|(?!\1)[^\\])*+)\1"""
+_QUOTED: Final = rb"""(["'])((?>\\.|(?!\1)[^\\])*+)\1"""
 _END: Final = rb"(?=[)|]|=>|\Z)"
 
 
@@ -187,7 +187,7 @@ class Query:
             self._count(b"-")
             found = self._all(columns, _END + rb"|(?=-)") if self._is_old else self._operand(columns)
             found = found if found is None or found is UNKNOWN_FIELD else negated(found)
-        elif names := self._take(rb"@(%b(?:\|%b){0,255}+)" % (WORD, WORD)):
+        elif names := self._take(rb"@(%b(?>\|%b){0,255}+)" % (WORD, WORD)):
             found = self._in_fields([*map(unescaped, re.findall(WORD, names[1]))], names.start(1) - 1)
         elif not self._is_old and (name := self._take(rb"(?i:ismissing)\s*+\(\s*+@(%b)\s*+\)" % WORD)):
             found = self._missing(self._given(name[1]), name.start(1) - 1)
@@ -293,7 +293,7 @@ class Query:
         before = self._is_next(rb"\*")
         if found := self._take(_QUOTED):
             return before, self._count(unescaped(found[2])), bool(self._take(rb"\*"))
-        word = rb"(%b|\$?(?:%b)++)" % (_SIGNED, WORD)
+        word = rb"(%b|\$?(?>%b)++)" % (_SIGNED, WORD)
         words = [self._given(self._need(word)[1])]
         while found := self._take(self._separators + word):
             words.append(self._given(found[1]))
