@@ -423,3 +423,11 @@ def test_every_declared_dependency_is_imported_and_every_import_is_declared() ->
         if any(module == prefix or module.startswith(prefix + ".") for module in modules):
             imported.add(name)
     assert declared == imported
+
+
+def test_no_regular_expression_repeats_a_non_atomic_group_possessively() -> None:
+    """Python 3.11.2, which Debian 12 has, keeps what a failed repetition of such a group has read."""
+    possessive = re.compile(r"\(\?:(?:[^()\n]|\([^()\n]*\))*\)(?:[*+?]|\{[\d,]+\})\+")
+    assert possessive.search("(?:a|=(?!>))*+")
+    files = [path for package in PACKAGES for path in (ROOT / package).rglob("*.py")]
+    assert [path for path in files if possessive.search(path.read_text(encoding="utf-8"))] == []
