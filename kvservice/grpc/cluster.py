@@ -8,9 +8,10 @@ Reference: redan/cluster/v1/cluster.proto.
 
 from __future__ import annotations
 
+from asyncio import sleep
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from time import time
+from time import monotonic, time
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.duration_pb2 import Duration
@@ -54,6 +55,8 @@ DIGEST_STATES: Final = {
     Agreement.EQUAL: cluster_pb2.DIGEST_STATE_EQUAL,
     Agreement.DIVERGED: cluster_pb2.DIGEST_STATE_DIVERGED,
 }
+FIRST_REPORT_SECONDS: Final = 3.0
+"""Members report once a second, except those of the earliest version."""
 CATCH_UP_SECONDS_MAX: Final = 3600
 
 
@@ -131,12 +134,22 @@ class ClusterService:
         if not 0 < seconds <= CATCH_UP_SECONDS_MAX:
             description = f"must be above 0 and at most {CATCH_UP_SECONDS_MAX} s, got {seconds:g} s"
             raise InvalidField("catch_up_timeout", description)
-        report = self._vitals.roster.last_report(request.name) if self._vitals is not None else None
-        if report is not None and report.is_read_replica and self._members.configuration.is_learner(request.name):
+        if await self._is_read_replica(request.name, min(FIRST_REPORT_SECONDS, seconds / 10)):
             raise ChangeRefused(f"{request.name} is a read replica; restart it without read_replica to promote it")
         with self._leader_hint(context):
             await self._administration.promote(_checked_name(request.name), seconds)
         return cluster_pb2.PromoteMemberResponse(header=self._header(), members=self._member_rows(context))
+
+    async def _is_read_replica(self, name: str, seconds: float) -> bool:
+        """Return whether a member reports that it is to stay a learner. Wait briefly for a new one's first report."""
+        if self._vitals is None or not self._members.configuration.is_learner(name):
+            return False
+        deadline = monotonic() + seconds
+        while monotonic() < deadline:
+            if (report := self._vitals.roster.last_report(name)) is not None:
+                return report.is_read_replica
+            await sleep(seconds / 50)
+        return False
 
     async def remove_member(
         self, request: cluster_pb2.RemoveMemberRequest, context: CallContext

@@ -111,9 +111,9 @@ class Roster:
 
     def may_have_built_indexes(self, names: Iterable[str]) -> bool:
         """Return whether one of these members is ready with complete indexes, or runs and has yet to report."""
-        reports = [self.last_report(name) if name in self._known else None for name in names if self._is_peer_up(name)]
+        reports = [self.last_report(name) for name in names if self._is_peer_up(name)]
         return any(report is None or not (report.not_ready or report.is_building_indexes) for report in reports)
 
     def last_report(self, name: str) -> Report | None:
         """Return a member's last report, however old."""
-        return self._known[name].report
+        return self._known[name].report if name in self._known else None
