@@ -189,7 +189,7 @@ def test_restarted_node_is_unready_while_it_builds_indexes_but_never_all_nodes(t
         return counts
 
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
-        fill(cluster, WIDE, " ".join(f"word{n}" for n in range(20)))
+        fill(cluster, WIDE, " ".join(f"word{n}" for n in range(60)))
         call(cluster.leader(), f"FT.CREATE docs {SCHEMA} $.text AS text TAG SEPARATOR ,")
         assert set(held_back_until_built()) == {0}
 
@@ -199,4 +199,8 @@ def test_restarted_node_is_unready_while_it_builds_indexes_but_never_all_nodes(t
         assert set(held_back_until_built()) == {1}
 
         crash_all(cluster)
-        assert max(held_back_until_built()) < 3
+        # A starting node waits for the others' first reports, since one of them may have its indexes.
+        cluster.until(lambda: all(node.has_said("node_ready") for node in cluster.running()), "the start")
+        counts = held_back_until_built()
+        assert 0 in counts, "all nodes serve during the build"
+        assert max(counts) < 3
