@@ -240,3 +240,15 @@ def test_command_unknown_to_older_nodes_is_rejected_and_never_enters_raft_log(mo
     assert node.payloads() == [resp("SET k 1")]
     node.machine.reported_level = NEWEST_LEVEL
     assert texts(node.run(peer, "NEWER")) == ["OK"]
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+def test_entries_that_wait_for_a_hung_disk_stop_the_reading_of_requests_only_on_the_leader(is_leader: bool) -> None:
+    node = FakeNode()
+    backpressure, size_bytes = node.replica.backpressure, node.replica.status.log_bytes_max
+    node.driver.unsynced_bytes = size_bytes
+    backpressure.add(size_bytes, int)
+    assert backpressure.is_full
+    node.lead("n1" if is_leader else "n2", 2, is_leader=is_leader)
+    node.fire_timers()
+    assert backpressure.is_full == is_leader
