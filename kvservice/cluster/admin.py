@@ -242,7 +242,7 @@ class Administration:
 
 def successor_of(members: Members, raft: Raft) -> str:
     """Return the best other voter that responds and is not contained; "" if there is none."""
-    return successor(members.configuration, raft.progress, raft.unfit, members.is_contained)
+    return successor(raft, members.is_contained)
 
 
 async def _until(condition: Callable[[], bool], seconds: float) -> bool:

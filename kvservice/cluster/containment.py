@@ -286,6 +286,6 @@ class Containment:
         node = self._node
         if not self.status.is_contained or not node.is_leader or node.raft.transferee is not None:
             return
-        if target := successor(node.configuration, node.raft.progress, node.raft.unfit, self.is_contained):
+        if target := successor(node.raft, self.is_contained):
             with suppress(ReplicationError):
                 node.transfer(target)

@@ -4,11 +4,15 @@ Nodes send each other their `Condition` once a second. A voter is *unfit* if ano
 (`is_far_better`), so a fault that all share makes none unfit. The core uses the result wherever a leader is chosen: an
 unfit node campaigns last, and is the last choice as a successor. An unfit leader hands over.
 
-Guarantees: only timeouts and the choice of a leader depend on this, never Raft's safety. A leader hands over only if a
-majority can store its votes. Slowness moves the leadership at most once in QUIET_MS. A member whose version sends no
-condition counts as healthy while it responds.
-Leaves to the caller: carrying the conditions, and calling ``check`` once a second. There is no clock, socket or event
-loop here, so the simulator runs this code unchanged.
+The condition includes the node's lag (dispatch/lag), and a node that lags sends it ten times a second. A voter that is
+*behind* a fit one is a late choice too. If it is elected all the same, because only it had the
+whole log, it hands over at once. The same reports drive cluster/flow_control.
+
+Guarantees: Raft's safety never depends on this. A leader hands over only if a majority can store its votes. Slowness
+moves the leadership at most once in QUIET_MS, and lag never undoes a transfer. A member whose version sends no
+condition, or no lag, counts as healthy while it responds.
+Leaves to the caller: carrying the conditions, calling ``check`` once a second, and ``tick`` after measuring the lag.
+There is no clock, socket or event loop here, so the simulator runs this code unchanged.
 """
 
 from __future__ import annotations
@@ -19,7 +23,9 @@ from typing import Final, NamedTuple
 from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import replace
 
+from kvservice.cluster.flow_control import FlowControl
 from kvservice.cluster.round_trips import RoundTrips
+from kvservice.dispatch.lag import BEHIND_MS, MEASURE_MS, NO_LAG, LagReport
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from replication.core.leader import successor
@@ -64,6 +70,8 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     is_stalled: bool = False
     has_handed_over: bool = False
     """Whether it gave up the leadership because of slowness within QUIET_MS."""
+    lag: LagReport = NO_LAG
+    slows_writes: bool = False
     sent_ms: int = 0
     echoes_ms: dict[str, int] = {}
     """See cluster/round_trips."""
@@ -131,6 +139,9 @@ class Fitness:
         self._fit_at_ms = self._retry_at_ms = self._quiet_until_ms = now_ms()
         self._committed = 0
         """The commit index at the previous check."""
+        self._last_leader = ""
+        self._lag_due_ms = 0
+        self.flow_control = FlowControl(replica, node)
 
     @property
     def has_handed_over(self) -> bool:
@@ -139,8 +150,11 @@ class Fitness:
 
     def is_leader_stalled(self) -> bool:
         """Return whether another node leads, and has lately reported that its entries do not commit."""
+        return self._of_leader().is_stalled
+
+    def _of_leader(self) -> Condition:
         checks, condition = self._peers.get(self._raft.leader or "", (0, None))
-        return condition is not None and condition.is_stalled and self._checks - checks <= CONDITION_CHECKS
+        return condition if condition is not None and self._checks - checks <= CONDITION_CHECKS else Condition()
 
     def condition(self) -> bytes:
         """Return this node's condition, to be sent now."""
@@ -157,6 +171,39 @@ class Fitness:
             return
         self._peers[peer] = self._checks, condition
         self._round_trips.received(peer, condition.sent_ms, condition.echoes_ms.get(self._raft.name), self._now_ms())
+        self._compare_lags()
+
+    def tick(self) -> bool:
+        """Act on this node's lag; return whether its condition is to be sent now."""
+        own, node = self._own, self._node
+        if node.is_stopped or not (self._raft.peers or own.slows_writes):
+            return False
+        self.flow_control.note_work()
+        if own.lag.lag_ms and node.has_inherited_entries and not self._raft.is_transfer:
+            self._hand_over_backlog()
+        if (now_ms := self._now_ms()) < self._lag_due_ms:
+            return False
+        self._lag_due_ms = now_ms + MEASURE_MS
+        lag, slows_writes = self._replica.lag.report(), self._replica.throttle.rate > 0
+        has_changed = (lag, slows_writes) != (own.lag, own.slows_writes)
+        if has_changed or slows_writes:
+            self._own = replace(own, lag=lag, slows_writes=slows_writes)
+            self._compare_lags()
+        # Without a leader, entries cannot arrive, and the lag could grow and be reported for ever.
+        return has_changed and (node.leader_id is not None or lag.applied_index != own.lag.applied_index)
+
+    def _compare_lags(self) -> None:
+        raft, voters = self._raft, self._responding_voters()
+        fit = [its.lag for name, its in self._candidates(voters).items() if name not in raft.unfit]
+        self._node.set_behind({name for name, its in voters.items() if any(map(its.lag.is_behind, fit))})
+        self.flow_control.update({name: its.lag for name, its in voters.items() if name != raft.name})
+        # A follower's fast paths join the writes of many clients, which the leader could then not tell apart.
+        self._replica.status.slows_writes = self._replica.throttle.rate > 0 or self._of_leader().slows_writes
+
+    def _candidates(self, voters: dict[str, Condition]) -> dict[str, Condition]:
+        """Return the voters that may lead next. Waiting for a better one that has just died would delay a failover."""
+        self._last_leader = self._raft.leader or self._last_leader
+        return {name: its for name, its in voters.items() if name != self._last_leader and not self._is_contained(name)}
 
     def check(self, resources: Resources) -> None:
         """Measure this node, compare the voters, and act on the result."""
@@ -165,11 +212,12 @@ class Fitness:
             return
         self._checks += 1
         self._own = self._measure(resources)
-        self._replica.forwarder.batches.is_disk_slow = (self._own.sync_ms or 0) >= SLOW_SYNC_MS
+        self._replica.lag.is_disk_slow = (self._own.sync_ms or 0) >= SLOW_SYNC_MS
         self._peers = {peer: known for peer, known in self._peers.items() if peer in raft.peers}
         voters = self._responding_voters()
-        serving = [condition for name, condition in voters.items() if not self._is_contained(name)]
-        node.set_unfit({name for name, its in voters.items() if any(is_far_better(other, its) for other in serving)})
+        candidates = self._candidates(voters).values()
+        node.set_unfit({name for name, its in voters.items() if any(is_far_better(other, its) for other in candidates)})
+        self._compare_lags()
         self._adapt_timeouts(voters)
         with_disks = {name for name, condition in voters.items() if not condition.is_disk_hung}
         if not node.is_leader or raft.name not in raft.unfit:
@@ -210,9 +258,9 @@ class Fitness:
         if sync_ms and is_starved:
             # It is counted in ticks, which leave out stalls. The disk would seem to make up for the processor.
             sync_ms = int(sync_ms / max(1 - late_share, 1 / SYNC_FACTOR))
-        return Condition(
+        return replace(
+            self._own,
             is_disk_hung=self._node.is_disk_hung,
-            is_disk_full=self._own.is_disk_full,
             sync_ms=sync_ms,
             is_starved=is_starved,
             cores=min(1.0, used_cores if is_starved else available_cores(before, resources)),
@@ -247,10 +295,11 @@ class Fitness:
         def is_excluded(peer: str) -> bool:
             # Writes would wait while a peer that lags catches up.
             is_behind = raft.progress[peer].match < self._committed
+            is_behind |= voters[peer].lag.is_behind(own.lag) and own.disk_faults <= voters[peer].disk_faults
             is_unable = self._is_contained(peer) or voters[peer].may_be_hung
             return is_behind or is_unable or not is_far_better(voters[peer], own)
 
-        target = successor(raft.configuration, raft.progress, raft.unfit, is_excluded)
+        target = successor(raft, is_excluded)
         if not target or raft.transferee is not None or now_ms < self._retry_at_ms:
             return
         if own.disk_faults > voters[target].disk_faults:
@@ -265,7 +314,22 @@ class Fitness:
                 return
             self._fit_at_ms, self._quiet_until_ms = now_ms, now_ms + QUIET_MS
             reason = "it gets too little processor time" if own.is_starved else "its disk is slow"
-        self._retry_at_ms = now_ms + RETRY_MS
+        self._transfer(target, reason)
+
+    def _hand_over_backlog(self) -> None:
+        """Let a voter lead that has applied the entries which this node would have to apply before any write."""
+        raft, voters = self._raft, self._responding_voters()
+
+        def is_excluded(peer: str) -> bool:
+            is_unable = self._is_contained(peer) or peer in raft.unfit or voters[peer].may_be_hung
+            lacks_entries = raft.progress[peer].match < raft.term_start_index
+            return is_unable or lacks_entries or voters[peer].lag.lag_ms + BEHIND_MS > self._own.lag.lag_ms
+
+        if raft.transferee is None and self._now_ms() >= self._retry_at_ms and (target := successor(raft, is_excluded)):
+            self._transfer(target, "it is behind with applying the log")
+
+    def _transfer(self, target: str, reason: str) -> None:
+        self._retry_at_ms = self._now_ms() + RETRY_MS
         log.warning(Event.LEADER_UNFIT, successor=target, reason=reason)
         self._node.transfer(target)
 

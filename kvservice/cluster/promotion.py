@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from kvservice.cluster.containment import Containment
 from kvservice.cluster.readiness import reasons_of
+from kvservice.dispatch.lag import Lag
 from replication.core.membership import PROMOTE, Change
 from replication.node import Node
 
@@ -32,10 +33,11 @@ class Promotion:
     """Asks for this node's vote while it is a learner, and grants the requests of others while it leads."""
 
     def __init__(
-        self, node: Node, containment: Containment, announced_by: Callable[[str], int], *, is_enabled: bool
+        self, node: Node, lag: Lag, containment: Containment, announced_by: Callable[[str], int], *, is_enabled: bool
     ) -> None:
         # announced_by: the feature level that a peer last announced; 0 if unknown. is_enabled: this node's setting.
         self._node = node
+        self._lag = lag
         self._containment = containment
         self._announced_by = announced_by
         self._is_enabled = is_enabled
@@ -60,7 +62,7 @@ class Promotion:
         node, containment = self._node, self._containment
         is_learner = node.configuration.is_learner(containment.name)
         containment.status = replace(
-            containment.status, wants_vote=self._is_enabled and is_learner and not reasons_of(node)
+            containment.status, wants_vote=self._is_enabled and is_learner and not reasons_of(node, self._lag)
         )
         goal, self._previous_commit_index = self._previous_commit_index, node.commit_index
         if not node.is_leader or goal is None:

@@ -323,7 +323,10 @@ class FastPath:
             call_batch.close()
 
     def _begin(self, method: MethodDescriptor, batch: Any) -> bool:
-        """Run a batch; return False if that would exceed the limit on calls or request bytes."""
+        """Run a batch; return False if its calls must go to their servicers, as at the limit on calls or bytes."""
+        # Slowed writes wait one by one, each for its own client's turn and until its own deadline.
+        if method is SET and self.backend.replica.status.slows_writes:
+            return False
         if self.gate.running + len(batch.calls) > self.backend.config.maxclients:
             return False
         try:

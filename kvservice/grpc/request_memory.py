@@ -31,10 +31,10 @@ MEASURE_SECONDS: Final = 0.02
 class RequestMemory:
     """The unanswered gRPC and HTTP requests of one node."""
 
-    def __init__(self, budget: MemoryBudget, backpressure: Backpressure, is_entry_paused: Callable[[], bool]) -> None:
+    def __init__(self, budget: MemoryBudget, backpressure: Backpressure, holds_calls: Callable[[], bool]) -> None:
         self._budget = budget
         self._backpressure = backpressure
-        self._is_entry_paused = is_entry_paused
+        self._holds_calls = holds_calls
         self.size_bytes = 0
         self._starting_bytes = 0
         self._queued_bytes = 0
@@ -72,8 +72,8 @@ class RequestMemory:
         self._starting_bytes = 0
 
     def _count_queued(self) -> int:
-        # The log counts neither a paused entry nor the calls that are held behind it, so the estimate stands then.
-        if not self._is_entry_paused():
+        # The log counts neither a paused entry nor the calls that are held or slowed, so the estimate stands then.
+        if not self._holds_calls():
             # Other requests may wait for a client, as a lock does. They still have to be asked for again.
             self._queued_bytes = self._backpressure.count_log_bytes() + self._starting_bytes + 1
         self._queued_bytes = min(self.size_bytes, self._queued_bytes)

@@ -116,7 +116,9 @@ class ApiServer:
         self.gate = Gate(replica.config, replica.this_node.permissions, replica.catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
         self.gate.requests = RequestMemory(
-            replica.this_node.budget, replica.backpressure, lambda: replica.machine.is_paused
+            replica.this_node.budget,
+            replica.backpressure,
+            lambda: replica.machine.is_paused or replica.throttle.rate > 0,
         )
         self.unauthenticated = UnauthenticatedCalls(replica, self.gate)
         self._connections = connections

@@ -159,13 +159,17 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             self.release(next(iter(self._kept)))
         self.waiting.append((len(commands), future))
         self._connections.submit(self, commands, None)
-        if self.due_s < inf and Hold.PAUSE in self.holds:
+        if self.due_s < inf and self.holds and self._is_held_back:
             self._loop.call_later(self.due_s - self._connections.replica.timers.now(), self._end_hold)
         return future
 
+    @property
+    def _is_held_back(self) -> bool:
+        return Hold.PAUSE in self.holds or Hold.THROTTLE in self.holds
+
     def _end_hold(self) -> None:
-        """Fail a call that CLIENT PAUSE has held until its deadline."""
-        if Hold.PAUSE in self.holds and len(self.waiting) == 1 and not self.has_begun:
+        """Fail a call that was held back until its deadline."""
+        if self._is_held_back and len(self.waiting) == 1 and not self.has_begun:
             self.backlog.clear()
             self.waiting.popleft()[1].set_exception(DeadlinePassed())
 

@@ -16,10 +16,11 @@ from kvservice.cluster.cluster_meta import recovery_point
 from kvservice.cluster.overview import IF_STOPPED
 from kvservice.cluster.peer_plane import OPEN_PORT_ADVICE
 from kvservice.cluster.readiness import AWAITING_PROMOTION
+from kvservice.dispatch.lag import NOT_READY_MS
 from kvservice.documents import spelling
 from kvservice.health.answers import Alarm, Level
 from kvservice.health.facts import Facts, MemberFacts, running
-from kvservice.health.progress import CLIENT_PAUSE, LAG_SECONDS_MAX, LARGE_WRITE, SCRIPT
+from kvservice.health.progress import CLIENT_PAUSE, LARGE_WRITE, SCRIPT
 from kvservice.health.report import Report
 from kvservice.health.speed import ALWAYS_SLOW_MS, slowness_of
 from kvservice.node.info_sample import human_size
@@ -220,7 +221,7 @@ def _of_progress(member: MemberFacts, facts: Facts) -> Iterator[Alarm]:
         commands = _for(facts, START, name) if facts.supervisor == "kubernetes" else ["iostat -x 1 5", "dmesg"]
         alarm = _alarm("disk_hung", name, f"The disk of {name} hangs", text, *commands)
         yield replace(alarm, since=int(facts.now_s - progress.sync_age_s))
-    elif progress.lag_s >= LAG_SECONDS_MAX and facts.leader not in (None, name):
+    elif 1000 * progress.lag_s >= NOT_READY_MS and facts.leader not in (None, name):
         text = f"It is {progress.lag_s} s behind, and its clients wait as long. "
         text += f"Unless it has just started, check {_bottleneck(member)}."
         yield _alarm("member_behind", name, f"{name} is far behind the leader", text)

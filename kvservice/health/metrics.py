@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
@@ -44,6 +44,15 @@ class VitalsMetrics(Collector):
                 if member.name != facts.node:
                     silent.add_metric([member.name], member.silent_s)
             yield silent
+            slowed = GaugeMetricFamily(
+                "redan_writes_slowed",
+                "1 while this node leads and slows writes to the speed at which the peer applies them.",
+                labels=["peer"],
+            )
+            for member in facts.members:
+                if member.name != facts.node:
+                    slowed.add_metric([member.name], member.name == facts.own.progress.writes_slowed_for)
+            yield slowed
             yield GaugeMetricFamily(
                 "redan_backup_last_time_seconds",
                 "When a backup was last reported, since the epoch; 0 = never.",
@@ -62,6 +71,11 @@ class VitalsMetrics(Collector):
             "redan_raft_lag_seconds",
             "For how long a committed entry has been waiting to be applied here.",
             progress.lag_s,
+        )
+        yield CounterMetricFamily(
+            "redan_writes_slowed_seconds",
+            "For how long this node has slowed writes, because a majority was behind.",
+            self._vitals.throttle.slowed_seconds,
         )
         if (disk := facts.own.disk) is not None:
             yield GaugeMetricFamily("redan_disk_free_bytes", "Free space for the data directory.", disk.free_bytes)

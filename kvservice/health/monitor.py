@@ -20,7 +20,6 @@ from kvservice.cluster.group import Repairs
 from kvservice.cluster.liveness import SILENT_SECONDS
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.cluster.readiness import CATCHING_UP
 from kvservice.dispatch.replica import Replica
 from kvservice.health.alarms import Alarms
 from kvservice.health.answers import (
@@ -84,8 +83,8 @@ class Vitals:
         self.repairs = repairs
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._meter = ProgressMeter(replica, members, peers)
-        self._indexing = replica.indexing
-        self._has_built_indexes = False
+        self._lag = replica.lag
+        self.throttle = replica.throttle
         self._reasons_to_avoid: list[str] = []
         self._reporter = Reporter(
             node, health, members, self._meter, lag, replica.indexing, lambda: peers.is_open, self._repair_obstacle
@@ -142,17 +141,13 @@ class Vitals:
         )
 
     def reasons_not_ready(self, of_raft: list[str]) -> list[str]:
-        """Add the reasons that follow from the node's progress to those that follow from its Raft state."""
-        is_behind = self._meter.lag().is_behind and not self._node.consensus.is_leader
-        return (of_raft or [CATCHING_UP] * is_behind or self._reasons_of_indexes()) + self._reasons_to_avoid
+        """Add the reasons that follow from a comparison with other nodes to those that follow from the Raft state."""
+        lacks_indexes = self._lag.are_indexes_far_behind(self._has_other_node_indexes)
+        return (of_raft or ["building indexes"] * lacks_indexes) + self._reasons_to_avoid
 
-    def _reasons_of_indexes(self) -> list[str]:
-        """Make a rolling restart wait for the indexes, but never take all nodes out of service together."""
-        if self._has_built_indexes or not self._indexing.is_building:
-            self._has_built_indexes = True
-            return []
+    def _has_other_node_indexes(self) -> bool:
         others = [name for name in self._members.configuration.members if name != self._members.name]
-        return ["building indexes"] * self.roster.may_have_built_indexes(others)
+        return self.roster.may_have_built_indexes(others)
 
     def history(self) -> History:
         """Return the samples of the last hour."""

@@ -1,14 +1,12 @@
 """Measures whether this node makes progress: its disk, its commits, its lag and its links. Does no I/O.
 
-Guarantees: nothing is done per command or per entry. The lag is too low by at most the time between two calls.
+Guarantees: nothing is done per command or per entry.
 Leaves to the caller: calling ``ProgressMeter.measure`` once a second.
 """
 
 from __future__ import annotations
 
 import re
-from collections import deque
-from time import monotonic
 from typing import Final
 
 from kvservice.cluster.members import Members
@@ -19,13 +17,8 @@ from kvservice.health.report import NOT_WAITING, Progress
 from kvservice.node.starting import StartingNode
 from kvservice.settings.printable import printable
 
-LAG_SECONDS_MAX: Final = 5
-"""The recommended timeout of clients, whose reads wait as long as their node lags. More than two syncs of 2 s."""
 STALL_ALARM_MS: Final = 7000
 """A leader that knows no cause takes writes for longer (cluster/fitness), but its clients have timed out by now."""
-SAMPLE_SECONDS: Final = 0.5
-SAMPLES_MAX: Final = 3600
-"""At least half an hour. A longer lag is reported as the age of the oldest sample."""
 ERROR_LENGTH_MAX: Final = 200
 CLIENT_PAUSE: Final = "CLIENT PAUSE"
 SCRIPT: Final = "a script"
@@ -36,35 +29,6 @@ _PATH: Final = re.compile(r"""(?<=: )(['"]).*\1|(?<!\w)/\S+""")
 """The file name of an OSError, or an absolute path."""
 
 
-class Lag:
-    """How far a node is behind the leader in time. A count of entries says little, because their sizes vary."""
-
-    def __init__(self) -> None:
-        self.seconds = 0
-        self._unapplied: deque[tuple[int, float]] = deque(maxlen=SAMPLES_MAX)
-        """Commit indexes that are not applied yet, with the time when each was seen."""
-        self._goal: int | None = None
-        """The commit index when the node started, or last received a part of a snapshot."""
-        self._applied_index = 0
-        self._snapshot_bytes = 0
-
-    @property
-    def is_behind(self) -> bool:
-        """Whether the node lags by seconds, or has not caught up since its start or its last snapshot."""
-        return self._goal is None or self._applied_index < self._goal or self.seconds >= LAG_SECONDS_MAX
-
-    def update(self, now_s: float, applied_index: int, lag_entries: int | None, snapshot_bytes: int) -> None:
-        """Take a sample. ``lag_entries`` is None until a leader has reported its commit index."""
-        unapplied, self._applied_index = self._unapplied, applied_index
-        while unapplied and unapplied[0][0] <= applied_index:
-            unapplied.popleft()
-        if lag_entries and (not unapplied or now_s - unapplied[-1][1] >= SAMPLE_SECONDS):
-            unapplied.append((applied_index + lag_entries, now_s))
-        if lag_entries is not None and (self._goal is None or snapshot_bytes != self._snapshot_bytes):
-            self._goal, self._snapshot_bytes = applied_index + lag_entries, snapshot_bytes
-        self.seconds = int(now_s - unapplied[0][1]) if unapplied else 0
-
-
 class ProgressMeter:
     """Reads the progress of one node from memory."""
 
@@ -72,21 +36,14 @@ class ProgressMeter:
         self._replica = replica
         self._members = members
         self._peers = peers
-        self._lag = Lag()
-
-    def lag(self) -> Lag:
-        """Return the current lag."""
-        node = self._replica.node
-        entries = node.commit_index - node.applied_index if node.is_leader else node.lag_entries
-        self._lag.update(monotonic(), node.applied_index, entries, self._peers.snapshot_bytes_received)
-        return self._lag
 
     def measure(self) -> Progress:
         """Return what the node is waiting for."""
         node = self._replica.node
         if isinstance(node, StartingNode):
             return NOT_WAITING
-        this_node, lag_s = self._replica.this_node, self.lag().seconds
+        self._replica.lag.measure()
+        this_node, lag_s = self._replica.this_node, self._replica.lag.lag_ms // 1000
         is_sending = node.is_leader and node.commit_age_ms - node.progress_age_ms >= LARGE_WRITE_MS
         return Progress(
             sync_age_s=node.syncs.age_ms // 1000,
@@ -98,6 +55,7 @@ class ProgressMeter:
             commit_age_s=node.commit_age_ms // 1000,
             is_stalled=node.is_stalled or (node.is_leader and node.progress_age_ms >= STALL_ALARM_MS),
             lag_s=lag_s,
+            writes_slowed_for=self._replica.throttle.slowed_for,
             blocked_by=LARGE_WRITE if is_sending else self._blocked_by(lag_s),
             link_errors={name: error for name in self._others() if (error := self._link_error(name))},
         )

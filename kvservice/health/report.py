@@ -33,6 +33,8 @@ class Progress(Struct, frozen=True, omit_defaults=True):
     """Whether the node is a leader that has neither committed nor delivered a part of an entry for seconds."""
     lag_s: int = 0
     """For how long the node has known of a committed entry that it has not applied."""
+    writes_slowed_for: str = ""
+    """Set by the leader only: the member to whose speed it slows the writes."""
     blocked_by: str = ""
     """The command for which all others wait: CLIENT PAUSE, a script, a long command or a large write."""
     link_errors: dict[str, str] = {}

@@ -145,7 +145,7 @@ class Reporter:
             disk=node.disk.figures,
             snapshot_failed=not node.snapshots.last_ok,
             failed_duties=tuple(name for name, at_s in node.failed_duties.items() if now_s - at_s < FAILED_SECONDS),
-            is_building_indexes=self._health.is_started and self._indexing.is_building,
+            is_building_indexes=self._health.is_started and self._indexing.is_behind(),
             indexes_given_up=tuple(map(shown, self._indexing.given_up())),
             write_defect_s=node.machine.context.write_defect_ms // 1000,
             script_too_large_s=stats.script_too_large_s,

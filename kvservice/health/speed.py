@@ -19,6 +19,7 @@ COMMANDS_MIN: Final = 20
 """One command per second. With fewer, a single command would determine the p99."""
 CAUSE_SHARE: Final = 0.25
 """A delay explains a latency if it is at least this share: a write may wait for two syncs, measured within 2x."""
+SLOWED: Final = "Writes are slowed to the speed at which {} applies them"
 STEPS_MS: Final[tuple[int, ...]] = tuple(digit * 10**power for power in range(7) for digit in (1, 2, 5))
 
 
@@ -36,6 +37,8 @@ def speed_in_words(facts: Facts) -> str:
     if (slow := slowness_of(facts)) is not None:
         usual = f" Normally under {_above(facts.usual_ms)} ms." if facts.usual_ms is not None else ""
         return f"Slow: {slow.symptom}.{usual} {slow.cause}."
+    if member := facts.of_leader.progress.writes_slowed_for:
+        return f"{SLOWED.format(member)}."
     latency = latency_of(facts.recent)
     if latency is None:
         if facts.leader not in facts.reports:
@@ -62,6 +65,9 @@ def slowness_of(facts: Facts) -> Slowness | None:
 
 
 def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
+    if member := facts.of_leader.progress.writes_slowed_for:
+        advice = f"That keeps a failover short. Unless {member} is only catching up, give it as much CPU as the leader."
+        return Slowness(symptom, SLOWED.format(member), advice, [])
     least_ms = latency_ms * CAUSE_SHARE
     # Check the leader first, because every command passes through it.
     reports = sorted(facts.reports.items(), key=lambda pair: pair[0] != facts.leader)

@@ -4,11 +4,12 @@ Guarantees: constants are asserted, but a setting causes only a warning, because
 Leaves to the caller: calling ``check_timeouts`` at the start.
 """
 
-from kvservice.cluster import containment, cut_off, fitness, liveness
+from kvservice.cluster import containment, fitness, liveness
 from kvservice.cluster.group import DIGEST_SECONDS_MAX
+from kvservice.dispatch import lag
 from kvservice.dispatch.leader.dead_nodes import GONE_SECONDS
 from kvservice.health.facts import WORKING_SYNC_SECONDS
-from kvservice.health.progress import LAG_SECONDS_MAX, STALL_ALARM_MS
+from kvservice.health.progress import STALL_ALARM_MS
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.state_machine.tables.blocked_clients import GIVEN_MS
@@ -21,9 +22,9 @@ log = Log("cluster")
 def check_timeouts(config: Config) -> None:
     """Log a warning for each guarantee that the settings weaken."""
     assert fitness.SLOW_SYNC_MS <= 1000 * WORKING_SYNC_SECONDS < HUNG_MS // 2, "a slow disk must not seem hung"
-    assert 2 * WORKING_SYNC_SECONDS < LAG_SECONDS_MAX, "a slow disk must not make its node count as behind"
+    assert 2000 * WORKING_SYNC_SECONDS < lag.NOT_READY_MS, "a slow disk must not make its node count as behind"
     assert HUNG_MS < STALL_ALARM_MS < fitness.REFUSE_WRITES_MS, "the alarm must know of a hung disk, and come early"
-    assert cut_off.AFTER_SNAPSHOT_MS + cut_off.LONG_ENTRY_MS < HUNG_MS, "one long entry must not cut a node off"
+    assert lag.AFTER_SNAPSHOT_MS + lag.LONG_ENTRY_DELAY_MS < lag.NOT_READY_MS, "one long entry must not cut a node off"
     silent_seconds = min(liveness.SILENT_SECONDS, fitness.CONDITION_CHECKS, containment.SILENT_CHECKS)
     assert silent_seconds > 2 * DIGEST_SECONDS_MAX, "one lost digest must not make a member count as silent"
 

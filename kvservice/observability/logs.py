@@ -185,6 +185,10 @@ class Event(StrEnum):
         "leader_unfit",
         "The leader asks `successor` to take over, because that node is far better; `reason` says why.",
     )
+    WRITES_SLOWED = (
+        "writes_slowed",
+        "The leader slows writes to the speed at which `member`, which a majority needs, applies them.",
+    )
     WRITES_STALLED = (
         "writes_stalled",
         "The leader has committed nothing for `seconds`, and refuses writes until it does.",

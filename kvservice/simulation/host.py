@@ -114,6 +114,10 @@ class Host(Generic[P]):
         self.disk_factor = 1
         self.sync_us = 0
         """Added to each write of the log."""
+        self.slowness = 1.0
+        """How many times as long a costly write takes here (simulation/work)."""
+        self.command_us = 0
+        """What applying any other command takes."""
         self.is_disk_hung = False
         self.drops_entries = False
         """Whether appends with entries are lost on their way here, while heartbeats arrive."""

@@ -17,6 +17,7 @@ from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import collecting_rarely
 from kvservice.simulation.lasting_faults import NODE_FAULTS, SHARED_FAULTS
+from kvservice.simulation.overload import OVERLOADS
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
 from kvservice.simulation.world import World
@@ -91,7 +92,7 @@ def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) ->
         processor_seconds=process_time() - started,
         faults={
             kind: world.counts[kind]
-            for kind in (*FAULTS, *SHARD_FAULTS, *SHARED_FAULTS, *NODE_FAULTS)
+            for kind in (*FAULTS, *SHARD_FAULTS, *SHARED_FAULTS, *NODE_FAULTS, *OVERLOADS)
             if world.counts[kind]
         },
         acknowledged=ledger.acknowledged,

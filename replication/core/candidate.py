@@ -26,7 +26,8 @@ membership change that it knows to be committed. Otherwise it might count a majo
 
 A contained or unfit node does not campaign, with one exception. It still refuses its vote to a shorter log, so it may
 be the only node that can be elected. After LAST_RESORT_TIMEOUTS without a leader it therefore campaigns once. If it
-wins, it replicates its log, and its driver transfers leadership.
+wins, it replicates its log, and its driver transfers leadership. A node that is behind does the same after
+BEHIND_TIMEOUTS, or as soon as it has refused a shorter log: unlike an unfit one, it can finish an election quickly.
 Reference: Raft thesis, sections 3.4, 3.10 (transfer) and 9.6 (pre-vote).
 """
 
@@ -39,10 +40,10 @@ from replication.core.leader import become_leader
 from replication.core.messages import RequestVote, TimeoutNow, VoteReply
 from replication.core.quorum import VoteResult, vote_result
 from replication.core.settings import Role
-from replication.core.state import QUICK_ELECTIONS_MAX, RaftState
+from replication.core.state import LAST_RESORT_TIMEOUTS, QUICK_ELECTIONS_MAX, RaftState
 
-LAST_RESORT_TIMEOUTS: Final = 6
-"""In minimum election timeouts, so 2.4 s by default. Any other node that can win has won by then."""
+BEHIND_TIMEOUTS: Final = 2
+"""In minimum election timeouts. The timers of all other nodes have expired by then."""
 
 
 def tick(raft: RaftState) -> None:
@@ -52,8 +53,8 @@ def tick(raft: RaftState) -> None:
     raft.election_elapsed += 1
     if raft.election_elapsed < raft.election_timeout:
         return
-    is_unfit = raft.name in raft.unfit
-    if raft.is_contained or is_unfit:
+    timeouts = _timeouts_left_to_others(raft)
+    if timeouts:
         raft.leaderless_ticks += raft.election_elapsed
     # Losing a leader starts a series of short timeouts, and each further timeout uses up one of them.
     if raft.leader is not None:
@@ -61,9 +62,9 @@ def tick(raft: RaftState) -> None:
     elif raft.quick_elections:
         raft.quick_elections -= 1
     raft.leader = None
-    if may_campaign(raft) and not raft.is_saving_hard_state and (not is_unfit or _is_last_resort(raft)):
+    if may_campaign(raft) and not raft.is_saving_hard_state and _has_waited(raft, timeouts):
         campaign(raft)
-    elif raft.role is Role.CANDIDATE and (raft.is_contained or is_unfit) and _is_eligible(raft):
+    elif raft.role is Role.CANDIDATE and timeouts and _is_eligible(raft):
         raft.wait_full_timeout()  # F
     else:
         become_follower(raft, raft.term, None)
@@ -71,7 +72,7 @@ def tick(raft: RaftState) -> None:
 
 def may_campaign(raft: RaftState) -> bool:
     """Return whether this node may ask for votes."""
-    return _is_eligible(raft) and (not raft.is_contained or _is_last_resort(raft))
+    return _is_eligible(raft) and (not raft.is_contained or _has_waited(raft, LAST_RESORT_TIMEOUTS))
 
 
 def _is_eligible(raft: RaftState) -> bool:
@@ -85,9 +86,15 @@ def _is_eligible(raft: RaftState) -> bool:
     )
 
 
-def _is_last_resort(raft: RaftState) -> bool:
-    """Return whether this node seems to be the only one that can be elected."""
-    return raft.is_sole_voter or raft.leaderless_ticks >= LAST_RESORT_TIMEOUTS * raft.election_ticks
+def _timeouts_left_to_others(raft: RaftState) -> int:
+    if raft.is_contained or raft.name in raft.unfit:
+        return LAST_RESORT_TIMEOUTS
+    return BEHIND_TIMEOUTS if raft.name in raft.behind else 0
+
+
+def _has_waited(raft: RaftState, timeouts: int) -> bool:
+    """Return whether better nodes have had this many election timeouts to be elected."""
+    return raft.is_sole_voter or raft.leaderless_ticks >= timeouts * raft.election_ticks
 
 
 def campaign(raft: RaftState, is_transfer: bool = False) -> None:

@@ -52,7 +52,8 @@ class QueueNode:
         self.bytes_pending = self.unsynced_bytes = 0
         self.is_stalled = self.is_disk_hung = False
         self.reads_at_once = True
-        self.applied_index = 0
+        self.applied_index = self.commit_index = self.piece_offset = 0
+        self.is_replayed, self.has_inherited_entries = True, False
         self.lag_entries = self.commit_age_ms = 0
         self.missed: dict[str, int] = {}
         """What each peer was told that is not heard of."""

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from kvservice.cluster import fitness
-from kvservice.cluster.cut_off import ApplyDelay
+from kvservice.cluster.cut_off import CutOffDetector
 from kvservice.cluster.fitness import Fitness
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.observability.logs import Event
@@ -65,7 +65,7 @@ BUGS = {
     "an unfit leader stays": (lambda: patch.object(Fitness, "_hand_over"), ("throttled leader",), "no able node"),
     "a stalled leader takes writes": (lambda: patch.object(Fitness, "_stall"), ("hung majority",), "gets no answer"),
     "a follower that is behind keeps its clients": (
-        lambda: patch.object(ApplyDelay, "passed", return_value=0),
+        lambda: patch.object(CutOffDetector, "_count_behind", return_value=0),
         ("hung follower",),
         "serves or sends away",
     ),

@@ -36,7 +36,13 @@ class GrowingWorld(World):
             process, before = host.process, self._statuses.get(host.name)
             if process is not None and process.is_up and (before is None or before.process is not process):
                 self._statuses[host.name] = SimulatedRepairs(process, self._statuses)
-                promotion = Promotion(process.node, process.loader.containment, lambda _: NEWEST_LEVEL, is_enabled=True)
+                promotion = Promotion(
+                    process.node,
+                    process.state.replica.lag,
+                    process.loader.containment,
+                    lambda _: NEWEST_LEVEL,
+                    is_enabled=True,
+                )
                 process.later(0, lambda process=process, promotion=promotion: self._check(process, promotion))
 
     def _check(self, process, promotion):

@@ -1,4 +1,4 @@
-"""A real node that restarts far behind reports readiness only once it has nearly caught up with its leader."""
+"""A real node that restarts far behind reports readiness only once it has caught up with its leader."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from typing import Any
 
 import pytest
 
-from kvservice.cluster.readiness import LAG_ENTRIES_MAX
+from kvservice.dispatch.lag import MISSED_ENTRIES
 from tests.harness.cluster_processes import ClusterProcesses, missing, store
 from tests.harness.process import readyz
 
 
 @pytest.mark.timeout(300)
-def test_lagging_node_becomes_ready_only_when_nearly_caught_up(tmp_path: Path) -> None:
+def test_lagging_node_becomes_ready_only_when_caught_up(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         away = cluster.followers()[0]
         away.kill()
         leader = cluster.leader()
         before = leader.status().commit_index
-        keys = [f"k{number}" for number in range(LAG_ENTRIES_MAX + 200)]
+        keys = [f"k{number}" for number in range(MISSED_ENTRIES + 200)]
         client = leader.client()
         for key in keys:
             store(client, key, "1")
@@ -39,8 +39,7 @@ def test_lagging_node_becomes_ready_only_when_nearly_caught_up(tmp_path: Path) -
             return not seen[-1].not_ready
 
         cluster.until(is_ready, "the node to be ready")
-        # Nothing was written since: it had to come that near by itself, and nobody waits for it to come nearer.
-        assert seen[-1].applied_index >= committed - LAG_ENTRIES_MAX
+        assert seen[-1].applied_index >= committed
         for state in seen:
             assert set(state.not_ready) <= {"loading", "no leader", "catching up", "loading a snapshot"}
         away.wait_until_ready()

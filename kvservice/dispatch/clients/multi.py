@@ -178,7 +178,7 @@ class Transactions:
             not self._needs_admission()
             and shape.level <= replica.machine.level
             and (not session.pending or replica.router.may_write(session))
-            and not status.is_log_behind()
+            and not status.checks_each_write()
             and size_bytes <= replica.config.key_bytes_max
             and (not status.is_room_limited or not shape.spec.deny_oom or replica.reserve(size_bytes))
         )

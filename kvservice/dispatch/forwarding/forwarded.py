@@ -144,6 +144,11 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         """The call to which each of the router's parts belongs, by the part's arrival time."""
 
     @property
+    def client_key(self) -> int:
+        """The id of the client's session on its own node."""
+        return self.remote_id
+
+    @property
     def db(self) -> int:
         """The database of the call that is being submitted. A later call in the backlog may have another one."""
         return self.backlog.taken.db

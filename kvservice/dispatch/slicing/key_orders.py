@@ -79,16 +79,16 @@ class KeyOrders:
     def _build(self) -> Task:
         try:
             while self._waiting or self._unfinished():
-                if self._machine.is_paused:
-                    yield POLL_SECONDS
-                    continue
-                for db in self._unfinished():
-                    db.in_order(SLICE_KEYS)
-                self._finish_one_call()
-                self._update_reader()
-                yield None
+                self._machine.between_entries(self._step)
+                yield POLL_SECONDS if self._machine.is_paused else None
         finally:
             self._is_building = False
+
+    def _step(self) -> None:
+        for db in self._unfinished():
+            db.in_order(SLICE_KEYS)
+        self._finish_one_call()
+        self._update_reader()
 
     def _finish_one_call(self) -> None:
         """Drop or run the first call that need not wait any longer."""

@@ -19,11 +19,11 @@ from typing import Final
 
 from kvservice.commands.internal import request_ids
 from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, SliceScheduler, Task
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, Task
 from kvservice.keyspace.pausing import Sliced
 from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import MANY_ARGUMENTS, Args, CommandSpec
-from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.speculation import Speculation
 
 KEPT_SECONDS: Final = 60.0
@@ -35,15 +35,15 @@ class Speculator:
 
     def __init__(
         self,
-        machine: Machine,
-        scheduler: SliceScheduler,
+        runner: Runner,
         is_forwarding: Callable[[], bool],
         is_refusing: Callable[[], bool],
         holds: Holds,
     ) -> None:
         # is_refusing: whether the node refuses data commands now.
-        self._machine = machine
-        self._scheduler = scheduler
+        self._runner = runner
+        self._machine = runner.machine
+        self._scheduler = runner.scheduler
         self._is_forwarding = is_forwarding
         self._is_refusing = is_refusing
         self._holds = holds
@@ -78,7 +78,7 @@ class Speculator:
         speculation = Speculation(self._machine.context, session.db, spec, args, session.id)
         slices = Sliced(self._scheduler.is_over)
         self._scheduler.begin_first_slice()
-        if not self._run_slice(partial(slices.begin, partial(speculation.run, self._machine.delegate))):
+        if not self._run_slice(session, partial(slices.begin, partial(speculation.run, self._machine.delegate))):
             return False
         if session.pending:
             # The client's earlier commands may change the keys. Their replies release it, and it tries again.
@@ -90,10 +90,13 @@ class Speculator:
         self._scheduler.add(self, self._later_slices(speculation, slices, session))
         return True
 
-    def _run_slice(self, run: Callable[[], bool]) -> bool:
-        started_ns = perf_counter_ns()
+    def _run_slice(self, session: Session, run: Callable[[], bool]) -> bool:
+        costs = self._runner.write_costs
+        started_ns, started_s = perf_counter_ns(), 0.0 if costs is None else costs.now()
         is_paused = run()
         self._machine.write_ns += perf_counter_ns() - started_ns
+        if costs is not None:
+            costs.ran_ahead(session, costs.now() - started_s)
         return is_paused
 
     def _later_slices(self, speculation: Speculation, slices: Sliced, session: Session) -> Task:
@@ -103,7 +106,7 @@ class Speculator:
                 yield POLL_SECONDS
             is_wanted = not (session.is_closed or self._is_forwarding() or self._is_refusing())
             machine.begin_read(0)
-            if not (is_wanted and speculation.is_valid and self._run_slice(slices.resume)):
+            if not (is_wanted and speculation.is_valid and self._run_slice(session, slices.resume)):
                 break
             yield None
         slices.abandon()

@@ -57,7 +57,8 @@ class StandIn:
         self.refusal: Exception | None = None
         """The error that the next transfer or proposal raises."""
         self.proposed: list[tuple[int, bytes, int]] = []
-        self.raft = SimpleNamespace(progress={name: self._progress(name) for name in ("n2", "n3", "n4")}, unfit=())
+        progress = {name: self._progress(name) for name in ("n2", "n3", "n4")}
+        self.raft = SimpleNamespace(progress=progress, configuration=FOUR, unfit=(), behind=())
 
     @staticmethod
     def _progress(name: str) -> Progress:

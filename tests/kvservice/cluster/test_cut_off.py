@@ -1,35 +1,28 @@
 """When a node sends its clients away: without a leader, or while its log is behind the leader's."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from kvservice.cluster.cut_off import CutOffDetector
-from tests.kvservice.fake_node import FakeNode
-
-STEP_MS = 100
+from tests.kvservice.dispatch.test_lag import STEP_MS, LaggingNode
 
 
-class Follower:
-    """A node whose Raft state a test sets."""
+class Follower(LaggingNode):
+    """A node that notes when it sends its clients away."""
 
     def __init__(self, **settings):
-        self.replica = FakeNode(**settings).replica
-        self.raft = SimpleNamespace(leader_committed=0, piece_offset=0)
-        self.node = SimpleNamespace(leader_id="n2", is_leader=False, is_replayed=True, raft=self.raft)
+        super().__init__(**settings)
         self.is_leader_stalled = False
-        self.now_ms, self.sent_away_ms = 0, []
+        self.sent_away_ms = []
         self.detector = CutOffDetector(self.replica, lambda: self.is_leader_stalled)
         self.replica.status.on_cut_off.append(lambda: self.sent_away_ms.append(self.now_ms))
 
-    def run(self, length_ms, *, commits=0, applies=0, pieces=0):
-        """Let time pass, with so much happening in each step; return whether the node is cut off afterwards."""
-        for _ in range(length_ms // STEP_MS):
-            self.raft.leader_committed += commits
-            self.raft.piece_offset += pieces
-            self.replica.machine.index = min(self.replica.machine.index + applies, self.raft.leader_committed)
-            self.detector.passed(self.node, STEP_MS // 10)
-            self.now_ms += STEP_MS
+    def measure(self):
+        super().measure()
+        self.detector.passed(self.node, STEP_MS // 10)
+
+    def run(self, length_ms, **in_each_step):
+        """Return whether the node is cut off after that time."""
+        super().run(length_ms, **in_each_step)
         return self.replica.status.is_cut_off
 
 
@@ -52,7 +45,7 @@ def test_time_until_node_considers_itself_partitioned_follows_configured_timeout
 @pytest.mark.parametrize(("after_ms", "expected_ms"), [(5000, 5000), (2000, 5000), (20_000, 20_000), (0, None)])
 def test_follower_that_does_not_apply_one_committed_entry_sends_its_clients_away(after_ms, expected_ms):
     follower = Follower(cut_off_after_ms=after_ms)
-    follower.raft.leader_committed = 1
+    follower.committed = 1
     follower.run(40_000)
     assert follower.sent_away_ms == ([*range(expected_ms, 40_000, 1000)] if expected_ms else [])
 
@@ -75,9 +68,9 @@ def test_follower_with_a_steady_short_delay_keeps_its_clients():
 def test_change_of_leader_does_not_restart_the_time_of_a_follower_that_is_behind():
     follower = Follower()
     follower.run(3000, commits=1)
-    follower.node.leader_id = follower.raft.leader_committed = None
-    follower.detector.passed(follower.node, 10)
-    follower.node.leader_id, follower.raft.leader_committed = "n3", 50
+    follower.node.leader_id = None
+    follower.run(STEP_MS)
+    follower.node.leader_id, follower.committed = "n3", 50
     assert follower.run(2000, commits=1)
 
 
@@ -92,7 +85,7 @@ def test_follower_keeps_its_clients_while_one_large_entry_arrives_and_runs():
 
 def test_follower_is_cut_off_if_its_link_is_too_slow_for_a_backlog_of_large_entries():
     follower = Follower()
-    follower.raft.leader_committed = 100
+    follower.committed = 100
     for _ in range(6):
         follower.run(2000, pieces=1)
         follower.run(STEP_MS, applies=1)
@@ -111,17 +104,17 @@ def test_follower_that_is_behind_serves_reads_while_the_leader_cannot_commit():
 def test_long_entry_that_arrives_again_and_again_is_no_progress():
     follower = Follower()
     assert not follower.run(20_000, commits=1, pieces=1)
-    follower.raft.piece_offset = 0
+    follower.node.piece_offset = 0
     assert follower.run(5000, commits=1, pieces=1)
     assert follower.run(1000, commits=1, pieces=100), "also if it has grown meanwhile"
 
 
 def test_long_entry_counts_as_arriving_although_an_earlier_one_was_longer():
     follower = Follower()
-    follower.raft.leader_committed = 1
+    follower.committed = 1
     assert not follower.run(30_000, pieces=1)
     assert not follower.run(1000, applies=1)
-    follower.raft.leader_committed, follower.raft.piece_offset = 2, 0
+    follower.committed, follower.node.piece_offset = 2, 0
     assert not follower.run(20_000, pieces=1)
 
 
@@ -130,8 +123,7 @@ def test_follower_that_advances_only_by_snapshots_sends_its_clients_away_until_i
     follower = Follower()
     for _ in range(4):
         follower.run(2500, commits=1)
-        follower.replica.machine.index = follower.raft.leader_committed
-        follower.replica.runner.restore(SimpleNamespace(last_index=follower.replica.machine.index))
+        follower.install_snapshot()
         assert not follower.run(idle_ms) or not idle_ms
     assert follower.sent_away_ms
     assert not follower.run(2000, commits=1, applies=10)

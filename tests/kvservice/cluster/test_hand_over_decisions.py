@@ -8,6 +8,7 @@ from msgspec import msgpack
 
 from kvservice.cluster import fitness
 from kvservice.cluster.fitness import CONDITION_CHECKS, REFUSE_WRITES_MS, Condition, Fitness, Resources
+from kvservice.dispatch.lag import LagReport
 from replication.core.membership import Configuration
 from replication.node import Node
 from replication.sync_timer import HUNG_MS
@@ -19,6 +20,8 @@ HUNG = Condition(is_disk_hung=True)
 FULL = Condition(is_disk_full=True)
 STARVED = Condition(is_starved=True, cores=0.125)
 STALLED = Condition(is_stalled=True)
+BEHIND = Condition(sync_ms=0, lag=LagReport(2000))
+INDEXING = Condition(lag=LagReport(lacks_indexes=True))
 
 
 @pytest.fixture(autouse=True)
@@ -45,6 +48,9 @@ class Member:
             configuration=Configuration(("n1", *self.others)),
             progress=progress if leader == "n1" else {},
             transferee=None,
+            unfit=(),
+            is_transfer=False,
+            term_start_index=9,
             set_delays=Mock(),
         )
         self.node = SimpleNamespace(
@@ -52,15 +58,22 @@ class Member:
             is_leader=leader == "n1",
             is_stopped=False,
             is_stalled=False,
+            leader_id=leader,
+            configuration=self.raft.configuration,
+            has_inherited_entries=False,
+            applied_index=9,
             commit_index=9,
             commit_age_ms=0,
             progress_age_ms=0,
             set_unfit=lambda members: Node.set_unfit(self.node, members),
+            set_behind=lambda members: Node.set_behind(self.node, members),
             stall=lambda: setattr(self.node, "is_stalled", True),
             transfer=lambda to: self.transfers.append((self.seconds, to)),
         )
-        self.replica = Mock()
+        self.replica = Mock(throttle=Mock(rate=0))
+        self.replica.lag.report = lambda: self.own.lag
         self.fitness = Fitness(self.replica, self.node, self.contained.__contains__, lambda: 1000 * self.seconds)
+        self.fitness.flow_control = Mock()
 
     def run(self, seconds=1):
         own = self.own
@@ -72,6 +85,7 @@ class Member:
                 if its is not None:
                     self.fitness.received(name, msgpack.encode(its))
             self.resources = Resources(self.resources.late_seconds + own.is_starved / 2, self.seconds / 8)
+            self.sends_at_once = self.fitness.tick()
             self.fitness.check(self.resources)
         return self
 
@@ -98,6 +112,7 @@ def test_unfit_leader_hands_over_and_retries_after_the_time_for_its_fault(log, o
 
 
 STAYS = {
+    "the faster ones are behind": (SLOW, BEHIND, BEHIND),
     "all are slow": (SLOW, SLOW, SLOW),
     "no majority can store a vote": (HUNG, HEALTHY, HUNG),
     "a second disk may hang": (HUNG, HEALTHY, NEARLY_HUNG),
@@ -120,6 +135,45 @@ def test_slow_leader_stays_while_it_cannot_hand_over_to_the_only_better_voter(ob
     leader.raft.transferee = "n3" if obstacle == "transferring" else None
     leader.node.is_stopped = obstacle == "stopped"
     assert not leader.run(12).transfers
+
+
+@pytest.mark.parametrize(
+    ("others", "behind"),
+    [
+        ((BEHIND, HEALTHY), {"n2"}),
+        ((BEHIND, None), {"n2"}),
+        ((BEHIND, BEHIND), set()),
+        ((HEALTHY, INDEXING), {"n3"}),
+        ((BEHIND, INDEXING), {"n2"}),
+        ((BEHIND, HUNG), set()),
+    ],
+)
+def test_voter_is_behind_only_if_another_fit_one_would_serve_sooner(others, behind):
+    assert Member(HEALTHY, *others).run().raft.behind == behind
+
+
+@pytest.mark.parametrize("condition", [BEHIND, SLOW])
+def test_equally_slow_followers_do_not_leave_the_election_to_their_dead_leader(condition):
+    follower = Member(condition, HEALTHY, condition, leader="n2").run()
+    follower.raft.leader = None
+    follower.run()
+    assert (follower.raft.behind, follower.raft.unfit) == (set(), set())
+
+
+@pytest.mark.parametrize("obstacle", [None, "chosen by a transfer", "its own entries", "both behind", "short log"])
+def test_node_that_is_elected_with_a_backlog_hands_over_to_a_voter_without_one(obstacle):
+    leader = Member(BEHIND, BEHIND, BEHIND if obstacle == "both behind" else HEALTHY).run()
+    leader.node.has_inherited_entries = obstacle != "its own entries"
+    leader.raft.is_transfer = obstacle == "chosen by a transfer"
+    leader.raft.progress["n3"].match -= obstacle == "short log"
+    assert leader.run(3).transfers == ([] if obstacle else [(2, "n3")])
+
+
+def test_node_sends_its_condition_early_only_when_its_lag_has_changed():
+    follower, sent = Member(HEALTHY, HEALTHY, leader="n2"), []
+    for follower.own in (HEALTHY, BEHIND, HEALTHY, HEALTHY):
+        sent.append((follower.run().sends_at_once, follower.sent.lag.lag_ms))
+    assert sent == [(False, 0), (True, 2000), (True, 0), (False, 0)]
 
 
 def test_successor_is_neither_contained_nor_about_to_hang():
@@ -167,14 +221,15 @@ def test_follower_stops_waiting_for_its_log_if_its_disk_hangs_or_the_leader_stal
 
 @pytest.mark.parametrize("cause", ["old", "unreadable", "removed"])
 def test_follower_forgets_a_condition_that_no_longer_holds(cause):
-    follower = Member(SLOW, Condition(is_stalled=True, sync_ms=0), SLOW, leader="n2").run()
+    follower = Member(SLOW, STALLED, HEALTHY, leader="n2").run()
     assert follower.fitness.is_leader_stalled()
     assert follower.raft.unfit
-    follower.others["n2"] = None
-    if cause == "unreadable":
-        follower.fitness.received("n2", b"")
-    elif cause == "removed":
-        follower.raft.peers.remove("n2")
+    for name in follower.others:
+        follower.others[name] = None
+        if cause == "unreadable":
+            follower.fitness.received(name, b"")
+        elif cause == "removed":
+            follower.raft.peers.remove(name)
     follower.run(CONDITION_CHECKS if cause == "old" else 1)
     assert not follower.fitness.is_leader_stalled()
     assert not follower.raft.unfit
@@ -202,7 +257,7 @@ def test_leader_does_not_count_a_silent_voter_as_having_room():
 
 @pytest.mark.parametrize("own", [HEALTHY, SLOW])
 def test_forwarder_is_told_whether_the_disk_is_slow(own):
-    assert Member(own).run().replica.forwarder.batches.is_disk_slow == (own is SLOW)
+    assert Member(own).run().replica.lag.is_disk_slow == (own is SLOW)
 
 
 def test_node_is_starved_only_while_it_was_late_in_both_of_the_last_two_seconds():

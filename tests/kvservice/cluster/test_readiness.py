@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from kvservice.cluster.readiness import LAG_ENTRIES_MAX, reasons_of
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+from kvservice.cluster import readiness
+from kvservice.dispatch.lag import MISSED_ENTRIES, Lag
 from replication.core.membership import Configuration
 from replication.core.messages import AppendEntries, Heartbeat, InstallSnapshot
 from replication.core.raft import Settings
@@ -11,6 +15,13 @@ from tests.replication.fake_node import THREE, FakeNode, entry
 
 APART = Settings(inflight_messages_max=1)
 """A follower that acknowledges nothing is sent a single append."""
+
+
+def reasons_of(node):
+    """Return the reasons of a Raft node, whose lag is measured only here, while time stands still."""
+    if node is not None and not hasattr(node, "lag"):
+        node.lag = Lag(Mock(), SimpleNamespace(node=node), float)
+    return readiness.reasons_of(node, node and node.lag)
 
 
 def follower(*, voters: int = 3) -> FakeNode:
@@ -39,20 +50,17 @@ def test_leader_is_ready_with_or_without_followers() -> None:
     assert reasons_of(cluster.elect("n1").node) == []
 
 
-def test_follower_is_ready_only_while_lag_is_within_limit() -> None:
+def test_follower_that_has_started_is_ready_once_it_has_applied_what_was_committed_then() -> None:
     node = follower()
-    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX))
-    assert (node.driver.lag_entries, reasons_of(node.driver)) == (1000, [])
-    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
-    assert (node.driver.lag_entries, reasons_of(node.driver)) == (1001, ["catching up"])
-    node.hear(append(LAG_ENTRIES_MAX + 1, count=1))
-    assert node.driver.applied_index == 1
-    assert (node.driver.lag_entries, reasons_of(node.driver)) == (1000, [])
+    node.hear(Heartbeat(1, 0, 0, 2))
+    assert reasons_of(node.driver) == ["catching up"]
+    node.hear(append(50, count=2))
+    assert (node.driver.lag_entries, reasons_of(node.driver)) == (48, [])
 
 
 def test_follower_readiness_uses_commit_index_from_append_entries() -> None:
     node = follower()
-    node.hear(append(LAG_ENTRIES_MAX + 1))
+    node.hear(append(MISSED_ENTRIES + 1))
     assert reasons_of(node.driver) == ["catching up"]
 
 
@@ -67,14 +75,14 @@ def test_follower_is_not_ready_until_it_learns_leader_commit_index() -> None:
 
 def test_follower_readiness_ignores_commit_index_of_previous_leader() -> None:
     node = follower()
-    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
-    node.hear(Heartbeat(2, 0, 0, LAG_ENTRIES_MAX), sender="n3")
+    node.hear(Heartbeat(1, 0, 0, MISSED_ENTRIES + 1))
+    node.hear(Heartbeat(2, 0, 0, 0), sender="n3")
     assert reasons_of(node.driver) == []
 
 
 def test_lagging_follower_without_leader_gives_only_missing_leader_as_reason_for_not_being_ready() -> None:
     node = follower()
-    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
+    node.hear(Heartbeat(1, 0, 0, MISSED_ENTRIES + 1))
     node.driver.peer_lost("n2")
     assert reasons_of(node.driver) == ["no leader"]
 
@@ -83,10 +91,10 @@ def test_readiness_check_reports_that_node_may_not_vote_yet_together_with_other_
     node = follower()
     node.driver.raft.is_quarantined = True
     assert reasons_of(node.driver) == ["no leader", "quarantined"]
-    node.hear(Heartbeat(1, 0, 0, LAG_ENTRIES_MAX + 1))
-    assert reasons_of(node.driver) == ["catching up", "quarantined"]
-    node.hear(Heartbeat(2, 0, 0), sender="n3")
+    node.hear(Heartbeat(1, 0, 0, 0))
     assert reasons_of(node.driver) == ["quarantined"]
+    node.hear(Heartbeat(1, 0, 0, MISSED_ENTRIES + 1))
+    assert reasons_of(node.driver) == ["catching up", "quarantined"]
 
 
 def test_node_is_not_ready_while_loading_snapshot() -> None:
@@ -103,7 +111,7 @@ def test_node_is_not_ready_while_loading_snapshot() -> None:
 
 def write_many(cluster: Cluster) -> None:
     """Have the leader commit more entries than a ready follower may lack."""
-    written = [cluster.write(f"k{number}=1") for number in range(LAG_ENTRIES_MAX + 100)]
+    written = [cluster.write(f"k{number}=1") for number in range(MISSED_ENTRIES + 100)]
     cluster.until(lambda: all(waiter.outcome == "done" for waiter in written))
 
 
@@ -131,7 +139,7 @@ def test_restarted_lagging_follower_becomes_ready_without_new_writes() -> None:
     member = cluster.restart("n3")
     assert reasons_of(member.node) == ["no leader"]
     cluster.until(lambda: not reasons_of(member.node))
-    assert member.node.applied_index >= cluster.leader.node.commit_index - LAG_ENTRIES_MAX
+    assert member.node.applied_index >= cluster.leader.node.commit_index
 
 
 def test_follower_becomes_ready_after_snapshot_install_without_new_writes() -> None:

@@ -6,10 +6,13 @@ import asyncio
 
 import pytest
 
+from kvservice.dispatch.leader import throttle
 from kvservice.errors import DeadlinePassed
 from kvservice.grpc import session
+from kvservice.protocol.session import Hold
 from redan.kv.v1 import kv_pb2
 from tests.harness.async_waiting import until
+from tests.kvservice.dispatch.leader.test_throttle import slow_writes, use_up_tokens
 from tests.kvservice.grpc.local_node import LocalNode, failure_of, serving
 from tests.kvservice.grpc.test_pipeline import batch
 from tests.kvservice.grpc.test_read_modes import lose_leader
@@ -132,6 +135,20 @@ async def test_grpc_write_that_times_out_during_client_pause_is_not_applied_late
         cancelled.cancel()
         await until(lambda: node.api.gate.running == 0)
         await client.execute(b"CLIENT", b"UNPAUSE")
+        assert (await client.execute(b"DBSIZE")).integer == 0
+
+
+async def test_slowed_grpc_write_that_times_out_is_not_applied_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(throttle, "WAIT_SECONDS_MAX", PATIENCE_MS)
+    async with serving() as (node, client):
+        # After its first call, a connection's SETs would take the fast path.
+        await client.kv.Set(kv_pb2.SetRequest(key=b"first"))
+        use_up_tokens(node.replica)
+        failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"), timeout=4))
+        assert (failure.reason, failure.outcome) == ("DEADLINE_PASSED", "not_applied")
+        slow_writes(node.replica, 0)
+        await until(lambda: not node.replica.holds.sessions(Hold.THROTTLE))
+        await client.execute(b"DEL", b"first")
         assert (await client.execute(b"DBSIZE")).integer == 0
 
 

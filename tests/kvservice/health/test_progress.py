@@ -1,4 +1,4 @@
-"""Lag, links and hung disks, and what follows from them for readiness, may_fail and `redan ctl status`."""
+"""Links and hung disks, and what follows from them for readiness, may_fail and `redan ctl status`."""
 
 import threading
 from itertools import product
@@ -10,9 +10,10 @@ from kvservice.cluster.overview import Overview, _problems, choose_verdict, corr
 from kvservice.health import inspection
 from kvservice.health.alarms import KINDS
 from kvservice.health.facts import BrokenLink
-from kvservice.health.progress import Lag, public_error
+from kvservice.health.progress import public_error
 from kvservice.health.report import Progress, Report
 from kvservice.health.roster import Roster
+from kvservice.health.summary import verdict_of
 from redan.cluster.v1 import cluster_pb2
 from tests.harness.async_waiting import until
 from tests.kvservice.health.test_alarms import HUNG, STALLED, cut, facts, lasting, saying, waiting
@@ -56,25 +57,9 @@ def test_slow_disks_make_at_most_one_of_three_nodes_unready_even_if_peer_status_
     assert counts == {0, 1}
 
 
-@pytest.mark.parametrize(
-    ("samples", "seconds", "is_behind"),
-    [
-        pytest.param([(0, 9, None, 0)], 0, True, id="no leader yet"),
-        pytest.param([(0, 9, 2, 0), (1, 10, 1, 0)], 1, True, id="just started"),
-        pytest.param([(0, 9, 2, 0), (1, 11, 5, 0)], 0, False, id="caught up during writes"),
-        pytest.param([(0, 9, 0, 0), (99, 9, 1, 0)], 0, False, id="first write after a pause"),
-        pytest.param([(0, 9, 0, 0), (1, 9, 1, 0), (6, 9, 1, 0)], 5, True, id="one large entry"),
-        pytest.param([(at, at, 4, 0) for at in range(30)], 3, False, id="steadily a little behind"),
-        pytest.param([(at, at, 9, 0) for at in range(30)], 8, True, id="steadily far behind"),
-        pytest.param([(at, 10 * at, 3, at) for at in range(30)], 0, True, id="one snapshot after another"),
-        pytest.param([(0, 0, 9, 1), (1, 8, 4, 2), (2, 12, 1, 2)], 0, False, id="caught up after a snapshot"),
-    ],
-)
-def test_follower_lag_is_age_of_oldest_committed_entry_not_yet_applied(samples, seconds, is_behind):
-    lag = Lag()
-    for sample in samples:
-        lag.update(*sample)
-    assert (lag.seconds, lag.is_behind) == (seconds, is_behind)
+def test_status_names_the_member_for_which_writes_are_slowed():
+    slowed = facts(n1=waiting(writes_slowed_for="n3"))
+    assert verdict_of(slowed, []).speed == "Writes are slowed to the speed at which n3 applies them."
 
 
 REFUSED = Report(hears=["n2"], progress=Progress(link_errors={"n3": "refused"}))

@@ -19,7 +19,7 @@ PLAIN_PLACEHOLDERS = {
     # These belong to one call or one snapshot.
     "is_obsolete", "control", "on_many_copied",
     # These are built once the log is open, and work without the callback.
-    "for_repair", "awaiting_commits",
+    "for_repair", "awaiting_commits", "applying_seconds",
 }  # fmt: skip
 
 

@@ -80,8 +80,27 @@ def test_unhealthy_node_campaigns_late_and_is_last_choice_for_leadership_transfe
     raft.unfit = {"n1"}
     assert ticks_until_term_grows(raft) == 240
     raft = established(node())
-    assert successor(raft.configuration, raft.progress, {"n2"}) == "n3"
-    assert successor(raft.configuration, raft.progress, {"n2"}, "n3".__eq__) == "n2"
+    raft.unfit, raft.behind = {"n2"}, {"n3"}
+    assert successor(raft) == "n3"
+    assert successor(raft, "n3".__eq__) == "n2"
+
+
+def test_node_that_is_behind_campaigns_after_the_others_and_is_no_successor_despite_a_longer_log():
+    raft = node(term=1)
+    raft.behind = {"n1"}
+    assert ticks_until_term_grows(raft) == 80
+    raft = established(node())
+    raft.behind, raft.progress["n3"].match = {"n2"}, 0
+    assert successor(raft) == "n3"
+    assert successor(raft, "n3".__eq__) == "n2"
+
+
+def test_node_that_is_behind_does_not_leave_the_election_to_a_candidate_that_it_has_refused():
+    raft = established(node())
+    raft.step("n2", Heartbeat(2, 0, 0))
+    raft.behind = raft.unfit = {"n1"}
+    raft.step("n3", RequestVote(3, 0, 0, True, False))
+    assert ticks_until_term_grows(raft) == 40
 
 
 def test_partly_sent_large_append_prevents_elections_but_does_not_confirm_reads():

@@ -263,20 +263,24 @@ class FakeCluster:
             for node in nodes
         )
 
+    def step(self) -> None:
+        """Let every message, entry and short timer advance once."""
+        self.turn()
+        for link in list(self.links):
+            link.open()
+            link.carry()
+        self.turn()
+        self.commit()
+        for name in self.nodes:
+            self.learn(name)
+            self.lose(name)
+        self.end_rounds()
+        self.pass_time()
+
     def settle(self) -> None:
         """Let everything happen that can, with a leader that all know and streams that all stand."""
         for _ in range(60):
-            self.turn()
-            for link in list(self.links):
-                link.open()
-                link.carry()
-            self.turn()
-            self.commit()
-            for name in self.nodes:
-                self.learn(name)
-                self.lose(name)
-            self.end_rounds()
-            self.pass_time()
+            self.step()
             if self.is_at_rest:
                 return
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvservice.dispatch.forwarding.sent_batches import LAG_ENTRIES_MAX
+from kvservice.dispatch.lag import FORWARD_ENTRIES, FORWARD_MS
 from kvservice.errors import Busy, LeadershipLost, OutOfMemory
 from kvservice.protocol.reply import OK
 from redan.raft.v1 import raft_pb2
@@ -168,7 +168,7 @@ def test_follower_sends_simple_transaction_to_leader_in_batch_of_writes(cluster:
     assert peer.taken()[-1] == [1, 2]
 
 
-@pytest.mark.parametrize(("attribute", "value"), [("lag_entries", LAG_ENTRIES_MAX + 1), ("is_quarantined", True)])
+@pytest.mark.parametrize(("attribute", "value"), [("lag_entries", FORWARD_ENTRIES + 1), ("is_quarantined", True)])
 def test_follower_that_lags_or_lost_its_data_forwards_commands_without_batching(
     cluster: FakeCluster, attribute: str, value: object
 ) -> None:
@@ -188,7 +188,7 @@ def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster:
     peer, n2.driver.lag_entries = n2.peer(), 1
     request_for(cluster, peer, "GET k")
     link.carry()
-    cluster.pass_time()
+    cluster.pass_time(FORWARD_MS / 1000)
     for _ in range(2):
         cluster.turn()
         link.carry()
@@ -196,7 +196,7 @@ def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster:
         cluster.end_rounds()
     assert (peer.taken(), n2.replica.router.sends_batches()) == ([b"new"], False)
     cluster.learn("n2")
-    n2.driver.applied_index += 1
+    n2.driver.applied_index, n2.driver.lag_entries = n2.driver.applied_index + 1, 0
     assert (peer.taken(), n2.replica.router.sends_batches()) == ([], True)
 
 

@@ -1,0 +1,101 @@
+"""Estimates how long writes take, and how much of the leader's time each client uses, for dispatch/leader/throttle.
+
+The size of a write alone says little: a short command may rewrite a large document. So a write is expected to take as
+long as its client's recent ones of the same *kind*, which is the command or script and the rough size. If there were
+none, those of other clients count.
+
+Guarantees: memory is bounded, however many clients and scripts there are.
+Leaves to the caller: timing the calls, which is done only while writes are slowed.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+from math import exp
+from typing import Final, TypeVar
+
+from kvservice.commands.internal import request_ids
+from kvservice.dispatch.batch import Call
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
+
+SLOWED_INTERNAL_COMMANDS: Final = (
+    *("redan.exec", "redan.txn", "redan.deleterange", "redan.lease.set"),
+    *(f"redan.import.{name}" for name in ("batch", "keys", "packed", "piece", "replay")),
+)
+"""The prefixes of those that carry clients' data. All others keep leases, locks, deliveries and the cluster going."""
+UNKNOWN_SECONDS: Final = 200e-6
+"""For a command that has not been timed yet. Ten times a SET, so that a long pipeline of it is tried in parts."""
+SECONDS_MIN: Final = 2e-6
+USAGE_SECONDS: Final = 1.0
+"""The time constant with which a client's usage is forgotten."""
+SHORT_BYTES: Final = 256
+"""Writes below this size are of one kind, and each doubling makes another."""
+KEPT_MAX: Final = 20_000
+SCRIPT_PREFIX_BYTES: Final = 200
+
+Value = TypeVar("Value")
+
+
+class WriteCosts:
+    """The recent costs, in seconds of this node's time."""
+
+    def __init__(self, table: CommandTable, now: Callable[[], float]) -> None:
+        self.now = now
+        self._table = table
+        self._seconds: OrderedDict[Hashable, float] = OrderedDict()
+        """By client and kind of write. The client None stands for all."""
+        self._usage: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
+        """By client, its usage and when that was computed."""
+        self._ahead: OrderedDict[Hashable, float] = OrderedDict()
+        """By client, the time of the speculative run of its next write."""
+
+    def kind_of(self, spec: CommandSpec, args: Args) -> Hashable:
+        """Return what a write has in common with others of a similar cost; None if it is never slowed."""
+        # Blocking commands take only what slowed writes have added, and the end of a wait must not overtake its start.
+        if not spec.is_write or spec.blocking is not None:
+            return None
+        if spec.take_apart is not None and spec.inside is None:
+            inner = args[request_ids.COMMAND_AT :]
+            return self.kind_of(self._table.spec_for(inner), inner)
+        is_internal = spec.name.startswith("redan.")
+        if is_internal and not spec.name.startswith(SLOWED_INTERNAL_COMMANDS):
+            return None
+        script = bytes(args[1][:SCRIPT_PREFIX_BYTES]) if spec.is_script and not is_internal else b""
+        return spec, script, (sum(map(len, args)) // SHORT_BYTES).bit_length()
+
+    def estimate(self, session: Session, kind: Hashable) -> float:
+        """Return how long one write is expected to take."""
+        return self._seconds.get((session.client_key, kind)) or self._seconds.get((None, kind), UNKNOWN_SECONDS)
+
+    def ran(self, call: Call, seconds: float) -> None:
+        """Record the time of a call. Its writes count with equal shares."""
+        kinds = [kind for kind in map(self.kind_of, call.specs, call.commands) if kind is not None]
+        if not kinds:
+            return
+        client = call.session.client_key
+        each = max(SECONDS_MIN, (seconds + self._ahead.pop(client, 0)) / len(kinds))
+        for kind in dict.fromkeys(kinds):
+            for key in (client, kind), (None, kind):
+                _keep(self._seconds, key, (self._seconds.get(key, each) + each) / 2)
+
+    def ran_ahead(self, session: Session, seconds: float) -> None:
+        """Record work that the leader does before it proposes a write, and followers when they apply it."""
+        _keep(self._ahead, session.client_key, self._ahead.get(session.client_key, 0) + seconds)
+
+    def usage(self, session: Session) -> float:
+        """Return what a client's writes have cost lately."""
+        seconds, at_s = self._usage.get(session.client_key, (0.0, 0.0))
+        return seconds and seconds * exp((at_s - self.now()) / USAGE_SECONDS)
+
+    def add_usage(self, session: Session, seconds: float) -> None:
+        """Count the estimate of writes that are admitted."""
+        _keep(self._usage, session.client_key, (self.usage(session) + seconds, self.now()))
+
+
+def _keep(recent: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
+    recent[key] = value
+    recent.move_to_end(key)
+    if len(recent) > KEPT_MAX:
+        recent.popitem(last=False)
