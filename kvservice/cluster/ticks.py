@@ -140,7 +140,11 @@ class Ticks:
         if self._count(node):
             self._events = 0
         self._events += 1
-        if self._events <= EVENTS_A_TICK:
+        if self._has_leases and self._node is not None and not node.is_leader:
+            # Further events of this turn are not reported. If the process is stopped before one that is a heartbeat, a
+            # sleep would count the stop as time after that heartbeat.
+            self._wait(1)
+        elif self._events <= EVENTS_A_TICK:
             self._loop.call_soon(self._sleep)
         elif self._node is not None:
             self._busy_ticks = BUSY_TICKS

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from kvservice.cluster.ticks import BUSY_TICKS, EVENTS_A_TICK, LISTENING_TICKS, Ticks
+from kvservice.cluster.ticks import BUSY_TICKS, EVENTS_A_TICK, LISTENING_TICKS, TICK_SECONDS, Ticks
 from replication.core.raft import Role
 from replication.node import Node
 
@@ -235,3 +235,22 @@ def test_stopped_raft_timer_delivers_no_more_ticks() -> None:
     counted.loop.turn()
     assert counted.loop.due == 0.0
     assert counted.told == 1
+
+
+@pytest.mark.parametrize("stopped_s", [0.05, 0.25, 0.35, 5])
+def test_follower_with_leases_does_not_count_stop_before_heartbeat_as_time_after_it(stopped_s: float) -> None:
+    """Otherwise it would vote for another node while the lease from that heartbeat is valid."""
+    counted = Counted(until_due=50, has_leases=True, is_leader=False)
+    loop = counted.loop
+    loop.reach()
+    assert counted.on_event is not None
+    counted.on_event()
+    loop.now += stopped_s
+    # The heartbeat is read in the same turn as the event before the stop.
+    if counted.on_event is not None:
+        counted.on_event()
+    heard_s, counted.count = loop.now, 0
+    loop.turn()
+    for _ in range(3):
+        loop.reach(late=max(0, loop.now - loop.due))
+        assert counted.count <= 1 + round((loop.now - heard_s) / TICK_SECONDS)
