@@ -1,23 +1,27 @@
 """Runs real clusters with slow, hung, full and overloaded parts, and prints a row for each situation.
 
-Exits with 1 if Redan misses an expectation or a situation cannot be set up. What etcd misses is only noted. Several
-runs can go on side by side. The nodes' logs are left in build/degraded; bench/README.md describes the method.
+Exits with 1 if Redan misses an expectation or a situation cannot be set up. What etcd or an earlier release misses is
+only noted. Several runs can go on side by side. The nodes' logs are left in build/degraded;
+bench/README.md describes the method.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import shutil
 import signal
 import sys
 import time
 import traceback
+from pathlib import Path
 from typing import Final
 
 from bench.lib import report
 from bench.lib.clusters import SIDES, ClusterSide
 from bench.lib.experiment import Cell, Table, cell_text, print_and_save, progress
+from tests.degraded.baseline import COMMIT, built_baseline
 from tests.degraded.clusters import MIB, DegradedEtcd, DegradedRedan
 from tests.degraded.situations import Situation, situations
 from tests.degraded.trial import Trial
@@ -27,22 +31,32 @@ HEAD: Final = ("Situation", "Side", "No service, s", "Elections", "Peak, MiB", "
 LOGS: Final = report.ROOT / "build" / "degraded"
 OVERLOAD_S: Final = 600
 KEYS: Final = 5_000_000
-DEFAULTS: Final = situations(OVERLOAD_S, KEYS)
+UPDATES_S: Final = 60
+DEFAULTS: Final = situations(OVERLOAD_S, KEYS, UPDATES_S)
 
 
-def measure(name: str, situation: Situation, side: ClusterSide) -> Trial:
+def measure(name: str, situation: Situation, side: ClusterSide, baseline: float = math.nan) -> Trial:
     cluster = DegradedRedan(situation.options) if side == "redan" else DegradedEtcd()
     with cluster.started(situation.volume_bytes, LOGS / f"{name}-{side}"):
-        trial = Trial(cluster)
+        trial = Trial(cluster, baseline)
         progress(f"{name}, {side}: A, B and C are the nodes {trial.nodes}")
         trial.run(situation.run)
     return trial
 
 
-def row_of(title: str, trial: Trial) -> list[Cell]:
+def measure_baseline(name: str, situation: Situation, checkout: Path) -> Trial:
+    cluster = DegradedRedan(situation.options, checkout)
+    with cluster.started(situation.volume_bytes, LOGS / f"{name}-{COMMIT}"):
+        trial = Trial(cluster)
+        progress(f"{name}, {COMMIT}: A, B and C are the nodes {trial.nodes}")
+        trial.run(situation.run_baseline, counts_lost=False)
+    return trial
+
+
+def row_of(title: str, side: str, trial: Trial) -> list[Cell]:
     outcome = "; ".join([*trial.notes, *(f"**{failure}**" for failure in trial.failures)])
     figures = [round(trial.longest_pause_s(), 2), trial.elections, trial.peak_bytes // MIB, trial.lost]
-    return [title, trial.cluster.side, *figures, trial.status_text(), trial.by_role(outcome)]
+    return [title, side, *figures, trial.status_text(), trial.by_role(outcome)]
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
@@ -52,6 +66,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--side", choices=SIDES, help="by default both")
     parser.add_argument("--overload-seconds", type=int, default=OVERLOAD_S, help="by default %(default)s")
     parser.add_argument("--keys", type=int, default=KEYS, help="for many-keys; by default %(default)s")
+    parser.add_argument("--update-seconds", type=int, default=UPDATES_S, help="of documents; by default %(default)s")
+    parser.add_argument("--baseline", type=Path, help=f"a built checkout of {COMMIT}; by default one is made in build/")
     options = parser.parse_args(arguments)
     if unknown := {*options.names, *options.skip} - DEFAULTS.keys():
         parser.error(f"no such situation: {', '.join(sorted(unknown))}")
@@ -68,17 +84,22 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 
 def main(arguments: list[str]) -> int:
     options = parse(arguments)
-    sized = situations(options.overload_seconds, options.keys)
+    sized = situations(options.overload_seconds, options.keys, options.update_seconds)
     rows, failed = [], []
     for name, side in options.runs:
         began_s = time.monotonic()
         try:
-            trial = measure(name, sized[name], side)
+            baseline = math.nan
+            if sized[name].run_baseline:
+                earlier = measure_baseline(name, sized[name], built_baseline(options.baseline))
+                rows.append(row_of(sized[name].title, COMMIT, earlier))
+                baseline = earlier.figure
+            trial = measure(name, sized[name], side, baseline)
         except Exception:
             traceback.print_exc()
             failed.append(f"{name} ({side} was not measured)")
             continue
-        rows.append(row := row_of(sized[name].title, trial))
+        rows.append(row := row_of(sized[name].title, side, trial))
         progress(f"  {' | '.join(map(cell_text, row[2:]))} | took {time.monotonic() - began_s:.0f} s")
         if side == "redan" and trial.failures:
             failed.append(name)

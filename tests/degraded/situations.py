@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from bench.lib.chart import CHART_SETTINGS
 from bench.lib.clusters import ClusterSide
+from tests.degraded import lagging_followers
 from tests.degraded.clusters import FAILURES, MIB, NAMES
 from tests.degraded.faults import NoEffectError, throttled
 from tests.degraded.large_data import many_keys, overload
@@ -39,6 +40,8 @@ class Situation(NamedTuple):
     sides: Sequence[ClusterSide] = ("redan", "etcd")
     volume_bytes: int | None = VOLUME_BYTES
     options: Sequence[str] = ()
+    run_baseline: Callable[[Trial], None] | None = None
+    """Runs first, on the release of baseline.py, and sets ``Trial.figure``."""
 
 
 def slow_leader_disk(trial: Trial) -> None:
@@ -249,7 +252,7 @@ def _write_largest_value(trial: Trial, node: int) -> None:
     trial.eventually(lambda: trial.cluster.get(node, b"largest") == value, "the value was not read back")
 
 
-def situations(overload_s: int, keys: int) -> dict[str, Situation]:
+def situations(overload_s: int, keys: int, updates_s: int) -> dict[str, Situation]:
     """Return the situations by name. In their titles, A is the first leader, and B and C are its followers."""
     only_redan = partial(Situation, sides=("redan",))
     return {
@@ -278,6 +281,20 @@ def situations(overload_s: int, keys: int) -> dict[str, Situation]:
         "cut-link": Situation("The link between A and B is cut", cut_link),
         "throttled-leader": only_redan("A runs for 50 ms in every 350", throttled_leader),
         "throttled-follower": only_redan("B runs for 5 ms in every 100; bulk writes", throttled_follower),
+        "one-slow-follower": only_redan(
+            f"B has 40 % of a core; updates for {updates_s} s; leader stopped, next one killed",
+            partial(lagging_followers.one_slow_follower, seconds=updates_s),
+            run_baseline=partial(lagging_followers.rate_with_one_slow_follower, seconds=updates_s),
+        ),
+        "two-slow-followers": only_redan(
+            f"B and C have 40 % of a core; updates for {updates_s} s; leader killed",
+            partial(lagging_followers.two_slow_followers, seconds=updates_s),
+        ),
+        "restarted-follower": only_redan(
+            f"B misses updates for {updates_s} s, and restarts when C is killed",
+            partial(lagging_followers.restarted_follower, seconds=updates_s),
+            run_baseline=partial(lagging_followers.pause_with_restarted_follower, seconds=updates_s),
+        ),
         "overload": only_redan(
             f"Overload at maxmemory for {overload_s} s",
             partial(overload, seconds=overload_s),

@@ -6,8 +6,10 @@ every node, restarted if necessary, is searched for every acknowledged key.
 
 from __future__ import annotations
 
+import math
 import os
 import re
+import signal
 import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
@@ -50,8 +52,11 @@ def longest_pause_s(writes: Iterable[Write], began_s: float, ended_s: float) -> 
 class Trial:
     """A situation is a function that takes a trial, adds faults to it, and states its expectations."""
 
-    def __init__(self, cluster: DegradedCluster) -> None:
+    def __init__(self, cluster: DegradedCluster, baseline: float = math.nan) -> None:
         self.cluster = cluster
+        self.figure = math.nan
+        """What a trial of the earlier release has measured. The trial of this checkout gets it as ``baseline``."""
+        self.baseline = baseline
         until(lambda: not cluster.findings(), lambda: f"a healthy cluster: {cluster.findings()}")
         self.leader = cluster.leader()
         """The leader at the start."""
@@ -73,7 +78,7 @@ class Trial:
         self._first_term = cluster.term()
         self._began_s = self._ended_s = time.monotonic()
 
-    def run(self, situation: Callable[[Trial], None]) -> None:
+    def run(self, situation: Callable[[Trial], None], *, counts_lost: bool = True) -> None:
         """Go through a situation, end its faults, and look for lost writes."""
         # The faults end first, so that no client has to wait for its timeout.
         with self._clients, self.faults:
@@ -91,6 +96,8 @@ class Trial:
             self.measure_memory()
             stopped = set(self.cluster.numbers) - set(self.cluster.running())
             self.expect(stopped <= self._killed, f"{len(stopped - self._killed)} of the nodes exited")
+        if not counts_lost:
+            return
         for node in set(self.cluster.numbers) - set(self.cluster.running()):
             self.cluster.start_node(node)
         self.eventually(self._count_lost, "not every node answered reads after the faults")
@@ -111,10 +118,17 @@ class Trial:
         """Kill the current leader, or the first one if there is none."""
         leader = self.cluster.leader()
         victim = self.leader if leader is None else leader
-        self.measure_memory()
-        self._killed.add(victim)
-        self.cluster.kill(victim)
+        self.end_node(victim)
         self.notes.append(f"{NAMES[victim]} killed at {self.elapsed_s:.0f} s")
+
+    def end_node(self, node: int, how: signal.Signals = signal.SIGKILL) -> None:
+        """End a node with SIGKILL or SIGTERM, and wait until it has exited."""
+        self.measure_memory()
+        self._killed.add(node)
+        if how is signal.SIGKILL:
+            self.cluster.kill(node)
+        else:
+            self.expect(self.cluster.stop(node, TIMEOUT_S) == 0, f"{NAMES[node]} did not stop in order")
 
     def add_bulk_writes(self, *nodes: int) -> None:
         """Overwrite 10 MB of data at up to 5 MB/s, through the first of the nodes that takes the write."""

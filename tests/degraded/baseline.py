@@ -1,0 +1,48 @@
+"""The release that some situations are compared with: 0.4.0, the last one that never slows writes for its followers.
+
+Guarantees: it runs with the same interpreter and packages as this checkout, and both have all compiled modules.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+from bench.lib.experiment import progress
+from bench.lib.report import ROOT
+
+COMMIT: Final = "4df262d"
+
+
+def built_baseline(checkout: Path | None) -> Path:
+    """Return a built checkout of the release: the given one, or one that is made at the first call."""
+    checkout = checkout.resolve() if checkout else _build(ROOT / "build" / f"baseline-{COMMIT}")
+    for folder in (ROOT, checkout):
+        for check in ("require", "load"):
+            subprocess.run([sys.executable, "compiled_modules.py", check], cwd=folder, check=True)
+    return checkout
+
+
+def running_from(checkout: Path) -> list[str]:
+    """Return the beginning of a command line that makes Python import Redan from a checkout."""
+    folders = [checkout, checkout / "proto", checkout / "clients" / "python"]
+    return ["env", f"--chdir={checkout}", f"PYTHONPATH={os.pathsep.join(map(str, folders))}"]
+
+
+def _build(folder: Path) -> Path:
+    folder.mkdir(parents=True, exist_ok=True)
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "complete").exists():
+            progress(f"building {COMMIT} in {folder}")
+            sources = subprocess.check_output(["git", "archive", COMMIT], cwd=ROOT)
+            subprocess.run(["tar", "-x"], cwd=folder, input=sources, check=True)
+            environment = {**os.environ, "PYTHONPATH": str(ROOT / "build" / "builder"), "REDAN_COMPILED": "yes"}
+            command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
+            subprocess.run(command, cwd=folder, env=environment, check=True)
+            (folder / "complete").touch()
+    return folder
