@@ -22,10 +22,8 @@ from tests.checkers.resp import Connection, ErrorReply, is_caused_by_a_fault
 CONNECTIONS = 9
 CALLERS = 4
 # Enough to keep sending throughout an outage, and so few bytes that a send never blocks.
-UNANSWERED_MAX = 100
+UNANSWERED_MAX = 1000
 PAUSE_S = 0.1
-# Some seconds of this load, so that a slow follower is still cut off at times.
-UNAPPLIED_ENTRIES_MAX = 300
 WEIGHTS = {"script": 30, "write": 10, "transaction": 10, "read": 20, "echo": 10, "refused": 15, "long replies": 1}
 # A node produces a reply of 2,000 elements or more in slices.
 LONG = [b"%d" % number for number in range(2500)]
@@ -91,10 +89,9 @@ def write(caller: Caller, kind: str, random: Random) -> Request:
     return Request(kind, commands, accept)
 
 
-def draw_requests(caller: Caller, random: Random, *, has_shards: bool, only_short: bool) -> list[Request]:
+def draw_requests(caller: Caller, random: Random, *, has_shards: bool) -> list[Request]:
     """Return what a caller sends next."""
-    weights = WEIGHTS | {"long replies": 0} if only_short else WEIGHTS
-    match random.choices([*weights], [*weights.values()])[0]:
+    match random.choices([*WEIGHTS], [*WEIGHTS.values()])[0]:
         case "write" | "script" | "transaction" as kind:
             return [write(caller, kind, random)]
         case "read":
@@ -137,7 +134,7 @@ def violations_of(caller: Caller, stored: list[bytes]) -> list[tuple[str, str]]:
 class Client:
     """One connection and its callers."""
 
-    def __init__(self, checker: SharedConnections, node: Node, connection: Connection, random: Random):
+    def __init__(self, checker: Checker, node: Node, connection: Connection, random: Random):
         self.checker = checker
         self.node = node
         self.connection = connection
@@ -159,11 +156,8 @@ class Client:
         if self.checker.stopping.is_set() or len(self.unanswered) >= UNANSWERED_MAX:
             return
         random, requests = self.random, []
-        # Fewer while replies are late, so that a slow machine catches up.
-        for caller in random.choices(self.callers, k=1 if self.unanswered else random.choice([1, 2, 8])):
-            requests += draw_requests(
-                caller, random, has_shards=self.checker.plan.shards > 1, only_short=self.checker.is_overloaded
-            )
+        for caller in random.choices(self.callers, k=random.choice([1, 2, 8])):
+            requests += draw_requests(caller, random, has_shards=self.checker.plan.shards > 1)
         self.unanswered += requests
         self.sent += len(requests)
         commands = [command for request in requests for command in request.commands]
@@ -190,28 +184,12 @@ class SharedConnections(Checker):
 
     def start(self) -> None:
         self._clients: list[Client] = []
-        self.is_overloaded = False
-        self._overloads = 0
         insist = self.cluster.insist
         insist("SCRIPT", "LOAD", APPEND)
         insist("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         insist("ZADD", "{big}zset", *(number for number in range(LARGE) for _ in range(2)))
         insist("SORT", "{big}zset", "LIMIT", 0, len(LONG), "STORE", "{big}list")
         self.start_clients(CONNECTIONS, self._connect)
-        self.start_clients(1, self._watch_for_overload)
-
-    def _watch_for_overload(self, _random: Random) -> None:
-        """Hold back the commands on large keys while a node is far behind with applying its log.
-
-        A follower without compiled modules is slower at them than a leader with them. Once it has sent its clients
-        away, nothing slows the load to its pace, and it would never serve again.
-        """
-        infos = [node.info() for shard in self.cluster.shards for node in shard.nodes]
-        lag = max(int(info.get("raft_commit_index", 0)) - int(info.get("raft_applied_index", 0)) for info in infos)
-        was_overloaded = self.is_overloaded
-        self.is_overloaded = lag > (UNAPPLIED_ENTRIES_MAX // 10 if was_overloaded else UNAPPLIED_ENTRIES_MAX)
-        self._overloads += self.is_overloaded and not was_overloaded
-        self.stopping.wait(1)
 
     def _connect(self, random: Random) -> None:
         nodes = [node for shard in self.cluster.shards for node in shard.nodes]
@@ -247,6 +225,5 @@ class SharedConnections(Checker):
 
     def judge(self) -> None:
         self.report.notes.append(f"connections: {len(self._clients)}, of which {CONNECTIONS} at a time")
-        self.report.notes.append(f"long commands were held back {self._overloads} times for a node that was behind")
         for caller in (caller for client in self._clients for caller in client.callers if caller.outcomes):
             self.report.violations += violations_of(caller, self.cluster.insist("LRANGE", caller.key, 0, -1))
