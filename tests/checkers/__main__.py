@@ -12,7 +12,7 @@ from collections import Counter
 from random import Random, SystemRandom
 
 from tests.checkers import tools
-from tests.checkers.faults import FAULTS, SHARD_FAULTS
+from tests.checkers.faults import ALL_FAULTS, FAULTS
 from tests.checkers.plan import Plan, Report, counted
 from tests.checkers.run import CHECKERS, run
 from tests.checkers.shards import UNFIT_FAULTS
@@ -46,7 +46,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**9), help="of the first run")
     parser.add_argument("--checkers", nargs="+", choices=CHECKERS, default=list(CHECKERS))
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=list(SETUPS))
-    faults = [*FAULTS, *SHARD_FAULTS]
+    faults = list(ALL_FAULTS)
     parser.add_argument("--faults", nargs="+", choices=faults, metavar="FAULT", help=", ".join(faults))
     parser.add_argument("--python", default=sys.executable, help="interpreter of another installation to check")
     return parser.parse_args()

@@ -14,7 +14,9 @@ import grpc
 
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from redan.repair.v1 import repair_pb2, repair_pb2_grpc
+from tests.checkers import busy_pause
 from tests.checkers.cluster import Cluster, Node, wait_for
+from tests.checkers.plan import Report
 from tests.checkers.resp import ErrorReply
 
 # The leader forgets the watches of a node that it has not heard of for ten seconds.
@@ -28,7 +30,8 @@ ODD_KEYS = 40
 
 
 class Injector:
-    def __init__(self, cluster: Cluster, random: Random, shards: list[Cluster]):
+    def __init__(self, cluster: Cluster, random: Random, shards: list[Cluster], report: Report):
+        self.report = report
         self.cluster = cluster
         self.shards = shards
         self.random = random
@@ -74,6 +77,16 @@ class Injector:
         time.sleep(seconds)
         node.process.send_signal(signal.SIGCONT)
         return True
+
+    def pause_amid_reads(self, node: Node) -> bool:
+        try:
+            replies = busy_pause.replies_after_pause(node, self.random.choice(self.cluster.others(node)))
+        except TimeoutError:
+            self.report.add_violation("no reply", f"from {node.name} after a pause amid reads")
+            return True
+        if stale := replies.count(busy_pause.OLD):
+            self.report.add_violation("stale read after a pause", f"{stale} of {len(replies)} reads at {node.name}")
+        return bool(stale) or busy_pause.NEW in replies
 
     def outage(self, overtime_s: float) -> bool:
         """Pause all nodes but one, until some time after that one has begun to close its connections."""
@@ -277,6 +290,13 @@ SHARD_FAULTS: dict[str, Fault] = {
     "diverge": lambda inject: inject.diverge(inject.follower()),
 }
 """For runs with shards. The first needs the proxy too."""
+
+ALL_FAULTS: dict[str, Fault] = {
+    **FAULTS,
+    **SHARD_FAULTS,
+    # It writes a key of its own, so only the checkers that ask for it get it.
+    "pause-busy-leader": lambda inject: inject.pause_amid_reads(inject.leader()),
+}
 
 LONG_FAULTS = ("fall-behind",)
 """These last until their work is done, and not for a fixed time."""

@@ -28,6 +28,7 @@ class Histories(Checker):
         "expiry": 1,
         "long writes": 1,
     }
+    REQUIRED_FAULTS = ("pause-busy-leader",)
 
     def start(self) -> None:
         self._process = subprocess.Popen(

@@ -66,6 +66,13 @@ def reads_join_proposed_entries() -> None:
     Router._batch_after_writes = lambda router: router.last_batch
 
 
+def lease_is_checked_once_for_a_poll() -> None:
+    from kvservice.gateway.gate import Gate
+
+    assert hasattr(Gate, "_begin_read")
+    Gate._begin_read = lambda gate: gate._replica.machine.clock.now_ms
+
+
 def long_replies_never_end() -> None:
     from kvservice.dispatch.slicing.long_replies import LongReplies
 

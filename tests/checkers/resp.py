@@ -95,6 +95,9 @@ class Connection:
                 time.sleep(cutting.choice([0, 0.0003, 0.002]))
         self._socket.sendall(data[start:])
 
+    def send_bytes(self, data: bytes) -> None:
+        self._socket.sendall(data)
+
     def read(self):
         line = self._reader.readline()
         if not line.endswith(b"\r\n"):

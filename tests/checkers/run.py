@@ -13,7 +13,7 @@ from tests.checkers.checker import Checker
 from tests.checkers.cluster import Cluster, StuckError
 from tests.checkers.coordination import Coordination
 from tests.checkers.equality import Equality
-from tests.checkers.faults import FAULTS, LINK_FAULTS, LONG_FAULTS, SHARD_FAULTS, Injector
+from tests.checkers.faults import ALL_FAULTS, LINK_FAULTS, LONG_FAULTS, Injector
 from tests.checkers.histories import Histories, LateReads
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.redis_comparison import RedisComparison
@@ -77,7 +77,7 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
     """Go through the faults of the plan in random order, again and again, with a pause before each."""
     plan = report.plan
     random = Random(plan.seed)
-    injectors = [Injector(shard, random, cluster.shards) for shard in cluster.shards]
+    injectors = [Injector(shard, random, cluster.shards, report) for shard in cluster.shards]
     began = time.monotonic()
     # The first round is always finished. Wrong clocks come first in it, so that all other faults meet them.
     owed = sorted(random.sample(plan.faults, len(plan.faults)), key=lambda fault: fault.startswith("clock"))
@@ -105,7 +105,7 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
                 injector = random.choice(injectors) if plan.shards > 1 else injectors[0]
                 injector.victim = "all"
                 with checker.during_long_fault() if fault in LONG_FAULTS else nullcontext():
-                    took_effect = (FAULTS | SHARD_FAULTS)[fault](injector)
+                    took_effect = ALL_FAULTS[fault](injector)
                 place = f" in shard {injectors.index(injector)}" * (plan.shards > 1)
                 print(f"    of {injector.victim}{place}, until {time.monotonic() - began:.1f} s", file=log)
                 injector.cluster.wait_until_all_serve()

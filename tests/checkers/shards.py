@@ -15,8 +15,8 @@ from tests.checkers.plan import Report
 SLOTS = 16384
 BUSY_SLOTS = [crc_hqx(tag, 0) % SLOTS for tag in b"queue account stream counter versioned long a b c".split()]
 """Of the keys that the workloads use for a whole run. A rebalance would leave some of them on shard 0."""
-UNFIT_FAULTS = ("clock", "fall-behind", "replace-member")
-"""Slots do not move between wrong clocks. The other two write to, or name, the members of one cluster."""
+UNFIT_FAULTS = ("clock", "fall-behind", "replace-member", "pause-busy-leader")
+"""Slots do not move between wrong clocks. The others write to, or name, the members of one cluster."""
 
 
 def ask(home: Cluster, method: str, request):

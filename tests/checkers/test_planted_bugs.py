@@ -68,6 +68,11 @@ def test_consistency_checker_detects_stale_read_sent_while_earlier_reply_is_dela
     failed_run("late-reads", planted_bug=bug, faults=("pause-leader",), until_found=kinds)
 
 
+def test_consistency_checker_detects_stale_lease_read_of_leader_that_was_stopped_while_busy(failed_run):
+    bug, kinds = "lease_is_checked_once_for_a_poll", {"stale read after a pause"}
+    failed_run("late-reads", planted_bug=bug, read_mode="lease", faults=("pause-busy-leader",), until_found=kinds)
+
+
 def test_comparison_with_redis_detects_exec_that_watch_should_have_aborted(failed_run):
     kinds = {"differs from Redis"}
     report = failed_run("redis-comparison", planted_bug="watch_sees_no_changes", until_found=kinds, seconds=0)

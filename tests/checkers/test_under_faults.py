@@ -24,7 +24,7 @@ def test_histories_are_linearizable_while_nodes_die_pause_and_fall_behind():
 
 
 def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_member():
-    faults = ("clock", "isolate-leader", "pause-leader", "transfer", "replace-member")
+    faults = ("clock", "isolate-leader", "pause-busy-leader", "transfer", "replace-member")
     assert_passes(Plan("histories", 15, faults, seed=2, read_mode="lease", tls=True))
 
 
