@@ -38,11 +38,12 @@ def _build(folder: Path) -> Path:
     with (folder / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / "complete").exists():
-            progress(f"building {COMMIT} in {folder}")
+            progress(f"building {COMMIT} with its output in {folder / 'log'}")
             sources = subprocess.check_output(["git", "archive", COMMIT], cwd=ROOT)
             subprocess.run(["tar", "-x"], cwd=folder, input=sources, check=True)
             environment = {**os.environ, "PYTHONPATH": str(ROOT / "build" / "builder"), "REDAN_COMPILED": "yes"}
             command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
-            subprocess.run(command, cwd=folder, env=environment, check=True)
+            with (folder / "log").open("w") as log:
+                subprocess.run(command, cwd=folder, env=environment, stdout=log, stderr=log, check=True)
             (folder / "complete").touch()
     return folder
