@@ -21,13 +21,16 @@ from typing import Final, NamedTuple
 
 import redis
 
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.process import NodeProcess
 
 HERE: Final = Path(__file__).resolve().parent
 RELEASES: Final = tuple(sorted(path.parent for path in HERE.glob("*/expected.json")))
-LEVELS: Final = {"7aa5e95": 1, "b11048f": 2, "1d930c6": 3, "9c89d4b": 4, "510fe46": 5}
+LEVELS: Final = {"7aa5e95": 1, "b11048f": 2, "1d930c6": 3, "9c89d4b": 4, "510fe46": 5, "4df262d": 6}
 """The feature level of each release, oldest first."""
 LATEST: Final = [*LEVELS][-1]
+BEFORE_NEWEST_LEVEL: Final = [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL][-1]
+"""The latest release whose upgrade raises the feature level."""
 NO_DEADLINE: Final = -1
 DATABASES: Final = 16
 # So many keys that differ are shown.

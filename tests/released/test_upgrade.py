@@ -52,6 +52,19 @@ def test_rolling_upgrade_loses_no_acknowledged_write(commit: str, tmp_path: Path
         assert {node.name: missing(node, acknowledged) for node in cluster.running()} == {"n1": [], "n2": [], "n3": []}
         if LEVELS[commit] < NEWEST_LEVEL:
             check_old_program_is_refused(cluster, old, LEVELS[commit])
+        else:
+            check_old_program_can_lead_again(cluster, old, acknowledged)
+
+
+def check_old_program_can_lead_again(cluster: ClusterProcesses, old: Program, keys: list[str]) -> None:
+    """An upgrade that has not raised the feature level can be rolled back after its end too."""
+    node = cluster["n3"]
+    node.stop()
+    old.is_run_by(node)
+    node.start()
+    cluster.until_all_applied()
+    cluster.ctl("transfer", node.name, at=node)
+    assert missing(node, keys) == []
 
 
 def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level: int) -> None:
