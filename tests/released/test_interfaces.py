@@ -86,6 +86,8 @@ def test_every_command_of_earlier_release_still_exists(release: Path, node: Node
 @each_release
 def test_every_info_field_of_earlier_release_still_exists(release: Path, node: NodeProcess) -> None:
     with node.client() as client:
+        # The parser of redis-py renames the field `module`.
+        client.set_response_callback("INFO", lambda text, **_: re.findall(r"^([^:\n]+):", text.decode(), re.MULTILINE))
         assert gone(lines(release, "info-fields.txt"), client.info("everything")) == []
 
 
