@@ -1,7 +1,7 @@
 """The limits on documents and paths, and the budget that bounds the time and memory of one command.
 
 Guarantees: the limits decide whether a logged write fails, so they are constants. Changing one, or what a step costs,
-needs a new feature level.
+needs a new feature level. So does adding, removing or reordering a call of a ``Budget``.
 """
 
 from __future__ import annotations
@@ -28,6 +28,14 @@ VISITS_MAX: Final = 3_000_000
 """A few seconds, and enough for a descent through the largest document."""
 BYTES_PER_VISIT: Final = 128
 """Skipping this much text takes about as long as visiting a value."""
+PARSED_BYTES_PER_VISIT: Final = 32
+"""Parsing text is slower than skipping it."""
+VISITS_PER_ARGUMENT: Final = 4
+VISITS_PER_NAME: Final = 2
+VISITS_PER_ELEMENT: Final = 4
+"""An element of a reply is also measured and encoded, and takes memory until then."""
+VISITS_PER_MERGED_MEMBER: Final = 10
+"""Each may become a dict, so this keeps a patch with many matches within the memory that parsing a document takes."""
 OUTPUT_BYTES_MAX: Final = 64 * 1024 * 1024
 """The text that one command may build, for its reply and for the documents that it changes."""
 

@@ -21,7 +21,8 @@ from kvservice.keyspace.pausing import paced, pause, pieces
 from kvservice.structures import Document
 
 PIECE_BYTES: Final = 32 * 1024
-"""Parsing this much text usually takes under a millisecond."""
+"""Parsing this much text usually takes under a millisecond.
+``texts_at`` counts less work for a document up to this size, so changing it needs a new feature level."""
 
 encode: Final = msgspec.json.Encoder().encode
 decode: Final = msgspec.json.Decoder().decode

@@ -20,7 +20,8 @@ from typing import Final, TypeVar
 from greenlet import getcurrent, greenlet
 
 PIECE: Final = 500
-"""The number of elements in a piece. Processing them takes 0.05 to 2 ms."""
+"""The number of elements in a piece. Processing them takes 0.05 to 2 ms.
+The budget of documents/limits is checked once for each piece, so changing this needs a new feature level."""
 
 Item = TypeVar("Item")
 

@@ -11,7 +11,14 @@ from typing import Final
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import OF_VALUE, Options
 from kvservice.documents import spelling
-from kvservice.documents.limits import DOCUMENT_BYTES_MAX, MATCHES_MAX, PATH_BYTES_MAX, Budget
+from kvservice.documents.limits import (
+    DOCUMENT_BYTES_MAX,
+    MATCHES_MAX,
+    PARSED_BYTES_PER_VISIT,
+    PATH_BYTES_MAX,
+    VISITS_PER_ARGUMENT,
+    Budget,
+)
 from kvservice.documents.paths import Path, find, parse_path
 from kvservice.documents.text import PIECE_BYTES, check_size, document_of
 from kvservice.documents.tree import Place, Tree
@@ -28,8 +35,6 @@ NO_KEY: Final = "could not perform this operation on a key that doesn't exist"
 NO_PATH: Final = "Path does not exist"
 NUMBER_BYTES: Final = 24
 """The longest result of a calculation, however short its operands are."""
-PARSED_BYTES_PER_VISIT: Final = 32
-"""Parsing text is slower than skipping it."""
 EXPONENT_GROWTH_MAX: Final = 4
 """A document holds 1e15 with all its digits."""
 _EXPONENT: Final = re.compile(rb"[0-9][eE]")
@@ -110,7 +115,7 @@ def path_of(text: bytes, budget: Budget) -> Path:
 def value_of(text: bytes, budget: Budget) -> Document:
     """Parse a JSON argument."""
     check_size(len(text))
-    budget.visit(4 + len(text) // PARSED_BYTES_PER_VISIT)
+    budget.visit(VISITS_PER_ARGUMENT + len(text) // PARSED_BYTES_PER_VISIT)
     return document_of(text)
 
 

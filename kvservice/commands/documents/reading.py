@@ -27,7 +27,7 @@ from kvservice.commands.documents.access import (
     value_of,
     wrong_kind,
 )
-from kvservice.documents.limits import Budget
+from kvservice.documents.limits import VISITS_PER_ELEMENT, VISITS_PER_NAME, Budget
 from kvservice.documents.paths import Path, find, is_legacy
 from kvservice.documents.text import encode, laid_out
 from kvservice.documents.tree import CONTAINERS, Place, Tree, keys_of, kind_at, place_of
@@ -40,8 +40,6 @@ from kvservice.structures import Document
 
 command = CommandGroup("json")
 
-VISITS_PER_ELEMENT: Final = 4
-"""An element of a reply is also measured and encoded, and takes memory until then."""
 _MARKS: Final = {"object": Status(b"{"), "array": Status(b"[")}
 _BOOLEANS: Final = (Status(b"false"), Status(b"true"))
 
@@ -185,7 +183,7 @@ def json_objkeys(ctx: Context, args: Args) -> Reply:
 
 def _names(tree: Tree, place: Place) -> Reply:
     members = tree.open(place)
-    tree.budget.visit(len(members) * VISITS_PER_ELEMENT // 2)
+    tree.budget.visit(len(members) * VISITS_PER_NAME)
     return [_bulk_string(tree, name) for name in members]
 
 

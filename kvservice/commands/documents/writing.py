@@ -12,7 +12,6 @@ from msgspec import Raw
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.documents.access import (
     GROWS,
-    PARSED_BYTES_PER_VISIT,
     ROOTS,
     WRITE,
     AmbiguousPathError,
@@ -24,7 +23,7 @@ from kvservice.commands.documents.access import (
     store,
     value_of,
 )
-from kvservice.documents.limits import Budget
+from kvservice.documents.limits import PARSED_BYTES_PER_VISIT, VISITS_PER_MERGED_MEMBER, Budget
 from kvservice.documents.paths import Path, find
 from kvservice.documents.text import document_of
 from kvservice.documents.tree import Place, Tree, keys_of, kind_at, place_of
@@ -38,8 +37,6 @@ from kvservice.structures import Document
 
 command = CommandGroup("json")
 
-VISITS_PER_MERGED_MEMBER: Final = 10
-"""Each may become a dict, so this keeps a patch with many matches within the memory that parsing a document takes."""
 _CLEARED: Final = {"object": Raw(b"{}"), "array": Raw(b"[]"), "number": Raw(b"0")}
 
 

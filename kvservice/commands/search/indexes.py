@@ -34,7 +34,8 @@ ALIASES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 1024
 DELETED_KEYS_MAX: Final = 100_000
 DELETION_UNITS_MAX: Final = 5_000_000
-"""With DD, every node reads each key to see whether it is in the index. This much work takes a few seconds."""
+"""With DD, every node reads each key to see whether it is in the index. This much work takes a few seconds.
+Changing any of these limits, or the costs in search/rows, needs a new feature level."""
 DELETE_YOURSELF: Final = "drop the index without DD, and delete its keys with SCAN and UNLINK"
 
 command = CommandGroup("search")
