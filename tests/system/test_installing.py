@@ -53,7 +53,8 @@ def filled_folder_of_wheels() -> Path:
     """Return a folder with what installing needs, as wheels: a package that has none fails here."""
     WHEELS.mkdir(parents=True, exist_ok=True)
     builder = pins("requirements-dev.lock", "(?:cython|setuptools)")
-    wanted = [pins("requirements.lock"), builder, pins(".ci/locks/wheel-tools/requirements.lock")]
+    demo = pins("requirements-dev.lock", "(?:redis|async-timeout)")
+    wanted = [pins("requirements.lock"), builder, demo, pins(".ci/locks/wheel-tools/requirements.lock")]
     options = ["--quiet", "--no-deps", "--only-binary", ":all:", "--dest", str(WHEELS)]
     with (WHEELS / "lock").open("a+") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -185,6 +186,8 @@ def test_make_run_works_without_compiler_and_compiles_modules_once_there_is_one(
     assert {re.sub("[_.]", "-", line.partition("==")[0]).lower() for line in frozen} == {
         pin.partition("==")[0] for pin in pins("requirements.lock")
     }
+    newcomer.run(str(newcomer.clone / ".ci/install/demo"))
+    newcomer.run(str(python), "-c", "import demo, fenced_lock", folder=newcomer.clone / "examples")
     if shutil.which("gcc", path=SYSTEM_PATH) is None:
         return
     with newcomer.serving("make", "run", until="Ready"):
@@ -217,6 +220,11 @@ def check_that_a_compile_error_fails_and_names_the_switch(newcomer: Newcomer) ->
     with newcomer.serving("make", "run", "REDAN_COMPILED=no", until="Ready"):
         assert redis.Redis(newcomer.address).get("greeting") == b"hello"
     assert list((newcomer.clone / "kvservice").rglob("*.so")) == []
+
+
+@pytest.mark.nightly
+def test_make_demo_works_as_the_first_command_in_a_clone(newcomer: Newcomer) -> None:
+    assert "Every acknowledged job was done." in newcomer.read("make", "-C", "redan", "demo", "REDAN_COMPILED=no")
 
 
 @pytest.mark.nightly
