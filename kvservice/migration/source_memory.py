@@ -29,8 +29,6 @@ GROWN_BYTES: Final = MIB
 """A value may grow after it was measured. There is room for every value in a pipeline to reach this size."""
 FULL_DIVISOR: Final = 50
 """With less than this fraction free, the growth itself has no room, and a reserve for it would only slow the scan."""
-WARNED_BYTES_MAX: Final = 8 * MIB
-"""Up to this size, what does not fit gets only a warning: a collection's payload is often a fraction of its memory."""
 FEW_DUMPS: Final = 100
 """With fewer in a pipeline, round trips take more time than the copying."""
 WARNINGS_MAX: Final = 10
@@ -83,7 +81,7 @@ class SourceMemory:
         return maxsize if self._is_full else max(1, self.value_bytes_max // GROWN_BYTES)
 
     def admit(self, what: str, size_bytes: int) -> None:
-        """Warn if something that cannot be divided does not fit. Raise NoRoomError if the harm would be great."""
+        """Warn if something that cannot be divided does not fit. Raise NoRoomError if it would begin evictions."""
         if size_bytes <= self.value_bytes_max:
             return
         size_bytes += size_bytes // 4  # the most by which jemalloc rounds up
@@ -91,7 +89,7 @@ class SourceMemory:
             return
         text = f"{what} needs about {size_bytes / MIB:,.1f} MiB of the source's memory, which has {self._free}"
         # A source that has evicted keys before is a cache, and would never have the room.
-        if self._evicts and size_bytes > WARNED_BYTES_MAX and not (self._counter or self._source.may_evict):
+        if self._evicts and not (self._counter or self._source.may_evict):
             raise NoRoomError(f"{text}, so it would evict keys; raise its maxmemory, or pass --allow-evictions")
         self._warn(what, f"{text}, so it may {self._harm}")
 

@@ -199,18 +199,18 @@ def test_scanning_long_names_and_many_libraries_keeps_replies_small(node: Node, 
 def test_collection_larger_than_the_free_memory_is_refused_unless_evictions_are_allowed(
     node: Node, source: Server
 ) -> None:
-    put(source, "hash", "large", 10 * MIB)
-    leave_free(source, 3 * MIB)
+    put(source, "hash", "large", 2 * MIB)
+    leave_free(source, MIB)
     for option in ("--no-follow", "--verify"):
         ended = node.redan("import", source.url, option)
         assert (ended.code, number(source, "evicted_keys")) == (1, 0), ended
         assert re.search(r'db0 "large" needs about .* pass --allow-evictions', last_line(ended.said))
     ended = node.redan("import", source.url, "--no-follow", "--allow-evictions")
-    assert (ended.code, 'warning: reading db0 "large"' in ended.said, node("HLEN large")) == (0, True, 10486), ended
+    assert (ended.code, 'warning: reading db0 "large"' in ended.said, node("HLEN large")) == (0, True, 2098), ended
 
 
 def test_import_scans_if_the_backlog_for_a_replica_does_not_fit_into_the_source(node: Node, tmp_path: Path) -> None:
-    with redis_server(tmp_path, "--repl-backlog-size", "32mb", "--maxmemory-policy", "allkeys-lru") as source:
+    with redis_server(tmp_path, "--repl-backlog-size", "5mb", "--maxmemory-policy", "allkeys-lru") as source:
         source("SET a 1")
         leave_free(source, 4 * MIB)
         assert node.redan("import", source.url, "--no-follow").code == 0
