@@ -23,6 +23,7 @@ from kvservice.commands.internal.txn import (
     Comparison,
     composed,
 )
+from kvservice.dispatch.admission import limited_keys
 from kvservice.errors import RequestError
 from kvservice.grpc.commands import check_key, check_value, refusal
 from kvservice.grpc.status import InvalidField
@@ -103,7 +104,7 @@ def _commands(
         if spec is None or not spec.is_data or "no_multi" in spec.flags:
             text = error.text if error is not None else f"'{args[0].decode('utf-8', 'replace')}' is about one node"
             raise InvalidField(f"{field}[{position}].args", text)
-        for key in spec.keys_of(args):
+        for key in limited_keys(table, spec, args):
             check_key(key, f"{field}[{position}].args", config)
         specs.append(spec)
         found.append(args)

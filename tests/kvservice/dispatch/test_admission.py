@@ -21,7 +21,7 @@ def refused(line: str, *, authenticated: bool = True, node: RedanError | None = 
     assert spec is not None
     peer = Peer(1)
     peer.authenticated = authenticated
-    error = refusal(spec, args, peer, node, KEY_BYTES_MAX, NEWEST_LEVEL)
+    error = refusal(TABLE, spec, args, peer, node, KEY_BYTES_MAX, NEWEST_LEVEL)
     return "" if error is None else error.line
 
 
