@@ -5,6 +5,7 @@ python examples/job_queue.py work
 """
 
 import sys
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -14,6 +15,7 @@ import redis
 from failover import connect, retry
 
 GROUP = "workers"
+FAILED = "failed"  # The consumer that holds failed jobs until their next attempt. XPENDING lists them.
 
 
 class JobQueue:
@@ -24,8 +26,13 @@ class JobQueue:
         self.job_ms_max = job_ms_max  # After this time, an unfinished job goes to another worker.
         self.name = uuid4().hex
         self._claim_cursor = "0-0"
+        self._has_failed = False
         try:
             retry(lambda: client.xgroup_create(key, GROUP, id="0", mkstream=True))
+        except redis.OutOfMemoryError:
+            # At maxmemory, the command is refused even if the group exists. Only workers can free the memory.
+            if not retry(lambda: client.exists(key)):
+                raise
         except redis.ResponseError as error:
             if not str(error).startswith("BUSYGROUP"):
                 raise
@@ -40,14 +47,23 @@ class JobQueue:
         """Handle the next job, and return whether one came within a second.
 
         If a worker dies before it acknowledges a job, the job is delivered again, so ``handle`` must be idempotent.
+        A job that raises is tried again after ``job_ms_max``, until it succeeds or you delete it.
         """
         entries = retry(self._take)
+        self._has_failed = False
         if not entries:
             return False
         entry_id, fields = entries[0]
-        if fields:  # A job that somebody has deleted meanwhile has none.
-            handle(fields["job"])
-        retry(lambda: self.client.xackdel(self.key, GROUP, entry_id))
+        try:
+            if fields:  # A job that somebody has deleted meanwhile has none.
+                handle(fields["job"])
+        except Exception:
+            traceback.print_exc()
+            self._has_failed = True
+            # If the job stayed with this worker, it would come first again.
+            retry(lambda: self.client.xclaim(self.key, GROUP, FAILED, 0, [entry_id], justid=True))
+        else:
+            retry(lambda: self.client.xackdel(self.key, GROUP, entry_id))
         return True
 
     def _take(self) -> Any:
@@ -59,6 +75,8 @@ class JobQueue:
         return streams[0][1] if streams else []
 
     def _claim_abandoned(self) -> Any:
+        if self._has_failed:  # A new job comes next, so that jobs which always fail cannot take all the time.
+            return []
         reply = self.client.xautoclaim(self.key, GROUP, self.name, self.job_ms_max, self._claim_cursor, count=1)
         self._claim_cursor, entries, _deleted = reply
         return entries

@@ -106,6 +106,35 @@ def test_queue_example_takes_over_the_job_of_a_dead_worker(client):
     assert done == ["one"]
 
 
+def test_new_worker_of_the_queue_example_drains_a_queue_that_has_filled_maxmemory(client):
+    from job_queue import JobQueue
+
+    JobQueue(client).add("one")
+    client.config_set("maxmemory", 1)
+    try:
+        with pytest.raises(redis.OutOfMemoryError):
+            JobQueue(client, "another queue")
+        queue, done = JobQueue(client, job_ms_max=0), []
+        queue.work_once(int)
+        JobQueue(client, job_ms_max=0).work_once(done.append)
+        assert (done, client.xlen("jobs")) == (["one"], 0)
+    finally:
+        client.config_set("maxmemory", 0)
+
+
+@pytest.mark.parametrize("job_ms_max", [0, 600_000])
+def test_job_that_raises_in_the_queue_example_is_kept_and_does_not_hold_up_the_others(client, job_ms_max):
+    from job_queue import JobQueue
+
+    queue, done = JobQueue(client, job_ms_max=job_ms_max), []
+    for job in ("no number", "1"):
+        queue.add(job)
+    for _ in range(2):
+        queue.work_once(lambda job: done.append(int(job)))
+    JobQueue(client, job_ms_max=0).work_once(done.append)
+    assert (done, client.xlen("jobs")) == ([1, "no number"], 0)
+
+
 def test_lock_example_is_fenced_after_a_failover(cluster, client):
     printed = output_after_kill(cluster, sys.executable, "fenced_lock.py")
     assert re.fullmatch(r"published edition 1 with token \d+\na write with the old token was refused\n", printed)
@@ -134,3 +163,6 @@ def test_commands_of_the_safe_patterns_succeed_in_their_order(client):
         assert client.execute_command(*command.split()) or command.startswith("LMOVE"), command
     script = page.split("```lua\n")[1].split("```")[0]
     assert [client.eval(script, 2, "sales", order, 5) for order in "aab"] == ["5", "5", "10"]
+    with pytest.raises(redis.ResponseError, match="not an integer"):
+        client.eval(script, 2, "sales", "c", "5.0")
+    assert client.eval(script, 2, "sales", "c", 5) == "15"
