@@ -105,6 +105,30 @@ class Command(TyperCommand):
             raise
 
 
+class WritingCommand(Command):
+    """A command that writes, and whose arguments can be any text, also `-h`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Refuse a help flag after an argument, because a script would take the exit code 0 for a write."""
+        options = [each for each in self.params if isinstance(each, TyperOption)]
+        with_value = {flag for option in options if not option.is_flag for flag in option.opts}
+        has_argument, words = False, iter(args)
+        for word in words:
+            if word == "--":
+                break
+            if has_argument and word in ctx.help_option_names:
+                advice = f"; {HOST_ADVICE}" if word == "-h" else ""
+                ctx.fail(f"nothing was done; if {word} is an argument, put -- before it{advice}")
+            if word in with_value:
+                next(words, None)
+            has_argument |= not word.startswith("-")
+        return super().parse_args(ctx, self.arranged(args))
+
+    def arranged(self, args: list[str]) -> list[str]:
+        """Return the words as the parser should get them."""
+        return args
+
+
 class _Group(TyperGroup):
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)

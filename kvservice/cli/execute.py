@@ -13,11 +13,11 @@ import sys
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from kvservice.cli.app import GLOBAL_OPTIONS, App, Command
+from kvservice.cli.app import GLOBAL_OPTIONS, App, WritingCommand
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.durations import duration_option
@@ -36,8 +36,8 @@ PROMPT_HELP: Final = "Type a Redis command, COMMAND DOCS NAME for its arguments,
 app = App()
 
 
-class _RedisCommand(Command):
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+class _RedisCommand(WritingCommand):
+    def arranged(self, args: list[str]) -> list[str]:
         """Separate the options from a command's arguments, which often begin with a dash, as -1 and -@admin do."""
         options: list[str] = []
         words: list[str] = []
@@ -49,12 +49,12 @@ class _RedisCommand(Command):
                 options.append(word)
                 if GLOBAL_OPTIONS.get(word):
                     if (value := next(rest, None)) is None:
-                        return super().parse_args(ctx, options)
+                        return options
                     options.append(value)
             else:
                 words.append(word)
         has_dashes = any(word.startswith("-") for word in words)
-        return super().parse_args(ctx, [*options, *["--"] * has_dashes, *words])
+        return [*options, *["--"] * has_dashes, *words]
 
 
 @app.command(

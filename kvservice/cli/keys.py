@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
 
 import typer
 
-from kvservice.cli.app import App
+from kvservice.cli.app import App, WritingCommand
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, table
@@ -124,7 +124,10 @@ def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
     return all(versions)
 
 
-@app.command(epilog=examples("redan ctl put greeting hello --ttl 5m", "redan ctl put logo --file logo.png --if-absent"))
+@app.command(
+    cls=WritingCommand,
+    epilog=examples("redan ctl put greeting hello --ttl 5m", "redan ctl put logo --file logo.png --if-absent"),
+)
 @connects
 def put(
     connection: Connection,
@@ -180,7 +183,7 @@ def put(
 app.command("set", help="The same as put.", epilog=examples("redan ctl set greeting hello"))(put)
 
 
-@app.command("del", epilog=examples("redan ctl del greeting", "redan ctl del --prefix cache/"))
+@app.command("del", cls=WritingCommand, epilog=examples("redan ctl del greeting", "redan ctl del --prefix cache/"))
 @connects
 def delete(
     connection: Connection,

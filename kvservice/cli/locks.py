@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from kvservice.cli.app import App
+from kvservice.cli.app import App, WritingCommand
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects
 from kvservice.cli.ctl import Output
@@ -49,7 +49,9 @@ class SignalReceived(BaseException):
     """The program received SIGTERM or SIGHUP; the argument is its number."""
 
 
-@app.command(epilog=examples("redan ctl lock deploy", "redan ctl lock deploy --wait 1m -- ./deploy.sh"))
+@app.command(
+    cls=WritingCommand, epilog=examples("redan ctl lock deploy", "redan ctl lock deploy --wait 1m -- ./deploy.sh")
+)
 @connects
 def lock(
     connection: Connection,

@@ -59,6 +59,15 @@ def test_exec_passes_arguments_with_dashes_but_no_misspelt_option(ctl):
     assert ctl("exec EXISTS l") == b"(integer) 1\n"
 
 
+@pytest.mark.parametrize("flag", ["-h", "--help"])
+def test_write_with_a_help_flag_among_its_arguments_fails_instead_of_succeeding_without_effect(ctl, flag):
+    ctl(f"exec -- SET k {flag}")
+    for line in ("exec SET k {}", "exec DEL k {} db1", "put k {}", "del k {}", "lock name df {}"):
+        assert b"nothing was done" in ctl(line.format(flag), code=2)
+        assert b"Usage" in ctl(f"{line.split()[0]} --timeout 5 {flag}")
+    assert ctl("get k -o raw") == f"{flag}\n".encode()
+
+
 def test_exec_reads_commands_with_select_and_transactions_from_its_input(ctl):
     typed = b'\xef\xbb\xbfSELECT 2\r\n\r\n# a comment\nmulti\nSET k "a b"\nGET k\nEXEC\nquit\nDEL k'
     assert ctl("exec", typed=typed) == b'OK\nOK\nQUEUED\nQUEUED\n1) OK\n2) "a b"\n'
