@@ -5,6 +5,7 @@ Guarantees: each is logged with its traceback, and leaves no client waiting. The
     it passed through CORE                  the node stops at once, which disconnects all clients
     its session has been ended already      nothing more happens (dispatch/defects)
     it passed through SERVING               the node stops: it is not known whose commands were left unfinished
+    a duty outside ANSWERING raised it      nothing more happens: the duty runs again
     it passed through NODE_COMMANDS         the clients that await a node command, such as SAVE, are disconnected
 
 A connection that ends with a network error is not a bug, and goes to the event loop's default handler.
@@ -48,8 +49,18 @@ SERVING: Final = (
     "kvservice.snapshots.taking",
 )
 """Modules whose callbacks carry the commands and replies of clients, including those that come later."""
-NODE_COMMANDS: Final = tuple(f"kvservice.{name}." for name in ("cluster", "node", "process", "shards", "snapshots"))
-"""Packages with timers and tasks that finish node commands."""
+NODE_COMMANDS: Final = (
+    "kvservice.cluster.",
+    "kvservice.node.",
+    "kvservice.process.rdb_sender",
+    "kvservice.process.server",
+    "kvservice.process.user_files",
+    "kvservice.shards.",
+    "kvservice.snapshots.",
+)
+"""Modules with timers and tasks that finish node commands."""
+ANSWERING: Final = ("shard_links",)
+"""The duties that finish node commands outside CORE and SERVING. Closing a silent link fails the calls on it."""
 LISTENERS: Final = ("kvservice.dispatch.clients.",)
 """Modules that a command calls on one node only, to answer that node's blocked clients and subscribers."""
 
@@ -73,10 +84,12 @@ def watch_loop(
         log.error(Event.DEFECT_FOUND, text=context.get("message", ""), error=repr(error), exc_info=error)
         if error is None:
             return
+        duty = context.get("duty")
+        finishes_commands = duty in ANSWERING if duty else passed_through(NODE_COMMANDS, error)
         # An exception that was never retrieved from a future has interrupted only the task that raised it.
         if "future" not in context and passed_through(CORE if has_ended_session else CORE + SERVING, error):
             on_broken()
-        elif not has_ended_session and passed_through(NODE_COMMANDS, error) and not loop.is_closed():
+        elif not has_ended_session and finishes_commands and not loop.is_closed():
             # A future reports its exception when it is freed, which can be in the middle of other work, on any thread.
             loop.call_soon_threadsafe(fail_node_commands)
 

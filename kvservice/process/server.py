@@ -378,7 +378,8 @@ class Server:
 
     def _duty_failed(self, name: str, error: Exception) -> bool:
         self.parts.this_node.failed_duties[name] = monotonic()
-        self.loop.call_exception_handler({"message": f"the periodic duty {name} has failed", "exception": error})
+        message = f"the periodic duty {name} has failed"
+        self.loop.call_exception_handler({"message": message, "exception": error, "duty": name})
         return not self._has_failed
 
     def _broken(self) -> None:

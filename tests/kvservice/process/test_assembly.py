@@ -10,6 +10,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.key_upkeep import KeyUpkeep
 from kvservice.node.duties import Duties
 from kvservice.process import server, user_files
+from kvservice.protocol.reply import OK, Pending
 from kvservice.shards.shards import Shards
 from tests.harness.async_waiting import until
 from tests.harness.local_server import LocalServer
@@ -83,6 +84,24 @@ async def test_every_registered_duty_runs_again_after_it_has_failed_and_raises_a
     assert set(re.findall(r"\w+", alarm["text"])) > failing.keys()
     assert (await get(node, "/livez")).status_code == 200
     assert await node.stopped() == 0
+
+
+@pytest.mark.slow
+async def test_failing_duties_do_not_disconnect_a_client_that_waits_for_save(tmp_path, monkeypatch):
+    node, saved = await started(tmp_path), Pending()
+    monkeypatch.setattr(node.server.parts.this_node, "save", lambda: saved)
+    reader, writer = await node.connect()
+    writer.write(b"SAVE\r\n")
+    await until(lambda: any(session.awaited for session in node.server.parts.this_node.sessions.values()))
+    group, failing = node.server.group, []
+    for duties in (node.server.parts.duties, node.server.housekeeping._duties, group._each_tick, group._each_second):
+        duties.by_name = {name: FailsOnce(duty) for name, duty in duties.by_name.items()}
+        failing += duties.by_name.values()
+    await until(lambda: all(duty.calls > 1 for duty in failing))
+    saved.resolve(OK)
+    reply = await reader.readline()
+    writer.close()
+    assert (await node.stopped(), reply) == (0, b"+OK\r\n")
 
 
 async def test_duty_that_fails_on_the_path_of_commands_stops_the_node_before_the_next_duty(tmp_path, monkeypatch):
