@@ -17,6 +17,7 @@ import sys
 import time
 from contextlib import suppress
 from errno import ENOTSUP
+from functools import cache
 from typing import Final
 
 DSYNC_FLAG: Final[int] = getattr(os, "RWF_DSYNC", 0)
@@ -103,11 +104,16 @@ def raise_open_files_limit() -> int:
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft
 
 
+@cache
+def _statm(_pid: int) -> int:
+    """Open the file once for each process, so that memory can be measured when no file descriptor is free."""
+    return os.open("/proc/self/statm", os.O_RDONLY)
+
+
 def resident_bytes() -> int:
     """Return the memory of this process that is in RAM. Return 0 if the system does not tell."""
     try:
-        with open("/proc/self/statm", "rb", buffering=0) as statm:
-            return int(statm.read(256).split()[1]) * _PAGE_BYTES
+        return int(os.pread(_statm(os.getpid()), 256, 0).split()[1]) * _PAGE_BYTES
     except FileNotFoundError:
         # Not getrusage, which knows only the peak. Unlike the resident size, the footprint leaves out freed pages.
         usage = (ctypes.c_uint64 * _RUSAGE_WORDS)()

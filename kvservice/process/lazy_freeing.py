@@ -60,10 +60,7 @@ class LazyFreeing:
 
     def _is_return_due(self) -> bool:
         used_bytes, now_s = sum([db.bytes_used for db in self._databases]), monotonic()
-        try:
-            overhead_bytes = resident_bytes() - used_bytes
-        except OSError:  # no file descriptor is free
-            return False
+        overhead_bytes = resident_bytes() - used_bytes
         self._least_overhead_bytes = min(self._least_overhead_bytes, overhead_bytes)
         # A running snapshot keeps the old values, so their pages are free only after it.
         if self._machine.snapshot is not None:

@@ -52,9 +52,8 @@ def guard() -> BlockBuster:
             os, name, scanned_modules=SERVING, can_block_functions=[("persistence/write_slot.py", {"write_here"})]
         )
     # These read counters from /proc, which involves no disk.
-    guard.functions["io.BufferedReader.read"].can_block_in(
-        "persistence/portable.py", {"resident_bytes", "run_queue_seconds"}
-    )
+    guard.functions["io.BufferedReader.read"].can_block_in("persistence/portable.py", "run_queue_seconds")
+    guard.functions["os.pread"].can_block_in("persistence/portable.py", "resident_bytes")
     return guard
 
 
