@@ -51,7 +51,9 @@ def _options(command: Any) -> list[Any]:
 
 
 def _parameters(command: Any) -> list[Any]:
-    return [each for each in command.get_params(Context(command)) if not each.hidden and "--help" not in each.opts]
+    # A command keeps the help option of its first context, and tests share the commands.
+    context = Context(command, **program.info.context_settings or {})
+    return [each for each in command.get_params(context) if not each.hidden and "--help" not in each.opts]
 
 
 def _section(name: str, command: Any, shared: dict[str, str]) -> Iterator[str]:
