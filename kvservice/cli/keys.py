@@ -180,7 +180,7 @@ def put(
         raise typer.Exit(EXIT_FAILURE)
 
 
-app.command("set", help="The same as put.", epilog=examples("redan ctl set greeting hello"))(put)
+app.command("set", cls=WritingCommand, help="The same as put.", epilog=examples("redan ctl set greeting hello"))(put)
 
 
 @app.command("del", cls=WritingCommand, epilog=examples("redan ctl del greeting", "redan ctl del --prefix cache/"))

@@ -62,7 +62,7 @@ def test_exec_passes_arguments_with_dashes_but_no_misspelt_option(ctl):
 @pytest.mark.parametrize("flag", ["-h", "--help"])
 def test_write_with_a_help_flag_among_its_arguments_fails_instead_of_succeeding_without_effect(ctl, flag):
     ctl(f"exec -- SET k {flag}")
-    for line in ("exec SET k {}", "exec DEL k {} db1", "put k {}", "del k {}", "lock name df {}"):
+    for line in ("exec SET k {}", "exec DEL k {} db1", "put k {}", "set k {}", "del k {}", "lock name df {}"):
         assert b"nothing was done" in ctl(line.format(flag), code=2)
         assert b"Usage" in ctl(f"{line.split()[0]} --timeout 5 {flag}")
     assert ctl("get k -o raw") == f"{flag}\n".encode()
