@@ -52,9 +52,7 @@ class Histories(Checker):
         if self.plan.shards > 1 and not self.plan.tls:
             flags["cluster"] = ",".join(f"{HOST}:{ports.cluster}" for ports in machines)
         flags["redis-8"] = self.cluster.has_redis_8()
-        flags["documents"] = not self.plan.released_nodes and self.cluster.insist("COMMAND", "INFO", "FT.SEARCH") != [
-            None
-        ]
+        flags["documents"] = self.cluster.insist("COMMAND", "INFO", "FT.SEARCH") != [None]
         if files := self.cluster.certificate:
             flags |= {"tls-cert": files.certificate, "tls-key": files.key, "tls-ca": files.authority}
         return [f"-{name}={value}" for name, value in flags.items()]
