@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -49,11 +50,16 @@ def read(folder: Path = PUBLISHED) -> Results:
     return {path.stem: json.loads(path.read_text()) for path in sorted(folder.glob("*.json"))}
 
 
+def last_release(changelog: str) -> str:
+    """Return the newest version that is not marked as unreleased. Its figures stand until the next one is released."""
+    return str(re.findall(r"^## \[(.+)](?! - Unreleased)", changelog, re.MULTILINE)[0])
+
+
 def problems(results: Results) -> Iterator[str]:
     """Yield the reasons why results must not be published together."""
     if missing := [name for name in PARTS if name not in results]:
         yield f"not measured: {' '.join(missing)}"
-    version = redan_version()
+    version, released = redan_version(), last_release((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
     for name, result in results.items():
         environment = result["environment"]
         if name not in PARTS or "is_quick" not in result:
@@ -62,7 +68,7 @@ def problems(results: Results) -> Iterator[str]:
             yield f"{name} is a quick run"
         if not environment["commit"]:
             yield f"{name} was measured with uncommitted changes"
-        if environment["versions"]["redan"] != version:
+        if environment["versions"]["redan"] not in (version, released):
             yield f"{name} is of version {environment['versions']['redan']}, and this is {version}"
     for what, fields in (("commits", ["commit"]), ("machines", MACHINE), ("versions of software", ["versions"])):
         groups: dict[str, list[str]] = {}

@@ -13,7 +13,7 @@ import pytest
 from bench import __main__ as runner
 from bench import render
 from bench.lib.report import ROOT, redan_version
-from bench.published import MACHINE, PARTS, Part, Results, problems, read
+from bench.published import MACHINE, PARTS, Part, Results, last_release, problems, read
 
 
 @pytest.fixture
@@ -37,6 +37,11 @@ def results() -> Results:
 
 def test_published_benchmark_results_are_one_full_run_of_this_version() -> None:
     assert list(problems(read())) == [], "run make bench"
+
+
+def test_figures_of_the_previous_version_stand_only_while_this_one_is_unreleased() -> None:
+    assert last_release("## [2.0.0] - Unreleased\n\n## [1.0.0]\n") == "1.0.0"
+    assert last_release("## [2.0.0]\n\n## [1.0.0]\n") == "2.0.0"
 
 
 def test_docs_match_stored_benchmark_results() -> None:
