@@ -4,7 +4,8 @@ Usage: python -m bench.apps [--rounds N] [--seconds S] [--quick]. It needs ``mak
 docs/reference/performance.md describes the method.
 
 Guarantees: the servers of one size take turns in every round of a load; who goes first rotates. A load is left out of
-the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes.
+the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes or slows
+writes.
 Leaves to the caller: a machine that does nothing else.
 """
 
@@ -101,6 +102,8 @@ class Contestant:
         cpu = self.deployment.cpu_seconds()
         if self.deployment.ports(self._route) != self._ports:
             raise RuntimeError(f"{self}: the leader has changed")
+        if self.deployment.has_slowed_writes():
+            raise RuntimeError(f"{self}: flow control has slowed the writes")
         if self._load.expires_soon:
             self.deployment.require_ok(FLUSH)
             sleep(SETTLE_SECONDS)

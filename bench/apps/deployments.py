@@ -35,11 +35,12 @@ POLL_SECONDS: Final = 0.05
 class Deployment:
     """Running servers of one product."""
 
-    def __init__(self, product: Product, ports: Sequence[int], pids: Sequence[int]) -> None:
+    def __init__(self, product: Product, ports: Sequence[int], pids: Sequence[int], logs: Sequence[Path] = ()) -> None:
         self.product = product
         self.nodes = len(ports)
         self.pids = pids
         self._ports = ports
+        self._logs = logs
 
     @property
     def waits_for_replica(self) -> bool:
@@ -81,6 +82,10 @@ class Deployment:
         # Redan reports each snapshot under both names.
         return int(info["rdb_saves"]) + (int(info["aof_rewrites"]) if self.product in PEERS else 0)
 
+    def has_slowed_writes(self) -> bool:
+        """Return whether Redan's flow control has ever begun, which it must not on equal nodes."""
+        return any(b'"writes_slowed"' in log.read_bytes() for log in self._logs)
+
     def cpu_seconds(self) -> float:
         """Return the processor time that all servers have used so far."""
         return sum(map(_cpu_seconds_with_children, self.pids))
@@ -120,7 +125,8 @@ def deployed(
             cluster = stack.enter_context(_Nodes(nodes, [*redan_options, *read_mode]))
             cluster.distant_ports = stack.enter_context(distant(cluster.peer_ports)) if has_delays else ()
             cluster.start()
-            yield Deployment(product, cluster.resp_ports, cluster.pids)
+            logs = [cluster.folder / f"log{number}" for number in cluster.numbers]
+            yield Deployment(product, cluster.resp_ports, cluster.pids, logs)
             return
         servers: list[Redis] = []
         options = [*REDIS_DEFAULTS, "--repl-diskless-sync-delay", "0"]
