@@ -359,12 +359,24 @@ func (c *Client) find(ctx context.Context, attempts *attempts) string {
 		return address
 	}
 	candidates := c.routes.candidates(time.Now())
+	fallback := candidates[0]
+	var leaderless *clusterv1.StatusResponse
 	for _, address := range candidates {
 		status, err := c.askStatus(ctx, address, attempts.probe(time.Now()))
 		if err == nil {
-			return c.routes.learned(address, status, time.Now())
+			if status.GetLeader() != "" {
+				return c.routes.learned(address, status, time.Now())
+			}
+			// It may be cut off, and would answer stale reads with old values for as long as that lasts.
+			if leaderless == nil {
+				fallback, leaderless = address, status
+			}
+			continue
 		}
 		if ctx.Err() != nil {
+			if leaderless != nil {
+				break // or the next call would use up its time here too
+			}
 			return address // the call itself will be told why
 		}
 		if err.outcome == ErrRejected {
@@ -373,7 +385,10 @@ func (c *Client) find(ctx context.Context, attempts *attempts) string {
 		}
 		c.routes.failed(address, time.Now())
 	}
-	return candidates[0]
+	if leaderless != nil {
+		return c.routes.learned(fallback, leaderless, time.Now())
+	}
+	return fallback
 }
 
 func (c *Client) askStatus(

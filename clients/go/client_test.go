@@ -346,6 +346,18 @@ func TestRequestsGoToTheLeaderThatAFollowerReports(t *testing.T) {
 	}
 }
 
+func TestNodeWithoutLeaderIsUsedOnlyIfNoOtherHasOne(t *testing.T) {
+	cutOff, other := serve(t), serve(t)
+	cutOff.status = func() *clusterv1.StatusResponse { return &clusterv1.StatusResponse{Node: "n1"} }
+	for calls := range 2 {
+		_, err := clientOf(t, []string{cutOff.address, other.address}).Increment(t.Context(), "n", 1)
+		if err != nil || int(cutOff.calls) != calls {
+			t.Fatal(err, cutOff.calls)
+		}
+		other.status = cutOff.status
+	}
+}
+
 func TestNewTermTriggersANewLeaderLookup(t *testing.T) {
 	one, next := serve(t), serve(t)
 	client := clientOf(t, []string{one.address})

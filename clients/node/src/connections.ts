@@ -165,11 +165,16 @@ export class Connections {
   async find(attempts: Attempts): Promise<string> {
     if (this.#routes.target) return this.#routes.target;
     const candidates = this.#routes.candidates(Date.now());
+    let leaderless: [string, StatusResponse__Output] | undefined;
     for (const address of candidates) {
       try {
         const said = await this.askStatus(address, attempts.probe(Date.now()), attempts.signal);
-        return this.#routes.learned(address, said, Date.now());
+        if (said.leader) return this.#routes.learned(address, said, Date.now());
+        // It may be cut off, and would answer stale reads with old values for as long as that lasts.
+        leaderless ??= [address, said];
       } catch (failure) {
+        // Or the next call would use up its time here too.
+        if (leaderless && attempts.signal?.aborted) break;
         attempts.signal?.throwIfAborted();
         if (!(failure instanceof RedanError)) throw failure;
         if (failure instanceof RequestError) {
@@ -180,7 +185,7 @@ export class Connections {
         this.#routes.failed(address, Date.now());
       }
     }
-    return candidates[0] as string;
+    return leaderless ? this.#routes.learned(...leaderless, Date.now()) : (candidates[0] as string);
   }
 
   /** Return the status of the cluster, as one node sees it. */

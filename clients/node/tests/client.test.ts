@@ -208,6 +208,17 @@ test('requests go to the leader that a follower reports', async () => {
   assert.deepEqual([node.asked.length, leader.asked.length, node.statusCalls], [0, 2, 1]);
 });
 
+test('node without a leader is used only if no other has one', async () => {
+  const [cutOff, other] = [await serve(), await serve()];
+  cutOff.status = () => ({ node: 'n1' });
+  cutOff.answers = other.answers = [SUM];
+  for (const calls of [0, 1]) {
+    await using([cutOff, other], {}, async (client) => assert.equal(await client.increment('n'), 7n));
+    assert.equal(cutOff.asked.length, calls);
+    other.status = cutOff.status;
+  }
+});
+
 test('new term triggers a new leader lookup', async () => {
   const [node, next] = [await serve(), await serve()];
   node.answers = [{ header: { term: '2' }, value: '1' }];

@@ -58,8 +58,8 @@ class Routes:
         if self._target == address:
             self._target = ""
 
-    def learned(self, address: str, status: cluster_pb2.StatusResponse, now: float) -> None:
-        """Record the cluster status that the node at an address returned."""
+    def learned(self, address: str, status: cluster_pb2.StatusResponse, now: float) -> str:
+        """Record the cluster status that the node at an address returned, and return the node to ask."""
         self._members = [member.grpc_address for member in status.members if member.grpc_address]
         self._term = max(self._term, status.term)
         self._target = address
@@ -68,6 +68,7 @@ class Routes:
                 self._target = member.grpc_address
         if status.node == status.leader:
             self._target = address
+        return self._target
 
     def use(self, address: str) -> None:
         """Ask this node until it fails."""

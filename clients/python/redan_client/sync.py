@@ -374,10 +374,11 @@ class Client(Collections):
         if target := self._routes.target():
             return target
         candidates = self._routes.candidates(monotonic())
+        leaderless: tuple[str, cluster_pb2.StatusResponse] | None = None
         for address in candidates:
             seconds = attempts.probe_seconds(monotonic())
             try:
-                self._routes.learned(address, self._ask_status(address, seconds), monotonic())
+                status = self._ask_status(address, seconds)
             except grpc.RpcError as failure:
                 error = error_of_failure(failure)
                 if isinstance(error, RequestError):
@@ -386,8 +387,11 @@ class Client(Collections):
                     return address
                 self._routes.failed(address, monotonic())
             else:
-                return self._routes.target()
-        return candidates[0]
+                if status.leader:
+                    return self._routes.learned(address, status, monotonic())
+                # It may be cut off, and would answer stale reads with old values for as long as that lasts.
+                leaderless = leaderless or (address, status)
+        return self._routes.learned(*leaderless, monotonic()) if leaderless else candidates[0]
 
     def _ask_status(self, address: str, seconds: float) -> cluster_pb2.StatusResponse:
         stub: Any = cluster_pb2_grpc.ClusterServiceStub(self._channel(address))

@@ -226,6 +226,17 @@ def test_client_discovers_leader_and_sends_writes_directly_to_it(node: Node) -> 
         assert (len(node.asked), len(leader.asked), node.status_calls) == (0, 2, 1)
 
 
+@pytest.mark.parametrize(("leader", "calls"), [("n2", (0, 1)), ("", (1, 0))])
+def test_node_without_leader_is_used_only_if_no_other_has_one(node: Node, leader: str, calls: tuple[int, int]) -> None:
+    with stand_in() as other:
+        node.status = lambda: leading("", n1=node.address)
+        other.status = lambda: leading(leader, n2=other.address)
+        node.answers = other.answers = [SUM]
+        with client_of(node, other) as client:
+            client.increment("n")
+        assert (len(node.asked), len(other.asked)) == calls
+
+
 def test_client_rediscovers_leader_after_seeing_a_new_term(node: Node) -> None:
     with stand_in() as next_leader:
         node.answers = [kv_pb2.IncrementResponse(header=kv_pb2.ResponseHeader(term=2), value=1)]

@@ -288,15 +288,21 @@ impl Client {
             return target;
         }
         let mut candidates = self.routes().candidates(Instant::now());
+        let mut leaderless = None;
         for address in &candidates {
             match self.ask_status(address, attempts.limit().min(self.settings.attempt_timeout / 3)).await {
+                // It may be cut off, and would answer stale reads with old values for as long as that lasts.
+                Ok(status) if status.leader.is_empty() => leaderless = leaderless.or(Some((address, status))),
                 Ok(status) => return self.routes().learned(address, &status, Instant::now()),
                 // A user may lack the right to Status. Any node passes calls on to the leader.
                 Err(Error::Request(_) | Error::Authentication(_)) => return self.routes().choose(address),
                 Err(_) => self.routes().failed(address, Instant::now()),
             }
         }
-        candidates.swap_remove(0)
+        match leaderless {
+            Some((address, status)) => self.routes().learned(address, &status, Instant::now()),
+            None => candidates.swap_remove(0),
+        }
     }
 
     pub(crate) async fn ask_status(&self, address: &str, limit: Duration) -> Result<StatusResponse, Error> {

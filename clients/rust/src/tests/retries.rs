@@ -153,6 +153,16 @@ async fn requests_go_to_the_leader_that_a_follower_reports() {
 }
 
 #[tokio::test]
+async fn node_without_leader_is_used_only_if_no_other_has_one() {
+    let (cut_off, other) = (Node::serve(), Node::serve());
+    for (calls, node) in [&cut_off, &other].into_iter().enumerate() {
+        *node.status.lock().unwrap() = leading("", &[("n1", &node.address)]);
+        client(&[&cut_off, &other]).increment("n", 1).await.unwrap();
+        assert_eq!(cut_off.ids().len(), calls);
+    }
+}
+
+#[tokio::test]
 async fn new_term_triggers_a_new_leader_lookup() {
     let (old, new) = (Node::serve(), Node::serve());
     *old.term.lock().unwrap() = 2;

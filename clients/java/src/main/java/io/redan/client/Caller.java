@@ -147,7 +147,7 @@ final class Caller implements AutoCloseable {
       search = made = new CompletableFuture<>();
     }
     var candidates = routes.candidates(System.nanoTime());
-    firstStatus(candidates.iterator(), settings.attemptTimeout().toNanos() / 3)
+    firstWithLeader(candidates.iterator(), settings.attemptTimeout().toNanos() / 3)
         .whenComplete(
             (found, failure) -> {
               synchronized (this) {
@@ -162,7 +162,25 @@ final class Caller implements AutoCloseable {
     return made;
   }
 
-  private record Found(String address, StatusResponse status) {}
+  private record Found(String address, StatusResponse status) {
+    boolean hasLeader() {
+      return !status.getLeader().isEmpty();
+    }
+  }
+
+  /**
+   * Returns the first answer that names a leader, or else the first answer. A node without one may
+   * be cut off, and would answer stale reads with old values for as long as that lasts.
+   */
+  private CompletableFuture<Found> firstWithLeader(Iterator<String> addresses, long nanos) {
+    return firstStatus(addresses, nanos)
+        .thenCompose(
+            first ->
+                first.hasLeader() || !addresses.hasNext()
+                    ? CompletableFuture.completedFuture(first)
+                    : firstWithLeader(addresses, nanos)
+                        .handle((next, failure) -> next != null && next.hasLeader() ? next : first));
+  }
 
   /** Asks one node after the other for Status; returns the first answer, or the last error. */
   private CompletableFuture<Found> firstStatus(Iterator<String> addresses, long nanos) {

@@ -176,6 +176,17 @@ class RetriesTest {
   }
 
   @Test
+  void nodeWithoutLeaderIsUsedOnlyIfNoOtherHasOne() {
+    node.status = () -> node.leading(node).toBuilder().clearLeader().clearMembers().build();
+    for (var calls : List.of(0, 1)) {
+      use(client(node.address, other.address));
+      client.increment("n");
+      assertEquals(calls, node.ids.size());
+      other.status = node.status;
+    }
+  }
+
+  @Test
   void newTermTriggersANewLeaderLookup() {
     node.term = 2;
     client.increment("n");
