@@ -15,15 +15,19 @@ from collections.abc import Callable, Collection
 from time import monotonic
 from typing import Final, NamedTuple
 
+from kvservice.node.components import Sighting
+
 SILENT_SECONDS: Final = 3.0
 """Three missed digests. If TCP is silent too, the stream itself ends after 10 s (PeerOptions)."""
 
 
 class _LastDigest(NamedTuple):
-    """The index and arrival time of a member's last digest."""
+    """What a member's last digest said, and when it arrived."""
 
     covered_index: int
     at_s: float
+    refuses_clients: bool
+    reads_stale: bool
 
 
 class PeerLiveness:
@@ -40,9 +44,11 @@ class PeerLiveness:
         """Record a new stream from a peer. The peer may have restarted with less data, so forget its index."""
         self._last_digests.pop(peer, None)
 
-    def digest_received(self, peer: str, covered_index: int) -> None:
+    def digest_received(
+        self, peer: str, covered_index: int, *, refuses_clients: bool = False, reads_stale: bool = False
+    ) -> None:
         """Record a member's digest of its state at ``covered_index``; 0 if it has no digest yet."""
-        self._last_digests[peer] = _LastDigest(covered_index, self._now_s())
+        self._last_digests[peer] = _LastDigest(covered_index, self._now_s(), refuses_clients, reads_stale)
 
     def keep(self, members: Collection[str]) -> None:
         """Forget nodes that are no longer members."""
@@ -59,3 +65,8 @@ class PeerLiveness:
         """Return a lower bound of a member's applied index; 0 if unknown."""
         last = self._last_digests.get(peer)
         return 0 if last is None else last.covered_index
+
+    def sighting(self, peer: str) -> Sighting:
+        """Return all that the streams and the last digest say about a member."""
+        seen, last = Sighting(self.is_up(peer), self.index_of(peer)), self._last_digests.get(peer)
+        return seen._replace(refuses_clients=last.refuses_clients, reads_stale=last.reads_stale) if last else seen

@@ -50,8 +50,8 @@ class GroupView:
 
     @property
     def is_master(self) -> bool:
-        """Whether clients that look for a writable node should use this one: it is neither removed nor cut off."""
-        return not self.is_removed and not self._replica.status.is_cut_off
+        """Whether clients that look for a writable node should use this one: it is not removed, cut off or diverged."""
+        return not self.is_removed and not self._replica.status.is_cut_off and self._replica.divergence.refusal is None
 
     @property
     def durable_index(self) -> int:
@@ -95,13 +95,14 @@ class GroupView:
         node = self._replica.node
         if isinstance(node, StartingNode):
             return Sighting(False, 0)
+        seen = self._liveness.sighting(name)
         if node.is_leader:
             progress = node.raft.progress.get(name)
-            return Sighting(False, 0) if progress is None else Sighting(progress.is_active, progress.match)
-        index = self._liveness.index_of(name)
+            return seen._replace(is_active=progress.is_active, index=progress.match) if progress else Sighting(False, 0)
         if name == node.leader_id:
-            return Sighting(node.has_recent_leader, max(index, node.raft.leader_committed or 0))
-        return Sighting(self._liveness.is_up(name), index)
+            index = max(seen.index, node.raft.leader_committed or 0)
+            return seen._replace(is_active=node.has_recent_leader, index=index)
+        return seen
 
     def peers(self) -> list[PeerView]:
         """Return the replication progress of the other members, sorted by name; empty except on the leader."""

@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from kvservice.errors import Moved, NotAppliedError, Overloaded, ShardUnreachable
 from kvservice.keyspace.slots import SLOTS
-from kvservice.node.cluster_shape import Endpoint, endpoint_of, node_id, sighting_of
+from kvservice.node.availability import Health, Observer
+from kvservice.node.cluster_shape import Endpoint, endpoint_of, node_id, observer_of
 from kvservice.node.components import MemberView, Sighting
 from kvservice.node.shard_map import Report
 from kvservice.node.this_node import ThisNode
@@ -33,8 +34,14 @@ class ShownMember(NamedTuple):
     peer_port: int
     is_myself: bool
     is_connected: bool
+    health: Health
     log_index: int
     """The last entry that it is known to have."""
+
+    @property
+    def is_offered(self) -> bool:
+        """Whether the client can and should connect to it."""
+        return self.endpoint.port > 0 and self.health.is_offered
 
 
 class ShownShard(NamedTuple):
@@ -44,7 +51,7 @@ class ShownShard(NamedTuple):
     replicas: list[ShownMember]
     ranges: list[tuple[int, int]]
     """The first and the last slot of each range."""
-    term: int
+    epoch: int
     is_served: bool
     """Whether it can be reached, and has a leader."""
 
@@ -95,55 +102,52 @@ def redirection(node: ThisNode, session: Session, slot: int) -> NotAppliedError:
 
 
 def _own_shard(node: ThisNode, session: Session) -> ShownShard:
-    """Without a known leader, this node is the master: it queues commands until there is one."""
-    cluster_id, leader, own = node.group.cluster_id, node.consensus.leader_id, node.config.name
-    names_cluster_port = node.shard_map.plan is not None or session.routing is Routing.REDIRECTED
-    members = {
-        member.name: _shown(cluster_id, member, sighting_of(node, member), session.is_tls, names_cluster_port)._replace(
-            is_myself=member.name == own
-        )
-        for member in node.group.members()
-    }
-    return _shard_of(members, (leader, own), node.consensus.term, is_served=leader is not None)
+    members = [(member, node.sighting_of(member.name)) for member in node.group.members()]
+    return _shard_of(node, session, node.group.cluster_id, members, observer_of(node), node.config_epoch)
 
 
 def _other_shard(node: ThisNode, session: Session, number: int) -> ShownShard | None:
-    """Return another shard as it last reported itself; None if this client could reach none of its members."""
+    """Return another shard as it last reported itself; None if this client could reach none of its voters."""
     report: Report | None = node.shard_map.report_of(number)
     if report is None or not report.members:
         return None
-    sighting = Sighting(node.shard_map.is_reachable(number), 0)
-    members = {
-        member.name: _shown(report.cluster_id, member, sighting, session.is_tls, True) for member in report.members
-    }
-    shard = _shard_of(
-        members, (report.leader, *members), report.term, is_served=sighting.is_active and bool(report.leader)
-    )
+    members = [(member, report.sightings.get(member.name, Sighting(True, 0))) for member in report.members]
+    observer = Observer(report.leader or None, is_isolated=False)
+    if not node.shard_map.is_reachable(number):
+        # The last leader comes first, and so remains the master.
+        members.sort(key=lambda each: each[0].name != report.leader)
+        members = [(member, seen._replace(is_active=False)) for member, seen in members]
+        observer = Observer(None, observer_of(node).is_isolated)
+    shard = _shard_of(node, session, report.cluster_id, members, observer, report.config_epoch or report.term)
     return shard if shard.master.endpoint.port else None
 
 
 def _shard_of(
-    members: dict[str, ShownMember], masters: Sequence[str | None], term: int, *, is_served: bool
+    node: ThisNode,
+    session: Session,
+    cluster_id: str,
+    members: Sequence[tuple[MemberView, Sighting]],
+    observer: Observer,
+    epoch: int,
 ) -> ShownShard:
-    """The master is the first of ``masters`` that has an address."""
-    reachable = {name: member for name, member in members.items() if member.endpoint.port}
-    master = next((reachable[name] for name in masters if name in reachable), next(iter(members.values())))
-    return ShownShard(master, [member for member in members.values() if member is not master], [], term, is_served)
-
-
-def _shown(
-    cluster_id: str, member: MemberView, sighting: Sighting, is_tls: bool, names_cluster_port: bool
-) -> ShownMember:
-    plain = endpoint_of((names_cluster_port and member.cluster_address) or member.resp_address)
-    tls = endpoint_of((names_cluster_port and member.cluster_tls_address) or member.resp_tls_address)
-    endpoint = tls if is_tls else plain
-    return ShownMember(
-        node_id(cluster_id, member.name),
-        endpoint,
-        plain,
-        tls,
-        peer_port=endpoint_of(member.peer_address).port,
-        is_myself=False,
-        is_connected=endpoint.port > 0 and sighting.is_active,
-        log_index=sighting.index,
-    )
+    names_cluster_port = node.shard_map.plan is not None or session.routing is Routing.REDIRECTED
+    shown: dict[MemberView, ShownMember] = {}
+    for member, seen in members:
+        plain = endpoint_of((names_cluster_port and member.cluster_address) or member.resp_address)
+        tls = endpoint_of((names_cluster_port and member.cluster_tls_address) or member.resp_tls_address)
+        endpoint = tls if session.is_tls else plain
+        shown[member] = ShownMember(
+            node_id(cluster_id, member.name),
+            endpoint,
+            plain,
+            tls,
+            peer_port=endpoint_of(member.peer_address).port,
+            is_myself=member.name == observer.own_name,
+            is_connected=endpoint.port > 0 and seen.is_active,
+            health=observer.health_of(member, seen),
+            log_index=seen.index,
+        )
+    with_address = [(member, seen) for member, seen in members if shown[member].endpoint.port]
+    # The first member is a voter.
+    master = shown.pop(observer.master_among(with_address, session.id) or members[0][0])
+    return ShownShard(master, [*shown.values()], [], epoch, is_served=observer.leader is not None)

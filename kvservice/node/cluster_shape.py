@@ -12,7 +12,8 @@ from __future__ import annotations
 from hashlib import sha1
 from typing import NamedTuple
 
-from kvservice.node.components import GroupPort, MemberView, Sighting
+from kvservice.node.availability import Observer
+from kvservice.node.components import GroupPort, MemberView
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.session import Routing, Session
 
@@ -75,20 +76,14 @@ def known_shape(node: ThisNode, *, is_tls: bool) -> Shape | None:
     return None if master is None else Shape(master, [member for member in members if member is not master])
 
 
-def is_connected(node: ThisNode, member: MemberView) -> bool:
-    """Return whether a member is up, as far as this node knows, and has an address for clients."""
-    return endpoint_of(member.resp_address).port > 0 and sighting_of(node, member).is_active
-
-
-def sighting_of(node: ThisNode, member: MemberView) -> Sighting:
-    """Return what this node knows of a member, which may be itself."""
-    if member.name == node.config.name:
-        return Sighting(True, node.consensus.applied_index)
-    return node.group.sighting(member.name)
+def observer_of(node: ThisNode) -> Observer:
+    """Return the position from which this node judges its own shard."""
+    leader = node.consensus.leader_id
+    return Observer(leader, leader is None and not node.group.is_master, node.config.name)
 
 
 def replicas_of(node: ThisNode) -> list[ShownReplica]:
-    """Return what INFO and ROLE show as this node's replicas: the other members that are up, which WAIT counts."""
+    """Return what INFO and ROLE show as this node's replicas: the other members that serve. Clients WAIT for them."""
     group = node.group
     if not group.is_master:
         return []
@@ -96,7 +91,7 @@ def replicas_of(node: ThisNode) -> list[ShownReplica]:
     return [
         ShownReplica(endpoint_of(member.resp_address), seen.index, member.name in loading)
         for member in sorted(group.members())
-        if member.name != node.config.name and (seen := group.sighting(member.name)).is_active
+        if member.name != node.config.name and (seen := group.sighting(member.name)).is_serving
     ]
 
 

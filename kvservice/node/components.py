@@ -137,6 +137,14 @@ class Sighting(NamedTuple):
     The leader knows the member's match index. Followers know the leader's commit index, and the index of the last
     digest that each member sent.
     """
+    refuses_clients: bool = False
+    reads_stale: bool = False
+    """These two are what the member last said of itself."""
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the member seems alive, and takes clients."""
+        return self.is_active and not self.refuses_clients
 
 
 class GroupPort(Protocol):
@@ -160,7 +168,7 @@ class GroupPort(Protocol):
 
     @property
     def is_master(self) -> bool:
-        """Whether clients that look for a writable node should use this one: it is neither removed nor cut off."""
+        """Whether clients that look for a writable node should use this one: it is not removed, cut off or diverged."""
 
     @property
     def durable_index(self) -> int:

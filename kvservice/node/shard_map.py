@@ -18,7 +18,7 @@ from typing import NamedTuple
 import msgspec
 
 from kvservice.keyspace.slots import SLOTS
-from kvservice.node.components import MemberView
+from kvservice.node.components import MemberView, Sighting
 from kvservice.state_machine.shard_plan import Plan, ShardState, runs_of
 from kvservice.state_machine.tables.shards import ShardTable
 from replication.wiring import unconnected
@@ -58,6 +58,9 @@ class Report(msgspec.Struct, frozen=True):
     """The time of the last entry that the node has applied."""
     level: int = 0
     """The shard's feature level; 0 from a node that knows no level above 4."""
+    config_epoch: int = 0
+    sightings: dict[str, Sighting] = {}
+    """By member. This field and the one before are empty from a node of version 0.4.0 or earlier."""
 
 
 class ShardMap:
@@ -87,6 +90,7 @@ class ShardMap:
         """Opens links to some shards for a while, even if they are retired (shards/links)."""
         self._claims: dict[int, list[Claim]] = {}
         self._reachable: set[int] = set()
+        self._slots_epoch: int | None = None
         table.on_change.append(self._table_changed)
         self._table_changed()
 
@@ -101,6 +105,20 @@ class ShardMap:
     def is_reachable(self, number: int) -> bool:
         """Return whether a shard is this one, or has a link from this node."""
         return number == self.number or number in self._reachable
+
+    def arriving_slots(self) -> list[int]:
+        """Return the slots that the map has on this shard, although their keys have not arrived."""
+        owned = self._table.owned or b""
+        runs = [(first, last + 1) for first, last, owner in runs_of(self.owners) if owner == self.number]
+        return [slot for run in runs if owned.count(0, *run) for slot in range(*run) if not owned[slot]]
+
+    @property
+    def slots_epoch(self) -> int:
+        """A number that rises when a slot is given to this shard, again when it arrives, and when it leaves."""
+        if self._slots_epoch is None:
+            # Each slot counts its own moves, so the highest epoch would not rise with every arrival.
+            self._slots_epoch = 2 * sum(self._table.epochs) + len(self.arriving_slots())
+        return self._slots_epoch
 
     # -- news ---------------------------------------------------------------------------------------------------------
 
@@ -132,6 +150,7 @@ class ShardMap:
     def _table_changed(self) -> None:
         table, before, earlier = self._table, self.own_claims, self.plan
         plan = self.plan = table.plan
+        self._slots_epoch = None
         self.number, self.own_claims = table.number, [*_claims_of(table)]
         if plan is not None and earlier is not None and (plan.shards, plan.goal) == (earlier.shards, earlier.goal):
             # Also without a new claim: a snapshot may have taken slots away.
@@ -191,6 +210,7 @@ class ShardMap:
 
     def _changed(self) -> None:
         self.version += 1
+        self._slots_epoch = None
         for listener in [*self.on_change]:
             listener()
 

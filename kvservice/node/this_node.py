@@ -26,6 +26,7 @@ from kvservice.node.components import (
     MachinePort,
     OtherMembers,
     OtherShards,
+    Sighting,
     SnapshotsPort,
 )
 from kvservice.node.config_names import DECIDED_BY_LEADER
@@ -153,6 +154,17 @@ class ThisNode:
         fsyncs, counts = zip((self.config.fsync, len(self.machine.databases)), *self.members.settings(), strict=True)
         return next((fsync for fsync in fsyncs if fsync != "always"), "always"), min(counts)
 
+    def sighting_of(self, name: str) -> Sighting:
+        """Return what this node knows of a member, which may be itself."""
+        if name != self.config.name:
+            return self.group.sighting(name)
+        return Sighting(True, self.consensus.applied_index, not self.group.is_master, self.config.read_mode == "stale")
+
+    @property
+    def config_epoch(self) -> int:
+        """This shard's epoch for cluster clients. It rises with each new leader, and each step of a slot's move."""
+        return self.consensus.term + self.shard_map.slots_epoch
+
     def _shard_report(self) -> Report:
         table, plan, consensus = self._shard_table, self._shard_table.plan, self.consensus
         return Report(
@@ -173,6 +185,8 @@ class ThisNode:
             outbox_seconds=self.shard_map.outbox_seconds,
             stamp_ms=self.machine.context.clock.stamp_ms,
             level=self.machine.level,
+            config_epoch=self.config_epoch,
+            sightings={member.name: self.sighting_of(member.name) for member in self.group.members()},
         )
 
     def config_changed(self, fields: frozenset[str]) -> None:

@@ -218,6 +218,9 @@ class ShardRouting:
             spec = spec.subcommands.get(args[1].upper())
         if spec is None or not spec.arity_min <= len(args) <= spec.arity_max:
             return NO_SLOT
+        if spec.name == "scan" and args[1] == b"0":
+            # The client expects the keys of all slots that the map has here, so it waits as a command for one would.
+            return next(iter(self._map.arriving_slots()), NO_SLOT)
         try:
             return slot_of_command(spec, args)
         except RequestError:

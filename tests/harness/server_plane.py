@@ -68,7 +68,7 @@ class FakeGroup:
         self.cluster_id = ""
         self.role = "leader"
         self.is_quarantined = False
-        self.is_removed = False
+        self.is_removed = self.is_cut_off = False
         self.durable_index = 10
         self.agreement = "unknown"
         self.checkpoint: tuple[int, int] | None = None
@@ -80,7 +80,7 @@ class FakeGroup:
 
     @property
     def is_master(self) -> bool:
-        return not self.is_removed
+        return not self.is_removed and not self.is_cut_off
 
     def agreement_with(self, name: str) -> str:
         return next((peer.agreement for peer in self.all_peers if peer.name == name), "unknown")

@@ -301,6 +301,11 @@ def test_client_libraries_fail_over_when_leader_is_partitioned_from_its_peers(
             cut_s = monotonic()
             each(clients, Client.recover)
             print("".join(f"\n{client.name}: {client.recovered_s - cut_s:.1f} s" for client in clients))
+            with started(cluster, names) as new_clients:
+                # These start with the cut-off node first in their list, and must not reuse a key.
+                for new, old in zip(new_clients, clients, strict=True):
+                    new.keys = [*old.keys]
+                each(new_clients, Client.write)
         direct = cluster.client_of(nodes[1])
         for client in clients:
             acknowledged = [key for key in client.keys if client.results[key].isdigit()]

@@ -4,9 +4,9 @@ A single node answers like a Redis server without cluster mode, so clients use i
 So does the plain port of any node with ``cluster_enabled = never``. Otherwise cluster clients see the shards of
 node/cluster_layout. A shard's master is its leader, and they follow it after a failover.
 
-Each node reports the other members of its shard as up or down according to its own view, and those of another shard as
-up while it has a link to that shard. CLUSTER INFO says ``fail`` only if this shard has no leader, because some clients
-use no slot at all while a node says so.
+Each node reports the members of its shard as it sees them, and those of another shard as its link to that shard does
+(node/availability). CLUSTER INFO says ``fail`` only if this shard has no leader, because some clients use no slot at
+all while a node says so.
 
 Reference: the Redis command pages of CLUSTER; texts of redis-server 7.
 """
@@ -21,6 +21,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.cluster_reads import COUNT_IN_SLOT, KEYS_IN_SLOT
 from kvservice.errors import RequestError
 from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.node.availability import Health
 from kvservice.node.cluster_layout import ShownMember, ShownShard, layout_of
 from kvservice.node.cluster_shape import is_clustered, node_id, shard_id
 from kvservice.node.ports import ServerCall
@@ -92,8 +93,9 @@ def info(call: ServerCall, _args: Args) -> Reply:
         "cluster_slots_fail": SLOTS - served_count,
         "cluster_known_nodes": sum(len(shard.members) for shard in layout),
         "cluster_size": sum(bool(shard.ranges) for shard in layout),
-        "cluster_current_epoch": max(shard.term for shard in layout),
-        "cluster_my_epoch": consensus.term,
+        "cluster_current_epoch": max(shard.epoch for shard in layout),
+        # valkey-glide scans a node again if this has changed during its scan.
+        "cluster_my_epoch": node.config_epoch,
         "cluster_stats_messages_sent": traffic.sent_messages,
         "cluster_stats_messages_received": traffic.received_messages,
         "total_cluster_links_buffer_limit_exceeded": 0,
@@ -132,13 +134,16 @@ command.add(
 def _line(shard: ShownShard, member: ShownMember) -> str:
     is_master = member is shard.master
     host, port = member.endpoint
-    flags = ["myself"] * member.is_myself + ["master" if is_master else "slave"] + ["noaddr"] * (not port)
+    flags = ["myself"] * member.is_myself + ["master" if is_master else "slave"]
+    if member.health is not Health.UP:
+        flags.append("fail" if member.health is Health.FAILED else "fail?")
+    flags += ["noaddr"] * (not port)
     link = "connected" if member.is_connected else "disconnected"
     ranges = "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in shard.ranges)
     # The two zeros are times of the last ping and pong, which Redis gives in ms and which members here do not send.
     return (
         f"{member.id} {host}:{port}@{member.peer_port} {','.join(flags)} {'-' if is_master else shard.master.id} 0 0 "
-        f"{shard.term} {link}{ranges if is_master else ''}"
+        f"{shard.epoch} {link}{ranges if is_master else ''}"
     )
 
 
@@ -150,9 +155,11 @@ def slots(call: ServerCall, _args: Args) -> Reply:
         members: list[Reply] = [
             [member.endpoint.host.encode(), member.endpoint.port, member.id.encode(), []]
             for member in shard.members
-            if member is shard.master or member.is_connected
+            if member is shard.master or member.is_offered
         ]
-        rows |= {first: [first, last, *members] for first, last in shard.ranges}
+        # After a gap, a client asks its next node. It would keep a master without an address.
+        if shard.master.endpoint.port:
+            rows |= {first: [first, last, *members] for first, last in shard.ranges}
     return [rows[first] for first in sorted(rows)]
 
 
@@ -179,7 +186,7 @@ def _described(shard: ShownShard, member: ShownMember) -> Reply:
         b"endpoint": host,
         b"role": b"master" if member is shard.master else b"replica",
         b"replication-offset": member.log_index,
-        b"health": b"online" if member.is_connected else b"failed",
+        b"health": b"online" if member.is_offered else b"failed",
     }
 
 

@@ -8,7 +8,7 @@ Some libraries check that a Sentinel reports that mode, and that a replica repor
 
 Guarantees: while no leader is known, a question about the master waits for one, and fails after ``leader_wait_ms``. A
 client then asks its next Sentinel, instead of settling on a node that is cut off. A node that is cut off and has no
-leader (cluster/cut_off) does not wait, and names a member that it cannot hear as the master's address.
+leader (cluster/cut_off) does not wait, and names another voter as the master's address (node/availability).
 Reference: the Redis documentation, "Sentinel API" and "Sentinel client spec".
 """
 
@@ -23,11 +23,10 @@ from kvservice.errors import NoLeader, RequestError
 from kvservice.node.cluster_shape import (
     Shape,
     endpoint_of,
-    is_connected,
     known_shape,
     members_for,
     node_id,
-    sighting_of,
+    observer_of,
 )
 from kvservice.node.components import MemberView
 from kvservice.node.ports import ServerCall
@@ -76,19 +75,14 @@ def master_address(call: ServerCall, args: Args) -> Reply | Pending:
         host, port = endpoint_of(member.resp_address)
         return [host.encode(), b"%d" % port]
 
-    is_lost = not call.node.group.is_master and call.node.consensus.leader_id is None
-    if is_lost and (others := _silent_members(call)):
+    node, session = call.node, call.session
+    if (observer := observer_of(node)).is_isolated:
         # After an error, Lettuce would return to the master that it knows. If there is a leader, these may reach it.
-        return address(others[call.session.id % len(others)])
+        members = _reachable(members_for(node, is_tls=session.is_tls))
+        others = [(each, node.sighting_of(each.name)) for each in members if each.name != node.config.name]
+        if (voter := observer.master_among(others, session.id)) is not None:
+            return address(voter)
     return _with_leader(call, lambda shape: address(shape.master))
-
-
-def _silent_members(call: ServerCall) -> list[MemberView]:
-    """Return the other members that this node cannot hear, or all if it has not noticed that of any yet."""
-    node = call.node
-    members = _reachable(members_for(node, is_tls=call.session.is_tls))
-    others = [each for each in members if each.name != node.config.name]
-    return [each for each in others if not sighting_of(node, each).is_active] or others
 
 
 @command("sentinel|master master-name", _FLAGS, since="2.8.4", complexity=_OF_MEMBERS)
@@ -98,10 +92,14 @@ def master(call: ServerCall, args: Args) -> Reply | Pending:
     return _with_leader(call, lambda shape: _master(call.node, shape))
 
 
-@command("sentinel|masters", _FLAGS, since="2.8.4", complexity=_OF_MEMBERS)
+@command("sentinel|masters", "noscript loading stale", since="2.8.4", complexity=_OF_MEMBERS)
 def masters(call: ServerCall, _args: Args) -> Reply | Pending:
     """Describes the leader, in a list."""
-    return _with_leader(call, lambda shape: [_master(call.node, shape)])
+    # redis-py up to 8.1 asks its next Sentinel after an empty list, but not after an error. So this never fails, and
+    # its flag "loading" admits it on a node that refuses other commands.
+    if call.node.group.is_removed or not call.node.consensus.is_replayed:
+        return []
+    return _with_leader(call, lambda shape: [_master(call.node, shape)], without_leader=[])
 
 
 @command("sentinel|replicas master-name", _FLAGS, since="5.0.0", complexity=_OF_MEMBERS)
@@ -133,7 +131,7 @@ def check_quorum(call: ServerCall, args: Args) -> Reply:
     """Returns whether a majority of the voters is up."""
     node = call.node
     _check_name(node, args)
-    usable = sum(member.is_voter and sighting_of(node, member).is_active for member in node.group.members())
+    usable = sum(member.is_voter and node.sighting_of(member.name).is_active for member in node.group.members())
     if usable < _quorum(node):
         raise NoQuorum(f"{usable} usable Sentinels. A leader needs {_quorum(node)} voters")
     return Status(b"OK %d usable Sentinels. They are a majority of the voters" % usable)
@@ -166,8 +164,8 @@ def _check_name(node: ThisNode, args: Args) -> None:
         raise RequestError(NO_SUCH_MASTER)
 
 
-def _with_leader(call: ServerCall, answer: Callable[[Shape], Reply]) -> Reply | Pending:
-    """Answer as soon as the leader and its address are known."""
+def _with_leader(call: ServerCall, answer: Callable[[Shape], Reply], without_leader: Reply = None) -> Reply | Pending:
+    """Answer as soon as the leader and its address are known; if they stay unknown, by default with an error."""
     node, session = call.node, call.session
     if (shape := known_shape(node, is_tls=session.is_tls)) is not None:
         return answer(shape)
@@ -177,7 +175,7 @@ def _with_leader(call: ServerCall, answer: Callable[[Shape], Reply]) -> Reply | 
         if (shape := known_shape(node, is_tls=session.is_tls)) is not None:
             pending.resolve(answer(shape))
         elif times_left <= 0 or session.is_closed or not node.group.is_master:
-            pending.resolve(ErrorReply(NoLeader()))
+            pending.resolve(ErrorReply(NoLeader()) if without_leader is None else without_leader)
         else:
             call.service.after(POLL_MS / 1000, lambda: poll(times_left - 1))
 
@@ -212,14 +210,20 @@ def _described(node: ThisNode, member: MemberView, name: str, flags: str, more: 
         "last-ping-sent": 0,
         "last-ok-ping-reply": 0,
         "last-ping-reply": 0,
+        # rueidis looks for this field, and not at the flags.
+        **({"s-down-time": 0} if "s_down" in flags else {}),
         "down-after-milliseconds": node.config.election_timeout_ms,
         **more,
     }
     return {field.encode(): str(value).encode() for field, value in fields.items()}
 
 
+def _is_offered(node: ThisNode, member: MemberView) -> bool:
+    return observer_of(node).health_of(member, node.sighting_of(member.name)).is_offered
+
+
 def _flags(node: ThisNode, member: MemberView, role: str) -> str:
-    return role if is_connected(node, member) else f"s_down,{role},disconnected"
+    return role if _is_offered(node, member) else f"s_down,{role},disconnected"
 
 
 def _master(node: ThisNode, shape: Shape) -> Reply:
@@ -244,11 +248,11 @@ def _replica(node: ThisNode, shape: Shape, member: MemberView) -> Reply:
         "role-reported": "slave",
         "role-reported-time": 0,
         "master-link-down-time": 0,
-        "master-link-status": "ok" if is_connected(node, member) else "err",
+        "master-link-status": "ok" if _is_offered(node, member) else "err",
         "master-host": master_host,
         "master-port": master_port,
         "slave-priority": 100 if member.is_voter else 0,
-        "slave-repl-offset": sighting_of(node, member).index,
+        "slave-repl-offset": node.sighting_of(member.name).index,
         "replica-announced": 1,
     }
     return _described(node, member, member.resp_address, _flags(node, member, "slave"), more)

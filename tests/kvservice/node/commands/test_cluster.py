@@ -122,7 +122,7 @@ def test_cluster_nodes_on_follower_shows_leader_as_master_with_stable_ids() -> N
     caller = follower()
     caller.node.consensus.leader_id = "n2"
     lines = node_lines(caller)
-    assert [line[2] for line in lines] == ["master", "myself,slave", "slave,noaddr", "slave"]
+    assert [line[2] for line in lines] == ["master", "myself,slave", "slave,fail,noaddr", "slave"]
     assert [line[3] for line in lines] == ["-", *[lines[0][0]] * 3]
     assert [line[7] for line in lines] == ["connected", "connected", "disconnected", "connected"]
     assert lines[0][1:] == ["node2.example:7002@7202", "master", "-", "0", "0", "3", "connected", "0-16383"]
@@ -150,7 +150,7 @@ def test_node_without_leader_shows_itself_as_master_and_cluster_state_fail() -> 
     caller.node.group.sightings = {}
     assert [line[2:4] + line[7:] for line in node_lines(caller)] == [
         ["myself,master", "-", "connected", "0-16383"],
-        *[[flags, caller.text("CLUSTER MYID"), "disconnected"] for flags in ("slave", "slave,noaddr", "slave")],
+        *[[f"slave,fail?{more}", caller.text("CLUSTER MYID"), "disconnected"] for more in ("", ",noaddr", "")],
     ]
     [shown] = caller.array("CLUSTER SLOTS")
     assert isinstance(shown, list)
