@@ -1,13 +1,14 @@
 """Commands without keys on the plain Redis port, gRPC and HTTP, where they mean the whole cluster.
 
     DBSIZE, KEYS, SCRIPT EXISTS                 ask every shard in turn, and combine the replies
+    PUBSUB                                      likewise, but only the shards that have a link, as messages need one
     RANDOMKEY, SCRIPT SHOW, … KILL              ask the shards in turn, until one has an answer
     FLUSHDB, FLUSHALL, SCRIPT and FUNCTION      run on every shard in turn, and stop at the first error
     SCAN                                        goes to the owner of the cursor's slot
 
 This node's copy of the plan may be old, so the shards are taken from shard 0's, which is read before and after.
 
-Guarantees: no shard is left out, but nothing here is atomic. A write that has run on some shards only is reported as
+Guarantees: only PUBSUB leaves out a shard, but nothing here is atomic. A write that has run on some shards only gets
 UNKNOWN, and can be repeated. A scan returns every key that exists throughout, also while slots move.
 Leaves to the caller: admission, and waiting for the session's earlier commands (shards/routing).
 """
@@ -22,12 +23,14 @@ from typing import Any, Final
 from kvservice.commands.generic.scan import SCAN_OWNED
 from kvservice.commands.internal.request_ids import COMMAND_AT, ONCE
 from kvservice.commands.internal.shard_plans import READ
+from kvservice.dispatch.subscriber_counts import MERGED
 from kvservice.errors import OutcomeUnknownError, RequestError
+from kvservice.node.shard_map import ShardMap
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.shards.relay import Relay
-from kvservice.state_machine.shard_plan import HOME, Plan
+from kvservice.state_machine.shard_plan import HOME, Plan, ShardState
 from kvservice.state_machine.slot_check import refusal_during_moves
 
 COMBINED: Final[dict[str, Callable[[list[Any]], Reply]]] = {
@@ -45,7 +48,7 @@ WRITES: Final = frozenset({
 NOT_DURING_MOVES: Final = WRITES - {"script|load", "script|flush"} | {"keys"}
 OF_LIBRARIES: Final = frozenset({"function|list", "function|dump", "fcall", "fcall_ro"})
 """A shard gets the libraries with its first slots, so one without slots asks shard 0."""
-ALL_SHARDS: Final = frozenset({*COMBINED, *FIRST_FOUND, *WRITES})
+ALL_SHARDS: Final = frozenset({*COMBINED, *MERGED, *FIRST_FOUND, *WRITES})
 
 
 class KeylessCommands:
@@ -101,6 +104,9 @@ class _InTurn:
         self.pending = Pending()
         if name in KILLS:
             self._begin(relay.map.plan)
+        elif name in MERGED:
+            self._shards = _linked_shards(relay.map)
+            self._ask_next()
         else:
             self._read_plan(self._begin, self.pending.resolve)
 
@@ -142,7 +148,9 @@ class _InTurn:
         self._replies += replies
         if len(self._replies) < len(self._shards) and self._goes_on(replies[0]):
             self._ask_next()
-        elif self._name in KILLS or (self._name in WRITES and set(map(type, self._replies)) == {ErrorReply}):
+        elif self._name in {*KILLS, *MERGED} or (
+            self._name in WRITES and set(map(type, self._replies)) == {ErrorReply}
+        ):
             self.pending.resolve(self._result())
         else:
             self._read_plan(self._confirm, self._not_confirmed)
@@ -188,6 +196,9 @@ class _InTurn:
                 return last
             # A shard that could not be asked matters more than those that have nothing.
             return next((error for error in errors if not isinstance(error.cause, RequestError)), errors[0])
+        if self._name in MERGED:
+            args = self._args[COMMAND_AT:] if self._args[0].startswith(ONCE) else self._args
+            return last if errors else MERGED[self._name](args, replies)
         if self._name in COMBINED:
             return last if errors else COMBINED[self._name](replies)
         done = [str(shard) for shard, reply in zip(self._shards, replies, strict=False) if reply not in errors]
@@ -200,6 +211,13 @@ class _InTurn:
             f"'{last.cause.line}'; send it again{self._advice}"
         )
         return ErrorReply(OutcomeUnknownError(text))
+
+
+def _linked_shards(shard_map: ShardMap) -> list[int]:
+    """Return this shard and those that it exchanges messages with. One without slots can have subscribers too."""
+    shards = shard_map.plan.shards if shard_map.plan else ()
+    numbers = [each.number for each in shards if each.state is not ShardState.RETIRED]
+    return sorted({shard_map.number, *filter(shard_map.is_reachable, numbers)})
 
 
 def _stage_of(plan: Plan | None) -> tuple[int, bool] | None:
