@@ -206,7 +206,7 @@ class Sources:
         return self._known[endpoint]
 
     async def find(self, *, with_members: bool) -> list[Source]:
-        """Return the nodes that answer, at least one, those at the endpoints first."""
+        """Return the nodes that answer, at least one: the ready ones first, and among those the endpoints."""
         found, errors = await self._ask(self._endpoints)
         for source in found:
             self.cluster_id = self.cluster_id or source.status.cluster_id
@@ -225,7 +225,7 @@ class Sources:
         if not found:
             final = [error for error in errors if not isinstance(error, NodeError)]
             raise final[0] if final else NodeError("; ".join(map(str, errors)) or self._unknown())
-        return found
+        return sorted(found, key=lambda source: (bool(source.status.not_ready), not source.status.leader))
 
     def _unknown(self) -> str:
         return f"no node of the shard with the cluster id {self.cluster_id} is known; add one to --endpoint"

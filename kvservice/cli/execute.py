@@ -71,7 +71,7 @@ def execute(
     output: ValueOutput = "table",
     timeout: Annotated[float, duration_option("--timeout", "Timeout of each command, also of a blocking one.")] = 10.0,
 ) -> None:
-    """Run a Redis command on the first endpoint that answers; exit code 1 if it fails.
+    """Run a Redis command on the first endpoint that is ready; exit code 1 if it fails.
 
     Without a command, read commands from a prompt, or from standard input up to the first that fails. SELECT, MULTI
     and EXEC work there, but WATCH, SUBSCRIBE and MONITOR need a Redis client. Put -- before a command whose arguments

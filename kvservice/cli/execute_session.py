@@ -2,7 +2,8 @@
 
 gRPC calls share no state, so the selected database and the commands of an open MULTI are kept here.
 
-Guarantees: a command is sent once, to the node itself and not to the leader, so INFO describes the node that was named.
+Guarantees: a command goes to an endpoint and not to the leader, so INFO describes a node that was named. It is sent
+to another endpoint only if it was certainly not applied.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from kvservice.protocol.reply_text import printed_whole
 from kvservice.protocol.strict_parser import split_inline
 from kvservice.settings.durations import format_duration
 from redan.kv.v1 import kv_pb2
-from redan_client.errors import OutcomeUnknownError, error_of_failure
+from redan_client.errors import NotAppliedError, OutcomeUnknownError, error_of_failure
+from redan_client.policy import is_node_at_fault
 
 
 class ExecuteSession:
@@ -38,7 +40,7 @@ class ExecuteSession:
         self._client = ClusterClient(
             connection.endpoints, open_channel=connection.channel, metadata=connection.metadata
         )
-        self._endpoint = self._client.first_answering()
+        self._endpoint = self._client.best_endpoint("Execute")
         self._database = database
         self._output = output
         self._timeout_seconds = timeout_seconds
@@ -105,7 +107,20 @@ class ExecuteSession:
         return _reply_of(self._call("Execute", kv_pb2.ExecuteRequest(database=self._database, args=args)).value)
 
     def _call(self, method: str, request: Any) -> Any:
-        return self._client.ask(self._endpoint, method, request, self._timeout_seconds)
+        deadline = monotonic() + self._timeout_seconds
+        refused: set[str] = set()
+        while True:
+            try:
+                return self._client.ask(self._endpoint, method, request, deadline - monotonic())
+            except grpc.RpcError as failure:
+                error = error_of_failure(failure)
+                if not (isinstance(error, NotAppliedError) and error.reason and is_node_at_fault(error)):
+                    raise
+                refused.add(self._endpoint)
+                self._client.avoid(self._endpoint)
+                self._endpoint = self._client.best_endpoint(method)
+                if self._endpoint in refused or monotonic() >= deadline:
+                    raise
 
     def _report(self, failure: grpc.RpcError) -> None:
         error = error_of_failure(failure)
@@ -118,7 +133,7 @@ class ExecuteSession:
             return
         doubt = "; a write may or may not have been applied" if isinstance(error, OutcomeUnknownError) else ""
         complain(f"{explained(self._endpoint, failure)[0]}{doubt}")
-        self._endpoint = self._client.first_answering()
+        self._endpoint = self._client.best_endpoint("Execute")
 
 
 class _CommandError(RequestError):

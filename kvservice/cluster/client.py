@@ -1,6 +1,6 @@
 """A client of ClusterService that tries several endpoints and follows redirects to the leader.
 
-Guarantees: unresponsive endpoints are skipped and redirects are followed, all within one timeout. Without a leader, a
+Guarantees: silent or cut-off endpoints are skipped and redirects are followed, all in one timeout. Without a leader, a
 call waits up to LEADER_SECONDS for an election. Every call is safe to retry: add, promote and transfer are idempotent,
 and a second remove reports that the member is gone. An error claims that nothing was changed, without a caveat, only if
 that is true of every attempt.
@@ -33,6 +33,8 @@ LEADER_SECONDS: Final = 5.0
 """How long to retry while no node knows a leader. At the defaults this is ten election timeouts."""
 PROBE_SECONDS: Final = 2.0
 """Timeout for one endpoint when there are others to try."""
+_OF_ANY_SHARD: Final = ("Execute", "Txn", "ListShards", "PlanShards")
+"""The other methods are about the shard of the node that gets them."""
 _METHODS: Final = {
     **cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name,
     **{name: kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods_by_name[name] for name in ("Execute", "Txn")},
@@ -84,29 +86,44 @@ class ClusterClient:
             )
             return call(request, timeout=timeout_seconds, metadata=self._metadata)
 
-    def first_answering(self) -> str:
-        """Return the first endpoint that answers, or else the last one."""
-        for endpoint in self._endpoints[:-1]:
+    def best_endpoint(self, method: str) -> str:
+        """Return the first endpoint that is ready, or else that knows a leader, or else that answers."""
+        if len(self._endpoints) == 1:
+            return self._endpoints[0]
+        # Half of the time is left for the call itself.
+        seconds = min(PROBE_SECONDS, self._timeout_seconds / 2 / len(self._endpoints))
+        knows_leader: dict[str, bool] = {}
+        cluster_id = ""
+        for endpoint in self._endpoints:
             try:
-                self.ask(endpoint, "Status", cluster_pb2.StatusRequest(), PROBE_SECONDS)
+                status = self.ask(endpoint, "Status", cluster_pb2.StatusRequest(), seconds)
             except grpc.RpcError as error:
-                if error.code() not in (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED):
-                    continue
-            return endpoint
-        return self._endpoints[-1]
+                if error.code() in (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED):
+                    return next(iter(knows_leader), endpoint)
+                continue
+            cluster_id = cluster_id or status.cluster_id
+            if status.cluster_id == cluster_id or method in _OF_ANY_SHARD:
+                if not status.not_ready:
+                    return endpoint
+                knows_leader[endpoint] = bool(status.leader)
+        return max(knows_leader, key=knows_leader.__getitem__, default=self._endpoints[-1])
+
+    def avoid(self, endpoint: str) -> None:
+        """Move an endpoint to the end of the list."""
+        self._endpoints.sort(key=endpoint.__eq__)
 
     def call_long(self, method: str, request: Message) -> Any:
-        """Make a single call, with the full timeout, at the first endpoint that answers. Raises CallFailed."""
-        endpoint = self.first_answering()
+        """Make a single call, with the full timeout, at the best endpoint. Raises CallFailed."""
+        endpoint = self.best_endpoint(method)
         try:
             return self.ask(endpoint, method, request, self._timeout_seconds)
         except grpc.RpcError as error:
             raise explained(endpoint, error)[0] from None
 
     def call(self, method: str, request: Message) -> Any:
-        """Call the first endpoint that answers, or the leader that it names. Raises CallFailed."""
+        """Call the best endpoint, then the others, or the leader that one names. Raises CallFailed."""
         deadline = monotonic() + self._timeout_seconds
-        waiting = deque(self._endpoints)
+        waiting = deque(dict.fromkeys([self.best_endpoint(method), *self._endpoints]))
         problem = CallFailed("no endpoint")
         is_open = False
         leaderless_s: float | None = None
