@@ -8,7 +8,7 @@ Some libraries check that a Sentinel reports that mode, and that a replica repor
 
 Guarantees: while no leader is known, a question about the master waits for one, and fails after ``leader_wait_ms``. A
 client then asks its next Sentinel, instead of settling on a node that is cut off. A node that is cut off and has no
-leader (cluster/cut_off) does not wait, and names another voter as the master's address (node/availability).
+leader (cluster/cut_off) does not wait, and names another voter as the master (node/availability).
 Reference: the Redis documentation, "Sentinel API" and "Sentinel client spec".
 """
 
@@ -75,21 +75,14 @@ def master_address(call: ServerCall, args: Args) -> Reply | Pending:
         host, port = endpoint_of(member.resp_address)
         return [host.encode(), b"%d" % port]
 
-    node, session = call.node, call.session
-    if (observer := observer_of(node)).is_isolated:
-        # After an error, Lettuce would return to the master that it knows. If there is a leader, these may reach it.
-        members = _reachable(members_for(node, is_tls=session.is_tls))
-        others = [(each, node.sighting_of(each.name)) for each in members if each.name != node.config.name]
-        if (voter := observer.master_among(others, session.id)) is not None:
-            return address(voter)
-    return _with_leader(call, lambda shape: address(shape.master))
+    return _with_master(call, lambda shape: address(shape.master))
 
 
 @command("sentinel|master master-name", _FLAGS, since="2.8.4", complexity=_OF_MEMBERS)
 def master(call: ServerCall, args: Args) -> Reply | Pending:
     """Describes the leader."""
     _check_name(call.node, args)
-    return _with_leader(call, lambda shape: _master(call.node, shape))
+    return _with_master(call, lambda shape: _master(call.node, shape))
 
 
 @command("sentinel|masters", "noscript loading stale", since="2.8.4", complexity=_OF_MEMBERS)
@@ -108,7 +101,7 @@ def replicas(call: ServerCall, args: Args) -> Reply | Pending:
     _check_name(call.node, args)
     if call.session.is_sentinel:
         return []
-    return _with_leader(call, lambda shape: [_replica(call.node, shape, each) for each in _reachable(shape.replicas)])
+    return _with_master(call, lambda shape: [_replica(call.node, shape, each) for each in _reachable(shape.replicas)])
 
 
 command.add(
@@ -162,6 +155,21 @@ class NoQuorum(RequestError):  # noqa: N818 - named like the other errors
 def _check_name(node: ThisNode, args: Args) -> None:
     if args[2] != node.config.sentinel_master_name.encode():
         raise RequestError(NO_SUCH_MASTER)
+
+
+def _with_master(call: ServerCall, answer: Callable[[Shape], Reply]) -> Reply | Pending:
+    """Answer about the leader, or on a node that is cut off without one, about a voter that may reach it.
+
+    This is for the questions of Lettuce, which does not ask its next Sentinel after an error. Most other clients also
+    send SENTINELS or MASTERS, and go on because those need the leader.
+    """
+    node, session = call.node, call.session
+    if (observer := observer_of(node)).is_isolated:
+        members = _reachable(members_for(node, is_tls=session.is_tls))
+        others = [(each, node.sighting_of(each.name)) for each in members if each.name != node.config.name]
+        if (voter := observer.master_among(others, session.id)) is not None:
+            return answer(Shape(voter, [each for each in members if each is not voter]))
+    return _with_leader(call, answer)
 
 
 def _with_leader(call: ServerCall, answer: Callable[[Shape], Reply], without_leader: Reply = None) -> Reply | Pending:

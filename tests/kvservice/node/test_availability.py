@@ -53,6 +53,8 @@ def named_masters(caller):
     ports = set()
     for caller.session.id in range(6):
         ports |= {offered(caller)[0], int(caller.say("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")[1])}
+        ports.add(int(caller.map("SENTINEL MASTER mymaster")[b"port"]))
+        ports |= {int(each[b"master-port"]) for each in caller.array("SENTINEL REPLICAS mymaster")}
     return ports
 
 
