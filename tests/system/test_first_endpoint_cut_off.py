@@ -54,8 +54,10 @@ def test_follower_flags_a_peer_that_it_hears_but_that_is_cut_off_from_the_leader
     leader, (lost, other) = cluster.leader(), cluster.followers()
 
     def flags():
-        return other.client().execute_command("CLUSTER NODES")["{}:{}".format(*lost.addresses["resp"])]["flags"]
+        nodes = other.client().execute_command("CLUSTER NODES")
+        return nodes.get("{}:{}".format(*lost.addresses["resp"]), {}).get("flags")
 
+    cluster.until(lambda: flags() == "slave", "the followers to meet")
     cluster.links.cut(leader.name, lost.name)
     cluster.links.cut(lost.name, leader.name)
     cluster.until(lambda: flags() == "slave,fail", "the flag")
