@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from kvservice.cluster.flow_control import FlowControl
 from kvservice.cluster.round_trips import RoundTrips
-from kvservice.dispatch.lag import BEHIND_MS, MEASURE_MS, NO_LAG, LagReport
+from kvservice.dispatch.lag import BEHIND_MS, MEASURE_MS, NO_LAG, UNKNOWN_LAG, LagReport
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from replication.core.leader import successor
@@ -71,6 +71,7 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     has_handed_over: bool = False
     """Whether it gave up the leadership because of slowness within QUIET_MS."""
     lag: LagReport = NO_LAG
+    reports_lag: bool = False
     slows_writes: bool = False
     sent_ms: int = 0
     echoes_ms: dict[str, int] = {}
@@ -80,6 +81,11 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     def may_be_hung(self) -> bool:
         """Whether the disk hangs, or may by now. A condition is up to two seconds old, and disks can hang together."""
         return self.is_disk_hung or (self.sync_ms or 0) >= HUNG_MS // 2
+
+    @property
+    def expected_lag(self) -> LagReport:
+        """The lag that counts when this node is to be preferred to another."""
+        return self.lag if self.reports_lag else UNKNOWN_LAG
 
     @property
     def disk_faults(self) -> tuple[bool, bool]:
@@ -129,7 +135,7 @@ class Fitness:
         self._raft = node.raft
         self._is_contained = is_contained
         self._now_ms = now_ms
-        self._own = Condition()
+        self._own = Condition(reports_lag=True)
         self._peers: dict[str, tuple[int, Condition]] = {}
         """The last condition of each member, and the value of ``_checks`` when it came."""
         self._checks = 0
@@ -194,7 +200,7 @@ class Fitness:
 
     def _compare_lags(self) -> None:
         raft, voters = self._raft, self._responding_voters()
-        fit = [its.lag for name, its in self._candidates(voters).items() if name not in raft.unfit]
+        fit = [its.expected_lag for name, its in self._candidates(voters).items() if name not in raft.unfit]
         self._node.set_behind({name for name, its in voters.items() if any(map(its.lag.is_behind, fit))})
         self.flow_control.update({name: its.lag for name, its in voters.items() if name != raft.name})
         # A follower's fast paths join the writes of many clients, which the leader could then not tell apart.
@@ -321,9 +327,10 @@ class Fitness:
         raft, voters = self._raft, self._responding_voters()
 
         def is_excluded(peer: str) -> bool:
-            is_unable = self._is_contained(peer) or peer in raft.unfit or voters[peer].may_be_hung
+            its = voters[peer]
+            is_unable = self._is_contained(peer) or its.may_be_hung or is_far_better(self._own, its)
             lacks_entries = raft.progress[peer].match < raft.term_start_index
-            return is_unable or lacks_entries or voters[peer].lag.lag_ms + BEHIND_MS > self._own.lag.lag_ms
+            return is_unable or lacks_entries or its.expected_lag.lag_ms + BEHIND_MS > self._own.lag.lag_ms
 
         if raft.transferee is None and self._now_ms() >= self._retry_at_ms and (target := successor(raft, is_excluded)):
             self._transfer(target, "it is behind with applying the log")

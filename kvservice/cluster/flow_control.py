@@ -8,7 +8,7 @@ While writes are slowed, the work is what dispatch/leader/throttle has estimated
 same unit as the rate, so that wrong estimates, and writes that are never slowed, cancel out.
 
 Guarantees: the rate is never 0. Learners, and voters that the majority does not need, slow nothing. Neither does a
-backlog that the leader has too, nor a follower that has finished no entry since it fell behind.
+backlog that the leader has too, nor a follower that works on one long entry and then catches up by itself.
 Leaves to the caller: calling ``note_work`` at each tick, and ``update`` whenever a report may have changed.
 Reference: the flow control of MongoDB, and of MySQL's group replication.
 """
@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final
 
-from kvservice.dispatch.lag import SLOW_WRITES_MS, LagReport
+from kvservice.dispatch.lag import NO_LAG, SLOW_WRITES_MS, LagReport
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from replication.core.quorum import is_granted
@@ -37,6 +37,9 @@ SPEED_SECONDS: Final = 1.0
 """The speed is the average of at least this time."""
 UNKNOWN_SPEED: Final = 0.25
 """For a follower that is applying entries from before the remembered ones."""
+HALVING_SECONDS: Final = 1.0
+"""A lower speed than that is believed only gradually, because a single long entry can fake it."""
+RISING_REPORTS: Final = 2
 SPEED_MIN: Final = 0.004
 """The lowest rate is then about a hundred SETs a second."""
 SAMPLE_SECONDS: Final = 0.005
@@ -89,6 +92,10 @@ class FlowControl:
         """When the majority reached each of its latest applied indexes; empty while it keeps up."""
         self._unapplied_ms = 0
         """How long this node has worked on the entries that the majority had then not begun."""
+        self._report = NO_LAG
+        self._rising = 0
+        """In how many reports in a row the majority's lag has not fallen, since it finished its first entry."""
+        self._began_s = 0.0
 
     def note_work(self) -> None:
         """Remember this node's work. A follower does so too, because it may lead next."""
@@ -106,13 +113,19 @@ class FlowControl:
             return
         report, now_s = followers[slowest], self._now()
         self._note_progress(report.applied_index, now_s)
+        if report != self._report:
+            is_rising = len(self._progress) > 1 and report.lag_ms >= self._report.lag_ms
+            self._report, self._rising = report, self._rising + 1 if is_rising else 0
         # A backlog of few long entries shows in the leader's work long before it shows in their age.
         backlog_ms = max(report.backlog_ms - self._lag.backlog_ms, self._unapplied_ms)
-        if not self._throttle.rate and (backlog_ms < SLOW_WRITES_MS or len(self._progress) < 2):
-            return
+        if not self._throttle.rate:
+            if backlog_ms < SLOW_WRITES_MS or self._rising < RISING_REPORTS:
+                return
+            self._began_s = now_s
         if not self._throttle.slowed_for:
             log.warning(Event.WRITES_SLOWED, member=slowest)
-        speed = max(SPEED_MIN, min(1.0, self._speed()))
+        believed_min = UNKNOWN_SPEED * 0.5 ** ((now_s - self._began_s) / HALVING_SECONDS)
+        speed = max(SPEED_MIN, believed_min, min(1.0, self._speed()))
         excess_ms = max(backlog_ms, self._unapplied_ms / speed) - TARGET_MS
         self._throttle.set_rate(speed * max(SHARE_MIN, 1 - excess_ms / CORRECTION_MS), slowest)
 

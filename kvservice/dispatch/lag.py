@@ -28,6 +28,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from enum import IntEnum
 from math import inf
 from typing import Final, NamedTuple
 
@@ -78,6 +79,16 @@ class LagReport(Struct, frozen=True, omit_defaults=True):
 
 
 NO_LAG: Final = LagReport()
+UNKNOWN_LAG: Final = LagReport(NOT_READY_MS - BEHIND_MS)
+"""A member of an earlier version is preferred only to a node that is not ready."""
+
+
+class NodesWithIndexes(IntEnum):
+    """How many of the other members are ready, with complete indexes."""
+
+    NONE = 0
+    SOME = 1
+    MAJORITY = 2
 
 
 class _Sample(NamedTuple):
@@ -157,12 +168,13 @@ class Lag:
             return node.has_inherited_entries and self.lag_ms >= SLOW_WRITES_MS
         return node.lag_entries is None or self._is_catching_up or self.lag_ms >= NOT_READY_MS
 
-    def are_indexes_far_behind(self, has_other_node_indexes: Callable[[], bool]) -> bool:
+    def are_indexes_far_behind(self, find_others: Callable[[], NodesWithIndexes]) -> bool:
         """Return whether clients should use another node for their queries."""
-        if not (self._check_indexes() and has_other_node_indexes()):
+        others = find_others() if self._check_indexes() else NodesWithIndexes.NONE
+        # All nodes build a new index together, and the first to finish must not take the others out of service.
+        if others < (NodesWithIndexes.MAJORITY if self._had_indexes else NodesWithIndexes.SOME):
             self._indexes_behind_since_s = inf
             return False
-        # All nodes build a new index together, and the first to finish must not take the others out of service.
         now_s = self._now_s()
         self._indexes_behind_since_s = min(self._indexes_behind_since_s, now_s)
         return not self._had_indexes or 1000 * (now_s - self._indexes_behind_since_s) >= NOT_READY_MS

@@ -20,6 +20,7 @@ from kvservice.cluster.group import Repairs
 from kvservice.cluster.liveness import SILENT_SECONDS
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.dispatch.lag import NodesWithIndexes
 from kvservice.dispatch.replica import Replica
 from kvservice.health.alarms import Alarms
 from kvservice.health.answers import (
@@ -52,6 +53,7 @@ from kvservice.settings.values import HostPort
 from kvservice.state_machine.tables.backups import BackupTable
 from kvservice.state_machine.tables.imports import ImportTable
 from persistence.disk import Disk
+from replication.core.quorum import is_granted
 
 STANDSTILL_SECONDS: Final = SILENT_SECONDS - 1
 """After this node has stalled for this long, the other members' last reports may wrongly appear outdated."""
@@ -142,12 +144,16 @@ class Vitals:
 
     def reasons_not_ready(self, of_raft: list[str]) -> list[str]:
         """Add the reasons that follow from a comparison with other nodes to those that follow from the Raft state."""
-        lacks_indexes = self._lag.are_indexes_far_behind(self._has_other_node_indexes)
+        lacks_indexes = self._lag.are_indexes_far_behind(self._others_with_indexes)
         return (of_raft or ["building indexes"] * lacks_indexes) + self._reasons_to_avoid
 
-    def _has_other_node_indexes(self) -> bool:
-        others = [name for name in self._members.configuration.members if name != self._members.name]
-        return self.roster.may_have_built_indexes(others)
+    def _others_with_indexes(self) -> NodesWithIndexes:
+        configuration = self._members.configuration
+        others = [name for name in configuration.members if name != self._members.name]
+        names = set(filter(self.roster.may_have_built_indexes, others))
+        if is_granted(configuration.voters, names, configuration.outgoing):
+            return NodesWithIndexes.MAJORITY
+        return NodesWithIndexes.SOME if names else NodesWithIndexes.NONE
 
     def history(self) -> History:
         """Return the samples of the last hour."""

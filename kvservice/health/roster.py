@@ -8,7 +8,7 @@ Leaves to the caller: supplying the time from a monotonic clock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -109,10 +109,10 @@ class Roster:
         reports = [known.report for known in self._known.values()]
         return any(report is not None and not report.not_ready and not report.is_unconfirmed for report in reports)
 
-    def may_have_built_indexes(self, names: Iterable[str]) -> bool:
-        """Return whether one of these members is ready with complete indexes, or runs and has yet to report."""
-        reports = [self.last_report(name) for name in names if self._is_peer_up(name)]
-        return any(report is None or not (report.not_ready or report.is_building_indexes) for report in reports)
+    def may_have_built_indexes(self, name: str) -> bool:
+        """Return whether a member is ready with complete indexes, or runs and has yet to report."""
+        report = self.last_report(name)
+        return self._is_peer_up(name) and (report is None or not (report.not_ready or report.is_building_indexes))
 
     def last_report(self, name: str) -> Report | None:
         """Return a member's last report, however old."""

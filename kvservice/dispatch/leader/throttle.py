@@ -6,11 +6,13 @@ The rate is in seconds of work per second (dispatch/leader/write_costs). It fill
                      finds tokens at once. What it cannot hold goes to the other.
     in turn          serves the client that has waited longest. It may be overdrawn, so any write gets its turn.
 
-A session pays for a part of its pipeline at a time.
+A session pays for a part of its pipeline at a time. A forwarded call is one part, because its rest would fail if the
+leader changed in between. Followers keep their calls short meanwhile.
 
 Guarantees: no write is refused, and some waiting write is admitted at least every WAIT_SECONDS_MAX. A read waits only
 behind a write of its own session. Nothing here runs while writes are not slowed.
-Leaves to the caller: keeping writes off the fast paths while ``ReplicaStatus.slows_writes``.
+Leaves to the caller: keeping writes off the fast paths while ``ReplicaStatus.slows_writes``, and counting down
+``Session.paid_commands``.
 """
 
 from __future__ import annotations
@@ -29,8 +31,7 @@ from kvservice.protocol.table import Args, CommandSpec
 TICK_SECONDS: Final = 0.01
 PART_SECONDS: Final = 0.05
 """A part of a pipeline costs the tokens of this time. Shorter entries would waste the followers' time."""
-FORWARDED_PART_SECONDS: Final = 0.5
-"""A forwarded call is rarely split, because its rest fails if the leader changes between the parts."""
+FORWARDED_COMMANDS_MAX: Final = 16
 BURST_SECONDS: Final = 0.15
 """A bucket holds the tokens of this time."""
 WAIT_SECONDS_MAX: Final = 10.0
@@ -40,9 +41,9 @@ SHOWN_SECONDS: Final = 5.0
 
 
 class _Part(NamedTuple):
-    """The next writes of a session."""
+    """The next commands of a session, and the cost of their writes."""
 
-    writes: int
+    commands: int
     seconds: float
 
 
@@ -78,15 +79,20 @@ class Throttle:
             self._member, self._shown_until_s = member, self._filled_s + SHOWN_SECONDS
         self.rate, self._runner.write_costs = rate, self._costs if rate else None
 
-    def makes_wait(self, session: Session, spec: CommandSpec, args: Args, commands_left: int) -> bool:
-        """While there is a rate, return whether a command must wait. If so, its session is held until its turn."""
-        kind = self._costs.kind_of(spec, args) if not session.paid_writes and self._status.node.is_leader else None
-        if kind is None or not may_write(self._runner.machine, spec, args):
+    def makes_wait(self, session: Session, spec: CommandSpec, args: Args, commands: list[Args], position: int) -> bool:
+        """While there is a rate, return whether a command must wait. If so, its session is held until its turn.
+
+        ``spec`` and ``args`` are what admission has made of ``commands[position]``.
+        """
+        if session.paid_commands or not self._status.node.is_leader:
             return False
-        each = self._costs.estimate(session, kind)
-        limit = self.rate * (FORWARDED_PART_SECONDS if session.kind is REMOTE else PART_SECONDS)
-        writes = max(1, min(commands_left, int(limit / each)))
-        part = _Part(writes, writes * each)
+        seconds = self._seconds_of(session, spec, args)
+        begins_part = position == 0 if session.kind is REMOTE else seconds > 0
+        if not begins_part:
+            return False
+        part = self._part_of(session, commands, position, seconds)
+        if not part.seconds:
+            return False
         weight = self._weight(session, part)
         self._fill()
         if weight < self._least_weight and self._pay_as_lightest(session, part):
@@ -98,10 +104,28 @@ class Throttle:
         self._tick_later()
         return True
 
-    def count(self, session: Session, spec: CommandSpec, args: Args) -> None:
-        """Use up a paid write for a command that goes ahead. One that is held for another reason keeps it."""
-        if self._costs.kind_of(spec, args) is not None:
-            session.paid_writes -= 1
+    def _seconds_of(self, session: Session, spec: CommandSpec, args: Args) -> float:
+        kind = self._costs.kind_of(spec, args)
+        is_slowed = kind is not None and may_write(self._runner.machine, spec, args)
+        return self._costs.estimate(session, kind) if is_slowed else 0.0
+
+    def _part_of(self, session: Session, commands: list[Args], first: int, seconds: float) -> _Part:
+        """Extend a command that costs ``seconds`` by the following ones, which are not admitted yet."""
+        table = self._runner.machine.table
+        find = table.find_any if session.is_trusted else table.find
+        seconds_max = inf if session.kind is REMOTE else self.rate * PART_SECONDS
+        end = first + 1
+        while end < len(commands):
+            args = commands[end]
+            spec = find(args[0])
+            # After a command such as MULTI, only admission can tell what will run.
+            if spec is None or not spec.is_data or len(args) < spec.arity_min:
+                break
+            more = self._seconds_of(session, spec, args)
+            if seconds + more > seconds_max:
+                break
+            seconds, end = seconds + more, end + 1
+        return _Part(end - first, seconds)
 
     def _weight(self, session: Session, part: _Part) -> float:
         return self._costs.usage(session) + part.seconds
@@ -130,7 +154,7 @@ class Throttle:
         return True
 
     def _admit(self, session: Session, part: _Part) -> None:
-        session.paid_writes = part.writes
+        session.paid_commands = part.commands
         self.admitted_seconds += part.seconds
         self._costs.add_usage(session, part.seconds)
         self._waiting.pop(session, None)

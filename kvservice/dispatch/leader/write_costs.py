@@ -2,7 +2,7 @@
 
 The size of a write alone says little: a short command may rewrite a large document. So a write is expected to take as
 long as its client's recent ones of the same *kind*, which is the command or script and the rough size. If there were
-none, those of other clients count.
+none, the recent first writes of other clients count, because some programs connect anew for each write.
 
 Guarantees: memory is bounded, however many clients and scripts there are.
 Leaves to the caller: timing the calls, which is done only while writes are slowed.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from math import exp
+from math import exp, inf
 from typing import Final, TypeVar
 
 from kvservice.commands.internal import request_ids
@@ -32,6 +32,8 @@ USAGE_SECONDS: Final = 1.0
 """The time constant with which a client's usage is forgotten."""
 SHORT_BYTES: Final = 256
 """Writes below this size are of one kind, and each doubling makes another."""
+FIRST_WRITES_SECONDS: Final = 2.0
+"""After this time without a new client, the first writes of those that stay connected say nothing about the next."""
 KEPT_MAX: Final = 20_000
 SCRIPT_PREFIX_BYTES: Final = 200
 
@@ -45,7 +47,9 @@ class WriteCosts:
         self.now = now
         self._table = table
         self._seconds: OrderedDict[Hashable, float] = OrderedDict()
-        """By client and kind of write. The client None stands for all."""
+        """By client and kind of write."""
+        self._of_first: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
+        """By kind, the cost of clients' first writes, and when the last one ran."""
         self._usage: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
         """By client, its usage and when that was computed."""
         self._ahead: OrderedDict[Hashable, float] = OrderedDict()
@@ -67,7 +71,11 @@ class WriteCosts:
 
     def estimate(self, session: Session, kind: Hashable) -> float:
         """Return how long one write is expected to take."""
-        return self._seconds.get((session.client_key, kind)) or self._seconds.get((None, kind), UNKNOWN_SECONDS)
+        return self._seconds.get((session.client_key, kind)) or self._seconds_of_first(kind, UNKNOWN_SECONDS)
+
+    def _seconds_of_first(self, kind: Hashable, default: float) -> float:
+        seconds, at_s = self._of_first.get(kind, (0.0, -inf))
+        return seconds if self.now() - at_s < FIRST_WRITES_SECONDS else default
 
     def ran(self, call: Call, seconds: float) -> None:
         """Record the time of a call. Its writes count with equal shares."""
@@ -77,8 +85,10 @@ class WriteCosts:
         client = call.session.client_key
         each = max(SECONDS_MIN, (seconds + self._ahead.pop(client, 0)) / len(kinds))
         for kind in dict.fromkeys(kinds):
-            for key in (client, kind), (None, kind):
-                _keep(self._seconds, key, (self._seconds.get(key, each) + each) / 2)
+            before = self._seconds.get((client, kind))
+            _keep(self._seconds, (client, kind), ((before or each) + each) / 2)
+            if before is None:
+                _keep(self._of_first, kind, ((self._seconds_of_first(kind, each) + each) / 2, self.now()))
 
     def ran_ahead(self, session: Session, seconds: float) -> None:
         """Record work that the leader does before it proposes a write, and followers when they apply it."""

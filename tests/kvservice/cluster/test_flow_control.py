@@ -83,8 +83,18 @@ def test_only_follower_catches_up_from_far_behind_while_writes_go_on():
     assert leader.seconds_behind("n2") < 1
 
 
-def test_followers_that_work_on_one_long_entry_slow_nothing():
-    assert Leader(0, 0).run(20) == 1
+def test_followers_that_work_on_one_long_entry_and_then_catch_up_slow_nothing():
+    leader = Leader(0, 0)
+    leader.run(10)
+    leader.speeds = {"n2": 3, "n3": 3}
+    assert (leader.run(10), leader.throttle.slowed_seconds) == (1, 0)
+
+
+def test_long_entry_before_a_backlog_does_not_make_the_followers_seem_to_stand_still():
+    leader = Leader(0, 0)
+    leader.run(10)
+    leader.speeds = {"n2": 0.5, "n3": 0.5}
+    assert all(leader.run(1) > 0.15 for _ in range(5))
 
 
 def test_slowed_writes_go_on_if_the_followers_stop_applying():

@@ -13,15 +13,15 @@ from replication.core.membership import Configuration
 from replication.node import Node
 from replication.sync_timer import HUNG_MS
 
-HEALTHY = Condition(sync_ms=0)
+HEALTHY = Condition(sync_ms=0, reports_lag=True)
 SLOW = Condition(sync_ms=2000)
 NEARLY_HUNG = Condition(sync_ms=HUNG_MS // 2)
 HUNG = Condition(is_disk_hung=True)
 FULL = Condition(is_disk_full=True)
 STARVED = Condition(is_starved=True, cores=0.125)
 STALLED = Condition(is_stalled=True)
-BEHIND = Condition(sync_ms=0, lag=LagReport(2000))
-INDEXING = Condition(lag=LagReport(lacks_indexes=True))
+BEHIND = Condition(sync_ms=0, lag=LagReport(2000), reports_lag=True)
+INDEXING = Condition(lag=LagReport(lacks_indexes=True), reports_lag=True)
 
 
 @pytest.fixture(autouse=True)
@@ -141,11 +141,13 @@ def test_slow_leader_stays_while_it_cannot_hand_over_to_the_only_better_voter(ob
     ("others", "behind"),
     [
         ((BEHIND, HEALTHY), {"n2"}),
-        ((BEHIND, None), {"n2"}),
+        ((BEHIND, Condition()), set()),
+        ((HEALTHY, Condition()), set()),
+        ((Condition(lag=LagReport(5000), reports_lag=True), Condition()), {"n2"}),
         ((BEHIND, BEHIND), set()),
         ((HEALTHY, INDEXING), {"n3"}),
         ((BEHIND, INDEXING), {"n2"}),
-        ((BEHIND, HUNG), set()),
+        ((BEHIND, Condition(is_disk_hung=True, reports_lag=True)), set()),
     ],
 )
 def test_voter_is_behind_only_if_another_fit_one_would_serve_sooner(others, behind):
@@ -160,9 +162,12 @@ def test_equally_slow_followers_do_not_leave_the_election_to_their_dead_leader(c
     assert (follower.raft.behind, follower.raft.unfit) == (set(), set())
 
 
-@pytest.mark.parametrize("obstacle", [None, "chosen by a transfer", "its own entries", "both behind", "short log"])
+@pytest.mark.parametrize(
+    "obstacle", [None, "chosen by a transfer", "its own entries", "behind", "older", "full", "short log"]
+)
 def test_node_that_is_elected_with_a_backlog_hands_over_to_a_voter_without_one(obstacle):
-    leader = Member(BEHIND, BEHIND, BEHIND if obstacle == "both behind" else HEALTHY).run()
+    others = {"behind": BEHIND, "older": Condition(), "full": Condition(is_disk_full=True, reports_lag=True)}
+    leader = Member(BEHIND, BEHIND, others.get(obstacle, HEALTHY)).run()
     leader.node.has_inherited_entries = obstacle != "its own entries"
     leader.raft.is_transfer = obstacle == "chosen by a transfer"
     leader.raft.progress["n3"].match -= obstacle == "short log"

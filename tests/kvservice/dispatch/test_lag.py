@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvservice.dispatch.lag import MISSED_ENTRIES, NO_LAG, NOT_READY_MS, SLOW_WRITES_MS, LagReport
+from kvservice.dispatch.lag import MISSED_ENTRIES, NO_LAG, NOT_READY_MS, SLOW_WRITES_MS, LagReport, NodesWithIndexes
 from tests.kvservice.fake_node import FakeNode
 
 STEP_MS = 100
@@ -106,7 +106,7 @@ def test_node_that_has_loaded_its_keys_is_not_ready_until_it_has_its_indexes(cau
     follower = LaggingNode()
     lag = follower.lag
     if cause != "start":
-        assert not lag.are_indexes_far_behind(lambda: True)
+        assert not lag.are_indexes_far_behind(lambda: NodesWithIndexes.SOME)
     if cause == "snapshot":
         follower.install_snapshot()
     elif cause == "repair":
@@ -114,18 +114,18 @@ def test_node_that_has_loaded_its_keys_is_not_ready_until_it_has_its_indexes(cau
         lag.report()
         follower.node.is_restoring = False
     lag.lacks_indexes = lambda: True
-    assert lag.are_indexes_far_behind(lambda: True)
-    assert not lag.are_indexes_far_behind(lambda: False), "no other node has them either"
+    assert lag.are_indexes_far_behind(lambda: NodesWithIndexes.SOME)
+    assert not lag.are_indexes_far_behind(lambda: NodesWithIndexes.NONE), "no other node has them either"
     assert lag.report() == LagReport(lacks_indexes=True)
 
 
-def test_node_with_a_new_index_stays_ready_until_another_has_had_it_for_seconds():
+def test_node_with_a_new_index_stays_ready_until_a_majority_has_had_it_for_seconds():
     follower = LaggingNode()
     follower.lag.report()
     follower.lag.lacks_indexes = lambda: True
-    assert not follower.run(60_000).are_indexes_far_behind(lambda: False)
-    assert not follower.run(1000).are_indexes_far_behind(lambda: True)
-    assert follower.run(NOT_READY_MS).are_indexes_far_behind(lambda: True)
+    for others in (NodesWithIndexes.SOME, NodesWithIndexes.SOME, NodesWithIndexes.MAJORITY):
+        assert not follower.run(10_000).are_indexes_far_behind(lambda others=others: others)
+    assert follower.run(NOT_READY_MS).are_indexes_far_behind(lambda: NodesWithIndexes.MAJORITY)
 
 
 def test_some_voter_is_never_behind_another():

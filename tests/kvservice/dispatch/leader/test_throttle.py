@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from kvservice.dispatch.leader.throttle import TICK_SECONDS, WAIT_SECONDS_MAX
+from kvservice.dispatch.leader.throttle import FORWARDED_COMMANDS_MAX, TICK_SECONDS, WAIT_SECONDS_MAX
 from kvservice.dispatch.leader.write_costs import WriteCosts
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK
@@ -34,7 +34,7 @@ class SlowedNode(FakeNode):
         super().__init__()
         slow_writes(self.replica, RATE)
         costs = self.replica.runner.write_costs
-        costs.ran = lambda call, _: WriteCosts.ran(costs, call, sum(SECONDS[args[1]] for args in call.commands))
+        costs.ran = lambda call, _: WriteCosts.ran(costs, call, sum(SECONDS[args[1]] for args in call.writes()))
         self.loads, self.written = {}, Counter()
 
     def load(self, key, count, depth=1):
@@ -61,7 +61,7 @@ LOADS = {"pipelines": ("costly", 8, 10), "deep": ("costly", 2, 500), "many": ("c
 @pytest.mark.parametrize("reconnects", [False, True])
 def test_heavy_writers_share_the_rate_and_an_occasional_writer_hardly_waits(load, reconnects):
     node = SlowedNode()
-    # New connections are judged by all clients' writes of that command.
+    # New connections are judged by other new ones' writes of that command.
     occasional, write = node.peer(), "INCRBY cheap 1" if reconnects else "INCR cheap"
     node.run(occasional, write)
     node.load(*load)
@@ -81,6 +81,41 @@ def test_first_write_of_a_client_is_not_judged_by_much_larger_ones_of_the_same_c
     node.loads = {node.peer(): [f"SET huge {'x' * 1000}"] for _ in range(4)}
     node.tick(50)
     assert node.run(node.peer(), "SET cheap 1") == [OK]
+
+
+def test_first_write_of_a_client_is_not_judged_by_the_writes_of_clients_that_stay_connected():
+    node = SlowedNode()
+    node.load("huge", 20)
+    node.tick(300)
+    assert node.run(node.peer(), "INCR cheap") == [1]
+
+
+@pytest.mark.parametrize("between", [[], ["GET cheap"] * 50, ["EVAL", "REDAN.ONCE a b", "NONE"]])
+def test_cheap_write_does_not_pay_for_the_costly_ones_behind_it(between):
+    node = SlowedNode()
+    writer = node.peer()
+    node.run(writer, "INCR huge")
+    node.tick(100)
+    node.run(writer, "SET cheap 1", *between, *["INCR huge"] * 50)
+    assert node.machine.databases[0].peek(b"huge") == 2
+
+
+@pytest.mark.parametrize("is_follower_told", [False, True])
+def test_slowed_pipeline_through_a_follower_runs_whole_and_in_order_across_a_change_of_leader(is_follower_told):
+    cluster = cluster_led_by_n1()
+    cluster.settle()
+    leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
+    slow_writes(leader.replica, 0.01)
+    follower.replica.status.slows_writes = is_follower_told
+    follower.send(writer := follower.peer(), *["INCR k"] * 200)
+    follower.send(writer, "INCR k")
+    for _ in range(5):
+        cluster.step()
+    assert len(writer.replies) == (FORWARDED_COMMANDS_MAX if is_follower_told else 200)
+    cluster.elect("n3")
+    cluster.tell_all()
+    cluster.settle()
+    assert writer.taken() == [*range(1, 202)]
 
 
 def test_one_very_expensive_write_does_not_stop_the_others():
