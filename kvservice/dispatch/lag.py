@@ -58,7 +58,7 @@ LONG_ENTRY_DELAY_MS: Final = 1000
 LONG_ENTRY_BACKLOG_MS: Final = 250
 """How much one long entry adds to ``Lag.delay_ms`` and to ``Lag.backlog_ms``. A queue of such entries adds up."""
 AFTER_SNAPSHOT_MS: Final = 3000
-"""The most that ``Lag.delay_ms`` carries over from before a snapshot to the first entry after it."""
+"""The most that ``Lag.delay_ms`` carries over to the next entry after a snapshot that left nothing to apply."""
 SAMPLE_SHARE: Final = 0.01
 """Samples are this share of the lag apart, so that even a lag of days needs only some thousand."""
 
@@ -237,11 +237,6 @@ class Lag:
 
     def _update_samples(self, applied: int, committed: int) -> None:
         samples, now = self._samples, _Sample(committed, self._measured_ms, self._delay.now_ms, self._backlog.now_ms)
-        # Clients hear nothing of the entries that a snapshot skips, so their wait goes on until an entry is applied.
-        if applied != self._snapshot_index:
-            self._carried_ms = 0
-        elif applied != self._applied:
-            self._carried_ms = min(self.delay_ms, AFTER_SNAPSHOT_MS)
         while samples and samples[0].commit_index <= applied:
             samples.popleft()
         newest = samples[-1] if samples else None
@@ -251,8 +246,14 @@ class Lag:
             samples.append(now)
         oldest = samples[0] if samples else now
         self.lag_ms = now.now_ms - oldest.now_ms
-        self.delay_ms = max(0, now.delay_ms - oldest.delay_ms) + (self._carried_ms if samples else 0)
         self.backlog_ms = max(0, now.backlog_ms - oldest.backlog_ms)
+        delay_ms = max(0, now.delay_ms - oldest.delay_ms)
+        # Clients hear nothing of the entries that a snapshot skips, so their wait goes on until an entry is applied.
+        if applied != self._snapshot_index:
+            self._carried_ms = 0
+        elif applied != self._applied:
+            self._carried_ms = max(0, self.delay_ms - delay_ms) if samples else min(self.delay_ms, AFTER_SNAPSHOT_MS)
+        self.delay_ms = delay_ms + self._carried_ms if samples else 0
 
     def _is_arriving(self) -> bool:
         """Return whether more of a long append has come. One that is sent again and again is no progress."""

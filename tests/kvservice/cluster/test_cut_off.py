@@ -127,3 +127,11 @@ def test_follower_that_advances_only_by_snapshots_sends_its_clients_away_until_i
         assert not follower.run(idle_ms) or not idle_ms
     assert follower.sent_away_ms
     assert not follower.run(2000, commits=1, applies=10)
+
+
+def test_follower_that_gets_one_snapshot_after_the_other_under_load_sends_its_clients_away():
+    follower = Follower()
+    for _ in range(8):
+        follower.run(1000, commits=1)
+        follower.install_snapshot()
+    assert follower.sent_away_ms
