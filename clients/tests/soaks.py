@@ -42,7 +42,7 @@ from typing import Final
 
 import pytest
 
-from tests.harness.process import POLL_S, ROOT
+from tests.harness.process import ROOT
 
 BUILT: Final = ROOT / "build" / "clients"
 STEP: Final = ROOT / ".ci" / "clients" / "step"
@@ -52,6 +52,8 @@ LANGUAGES: Final = tuple(
     if (ROOT / "clients" / steps.name).is_dir()
 )
 WAIT_S: Final = 120.0
+POLL_S: Final = 0.1
+"""Each poll reads all that a program has printed, which takes processor time from the programs."""
 LONG_S: Final = 600
 """Longer than any test: it ends them before."""
 PIPED: Final = 5

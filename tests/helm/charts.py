@@ -54,6 +54,7 @@ def ran(*command: str, given: str = "", folder: Path | None = None) -> tuple[int
     """Run a program; return its exit code, and what it printed on both outputs."""
     # Nothing of the caller's settings for a cluster, and no proxy of his, reaches a tool.
     environment = {name: os.environ[name] for name in ("PATH", "HOME", "LANG") if name in os.environ}
+    environment["GOGC"] = "400"  # Helm starts hundreds of times, and is quicker with fewer garbage collections.
     ended = subprocess.run(
         command,
         input=given,

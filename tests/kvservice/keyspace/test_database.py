@@ -17,18 +17,19 @@ from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from tests.harness.inprocess import InProcess
+from tests.harness.stored import stored_items
 
 
 def check(db: Database) -> None:
     """Raise AssertionError unless the counters and indexes match the contents of the slots."""
-    values = {key: value for slot in db.values for key, value in slot.items()}
-    deadlines = {key: due for slot in db.expires if slot for key, due in slot.items()}
+    values = dict(stored_items(db))
+    deadlines = {key: due for slot in filter(None, db.expires) for key, due in slot.items()}
     assert db.key_count == len(values)
     assert db.expiry_count == len(deadlines)
     assert deadlines.keys() <= values.keys()
     key_bytes = sum(map(key_cost, values))
     assert db.bytes_used == key_bytes + sum(map(cost_of, values.values())) + EXPIRY_BYTES * len(deadlines)
-    assert all(slot_of(key) == number for number, slot in enumerate(db.values) for key in slot)
+    assert all(slot_of(key) == number for number in db.filled_slots() for key in db.values[number])
     for slot, crowded in db.large_slots.items():
         held = [key for keys in crowded.lists.values() for key in keys]
         assert sorted(held) == sorted(db.values[slot])

@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from io import StringIO
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -64,6 +64,13 @@ class Server:
         encoded = [arg.encode("latin-1") if isinstance(arg, str) else arg for arg in args]
         self._connection.send_command(*words.split(), *encoded)
         return self._connection.read_response()
+
+    def try_all(self, commands: list[list[bytes]]) -> None:
+        """Run commands as one pipeline, and ignore their replies and errors."""
+        self._connection.send_packed_command(self._connection.pack_commands(commands))
+        for _ in commands:
+            with suppress(redis.ResponseError):
+                self._connection.read_response()
 
     def close(self) -> None:
         """Close the connection."""

@@ -80,11 +80,7 @@ def lasting(call: Call) -> Call:
 def fill(source: Server, seed: int, *, are_replayed: bool = False) -> None:
     for call in random_calls(seed, are_replayed=are_replayed):
         # Inside a transaction no command blocks.
-        source("MULTI")
-        with suppress(redis.ResponseError):
-            source("", *call)
-        with suppress(redis.ResponseError):
-            source("EXEC")
+        source.try_all([[b"MULTI"], call, [b"EXEC"]])
     source("FUNCTION LOAD REPLACE", LIBRARY)
 
 

@@ -23,6 +23,7 @@ from kvservice.state_machine.journal import Journal, UnsavedKey
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
+from tests.harness.stored import stored_items
 from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed, keys_of
@@ -43,8 +44,7 @@ def exact_state(machine):
         {
             "keys": {
                 key: (id(value), type_of(value).frozen(value), db.expiry_times(slot_of(key)).get(key))
-                for slot in filter(None, db.values if db.key_count else ())
-                for key, value in slot.items()
+                for key, value in stored_items(db)
             },
             "counters": (db.key_count, db.expiry_count, db.bytes_used, db.changes, db.flushed_keys),
             "listeners": [getattr(db, name) for name in LISTENERS],
@@ -64,7 +64,7 @@ def exact_state(machine):
 
 def check_accounting(machine):
     for db in machine.databases:
-        items = [item for slot in filter(None, db.values) for item in slot.items()]
+        items = stored_items(db)
         assert db.key_count == len(items)
         assert db.expiry_count == sum(key in db.expiry_times(slot_of(key)) for key, _value in items)
         stored_bytes = sum(key_cost(key) + cost_of(value) for key, value in items)

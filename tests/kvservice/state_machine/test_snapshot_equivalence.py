@@ -20,6 +20,7 @@ from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
+from tests.harness.stored import stored_items
 from tests.kvservice.state_machine.log_entries import LOGGED, EntriesOfLevel4, words
 from tests.kvservice.state_machine.shard_entries import ShardEntries
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -75,8 +76,7 @@ class Observed:
 def keys_of(database):
     return {
         key: (type_of(value).frozen(value), type_of(value).encoding(value), database.expiry_of(key))
-        for slot in filter(None, database.values if database.key_count else ())
-        for key, value in slot.items()
+        for key, value in (stored_items(database) if database.key_count else ())
         if database.get(key) is not None
     }
 

@@ -15,6 +15,7 @@ from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import ErrorReply, Reply
 from tests.harness.inprocess import InProcess
+from tests.harness.stored import stored_items
 from tests.kvservice.commands.newer import compare_and_set_calls
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, BITS, STRINGS, conversations
@@ -44,12 +45,12 @@ def image(ours: InProcess) -> bytes:
     """Return all that is stored, as bytes that can be compared later."""
     databases = ours.databases[:2]
     values = [
-        {key: (type(value).__name__, type_of(value).frozen(value)) for key, value in slot.items()}
+        {key: (type(value).__name__, type_of(value).frozen(value)) for key, value in stored_items(db)}
         for db in databases
-        for slot in db.values
-        if slot
     ]
-    return pickle.dumps((values, [(repr(db.expires), db.key_count, db.bytes_used) for db in databases]))
+    return pickle.dumps(
+        (values, [(repr([*filter(None, db.expires)]), db.key_count, db.bytes_used) for db in databases])
+    )
 
 
 def test_every_string_and_bit_command_has_a_test_case() -> None:
@@ -126,7 +127,7 @@ def test_conditional_write_keeps_memory_accounting_exact_and_changes_nothing_on_
 
 def recounted(db: Database) -> int:
     """Return what the bytes_used of a database should be."""
-    keys_and_values = sum(key_cost(key) + cost_of(value) for values in db.values for key, value in values.items())
+    keys_and_values = sum(key_cost(key) + cost_of(value) for key, value in stored_items(db))
     return keys_and_values + EXPIRY_BYTES * sum(len(expires) for expires in db.expires if expires)
 
 
