@@ -12,6 +12,8 @@ COST_ARGS ?=
 DRILL_ARGS ?=
 DEGRADED_ARGS ?=
 PLATFORMS ?=
+# The jobs of .ci/run whose tools `make tools` installs, and whose tests `make pytest-jobs` runs.
+CI_JOBS = server deployment clients
 # The number of cores to use.
 JOBS ?= 2
 # With worksteal, each pytest worker begins with a block of neighbouring tests, and takes over tests from other workers
@@ -19,7 +21,7 @@ JOBS ?= 2
 # cores, because tests with real processes spend much of their time waiting for elections and timeouts.
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
-JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
+JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 5 / 2)))
 PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
 # The tests of the Raft core. The target core-coverage runs them, so pytest-basic and the CI jobs leave them out.
 CORE_TESTS = tests/replication/core \
@@ -68,6 +70,19 @@ SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
 	$(addprefix tests/persistence/test_,durable.py framing.py) \
 	$(addprefix tests/replication/test_,wire_compiled.py forward_wire.py unauthenticated_peers.py)
+# CI runs the fuzz tests and the quick tests of these files under the sanitizers.
+SANITIZER_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py rdb/test_values.py scripting/test_libraries.py \
+	scripting/test_sandbox.py structures/test_streams.py structures/test_structures.py grpc/test_fast_path.py \
+	gateway/test_front_against_fallback.py state_machine/tables/test_sets_with_request_ids.py \
+	dispatch/scripts/test_compiled_calls.py) \
+	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_unauthenticated_peers.py
+SANITIZED_MARKERS = not tools and not root and not nightly
+SANITIZED_NAMES = not ([lupa or -lupa or [fallback or -fallback or script_exceeding_memory_limit_is_stopped)
+
+ifeq ($(TIMED),yes)
+SHELL = .ci/timed
+.SHELLFLAGS = $(or $@,variables)
+endif
 
 export PYTHON
 # Always write .pyc files: tests start hundreds of nodes, and each would otherwise spend a second compiling.
@@ -120,15 +135,19 @@ pytest-basic: install
 test-all: ## Run `make test` and all other tests of CI; needs root and every tool, and skips nothing
 	.ci/run
 
-# Each of these targets runs the tests of one CI job (see .ci/run), except those that `make test` already runs.
-.PHONY: pytest-server pytest-deployment pytest-clients
-pytest-server: server-tools
-pytest-deployment: deployment-tools
-pytest-clients: client-tools
-# The client tests get fewer workers, because each of them keeps several programs or a compiler busy.
-pytest-clients: JOB_WORKERS = $(BASIC_WORKERS)
-pytest-server pytest-deployment pytest-clients:
-	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) --dist worksteal --part=$(@:pytest-%=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
+# Runs the tests of CI_JOBS in one pool of workers, except those that `make test` already runs.
+.PHONY: pytest-jobs
+pytest-jobs: tools
+	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) -p tests.harness.worker_pool $(CI_JOBS:%=--part=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
+
+.PHONY: durations
+durations: ## Write tests/durations.tsv from the times of the last `make test-all`
+	$(BIN)/python -m tests.harness.durations
+
+.PHONY: sanitizer-sample
+sanitizer-sample: install
+	OPTIMIZE=-O0 .ci/sanitizers -m '$(SANITIZED_MARKERS)' -k '$(SANITIZED_NAMES) and (fuzz or not slow)' \
+		tests/fuzz $(SANITIZER_SAMPLE)
 
 .PHONY: fallback-sample
 fallback-sample: install
@@ -138,8 +157,9 @@ fallback-sample: install
 client-unit-tests: client-tools
 	.ci/clients/test_all
 
+# The clients take longest to build, so they are sorted first.
 .PHONY: tools
-tools: server-tools deployment-tools client-tools ## Install and build all that test-all needs
+tools: $(addsuffix -tools,$(sort $(CI_JOBS:clients=client))) ## Install and build all that test-all needs
 
 .PHONY: server-tools deployment-tools client-tools
 server-tools: debian-server servers console-tools checker-tools http2-tools s3-tools bullmq
@@ -259,9 +279,7 @@ test-security: clients ## Test TLS, ACL users and secrets, with stock clients an
 
 .PHONY: test-sanitizers
 test-sanitizers: install ## Test and briefly fuzz the compiled modules under ASan and UBSan; needs gcc
-	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not tools and not root and not nightly' \
-		-k 'not ([lupa or -lupa or [fallback or -fallback or script_exceeding_memory_limit_is_stopped)' \
-		$(SANITIZED_TESTS) $(PYTEST_ARGS)
+	.ci/sanitizers $(SIDE_BY_SIDE) -m '$(SANITIZED_MARKERS)' -k '$(SANITIZED_NAMES)' $(SANITIZED_TESTS) $(PYTEST_ARGS)
 	$(MAKE) fuzz FUZZ_SECONDS=2
 
 .PHONY: fuzz

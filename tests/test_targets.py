@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.harness import targets
+from tests.harness import durations, targets
 from tests.harness.process import ROOT, TIMEOUT_S
 
+CI_TARGETS = ("install", "tools", "test", "fallback-sample", "sanitizer-sample", "client-unit-tests", "pytest-jobs")
 FILES = {
     "tests/test_some.py": """
 import pytest
@@ -33,19 +35,24 @@ def test_kernel(): pytest.skip("no IPv6 here")
 }
 
 
-def outcomes(folder: Path, part: str, no_skips: str) -> dict[str, str]:
-    for name, text in FILES.items():
+def output_of(folder: Path, files: dict[str, str], *options: str, no_skips: str = "1") -> str:
+    for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)
-    command = [sys.executable, "-m", "pytest", "-v", "-p", "targets", "-W", "ignore", f"--part={part}"]
+    command = [sys.executable, "-m", "pytest", "-v", "-p", targets.__name__, "-W", "ignore", *options]
     environment = {
         "PATH": os.environ["PATH"],
-        "PYTHONPATH": str(Path(targets.__file__).parent),
+        "PYTHONPATH": str(ROOT),
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
         "TEST_NO_SKIPS": no_skips,
     }
     ended = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
-    return dict(re.findall(r"^\S*tests/\S+::test_(\w+) ([A-Z]+)", ended.stdout, re.MULTILINE))
+    return ended.stdout
+
+
+def outcomes(folder: Path, parts: str, no_skips: str) -> dict[str, str]:
+    output = output_of(folder, FILES, *(f"--part={part}" for part in parts.split()), no_skips=no_skips)
+    return dict(re.findall(r"^\S*tests/\S+::test_(\w+) ([A-Z]+)", output, re.MULTILINE))
 
 
 @pytest.mark.parametrize(("no_skips", "by_marker", "inside"), [("", "SKIPPED", "SKIPPED"), ("1", "ERROR", "FAILED")])
@@ -63,14 +70,47 @@ def test_basic_test_suite_runs_only_ordinary_tests_and_can_treat_skips_as_failur
 
 
 @pytest.mark.parametrize(
-    ("job", "names"), [("server", ["marked", "other"]), ("deployment", ["in_folder"]), ("clients", ["framework"])]
+    ("job", "names"),
+    [
+        ("server", ["marked", "other"]),
+        ("deployment", ["in_folder"]),
+        ("clients", ["framework"]),
+        ("server deployment clients", ["framework", "in_folder", "marked", "other"]),
+    ],
 )
 def test_each_test_outside_basic_suite_runs_and_is_timed_in_exactly_one_ci_job(
     job: str, names: list[str], tmp_path: Path
 ) -> None:
     assert outcomes(tmp_path, job, "1") == dict.fromkeys(names, "PASSED")
-    durations = (tmp_path / "build" / "durations" / f"{job}.tsv").read_text()
-    assert sorted(re.findall(r"^[\d.]+\t[\d.]+\t.*::test_(\w+)$", durations, re.MULTILINE)) == names
+    rows = durations.read_rows(tmp_path / durations.MEASURED / "jobs.tsv")
+    assert sorted(row.name.partition("::test_")[2] for row in rows) == names
+
+
+@pytest.mark.slow
+def test_worker_pool_starts_with_unknown_and_long_files_and_shows_failures_before_the_end(tmp_path: Path) -> None:
+    text = "def test_first(): assert False\ndef test_second(): pass"
+    files = {f"tests/system/test_{name}.py": text for name in ("brief", "long", "medium", "new")}
+    seconds = {"brief": 1, "gone": 7, "long": 9, "medium": 5}
+    rows = [durations.Row(each, 0, f"jobs tests/system/test_{name}.py") for name, each in seconds.items()]
+    durations.write_rows(tmp_path / durations.TABLE, rows)
+    output = output_of(tmp_path, files, "-p", "xdist", "-n", "2", "-p", "tests.harness.worker_pool", "--part=server")
+    ran = re.findall(r"^\[(gw\d)\] .* tests/system/test_(\w+)\.py", output, re.MULTILINE)
+    first_of_workers = dict(reversed(ran))
+    assert sorted(first_of_workers.values()) == ["long", "new"]
+    assert "4 failed, 4 passed" in output
+    assert output.partition("= FAILURES =")[0].count("::test_first failed") == 4
+
+
+def test_table_of_durations_sums_up_files_and_make_targets(tmp_path: Path) -> None:
+    for command, status in (("echo said", 0), ("echo said; exit 3", 3)):
+        ended = subprocess.run([ROOT / ".ci/timed", "image", command], cwd=tmp_path, capture_output=True, text=True)
+        assert (ended.returncode, ended.stdout) == (status, "said\n")
+    (tmp_path / durations.MEASURED / "basic.tsv").write_text("8\t1\ta.py::test_one\n")
+    (tmp_path / durations.MEASURED / "jobs.tsv").write_text("2\t1\ta.py::test_two\n3\t1\ta.py::test_three\n")
+    durations.write_table(tmp_path)
+    names = [row.name for row in durations.read_rows(tmp_path / durations.TABLE)]
+    assert sorted(names) == ["basic a.py", "jobs a.py", "make image"]
+    assert durations.seconds_in_jobs(tmp_path) == {"a.py": 5}
 
 
 def test_ci_script_runs_every_job_and_rejects_unknown_job_name() -> None:
@@ -78,7 +118,19 @@ def test_ci_script_runs_every_job_and_rejects_unknown_job_name() -> None:
     assert (ended.returncode, "there is no job 'sever'" in ended.stderr) == (2, True)
     script, jobs = (ROOT / ".ci/run").read_text(), ["server", *targets.JOB_PATHS]
     assert f"set -- {' '.join(jobs)}\n" in script
-    assert re.findall(r" pytest-(\w+)", script) == jobs
+    assert f"CI_JOBS = {' '.join(jobs)}\n" in (ROOT / "Makefile").read_text()
+
+
+@pytest.mark.parametrize("failing", ["nothing", *CI_TARGETS[1:]])
+def test_ci_script_makes_every_target_and_fails_if_any_does(failing: str, tmp_path: Path) -> None:
+    for folder in (".ci", "build"):
+        (tmp_path / folder).mkdir()
+    script = shutil.copy(ROOT / ".ci/run", tmp_path / ".ci")
+    (tmp_path / "Makefile").write_text(f"{' '.join(CI_TARGETS)}:\n\t@echo made $@; test $@ != {failing}\n")
+    environment = {"PATH": os.environ["PATH"]}
+    ended = subprocess.run([script], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert sorted(re.findall(r"^made (\S+)$", ended.stdout, re.MULTILINE)) == sorted(CI_TARGETS)
+    assert ended.returncode == (failing != "nothing")
 
 
 def test_nightly_suite_selects_only_nightly_tests(tmp_path: Path) -> None:

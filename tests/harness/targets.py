@@ -1,4 +1,4 @@
-"""A pytest plugin that sorts the tests into `make test`, the jobs of CI and `make nightly`, and times them.
+"""A pytest plugin that sorts the tests into `make test`, the jobs of CI and `make nightly`.
 
 Guarantees: each test is in exactly one ``--part``. Tests marked ``nightly`` belong to ``nightly``. Tests that have none
 of the markers listed in ``BEYOND_MAKE_TEST`` belong to ``basic``. The rest go to ``deployment``, ``clients`` or
@@ -9,12 +9,13 @@ Leaves to the caller: marking single tests. Whole folders and files get their ma
 from __future__ import annotations
 
 import os
-from collections import Counter
 from collections.abc import Generator
 from pathlib import Path
 from typing import Final, TypeVar
 
 import pytest
+
+pytest_plugins = ["tests.harness.durations"]
 
 BEYOND_MAKE_TEST: Final = ("slow", "tools", "root", "checkers")
 
@@ -95,25 +96,27 @@ PARTS: Final = ("basic", "server", *JOB_PATHS, "nightly")
 
 MACHINE_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ", "this Python was built ")
 """Skip reasons that are allowed even with TEST_NO_SKIPS=1, because installing a tool cannot fix them."""
-SLOWEST_FILES: Final = 20
-PROCESSOR_S_AT_START: Final = pytest.StashKey[float]()
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--part", choices=PARTS, help="run only the tests of `make test`, of a job, or of `make nightly`")
+    parser.addoption(
+        "--part",
+        action="append",
+        choices=PARTS,
+        help="run only the tests of `make test`, of a job, or of `make nightly`; may be repeated",
+    )
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Skip the files that, by their path, have no test of ``--part``; importing them takes each worker seconds."""
-    part = config.getoption("part")
-    if not part or not collection_path.is_file():
+    parts = config.getoption("part")
+    if not parts or not collection_path.is_file():
         return None
     path = collection_path.relative_to(config.rootpath).as_posix()
-    if part == "basic":
-        return bool(markers_of(path)) or None
-    return (part != "nightly" and part != job_of(path)) or None
+    is_wanted = "nightly" in parts or job_of(path) in parts or ("basic" in parts and not markers_of(path))
+    return None if is_wanted else True
 
 
 def markers_of(path: str) -> list[str]:
@@ -131,9 +134,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         for marker in markers_of(item.nodeid):
             item.add_marker(marker)
-    if part := config.getoption("part"):
-        config.hook.pytest_deselected(items=[item for item in items if part_of(item) != part])
-        items[:] = [item for item in items if part_of(item) == part]
+    if parts := config.getoption("part"):
+        config.hook.pytest_deselected(items=[item for item in items if part_of(item) not in parts])
+        items[:] = [item for item in items if part_of(item) in parts]
 
 
 def part_of(item: pytest.Item) -> str:
@@ -145,44 +148,9 @@ def part_of(item: pytest.Item) -> str:
     return job_of(item.nodeid)
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Print the slowest files, and write the duration of every test to build/durations/PART.tsv."""
-    if not (part := config.getoption("part")):
-        return
-    of_files: Counter[str] = Counter()
-    of_tests: Counter[str] = Counter()
-    on_processor: Counter[str] = Counter()
-    for reports in terminalreporter.stats.values():
-        for report in reports:
-            if isinstance(report, pytest.TestReport):
-                of_files[report.nodeid.partition("::")[0]] += report.duration
-                of_tests[report.nodeid] += report.duration
-                on_processor[report.nodeid] += getattr(report, "processor_s", 0)
-    terminalreporter.write_sep("=", f"slowest {SLOWEST_FILES} files")
-    for name, total in of_files.most_common(SLOWEST_FILES):
-        terminalreporter.write_line(f"{total:6.1f}s {name}")
-    rows = [f"{total:.2f}\t{on_processor[name]:.2f}\t{name}\n" for name, total in of_tests.most_common()]
-    folder = config.rootpath / "build" / "durations"
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / f"{part}.tsv").write_text("".join(["seconds\tprocessor seconds\ttest\n", *rows]))
-
-
-def processor_s() -> float:
-    """Return the processor time of this process and of its children that have ended."""
-    return sum(os.times()[:4])
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item) -> None:
-    item.stash[PROCESSOR_S_AT_START] = processor_s()
-
-
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report = yield
-    if report.when == "teardown":
-        report.processor_s = processor_s() - item.stash[PROCESSOR_S_AT_START]
-    return failed_if_skipped(report)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return failed_if_skipped((yield))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -293,8 +293,12 @@ def test_sdist_has_cython_sources_and_no_generated_c_is_shipped_or_tracked(tmp_p
     code = "import sys; from setuptools.build_meta import build_sdist; build_sdist(sys.argv[1])"
     # Cython would translate every module first.
     command = ["env", "REDAN_COMPILED=no", sys.executable, "-c", code, str(tmp_path)]
-    subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
-    (archive,) = tmp_path.iterdir()
+    # The build writes into the sources, where other tests would find its files. The copy has the compiled modules too.
+    left_out = shutil.ignore_patterns(".*", "__pycache__", "build", "data")
+    sources_copy = shutil.copytree(ROOT, tmp_path / "sources", ignore=left_out)
+    copy_generated_c(sources_copy)
+    subprocess.run(command, cwd=sources_copy, check=True, stdout=subprocess.DEVNULL)
+    (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as packed:
         names = {name.partition("/")[2] for name in packed.getnames()}
     sources = tracked("*.pyx") | tracked("*.pxd") | tracked("*.pxi") | tracked("*.h")
