@@ -36,6 +36,7 @@ import re
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -145,16 +146,25 @@ class Soak:
         return [" ".join(words) for words in self.lines() if words[0] not in (*self._kinds, "watching")]
 
 
+def wait_for_each(running: Sequence[Soak], more: int) -> None:
+    """Wait until each program has printed so many more lines of each kind, counted from now."""
+    with ThreadPoolExecutor(len(running)) as pool:
+        list(pool.map(lambda soak: soak.wait_for(more), running))
+
+
 @contextmanager
 def soaks(addresses: Sequence[str], folder: Path, step: str, *options: str, **variables: str) -> Iterator[list[Soak]]:
     """Have the clients in all languages do a step of .ci/clients/step, side by side."""
     running: list[Soak] = []
     try:
-        for language in languages_with(step):
+        # Java gets a head start: while it warms up, the others would keep all cores busy.
+        for language in sorted(languages_with(step), key=lambda one: one != "java"):
             name = "".join([language, *options])
             running.append(
                 Soak(name, [str(STEP), language, step, *options], KINDS[step], addresses, folder, **variables)
             )
+            if language == "java":
+                running[-1].wait_for(1)
         yield running
     finally:
         for soak in running:

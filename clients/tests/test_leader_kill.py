@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import redis
 
-from clients.tests.soaks import LANGUAGES, PIPED, Soak, languages_with, skip_without, soaks
+from clients.tests.soaks import LANGUAGES, PIPED, Soak, languages_with, skip_without, soaks, wait_for_each
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.links import ReachableCluster, cut_off, has_namespaces
 
@@ -61,11 +61,9 @@ def test_clients_lose_no_acknowledged_write_and_repeat_none_when_leader_fails(
         options = ["--bare"] if who == "bare stubs" else []
         addresses = [node.grpc_endpoint for node in cluster.nodes.values()]
         with soaks(addresses, tmp_path, "soak", *options) as running:
-            for soak in running:
-                soak.wait_for(SOME)
+            wait_for_each(running, SOME)
             with without_leader(cluster, how):
-                for soak in running:
-                    soak.wait_for(SOME)
+                wait_for_each(running, SOME)
         cluster.until_all_applied()
         for node in cluster.running():
             for soak in running:
@@ -81,13 +79,10 @@ def test_clients_see_each_key_change_once_and_get_rising_fencing_tokens_when_lea
     with ClusterProcesses(tmp_path, 3) as cluster:
         addresses = [node.grpc_endpoint for node in cluster.nodes.values()]
         with soaks(addresses, tmp_path, "coordinate") as running:
-            for soak in running:
-                soak.wait_for(FEW)
+            wait_for_each(running, FEW)
             with without_leader(cluster, how):
-                for soak in running:
-                    soak.wait_for(FEW)
-            for soak in running:
-                soak.wait_for(1)
+                wait_for_each(running, FEW)
+            wait_for_each(running, 1)
         client = cluster.leader().client()
         tokens = [int(token) for token in client.lrange("soak:tokens", 0, -1)]
     assert_coordinated(running, tokens)
@@ -109,13 +104,11 @@ def test_clients_fail_over_from_leader_partitioned_from_its_peers(tmp_path: Path
     with ReachableCluster(tmp_path) as cluster:
         nodes = cluster.leader_first()
         with soaks([node.grpc_endpoint for node in nodes], tmp_path, step) as running, ThreadPoolExecutor() as pool:
-            for soak in running:
-                soak.wait_for(FEW)
+            wait_for_each(running, FEW)
             cut_off(cluster, nodes[0])
             cut_s = monotonic()
             print(*pool.map(recover, running))
-            for soak in running:
-                soak.wait_for(FEW)
+            wait_for_each(running, FEW)
         if step == "coordinate":
             assert_coordinated(running, [*map(int, cluster.client_of(nodes[1]).lrange("soak:tokens", 0, -1))])
         else:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from clients.tests.soaks import BUILT, LANGUAGES, STEP, Soak, skip_without, soaks
+from clients.tests.soaks import BUILT, LANGUAGES, STEP, Soak, skip_without, soaks, wait_for_each
 from clients.tests.test_leader_kill import FEW, assert_all_there, assert_coordinated
 from kvservice.grpc.front_server import is_built
 from redan_client import AsyncClient, NotAppliedError, Settings, Tls
@@ -141,11 +141,9 @@ def test_tls_clients_keep_working_after_leader_is_killed(tmp_path: Path, made: C
         cluster.until_all_applied()
         variables = {**Case().variables(made), "REDAN_SERVER_NAME": SERVER_NAME}
         with soaks([address_of(node) for node in known], tmp_path, step, **variables) as running:
-            for soak in running:
-                soak.wait_for(FEW)
+            wait_for_each(running, FEW)
             leader.kill()
-            for soak in running:
-                soak.wait_for(FEW)
+            wait_for_each(running, FEW)
         if step == "soak":
             for soak in running:
                 assert_all_there(soak, cluster.leader().client())
@@ -181,8 +179,7 @@ def test_clients_keep_using_follower_over_tls_when_leader_tls_address_is_unusabl
             add_user(cluster["n1"])
             follower = cluster.joining("n2", *tls_options(made.good)).start()
             with soaks([address_of(follower)], tmp_path, "soak", **Case().variables(made)) as running:
-                for soak in running:
-                    soak.wait_for(FEW)
+                wait_for_each(running, FEW)
             for soak in running:
                 assert_all_there(soak, follower.client())
     assert set(first_bytes) - {b""} == ({TLS_HANDSHAKE} if told == "unusable" else set())
