@@ -126,14 +126,17 @@ def _ip(links: NamespaceLinks, node: str, *arguments: str) -> str:
 
 
 @contextmanager
-def throttled(pid: int, running_s: float, period_s: float) -> Iterator[None]:
-    """Let a process run for only a part of each period, like a container that has used up its CPU quota."""
+def throttled(pid: int, running_s: float, period_s: float, offset_s: float = 0) -> Iterator[None]:
+    """Let a process run for only a part of each period, like a container that has used up its CPU quota.
+
+    Periods are aligned with the clock, so that processes with different offsets keep their distance.
+    """
 
     def one_period() -> None:
         os.kill(pid, signal.SIGSTOP)
-        time.sleep(period_s - running_s)
+        time.sleep((offset_s - time.monotonic()) % period_s)
         os.kill(pid, signal.SIGCONT)
         time.sleep(running_s)
 
-    with repeating(one_period, period_s):
+    with repeating(one_period, 0):
         yield

@@ -115,7 +115,9 @@ def _restart_far_behind(trial: Trial, updates: list[float], seconds: int) -> flo
 
 
 def _limited(trial: Trial, node: int) -> AbstractContextManager[None]:
-    return throttled(trial.cluster.pids[node], running_s=0.04, period_s=0.1)
+    # The followers take turns. On two cores, they would otherwise compete, and get 30 % each instead of 40 %.
+    offset_s = 0.05 * trial.followers.index(node)
+    return throttled(trial.cluster.pids[node], running_s=0.04, period_s=0.1, offset_s=offset_s)
 
 
 @contextmanager
@@ -152,6 +154,8 @@ def _hold_load(trial: Trial, updates: list[float], seconds: int) -> float:
     time.sleep(seconds)
     rate = _rate(updates, since_s)
     trial.notes.append(f"{rate:.0f} updates/s, {_latencies(trial, since_s)}")
+    if trial.cluster.count_events(trial.leader, "writes_slowed"):
+        trial.notes.append("the leader slowed the writes")
     elections = trial.count_elections() - elections
     trial.notes.append(f"during the load: {elections} elections, status [{trial.status_text()}]")
     trial.expect(not elections, "the load caused an election")
