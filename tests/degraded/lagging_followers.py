@@ -16,6 +16,7 @@ from threading import Event
 from typing import Final
 
 from bench.lib.resp_client import encode
+from bench.lib.servers import cpu_seconds
 from tests.degraded.baseline import COMMIT
 from tests.degraded.clusters import FAILURES, NAMES
 from tests.degraded.faults import NoEffectError, repeating, throttled
@@ -26,6 +27,8 @@ DOCUMENT: Final = json.dumps({"lines": [{"sku": f"item-{n}", "count": 1, "note":
 UPDATE: Final = encode(b"JSON.NUMINCRBY", b"order", b"$.lines[5].count", b"1")
 CLIENTS: Final = 8
 PIPELINE: Final = 10
+CORE_SHARE: Final = 0.4
+PERIOD_S: Final = 0.1
 SHORT_LOAD_S: Final = 4.0
 """Gives a limited follower about twice as many seconds of work."""
 RESUME_NOISE_S: Final = 0.25
@@ -71,8 +74,13 @@ def two_slow_followers(trial: Trial, seconds: int) -> None:
         unready.update(NAMES[node] for node in trial.followers if not cluster.is_ready(node))
 
     with _updating(trial, trial.leader) as updates:
+        pid = cluster.pids[trial.followers[0]]
+        used_s = cpu_seconds(pid)
         with repeating(probe, STATUS_INTERVAL_S):
-            _expect_rate(trial, _hold_load(trial, updates, seconds), 0.7, possible_rate, "that a follower can apply")
+            rate = _hold_load(trial, updates, seconds)
+        # The machine may have been slower before the load, so the follower's speed during the load counts too.
+        possible_rate = max(possible_rate, CORE_SHARE * rate * seconds / (cpu_seconds(pid) - used_s))
+        _expect_rate(trial, rate, 0.7, possible_rate, "that a follower can apply")
         trial.expect(not unready, f"not always ready: {', '.join(sorted(unready))}")
         trial.expect_nobody_disconnected()
         _end_leader(trial, signal.SIGKILL, resume_s_max=3)
@@ -116,8 +124,8 @@ def _restart_far_behind(trial: Trial, updates: list[float], seconds: int) -> flo
 
 def _limited(trial: Trial, node: int) -> AbstractContextManager[None]:
     # The followers take turns. On two cores, they would otherwise compete, and get 30 % each instead of 40 %.
-    offset_s = 0.05 * trial.followers.index(node)
-    return throttled(trial.cluster.pids[node], running_s=0.04, period_s=0.1, offset_s=offset_s)
+    offset_s = PERIOD_S / 2 * trial.followers.index(node)
+    return throttled(trial.cluster.pids[node], CORE_SHARE * PERIOD_S, PERIOD_S, offset_s)
 
 
 @contextmanager
