@@ -39,6 +39,8 @@ UNKNOWN_SPEED: Final = 0.25
 """For a follower that is applying entries from before the remembered ones."""
 HALVING_SECONDS: Final = 1.0
 """A lower speed than that is believed only gradually, because a single long entry can fake it."""
+SPEED_UP_SECONDS: Final = 0.7
+"""The time constant with which the rate grows while the majority keeps up: it doubles about twice a second."""
 RISING_REPORTS: Final = 2
 SPEED_MIN: Final = 0.004
 """The lowest rate is then about a hundred SETs a second."""
@@ -95,7 +97,7 @@ class FlowControl:
         self._report = NO_LAG
         self._rising = 0
         """In how many reports in a row the majority's lag has not fallen, since it finished its first entry."""
-        self._began_s = 0.0
+        self._began_s = self._updated_s = 0.0
 
     def note_work(self) -> None:
         """Remember this node's work. A follower does so too, because it may lead next."""
@@ -107,11 +109,15 @@ class FlowControl:
     def update(self, followers: Mapping[str, LagReport]) -> None:
         """Set the rate by the reports of the other voters that respond."""
         slowest = self._slowest_needed(followers) if self._node.is_leader else None
-        if slowest is None or not followers[slowest].lag_ms:
-            self._progress.clear()
-            self._throttle.set_rate(0)
+        now_s = self._now()
+        elapsed_s, self._updated_s = now_s - self._updated_s, now_s
+        if slowest is None:
+            self._stop()
             return
-        report, now_s = followers[slowest], self._now()
+        report = followers[slowest]
+        if not report.lag_ms:
+            self._speed_up(elapsed_s)
+            return
         self._note_progress(report.applied_index, now_s)
         if report != self._report:
             is_rising = len(self._progress) > 1 and report.lag_ms >= self._report.lag_ms
@@ -128,6 +134,18 @@ class FlowControl:
         speed = max(SPEED_MIN, believed_min, min(1.0, self._speed()))
         excess_ms = max(backlog_ms, self._unapplied_ms / speed) - TARGET_MS
         self._throttle.set_rate(speed * max(SHARE_MIN, 1 - excess_ms / CORRECTION_MS), slowest)
+
+    def _speed_up(self, elapsed_s: float) -> None:
+        """Raise the rate gradually. Followers that have just caught up would be seconds behind again at full speed."""
+        rate = self._throttle.rate * (1 + elapsed_s / SPEED_UP_SECONDS)
+        if 0 < rate < 1:
+            self._throttle.set_rate(rate, self._throttle.slowed_for)
+        else:
+            self._stop()
+
+    def _stop(self) -> None:
+        self._progress.clear()
+        self._throttle.set_rate(0)
 
     def _slowest_needed(self, followers: Mapping[str, LagReport]) -> str | None:
         """Return the last follower of the majority that has applied most; None if it needs none, or there is none."""

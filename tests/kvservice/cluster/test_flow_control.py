@@ -122,3 +122,11 @@ def test_writes_are_no_longer_slowed_once_the_cause_has_ended(cause):
     leader.speeds["n3"] = 2 if leader.node.is_leader else 0.4
     leader.run(1)
     assert (leader.run(10), leader.throttle.slowed_for) == (1, "")
+
+
+def test_followers_that_keep_up_for_a_moment_do_not_get_the_full_load_at_once():
+    leader = Leader(0.2, 0.2)
+    leader.run(30)
+    leader.control.update(dict.fromkeys(leader.speeds, NO_LAG))
+    assert leader.run(1) < 0.3
+    assert leader.seconds_behind("n2") < 1
