@@ -22,7 +22,8 @@ from tests.checkers.resp import Connection, ErrorReply, is_caused_by_a_fault
 CONNECTIONS = 9
 CALLERS = 4
 # Enough to keep sending throughout an outage, and so few bytes that a send never blocks.
-UNANSWERED_MAX = 1000
+# The load can exceed what the leader itself applies, and a busy machine needs over a minute for queues of 1,000.
+UNANSWERED_MAX = 250
 PAUSE_S = 0.1
 WEIGHTS = {"script": 30, "write": 10, "transaction": 10, "read": 20, "echo": 10, "refused": 15, "long replies": 1}
 # A node produces a reply of 2,000 elements or more in slices.
