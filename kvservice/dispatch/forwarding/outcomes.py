@@ -116,18 +116,21 @@ class SentCalls:
             # The session's earlier calls are unanswered too. Its reads see here what they saw on the leader.
             for earlier_id, earlier in self._sent_before(waiting):
                 call = earlier.call
-                earlier.replies = _unknown(earlier) if call.may_change_data else self._run(call)
+                if earlier.replies is None:
+                    earlier.replies = _unknown(earlier) if call.may_change_data else self._run(call)
                 answered.append((earlier_id, earlier))
             call = waiting.call
-            if isinstance(where, bytes) and len(replies := decode_replies(where)) == len(call.admitted()):
+            if isinstance(where, int) and _is_whole(waiting, payload[start : start + length]):
+                waiting.replies = self._run(call)
+                done += length
+            elif waiting.replies is not None:
+                pass  # The leader's replies arrived while the entry was paused, and the log may know less.
+            elif isinstance(where, bytes) and len(replies := decode_replies(where)) == len(call.admitted()):
                 waiting.replies = call.with_refusals(replies)
                 # Only the leader knows which keys the scripts have read.
                 waiting.is_in_doubt = waiting.lacks_report = waiting.is_tracked
                 if call.session.is_shared:
                     waiting.is_in_doubt = any(map(_is_not_kept, replies))
-            elif isinstance(where, int) and _is_whole(waiting, payload[start : start + length]):
-                waiting.replies = self._run(call)
-                done += length
             else:
                 # The leader refused a part of it, or its replies were too long to be kept.
                 waiting.replies = _unknown(waiting)

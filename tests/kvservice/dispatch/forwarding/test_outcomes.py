@@ -19,6 +19,8 @@ from tests.kvservice.dispatch.forwarding.fake_cluster import (
     error_of,
     link_from,
 )
+from tests.kvservice.dispatch.slicing.long_work import next_slices
+from tests.kvservice.dispatch.slicing.test_turn_budget import use_up_at_once
 from tests.kvservice.fake_node import Peer, resp, texts
 
 
@@ -314,3 +316,32 @@ def test_follower_waits_only_briefly_for_reply_from_silent_old_leader(cluster: F
     assert peer.taken() == []
     cluster.pass_time(OLD_LEADER_SECONDS)
     assert error_of(peer) is LeadershipLost
+
+
+@pytest.mark.parametrize("slices_before_replies", range(5))
+def test_replies_of_the_leader_that_arrive_while_their_entry_is_paused_are_kept(slices_before_replies: int) -> None:
+    cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=1024)
+    cluster.settle()
+    n2, link = cluster.nodes["n2"], link_from(cluster, "n2")
+    peer, not_in_the_log = n2.peer(), ("INCR k", "SETRANGE k 2000 x")
+    for calls in [not_in_the_log], [["LREM list 1 none"] * 3, not_in_the_log]:
+        cluster.learn("n2")
+        for call in calls:
+            n2.send(peer, *call)
+        n2.turn()
+        link.send()
+        link.arrive()
+        cluster.turn()
+        cluster.commit()
+    use_up_at_once(n2)
+    cluster.learn("n2")
+    assert n2.machine.is_paused
+    for _ in range(slices_before_replies):
+        next_slices(n2)
+    link.carry()
+    # As in an event loop, the next slice runs before the forwarder checks its calls.
+    n2.timers.sort(key=lambda timer: timer[0])
+    while n2.machine.is_paused:
+        next_slices(n2)
+    cluster.settle()
+    assert [str(reply).split(" ")[0] for reply in texts(peer.taken())] == ["1", "ERR", "0", "0", "0", "2", "ERR"]
