@@ -21,7 +21,7 @@ JOBS ?= 2
 # cores, because tests with real processes spend much of their time waiting for elections and timeouts.
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
-JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 5 / 2)))
+JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
 PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
 # The tests of the Raft core. The target core-coverage runs them, so pytest-basic and the CI jobs leave them out.
 CORE_TESTS = tests/replication/core \
