@@ -30,7 +30,8 @@ WHEELS: Final = ROOT / "build" / "wheels"
 NOBODY: Final = 65534
 SECONDS_MAX: Final = 500
 # An installation takes two minutes on a busy machine.
-pytestmark = pytest.mark.timeout(900)
+# One test compiles all modules, and gets only a share of a core beside the clusters of other tests.
+pytestmark = pytest.mark.timeout(1800)
 COMPILERS: Final = re.compile(r"(.*-)?(gcc|g\+\+|cc|c\+\+|clang|clang\+\+|cpp)(-\d+)?|apt-get|tcc|c89.*|c99.*")
 SYSTEM_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
 UV: Final = "uv>=0.8"
