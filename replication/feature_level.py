@@ -13,16 +13,18 @@ the first version that can. A cluster uses it only once every member has announc
 5. Owners of leases and request ids, commands above 33 MiB, the record of an import, and the release of all held expiry
    times of a slot in one entry.
 6. Popped elements are kept until their node has confirmed their delivery, or is treated as failed.
+7. Ranked queries, FT.AGGREGATE, FT.TAGVALS, the default dialect and scorer, and more indexes and aliases.
 """
 
 from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
-NEWEST_LEVEL: Final = 6
+NEWEST_LEVEL: Final = 7
 """What this version can read."""
 LEVEL_3: Final = 3
 LEVEL_4: Final = 4
 LEVEL_5: Final = 5
 LEVEL_6: Final = 6
+LEVEL_7: Final = 7
 """An entry is applied with the corrections of a level only if the log had reached that level before it."""

@@ -15,16 +15,18 @@ from functools import cache
 from math import inf, nextafter
 from typing import Final, NamedTuple
 
+import numpy as np
+
 from kvservice.commands.geo.places import UNITS_M
-from kvservice.commands.search.filters import EVERYTHING, NOTHING, Column, Filter, all_of, any_of, negated
 from kvservice.errors import RequestError, SearchError
 from kvservice.search import vectors
 from kvservice.search.arguments import Arguments, count_in, number_in, shown, unsupported
 from kvservice.search.content import Index
 from kvservice.search.definitions import GEO, NUMERIC, TAG, TEXT, VECTOR, VectorFormat
+from kvservice.search.filters import EVERYTHING, NOTHING, Column, Filter, Word, all_of, any_of, negated, where
+from kvservice.search.postings import Numbered, Vectors
 from kvservice.search.rows import WORD, is_place, term_of, unescaped
 from kvservice.search.work import Work
-from kvservice.structures import Hash
 
 QUERY_BYTES_MAX: Final = 512 * 1024
 """For the query, and likewise for all its terms with their parameters, once for each field that they apply to."""
@@ -34,7 +36,7 @@ DEPTH_MAX: Final = 128
 FUZZY_BYTES_MAX: Final = 100
 VECTOR_TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE", "SHARD_K_RATIO")
 
-UNKNOWN_FIELD: Final = Filter(lambda _row: False, [])
+UNKNOWN_FIELD: Final = Filter(NOTHING.select)
 """In dialect 1 it matches nothing, and neither does its negation."""
 _SEPARATORS: Final = rb"(?>[\x00-\x20\x7f.,/#&!?^+<>`%b]|=(?!>)|@(?![\w\\\x80-\xff]))*+"
 _SIGNED: Final = rb"-?[0-9]++\.[0-9]++|-[0-9]++"
@@ -52,17 +54,18 @@ class Target(NamedTuple):
 
     form: VectorFormat
     packed: bytes
-    stored: Hash
+    stored: Vectors
+    work: Work
 
-    def within(self, radius: float, found: vectors.Vectors, work: Work) -> list[tuple[bytes, float]]:
-        """Return those of some keys that are at most so far away, with their distances."""
-        size_bytes = len(found) * self.stored.cost // len(self.stored)
-        work.spend(1 + size_bytes // vectors.BYTES_PER_UNIT + len(found) // 16)
-        return vectors.within(self.form, self.packed, found, radius)
-
-    def distance(self, key: bytes, work: Work) -> float | None:
-        """Return how far away a key is; None if it has no vector."""
-        return self.within(inf, [(key, packed)], work)[0][1] if (packed := self.stored.get(key)) else None
+    def distances(self, numbers: Numbered) -> Numbered:
+        """Return how far away some rows are; NaN for one without a vector."""
+        units = 1 / 16 + self.stored.size_bytes / max(1, len(self.stored.present)) / vectors.BYTES_PER_UNIT
+        found, size = np.empty(len(numbers)), 1 + int(250 / units)
+        for first in range(0, len(numbers), size):
+            piece = numbers[first : first + size]
+            self.work.spend(1 + int(units * len(piece)))
+            vectors.measure(self.form, self.packed, self.stored.packed, piece, found[first : first + size])
+        return found
 
 
 class Query:
@@ -186,7 +189,9 @@ class Query:
         elif self._take(rb"-(?![0-9])"):
             self._count(b"-")
             found = self._all(columns, _END + rb"|(?=-)") if self._is_old else self._operand(columns)
-            found = found if found is None or found is UNKNOWN_FIELD else negated(found)
+            found = found if found is None or found is UNKNOWN_FIELD else negated(found, self._work)
+        elif self._take(b"~"):
+            found = (found := self._operand(columns)) and EVERYTHING._replace(words=found.words)
         elif names := self._take(rb"@(%b(?>\|%b){0,255}+)" % (WORD, WORD)):
             found = self._in_fields([*map(unescaped, re.findall(WORD, names[1]))], names.start(1) - 1)
         elif not self._is_old and (name := self._take(rb"(?i:ismissing)\s*+\(\s*+@(%b)\s*+\)" % WORD)):
@@ -196,6 +201,9 @@ class Query:
             while self._is_old and self._is_next(rb"(?=[\w\\\x80-\xff])"):
                 parts.append(self._words(columns))
             found = _combined(all_of, parts)
+        if (weight := self._take(rb"=>\s*+\{\s*+\$(?i:weight)\s*+:\s*+([^\s;}-][^\s;}]*+)[\s;]*+\}")) and found:
+            factor = self._number(weight[1])
+            found = found._replace(words=tuple(Word(word.forms, word.weight * factor) for word in found.words))
         if attribute := self._take(rb"=>\s*+\{\s*+(\$\w++)"):
             raise unsupported(f"the query attribute {shown(attribute[1])}")
         self._depth -= 1
@@ -236,8 +244,6 @@ class Query:
         return columns[0].missing()
 
     def _refuse_operators(self) -> None:
-        if self._take(b"~"):
-            raise unsupported("the optional term (~)")
         if self._take(rb"w'[^']*+'"):
             raise unsupported("the wildcard pattern (w'...')")
 
@@ -250,7 +256,8 @@ class Query:
             ]
             if self._is_old and not stop_words.isdisjoint(words):
                 raise self._syntax_error("; a phrase cannot contain a stop word")
-            return any_of([column.phrase(words) for column in columns])
+            scored = tuple(Word([(column, [word]) for column in columns]) for word in words)
+            return any_of([column.phrase(words) for column in columns])._replace(words=scored)
         found = self._take(rb"(%%{1,3})(\$?%b)(\1)" % WORD) or self._need(rb"(\*?)(%b|\$?%b)(\*?)" % (_SIGNED, WORD))
         before, word, after = found[1], self._count(term_of(self._given(found[2])), more), found[3]
         if before.startswith(b"%"):
@@ -262,12 +269,8 @@ class Query:
         if word in stop_words:
             return None
         is_exact = self._is_verbatim or not word
-        return any_of(
-            [
-                each.phrase([word]) if is_exact or "NOSTEM" in each.field.flags else each.stemmed(word)
-                for each in columns
-            ]
-        )
+        forms = [[word] if is_exact or "NOSTEM" in each.field.flags else each.forms(word) for each in columns]
+        return any_of([*map(Column.any_tag, columns, forms)])._replace(words=(Word([*zip(columns, forms)]),))
 
     def _tags(self, columns: list[Column]) -> Filter:
         tags = [self._tag()]
@@ -310,7 +313,7 @@ class Query:
     def _compared(self, column: Column, operator: bytes, word: bytes) -> Filter:
         bound = word if operator.endswith(b"=") else b"(" + word
         found = self._range(column, [b"-inf" if b"<" in operator else bound, b"inf" if b">" in operator else bound])
-        return negated(found) if operator == b"!=" else found
+        return negated(found, self._work) if operator == b"!=" else found
 
     def _circle(self, column: Column, words: list[bytes]) -> Filter:
         longitude, latitude, radius = map(self._number, words[:3])
@@ -330,7 +333,7 @@ class Query:
         if len(blob) != (expected := vectors.blob_bytes(form)):
             text = f"query vector blob size ({len(blob)}) does not match index's expected size ({expected})."
             raise SearchError(f"Error parsing vector similarity query: {text}")
-        return Target(form, vectors.from_blob(form, blob), self._index.vectors[column.position])
+        return Target(form, vectors.from_blob(form, blob), self._index.vectors[column.position], self._work)
 
     def _name_distance(self, target: Target, options: list[bytes], name: bytes) -> bytes:
         """Read the options of a vector query, with the attributes that follow it. Return the name of its distance."""
@@ -353,7 +356,7 @@ class Query:
     def _vector_range(self, column: Column, words: list[bytes]) -> Filter:
         radius, target, work = self._number(words[1]), self._target(column, words[2]), self._work
         self._name_distance(target, [], b"")
-        return Filter(lambda row: (distance := target.distance(row[0], work)) is not None and distance <= radius)
+        return Filter(lambda rows: where(rows, lambda numbers: target.distances(numbers) <= radius, work), stage=3)
 
     def _parse_nearest(self, found: re.Match[bytes]) -> None:
         count, name, options = count_in(self._given(found[1])), unescaped(found[2]), found[3].split()
