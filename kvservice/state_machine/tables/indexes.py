@@ -16,6 +16,8 @@ class IndexTable:
         self.definitions: dict[bytes, Definition] = {}
         self.aliases: dict[bytes, bytes] = {}
         self.digest = 0
+        self.changes = 0
+        """Grows whenever the definitions may have changed. It is not replicated, and says nothing about a copy."""
 
     def __copy__(self) -> IndexTable:
         copied = IndexTable()
@@ -28,6 +30,7 @@ class IndexTable:
 
     def put(self, name: bytes, meaning: Definition | bytes | None) -> None:
         """Let a name stand for a definition, for the index of another name, or for nothing."""
+        self.changes += 1
         before = self.definitions.pop(name, None) or self.aliases.pop(name, None)
         if before is not None:
             self.digest -= checksum_of(_record(name, before))
@@ -53,6 +56,7 @@ class IndexTable:
 
     def take(self, other: IndexTable) -> None:
         """Take the names of another state."""
+        self.changes += 1
         self.definitions, self.aliases, self.digest = dict(other.definitions), dict(other.aliases), other.digest
 
 
