@@ -82,6 +82,8 @@ class Query:
         """By the name under which the results have them."""
         self.nearest: tuple[int, bytes] | None = None
         """For KNN, the number of results and the name of their distance."""
+        self.asks_for_ranking = False
+        """Whether the query uses ``~`` or ``$weight``."""
         if len(text) > QUERY_BYTES_MAX:
             raise RequestError(f"a query may have at most {QUERY_BYTES_MAX} bytes")
         work.spend(len(text) >> 5)
@@ -191,6 +193,7 @@ class Query:
             found = self._all(columns, _END + rb"|(?=-)") if self._is_old else self._operand(columns)
             found = found if found is None or found is UNKNOWN_FIELD else negated(found, self._work)
         elif self._take(b"~"):
+            self.asks_for_ranking = True
             found = (found := self._operand(columns)) and EVERYTHING._replace(words=found.words)
         elif names := self._take(rb"@(%b(?>\|%b){0,255}+)" % (WORD, WORD)):
             found = self._in_fields([*map(unescaped, re.findall(WORD, names[1]))], names.start(1) - 1)
@@ -204,6 +207,8 @@ class Query:
         if (weight := self._take(rb"=>\s*+\{\s*+\$(?i:weight)\s*+:\s*+([^\s;}-][^\s;}]*+)[\s;]*+\}")) and found:
             factor = self._number(weight[1])
             found = found._replace(words=tuple(Word(word.forms, word.weight * factor) for word in found.words))
+        if weight:
+            self.asks_for_ranking = True
         if attribute := self._take(rb"=>\s*+\{\s*+(\$\w++)"):
             raise unsupported(f"the query attribute {shown(attribute[1])}")
         self._depth -= 1
