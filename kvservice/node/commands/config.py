@@ -31,6 +31,7 @@ from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
+from kvservice.search.defaults import SEARCH_DEFAULTS, parse_default
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.settings.redis_names import (
@@ -42,7 +43,7 @@ from kvservice.settings.redis_names import (
     redis_settings,
 )
 from kvservice.settings.values import format_switch, parse_size
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, LEVEL_7
 
 PERCENTILES: Final = "latency-tracking-info-percentiles"
 TLS_FILES: Final = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file")
@@ -98,7 +99,7 @@ def current_settings(node: ThisNode, session: Session) -> dict[str, str]:
     """Return every name that CONFIG GET knows, with its value as Redis prints it."""
     percentiles = " ".join(f"{percentile:g}" for percentile in node.stats.percentiles)
     decided = node.cluster_settings.values
-    shared = {name: decided.get(name, default) for name, default in THRESHOLDS.items()}
+    shared = {name: decided.get(name, default) for name, default in {**THRESHOLDS, **SEARCH_DEFAULTS}.items()}
     shared[NOTIFY] = shown(decided.get(NOTIFY, ""))
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
     values["cluster-enabled"] = format_switch(is_clustered(node, session))
@@ -131,6 +132,10 @@ class _Wanted:
                 number = _read_threshold(name, value)
                 if is_shared:
                     self.of_cluster[name] = number
+            elif name in SEARCH_DEFAULTS:
+                choice = _read_search_default(name, value, node.machine.level)
+                if is_shared:
+                    self.of_cluster[name] = choice
             elif name == NOTIFY:
                 self.of_cluster[name] = _read_letters(value, is_shared)
             else:
@@ -216,6 +221,17 @@ def _read_threshold(name: str, value: str) -> str:
     if number < least:
         raise _refusal(name, f"argument must be between {least} and {2**63 - 1} inclusive")
     return str(number)
+
+
+def _read_search_default(name: str, value: str, level: int) -> str:
+    """Parse a default of queries. An earlier version would ignore it, and answer the same query differently."""
+    try:
+        choice = parse_default(name, value)
+    except ValueError as error:
+        raise _refusal(name, str(error)) from error
+    if choice and level < LEVEL_7:
+        raise NewerVersionNeeded
+    return choice
 
 
 def _read_letters(value: str, is_shared: bool) -> str:

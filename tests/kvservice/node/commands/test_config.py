@@ -10,6 +10,7 @@ from kvservice.node.commands.config import OF_THE_CLUSTER
 from kvservice.node.components import MemberView
 from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING, WHY
 from kvservice.protocol.reply import OK, ErrorReply
+from kvservice.search.defaults import SEARCH_DEFAULTS
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from replication.feature_level import OLDEST_LEVEL
@@ -123,7 +124,7 @@ def test_config_set_rejects_maxmemory_change_while_a_member_is_not_upgraded(name
 
 
 def test_no_config_setting_is_defined_twice() -> None:
-    tables = (FIXED, TUNING, THRESHOLDS, OLD_NAMES, REDIS_SETTINGS)
+    tables = (FIXED, TUNING, THRESHOLDS, SEARCH_DEFAULTS, OLD_NAMES, REDIS_SETTINGS)
     assert len(set(chain.from_iterable(tables))) == sum(map(len, tables))
 
 
