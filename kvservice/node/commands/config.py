@@ -132,10 +132,6 @@ class _Wanted:
                 number = _read_threshold(name, value)
                 if is_shared:
                     self.of_cluster[name] = number
-            elif name in SEARCH_DEFAULTS:
-                choice = _read_search_default(name, value, node.machine.level)
-                if is_shared:
-                    self.of_cluster[name] = choice
             elif name == NOTIFY:
                 self.of_cluster[name] = _read_letters(value, is_shared)
             else:
@@ -159,6 +155,13 @@ class _Wanted:
     def _read(self, name: str, value: str) -> None:
         if name == PERCENTILES:
             self._percentiles = _read_percentiles(value)
+        elif name in SEARCH_DEFAULTS:
+            choice = _read_search_default(name, value)
+            if self._node.machine.level >= LEVEL_7:
+                self.of_cluster[name] = choice
+            elif choice:
+                # An earlier version would ignore it, and answer the same query differently.
+                raise NewerVersionNeeded
         elif name in FIXED:
             if not is_same(value, FIXED[name]):
                 raise _refusal(name, WHY.get(name, "can't set immutable config"))
@@ -223,15 +226,11 @@ def _read_threshold(name: str, value: str) -> str:
     return str(number)
 
 
-def _read_search_default(name: str, value: str, level: int) -> str:
-    """Parse a default of queries. An earlier version would ignore it, and answer the same query differently."""
+def _read_search_default(name: str, value: str) -> str:
     try:
-        choice = parse_default(name, value)
+        return parse_default(name, value)
     except ValueError as error:
         raise _refusal(name, str(error)) from error
-    if choice and level < LEVEL_7:
-        raise NewerVersionNeeded
-    return choice
 
 
 def _read_letters(value: str, is_shared: bool) -> str:
