@@ -22,7 +22,6 @@ from typing import Any, Final
 
 from bench.lib.experiment import Cell, Table, print_and_save
 from bench.lib.load import RUN_SECONDS_MAX, read_output
-from bench.lib.on_demand import module_on_demand
 from bench.lib.resp_client import RespClient, encode
 from bench.lib.servers import Redan
 
@@ -31,6 +30,7 @@ CREATE: Final = (
     b"$.total AS total NUMERIC $.placed AS placed NUMERIC $.title AS title TEXT"
 )
 DOCUMENT_BYTES: Final = 1000
+FIRST_PLACED: Final = 1_700_000_000
 DIMENSIONS: Final = 1536
 ROUNDS: Final = 3
 BUILD_TRIES_MAX: Final = 200
@@ -42,7 +42,7 @@ def document(number: int) -> bytes:
         "customer": f"c{number // 10}",
         "state": ("open", "paid")[number % 2],
         "total": number % 9973 / 4,
-        "placed": 1_700_000_000 + number,
+        "placed": FIRST_PLACED + number,
         "title": f"order {number} of spare parts",
         "lines": [{"item": f"part-{line}", "count": line, "price": 2.5} for line in range(12)],
         "note": "",
@@ -143,11 +143,12 @@ def queries(count: int) -> Iterator[list[Cell]]:
 def nearest(count: int) -> list[Cell]:
     """Compare a whole KNN request with numpy's product of a matrix that is normalized already."""
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
-    numpy, random = module_on_demand("numpy"), Random(0)
+    import numpy as np
+
+    random = Random(0)
     vectors = [array("f", memoryview(random.randbytes(DIMENSIONS)).cast("b")).tobytes() for _ in range(count)]
-    if numpy is not None:
-        matrix = numpy.frombuffer(b"".join(vectors), "f").reshape(count, DIMENSIONS)
-        matrix = matrix / numpy.linalg.norm(matrix, axis=1, keepdims=True)
+    matrix = np.frombuffer(b"".join(vectors), "f").reshape(count, DIMENSIONS)
+    matrix = matrix / np.linalg.norm(matrix, axis=1, keepdims=True)
     ours, theirs = [], []
     with node() as (_server, client):
         client.call(
@@ -159,14 +160,11 @@ def nearest(count: int) -> list[Cell]:
             started = perf_counter()
             found = search(client, 10, *query)
             ours.append((perf_counter() - started) * 1000)
-            if numpy is not None:
-                started = perf_counter()
-                best = numpy.argpartition(matrix @ matrix[number], -10)[-10:]
-                theirs.append((perf_counter() - started) * 1000)
-                assert set(best) == set(map(int, found[1:]))
-    return compared(
-        f"Nearest 10 of {count:,} vectors, ms", median(ours), "numpy, one thread", median(theirs) if theirs else None
-    )
+            started = perf_counter()
+            best = np.argpartition(matrix @ matrix[number], -10)[-10:]
+            theirs.append((perf_counter() - started) * 1000)
+            assert set(best) == set(map(int, found[1:]))
+    return compared(f"Nearest 10 of {count:,} vectors, ms", median(ours), "numpy, one thread", median(theirs))
 
 
 def main() -> None:

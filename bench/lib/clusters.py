@@ -21,6 +21,7 @@ from typing import Any, Final, Literal, Self, TypeVar
 import grpc
 from google.protobuf.message import Message
 
+from bench.lib.baseline import running_from
 from bench.lib.interpreter import optimised_redan
 from bench.lib.report import ROOT, SCRATCH
 from bench.lib.resp_client import RespClient
@@ -111,16 +112,16 @@ class Cluster:
             tails = "\n".join((self.folder / f"log{n}").read_text(errors="replace")[-1500:] for n in self.numbers)
             raise RuntimeError(f"{self.side} did not become whole; node {missing[0]} takes no writes:\n{tails}")
 
-    def rest(self) -> None:
+    def rest(self, seconds: float = REST_SECONDS_MAX) -> None:
         """Wait until the nodes have done what a load has left them: calls of clients that are gone, and entries."""
-        deadline = monotonic() + REST_SECONDS_MAX
+        deadline = monotonic() + seconds
         used = self._cpu_seconds()
         while monotonic() < deadline:
             sleep(REST_SECONDS)
             before, used = used, self._cpu_seconds()
             if used - before < REST_CPU_MAX * REST_SECONDS:
                 return
-        raise RuntimeError(f"{self.side} did not come to rest within {REST_SECONDS_MAX:g} s")
+        raise RuntimeError(f"{self.side} did not come to rest within {seconds:g} s")
 
     def _cpu_seconds(self) -> float:
         return sum(cpu_seconds(process.pid) for process in self._processes.values())
@@ -206,11 +207,12 @@ class RedanCluster(Cluster):
 
     side = "redan"
 
-    def __init__(self, nodes: int = NODES, options: Sequence[str] = ()) -> None:
+    def __init__(self, nodes: int = NODES, options: Sequence[str] = (), checkout: Path | None = None) -> None:
         super().__init__(nodes)
         self.resp_ports = [free_port() for _ in self.numbers]
         self._admin_ports = [free_port() for _ in self.numbers]
         self._options = options
+        self._wrapper = running_from(checkout) if checkout else []
 
     def command(self, number: int) -> list[str]:
         """Return the command line of a node."""
@@ -223,7 +225,7 @@ class RedanCluster(Cluster):
             for word in (f"--{plane}-addr", f"{self.hosts[number]}:{ports[number]}")
         ]
         fixed = ["--name", f"n{number}", "--data-dir", str(self.folder / f"n{number}"), *self._membership(number)]
-        return [*optimised_redan(), "serve", *fixed, *addresses, "--log-format", "json", *self._options]
+        return [*self._wrapper, *optimised_redan(), "serve", *fixed, *addresses, "--log-format", "json", *self._options]
 
     def _membership(self, number: int) -> list[str]:
         return ["--initial-cluster", ",".join(f"n{n}={self.hosts[n]}:{self.peer_ports[n]}" for n in self.numbers)]

@@ -17,14 +17,20 @@ from typing import Final
 from bench.lib.report import SCRATCH
 
 INSTALL_SECONDS_MAX: Final = 120.0
-PINNED: Final = {"numpy": "2.3.4", "rocksdict": "0.3.29"}
+PINNED: Final = {"rocksdict": "0.3.29", "snowballstemmer": "3.2.1"}
 
 
-def module_on_demand(name: str) -> ModuleType | None:
-    """Import a pinned package, after installing it if need be; None if it cannot be had here."""
+def folder_on_demand(name: str) -> Path:
+    """Return the folder of a pinned package, after installing it if need be. It is absent if that has failed."""
     folder = SCRATCH / f"{name}-{PINNED[name]}"
     if not folder.exists():
         _install(f"{name}=={PINNED[name]}", folder)
+    return folder
+
+
+def module_on_demand(name: str) -> ModuleType | None:
+    """Import a pinned package; None if it cannot be had here."""
+    folder = folder_on_demand(name)
     if str(folder) not in sys.path:
         sys.path.insert(0, str(folder))
     importlib.invalidate_caches()

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from bench.lib import report
+from bench.lib.baseline import COMMIT, built_baseline
 from bench.lib.clusters import SIDES, ClusterSide
 from bench.lib.experiment import Cell, Table, cell_text, print_and_save, progress
-from tests.degraded.baseline import COMMIT, built_baseline
 from tests.degraded.clusters import MIB, DegradedEtcd, DegradedRedan
 from tests.degraded.situations import Situation, situations
 from tests.degraded.trial import Trial

@@ -26,7 +26,6 @@ from google.protobuf import any_pb2
 from bench.lib.clusters import CALL_SECONDS_MAX, NODES, Cluster, Etcd, RedanCluster
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import free_port
-from tests.degraded.baseline import running_from
 from tests.degraded.faults import Disk, repeating
 from tests.harness.links import NAMESPACES, NamespaceLinks, inside
 from tests.harness.small_disk import small_disk
@@ -164,11 +163,8 @@ class DegradedRedan(DegradedCluster, RedanCluster):
 
     def __init__(self, options: Sequence[str] = (), checkout: Path | None = None) -> None:
         # Without a secret, the status would always have an alarm about the peer port.
-        super().__init__(options=["--protected-mode", "no", "--cluster-secret", secrets.token_hex(), *options])
-        self._wrapper = running_from(checkout) if checkout else []
-
-    def command(self, number: int) -> list[str]:
-        return [*self._wrapper, *super().command(number)]
+        options = ["--protected-mode", "no", "--cluster-secret", secrets.token_hex(), *options]
+        super().__init__(options=options, checkout=checkout)
 
     def _membership(self, number: int) -> list[str]:
         peers = {NAMES[n]: f"{self.hosts[n]}:{self.peer_ports[n]}" for n in range(NODES)}

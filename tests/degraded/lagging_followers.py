@@ -15,9 +15,9 @@ from statistics import median
 from threading import Event
 from typing import Final
 
+from bench.lib.baseline import COMMIT
 from bench.lib.resp_client import encode
 from bench.lib.servers import cpu_seconds
-from tests.degraded.baseline import COMMIT
 from tests.degraded.clusters import FAILURES, NAMES
 from tests.degraded.faults import NoEffectError, repeating, throttled
 from tests.degraded.trial import STATUS_INTERVAL_S, WRITE_INTERVAL_S, Trial, longest_pause_s

@@ -41,7 +41,7 @@ class Situation(NamedTuple):
     volume_bytes: int | None = VOLUME_BYTES
     options: Sequence[str] = ()
     run_baseline: Callable[[Trial], None] | None = None
-    """Runs first, on the release of baseline.py, and sets ``Trial.figure``."""
+    """Runs first, on the release of bench/lib/baseline.py, and sets ``Trial.figure``."""
 
 
 def slow_leader_disk(trial: Trial) -> None:

@@ -1,6 +1,7 @@
-"""The release that some situations are compared with: 0.4.0, the last one that never slows writes for its followers.
+"""The release that some measurements are compared with: 0.4.0, the last one without flow control and views of indexes.
 
-Guarantees: it runs with the same interpreter and packages as this checkout, and both have all compiled modules.
+Guarantees: it runs with the same interpreter and packages as this checkout, except for its own stemmer, and both have
+all compiled modules.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.lib.experiment import progress
+from bench.lib.on_demand import folder_on_demand
 from bench.lib.report import ROOT
 
 COMMIT: Final = "4df262d"
@@ -24,13 +26,24 @@ def built_baseline(checkout: Path | None) -> Path:
     for folder in (ROOT, checkout):
         for check in ("require", "load"):
             subprocess.run([sys.executable, "compiled_modules.py", check], cwd=folder, check=True)
+    # Now, because the caller may later enter a network namespace.
+    _stemmer()
     return checkout
 
 
 def running_from(checkout: Path) -> list[str]:
     """Return the beginning of a command line that makes Python import Redan from a checkout."""
-    folders = [checkout, checkout / "proto", checkout / "clients" / "python"]
+    folders = [checkout, checkout / "proto", checkout / "clients" / "python", _stemmer()]
     return ["env", f"--chdir={checkout}", f"PYTHONPATH={os.pathsep.join(map(str, folders))}"]
+
+
+def _stemmer() -> Path:
+    """Return a folder with the release's stemmer, which would use this checkout's PyStemmer if it could import that."""
+    folder = folder_on_demand("snowballstemmer")
+    if not folder.exists():
+        raise RuntimeError(f"{COMMIT} needs snowballstemmer, which pip could not install")
+    (folder / "Stemmer.py").write_text("raise ImportError\n")
+    return folder
 
 
 def _build(folder: Path) -> Path:
