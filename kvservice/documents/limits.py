@@ -51,6 +51,10 @@ class Budget:
         self._visits = self._output_bytes = 0
         self._next_pause = PIECE
 
+    def another(self) -> Budget:
+        """Return an unused budget, for a part of the command that is limited by itself."""
+        return Budget(self._expect)
+
     def visit(self, values: int = 1) -> None:
         """Count values that the command is about to handle."""
         self._visits += values

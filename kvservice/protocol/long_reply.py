@@ -3,7 +3,8 @@
 A read of a large collection returns a ``LongReply`` immediately. Its pieces come from a copy of the collection, so they
 can be produced while later commands run.
 
-Guarantees: producing a piece takes at most about a millisecond. ``whole`` returns the same reply in one step.
+Guarantees: producing a piece takes at most about a millisecond, unless ``is_job``. ``whole`` returns the same reply in
+one step.
 Leaves to the caller: requesting the pieces and freeing the copies (dispatch/slicing/long_replies).
 """
 
@@ -35,7 +36,7 @@ class Freed(Protocol):
 class LongReply(DeferredReply):
     """A reply that is built lazily. Its pieces can be consumed once, and may raise RequestError."""
 
-    __slots__ = ("copies", "cursor", "is_from_peer", "is_heavy", "kind", "pieces", "size")
+    __slots__ = ("copies", "cursor", "is_from_peer", "is_heavy", "is_job", "kind", "pieces", "size")
 
     def __init__(self, kind: type, pieces: Pieces, cursor: bytes | None = None) -> None:
         self.kind = kind
@@ -49,6 +50,8 @@ class LongReply(DeferredReply):
         """An upper bound on the number of elements to be visited."""
         self.is_heavy = False
         """Whether the elements are long strings, which share memory with the keyspace until they are encoded."""
+        self.is_job = False
+        """Whether it has one long piece that pauses by itself, so that ``whole`` must run as a job (slicing/jobs)."""
         self.is_from_peer = False
         """Whether another node has run and counted the command, and the pieces only have to be decoded."""
 

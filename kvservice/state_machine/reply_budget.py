@@ -35,13 +35,19 @@ DROPPED: Final = ErrorReply(WriteReplyDropped())
 class ReplyBudget:
     """The budget of the commands that run now."""
 
-    __slots__ = ("bytes_max", "expects_long", "left")
+    __slots__ = ("bytes_max", "expects_long", "kept_bytes", "left")
 
     def __init__(self) -> None:
         self.bytes_max = self.left = DEFAULT_BYTES
         """``left`` is negative once the budget is used up."""
         self.expects_long = False
         """Whether a command has announced that it is long, so that the next reply is handled with pauses."""
+        self.kept_bytes = 0
+        """The documents that unfinished long reads of all clients refer to (commands/documents/long_reads)."""
+
+    def keep(self, size_bytes: int) -> None:
+        """Count the documents of a long read, or with a negative size, stop counting them."""
+        self.kept_bytes += size_bytes
 
     def renew(self) -> None:
         """Reset the budget for the next client's commands."""

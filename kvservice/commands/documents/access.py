@@ -142,11 +142,11 @@ def float_of(number: float) -> float:
     return float(str(number))
 
 
-def select(ctx: Context, document: Document | None, path_text: bytes) -> tuple[Tree, Path, list[Place]]:
+def select(budget: Budget, document: Document | None, path_text: bytes) -> tuple[Tree, Path, list[Place]]:
     """Return the tree of a document that must exist, the parsed path, and its matches."""
     if document is None:
         raise RequestError(NO_KEY)
-    tree = Tree(document.text, Budget(ctx.expect))
+    tree = Tree(document.text, budget)
     path = path_of(path_text, tree.budget)
     return tree, path, find(tree, path.steps)
 
@@ -192,8 +192,9 @@ def _refuse_write(*_arguments: object) -> None:
     raise RequestError(spelling.SpellingError.default_text)
 
 
-READ: Final[Options] = {"since": "8.0.0", "level": LEVEL_6, "complexity": OF_VALUE, "keys": "RO access"}
-WRITE: Final[Options] = {**READ, "keys": "RW access update", "keeps_values": True}
+_COMMON: Final[Options] = {"since": "8.0.0", "level": LEVEL_6, "complexity": OF_VALUE}
+READ: Final[Options] = {**_COMMON, "keys": "RO access", "sliced": True}
+WRITE: Final[Options] = {**_COMMON, "keys": "RW access update", "keeps_values": True}
 if spelling.DIFFERS:
     # This also takes the writes off the fast paths, which skip admission.
     WRITE["check_growth"] = _refuse_write

@@ -31,6 +31,7 @@ from kvservice.commands.documents.access import (
     value_of,
     wrong_kind,
 )
+from kvservice.documents.limits import Budget
 from kvservice.documents.text import check_size, decode, encode
 from kvservice.documents.tree import kind_at, place_of
 from kvservice.errors import RequestError
@@ -52,7 +53,7 @@ class _Change:
 
     def __init__(self, ctx: Context, args: Args, path_text: bytes, kind: str) -> None:
         self._ctx, self._args, self._kind = ctx, args, kind
-        self.tree, self.path, matches = select(ctx, current_document(ctx, args[1]), path_text)
+        self.tree, self.path, matches = select(Budget(ctx.expect), current_document(ctx, args[1]), path_text)
         self._has_kind = [kind_at(place) == kind for place in each(matches)]
         self.places = list(compress(matches, self._has_kind))
 

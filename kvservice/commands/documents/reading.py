@@ -7,10 +7,10 @@ first match. What a missing key, a missing match or another type gives differs f
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.lookup import expect_bytes
 from kvservice.commands.documents.access import (
     NO_PATH,
     READ,
@@ -27,14 +27,17 @@ from kvservice.commands.documents.access import (
     value_of,
     wrong_kind,
 )
+from kvservice.commands.documents.long_reads import later, now_or_later
+from kvservice.commands.generic.many_keys import ManyKeys
 from kvservice.documents.limits import VISITS_PER_ELEMENT, VISITS_PER_NAME, Budget
 from kvservice.documents.paths import Path, find, is_legacy
 from kvservice.documents.text import encode, laid_out
 from kvservice.documents.tree import CONTAINERS, Place, Tree, keys_of, kind_at, place_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each
+from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import ByProtocol, Reply, Status
-from kvservice.protocol.table import Args, KeySpec
+from kvservice.protocol.table import MANY_ARGUMENTS, Args, KeySpec
 from kvservice.state_machine.context import Context
 from kvservice.structures import Document
 
@@ -51,9 +54,15 @@ def json_get(ctx: Context, args: Args) -> Reply:
     if document is not None and (len(args) == 2 or (len(args) == 3 and args[2] in ROOTS)):
         if len(args) == 2 or args[2] == b".":
             return document.text
-        expect_bytes(ctx, len(document.text))
         return b"[%b]" % document.text
-    budget = Budget(ctx.expect)
+    return now_or_later(ctx, _size_of(document), partial(_get, document, args))
+
+
+def _size_of(document: Document | None) -> int:
+    return 0 if document is None else len(document.text)
+
+
+def _get(document: Document | None, args: Args, budget: Budget) -> Reply:
     paths, layout = _options_of_get(args, budget)
     if document is None:
         return None
@@ -92,16 +101,40 @@ def _text_at(tree: Tree, path: Path, *, only_first: bool) -> bytes | None:
     return b"[%b]" % b",".join([tree.text(place) for place in places])
 
 
-@command("json.mget key:0+ path", "readonly", **READ)
+class _ManyDocuments(ManyKeys):
+    """A JSON.MGET of so many keys that even looking them up takes several steps."""
+
+    def __init__(self, ctx: Context, args: Args) -> None:
+        super().__init__(ctx, args[:-1])
+        self._command = args
+        self._documents: list[Document | None] = []
+        self._size_bytes = 0
+
+    def take(self, found: list[Value | None]) -> None:
+        documents = [value if type(value) is Document else None for value in found]
+        self._documents += documents
+        self._size_bytes += sum(map(_size_of, documents))
+        # The used keys are read as arguments of this command, whose last one is no key.
+        self.used = [*self.used, self._command[-1]]
+
+    def reply(self) -> Reply:
+        return later(self._ctx, self._size_bytes, partial(_get_of_each, self._documents, self._command))
+
+
+@command("json.mget key:0+ path", "readonly", **READ | {"begin": _ManyDocuments, "begins_from": MANY_ARGUMENTS})
 def json_mget(ctx: Context, args: Args) -> Reply:
     """Returns the values at one path in several JSON documents."""
-    budget = Budget(ctx.expect)
+    ctx.expect(len(args))
+    documents = [_document_or_none(ctx, key) for key in each(args[1:-1])]
+    return now_or_later(ctx, sum(map(_size_of, each(documents))), partial(_get_of_each, documents, args))
+
+
+def _get_of_each(documents: list[Document | None], args: Args, budget: Budget) -> Reply:
     path = path_of(args[-1], budget)
     budget.visit(len(args))
-    documents = [_document_or_none(ctx, key) for key in each(args[1:-1])]
     return [
         None if document is None else _text_at(Tree(document.text, budget), path, only_first=path.is_legacy)
-        for document in documents
+        for document in each(documents)
     ]
 
 
@@ -116,14 +149,26 @@ def _describe(
     ctx: Context, document: Document | None, path_text: bytes, describe: Callable[[Tree, Place], Reply],
     kind: str = "", mismatch: str = "", *, needs_match: bool = True,
 ) -> Reply:  # fmt: skip
-    """Reply with ``describe`` of the matches, or only of those of one ``kind``.
+    """Reply with ``_description``, now or later."""
+
+    def answer(budget: Budget) -> Reply:
+        return _description(budget, document, path_text, describe, kind, mismatch, needs_match=needs_match)
+
+    return now_or_later(ctx, _size_of(document), answer)
+
+
+def _description(
+    budget: Budget, document: Document | None, path_text: bytes, describe: Callable[[Tree, Place], Reply],
+    kind: str = "", mismatch: str = "", *, needs_match: bool = True,
+) -> Reply:  # fmt: skip
+    """Return ``describe`` of the matches, or only of those of one ``kind``.
 
     For a legacy path, ``mismatch`` replaces the usual error for another kind, and ``needs_match`` is whether no match
     is an error.
     """
     if document is None and is_legacy(path_text):
         return None
-    tree, path, places = select(ctx, document, path_text)
+    tree, path, places = select(budget, document, path_text)
     if not path.is_legacy:
         return [describe(tree, place) if kind in ("", kind_at(place)) else None for place in each(places)]
     if not places:
@@ -139,8 +184,14 @@ def _describe(
 def json_type(ctx: Context, args: Args) -> Reply:
     """Returns the JSON types of the values at a path."""
     document = read_document(ctx, args[1])
-    types = None if document is None else _describe(ctx, document, optional_path(args), _type_name, needs_match=False)
-    return ByProtocol(types, [types])
+    if document is None:
+        return ByProtocol(None, [None])
+
+    def answer(budget: Budget) -> Reply:
+        types = _description(budget, document, optional_path(args), _type_name, needs_match=False)
+        return ByProtocol(types, [types])
+
+    return now_or_later(ctx, _size_of(document), answer)
 
 
 def _type_name(tree: Tree, place: Place) -> Reply:
@@ -200,7 +251,11 @@ def json_arrindex(ctx: Context, args: Args) -> Reply:
         raise command.specs["json.arrindex"].arity_error()
     start, stop = (position_of(args[at]) if len(args) > at else 0 for at in (4, 5))
     document = read_document(ctx, args[1])
-    wanted = place_of(value_of(args[3], Budget(ctx.expect)).text)
+    return now_or_later(ctx, _size_of(document), partial(_positions, document, args, start, stop))
+
+
+def _positions(document: Document | None, args: Args, start: int, stop: int, budget: Budget) -> Reply:
+    wanted = place_of(value_of(args[3], budget.another()).text)
     if document is None:
         raise RequestError(NO_PATH)
 
@@ -209,7 +264,7 @@ def json_arrindex(ctx: Context, args: Args) -> Reply:
         positions = range(len(array))[nearest_position(start, len(array)) : stop or None]
         return next((at for at in positions if tree.are_equal((array, at), wanted, is_strict=True)), -1)
 
-    return _describe(ctx, document, args[2], first_position, "array")
+    return _description(budget, document, args[2], first_position, "array")
 
 
 @command("json.resp key:0 [path]", "readonly", **READ)

@@ -165,7 +165,7 @@ def json_del(ctx: Context, args: Args) -> Reply:
     document = current_document(ctx, args[1])
     if document is None:
         return 0
-    tree, path, places = select(ctx, document, optional_path(args))
+    tree, path, places = select(Budget(ctx.expect), document, optional_path(args))
     if not places:
         return 0
     count = 1
@@ -205,7 +205,7 @@ def json_clear(ctx: Context, args: Args) -> Reply:
     """Empties the arrays and objects at a path, and sets the numbers to 0."""
     if len(args) > 3:
         raise command.specs["json.clear"].arity_error()
-    tree, _path, places = select(ctx, current_document(ctx, args[1]), optional_path(args))
+    tree, _path, places = select(Budget(ctx.expect), current_document(ctx, args[1]), optional_path(args))
     count = 0
     for place in each(places):
         kind = kind_at(place)

@@ -28,7 +28,8 @@ from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDE
 
 def test_every_read_command_that_builds_its_reply_in_steps_has_a_test_case() -> None:
     tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER + NEWER}
-    assert tried == {spec.name for spec in TABLE.specs if spec.start is not None}
+    # The oracle lacks the JSON commands, so see test_long_document_reads.
+    assert tried == {spec.name for spec in TABLE.specs if spec.start is not None and spec.group != "json"}
     assert not any(spec.is_quick or spec.is_write for spec in TABLE.specs if spec.start), "the runner times each alone"
 
 

@@ -1,0 +1,56 @@
+"""Turns a read of documents into a job (dispatch/slicing/jobs) once it turns out to be long.
+
+A document is immutable. So a read looks its documents up in its place among the commands, and can do the rest later.
+
+Guarantees: the reply is the same either way. Such reads keep a bounded amount of text alive, which writes may have
+replaced meanwhile. Beyond that bound a read runs with a log entry, as it does in a transaction.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+
+from kvservice.documents.limits import Budget
+from kvservice.protocol.long_reply import LongReply, Pieces
+from kvservice.protocol.reply import Reply
+from kvservice.state_machine.context import LONG_ELEMENTS, Context
+
+Answer = Callable[[Budget], Reply]
+"""Computes a reply from documents that are looked up already. It may be stopped and called again."""
+
+
+class _LongReadError(Exception):
+    """Stops the attempt to answer a read at once."""
+
+
+def _stop_if_long(visits: int) -> None:
+    if visits >= LONG_ELEMENTS:
+        raise _LongReadError
+
+
+def now_or_later(ctx: Context, size_bytes: int, answer: Answer) -> Reply:
+    """Return the reply to a read of so many bytes of documents, or a ``LongReply`` if computing it takes long."""
+    try:
+        return answer(Budget(_stop_if_long))
+    except _LongReadError:
+        pass
+    if ctx.replies.kept_bytes > ctx.replies.bytes_max:
+        return answer(Budget(ctx.expect))
+    return later(ctx, size_bytes, answer)
+
+
+def later(ctx: Context, size_bytes: int, answer: Answer) -> LongReply:
+    """Return a reply that a job computes."""
+    pieces = _only_piece(answer)
+    ctx.replies.keep(size_bytes)
+    # Compiled code may drop the reply unread, and run the command again on the general path.
+    weakref.finalize(pieces, ctx.replies.keep, -size_bytes)
+    reply = LongReply(bytes, pieces)
+    reply.is_job = True
+    reply.size = LONG_ELEMENTS
+    return reply
+
+
+def _only_piece(answer: Answer) -> Pieces:
+    yield [answer(Budget())]
