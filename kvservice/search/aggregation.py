@@ -1,0 +1,300 @@
+"""Runs the steps of an aggregation as a chain of generators over the matches of a query.
+
+Only GROUPBY and SORTBY keep results. A field of the schema that a step uses without LOAD is loaded just before it.
+
+Guarantees: matches enter the chain in the order of their keys, or of their distances with KNN, and sorting is stable.
+So sums, groups and pages are alike on all nodes. Every loop pauses, and all that is kept counts towards one budget.
+Leaves to the caller: bounding the number of steps and the size of their arguments, and counting the final results.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import merge
+from math import inf, isnan, nan
+from typing import Final, NamedTuple, TypeVar
+
+import numpy as np
+
+from kvservice.errors import SearchError
+from kvservice.search.arguments import shown, unsupported
+from kvservice.search.budget import OBJECT_BYTES_MAX, ResultBudget, text_bytes_of
+from kvservice.search.content import View
+from kvservice.search.expressions import Expression, Properties, Value, as_number, parse_expression
+from kvservice.search.loading import KEY, Loader
+from kvservice.search.matches import first_rows, matches, order_of
+from kvservice.search.postings import Numbered
+from kvservice.search.query_parser import Query
+from kvservice.search.ranking import Scorer
+from kvservice.search.rows import SORTED_BYTES
+from kvservice.search.steps import Apply, Group, Keep, Load, LoadAll, Page, SortKey, Step
+from kvservice.search.work import Work
+
+SCORE: Final = b"__score"
+COMPUTED_PIECE: Final = 2000
+"""So many distances and scores are computed together."""
+HASHED_BYTES_PER_UNIT: Final = 2048
+RUN_BYTES: Final = 128 * 1024
+"""Results of this size, at most about 150, are sorted without a pause."""
+UNITS_PER_SORT_KEY: Final = 3
+"""For one result, when it is sorted or merged."""
+
+_INVERTED: Final = bytes(reversed(range(256)))
+_NULL, _NUMBER, _TEXT, _MISSING = range(4)
+"""The ascending order of the kinds of values."""
+
+Item = TypeVar("Item")
+
+
+class _Result(NamedTuple):
+    row: int | None
+    """None for a group."""
+    properties: Properties
+
+
+class _Placed(NamedTuple):
+    """A result that is being sorted. No two have the same ``arrival``, so later members are never compared."""
+
+    place: list[float | str]
+    arrival: int
+    result: _Result
+
+
+class _Summary:
+    """What the reducers need to know about the numbers in one property of a group's members."""
+
+    __slots__ = ("count", "highest", "lowest", "total")
+
+    def __init__(self) -> None:
+        self.count, self.total, self.lowest, self.highest = 0, 0.0, inf, -inf
+
+    def add(self, number: float) -> None:
+        self.count += 1
+        self.total += number
+        self.lowest = min(self.lowest, number)
+        self.highest = max(self.highest, number)
+
+    def reduced(self, function: str) -> float:
+        match function:
+            case "COUNT":
+                return float(self.count)
+            case "MIN":
+                return self.lowest
+            case "MAX":
+                return self.highest
+            case "SUM":
+                return self.total if self.count else nan
+        assert function == "AVG"
+        return self.total / self.count if self.count else nan
+
+
+class Aggregation:
+    """One run of a pipeline."""
+
+    def __init__(
+        self, view: View, query: Query, work: Work, budget: ResultBudget, *, has_scores: bool, as_arrays: bool
+    ) -> None:
+        self._view, self._query, self._work, self._budget = view, query, work, budget
+        self._loader = Loader(view.index, work, budget, as_arrays=as_arrays)
+        self._computed: dict[bytes, Callable[[Numbered], Numbered]] = {}
+        for name, target in query.distances.items():
+            self._computed[name] = target.distances
+        if has_scores:
+            self._computed[SCORE] = Scorer(view, query.filter.words, work).scores
+        self._known = set(self._computed)
+        """The properties that results can have after the steps so far."""
+        self._is_grouped = self._has_whole_hashes = False
+        self.total = 0
+        """After the run: how many results the last FILTER or GROUPBY has left, or else the number of matches."""
+
+    def run(self, steps: Sequence[Step]) -> Iterator[Properties]:
+        """Yield the final results."""
+        numbers = array("I")
+        results = self._results_of(numbers)
+        for step in steps:
+            results = self._chained(step, results)
+        # Only now, so that a wrong step fails at once. Inside the chain, a deep query could overflow the stack.
+        view, query, work = self._view, self._query, self._work
+        bytes_max = min(self._budget.bytes_max, OBJECT_BYTES_MAX)
+        rows = matches(view, query, work, bytes_max)
+        self.total = len(rows)
+        order = order_of(view.index, query, None, work)
+        numbers.extend(first_rows(view.index, rows, len(rows), order, work, bytes_max))
+        for result in results:
+            yield result.properties
+
+    # -- building the chain -------------------------------------------------------------------------------------------
+
+    def _chained(self, step: Step, results: Iterator[_Result]) -> Iterator[_Result]:
+        """Check a step, and return the generator that applies it to the results of the steps before it."""
+        match step:
+            case Load() | LoadAll() if self._is_grouped:
+                raise unsupported("LOAD after GROUPBY")
+            case Load(sources):
+                self._known.update(sources)
+                return self._loaded(self._loader.of_fields(sources, self._computed), results)
+            case LoadAll():
+                self._has_whole_hashes = not self._view.index.schema.definition.is_on_json
+                return self._loaded(self._loader.load_all, results)
+            case Apply(text, name):
+                expression, used = parse_expression(text, self._work)
+                results = self._having(used, results)
+                self._known.add(name)
+                return self._applied(expression, name, results)
+            case Keep(text):
+                expression, used = parse_expression(text, self._work)
+                return self._filtered(expression, self._having(used, results))
+            case Group(names, reducers):
+                used = names + [reducer.source for reducer in reducers if reducer.source is not None]
+                results = self._having(used, results)
+                self._known = {*names, *(reducer.name for reducer in reducers)}
+                self._is_grouped = True
+                return self._grouped(step, results)
+            case Page(keys):
+                return self._paged(step, self._having([key.name for key in keys], results))
+
+    def _having(self, names: Iterable[bytes], results: Iterator[_Result]) -> Iterator[_Result]:
+        """Load those of some properties that no step has made yet."""
+        sources = {name: name for name in names if name not in self._known}
+        for name in sources:
+            is_loadable = name == KEY or name in self._view.index.schema.columns or self._has_whole_hashes
+            if self._is_grouped or not is_loadable:
+                raise SearchError(f"Property `{shown(name)}` not loaded nor in schema")
+        return self._chained(Load(sources), results) if sources else results
+
+    # -- the generators -----------------------------------------------------------------------------------------------
+
+    def _results_of(self, numbers: array[int]) -> Iterator[_Result]:
+        size = 1 + COMPUTED_PIECE // max(1, len(self._computed))
+        for first in range(0, len(numbers), size):
+            piece = numbers[first : first + size]
+            columns = {name: compute(np.array(piece, "I")).tolist() for name, compute in self._computed.items()}
+            for at, row in enumerate(piece):
+                self._work.spend(1 + len(columns))
+                yield _Result(row, {name: values[at] for name, values in columns.items() if not isnan(values[at])})
+
+    def _loaded(self, load: Callable[[int, Properties], None], results: Iterator[_Result]) -> Iterator[_Result]:
+        for result in results:
+            assert result.row is not None, "nothing is loaded after GROUPBY"
+            load(result.row, result.properties)
+            yield result
+
+    def _applied(self, expression: Expression, name: bytes, results: Iterator[_Result]) -> Iterator[_Result]:
+        for result in results:
+            self._work.spend(1)
+            result.properties[name] = expression(result.properties)
+            yield result
+
+    def _filtered(self, expression: Expression, results: Iterator[_Result]) -> Iterator[_Result]:
+        passed = 0
+        for result in results:
+            self._work.spend(1)
+            if expression(result.properties):
+                passed += 1
+                yield result
+        self.total = passed
+
+    def _grouped(self, step: Group, results: Iterator[_Result]) -> Iterator[_Result]:
+        groups: dict[tuple[Value, ...], list[_Summary]] = {}
+        for result in results:
+            values = tuple([self._hashed(result.properties.get(name)) for name in step.names])
+            summaries = groups.get(values)
+            if summaries is None:
+                self._budget.add_result(len(values) + len(step.reducers), text_bytes_of(values))
+                summaries = groups[values] = [_Summary() for _ in step.reducers]
+            self._work.spend(1 + len(summaries))
+            for reducer, summary in zip(step.reducers, summaries, strict=True):
+                number = 1.0 if reducer.source is None else as_number(result.properties.get(reducer.source))
+                if number is not None:
+                    summary.add(number)
+        self.total = len(groups)
+        for values in _drained([*groups]):
+            self._budget.remove_result(len(values) + len(step.reducers), text_bytes_of(values))
+            properties = dict(zip(step.names, values, strict=True))
+            for reducer, summary in zip(step.reducers, groups.pop(values), strict=True):
+                properties[reducer.name] = summary.reduced(reducer.function)
+            yield _Result(None, properties)
+
+    def _hashed(self, value: Value) -> Value:
+        """Prepare a value for the key of a group."""
+        if isinstance(value, bytes):
+            self._work.spend(1 + len(value) // HASHED_BYTES_PER_UNIT)
+            hash(value)  # Python keeps it, so there is a pause between two long texts.
+            return value
+        self._work.spend(1)
+        # Two NaN are the same key only if they are the same object.
+        return nan if value is not None and isnan(value) else value
+
+    def _paged(self, page: Page, results: Iterator[_Result]) -> Iterator[_Result]:
+        end = page.offset + page.size
+        if page.keys:
+            results = self._first_in_order(page.keys, end, results)
+        # Those after the page are read too, because the total counts them.
+        for position, result in enumerate(results):
+            if page.offset <= position < end:
+                yield result
+
+    def _first_in_order(self, keys: Sequence[SortKey], count: int, results: Iterator[_Result]) -> Iterator[_Result]:
+        """A merge sort that keeps at most about twice as many results as are wanted."""
+        runs: list[list[_Placed]] = []
+        held = 0
+        for run in self._sorted_runs(keys, results):
+            runs.append(run)
+            held += len(run)
+            if held > 2 * count:
+                runs, held = [self._merged(runs, count)], count
+        for placed in _drained(self._merged(runs, count)):
+            self._budget.remove_result(*_size_of(placed))
+            yield placed.result
+
+    def _sorted_runs(self, keys: Sequence[SortKey], results: Iterator[_Result]) -> Iterator[list[_Placed]]:
+        run: list[_Placed] = []
+        run_bytes = 0
+        for arrival, result in enumerate(results):
+            self._work.spend(UNITS_PER_SORT_KEY * len(keys))
+            run.append(_Placed([part for key in keys for part in _place(key, result.properties)], arrival, result))
+            run_bytes += self._budget.add_result(*_size_of(run[-1]))
+            if run_bytes >= RUN_BYTES:
+                yield sorted(run)
+                run, run_bytes = [], 0
+        yield sorted(run)
+
+    def _merged(self, runs: list[list[_Placed]], count: int) -> list[_Placed]:
+        """Return the first results of some sorted runs, and free the others."""
+        first: list[_Placed] = []
+        for placed in merge(*map(_drained, runs)):
+            self._work.spend(UNITS_PER_SORT_KEY * len(placed.place))
+            if len(first) < count:
+                first.append(placed)
+            else:
+                self._budget.remove_result(*_size_of(placed))
+        return first
+
+
+def _drained(items: list[Item]) -> Iterator[Item]:
+    """Yield the items of a list while emptying it, so that they are not all freed in one long step."""
+    items.reverse()
+    while items:
+        yield items.pop()
+
+
+def _place(key: SortKey, properties: Properties) -> tuple[int, float | str]:
+    """Return a pair that ascends in the wanted order. Missing values and NaN come last in both directions."""
+    value = properties.get(key.name, nan)
+    sign = -1 if key.is_descending else 1
+    if value is None:
+        return sign * _NULL, 0
+    if not isinstance(value, bytes):
+        return (_MISSING, 0) if isnan(value) else (sign * _NUMBER, sign * value)
+    if key.is_descending:
+        # The last character is above every byte, so a text comes after the longer ones that begin with it.
+        return -_TEXT, value[:SORTED_BYTES].translate(_INVERTED).decode("latin-1") + "\u0100"
+    return _TEXT, value[:SORTED_BYTES].decode("latin-1")
+
+
+def _size_of(placed: _Placed) -> tuple[int, int]:
+    """Return the number of values and the bytes of text. A character of a place takes up to two bytes."""
+    properties = placed.result.properties
+    place_bytes = sum([2 * len(part) for part in placed.place if isinstance(part, str)])
+    return len(properties), text_bytes_of(properties.values()) + place_bytes

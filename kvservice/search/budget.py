@@ -1,0 +1,57 @@
+"""Bounds the memory of the results that one query holds, and pauses while they are made or freed."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from kvservice.keyspace.pausing import PIECE, each_of
+from kvservice.search.matches import too_many_results
+from kvservice.search.work import Work
+
+RESULT_BYTES: Final = 700
+FIELD_BYTES: Final = 150
+"""These two are the memory of the objects of a reply, in both its forms."""
+OBJECT_BYTES_MAX: Final = 100 << 20
+"""Freeing more of these objects would block the node. This is about 100,000 results."""
+TEXT_BYTES_PER_UNIT: Final = 4096
+
+
+def text_bytes_of(values: Collection[object]) -> int:
+    """Return the length of the texts among some values, which may be all fields of a large hash."""
+    paced = values if len(values) <= PIECE else each_of(values)
+    return sum([len(value) for value in paced if isinstance(value, bytes)])
+
+
+class ResultBudget:
+    """The results that are held now. ``bytes_max`` is for their objects and texts together."""
+
+    def __init__(self, bytes_max: int, work: Work) -> None:
+        self.bytes_max, self._work = bytes_max, work
+        self._object_bytes = self._text_bytes = 0
+
+    def check_room(self, fields: int, text_bytes: int) -> None:
+        """Raise RequestError unless some more fields would fit."""
+        object_bytes = self._object_bytes + fields * FIELD_BYTES
+        if object_bytes > OBJECT_BYTES_MAX or object_bytes + self._text_bytes + text_bytes > self.bytes_max:
+            raise too_many_results()
+
+    def add_fields(self, fields: int, text_bytes: int) -> None:
+        """Count some fields of a result. Raise RequestError."""
+        self.check_room(fields, text_bytes)
+        self._object_bytes += fields * FIELD_BYTES
+        self._text_bytes += text_bytes
+        self._work.spend(1 + fields + text_bytes // TEXT_BYTES_PER_UNIT)
+
+    def add_result(self, fields: int, text_bytes: int) -> int:
+        """Count a result, and return its memory. Raise RequestError."""
+        self._object_bytes += RESULT_BYTES
+        self.add_fields(fields, text_bytes)
+        return RESULT_BYTES + fields * FIELD_BYTES + text_bytes
+
+    def remove_result(self, fields: int, text_bytes: int) -> None:
+        """Undo ``add_result``."""
+        self._object_bytes -= RESULT_BYTES + fields * FIELD_BYTES
+        self._text_bytes -= text_bytes
+        assert min(self._object_bytes, self._text_bytes) >= 0
+        self._work.spend(1 + fields)

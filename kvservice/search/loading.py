@@ -1,0 +1,121 @@
+"""Reads the properties of an aggregation's results from the rows of a view.
+
+Unlike the fields that FT.SEARCH returns, properties have types, which decide how they compare: a NUMERIC field and a
+JSON number are numbers. Of several matches of a path, only the first counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from math import isnan, nan
+from typing import Final
+
+from kvservice.documents.paths import Path, parse_path
+from kvservice.errors import RequestError
+from kvservice.search.arguments import number_in
+from kvservice.search.budget import TEXT_BYTES_PER_UNIT, ResultBudget, text_bytes_of
+from kvservice.search.content import Index
+from kvservice.search.definitions import NUMERIC
+from kvservice.search.expressions import Properties, Value
+from kvservice.search.rows import matches_in, plain
+from kvservice.search.work import Work
+from kvservice.structures import Document, Hash
+
+KEY: Final = b"__key"
+PATHS_BYTES_MAX: Final = 64 * 1024
+"""Of all fields that a query reads from its keys. A parsed path takes up to 300 times its length."""
+FIELDS_PIECE: Final = 100
+UNITS_PER_DOCUMENT: Final = 3
+
+_Reader = Callable[[int, Properties], Value]
+"""Returns one property for a row, or NaN if it has none. No key can hold NaN as a number."""
+
+
+class Loader:
+    """Makes the functions that add properties to the result for a row."""
+
+    def __init__(self, index: Index, work: Work, budget: ResultBudget, *, as_arrays: bool) -> None:
+        # as_arrays: as in dialect 3, a path gives the text of an array of all its matches.
+        self._index, self._work, self._budget, self._as_arrays = index, work, budget, as_arrays
+        self._paths_bytes = 0
+
+    def of_fields(
+        self, sources: Mapping[bytes, bytes], computed: Collection[bytes]
+    ) -> Callable[[int, Properties], None]:
+        """Return the function for one LOAD. ``computed`` are the distances and the score, which results have already."""
+        readers = {name: self._reader(source, computed) for name, source in sources.items()}
+
+        def load(row: int, properties: Properties) -> None:
+            text_bytes = text_bytes_of(properties.values())
+            self._work.spend(len(properties))
+            for name, read in readers.items():
+                self._work.spend(1)
+                value = read(row, properties)
+                if isinstance(value, bytes):
+                    # One result can have many copies of a long text.
+                    text_bytes += len(value)
+                    self._budget.check_room(len(properties), text_bytes)
+                if not (isinstance(value, float) and isnan(value)):
+                    properties[name] = value
+
+        return load
+
+    def load_all(self, row: int, properties: Properties) -> None:
+        """Do ``LOAD *``. Properties that the result has already keep their values."""
+        value = self._index.values[row]
+        if isinstance(value, Document):
+            self._work.spend(1)
+            properties[b"$"] = self._typed([value.text])
+            return
+        self._budget.check_room(len(value), 0)
+        for first in range(0, len(value), FIELDS_PIECE):
+            for name, text in value.items(first, FIELDS_PIECE):
+                self._work.spend(1 + len(name) // TEXT_BYTES_PER_UNIT)
+                properties.setdefault(name, text)
+
+    def _reader(self, source: bytes, computed: Collection[bytes]) -> _Reader:
+        index, schema = self._index, self._index.schema
+        self._work.spend(1)
+        if source in computed:
+            return lambda _row, properties: properties.get(source, nan)
+        if source == KEY:
+            return lambda row, _properties: index.keys[row]
+        column = schema.columns.get(source)
+        if column is not None and schema.fields[column].kind == NUMERIC:
+            numbers = index.postings[column].first
+            return lambda row, _properties: numbers[row]
+        path = source if column is None else schema.fields[column].path
+        self._paths_bytes += len(path)
+        if self._paths_bytes > PATHS_BYTES_MAX:
+            raise RequestError(f"the fields and paths of LOAD may have at most {PATHS_BYTES_MAX} bytes in all")
+        if not schema.definition.is_on_json:
+            return lambda row, _properties: self._of_hash(row, path)
+        if column is None and not path.startswith(b"$"):
+            return lambda _row, _properties: nan
+        self._work.spend(len(path))
+        parsed = parse_path(path)
+        return lambda row, _properties: self._of_document(row, parsed)
+
+    def _of_hash(self, row: int, field: bytes) -> Value:
+        value = self._index.values[row]
+        assert isinstance(value, Hash)
+        self._work.spend(len(field) // TEXT_BYTES_PER_UNIT)
+        text = value.get(field)
+        return nan if text is None else text
+
+    def _of_document(self, row: int, path: Path) -> Value:
+        document = self._index.values[row]
+        assert isinstance(document, Document)
+        self._work.spend(UNITS_PER_DOCUMENT)
+        [texts] = matches_in(document, [path], self._work)
+        return self._typed(texts) if texts else nan
+
+    def _typed(self, texts: list[bytes]) -> Value:
+        """Return the value for the JSON texts that a path has matched."""
+        self._work.spend(len(texts[0]) // TEXT_BYTES_PER_UNIT)
+        if self._as_arrays:
+            return b"[%b]" % b",".join(texts)
+        if texts[0] in (b"true", b"false"):
+            return float(texts[0] == b"true")
+        number = number_in(texts[0])
+        return plain(texts[0]) if number is None else number
