@@ -47,7 +47,7 @@ class Link(Protocol):
 class OldLink:
     """A retired link, on which nothing more is sent."""
 
-    __slots__ = ("has_ended", "is_marked", "may_reply", "term")
+    __slots__ = ("has_ended", "is_marked", "may_reply", "term", "waits_for_log")
 
     def __init__(self, term: int, is_marked: bool) -> None:
         self.term = term
@@ -55,6 +55,8 @@ class OldLink:
         self.is_marked = is_marked
         """Whether origin headers list its calls."""
         self.has_ended = False
+        self.waits_for_log = True
+        """False once this node's log has stopped advancing. Its batches then time out even if the leader stays."""
         self.may_reply = True
         """Whether calls whose replies are not in the log still wait for this leader, which sends them in a transfer."""
 
