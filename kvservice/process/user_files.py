@@ -7,8 +7,8 @@ copy of the newest users in its data directory, and uses that copy until the app
 cluster's users. So neither a restart nor a failover brings back an old file's users, or undoes ACL SETUSER. The setting
 ``acl_users`` is like an aclfile that is read only at startup.
 
-Below feature level 6, a file's rules about JSON and search are left out, as earlier versions did. At that level the
-file is loaded again with them, unless that would undo a change of the users. Then an alarm asks the operator to act.
+A file's rules about JSON and search are left out below the feature level of their commands, as earlier versions did. At
+that level the file is loaded again, unless that would undo a change of the users. Then an alarm tells the operator.
 
 Guarantees: an invalid aclfile prevents a start, and changes nothing on a running node.
 Layout of ``USERS``: the fields of ``Kept`` in MessagePack. The file may be deleted.
@@ -102,9 +102,9 @@ class UserFiles:
             users = FileUsers.of(replica.table, replica.config.acl_users.split("\n"), "acl_users")
             # CONFIG REWRITE writes this line unasked, so it replaces only users that came from a file.
             if users.full == ONLY_DEFAULT and not self._seen:
-                users = FileUsers({}, {})
-            elif users.reduced == ONLY_DEFAULT and not self._seen:
-                self._seen = fingerprint(users.reduced)
+                users = FileUsers({}, {}, {})
+            elif users.at_level_5 == ONLY_DEFAULT and not self._seen:
+                self._seen = fingerprint(users.at_level_5)
         self._in_file = users
         if users.full and self._seen not in map(fingerprint, users):
             self._at_start = users
@@ -212,7 +212,7 @@ class UserFiles:
             await asyncio.sleep(POLL_SECONDS)
         before = done = None
         said = ""
-        while path is not None or self._at_start is not None or self._is_reduced():
+        while path is not None or self._at_start is not None or self._reduced() is not None:
             stamp = None if path is None else await _stamp_of(path)
             try:
                 async with self._using_aclfile:
@@ -242,23 +242,26 @@ class UserFiles:
         await self._load_users(users, IF_NEW)
 
     async def _load_users(self, users: FileUsers, when: bytes) -> None:
-        # The file is not new if another node has loaded it in the reduced form.
-        is_loaded = when == IF_NEW and self._table.loaded == fingerprint(users.reduced)
-        await self._propose(users.reduced if is_loaded or self._replica.machine.level < LEVEL_6 else users.full, when)
+        # The file is not new if another node has loaded it at an earlier level.
+        loaded = users.with_fingerprint(self._table.loaded) if when == IF_NEW else None
+        await self._propose(loaded or users.at(self._replica.machine.level), when)
         self._in_file = users
 
-    def _is_reduced(self) -> bool:
-        """Return whether the file has rules that were left out when it was loaded."""
-        full, reduced = self._in_file
-        return full != reduced and self._seen == fingerprint(reduced)
+    def _reduced(self) -> Rules | None:
+        """Return the users of the file as they were loaded, if some of its rules were left out then."""
+        for users in self._in_file:
+            if users != self._in_file.full and fingerprint(users) == self._seen:
+                return users
+        return None
 
     async def _complete_rules(self) -> None:
         """Put the rules that were left out into force as soon as the feature level allows, or raise the alarm."""
         has_ignored_rules = False
-        if self._is_reduced() and self._replica.machine.level >= LEVEL_6 and self._is_caught_up():
-            full, reduced = self._in_file
+        level = self._replica.machine.level
+        full, reduced = self._in_file.at(level), self._reduced()
+        if reduced is not None and reduced != full and level >= LEVEL_6 and self._is_caught_up():
             current = ONLY_DEFAULT | self._table.rules
-            if self._table.loaded == fingerprint(full):
+            if self._in_file.with_fingerprint(self._table.loaded) not in (None, reduced):
                 self._seen = self._table.loaded
                 self._changed.set()
             elif current == ONLY_DEFAULT | reduced:

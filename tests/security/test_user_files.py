@@ -104,11 +104,20 @@ def test_cluster_users_are_replaced_by_aclfile_change_or_acl_load_but_not_by_res
 
 
 @pytest.mark.parametrize("has_changed", [False, True])
-def test_rules_about_json_take_effect_at_level_6_or_raise_an_alarm(tmp_path, aclfile, has_changed):
-    aclfile.write_text(USERS + "user plain on >word ~* +@all -@json -@search -ft.search\n")
-    with NodeProcess(tmp_path, "--aclfile", str(aclfile), "--feature-level-max", "5") as node, admin(node) as client:
+@pytest.mark.parametrize(
+    ("level", "rules", "command"),
+    [
+        ("5", "+json.get +@search -json.numpowby -@json -@search -ft.search -ft.tagvals", "JSON.GET k"),
+        ("6", "-ft.aggregate -ft.tagvals", "FT.TAGVALS i t"),
+    ],
+)
+def test_rules_about_json_and_search_take_effect_at_their_level_or_raise_an_alarm(
+    tmp_path, aclfile, has_changed, level, rules, command
+):
+    aclfile.write_text(USERS + f"user plain on >word ~* +@all -json.set {rules}\n")
+    with NodeProcess(tmp_path, "--aclfile", str(aclfile), "--feature-level-max", level) as node, admin(node) as client:
         node.wait_for_events("users_loaded")
-        for rule in ("-@json", "+@search", "+json.get", "-json.numpowby"):
+        for rule in rules.split():
             with pytest.raises(redis.ResponseError, match="newer version"):
                 client.execute_command("ACL SETUSER plain", rule)
         if has_changed:
@@ -124,7 +133,7 @@ def test_rules_about_json_take_effect_at_level_6_or_raise_an_alarm(tmp_path, acl
             until(has_alarm)
             assert "later" in names(node)
             client.acl_load()
-        until(lambda: first_words(node, "AUTH plain word", "JSON.GET k") == [b"+OK", b"-NOPERM"])
+        until(lambda: first_words(node, "AUTH plain word", command) == [b"+OK", b"-NOPERM"])
         until(lambda: not has_alarm())
 
 

@@ -18,8 +18,8 @@ from kvservice.node.acl.foreign import without_foreign
 from kvservice.node.acl.rules import BadRule, User, joined, names_first_argument
 from kvservice.protocol.table import CommandTable
 from kvservice.settings.written_text import read_lines
-from kvservice.state_machine.tables.users import Rules
-from replication.feature_level import LEVEL_5, NEWEST_LEVEL
+from kvservice.state_machine.tables.users import Rules, fingerprint
+from replication.feature_level import LEVEL_5, LEVEL_6, NEWEST_LEVEL
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The size limit of a Kubernetes Secret; enough for some 5,000 users."""
@@ -36,17 +36,29 @@ class BadUserFile(Exception):  # noqa: N818 - says what is the case
 
 
 class FileUsers(NamedTuple):
-    """The users of a file, in the two ways in which versions of Redan read it."""
+    """The users of a file, in each way in which versions of Redan read it."""
 
     full: Rules
-    reduced: Rules
-    """Without the rules about JSON and search, as below feature level 6."""
+    at_level_6: Rules
+    """Without the rules that name later search commands, such as FT.AGGREGATE."""
+    at_level_5: Rules
+    """Without any rule about JSON and search."""
 
     @classmethod
     def of(cls, table: CommandTable, lines: list[str], origin: str, *, takes_damaged: bool = False) -> FileUsers:
-        """Do what ``users_of`` does, in both ways."""
-        full = users_of(table, lines, origin, takes_damaged=takes_damaged)
-        return cls(full, users_of(table, lines, origin, takes_damaged=takes_damaged, level=LEVEL_5))
+        """Do what ``users_of`` does, in each way."""
+        levels = NEWEST_LEVEL, LEVEL_6, LEVEL_5
+        return cls(*[users_of(table, lines, origin, takes_damaged=takes_damaged, level=level) for level in levels])
+
+    def at(self, level: int) -> Rules:
+        """Return the users as a version of that feature level reads them."""
+        if level > LEVEL_6:
+            return self.full
+        return self.at_level_6 if level == LEVEL_6 else self.at_level_5
+
+    def with_fingerprint(self, wanted: bytes) -> Rules | None:
+        """Return the users in the way that has a fingerprint; None if it is that of another file."""
+        return next((users for users in self if fingerprint(users) == wanted), None)
 
 
 def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) -> FileUsers:

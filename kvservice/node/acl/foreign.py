@@ -50,8 +50,9 @@ def _is_foreign(table: CommandTable, word: bytes, level: int) -> bool:
         return False
     if level < LEVEL_6 and is_of_json_or_search(name):
         return True
-    if table.named(name) is not None:
-        return False
+    if (spec := table.named(name)) is not None:
+        # A version that lacks this command takes it for one of a module.
+        return is_of_json_or_search(name) and spec.level > level
     command = name.partition(b"|")[0]
     is_of_module = b"." in command and not command.startswith(b"redan.")
     return name in NAMES or is_of_module or unsupported_type(command) is not None
