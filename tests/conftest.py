@@ -19,6 +19,9 @@ from hypothesis import given, settings, strategies
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# As in a node, numpy starts no threads.
+os.environ["OPENBLAS_NUM_THREADS"] = "1"
+
 # Tests run the redis-server and redis-cli that `make install` has pinned, whichever others are installed.
 os.environ["PATH"] = f"{Path(__file__).resolve().parents[1] / 'build/test-tools/bin'}{os.pathsep}{os.environ['PATH']}"
 

@@ -13,4 +13,4 @@ annotations:
   artifacthub.io/prerelease: "true"
   artifacthub.io/changes: |
     - kind: changed
-      description: Runs Redan 0.5.0, which has feature level 6
+      description: Runs Redan 0.5.0, which has feature level 7

@@ -154,6 +154,7 @@ def _serve() -> list | None:
 def _import_as_a_node_does() -> None:
     gc.disable()
     sys.modules["rich"] = None
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"
     from kvservice.grpc import grpc_poller
 
     for prepare in (grpc_poller.prefer_system_names, grpc_poller.prefer_poller, grpc_poller.keep_quiet):

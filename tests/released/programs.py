@@ -99,6 +99,10 @@ def check_out(commit: str, folder: Path) -> None:
         ended = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_SECONDS_MAX, check=False)
         if ended.returncode:
             pytest.skip(f"{', '.join(lacking)} cannot be installed: {ended.stderr.strip()[-300:]}")
+    if any(pin.startswith("snowballstemmer==") for pin in pins):
+        # It would use today's PyStemmer instead of its own code.
+        (folder / "packages").mkdir(exist_ok=True)
+        (folder / "packages" / "Stemmer.py").write_text("raise ImportError\n")
 
 
 def is_installed(package: str) -> bool:

@@ -218,9 +218,9 @@ def test_help_of_serve_command_lists_every_setting() -> None:
     assert [setting.flag for setting in SETTINGS.values() if setting.flag not in words] == []
 
 
-def test_cli_client_modules_do_not_import_pydantic() -> None:
+def test_cli_client_modules_do_not_import_pydantic_or_numpy() -> None:
     modules = "kvservice.cli.program, kvservice.cli.handshakes, kvservice.migration.importer"
-    code = f"import sys, {modules}; sys.exit('pydantic' in sys.modules)"
+    code = f"import sys, {modules}; sys.exit('pydantic' in sys.modules or 'numpy' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False, timeout=30).returncode == 0
 
 
