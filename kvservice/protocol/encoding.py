@@ -129,7 +129,17 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
 def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> None:
     """Append the encoding of a less common reply type. Raises TypeError if the value is not a reply."""
     match reply:
-        case list() | dict():
+        case dict():
+            # Each result of a search is one, and usually has only strings.
+            head, elements = opened(reply, protocol)
+            out.append(head)
+            if texts := compiled and compiled.encoded(elements, null):
+                out.append(texts)
+            else:
+                _encode_into(elements, out, protocol, null)
+        case Status():
+            out.append(b"+%b\r\n" % reply.text.translate(_LINE_ENDS))
+        case list():
             head, elements = opened(reply, protocol)
             out.append(head)
             _encode_into(elements, out, protocol, null)
@@ -137,8 +147,6 @@ def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> 
             _encode_into([reply.whole()], out, protocol, null)
         case ErrorReply():
             out.append(b"-%b\r\n" % reply.text.translate(_LINE_ENDS))
-        case Status():
-            out.append(b"+%b\r\n" % reply.text.translate(_LINE_ENDS))
         case bool():
             out.append((b"#t\r\n" if reply else b"#f\r\n") if protocol == 3 else b":%d\r\n" % reply)
         case Coordinate() | PrintedDouble():

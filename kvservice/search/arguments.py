@@ -45,10 +45,13 @@ class Arguments:
 
     def keyword(self, *choices: str) -> str:
         """Take the next argument and return it in upper case, if it is one of the choices. Otherwise return ""."""
-        if self._rest and (word := self._rest[-1][:SHOWN_BYTES_MAX].upper().decode("latin-1")) in choices:
-            self._rest.pop()
-            return word
-        return ""
+        if not self._rest:
+            return ""
+        word = self._rest[-1][:SHOWN_BYTES_MAX].upper().decode("latin-1")
+        if word not in choices:
+            return ""
+        self._rest.pop()
+        return word
 
     def word(self, option: str = "the command") -> bytes:
         """Take the next argument."""
@@ -58,13 +61,15 @@ class Arguments:
 
     def count(self, option: str) -> int:
         """Take a whole number from 0 up."""
-        if (count := count_in(self.word(option))) is None:
+        count = count_in(self.word(option))
+        if count is None:
             raise SearchError(f"Bad arguments for {option}: {NOT_CONVERTED}")
         return count
 
     def number(self, option: str) -> float:
         """Take any number."""
-        if (number := number_in(self.word(option))) is None:
+        number = number_in(self.word(option))
+        if number is None:
             raise SearchError(f"Bad arguments for {option}: {NOT_CONVERTED}")
         return number
 

@@ -24,7 +24,7 @@ from typing import Final
 
 from kvservice.errors import RequestError, SearchError
 from kvservice.search.arguments import number_in, shown, unsupported
-from kvservice.search.rows import unescaped
+from kvservice.search.words import unescaped
 from kvservice.search.work import Work
 
 Value = float | bytes | None

@@ -1,28 +1,66 @@
-"""The conditions of a query. Each takes a set of rows, and returns those that match as a set that nobody changes."""
+"""The conditions of a query. Each takes a set of rows, and returns those that match as a set that nobody changes.
+
+Guarantees: each condition also pays for the operation that joins its result to others, so any number of them pause.
+"""
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
-from typing import Any, Final, NamedTuple
+from itertools import chain, pairwise
+from operator import attrgetter
+from typing import Final, NamedTuple
 
+import numpy as np
 from pyroaring import BitMap
 
-from kvservice.commands.geo.shapes import DEGREE, EARTH_RADIUS_M, distance_m
+from kvservice.errors import SearchError
+from kvservice.keyspace.globe import DEGREE, EARTH_RADIUS_M, QUICK, distance_m
+from kvservice.keyspace.pausing import each
+from kvservice.search import vectors
 from kvservice.search.content import Index, unpack
-from kvservice.search.postings import TERMS_PIECE, Numbered, bitmap_of, numbers_in, pieces_of, terms_in, values_at
-from kvservice.search.rows import TERM
+from kvservice.search.definitions import Field, VectorFormat
+from kvservice.search.postings import (
+    TERMS_PIECE,
+    Numbered,
+    Numbers,
+    Terms,
+    Vectors,
+    bitmap_of,
+    numbers_in,
+    pieces_of,
+    terms_in,
+    values_at,
+)
+from kvservice.search.rows import GAP, TERM
+from kvservice.search.words import stem_of
 from kvservice.search.work import Work
 from kvservice.structures import SortedSet
 
 AFTER_ALL: Final = b"\xff" * 9
 """Sorts after any rest of a term, and after any member of ``Numbers.in_order``."""
+AFFIX_BYTES_MIN: Final = 2
+"""As in Redis, a shorter affix matches nothing."""
 ROWS_PER_RANK: Final = 20
 """Reading one member of a sorted set takes as long as comparing the numbers of so many rows."""
 TERMS_PER_ROW: Final = 20
-LOOKED_UP, COMPARED, TESTED = range(3)
+"""Testing the cell of one row takes as long as testing so many of the sorted terms."""
+
+UNITS_PER_CONDITION: Final = 5
+UNITS_PER_PLACE: Final = 2
+UNITS_PER_PATTERN: Final = 50
+UNITS_PER_VECTORS_PIECE: Final = 250
+UNITS_BY_EDITS: Final = {1: 3, 2: 8, 3: 25}
+"""For comparing a fuzzy word with one term."""
+JOINED_ROWS_PER_UNIT: Final = 8192
+MEMBERS_PER_UNIT: Final = 4
+NUMBERS_PER_UNIT: Final = 16
+VECTORS_PER_UNIT: Final = 16
+SEARCHED_BYTES_PER_UNIT: Final = 512
+
+# The stages of filters: rows are looked up in postings, compared in columns, tested one by one, or measured as vectors.
+LOOKED_UP, COMPARED, TESTED, MEASURED = range(4)
+_STAGE: Final = attrgetter("stage")
 
 
 class Word(NamedTuple):
@@ -49,8 +87,10 @@ def all_of(parts: Sequence[Filter]) -> Filter:
     """Return the "and" of some filters."""
 
     def select(rows: BitMap) -> BitMap:
-        for part in sorted(parts, key=lambda each: each.stage):
-            rows = rows and part.select(rows)
+        for part in sorted(parts, key=_STAGE):
+            if not rows:
+                break
+            rows = part.select(rows)
         return rows
 
     return _joined(select, parts)
@@ -61,7 +101,7 @@ def any_of(parts: Sequence[Filter]) -> Filter:
 
     def select(rows: BitMap) -> BitMap:
         found = BitMap()
-        for part in parts:
+        for part in each(parts):
             found |= part.select(rows)
         return found
 
@@ -71,146 +111,277 @@ def any_of(parts: Sequence[Filter]) -> Filter:
 def _joined(select: Callable[[BitMap], BitMap], parts: Sequence[Filter]) -> Filter:
     if len(parts) <= 1:
         return parts[0] if parts else NOTHING
-    return Filter(select, max([part.stage for part in parts]), tuple([word for part in parts for word in part.words]))
+    words = [word for part in each(parts) for word in part.words]
+    return Filter(select, max(map(_STAGE, parts)), tuple(words))
+
+
+def _pay_for_condition(rows: BitMap, work: Work) -> None:
+    work.spend(UNITS_PER_CONDITION + len(rows) // JOINED_ROWS_PER_UNIT)
 
 
 def negated(part: Filter, work: Work) -> Filter:
     """Return the "not" of a filter."""
 
     def select(rows: BitMap) -> BitMap:
-        work.spend(len(rows) >> 14)
-        return rows - part.select(rows)
+        found = part.select(rows)
+        _pay_for_condition(rows, work)
+        return rows - found
 
     return Filter(select, max(part.stage, COMPARED))
+
+
+def optional(part: Filter, work: Work) -> Filter:
+    """Return a filter that matches everything, and scores the words of another."""
+
+    def select(rows: BitMap) -> BitMap:
+        _pay_for_condition(rows, work)
+        return rows
+
+    return Filter(select, words=part.words)
+
+
+def weighted(part: Filter, factor: float, work: Work) -> Filter:
+    """Return a filter whose words score so many times as much."""
+    work.spend(len(part.words))
+    return part._replace(words=tuple(Word(word.forms, word.weight * factor) for word in each(part.words)))
 
 
 def where(rows: BitMap, test: Callable[[Numbered], Numbered], work: Work) -> BitMap:
     """Return the rows that pass a test of many rows at a time."""
     found = BitMap()
     for numbers in pieces_of(rows, work):
+        work.spend(UNITS_PER_CONDITION)
         found |= bitmap_of(numbers.compress(test(numbers)).tobytes())
     return found
 
 
 def names_of(members: SortedSet, ranks: range, work: Work) -> Iterator[list[bytes]]:
     """Yield members by their ranks, with pauses. There must be none between finding the ranks and the first piece."""
-    members = members.copy() if len(ranks) > TERMS_PIECE else members
+    if len(ranks) > TERMS_PIECE:
+        # Ranks change during a pause. The copy shares its blocks with the original.
+        members = members.copy()
     for first in ranks[::TERMS_PIECE]:
-        yield (names := members.names(first, min(TERMS_PIECE, ranks.stop - first)))
-        work.spend(len(names) >> 2)
+        names = members.names(first, min(TERMS_PIECE, ranks.stop - first))
+        yield names
+        work.spend(len(names) // MEMBERS_PER_UNIT)
+
+
+class Target(NamedTuple):
+    """A vector of the query, and the vectors of the index that it is compared with."""
+
+    form: VectorFormat
+    packed: bytes
+    stored: Vectors
+    work: Work
+
+    def distances(self, numbers: Numbered) -> Numbered:
+        """Return how far away some rows are; NaN for one without a vector."""
+        row_bytes = self.stored.size_bytes / max(1, len(self.stored.present))
+        units_per_row = 1 / VECTORS_PER_UNIT + row_bytes / vectors.BYTES_PER_UNIT
+        size = 1 + int(UNITS_PER_VECTORS_PIECE / units_per_row)
+        found = np.empty(len(numbers))
+        for first in range(0, len(numbers), size):
+            piece = numbers[first : first + size]
+            self.work.spend(UNITS_PER_CONDITION + int(units_per_row * len(piece)))
+            vectors.measure(self.form, self.packed, self.stored.packed, piece, found[first : first + size])
+        return found
+
+    def within(self, radius: float) -> Filter:
+        """Match the rows that are at most so far away."""
+
+        def select(rows: BitMap) -> BitMap:
+            return where(rows, lambda numbers: self.distances(numbers) <= radius, self.work)
+
+        return Filter(select, MEASURED)
 
 
 class Column:
     """Makes the filters on one field. Tags and words must be given as ``term_of`` returns them."""
 
-    def __init__(self, index: Index, position: int, work: Work) -> None:
-        self.position, self._index, self._work = position, index, work
-        self.field: Any = index.schema.fields.get(position)
-        self._postings: Any = index.postings.get(position)
+    __slots__ = ("_index", "_work", "position")
 
-    def _tested(self, test: Callable[[Any], object]) -> Filter:
+    def __init__(self, index: Index, position: int, work: Work) -> None:
+        self.position = position
+        self._index = index
+        self._work = work
+
+    @property
+    def field(self) -> Field:
+        """The definition of the field."""
+        return self._index.schema.fields[self.position]
+
+    def missing(self) -> Filter:
+        """Match the keys that lack the field."""
+
+        def select(rows: BitMap) -> BitMap:
+            _pay_for_condition(rows, self._work)
+            return rows & self._index.missing[self.position]
+
+        return Filter(select)
+
+    def _tested(self, test: Callable[[bytes], bool]) -> Filter:
         """Match the rows whose cell passes a test."""
 
         def select(rows: BitMap) -> BitMap:
-            found, cells, position, spend = BitMap(), self._index.cells, self.position, self._work.spend
+            found = BitMap()
+            cells, position, spend = self._index.cells, self.position, self._work.spend
             for number in rows:
-                spend(1 + (len(packed := cells[number]) >> 11))
-                if (cell := unpack(packed)[position]) is not None and test(cell):
+                packed = cells[number]
+                spend(1 + len(packed) // SEARCHED_BYTES_PER_UNIT)
+                cell = unpack(packed)[position]
+                if cell is not None and test(cell):
                     found.add(number)
             return found
 
         return Filter(select, TESTED)
 
+    # -- TAG and TEXT -------------------------------------------------------------------------------------------------
+
+    def _terms(self) -> Terms:
+        postings = self._index.postings[self.position]
+        assert isinstance(postings, Terms)
+        return postings
+
     def any_tag(self, terms: Sequence[bytes]) -> Filter:
         """Match one of some tags or words."""
-        wanted = [term for term in terms if term or "INDEXEMPTY" in self.field.flags]
-        return Filter(lambda rows: self._postings.rows_with(wanted, rows, self._work))
+        if b"" in terms and "INDEXEMPTY" not in self.field.flags:
+            terms = [term for term in terms if term]
 
-    def phrase(self, terms: Sequence[bytes]) -> Filter:
-        """Match these words in this order, or a single word."""
-        each, part = [self.any_tag([term]) for term in terms or [b""]], TERM.join([b"", *terms, b""])
-        return all_of([*each, self._tested(lambda cell: part in cell)]) if len(terms) > 1 else each[0]
+        def select(rows: BitMap) -> BitMap:
+            _pay_for_condition(rows, self._work)
+            return self._terms().rows_with(terms, rows, self._work)
+
+        return Filter(select)
+
+    def phrase(self, words: Sequence[bytes]) -> Filter:
+        """Match these words in this order. Without any, match an empty text."""
+        self._work.spend(1 + len(words))
+        if len(words) <= 1:
+            return self.any_tag(words or [b""])
+        joined = TERM.join([b"", *words, b""])
+        has_words = [self.any_tag([word]) for word in each(words)]
+        return all_of([*has_words, self._tested(lambda cell: joined in cell)])
 
     def forms(self, word: bytes) -> list[bytes]:
-        """Return the words that have the same stem as this one."""
-        stem = self._index.schema.stem(word)
-        return sorted({word, stem, *(self._postings.by_stem.get(stem) or b"").split(TERM)} - {b""})
+        """Return the words that have the same stem as one of a query, however short that is."""
+        if not word or "NOSTEM" in self.field.flags:
+            return [word]
+        stem = stem_of(word, self._index.schema.definition.language)
+        others = (self._terms().by_stem.get(stem) or b"").split(TERM)
+        self._work.spend(len(others))
+        return sorted({word, stem, *others} - {b""})
 
     def _picked(self, pick: Callable[[list[bytes]], Iterable[bytes]], start: bytes = b"") -> Filter:
         """Match the terms that a function picks: from all that begin in some way, or from the rows if they are few."""
+        work = self._work
+
+        def paid_pick(terms: list[bytes]) -> Iterable[bytes]:
+            work.spend(1 + sum(map(len, terms)) // SEARCHED_BYTES_PER_UNIT)
+            return pick(terms)
+
+        def has_term(cell: bytes) -> bool:
+            return any(any(paid_pick(terms)) for terms in terms_in(cell, work))
 
         def select(rows: BitMap) -> BitMap:
-            terms, work = self._postings.in_order, self._work
-            ranks = range(terms.below(0.0, start), terms.below(0.0, start + AFTER_ALL))
+            _pay_for_condition(rows, work)
+            postings = self._terms()
+            ranks = range(postings.in_order.below(0.0, start), postings.in_order.below(0.0, start + AFTER_ALL))
             if len(rows) * TERMS_PER_ROW < len(ranks):
-                return self._tested(lambda cell: any(map(any, map(pick, terms_in(cell, work))))).select(rows)
-            return self._postings.rows_with(chain.from_iterable(map(pick, names_of(terms, ranks, work))), rows, work)
+                return self._tested(has_term).select(rows)
+            picked = chain.from_iterable(map(paid_pick, names_of(postings.in_order, ranks, work)))
+            return postings.rows_with(picked, rows, work)
 
         return Filter(select, TESTED)
 
     def affix(self, part: bytes, *, is_start: bool, is_end: bool) -> Filter:
-        """Match the tags or words that begin with, end with or contain a text. As in Redis, it needs two bytes."""
-        has = bytes.startswith if is_start else bytes.endswith if is_end else bytes.__contains__
-        found = self._picked(lambda terms: [term for term in terms if has(term, part)], part * is_start)
-        return NOTHING if len(part) < 2 else found
+        """Match the tags or words that begin with, end with or else contain a text."""
+        if len(part) < AFFIX_BYTES_MIN:
+            return NOTHING
+        if is_start:
+            return self._picked(lambda terms: [term for term in terms if term.startswith(part)], start=part)
+        if is_end:
+            return self._picked(lambda terms: [term for term in terms if term.endswith(part)])
+        return self._picked(lambda terms: [term for term in terms if term.find(part) >= 0])
 
     def fuzzy(self, word: bytes, edits: int) -> Filter:
         """Match the words that so many insertions, deletions or replacements turn into this one."""
-        wanted, count = word.decode("utf-8", "surrogatepass"), edits + 1
-        # The edits leave at least one of these parts as it is.
-        parts = [wanted[len(wanted) * at // count : len(wanted) * (at + 1) // count] for at in range(count)]
-        has_part = re.compile("|".join(map(re.escape, parts)).encode("utf-8", "surrogatepass")).search
+        wanted = word.decode("utf-8", "surrogatepass")
+        # With one part more than there are edits, at least one part stays as it is.
+        bounds = [len(wanted) * number // (edits + 1) for number in range(edits + 2)]
+        parts = [re.escape(wanted[start:end]) for start, end in pairwise(bounds)]
+        self._work.spend(UNITS_PER_PATTERN + len(word))
+        has_part = re.compile("|".join(parts).encode("utf-8", "surrogatepass")).search
 
         def is_near(term: bytes) -> bool:
-            self._work.spend(len(word) * edits)
-            return term not in (b"", b" ") and _is_within(wanted, term.decode("utf-8", "surrogatepass"), edits)
+            self._work.spend(UNITS_BY_EDITS[edits])
+            return term not in (b"", GAP) and _is_within(wanted, term.decode("utf-8", "surrogatepass"), edits)
 
         return self._picked(lambda terms: filter(is_near, filter(has_part, terms)))
 
-    def missing(self) -> Filter:
-        """Match the keys that lack the field."""
-        return Filter(lambda rows: rows & self._index.missing[self.position])
+    # -- NUMERIC, GEO and VECTOR --------------------------------------------------------------------------------------
 
     def between(self, low: float, high: float) -> Filter:
         """Match the numbers from one bound to another, both included."""
-        postings, work = self._postings, self._work
+        postings, work = self._index.postings[self.position], self._work
+        assert isinstance(postings, Numbers)
 
-        def is_within(numbers: Numbered) -> Numbered:
+        def is_first_within(numbers: Numbered) -> Numbered:
             values = values_at(postings.first, numbers)
             return (low <= values) & (values <= high)
 
+        def is_any_within(cell: bytes) -> bool:
+            values = numbers_in(cell)
+            work.spend(1 + len(values) // NUMBERS_PER_UNIT)
+            return any(low <= value <= high for value in each(values))
+
         def select(rows: BitMap) -> BitMap:
+            _pay_for_condition(rows, work)
             ranks = range(postings.in_order.below(low), postings.in_order.below(high, AFTER_ALL))
             if len(ranks) * ROWS_PER_RANK > len(rows):
-                others = self._tested(lambda cell: any(low <= number <= high for number in numbers_in(cell)))
-                return where(rows, is_within, work) | others.select(rows & postings.several)
+                return where(rows, is_first_within, work) | self._tested(is_any_within).select(rows & postings.several)
             found = BitMap()
-            for names in names_of(postings.in_order, ranks, work):
-                found |= bitmap_of(memoryview(b"".join(names)).cast("I")[::2].tobytes())
+            for members in names_of(postings.in_order, ranks, work):
+                # Each member is the number of a row, and a position in its cell.
+                found |= bitmap_of(memoryview(b"".join(members)).cast("I")[::2].tobytes())
             return found & rows
 
         return Filter(select, COMPARED)
 
     def around(self, longitude: float, latitude: float, radius_m: float) -> Filter:
         """Match the places within a circle."""
-        functions: Any = math.sin, math.cos, math.asin
 
-        def test(cell: bytes) -> bool:
-            coordinates = iter(numbers_in(cell))
-            for place in zip(coordinates, coordinates, strict=True):
-                self._work.spend(1)
-                if distance_m(longitude, latitude, *place, functions) <= radius_m:
+        def has_place(cell: bytes) -> bool:
+            coordinates = numbers_in(cell)
+            for at in range(0, len(coordinates), 2):
+                self._work.spend(UNITS_PER_PLACE)
+                if distance_m(longitude, latitude, coordinates[at], coordinates[at + 1], QUICK) <= radius_m:
                     return True
             return False
 
+        # Only rows in this band of latitudes need the test. One more metre allows for rounding.
         degrees = (radius_m + 1) / EARTH_RADIUS_M / DEGREE
-        return all_of([self.between(latitude - degrees, latitude + degrees), self._tested(test)])
+        return all_of([self.between(latitude - degrees, latitude + degrees), self._tested(has_place)])
+
+    def target(self, blob: bytes) -> Target:
+        """Return what measures the distances from a client's vector."""
+        form = self.field.vector
+        assert form is not None
+        expected_bytes = vectors.blob_bytes(form)
+        if len(blob) != expected_bytes:
+            text = f"query vector blob size ({len(blob)}) does not match index's expected size ({expected_bytes})."
+            raise SearchError(f"Error parsing vector similarity query: {text}")
+        return Target(form, vectors.from_blob(form, blob), self._index.vectors[self.position], self._work)
 
 
 def _is_within(one: str, other: str, edits: int) -> bool:
+    """Return whether the Levenshtein distance of two words is at most ``edits``."""
     if not edits or abs(len(one) - len(other)) > edits:
         return one == other
-    for at, (mine, theirs) in enumerate(zip(one, other, strict=False)):
-        if mine != theirs:
-            return any(_is_within(one[at + a :], other[at + b :], edits - 1) for a, b in ((1, 1), (1, 0), (0, 1)))
+    for at in range(min(len(one), len(other))):
+        if one[at] != other[at]:
+            return (
+                _is_within(one[at + 1 :], other[at + 1 :], edits - 1)
+                or _is_within(one[at + 1 :], other[at:], edits - 1)
+                or _is_within(one[at:], other[at + 1 :], edits - 1)
+            )
     return True

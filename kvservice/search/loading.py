@@ -17,7 +17,8 @@ from kvservice.search.budget import TEXT_BYTES_PER_UNIT, ResultBudget, text_byte
 from kvservice.search.content import Index
 from kvservice.search.definitions import NUMERIC
 from kvservice.search.expressions import Properties, Value
-from kvservice.search.rows import matches_in, plain
+from kvservice.search.field_values import matches_in
+from kvservice.search.rows import plain
 from kvservice.search.work import Work
 from kvservice.structures import Document, Hash
 

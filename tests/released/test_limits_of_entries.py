@@ -93,7 +93,7 @@ LIMITS = {
         "DEFINITION_BYTES_MAX": 32_768,
         "DIMENSIONS_MAX": 32_768,
     },
-    "search.rows": {
+    "search.field_values": {
         "ROW_BYTES_MAX": 16 << 20,
         "LIST_BYTES_MAX": 1 << 20,
         "NUMBERS_PIECE_BYTES": 1024,

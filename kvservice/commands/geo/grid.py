@@ -12,15 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvservice.commands.geo.shapes import (
-    DEGREE,
-    EARTH_RADIUS_M,
-    LATITUDE_MAX,
-    LONGITUDE_MAX,
-    QUICK,
-    Functions,
-    Shape,
-)
+from kvservice.commands.geo.shapes import Shape
+from kvservice.keyspace.globe import DEGREE, EARTH_RADIUS_M, LATITUDE_MAX, LONGITUDE_MAX, QUICK, Functions
 from persistence.compiled import load
 
 Found = tuple[float, bytes, float, tuple[float, float]]

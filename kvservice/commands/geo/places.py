@@ -16,10 +16,10 @@ from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import of_named
 from kvservice.commands.geo.grid import geohash_of, place_of, score_of
-from kvservice.commands.geo.shapes import LATITUDE_MAX, LONGITUDE_MAX, QUICK, distance_m
 from kvservice.commands.sorted_sets.members import scores_of, zadd
 from kvservice.commands.sorted_sets.scores import score_of as number_of
 from kvservice.errors import RequestError
+from kvservice.keyspace.globe import LATITUDE_MAX, LONGITUDE_MAX, QUICK, UNITS_M, distance_m
 from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import NULL_ARRAY, Coordinate, Reply
 from kvservice.protocol.table import Args
@@ -27,7 +27,6 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
 ADDING: Final = frozenset({b"NX", b"XX", b"CH"})
-UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _OF_NAMED: Final = "O(N) where N is the number of members named"
 
 command = CommandGroup("geo")

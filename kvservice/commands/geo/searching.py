@@ -21,10 +21,11 @@ from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, 
 from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.geo.grid import Found, found_in, place_of, ranges_around
 from kvservice.commands.geo.places import distance_reply, place_in, position_reply, unit_in
-from kvservice.commands.geo.shapes import EXACT, QUICK, Shape, box, circle
+from kvservice.commands.geo.shapes import EXACT, Shape, box, circle
 from kvservice.commands.sorted_sets.encodings import gathered, store
 from kvservice.commands.sorted_sets.scores import score_of as number_of
 from kvservice.errors import RequestError
+from kvservice.keyspace.globe import QUICK
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import Reply

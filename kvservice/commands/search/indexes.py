@@ -18,7 +18,8 @@ from kvservice.protocol.scopes import Scope, without_scope
 from kvservice.protocol.table import Args
 from kvservice.search.arguments import shown
 from kvservice.search.definitions import Definition, altered, parse_definition
-from kvservice.search.rows import InvalidValueError, Schema, UnreadableError
+from kvservice.search.field_values import InvalidValueError, UnreadableError
+from kvservice.search.rows import Schema
 from kvservice.search.work import Work
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.indexes import IndexTable

@@ -9,7 +9,8 @@ from random import Random
 import pytest
 
 from kvservice.commands.geo import exact, grid
-from kvservice.commands.geo.shapes import EXACT, QUICK, Shape, box, circle, distance_m
+from kvservice.commands.geo.shapes import EXACT, Shape, box, circle
+from kvservice.keyspace.globe import QUICK, distance_m
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.paired_machines import in_python
 
