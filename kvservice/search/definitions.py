@@ -90,6 +90,11 @@ class Definition(Struct, frozen=True, array_like=True, cache_hash=True):
     tuning: tuple[str, ...] = ()
     fields: tuple[Field, ...] = ()
 
+    def parsed_texts(self) -> list[bytes]:
+        """Return the JSON paths and the stop words, which take much more memory once they are parsed."""
+        paths = [field.path for field in self.fields] if self.is_on_json else []
+        return [*paths, *(self.stop_words or ())]
+
 
 def parse_definition(words: Sequence[bytes]) -> Definition:
     """Return the definition that follows the name in FT.CREATE. Raise RequestError."""
@@ -102,8 +107,8 @@ def parse_definition(words: Sequence[bytes]) -> Definition:
 def altered(definition: Definition, words: Sequence[bytes]) -> Definition:
     """Return a definition with the fields that follow the name in FT.ALTER. Raise RequestError."""
     arguments = _bounded(words)
-    if option := arguments.keyword("SKIPINITIALSCAN"):
-        raise unsupported(option)
+    if arguments.keyword("SKIPINITIALSCAN"):
+        raise unsupported("SKIPINITIALSCAN")
     if not (arguments.keyword("SCHEMA") and arguments.keyword("ADD")):
         raise SearchError("ALTER must be followed by SCHEMA ADD")
     return _with_fields(definition, arguments)
@@ -120,23 +125,30 @@ def _check_size(size_bytes: int) -> None:
 
 
 def _with_option(definition: Definition, arguments: Arguments) -> Definition:
-    match option := arguments.keyword("ON", "PREFIX", "STOPWORDS", "LANGUAGE", "SCORE", *TUNING, *REFUSED):
+    option = arguments.keyword("ON", "PREFIX", "STOPWORDS", "LANGUAGE", "SCORE", *TUNING, *REFUSED)
+    match option:
         case "ON":
-            if not (key_type := arguments.keyword("HASH", "JSON")):
+            key_type = arguments.keyword("HASH", "JSON")
+            if not key_type:
                 raise SearchError(f"Invalid rule type: {shown(arguments.word(option))}")
             return replace(definition, is_on_json=key_type == "JSON")
         case "PREFIX":
-            if len(prefixes := arguments.counted(option)) > PREFIXES_MAX:
+            prefixes = arguments.counted(option)
+            if len(prefixes) > PREFIXES_MAX:
                 raise RequestError(f"an index may have at most {PREFIXES_MAX} prefixes")
             return replace(definition, prefixes=tuple(prefixes) or (b"",))
         case "STOPWORDS":
             return replace(definition, stop_words=tuple(sorted({word.lower() for word in arguments.counted(option)})))
         case "LANGUAGE":
-            if (language := arguments.word(option).lower()) not in LANGUAGES:
-                raise unsupported("LANGUAGE chinese") if language == b"chinese" else SearchError("Invalid language")
+            language = arguments.word(option).lower()
+            if language == b"chinese":
+                raise unsupported("LANGUAGE chinese")
+            if language not in LANGUAGES:
+                raise SearchError("Invalid language")
             return replace(definition, language=language.decode())
         case "SCORE":
-            if not 0 <= (score := arguments.number(option)) <= 1:
+            score = arguments.number(option)
+            if not 0 <= score <= 1:
                 raise SearchError("Invalid score")
             return replace(definition, score=score)
         case "":
@@ -152,8 +164,9 @@ def _with_fields(definition: Definition, arguments: Arguments) -> Definition:
     fields = {field.name: field for field in definition.fields}
     while arguments:
         field = _field(arguments, definition.is_on_json)
-        if fields.setdefault(field.name, field) is not field:
+        if field.name in fields:
             raise SearchError(f"Duplicate field in schema - {shown(field.name)}")
+        fields[field.name] = field
         if len(fields) > FIELDS_MAX:
             raise RequestError(f"an index may have at most {FIELDS_MAX} fields")
     definition = replace(definition, fields=tuple(fields.values()))
@@ -166,20 +179,27 @@ def _field(arguments: Arguments, is_on_json: bool) -> Field:
     name = arguments.word("AS") if arguments.keyword("AS") else path
     if not arguments:
         raise SearchError(f"Field `{shown(name)}` does not have a type")
-    if (kind := arguments.keyword(*OPTIONS_OF_KIND, "GEOSHAPE")) not in OPTIONS_OF_KIND:
-        raise unsupported(kind) if kind else SearchError(f"Invalid field type for field `{shown(name)}`")
+    if arguments.keyword("GEOSHAPE"):
+        raise unsupported("GEOSHAPE")
+    kind = arguments.keyword(*OPTIONS_OF_KIND)
+    if not kind:
+        raise SearchError(f"Invalid field type for field `{shown(name)}`")
     if is_on_json:
         parse_path(path)
         pause()
     vector = _vector_format(arguments) if kind == VECTOR else None
-    flags, separator, weight = set(), b"" if is_on_json else b",", 1.0
+    flags = set()
+    separator = b"" if is_on_json else b","
+    weight = 1.0
     while option := arguments.keyword(*OPTIONS_OF_KIND[kind], "INDEXMISSING"):
         flags.add(option)
-        if option == "SEPARATOR" and len(separator := arguments.word(option)) != 1:
-            raise SearchError(f"Tag separator must be a single character. Got `{shown(separator)}`")
-        if option == "WEIGHT":
+        if option == "SEPARATOR":
+            separator = arguments.word(option)
+            if len(separator) != 1:
+                raise SearchError(f"Tag separator must be a single character. Got `{shown(separator)}`")
+        elif option == "WEIGHT":
             weight = arguments.number("weight")
-        if option == "PHONETIC":
+        elif option == "PHONETIC":
             raise unsupported(option)
     while option := arguments.keyword("SORTABLE", "UNF", "NOINDEX"):
         flags.add(option)
@@ -189,12 +209,15 @@ def _field(arguments: Arguments, is_on_json: bool) -> Field:
 
 
 def _vector_format(arguments: Arguments) -> VectorFormat:
-    if other := arguments.keyword("SVS-VAMANA"):
-        raise unsupported(other)
-    if not (algorithm := arguments.keyword("FLAT", "HNSW")):
+    if arguments.keyword("SVS-VAMANA"):
+        raise unsupported("SVS-VAMANA")
+    algorithm = arguments.keyword("FLAT", "HNSW")
+    if not algorithm:
         raise SearchError("Bad arguments for vector similarity algorithm: Unknown argument")
     subject = f"vector similarity {algorithm} index"
-    given, chosen, counts = Arguments(arguments.counted(subject)), {}, {"M": 16, "EF_CONSTRUCTION": 200}
+    given = Arguments(arguments.counted(subject))
+    chosen: dict[str, str] = {}
+    counts = {"M": 16, "EF_CONSTRUCTION": 200}
     while given:
         option = given.keyword(*VECTOR_CHOICES, *VECTOR_COUNTS, "EPSILON")
         if option in VECTOR_COUNTS:

@@ -5,14 +5,16 @@ As in Redis, an index covers database 0, and a flush of that database drops all 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
+from operator import methodcaller
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.generic.keys import delete
 from kvservice.errors import NoPermission, NotWithShards, RequestError, SearchError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.pausing import each_of
+from kvservice.keyspace.pausing import each_of, pause
 from kvservice.protocol.reply import OK, Reply, SetReply, Status
 from kvservice.protocol.scopes import Scope, without_scope
 from kvservice.protocol.table import Args
@@ -22,16 +24,22 @@ from kvservice.search.field_values import InvalidValueError, UnreadableError
 from kvservice.search.rows import Schema
 from kvservice.search.work import Work
 from kvservice.state_machine.context import Context
-from kvservice.state_machine.tables.indexes import IndexTable
+from kvservice.state_machine.tables.indexes import IndexTable, Meaning, Usage
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import SortedSet
+from replication.feature_level import LEVEL_7
 
-INDEXES_MAX: Final = 128
+USAGE_MAX: Final = Usage(fields=32_768, prefixes=8192, tokens=256 * 1024, encoded_bytes=8 << 20)
+"""Bounds the memory that indexes take without any row, outside ``maxmemory``: about 1 KB for a field, and up to 300
+bytes for a token. It applies from level 7 on, and allows whatever the earlier limits did."""
+INDEXES_MAX: Final = 4096
+ALIASES_MAX: Final = 4096
+LEVEL_6_INDEXES_MAX: Final = 128
+LEVEL_6_ALIASES_MAX: Final = 1024
+PARSED_BYTES_MAX: Final = 256 * 1024
+"""The paths and stop words of all indexes, below level 7."""
 OVERLAP_MAX: Final = 16
 """A write notes its key once for each prefix that it has, and a command with thousands of keys does not pause."""
-PARSED_BYTES_MAX: Final = 256 * 1024
-"""The paths and stop words of all indexes. Parsed, they take up to 300 times as much, outside ``maxmemory``."""
-ALIASES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 1024
 DELETED_KEYS_MAX: Final = 100_000
 DELETION_UNITS_MAX: Final = 5_000_000
@@ -45,7 +53,8 @@ command = CommandGroup("search")
 def find(ctx: Context, name: bytes, scope: Scope, if_missing: str = "") -> tuple[bytes, Definition]:
     """Return the own name and the definition of an index, if the user may access all its keys. Raise RequestError."""
     table = ctx.tables.of(IndexTable)
-    if (definition := table.find(name)) is None:
+    definition = table.find(name)
+    if definition is None:
         raise SearchError(if_missing or f"{shown(name)}: no such index")
     return table.aliases.get(name, name), _allowed(definition, scope)
 
@@ -69,36 +78,65 @@ def _check_new_name(name: bytes, count: int, count_max: int, plural: str) -> Non
         raise RequestError(f"there may be at most {count_max} {plural}")
 
 
-def _parsed_bytes(definition: Definition) -> int:
-    paths = [field.path for field in definition.fields if definition.is_on_json]
-    return sum(map(len, [*paths, *(definition.stop_words or ())]))
+def _store(ctx: Context, name: bytes, meaning: Meaning) -> None:
+    """Store a definition or an alias, if it keeps to the limits for all of them together."""
+    table = ctx.tables.of(IndexTable)
+    if ctx.tables.level >= LEVEL_7:
+        _check_usage(table.usage_with(name, meaning))
+    elif isinstance(meaning, Definition):
+        _check_parsed_bytes((table.definitions | {name: meaning}).values())
+    if isinstance(meaning, Definition) and name not in table.definitions:
+        _check_overlap(table, meaning.prefixes)
+    table.put(name, meaning)
 
 
-def _define(table: IndexTable, name: bytes, definition: Definition) -> None:
-    """Store a definition, if it keeps to the limits for all indexes together."""
-    definitions = (table.definitions | {name: definition}).values()
-    if sum(map(_parsed_bytes, definitions)) > PARSED_BYTES_MAX:
+def _check_usage(usage: Usage) -> None:
+    for count, count_max, plural in (
+        (usage.fields, USAGE_MAX.fields, "fields"),
+        (usage.prefixes, USAGE_MAX.prefixes, "prefixes"),
+        (usage.tokens, USAGE_MAX.tokens, "words and other characters in their paths and stop words"),
+        (usage.encoded_bytes, USAGE_MAX.encoded_bytes, "bytes in their names, definitions and aliases"),
+    ):
+        if count > count_max:
+            raise RequestError(f"all indexes together may have at most {count_max} {plural}")
+
+
+def _check_parsed_bytes(definitions: Iterable[Definition]) -> None:
+    if sum(sum(map(len, definition.parsed_texts())) for definition in definitions) > PARSED_BYTES_MAX:
         raise RequestError(f"the paths and stop words of all indexes may have at most {PARSED_BYTES_MAX} bytes")
+
+
+def _check_overlap(table: IndexTable, added: tuple[bytes, ...]) -> None:
+    """Raise RequestError if some more prefixes would let too many match one key."""
+    # Two prefixes can match the same key only if one begins with the other.
+    related: set[bytes] = set()
+    for prefix in added:
+        related.update(filter(prefix.startswith, table.prefix_counts))
+        related.update(filter(methodcaller("startswith", prefix), table.prefix_counts))
+        pause()
+    present = [prefix for prefix in related for _ in range(table.prefix_counts[prefix])]
+    # In sorted order, a prefix comes after all those with which it begins.
     matching: list[bytes] = []
-    for prefix in each_of(sorted(prefix for definition in definitions for prefix in definition.prefixes)):
+    for prefix in each_of(sorted([*present, *added])):
         matching = [*filter(prefix.startswith, matching), prefix]
         if len(matching) > OVERLAP_MAX:
             raise RequestError(f"at most {OVERLAP_MAX} prefixes of indexes may match one key; use a narrower PREFIX")
-    table.put(name, definition)
 
 
 @command("ft.create index [option+] SCHEMA field field-option+", "write denyoom", since="8.0.0", level=6)
 def create(ctx: Context, args: Args) -> Reply:
     """Creates an index on the hashes or documents whose keys have given prefixes."""
-    (name, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
+    name, scope = without_scope(args[1])
+    table = ctx.tables.of(IndexTable)
     if ctx.tables.of(ShardTable).plan is not None:
         raise NotWithShards("indexes need a single shard, and this cluster is prepared for several")
     if ctx.db.index:
         raise SearchError("Cannot create index on db != 0")
     if table.find(name) is not None:
         raise SearchError("Index already exists")
-    _check_new_name(name, len(table.definitions), INDEXES_MAX, "indexes")
-    _define(table, name, _allowed(parse_definition(args[2:]), scope))
+    count_max = INDEXES_MAX if ctx.tables.level >= LEVEL_7 else LEVEL_6_INDEXES_MAX
+    _check_new_name(name, len(table.definitions), count_max, "indexes")
+    _store(ctx, name, _allowed(parse_definition(args[2:]), scope))
     return OK
 
 
@@ -106,7 +144,7 @@ def create(ctx: Context, args: Args) -> Reply:
 def alter(ctx: Context, args: Args) -> Reply:
     """Adds fields to an index, which every node then builds anew."""
     name, definition = find(ctx, *without_scope(args[1]))
-    _define(ctx.tables.of(IndexTable), name, altered(definition, args[2:]))
+    _store(ctx, name, altered(definition, args[2:]))
     return OK
 
 
@@ -128,7 +166,8 @@ def drop(ctx: Context, args: Args) -> Reply:
         delete(ctx, [b"DEL", *keys])
         ctx.db = selected
     table = ctx.tables.of(IndexTable)
-    for dropped in [name, *[alias for alias, target in table.aliases.items() if target == name]]:
+    aliases = [alias for alias, target in table.aliases.items() if target == name]
+    for dropped in [name, *aliases]:
         table.put(dropped, None)
     return OK
 
@@ -140,13 +179,16 @@ def _keys_in(db: Database, definition: Definition) -> list[bytes]:
         if units > DELETION_UNITS_MAX:
             raise SearchError(f"The keys of this index are too large for DD; {DELETE_YOURSELF}")
 
-    schema, candidates, work, keys = Schema(definition), SortedSet(), Work(check), []
+    schema, work = Schema(definition), Work(check)
+    candidates = SortedSet()
     for key in each_of(key for slot in db.filled_slots() for key in [*db.values[slot]]):
         if key.startswith(definition.prefixes) and type(db.get(key)) in schema.types:
             candidates.put(key, 0.0)
             if len(candidates) > DELETED_KEYS_MAX:
                 raise RequestError(f"DD deletes at most {DELETED_KEYS_MAX} keys; {DELETE_YOURSELF}")
+    keys = []
     for key in candidates.names(0, len(candidates)):
+        # A key with an invalid value is not in the index. One that is only too large to read belongs to it.
         with suppress(InvalidValueError):
             with suppress(UnreadableError):
                 for _values in schema.values_of(db.get(key), db.is_expired, work):
@@ -173,22 +215,25 @@ def add_alias(ctx: Context, args: Args) -> Reply:
 @command("ft.aliasupdate alias index", "write denyoom", since="8.0.0", level=6)
 def update_alias(ctx: Context, args: Args) -> Reply:
     """Gives an index another name, and takes that name from the index that had it."""
-    (alias, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
+    alias, scope = without_scope(args[1])
+    table = ctx.tables.of(IndexTable)
     name, _definition = find(ctx, bytes(args[2]), scope)
     if alias in table.definitions:
         raise SearchError("Alias conflicts with an existing index name")
     if alias in table.aliases:
         find(ctx, alias, scope)
     else:
-        _check_new_name(alias, len(table.aliases), ALIASES_MAX, "aliases")
-    table.put(alias, name)
+        count_max = ALIASES_MAX if ctx.tables.level >= LEVEL_7 else LEVEL_6_ALIASES_MAX
+        _check_new_name(alias, len(table.aliases), count_max, "aliases")
+    _store(ctx, alias, name)
     return OK
 
 
 @command("ft.aliasdel alias", "write", since="8.0.0", level=6)
 def delete_alias(ctx: Context, args: Args) -> Reply:
     """Removes an alias."""
-    (alias, scope), table = without_scope(args[1]), ctx.tables.of(IndexTable)
+    alias, scope = without_scope(args[1])
+    table = ctx.tables.of(IndexTable)
     if alias not in table.aliases:
         raise SearchError("Alias does not exist")
     find(ctx, alias, scope)
