@@ -14,6 +14,7 @@ from typing import Final
 
 from kvservice.cli.redis_conf_syntax import Directive, RedisConf
 from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
+from kvservice.search.defaults import DEFAULT_DIALECT, SEARCH_DEFAULTS
 from kvservice.settings.config import SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.sources import ConfigError, Given, Loaded, load_sources
@@ -51,11 +52,15 @@ REFUSED: Final[Mapping[str, str]] = {
 }
 _PEER_TLS: Final = "nodes talk TLS to each other only with --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
 _MAJORITY: Final = "a write is answered when a majority of the members has it, so one node alone answers too"
+_OF_CLUSTER: Final = "set it once with CONFIG SET; the cluster keeps it"
+_BUILT_IN_MODULES: Final = ("json", "search")
+"""Parts of file names, as in rejson.so, redisearch.so and Valkey's libjson.so."""
 WARNINGS: Final[Mapping[str, str]] = {
     "daemonize": "the node stays in the foreground",
     "logfile": "the log goes to standard error",
-    "loadmodule": "there are no modules",
-    "notify-keyspace-events": "set it once with CONFIG SET; the cluster keeps it",
+    "loadmodule": "there are no modules other than JSON and search",
+    "notify-keyspace-events": _OF_CLUSTER,
+    **dict.fromkeys(SEARCH_DEFAULTS, _OF_CLUSTER),
     "tls-auth-clients-user": "a certificate does not log a client in; clients have to send AUTH",
     "tls-replication": _PEER_TLS,
     "tls-cluster": _PEER_TLS,
@@ -133,6 +138,8 @@ class _Translation:
             for line in self._conf.directives:
                 if line.name == name:
                     self._take_output_limits(line)
+        elif name == "loadmodule":  # one line for each module
+            self._notes += [_note_on_module(line) for line in self._conf.directives if line.name == name]
         elif name in REDIS_SETTINGS:
             if name != "bind":  # `bind` is applied together with the ports
                 self._take(REDIS_SETTINGS[name].field, directive)
@@ -230,6 +237,18 @@ class _Translation:
                     self._unused.append(f"{_OUTPUT_LIMITS} normal (the soft limit)")
             else:
                 self._unused.append(f"{_OUTPUT_LIMITS} {clients}")
+
+
+def _note_on_module(directive: Directive) -> str:
+    path, *options = directive.arguments or ("",)
+    if not any(part in Path(path).name.lower() for part in _BUILT_IN_MODULES):
+        return f"{directive.where}: not taken: {WARNINGS['loadmodule']}"
+    note = f"{directive.where}: not needed: JSON and search are built in"
+    if options:
+        note += "; the module's options are not taken"
+    if "DEFAULT_DIALECT" in map(str.upper, options):
+        note += f", so set {DEFAULT_DIALECT} once with CONFIG SET"
+    return note
 
 
 def _refuse_misspelt(directive: Directive) -> None:

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import chain, groupby
 from typing import Any, Final, NamedTuple
 
+from kvservice.commands.base.declare import REFUSED
 from kvservice.commands.generic.keys import destination_database
 from kvservice.commands.internal import import_record
 from kvservice.commands.internal.import_record import BATCH, PACKED, failures_in, may_be_packed
@@ -21,6 +22,7 @@ from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
 from kvservice.documents import spelling
 from kvservice.errors import NewerVersionNeeded, RequestError
+from kvservice.grpc import replayed_json
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal, succeeded
@@ -269,12 +271,17 @@ class MigrationService:
             and spec.level_of_any_call <= machine.level
             and machine.context.may_select(database)
         }
-        if commands and is_short and valid == shapes:
+        has_json = any(packable[name].group == "json" for name, _count in valid)
+
+        def may_pack(args: Args) -> bool:
+            if (args[0], len(args)) not in valid or (has_json and replayed_json.may_differ(args)):
+                return False
+            return is_short or max(map(len, args)) <= short_bytes
+
+        if commands and is_short and valid == shapes and not has_json:
             yield True, commands
             return
-        for is_packed, group in groupby(
-            commands, lambda args: (args[0], len(args)) in valid and (is_short or max(map(len, args)) <= short_bytes)
-        ):
+        for is_packed, group in groupby(commands, may_pack):
             yield is_packed, [*group]
 
     async def replay(self, request: pb.ReplayRequest, context: CallContext) -> pb.ReplayResponse:
@@ -304,13 +311,20 @@ class MigrationService:
                 plan.place(database, args, [args])
 
     def _settle(self, plan: _Plan, replies: list[Reply]) -> list[pb.Refusal]:
-        """Add the commands that have failed when they ran to the plan, and return the refusals for all."""
+        """Add the commands that have failed when they ran to the plan, and return all keys that need listing."""
         for index, within, text in failures_in(plan.commands, replies):
             database, _args, originals = plan.placed[index]
             # A packed command fails as a whole only through a bug.
             failed = originals if isinstance(replies[index], ErrorReply) else [originals[within]]
             plan.failed.extend((database, args, text) for args in failed)
-        return [refusal for command in plan.failed for refusal in self._refusals(*command)]
+        refusals = [refusal for command in plan.failed for refusal in self._refusals(*command)]
+        for (database, args, _originals), reply in zip(plan.placed, replies, strict=True):
+            if not isinstance(reply, ErrorReply):
+                for key, text in replayed_json.differences(args, reply).items():
+                    refusals.append(
+                        pb.Refusal(database=database, key=key, reason=f"{args[0].upper().decode()}: {text}")
+                    )
+        return refusals
 
     def _spec_for(self, args: Args) -> CommandSpec:
         """Return the spec of a command that may be replayed. Raise RequestError otherwise."""
@@ -320,6 +334,8 @@ class MigrationService:
         if (error := refusal(args, self._backend.config, self._table)) is not None:
             raise error
         spec = self._table.spec_for(args)
+        if spec.summary.startswith(REFUSED):
+            raise RequestError(f"it is not supported: {spec.summary.removeprefix(REFUSED).removesuffix('.')}")
         if not spec.is_data or "no_multi" in spec.flags:
             raise RequestError("the command applies to a single node")
         if spec.level_for(args) > self._backend.replica.machine.level:

@@ -140,8 +140,10 @@ class Importer:
             job = _Job(replays, self.replaces or (replays and len(sources) > 1), self.flushes, needed_bytes)
             with self._loading(cluster, job) as loader, self.display.bar("importing", size_bytes) as advance:
                 libraries: set[Library] = set()
+                has_indexes = False
                 for files in sources:
                     for part in files.read(advance):
+                        has_indexes = has_indexes or indexes.is_about_indexes(part)
                         if part is INDEXES:
                             self.display.say(CREATE_INDEXES)
                             continue
@@ -151,6 +153,9 @@ class Importer:
                             libraries.add(part)
                         loader.add(part)
                     loader.flush()
+                if has_indexes:
+                    self.display.say(indexes.RANKING)
+                    self.display.say(indexes.UNKNOWN_DIALECT)
         return job.refused + job.evicted
 
     def from_server(self, source: Source, *, follows: bool) -> int:

@@ -8,7 +8,7 @@ Guarantees: no key is deleted. A missing permission on either side is a warning.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
 
 from kvservice.errors import RequestError
@@ -16,11 +16,13 @@ from kvservice.migration.command_reader import Write
 from kvservice.migration.display import Display
 from kvservice.migration.index_info import creation_words
 from kvservice.migration.loader import Loader
-from kvservice.migration.rdb_reader import Refusal
+from kvservice.migration.rdb_reader import INDEXES, Part, Refusal
 from kvservice.migration.record import state_of
+from kvservice.migration.rewriting import INDEX_WRITES
 from kvservice.migration.shard_targets import ShardLoader
 from kvservice.migration.source import Pipeline, RefusedError, Source
 from kvservice.migration.target import Target
+from kvservice.search.defaults import BM25, DEFAULT_DIALECT, DEFAULT_SCORER, SEARCH_DEFAULTS
 from kvservice.search.definitions import parse_definition
 from redan_client import errors
 from replication.feature_level import LEVEL_6
@@ -29,6 +31,11 @@ NOT_UPGRADED: Final = "upgrade every member of the cluster, and import it again"
 HAS_SHARDS: Final = "a cluster with shards cannot have indexes"
 EXISTS: Final = "it exists already with another definition (--replace overwrites it)"
 NO_ALIASES: Final = "warning: the source does not show the aliases of its indexes; if it has any, run FT.ALIASADD again"
+RANKING: Final = (
+    f"Redis ranks every query with words, and Redan only those that ask; to rank all, run CONFIG SET {DEFAULT_SCORER} "
+    f"{BM25} on the cluster"
+)
+UNKNOWN_DIALECT: Final = f"if the source has changed {DEFAULT_DIALECT}, set it on the cluster too, with CONFIG SET"
 
 Infos = dict[bytes, Any]
 """The reply of FT.INFO for each index."""
@@ -70,6 +77,19 @@ class IndexCopier:
                 if not self._has_warned:
                     self._has_warned = True
                     self._display.say(NO_ALIASES)
+                    self._advise_on_settings()
+
+    def _advise_on_settings(self) -> None:
+        """Name the settings with which queries answer as in the source. They would affect other indexes too."""
+        self._display.say(RANKING)
+        dialect = _default_dialect(self._source)
+        if dialect is None:
+            self._display.say(UNKNOWN_DIALECT)
+        elif dialect != SEARCH_DEFAULTS[DEFAULT_DIALECT]:
+            self._display.say(
+                f"warning: the source's queries use dialect {dialect} by default; "
+                f"run CONFIG SET {DEFAULT_DIALECT} {dialect} on the cluster"
+            )
 
     def _commands_for(self, name: bytes, info: Any, present: Infos) -> list[list[bytes]]:
         if self._obstacle:
@@ -82,6 +102,13 @@ class IndexCopier:
         if not self._replaces:
             raise RequestError(EXISTS)
         return [[b"FT.DROPINDEX", name], creation]
+
+
+def is_about_indexes(part: Part | list[Write]) -> bool:
+    """Return whether a part of a file shows that its server had indexes."""
+    if isinstance(part, list):
+        return any(write.args[0] in INDEX_WRITES for write in part)
+    return part is INDEXES
 
 
 def index_differences(source: Source, target: Target, display: Display) -> Iterator[Refusal]:
@@ -125,6 +152,15 @@ def _of_source(source: Source) -> Infos | None:
                 if name in pipeline.ask("FT._LIST"):  # otherwise it has just been dropped
                     raise
         return infos
+
+
+def _default_dialect(source: Source) -> str | None:
+    """Return None if the server does not show it, as before Redis 8 or without the permission."""
+    with suppress(RefusedError, OSError), closing(Pipeline(source)) as pipeline:
+        match pipeline.ask("CONFIG GET", DEFAULT_DIALECT.encode()):
+            case [_, bytes(value)] if value.isdigit():
+                return value.decode()
+    return None
 
 
 def _of_cluster(target: Target) -> Infos:

@@ -22,6 +22,7 @@ from kvservice.commands.hyperloglog import registers
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.documents.spelling import SpellingError
 from kvservice.errors import RequestError
+from kvservice.migration.document_floats import split_floats
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.rdb_reader import Keys, Library, Piece, shown
 from kvservice.rdb import expiring_hashes, streams
@@ -61,6 +62,8 @@ class Summary(NamedTuple):
     expiry_ms: int
     gone_ms: int
     """When it no longer exists. A hash also ends with its last field."""
+    floats: bytes = b""
+    """Those of a document, which its digest leaves out (migration/document_floats)."""
 
 
 def is_unreplicated(source: Summary | None, cluster: Summary | None) -> bool:
@@ -114,20 +117,22 @@ def _of_keys(keys: Keys) -> Iterator[Summary]:
     for expiry_ms, key, body in others:
         if is_document(body):
             due_ms = NEVER if expiry_ms is None else expiry_ms
-            yield Summary(keys.database, key, "", "document", *_of_document(body), due_ms, due_ms)
+            size, digest, floats = _of_document(body)
+            yield Summary(keys.database, key, "", "document", size, digest, due_ms, due_ms, floats)
         else:
             yield from _Collection(keys.database, key, expiry_ms).add(body, is_last=True)
 
 
-def _of_document(body: bytes) -> tuple[str, int]:
-    """Return the size and the digest. The order of names does not count, because deleting one changes it in Redis."""
+def _of_document(body: bytes) -> tuple[str, int, bytes]:
+    """Return size, digest and floats. The order of names does not count, because deleting one changes it in Redis."""
     try:
         text = read_document(body).text
     except RequestError:
-        return "beyond Redan's limits", 0
+        return "beyond Redan's limits", 0, b""
     except SpellingError as error:
         raise MigrationError(error.text) from None
-    return f"{len(text):,} bytes", _digest([msgspec.json.encode(msgspec.json.decode(text), order="sorted")])
+    rest, floats = split_floats(text)
+    return f"{len(text):,} bytes", _digest([rest]), floats
 
 
 def _registers_of(text: bytes) -> bytes:

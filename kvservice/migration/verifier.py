@@ -23,6 +23,7 @@ from typing import Any, Final
 from kvservice.backup.shard_sources import ShardSources
 from kvservice.migration.command_reader import Write
 from kvservice.migration.display import Display
+from kvservice.migration.document_floats import are_floats_alike
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.exporter import write_file
 from kvservice.migration.files import Files
@@ -39,6 +40,7 @@ from kvservice.migration.target import Target
 SOURCE, CLUSTER = 0, 1
 DETAILS_MAX: Final = 5
 """How many differences of one key are listed."""
+PROGRESS_ROWS: Final = 10_000
 EPOCH: Final = datetime.fromtimestamp(0, UTC)
 HAS_COMMANDS: Final = (
     "it has commands, which only a server can run; start Redis on it, and give --verify that server's URL"
@@ -95,7 +97,9 @@ class _Comparison:
         self._table = sqlite3.connect(folder / "summaries.db")
         self._table.execute("PRAGMA journal_mode = OFF")
         self._table.execute("PRAGMA synchronous = OFF")
-        self._table.execute("CREATE TABLE summaries (db, name, detail, kind, size, digest, expiry_ms, gone_ms, side)")
+        self._table.execute(
+            "CREATE TABLE summaries (db, name, detail, kind, size, digest, expiry_ms, gone_ms, floats, side)"
+        )
         self._rows = self._different_indexes = 0
         self._unreadable: set[tuple[int | None, bytes]] = set()
         self._source_ms = self._inexact_ms = 0
@@ -127,7 +131,7 @@ class _Comparison:
 
     def _store(self, side: int, parts: Iterable[Part]) -> None:
         summarizer = Summarizer()
-        insert = f"INSERT INTO summaries VALUES (?, ?, ?, ?, ?, ?, ?, ?, {side})"
+        insert = f"INSERT INTO summaries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, {side})"
         for part in parts:
             if part is INDEXES:
                 self._display.say(f"warning: {INDEXES.reason}, so they are not compared")
@@ -177,9 +181,13 @@ def _without_commands(parts: Iterable[Part | list[Write]], path: Path) -> Iterat
 
 
 def _counted(rows: sqlite3.Cursor, advance: Callable[[int], None]) -> Iterator[Row]:
-    while some := rows.fetchmany(10_000):
-        yield from some
-        advance(len(some))
+    # One at a time, because the floats of a document can take megabytes.
+    count = 0
+    for count, row in enumerate(rows, 1):
+        yield row
+        if count % PROGRESS_ROWS == 0:
+            advance(PROGRESS_ROWS)
+    advance(count % PROGRESS_ROWS)
 
 
 def _differences(rows: Iterable[Row], inexact_ms: int) -> tuple[list[str], bool]:
@@ -211,7 +219,7 @@ def _differences(rows: Iterable[Row], inexact_ms: int) -> tuple[list[str], bool]
 
 
 def _changes(source: Summary, cluster: Summary, inexact_ms: int) -> Iterator[str]:
-    if source.digest not in (None, cluster.digest):
+    if source.digest not in (None, cluster.digest) or not are_floats_alike(source.floats, cluster.floats):
         sizes = _both(source.size, cluster.size)
         if source.kind == VALUE:
             yield sizes

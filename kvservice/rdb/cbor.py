@@ -10,6 +10,7 @@ Reference: RFC 8949; RFC 8746 for typed arrays.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from math import isfinite
 from struct import Struct
 from typing import Final
@@ -179,3 +180,17 @@ TYPED_ARRAYS: Final[dict[int, tuple[int, Callable[[bytes], bytes]]]] = {
     0x10000: (2, lambda bits: _shortest(bits, SINGLE.unpack(bytes(2) + bits)[0], _pack_bfloat)),
 }  # fmt: skip
 """By tag: the width of an element, and its conversion. The last tag is Redis's own, for bfloat16."""
+
+
+def narrow_spellings(number: float) -> Iterator[float]:
+    """Yield what a number is read as from each typed array of narrow floats that can hold it exactly."""
+    with suppress(OverflowError):
+        single = SINGLE.pack(number)
+        if SINGLE.unpack(single)[0] != number:
+            return
+        yield float(_single(single))
+        if single[:2] == bytes(2):
+            yield float(_shortest(single[2:], number, _pack_bfloat))
+        half = HALF.pack(number)
+        if HALF.unpack(half)[0] == number:
+            yield float(_shortest(half, number, HALF.pack))

@@ -232,6 +232,15 @@ def test_loading_redis_conf_warns_of_directives_that_are_ignored_overridden_or_r
     assert "hunter2" not in notes
 
 
+def test_redis_conf_notes_each_module_and_how_to_keep_the_default_dialect() -> None:
+    modules = ["/lib/rejson.so", "/search/redisbloom.so", "redisearch.so DEFAULT_DIALECT 2"]
+    _, notes = load("".join(f"loadmodule {module}\n" for module in modules) + "search-default-dialect 2")
+    assert ":1: loadmodule: not needed: JSON and search are built in\n" in notes
+    assert ":2: loadmodule: not taken: there are no modules other than JSON and search" in notes
+    assert "options are not taken, so set search-default-dialect once with CONFIG SET" in notes
+    assert ":4: search-default-dialect: not taken: set it once with CONFIG SET" in notes
+
+
 def test_config_file_format_is_chosen_by_file_name(capsys: pytest.CaptureFixture[str]) -> None:
     Path("redan.toml").write_text('maxmemory = "3mb"')
     FILE.write_text("maxmemory 3mb")

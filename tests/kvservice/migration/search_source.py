@@ -46,6 +46,8 @@ class SearchSource(ThreadingTCPServer):
     def answer(self, peer, words):
         if words[0] in self.forbidden:
             peer.sendall(b"-NOPERM this user has no permissions\r\n")
+        elif words == ["CONFIG", "GET", "search-default-dialect"]:
+            peer.sendall(encoded([b"search-default-dialect", b"2"]))
         elif words[0] == "PSYNC":
             self._replica, snapshot = peer, SNAPSHOT.read_bytes()
             peer.sendall(b"+FULLRESYNC history 0\r\n$%d\r\n%b" % (len(snapshot), snapshot))

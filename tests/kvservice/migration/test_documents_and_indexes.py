@@ -9,6 +9,7 @@ import pytest
 from kvservice.errors import RequestError
 from kvservice.migration.index_info import creation_words
 from kvservice.migration.rewriting import rewritten
+from kvservice.node.commands.registry import TABLE
 from kvservice.search.definitions import parse_definition
 from tests.harness.process import NodeProcess
 from tests.kvservice.migration.search_source import INFOS, SNAPSHOT, search_source
@@ -99,10 +100,73 @@ def test_append_only_file_replays_json_and_index_commands_and_lists_refused_ones
     (tmp_path / "in").write_bytes(logged(commands))
     node("FT.CREATE mine SCHEMA t TAG")
     assert "the cluster has indexes" in node.redan("import", tmp_path / "in").said
-    code, listed, _ = node.redan("import", tmp_path / "in", "--flush")
+    code, listed, said = node.redan("import", tmp_path / "in", "--flush")
+    assert "search-default-dialect" in said
     refused = sorted(line.split(": ")[1] for line in listed.splitlines())
     assert (code, refused) == (4, ["FT.CREATE", "FT.DROPINDEX", "JSON.NUMPOWBY"])
     assert node("FT.SEARCH a", "@n:[3 3]", "NOCONTENT") == [1, "d"]
+
+
+ARRAYS = '{"a":[1,2],"b":[[1],[2]],"c":[{},{}],"s":["x","y"],"t":[true,true]}'
+AT_A_POSITION = {
+    "json.del": "$.a[N]", "json.forget": "$.a[N]", "json.clear": "$.a[N]", "json.toggle": "$.t[N]",
+    "json.set": "$.c[N].x 1", "json.merge": "$.c[N].x 1", "json.mset": "$.c[N].x 1", "json.numincrby": "$.a[N] 1",
+    "json.nummultby": "$.a[N] 2", "json.strappend": '$.s[N] "z"', "json.arrappend": "$.b[N] 1",
+    "json.arrinsert": "$.b[N] 0 1", "json.arrpop": "$.b[N]", "json.arrtrim": "$.b[N] 0 0",
+}  # fmt: skip
+AS_IN_REDIS = [
+    "JSON.DEL KEY $.b[*][-1]", "JSON.DEL KEY $.a[0,1]", "JSON.DEL KEY $.a[-5:]", "JSON.DEL KEY $.none",
+    "JSON.MSET KEY $.x 1 KEY $.a[0] 2 KEY $.a[1] 3", "JSON.MSET KEY $.x {} KEY $.x.y 1 KEY $ 2",
+]  # fmt: skip
+UNLIKE_REDIS = [
+    "JSON.DEL KEY $..[-2]", "JSON.DEL KEY $.b[?(@[-2]==1)]", "JSON.DEL KEY $.a[0,0]", "JSON.DEL KEY $.a[0,-2]",
+    "JSON.MSET KEY $.x {} KEY $.x.y 1 other $ 1", "JSON.MSET KEY $.a[0] 2 KEY $.a[?(@==2)] 3",
+    "JSON.MSET KEY $.c[-1].x {} KEY $.c[1].x.y 1", "JSON.NUMPOWBY KEY $.a[1] 2",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("option", ["--flush", "--replace"])
+def test_replayed_json_write_is_listed_only_if_redis_may_have_treated_it_otherwise(node, tmp_path, option):
+    writes = [spec.name for spec in TABLE.with_subcommands() if spec.group == "json" and spec.is_data and spec.is_write]
+
+    def at(position):
+        return [f"{name.upper()} KEY {AT_A_POSITION[name].replace('N', position)}" for name in writes]
+
+    unlike = UNLIKE_REDIS + at("-3")
+    lines = {f"k{number}": line for number, line in enumerate(unlike + AS_IN_REDIS + at("-2"))}
+    commands = [f"JSON.SET KEY $ {ARRAYS}; {line}".replace("KEY", key) for key, line in lines.items()]
+    (tmp_path / "in").write_bytes(logged("; ".join(commands)))
+    code, listed, _ = node.redan("import", tmp_path / "in", option)
+    assert (code, {lines[row.split('"')[1]] for row in listed.splitlines()}) == (4, set(unlike))
+    assert "JSON.NUMPOWBY: it is not supported: nodes could round" in listed
+
+
+def test_verify_allows_for_the_rounding_of_redis_and_for_no_other_change_of_a_number(node, tmp_path):
+    rounded = {
+        "[-0.4147779051490339]": "[-0.41477790514903395]", "0.97625510559292": "0.9762551055929201",
+        "[0.1]": "[0.10000000149011612]", "[0.3333]": "[0.333251953125]",
+        "1.8446744073709552e19": "18446744073709551616", '{"a":0.5,"b":1.5}': '{"b":1.5,"a":0.5}',
+    }  # fmt: skip
+    changed = {
+        "[0.1234]": "[0.1235]", "1700000000.000001": "1700000000.000002", "[0.5001]": "[0.5]", "4110.0": "4112.0",
+        "9007199254740993": "9007199254740992", "[0.5,1.5]": "[1.5,0.5]", "[1.0]": "[1]", "[1e300]": "[2e300]",
+    }  # fmt: skip
+    records = b"".join(record_of(text.encode(), body_of(text.encode())) for text in rounded | changed)
+    (tmp_path / "in").write_bytes(b"REDIS0011" + records + b"\xff" + bytes(8))
+    for in_redis, sent in (rounded | changed).items():
+        node("JSON.SET", in_redis, "$", sent)
+    listed = node.redan("import", tmp_path / "in", "--verify").listed
+    assert {row.split('"')[1] for row in listed.splitlines()} == set(changed)
+
+
+@pytest.mark.parametrize(
+    ("forbidden", "advice"),
+    [("", "run CONFIG SET search-default-dialect 2"), ("CONFIG", "if the source has changed search-default-dialect")],
+)
+def test_import_of_indexes_names_the_settings_that_give_the_answers_of_the_source(node, source, forbidden, advice):
+    source.forbidden = {forbidden}
+    code, _, said = node.redan("import", source.url, "--no-follow")
+    assert (code, advice in said, "CONFIG SET search-default-scorer BM25STD" in said) == (0, True, True)
 
 
 def test_followed_server_gives_its_indexes_after_the_copy_and_at_the_switch(node, source, tmp_path):
