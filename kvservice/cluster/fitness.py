@@ -6,7 +6,8 @@ unfit node campaigns last, and is the last choice as a successor. An unfit leade
 
 The condition includes the node's lag (dispatch/lag), and a node that lags sends it ten times a second. A voter that is
 *behind* a fit one is a late choice too. If it is elected all the same, because only it had the
-whole log, it hands over at once. The same reports drive cluster/flow_control.
+whole log, it hands over at once. The same reports drive cluster/flow_control, and those on the indexes drive
+dispatch/slicing/index_writers.
 
 Guarantees: Raft's safety never depends on this. A leader hands over only if a majority can store its votes. Slowness
 moves the leadership at most once in QUIET_MS, and lag never undoes a transfer. A member whose version sends no
@@ -73,6 +74,8 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     lag: LagReport = NO_LAG
     reports_lag: bool = False
     slows_writes: bool = False
+    index_lags_ms: dict[int, int] = {}
+    """See dispatch/slicing/index_writers."""
     sent_ms: int = 0
     echoes_ms: dict[str, int] = {}
     """See cluster/round_trips."""
@@ -148,6 +151,7 @@ class Fitness:
         self._last_leader = ""
         self._lag_due_ms = 0
         self.flow_control = FlowControl(replica, node)
+        replica.index_writers.deciding_lags = self._deciding_index_lags
 
     @property
     def has_handed_over(self) -> bool:
@@ -178,6 +182,8 @@ class Fitness:
         self._peers[peer] = self._checks, condition
         self._round_trips.received(peer, condition.sent_ms, condition.echoes_ms.get(self._raft.name), self._now_ms())
         self._compare_lags()
+        if condition.index_lags_ms:
+            self._replica.index_writers.check()
 
     def tick(self) -> bool:
         """Act on this node's lag; return whether its condition is to be sent now."""
@@ -191,9 +197,10 @@ class Fitness:
             return False
         self._lag_due_ms = now_ms + MEASURE_MS
         lag, slows_writes = self._replica.lag.report(), self._replica.throttle.rate > 0
-        has_changed = (lag, slows_writes) != (own.lag, own.slows_writes)
+        index_lags_ms = self._replica.index_writers.own_lags()
+        has_changed = (lag, slows_writes, index_lags_ms) != (own.lag, own.slows_writes, own.index_lags_ms)
         if has_changed or slows_writes:
-            self._own = replace(own, lag=lag, slows_writes=slows_writes)
+            self._own = replace(own, lag=lag, slows_writes=slows_writes, index_lags_ms=index_lags_ms)
             self._compare_lags()
         # Without a leader, entries cannot arrive, and the lag could grow and be reported for ever.
         return has_changed and (node.leader_id is not None or lag.applied_index != own.lag.applied_index)
@@ -205,6 +212,26 @@ class Fitness:
         self.flow_control.update({name: its.lag for name, its in voters.items() if name != raft.name})
         # A follower's fast paths join the writes of many clients, which the leader could then not tell apart.
         self._replica.status.slows_writes = self._replica.throttle.rate > 0 or self._of_leader().slows_writes
+
+    def _deciding_index_lags(self) -> dict[int, int]:
+        """Return for each index its lag on the leader or on the fastest majority, whichever is larger."""
+        reports = {name: its.index_lags_ms for name, its in self._responding_voters().items()}
+        reports[self._raft.name] = self._replica.index_writers.own_lags()
+        deciding = {}
+        for index_id in sorted({index_id for report in reports.values() for index_id in report}):
+            lags_ms = {name: report.get(index_id, 0) for name, report in reports.items()}
+            lag_ms = max(lags_ms.get(self._raft.leader or "", 0), self._of_fastest_majority(lags_ms))
+            if lag_ms:
+                deciding[index_id] = lag_ms
+        return deciding
+
+    def _of_fastest_majority(self, lags_ms: dict[str, int]) -> int:
+        names = set()
+        for name in sorted(lags_ms, key=lags_ms.__getitem__):
+            names.add(name)
+            if self._is_majority(names):
+                return lags_ms[name]
+        return 0
 
     def _candidates(self, voters: dict[str, Condition]) -> dict[str, Condition]:
         """Return the voters that may lead next. Waiting for a better one that has just died would delay a failover."""

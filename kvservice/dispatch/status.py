@@ -35,6 +35,7 @@ class ReplicaStatus:
         "on_leader_change",
         "on_removed",
         "refusal",
+        "slows_indexed_writes",
         "slows_writes",
     )
 
@@ -62,13 +63,20 @@ class ReplicaStatus:
         """Whether this node sends its clients away, because it has no leader or is behind it (cluster/cut_off)."""
         self.on_cut_off: list[Callable[[], None]] = []
         """Called once a second while ``is_cut_off``."""
+        self.slows_indexed_writes = False
+        """Whether this node slows the writers of an index (slicing/index_writers)."""
         self.slows_writes = False
         """Whether the leader, which may be this node, admits writes at a limited rate (cluster/flow_control)."""
 
     def checks_each_write(self) -> bool:
-        """Return ``slows_writes or is_log_behind()``, in which case no write may take a fast path. Hot path."""
+        """Return whether writes are slowed or ``is_log_behind()``, so that no write may take a fast path. Hot path."""
         node = self.node
-        return self.slows_writes or node.is_stalled or node.bytes_pending + node.unsynced_bytes > self.log_bytes_max
+        return (
+            self.slows_writes
+            or self.slows_indexed_writes
+            or node.is_stalled
+            or node.bytes_pending + node.unsynced_bytes > self.log_bytes_max
+        )
 
     def is_log_behind(self) -> bool:
         """Return whether writes arrive faster than the log commits them, so that further ones are refused. Hot path."""

@@ -63,6 +63,7 @@ cdef int remove_expiry(object db, object saver, Pending* pending, Found* found, 
 cdef int remove_any(object db, Pending* pending, Found* found, bytes key) except -1
 cdef int replace_by_copy(object db, Found* found, bytes key) except -1
 cdef int commit(object db, Pending* pending) except -1
+cdef int opened_in_place(object db, bytes key) except -1
 cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1
 
 

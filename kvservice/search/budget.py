@@ -41,6 +41,7 @@ class ResultBudget:
         self.check_room(fields, text_bytes)
         self._object_bytes += fields * FIELD_BYTES
         self._text_bytes += text_bytes
+        self._work.hold(self._object_bytes + self._text_bytes)
         self._work.spend(1 + fields + text_bytes // TEXT_BYTES_PER_UNIT)
 
     def add_result(self, fields: int, text_bytes: int) -> int:

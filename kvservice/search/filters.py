@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -198,12 +199,15 @@ class Target(NamedTuple):
 class Column:
     """Makes the filters on one field. Tags and words must be given as ``term_of`` returns them."""
 
-    __slots__ = ("_index", "_work", "position")
+    __slots__ = ("_index", "_work", "position", "terms")
 
     def __init__(self, index: Index, position: int, work: Work) -> None:
         self.position = position
         self._index = index
         self._work = work
+        postings = index.postings.get(position)
+        self.terms = postings if isinstance(postings, Terms) else None
+        """The postings of a TAG or TEXT field; None while the index does without those of words."""
 
     @property
     def field(self) -> Field:
@@ -237,19 +241,18 @@ class Column:
 
     # -- TAG and TEXT -------------------------------------------------------------------------------------------------
 
-    def _terms(self) -> Terms:
-        postings = self._index.postings[self.position]
-        assert isinstance(postings, Terms)
-        return postings
-
     def any_tag(self, terms: Sequence[bytes]) -> Filter:
         """Match one of some tags or words."""
         if b"" in terms and "INDEXEMPTY" not in self.field.flags:
             terms = [term for term in terms if term]
+        postings = self.terms
+        if postings is None:
+            marked = [TERM + term + TERM for term in terms]
+            return self._tested(lambda cell: any(term in cell for term in marked))
 
         def select(rows: BitMap) -> BitMap:
             _pay_for_condition(rows, self._work)
-            return self._terms().rows_with(terms, rows, self._work)
+            return postings.rows_with(terms, rows, self._work)
 
         return Filter(select)
 
@@ -262,14 +265,26 @@ class Column:
         has_words = [self.any_tag([word]) for word in each(words)]
         return all_of([*has_words, self._tested(lambda cell: joined in cell)])
 
-    def forms(self, word: bytes) -> list[bytes]:
-        """Return the words that have the same stem as one of a query, however short that is."""
-        if not word or "NOSTEM" in self.field.flags:
-            return [word]
+    def any_form(self, word: bytes, is_verbatim: bool) -> tuple[Filter, list[bytes]]:
+        """Match the words with the same stem as one of a query, however short that is. Also return those words."""
+        if is_verbatim or not word or "NOSTEM" in self.field.flags:
+            return self.any_tag([word]), [word]
         stem = stem_of(word, self._index.schema.definition.language)
-        others = (self._terms().by_stem.get(stem) or b"").split(TERM)
+        if self.terms is None:
+            return self._picked(partial(self._forms_among, word, stem)), []
+        others = (self.terms.by_stem.get(stem) or b"").split(TERM)
         self._work.spend(len(others))
-        return sorted({word, stem, *others} - {b""})
+        forms = sorted({word, stem, *others} - {b""})
+        return self.any_tag(forms), forms
+
+    def _forms_among(self, word: bytes, stem: bytes, terms: list[bytes]) -> list[bytes]:
+        schema = self._index.schema
+        if schema.definition.language == "english":
+            # Its stemmer keeps the first letter, and stemming takes far longer than this test.
+            first = word[0]
+            terms = [term for term in terms if term and term[0] == first]
+        self._work.spend(len(terms))
+        return [term for term in terms if term in (word, stem) or schema.stem(term) == stem]
 
     def _picked(self, pick: Callable[[list[bytes]], Iterable[bytes]], start: bytes = b"") -> Filter:
         """Match the terms that a function picks: from all that begin in some way, or from the rows if they are few."""
@@ -284,7 +299,9 @@ class Column:
 
         def select(rows: BitMap) -> BitMap:
             _pay_for_condition(rows, work)
-            postings = self._terms()
+            postings = self.terms
+            if postings is None:
+                return self._tested(has_term).select(rows)
             ranks = range(postings.in_order.below(0.0, start), postings.in_order.below(0.0, start + AFTER_ALL))
             if len(rows) * TERMS_PER_ROW < len(ranks):
                 return self._tested(has_term).select(rows)

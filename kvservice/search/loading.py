@@ -63,7 +63,7 @@ class Loader:
 
     def load_all(self, row: int, properties: Properties) -> None:
         """Do ``LOAD *``. Properties that the result has already keep their values."""
-        value = self._index.values[row]
+        value = self._index.value_of(row)
         if isinstance(value, Document):
             self._work.spend(1)
             properties[b"$"] = self._typed([value.text])
@@ -98,14 +98,14 @@ class Loader:
         return lambda row, _properties: self._of_document(row, parsed)
 
     def _of_hash(self, row: int, field: bytes) -> Value:
-        value = self._index.values[row]
+        value = self._index.value_of(row)
         assert isinstance(value, Hash)
         self._work.spend(len(field) // TEXT_BYTES_PER_UNIT)
         text = value.get(field)
         return nan if text is None else text
 
     def _of_document(self, row: int, path: Path) -> Value:
-        document = self._index.values[row]
+        document = self._index.value_of(row)
         assert isinstance(document, Document)
         self._work.spend(UNITS_PER_DOCUMENT)
         [texts] = matches_in(document, [path], self._work)

@@ -20,15 +20,13 @@ import numpy as np
 from pyroaring import BitMap
 
 from kvservice.errors import RequestError, SearchError
-from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import each, pause
 from kvservice.search.arguments import shown
 from kvservice.search.content import Index, View, unpack
 from kvservice.search.definitions import NUMERIC
-from kvservice.search.filters import SEARCHED_BYTES_PER_UNIT, Column
+from kvservice.search.filters import SEARCHED_BYTES_PER_UNIT
 from kvservice.search.postings import Numbered, pieces_of, values_at
 from kvservice.search.query_parser import Query
-from kvservice.search.rows import EXPIRY
 from kvservice.search.work import Work
 
 PIECE: Final = 500
@@ -63,7 +61,7 @@ def matches(view: View, query: Query, work: Work, bytes_max: int) -> BitMap:
     if view.unreadable:
         key, reason = view.unreadable[0]
         raise RequestError(f"the key '{shown(key)}' cannot be indexed: {reason.decode()}; shorten or delete it")
-    rows = _unexpired(view, query.filter.select(view.rows), work)
+    rows = view.without_expired(query.filter.select(view.rows), work)
     if query.nearest is None:
         return rows
     count, name = query.nearest
@@ -72,17 +70,6 @@ def matches(view: View, query: Query, work: Work, bytes_max: int) -> BitMap:
     for number in first_rows(view.index, rows & target.stored.present, count, Order(target.distances), work, bytes_max):
         nearest.add(number)
     return nearest
-
-
-def _unexpired(view: View, rows: BitMap, work: Work) -> BitMap:
-    earliest_ms = view.index.postings[EXPIRY].in_order.lowest
-    if earliest_ms is None or earliest_ms > view.due_ms:
-        return rows
-    expiry = Column(view.index, EXPIRY, work)
-    expired = expiry.between(-inf, view.due_ms).select(rows)
-    if expiry.between(view.expired_ms + 1, inf).select(expired):
-        raise TimestampNeeded
-    return rows - expired
 
 
 def order_of(index: Index, query: Query, name: bytes | None, work: Work) -> Order:
@@ -100,7 +87,7 @@ def order_of(index: Index, query: Query, name: bytes | None, work: Work) -> Orde
     if schema.fields[column].kind == NUMERIC:
         return Order(partial(values_at, index.postings[column].first))
     if column not in schema.sort_columns:
-        return Order(text=lambda number: schema.sort_text(column, index.values[number], work))
+        return Order(text=lambda number: schema.sort_text(column, index.value_of(number), work))
     sort_column = schema.sort_columns[column]
 
     def stored_text(number: int) -> bytes | None:
@@ -196,6 +183,7 @@ class _Runs:
         self._size_bytes += self._bytes_of(places)
         if self._places >= 2 * self._count + PIECE or self._size_bytes > self._bytes_max:
             self._keep_first()
+        self._work.hold(self._size_bytes)
 
     def _bytes_of(self, places: list[Place]) -> int:
         size_bytes = PLACE_BYTES * len(places)

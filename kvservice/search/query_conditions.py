@@ -81,8 +81,12 @@ def parse_text(
     # The value of a parameter must not remove its condition: a user called Will would get the keys of everybody.
     if word in stop_words and not spelled.startswith(b"$"):
         return None
-    forms = [(column, [word] if is_verbatim else column.forms(word)) for column in columns]
-    return any_of([column.any_tag(terms) for column, terms in forms])._replace(words=(Word(forms),))
+    parts, forms = [], []
+    for column in columns:
+        part_of_column, terms = column.any_form(word, is_verbatim)
+        parts.append(part_of_column)
+        forms.append((column, terms))
+    return any_of(parts)._replace(words=(Word(forms),))
 
 
 def _text_term(scanner: Scanner, spelled: bytes, columns: list[Column]) -> bytes:

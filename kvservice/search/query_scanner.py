@@ -20,6 +20,7 @@ TERMS_MAX: Final = 10_000
 TERM_BYTES_MAX: Final = 64 * 1024
 NEAR_BYTES: Final = 20
 """How much of the query a syntax error quotes."""
+PARSED_TERM_BYTES: Final = 1024
 UNITS_PER_TERM: Final = 10
 TERM_BYTES_PER_UNIT: Final = 128
 SCANNED_BYTES_PER_UNIT: Final = 32
@@ -104,6 +105,7 @@ class Scanner:
         self._term_bytes += size_bytes
         if self._terms > TERMS_MAX or self._term_bytes > QUERY_BYTES_MAX:
             raise RequestError(f"a query may have at most {TERMS_MAX} terms, with {QUERY_BYTES_MAX} bytes in all")
+        self._work.hold(self._terms * PARSED_TERM_BYTES + self._term_bytes)
         self._work.spend(UNITS_PER_TERM * times + size_bytes // TERM_BYTES_PER_UNIT)
 
     def value_of(self, word: bytes) -> bytes:

@@ -17,16 +17,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from math import inf, log
+from math import log
 from typing import Final, NamedTuple
 
 import numpy as np
 from pyroaring import BitMap
 
+from kvservice.errors import RequestError
 from kvservice.search.content import View
-from kvservice.search.filters import AFTER_ALL, Column, Word
+from kvservice.search.filters import AFTER_ALL, Word
 from kvservice.search.postings import ROWS_PER_UNIT, Numbered, Terms, bitmap_of, pieces_of, values_at
-from kvservice.search.rows import EXPIRY, TERM
+from kvservice.search.rows import TERM
 from kvservice.search.work import Work
 
 K1: Final = 1.2
@@ -62,13 +63,15 @@ class Scorer:
     @cached_property
     def _statistics(self) -> _Statistics:
         view, work = self._view, self._work
-        expired = Column(view.index, EXPIRY, work).between(-inf, view.expired_ms).select(view.rows)
+        expired = view.expired_by(view.expired_ms, view.rows, work)
         rows = view.rows - expired
         length = view.length - sum(values_at(view.index.lengths, piece).sum() for piece in pieces_of(expired, work))
         rarities = []
         for word in self._words:
             with_word = BitMap()
             for column, forms in word.forms:
+                if column.terms is None:
+                    raise RequestError("this node has too little memory to rank the words of the index; add memory")
                 with_word |= column.any_tag(forms).select(rows)
             rarities.append(log(1 + (len(rows) - len(with_word) + 0.5) / (len(with_word) + 0.5)))
         assert rows, "only a match is scored, and that has not expired"
@@ -92,7 +95,8 @@ class Scorer:
         """Return the frequency of a word in some rows, which are given both in ascending order and as a set."""
         frequencies = np.zeros(len(numbers))
         for column, forms in word.forms:
-            terms = self._view.index.postings[column.position]
+            terms = column.terms
+            assert terms is not None
             for form in forms:
                 for times, found in self._occurrences(terms, form, rows):
                     self._spend_pass(len(found))

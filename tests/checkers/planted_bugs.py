@@ -119,9 +119,19 @@ def coordination_goes_wrong() -> None:
 
 
 def queries_ignore_dirty_keys() -> None:
-    from kvservice.search.content import Indexes
+    from kvservice.search.updates import Updater
 
-    Indexes.catch_up = lambda *_arguments: True
+    add_view = Updater.add_view
+
+    def add_view_without_dirty_keys(updater, db):
+        dirty, updater.dirty = updater.dirty, {}
+        try:
+            return add_view(updater, db)
+        finally:
+            updater.dirty = dirty
+
+    Updater.add_view = add_view_without_dirty_keys
+    Updater._for_views = lambda _updater, value: value
 
 
 def one_node_diverges() -> None:

@@ -7,7 +7,7 @@ Guarantees: the same collections, errors and counters as the fallback.
 """
 
 from cpython.object cimport PyObject
-from kvservice.keyspace.database_compiled cimport Found, changed_in_place, find, is_unobserved
+from kvservice.keyspace.database_compiled cimport Found, changed_in_place, find, is_unobserved, opened_in_place
 
 from kvservice.errors import WrongType
 from kvservice import structures
@@ -90,6 +90,7 @@ def opened(ctx, bytes key, wanted):
         return wanted()
     if type(<object>value) is not wanted:
         raise WrongType
+    opened_in_place(db, key)
     return <object>value
 
 

@@ -30,7 +30,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.keyspace.memory import SPARSE_KEYS
-from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.pausing import pieces
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.shown_commands import logged_keys
 from kvservice.protocol.encoding import decode_commands
@@ -148,8 +148,11 @@ class MemoryLimit:
         replica = self._replica
         used = sum([database.bytes_used for database in replica.machine.databases]) + self._overhead_bytes
         excess = used - self._evictor.leaving_bytes - replica.config.maxmemory
-        if excess <= 0 or replica.status.node.is_restoring:
+        if replica.status.node.is_restoring:
             return True
+        if excess <= 0:
+            indexes = replica.machine.databases[0].indexes
+            return indexes is None or not indexes.projected_bytes or self._has_room_beside(indexes.projected_bytes)
         started = perf_counter()
         victims = self._victims(excess, write_bytes or bytes_of(commands))
         replica.stats.latency.note("eviction-cycle", (perf_counter() - started) * 1000)
@@ -163,6 +166,16 @@ class MemoryLimit:
             self._session.db = database
             replica.propose(self._session, self._evictions([key for _database, key in leaving]))
         return True
+
+    def _has_room_beside(self, projected_bytes: int) -> bool:
+        """Return whether writes leave room for the indexes that are being built. No key is evicted for a projection."""
+        machine, config = self._replica.machine, self._replica.config
+        if machine.memory.used_bytes + projected_bytes <= config.maxmemory:
+            return True
+        # Eviction can make the room once the rows exist.
+        if config.maxmemory_policy.startswith("volatile"):
+            return any(database.expiry_count for database in machine.databases)
+        return config.maxmemory_policy != "noeviction"
 
     def _evictions(self, keys: list[bytes]) -> list[Args]:
         """Return the commands that evict keys.
@@ -208,13 +221,12 @@ class MemoryLimit:
             self._replica.timers.after(0.0, self._shrink)
 
     def _free_rows(self, victims: list[Victim]) -> None:
-        """Take evicted keys out of the indexes now. Otherwise more keys would be evicted for the same memory."""
+        """Stop counting the rows of evicted keys now. Otherwise more keys would be evicted for the same memory."""
         machine = self._replica.machine
         db = machine.databases[0]
         if db.indexes is not None:
-            for number, key in paced(victims):
-                if not number and db.peek(key) is None:
-                    db.indexes.forget(key)
+            for some in pieces(victims):
+                db.indexes.forget([key for number, key in some if not number and db.peek(key) is None])
             self._overhead_bytes = machine.memory.overhead_bytes
 
     def _measure_if_due(self, evicted: int) -> None:

@@ -19,6 +19,7 @@ from kvservice.protocol.session import Session
 
 SLICE_SECONDS: Final = 0.0
 """In the simulator a slice takes no time, so no write would overtake a job. There it sleeps so long after each."""
+WAIT_SECONDS: Final = 0.02
 
 
 class Jobs:
@@ -30,8 +31,13 @@ class Jobs:
         self.pauses = 0
         """How often any job has paused."""
 
-    def run(self, session: Session, job: Callable[[], None]) -> Generator[float, None, int]:
-        """Run a job as a part of a scheduler's task; return how many ns it has taken."""
+    def run(
+        self, session: Session, job: Callable[[], None], must_wait: Callable[[], bool] = bool
+    ) -> Generator[float, None, int]:
+        """Run a job as a part of a scheduler's task; return how many ns it has taken.
+
+        After a pause, it stays paused while ``must_wait`` returns True.
+        """
         slices = Sliced(self._scheduler.is_over)
         started_ns = perf_counter_ns()
         is_paused = slices.begin(job)
@@ -40,6 +46,8 @@ class Jobs:
             self.pauses += 1
             self._paused.append(slices)
             yield SLICE_SECONDS
+            while must_wait() and not session.is_closed:
+                yield WAIT_SECONDS
             self._paused.remove(slices)
             started_ns = perf_counter_ns()
             is_paused = slices.resume()

@@ -1,0 +1,146 @@
+"""Slows the writers of an index that is behind, and nobody else. Writes can be ten times as fast as indexing them.
+
+Each node slows its own clients. What decides is the lag of the index (slicing/indexing) on the leader or on a majority,
+whichever is larger; the nodes report it with their condition (cluster/fitness). A minority's lag slows nobody.
+
+A command waits if it writes a hash or a document of such an index, also inside a transaction. Reads, scripts and
+commands for any type, such as DEL, pass, because locks and queues consist of them. Each slowed index has a token bucket
+of indexing time, which fills ever more slowly as the lag nears STOP_MS. So a pipeline goes on in small parts, and other
+clients' writes never queue behind a whole one.
+
+Guarantees: no write is refused, and none waits much longer than WAIT_SECONDS_MAX. Nothing here runs for a command
+unless an index is slowed.
+Leaves to the caller: keeping writes off the fast paths while ``ReplicaStatus.slows_indexed_writes``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from kvservice.commands.internal.request_ids import COMMAND_AT
+from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.slicing import indexing
+from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.protocol.session import LEADER_ONLY, Hold, Session
+from kvservice.protocol.table import Args, CommandSpec
+from kvservice.search.indexes import Indexes
+from kvservice.search.updates import Updater
+from kvservice.state_machine.machine import Machine
+
+TICK_SECONDS: Final = 0.005
+BURST_SECONDS: Final = 0.02
+"""A bucket holds the tokens of this time."""
+WAIT_SECONDS_MAX: Final = 1.0
+"""Scripts can keep an index behind for ever, which must not starve its other writers."""
+CALM_SECONDS: Final = 0.5
+"""An index stays slowed for so long after its last lag or held writer, or each pipeline would be a new burst."""
+RATE_MAX: Final = 4.0
+"""In seconds of indexing per second. Those are estimates, and a fast machine needs less."""
+DEBT_MS_MAX: Final = 1000
+IS_JSON_BY_GROUP: Final = {"hash": False, "json": True}
+
+
+class _Bucket(Struct, eq=False):
+    """The tokens of one slowed index."""
+
+    needed_s: float
+    """When it last lagged, or held a writer."""
+    tokens_ms: float = 0.0
+
+
+class IndexWriters:
+    """The slowed indexes of one node, and the sessions that wait for them."""
+
+    def __init__(
+        self, machine: Machine, work: indexing.Indexing, status: ReplicaStatus, timers: Timers, holds: Holds
+    ) -> None:
+        self.deciding_lags: Callable[[], Mapping[int, int]] = self.own_lags
+        """Returns the lags that decide, in the same form. cluster/fitness sets it; a single node has only its own."""
+        self.held_writes = 0
+        self._machine, self._db, self._indexing = machine, machine.databases[0], work
+        self._status, self._timers, self._holds = status, timers, holds
+        self._buckets: dict[int, _Bucket] = {}
+        self._waiting: dict[Session, tuple[float, int]] = {}
+        """Since when each session waits, and for which index; the oldest first."""
+        self._released: Session | None = None
+        self._filled_s = 0.0
+        self._is_tick_due = False
+        work.on_lag = self.check
+
+    def own_lags(self) -> dict[int, int]:
+        """Return the lag in ms of each index that is behind on this node, by ``Updater.id``.
+
+        The indexes share the node's time, so each also waits for as much work of every other one as it has itself.
+        """
+        built = sorted([(updater.lag_ms, updater.id) for updater in self._indexing.busy() if updater.is_built])
+        lags, of_smaller_ms = {}, 0
+        for position, (work_ms, index_id) in enumerate(built):
+            lag_ms = of_smaller_ms + work_ms * (len(built) - position)
+            of_smaller_ms += work_ms
+            if lag_ms > indexing.SLOW_MS:
+                lags[index_id] = lag_ms
+        return lags
+
+    def check(self) -> None:
+        """Begin to slow writers if an index needs that. From then on, a timer follows the lags."""
+        if not self._is_tick_due:
+            self._fill()
+
+    def makes_wait(self, session: Session, spec: CommandSpec, args: Args) -> bool:
+        """Return whether a command must wait. If so, its session is held until its turn."""
+        if not spec.is_write or session.kind in LEADER_ONLY or session.db or self._db.indexes is None:
+            return False
+        slowed = [updater for updater in self._indexes_of(spec, args) if updater.id in self._buckets]
+        if session is self._released:
+            self._released = None
+        else:
+            for updater in slowed:
+                if self._buckets[updater.id].tokens_ms <= 0:
+                    self.held_writes += 1
+                    self._waiting[session] = self._timers.now(), updater.id
+                    self._holds.hold(session, Hold.INDEX)
+                    return True
+        for updater in slowed:
+            self._buckets[updater.id].tokens_ms -= updater.key_ms
+        return False
+
+    def _indexes_of(self, spec: CommandSpec, args: Args) -> Iterator[Updater]:
+        """Yield an index for each of its keys that a write changes, unless that key is waiting for it already."""
+        if spec.take_apart is not None:
+            for inner in [args[COMMAND_AT:]] if spec.inside is None else spec.inside(args):
+                yield from self._indexes_of(self._machine.table.spec_for(inner), inner)
+        elif spec.is_write and spec.group in IS_JSON_BY_GROUP:
+            for key in spec.keys_of(args):
+                for updater in Indexes.of(self._db).covering(key):
+                    if updater.definition.is_on_json == IS_JSON_BY_GROUP[spec.group] and key not in updater.dirty:
+                        yield updater
+
+    def _fill(self) -> None:
+        lags, now_s = self.deciding_lags(), self._timers.now()
+        elapsed_s, self._filled_s = min(BURST_SECONDS, now_s - self._filled_s), now_s
+        for index_id in [*lags, *[index_id for _since_s, index_id in self._waiting.values()]]:
+            self._buckets.setdefault(index_id, _Bucket(now_s)).needed_s = now_s
+        self._buckets = {
+            each: bucket for each, bucket in self._buckets.items() if now_s < bucket.needed_s + CALM_SECONDS
+        }
+        for index_id, bucket in self._buckets.items():
+            lag_ms = lags.get(index_id, 0)
+            rate = min(RATE_MAX, max(0, indexing.STOP_MS - lag_ms) / max(1, lag_ms))
+            tokens_ms = max(-DEBT_MS_MAX, bucket.tokens_ms) + 1000 * elapsed_s * rate
+            bucket.tokens_ms = min(tokens_ms, 1000 * BURST_SECONDS * rate)
+        self._status.slows_indexed_writes = self._is_tick_due = bool(self._buckets)
+        if self._buckets:
+            self._timers.after(TICK_SECONDS, self._tick)
+
+    def _tick(self) -> None:
+        self._waiting = {session: self._waiting[session] for session in self._holds.sessions(Hold.INDEX)}
+        self._fill()
+        for session, (since_s, index_id) in [*self._waiting.items()]:
+            is_overdue = self._filled_s - since_s >= WAIT_SECONDS_MAX or self._status.refusal is not None
+            if is_overdue or self._buckets[index_id].tokens_ms > 0:
+                self._released = session
+                self._holds.release(session, Hold.INDEX)
+        self._released = None

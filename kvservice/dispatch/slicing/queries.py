@@ -1,0 +1,204 @@
+"""Runs the queries of this node's clients beside all other commands, and bounds their number and their memory.
+
+A query comes here once its read is confirmed. It waits, and then sees a later state, while
+
+    its index is far behind      after WAIT_MS it gets LOADING
+    too many queries run         after WAIT_MS it gets an error that says so
+
+Once the results of the running queries fill their share of the memory, only the oldest large one goes on.
+
+Guarantees: no entry waits for such a query. The queries of one index begin in the order of their arrival.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final, cast
+
+from kvservice.commands.search import reading
+from kvservice.commands.search.reading import IndexBehindError, Job, ViewJob
+from kvservice.dispatch.batch import Call
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.slicing.indexing import Indexing, is_far_behind
+from kvservice.dispatch.slicing.scheduler import Task
+from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.errors import Loading, RedanError, RequestError
+from kvservice.node.memory_budget import MemoryBudget
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.scopes import without_scope
+from kvservice.search.indexes import Indexes
+from kvservice.search.updates import KEPT_HASH_BYTES_MAX, Updater
+from kvservice.state_machine.call_modes import WALK
+from kvservice.state_machine.tables.indexes import IndexTable
+
+RUNNING_MAX: Final = 128
+RUNNING_PER_INDEX_MAX: Final = 64
+SMALL_QUERY_BYTES: Final = 128 * 1024
+"""A query with less memory never waits for that of others."""
+SHORT_SCAN: Final = 200
+CAPTURED_KEYS_MAX: Final = 1000
+"""So many keys are scanned or captured for a query without a pause."""
+STARTS_PER_STEP: Final = 4
+WAIT_STEP_SECONDS: Final = 0.002
+TOO_MANY: Final = "too many long queries are running on this node; try again later"
+
+
+class Queries:
+    """The waiting and the running queries of one node."""
+
+    def __init__(
+        self,
+        runner: Runner,
+        indexing: Indexing,
+        status: ReplicaStatus,
+        timers: Timers,
+        budget: MemoryBudget,
+        finish_reads: Callable[[Call, list[Reply]], None],
+    ) -> None:
+        self._runner, self._indexing, self._status, self._budget = runner, indexing, status, budget
+        self._now, self._finish_reads = timers.now, finish_reads
+        self._machine = machine = runner.machine
+        self._db, self._table = machine.databases[0], machine.tables.of(IndexTable)
+        self.running: dict[ViewJob, None] = {}
+        """The oldest first."""
+        self._waiting: dict[bytes, deque[tuple[float, Call]]] = {}
+        """By the name of their index, each with the end of its wait."""
+        self._released: tuple[float, Call] | None = None
+        self._is_polling = self._has_progressed = False
+        runner.long_reads.begin_query = self._begin
+        machine.context.index_limits.keeps_too_much = self._keeps_too_much
+
+    def _begin(self, call: Call) -> bool:
+        """Take over a query. Return False if it fails at once: the caller then runs it normally, to get the error."""
+        machine = self._machine
+        if self._released is not None and self._released[1] is call:
+            due_s = self._released[0]
+        else:
+            name, due_s = without_scope(call.commands[0][1])[0], self._now() + reading.WAIT_MS / 1000
+            # FT.INFO reports a backlog instead of waiting for it, and holds no results.
+            if call.specs[0].name != "ft.info" and (name in self._waiting or self._obstacle(name)):
+                self._let_wait(name, due_s, call)
+                return True
+        try:
+            [job] = cast("list[Job]", machine.call(machine.select(call.db), call.specs[0], call.commands, WALK))
+        except RedanError:
+            return False
+        if not isinstance(job, ViewJob):
+            self._runner.answer_long(call, job(bool), 0)
+            return True
+        job.due_s = due_s
+        self.running[job] = None
+        self._runner.long_reads.start_job(
+            call, partial(_answer, job), partial(self._must_wait, job), partial(self._ended, job)
+        )
+        return True
+
+    def _ended(self, job: ViewJob) -> None:
+        del self.running[job]
+        if job.updater.kept_bytes:
+            self._indexing.start()
+
+    # -- memory -------------------------------------------------------------------------------------------------------
+
+    def _must_wait(self, job: ViewJob) -> bool:
+        """Return whether a query that has paused has to leave the memory to older ones."""
+        if job.held_bytes <= SMALL_QUERY_BYTES:
+            return False
+        large = [each for each in self.running if each.held_bytes > SMALL_QUERY_BYTES]
+        is_full = sum([each.held_bytes for each in large]) > self._budget.result_bytes_max
+        return is_full and job is not large[0] and job.reason_to_end() is None
+
+    def _keeps_too_much(self, own_bytes: int) -> bool:
+        budget = self._budget
+        if budget.free_bytes < budget.evicting_free_bytes:
+            # What is kept of large hashes is only estimated.
+            return own_bytes >= KEPT_HASH_BYTES_MAX
+        updaters = {*self._indexing.busy(), *[job.updater for job in self.running]}
+        sizes = [updater.kept_bytes for updater in updaters]
+        # An index that keeps little is not to blame.
+        return sum(sizes) > budget.kept_bytes_max and own_bytes * len(sizes) >= sum(sizes)
+
+    # -- waiting ------------------------------------------------------------------------------------------------------
+
+    def _updater(self, name: bytes) -> Updater | None:
+        definition = self._table.find(name)
+        return None if definition is None else Indexes.of(self._db).updater(definition)
+
+    def _obstacle(self, name: bytes) -> RedanError | None:
+        """Return why a query on an index cannot begin now."""
+        updater, db = self._updater(name), self._db
+        if updater is None:
+            return None
+        if (
+            Indexes.of(db).scan.keys_left(db, updater) > SHORT_SCAN
+            or len(updater.dirty) + len(updater.unbuilt) + updater.due_hashes(db) > CAPTURED_KEYS_MAX
+            or is_far_behind(updater)
+        ):
+            return Loading(reading.BUILDING)
+        if (
+            len(self.running) >= RUNNING_MAX
+            or len(updater.views) >= RUNNING_PER_INDEX_MAX
+            or (updater.kept_bytes and self._keeps_too_much(updater.kept_bytes))
+        ):
+            return RequestError(TOO_MANY)
+        return None
+
+    def _let_wait(self, name: bytes, due_s: float, call: Call) -> None:
+        self._waiting.setdefault(name, deque()).append((due_s, call))
+        self._indexing.start()
+        if not self._is_polling:
+            self._is_polling = True
+            self._runner.scheduler.add(self, self._poll())
+
+    def _poll(self) -> Task:
+        try:
+            while self._waiting:
+                self._has_progressed = False
+                for _ in range(len(self._waiting)):
+                    self._machine.between_entries(self._end_some_waits)
+                    yield None
+                if not self._has_progressed:
+                    yield WAIT_STEP_SECONDS
+        finally:
+            self._is_polling = False
+
+    def _end_some_waits(self) -> None:
+        """Serve the first queries of the index whose turn it is."""
+        if not self._waiting:
+            return
+        name = next(iter(self._waiting))
+        self._waiting[name] = queue = self._waiting.pop(name)
+        updater = self._updater(name)
+        if updater is not None and updater.is_scanned and not is_far_behind(updater):
+            # Under a load of writes, the dirty keys would never become few enough by themselves.
+            updater.capture(self._db, CAPTURED_KEYS_MAX)
+        for _ in range(min(STARTS_PER_STEP, len(queue))):
+            due_s, call = queue[0]
+            error = self._status.refusal or self._obstacle(name)
+            if error is None:
+                self._release(*queue.popleft())
+            elif self._status.refusal or call.session.is_closed or due_s <= self._now():
+                queue.popleft()
+                self._runner.answer_long(call, ErrorReply(error), 0)
+            else:
+                break
+            self._has_progressed = True
+        if not queue:
+            del self._waiting[name]
+
+    def _release(self, due_s: float, call: Call) -> None:
+        self._released = due_s, call
+        has_begun = self._runner.begin_long(call)
+        self._released = None
+        if not has_begun:
+            call.session.remove_pending()
+            self._finish_reads(call, self._runner.read_call(call))
+
+
+def _answer(job: ViewJob) -> Reply:
+    try:
+        return job(bool)
+    except IndexBehindError:
+        raise Loading(reading.BUILDING) from None
