@@ -258,7 +258,7 @@ user-tools: install ## Install third-party packages, such as Django, into build/
 	@.ci/install/user_tools
 
 .PHONY: all-user-tools
-all-user-tools: user-tools ## Also install LangGraph, RedisVL and Redis OM for Node, which CI does not need
+all-user-tools: user-tools ## Also install LangGraph, mem0, RedisVL and Redis OM for Node, which CI does not need
 	@.ci/install/user_tools nightly
 
 .PHONY: http2-tools
@@ -412,6 +412,7 @@ lock: ## Write the lock files from the installed versions
 	if [ -x build/user-tools/arq/bin/python ]; then build/user-tools/arq/bin/python .ci/locks/write_locks.py arq; fi
 	if [ -x build/user-tools/redis-om/bin/python ]; then build/user-tools/redis-om/bin/python .ci/locks/write_locks.py redis-om; fi
 	if [ -x build/user-tools/langgraph/bin/python ]; then build/user-tools/langgraph/bin/python .ci/locks/write_locks.py langgraph; fi
+	if [ -x build/user-tools/mem0/bin/python ]; then build/user-tools/mem0/bin/python .ci/locks/write_locks.py mem0; fi
 	if [ -x build/console-tools/venv/bin/python ]; then build/console-tools/venv/bin/python .ci/locks/write_locks.py console; fi
 	if [ -x build/s3-tools/bin/python ]; then build/s3-tools/bin/python .ci/locks/write_locks.py s3; fi
 	if [ -x build/wheel-tools/3.11/bin/python ]; then build/wheel-tools/3.11/bin/python .ci/locks/write_locks.py wheel; fi

@@ -24,6 +24,7 @@ LOCKS = {
     "arq": (".ci/locks/user-tools/arq.lock", "arq and what it needs"),
     "redis-om": (".ci/locks/user-tools/redis-om.lock", "Redis OM and what it needs"),
     "langgraph": (".ci/locks/user-tools/langgraph.lock", "LangGraph, RedisVL and what they need"),
+    "mem0": (".ci/locks/user-tools/mem0.lock", "mem0 and what it needs"),
     "console": (".ci/locks/console-tools/requirements.lock", "Tools for the HTTP API"),
     "s3": (".ci/locks/s3-tools/requirements.lock", "The S3 server of tests"),
     "wheel": (".ci/locks/wheel-tools/requirements.lock", "Tools for wheels"),

@@ -11,6 +11,7 @@ from tests.system.test_packages import PACKAGES, PYTHON, work_through_a_failover
 
 PYTHON_OF_OM: Final = str(PACKAGES / "redis-om" / "bin" / "python")
 PYTHON_OF_LANGGRAPH: Final = str(PACKAGES / "langgraph" / "bin" / "python")
+PYTHON_OF_MEM0: Final = str(PACKAGES / "mem0" / "bin" / "python")
 
 pytestmark = pytest.mark.timeout(420)
 
@@ -47,6 +48,21 @@ def test_langgraph_keeps_every_thread_and_memory_across_failover(tmp_path: Path)
 @needs("langgraph")
 def test_redisvl_finds_every_vector_across_failover(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, PYTHON_OF_LANGGRAPH, ("vector_indexes.py", "hash"), ("vector_indexes.py", "json"))
+
+
+@pytest.mark.nightly
+@needs("langgraph")
+def test_redisvl_ranks_every_text_and_finds_every_route_across_failover(tmp_path: Path) -> None:
+    ran = work_through_a_failover(tmp_path, PYTHON_OF_LANGGRAPH, ("ranked_texts.py",), ("semantic_routes.py",))
+    assert "ft.aggregate" in ran
+
+
+@pytest.mark.nightly
+@needs("mem0")
+def test_mem0_finds_every_memory_across_failover(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MEM0_TELEMETRY", "False")
+    monkeypatch.setenv("MEM0_DIR", str(tmp_path / "mem0"))
+    work_through_a_failover(tmp_path, PYTHON_OF_MEM0, ("agent_memories.py",))
 
 
 @pytest.mark.nightly

@@ -5,11 +5,19 @@ from __future__ import annotations
 import itertools
 import sys
 from collections.abc import Callable
+from random import Random
 from typing import Final
 
 from rounds import Tally, until_told
 
 URL: Final = f"redis://{sys.argv[1]}:{sys.argv[2]}"
+DIMENSIONS: Final = 128
+
+
+def embedding_of(text: str) -> list[float]:
+    """Stand in for a model: each word has a fixed random direction, so texts that share words are near."""
+    generators = [Random(word) for word in text.split()]
+    return [sum(generator.uniform(-1, 1) for generator in generators) for _ in range(DIMENSIONS)]
 
 
 def save_and_find(name: str, save: Callable[[int], object], find: Callable[[int], list[int]]) -> None:
