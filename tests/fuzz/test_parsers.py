@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from io import BytesIO
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from random import Random
 
 import grpc
@@ -239,7 +239,7 @@ def test_fuzzed_json_paths_are_refused_or_select_valid_json():
     fuzz("JSON paths", [step.command[2] for step in reads if step.command[2]], is_accepted)
 
 
-@pytest.mark.parametrize("recording", ["tags_and_numbers", "text", "geo", "vectors", "definitions"])
+@pytest.mark.parametrize("recording", ["tags_and_numbers", "text", "geo", "vectors", "ranking", "definitions"])
 def test_fuzzed_queries_and_definitions_get_an_answer_or_an_error(recording):
     commands = [step.command for step in steps_of((MODULES / "one-client" / f"search_{recording}.txt").read_text())]
     name = b"FT.CREATE" if recording == "definitions" else b"FT.SEARCH"
@@ -253,6 +253,19 @@ def test_fuzzed_queries_and_definitions_get_an_answer_or_an_error(recording):
         return reply == "OK" or isinstance(reply, list)
 
     fuzz(f"search: {recording}", [b"\n".join(command[1:]) for command in commands if command[0] == name], is_accepted)
+
+
+def test_fuzzed_pipelines_and_expressions_get_an_answer_or_an_error():
+    commands = [step.command for step in steps_of((MODULES / "one-client" / "search_pipelines.txt").read_text())]
+    node = IndexedNode(*(command for command in commands if command[0] in (b"FT.CREATE", b"HSET", b"JSON.SET")))
+    pipelines = [command[1:] for command in commands if command[0] == b"FT.AGGREGATE"]
+    expressions = [text for words in pipelines for step, text in pairwise(words) if step in (b"APPLY", b"FILTER")]
+
+    def is_accepted(*words: bytes) -> bool:
+        return isinstance(node.say([b"FT.AGGREGATE", *words]), list)
+
+    fuzz("pipelines", [b"\n".join(words) for words in pipelines], lambda text: is_accepted(*text.split(b"\n")))
+    fuzz("expressions", expressions, lambda text: is_accepted(b"i", b"@id:[1 3]", b"APPLY", text))
 
 
 def test_fuzzed_json_text_is_refused_or_keeps_its_value():

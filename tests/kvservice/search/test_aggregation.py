@@ -1,0 +1,192 @@
+"""FT.AGGREGATE equals a plain computation over all keys, and it and FT.TAGVALS keep within the limits of a query."""
+
+import json
+import operator
+from itertools import count
+from math import inf, nan
+from random import Random
+
+import pytest
+
+from kvservice.commands.search.pipelines import STEPS_MAX
+from kvservice.search import aggregation, budget
+from kvservice.search.expressions import DEPTH_MAX
+from tests.kvservice.search.indexed_node import IndexedNode, plain
+
+CREATE = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC t TAG s TEXT"
+OPERATORS = {
+    "||": (0, lambda left, right: bool(left or right)), "&&": (1, lambda left, right: bool(left and right)),
+    "==": (2, operator.eq), "!=": (2, operator.ne), "<": (2, operator.lt), ">=": (2, operator.ge),
+    "+": (3, operator.add), "-": (3, operator.sub), "*": (4, operator.mul),
+}  # fmt: skip
+"""Each with its precedence."""
+REDUCERS = {
+    "SUM": lambda numbers: sum(numbers) if numbers else nan,
+    "AVG": lambda numbers: sum(numbers) / len(numbers) if numbers else nan,
+    "MIN": lambda numbers: min(numbers, default=inf),
+    "MAX": lambda numbers: max(numbers, default=-inf),
+}
+
+
+def random_expression(rng, depth=3, outer_precedence=0):
+    """Return a text with only the brackets that it needs, and its function."""
+    if not depth or rng.random() < 0.2:
+        return rng.choice([
+            ("@n", lambda row: row["n"]), ("-@n", lambda row: -row["n"]), ("!@n", lambda row: not row["n"]),
+            ("2", lambda _row: 2), ("exists(@m)", lambda row: "m" in row), ("(@n/2)", lambda row: row["n"] / 2),
+        ])  # fmt: skip
+    sign, (precedence, combine) = rng.choice([*OPERATORS.items()])
+    left_text, left = random_expression(rng, depth - 1, precedence)
+    right_text, right = random_expression(rng, depth - 1, precedence + 1)
+    text = f"{left_text}{sign}{right_text}"
+    return f"({text})" if precedence < outer_precedence else text, lambda row: combine(left(row), right(row))
+
+
+def random_groups(rng, rows):
+    names, function, groups = rng.sample("tnx", rng.randrange(3)), rng.choice([*REDUCERS]), {}
+    for row in rows:
+        groups.setdefault(tuple((name, row.get(name)) for name in names), []).append(row)
+    reduced = [
+        dict(group, size=len(members), m=REDUCERS[function]([row["m"] for row in members if "m" in row]))
+        for group, members in groups.items()
+    ]
+    step = f"GROUPBY {len(names)} {' '.join(names)} REDUCE COUNT 0 AS size REDUCE {function} 1 @m AS m"
+    return step, reduced, [*names, "size", "m"]
+
+
+def sorted_by(rows, name, direction):
+    present = [row for row in rows if row.get(name, nan) is not nan]
+    present.sort(key=lambda row: (row[name] is not None, row[name]), reverse=direction == "DESC")
+    return present + [row for row in rows if row.get(name, nan) is nan]
+
+
+def printed(value):
+    if value is None:
+        return None
+    return value.encode() if isinstance(value, str) else b"%.12g" % (value + 0.0)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_aggregation_equals_a_plain_computation_over_all_keys(seed, monkeypatch):
+    monkeypatch.setattr(aggregation, "RUN_BYTES", 4000)
+    monkeypatch.setattr(aggregation, "COMPUTED_PIECE", 6)
+    rng, is_json, records = Random(seed), seed % 2, {}
+    schema = "ON JSON SCHEMA $.n AS n NUMERIC $.t AS t TAG" if is_json else "SCHEMA n NUMERIC t TAG m NUMERIC"
+    node = IndexedNode(f"FT.CREATE i {schema}")
+    for _ in range(60):
+        optional = [("t", rng.choice(["a", "ab", "b", "é"])), ("m", rng.randrange(-20, 200) / 4)]
+        key, record = f"k:{rng.randrange(40)}", dict(rng.sample(optional, rng.randint(1, 2)), n=rng.randrange(-2, 12))
+        records[key] = record
+        fields = " ".join(f"{name} {value}" for name, value in record.items())
+        node.say(f"DEL {key}", f"JSON.SET {key} $ '{json.dumps(record)}'" if is_json else f"HSET {key} {fields}")
+
+        (applied, value_of), (condition, passes) = random_expression(rng), random_expression(rng)
+        steps = [f"LOAD 5 @n @t {'$.m' if is_json else '@m'} AS m APPLY {applied} AS x FILTER {condition}"]
+        rows = [dict(row, x=value_of(row)) for _key, row in sorted(records.items()) if row["n"] < 10 and passes(row)]
+        names = [*"ntmx"]
+        if rng.random() < 0.5:
+            step, rows, names = random_groups(rng, rows)
+            steps.append(step)
+        keys = [(name, rng.choice(["ASC", "DESC"])) for name in rng.sample(names, rng.randrange(3))]
+        for name, direction in reversed(keys):
+            rows = sorted_by(rows, name, direction)
+        offset, size = rng.randrange(3), rng.choice([1, 4, 99])
+        steps += f"SORTBY {2 * len(keys)}", *(f"@{name} {direction}" for name, direction in keys)
+        page = [{name.encode(): printed(value) for name, value in row.items()} for row in rows[offset : offset + size]]
+        line = f"FT.AGGREGATE i @n:[-inf,9] {' '.join(steps)} LIMIT {offset} {size}"
+        assert node.say(line) == [len(rows), *page], line
+
+
+def test_tag_values_are_those_of_the_keys_that_exist_now():
+    node = IndexedNode(CREATE, "HSET k:1 t A,b", "HSET k:2 t b,old", [b"HSET", b"k:3", b"t", b"\xfe"], "PEXPIRE k:2 50")
+    assert node.say("FT.TAGVALS i t") == [b"a", b"b", b"old", b"\xfe"]
+    node.driver.now_ms += 100
+    assert node.say("FT.TAGVALS i t") == [b"a", b"b", b"\xfe"]
+
+
+REFUSED = {
+    "SCORER TFIDF": "FT.AGGREGATE i * SCORER TFIDF ADDSCORES",
+    "SCORER BM25STD.NORM": "FT.SEARCH i * SCORER BM25STD.NORM",
+    "EXPLAINSCORE": "FT.SEARCH i * WITHSCORES EXPLAINSCORE",
+    "HIGHLIGHT": "FT.SEARCH i * HIGHLIGHT",
+    "SUMMARIZE": "FT.AGGREGATE i * SUMMARIZE",
+    "function floor": "FT.AGGREGATE i * APPLY floor(@n)",
+    "$p": "FT.AGGREGATE i * FILTER @n>$p PARAMS 2 p 1",
+    "reducer STDDEV": "FT.AGGREGATE i * GROUPBY 0 REDUCE STDDEV 1 @n",
+    "LOAD after GROUPBY": "FT.AGGREGATE i * GROUPBY 0 LOAD *",
+    "second SORTBY": "FT.AGGREGATE i * SORTBY 1 @n SORTBY 1 @t",
+    "FT.CURSOR": "FT.CURSOR READ i 1",
+    "FT.HYBRID": "FT.HYBRID i SEARCH x",
+}
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_what_ranking_and_aggregation_lack_is_refused_by_name_even_without_matches(name):
+    refusal = IndexedNode(CREATE).say(REFUSED[name])
+    assert name in refusal
+    assert "not support" in refusal
+
+
+def test_scorer_that_redis_py_sends_with_every_aggregation_is_ignored_without_scores():
+    assert IndexedNode(CREATE, "HSET k:1 n 1").say("FT.AGGREGATE i * SCORER TFIDF") == [1, {}]
+
+
+PAST_A_LIMIT = {
+    "arguments": "VERBATIM " * 5000,
+    "steps": "FILTER 1 " * (STEPS_MAX + 1),
+    "expressions": f"APPLY {'1+' * 10_000}1 " * 4,
+    "names": "APPLY 1 AS " + "x" * 70_000,
+    "levels deep": "FILTER " + "(" * 1000,
+    "nested": "FILTER " + "!-" * 1000,
+    "properties": "SORTBY 9" + " @n" * 9,
+}
+
+
+@pytest.mark.parametrize("limit", PAST_A_LIMIT)
+def test_pipeline_past_a_limit_is_refused(limit):
+    refusal = IndexedNode(CREATE).say(f"FT.AGGREGATE i * {PAST_A_LIMIT[limit]}".encode().split())
+    assert limit in refusal
+    assert "at most" in refusal
+
+
+def test_deepest_query_and_expression_in_the_longest_pipeline_run_in_a_script():
+    node, query = IndexedNode(CREATE, "HSET k:1 s x n 1"), "(y|x " * 127 + "x" + ")" * 127
+    steps = f"FILTER {'(0||1&&1==0+1*' * DEPTH_MAX}1{')' * DEPTH_MAX}"
+    steps += " SORTBY 1 @n GROUPBY 1 @n" * (STEPS_MAX // 2 - 1)
+    assert node.say(f"""EVAL "return redis.call(unpack(ARGV))[1]" 0 FT.AGGREGATE i '{query}' {steps}""") == 1
+
+
+KEEPING_ALL = [
+    "FT.TAGVALS i t", "FT.AGGREGATE i * LOAD *", "FT.AGGREGATE i * GROUPBY 1 @t LIMIT 0 1",
+    "FT.AGGREGATE i * SORTBY 1 @t LIMIT 999 1",
+]  # fmt: skip
+
+
+def test_groups_sorted_results_and_tags_count_towards_the_memory_of_a_reply(monkeypatch):
+    node = IndexedNode(CREATE, output_buffer_bytes_max=1 << 20, value_bytes_max=1 << 20)
+    node.fill(60, lambda number: f"t {number:020000}")
+    copies = " ".join(f"t AS t{number}" for number in range(60))
+    for line in [*KEEPING_ALL, f"FT.AGGREGATE i * LOAD 180 {copies} LIMIT 0 0"]:
+        assert "too large" in node.say(line), line
+    assert node.say("FT.AGGREGATE i * SORTBY 1 @t MAX 3")[0] == 60
+    node.fill(60, lambda number: f"t {number}")
+    monkeypatch.setattr(budget, "OBJECT_BYTES_MAX", 5000)
+    for line in KEEPING_ALL:
+        assert "too large" in node.say(line), line
+
+
+def test_long_aggregation_lets_a_write_pass_without_seeing_it_and_ends_at_its_timeout():
+    node = IndexedNode(CREATE)
+    node.fill(1500, lambda number: f"n {number} t {number}")
+    node.work_in_background()
+    limits, writer = node.machine.context.index_limits, node.peer()
+    node.replica.runner.scheduler.budget_ns = 0
+    for line in [*KEEPING_ALL, f"FT.AGGREGATE i @n:[999,999] APPLY {'1+' * 2000}@n AS x"]:
+        limits.now_s = lambda: 0
+        expected = node.say("HSET k:999 n 999 t 999", line)
+        node.submit(line)
+        assert (node.say("DEL k:999", peer=writer), node.client.replies) == (1, [])
+        node.until(lambda: node.client.replies)
+        assert plain(node.client.taken()) == [expected]
+        limits.now_s = count().__next__
+        assert node.say(line).startswith("Timeout limit was reached")
