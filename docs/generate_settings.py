@@ -23,8 +23,9 @@ The tables show each setting's name in a TOML file. The flag and the environment
 - The last column gives the name under which `CONFIG SET` changes the setting on a running node. If it is empty, a
   change needs a restart.
 
-`notify-keyspace-events` and the size limits of compact encodings, such as `hash-max-listpack-entries`, are not listed
-here. They are [cluster-wide settings](node.md#cluster-wide-settings) that only `CONFIG SET` changes.
+`notify-keyspace-events`, `search-default-dialect`, `search-default-scorer` and the size limits of compact encodings,
+such as `hash-max-listpack-entries`, are not listed here. They are
+[cluster-wide settings](node.md#cluster-wide-settings) that only `CONFIG SET` changes.
 """
 TABLE_HEAD: Final = "| setting | default | description | `CONFIG SET` |\n|---|---|---|---|\n"
 
