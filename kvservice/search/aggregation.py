@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, TypeVar
 import numpy as np
 
 from kvservice.errors import SearchError
+from kvservice.keyspace.pausing import pause
 from kvservice.search.arguments import shown, unsupported
 from kvservice.search.budget import OBJECT_BYTES_MAX, ResultBudget, text_bytes_of
 from kvservice.search.content import View
@@ -34,6 +35,8 @@ from kvservice.search.work import Work
 SCORE: Final = b"__score"
 COMPUTED_PIECE: Final = 2000
 """So many distances and scores are computed together."""
+PARSED_BYTES_PER_BYTE: Final = 400
+"""The most memory that an expression takes, for each byte of its text."""
 HASHED_BYTES_PER_UNIT: Final = 2048
 RUN_BYTES: Final = 128 * 1024
 """Results of this size, at most about 150, are sorted without a pause."""
@@ -105,6 +108,10 @@ class Aggregation:
         self._known = set(self._computed)
         """The properties that results can have after the steps so far."""
         self._is_grouped = self._has_whole_hashes = False
+        self._parsed_bytes = 0
+        self._groups: list[dict[tuple[Value, ...], list[_Summary]]] = []
+        self._runs: list[list[_Placed]] = []
+        """These two are all that the steps keep. A complete run leaves each of them empty."""
         self.total = 0
         """After the run: how many results the last FILTER or GROUPBY has left, or else the number of matches."""
 
@@ -124,6 +131,17 @@ class Aggregation:
         for result in results:
             yield result.properties
 
+    def free(self) -> None:
+        """Drop what a failed run has kept, with pauses."""
+        for groups in self._groups:
+            while groups:
+                groups.popitem()
+                pause()
+        for run in self._runs:
+            while run:
+                run.pop()
+                pause()
+
     # -- building the chain -------------------------------------------------------------------------------------------
 
     def _chained(self, step: Step, results: Iterator[_Result]) -> Iterator[_Result]:
@@ -138,12 +156,12 @@ class Aggregation:
                 self._has_whole_hashes = not self._view.index.schema.definition.is_on_json
                 return self._loaded(self._loader.load_all, results)
             case Apply(text, name):
-                expression, used = parse_expression(text, self._work)
+                expression, used = self._parsed(text)
                 results = self._having(used, results)
                 self._known.add(name)
                 return self._applied(expression, name, results)
             case Keep(text):
-                expression, used = parse_expression(text, self._work)
+                expression, used = self._parsed(text)
                 return self._filtered(expression, self._having(used, results))
             case Group(names, reducers):
                 used = names + [reducer.source for reducer in reducers if reducer.source is not None]
@@ -153,6 +171,11 @@ class Aggregation:
                 return self._grouped(step, results)
             case Page(keys):
                 return self._paged(step, self._having([key.name for key in keys], results))
+
+    def _parsed(self, text: bytes) -> tuple[Expression, list[bytes]]:
+        self._parsed_bytes += PARSED_BYTES_PER_BYTE * len(text)
+        self._work.hold(self._parsed_bytes)
+        return parse_expression(text, self._work)
 
     def _having(self, names: Iterable[bytes], results: Iterator[_Result]) -> Iterator[_Result]:
         """Load those of some properties that no step has made yet."""
@@ -197,6 +220,7 @@ class Aggregation:
 
     def _grouped(self, step: Group, results: Iterator[_Result]) -> Iterator[_Result]:
         groups: dict[tuple[Value, ...], list[_Summary]] = {}
+        self._groups.append(groups)
         for result in results:
             values = tuple([self._hashed(result.properties.get(name)) for name in step.names])
             summaries = groups.get(values)
@@ -240,6 +264,7 @@ class Aggregation:
         runs: list[list[_Placed]] = []
         held = 0
         for run in self._sorted_runs(keys, results):
+            self._runs.append(run)
             runs.append(run)
             held += len(run)
             if held > 2 * count:
@@ -263,6 +288,7 @@ class Aggregation:
     def _merged(self, runs: list[list[_Placed]], count: int) -> list[_Placed]:
         """Return the first results of some sorted runs, and free the others."""
         first: list[_Placed] = []
+        self._runs.append(first)
         for placed in merge(*map(_drained, runs)):
             self._work.spend(UNITS_PER_SORT_KEY * len(placed.place))
             if len(first) < count:

@@ -34,7 +34,7 @@ Expression = Callable[[Properties], Value]
 
 DEPTH_MAX: Final = 16
 """Each level takes a dozen frames of Python's stack."""
-UNITS_PER_TOKEN: Final = 2
+UNITS_PER_TOKEN: Final = 3
 COMPARED_BYTES_PER_UNIT: Final = 8192
 
 _TOKEN: Final = re.compile(
@@ -62,7 +62,8 @@ _ARITHMETIC: Final[dict[bytes, Callable[[float, float], float]]] = {
 def parse_expression(text: bytes, work: Work) -> tuple[Expression, list[bytes]]:
     """Return an expression as a function, and the names of the properties that it uses."""
     parser = _Parser(text, work)
-    return parser.expression(end=b""), [*parser.names]
+    expression = parser.expression(end=b"")
+    return expression, [*parser.names]
 
 
 def as_number(value: Value) -> float | None:
@@ -160,11 +161,15 @@ class _Parser:
         self._depth += 1
         inner = self.expression(end=b")") if sign == b"(" else self._operand()
         self._depth -= 1
-        if sign == b"!":
-            return lambda properties: float(not inner(properties))
-        if sign == b"-":
-            return lambda properties: -_number(inner(properties))
-        return inner
+        if sign == b"(":
+            return inner
+
+        def evaluate(properties: Properties) -> Value:
+            self._work.spend(1)
+            value = inner(properties)
+            return float(not value) if sign == b"!" else -_number(value)
+
+        return evaluate
 
     def _function(self, function: bytes) -> Expression:
         if function.lower() != b"exists":
@@ -216,7 +221,7 @@ def _combined(left: Value, sign: bytes, right: Value, work: Work) -> float:
     if isinstance(left, bytes) and isinstance(right, bytes):
         work.spend(min(len(left), len(right)) // COMPARED_BYTES_PER_UNIT)
         return float(compare(left, right))
-    if sign in (b"==", b"!="):
+    if sign in (b"==", b"!=") and None in (as_number(left), as_number(right)):
         # A text that spells no number equals none.
-        return float(compare(as_number(left), as_number(right)))
+        return float(sign == b"!=")
     return float(compare(_number(left), _number(right)))

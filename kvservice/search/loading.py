@@ -43,7 +43,7 @@ class Loader:
     def of_fields(
         self, sources: Mapping[bytes, bytes], computed: Collection[bytes]
     ) -> Callable[[int, Properties], None]:
-        """Return the function for one LOAD. ``computed`` are the distances and the score, which results have already."""
+        """Return the function for one LOAD. ``computed`` are the names of the distances and the score."""
         readers = {name: self._reader(source, computed) for name, source in sources.items()}
 
         def load(row: int, properties: Properties) -> None:

@@ -14,7 +14,7 @@ from kvservice.state_machine.context import Context
 STEPS_MAX: Final = 64
 """Each takes up to three frames of Python's stack."""
 STEPS_BYTES_MAX: Final = 64 * 1024
-"""Of all names, paths and expressions. A parsed expression takes up to 200 times its length."""
+"""Of all names, paths and expressions. Parsed, they take some hundred times as much."""
 SORT_KEYS_MAX: Final = 8
 """As in Redis."""
 
@@ -117,7 +117,7 @@ class Pipeline(QueryOptions):
         self.steps[position] = Page(tuple(keys), page.offset, size or page.size)
 
     def _page(self) -> tuple[int, Page]:
-        """Find or add the step of SORTBY and LIMIT. As in Redis, those since the last GROUPBY act where the first is."""
+        """Find or add the step that, as in Redis, all SORTBY and LIMIT since the last GROUPBY share."""
         for position in reversed(range(len(self.steps))):
             step = self.steps[position]
             if isinstance(step, Page):

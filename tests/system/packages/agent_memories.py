@@ -1,10 +1,7 @@
-"""mem0's Redis store. The rest of mem0 needs a language model."""
+"""mem0's Redis store. The rest of mem0 needs a language model.
 
-import os
-
-# mem0 reads these when it is imported. Otherwise it reports its use, and writes to the home directory.
-assert os.environ["MEM0_TELEMETRY"] == "False"
-assert os.environ["MEM0_DIR"]
+Run it with MEM0_TELEMETRY=False and MEM0_DIR, or mem0 reports its use and writes to the home directory.
+"""
 
 from mem0.vector_stores.redis import RedisDB
 from searching import DIMENSIONS, URL, embedding_of, save_and_find
