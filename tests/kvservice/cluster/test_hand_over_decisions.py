@@ -72,6 +72,7 @@ class Member:
         )
         self.replica = Mock(throttle=Mock(rate=0))
         self.replica.lag.report = lambda: self.own.lag
+        self.replica.index_writers.own_lags = lambda: self.own.index_lags_ms
         self.fitness = Fitness(self.replica, self.node, self.contained.__contains__, lambda: 1000 * self.seconds)
         self.fitness.flow_control = Mock()
 
@@ -277,3 +278,22 @@ def test_node_is_starved_only_while_it_was_late_in_both_of_the_last_two_seconds(
 def test_core_is_told_the_round_trip_to_the_leader_and_the_syncs_of_working_disks():
     follower = Member(SLOW, Condition(echoes_ms={"n1": 700}), HUNG, leader="n2").run(2)
     follower.raft.set_delays.assert_called_with(30, {"n1": 200, "n2": 0})
+
+
+@pytest.mark.parametrize(
+    ("leader", "lags_ms", "expected_ms"),
+    [
+        ("n1", (200, 0, 0), 200),
+        ("n1", (0, 900, 0), 0),
+        ("n1", (0, 900, 400), 400),
+        ("n2", (900, 0, 0), 0),
+        ("n2", (0, 200, 0), 200),
+        ("n2", (900, 0, 400), 400),
+        ("n2", (900, 0, 900, 0, 0), 0),
+        ("n2", (0, 0, 900, 500, 700), 500),
+    ],
+)
+def test_lag_of_an_index_counts_on_the_leader_or_on_a_majority(leader, lags_ms, expected_ms):
+    member = Member(*(Condition(index_lags_ms={7: ms} if ms else {}) for ms in lags_ms), leader=leader)
+    member.run()
+    assert member.replica.index_writers.deciding_lags().get(7, 0) == expected_ms
