@@ -88,7 +88,7 @@ class Indexes:
 
     def backlog(self, db: Database, updater: Updater) -> int:
         """Estimate how many keys an index has yet to look at; 0 only if it is up to date."""
-        return updater.waiting_keys + self.scan.keys_left(db, updater)
+        return updater.waiting_keys + len(updater.withdrawn) + self.scan.keys_left(db, updater)
 
     # -- dropping -----------------------------------------------------------------------------------------------------
 
@@ -118,10 +118,8 @@ class Indexes:
     def close(self, db: Database, updater: Updater, view: View) -> None:
         """End a view."""
         updater.close(view)
-        if updater.dropped_bytes is None:
-            if updater.has_work:
-                self.busy[updater] = None
-        elif not updater.views:
+        self.note_work(updater)
+        if updater.dropped_bytes is not None and not updater.views:
             self._discard(db, updater)
 
     @property
@@ -135,7 +133,7 @@ class Indexes:
         """Note that a key changes. Hot path."""
         for prefix in self._by_prefix.prefixes_of(key):
             for updater in self._by_prefix.by_prefix[prefix]:
-                if key not in updater.dirty:
+                if key not in updater.dirty and key not in updater.withdrawn:
                     updater.mark(key)
                     self.busy[updater] = None
                     if len(updater.dirty) == CAPTURED_KEYS:
@@ -165,6 +163,11 @@ class Indexes:
             self.drop(db, updater, min(self._key_bytes, updater.read_bytes))
 
     # -- catching up --------------------------------------------------------------------------------------------------
+
+    def note_work(self, updater: Updater) -> None:
+        """Let background work attend to an index, if it has any."""
+        if updater.dropped_bytes is None and updater.has_work:
+            self.busy[updater] = None
 
     def scan_some(self, db: Database) -> None:
         """Find more keys of the indexes that are new."""

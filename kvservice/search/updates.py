@@ -5,9 +5,11 @@
     a query              captures all dirty keys without a pause, and queues its view behind them
     the job              works the queue off: it stores rows, and opens views. Whoever waits for it may advance it.
 
-A script needs no undo here: taking back its writes marks the same keys again.
+A script needs no undo here: taking back its writes marks the same keys again. If it only pauses, they are
+*withdrawn* instead (state_machine/draft_indexes).
 
-Invariants (``check_invariants``): once the index is built, a key whose row is not up to date is dirty or in the queue.
+Invariants (``check_invariants``): once the index is built, a key whose row is not up to date is dirty, withdrawn or
+in the queue.
 The old value of a changed key is kept only if a view existed when it changed, and then counts in ``kept_bytes``. So a
 backlog without queries holds only keys.
 Leaves to the caller: closing each view, and reporting changes for as long as there is one.
@@ -64,6 +66,9 @@ class Updater:
         self.index = Index(definition)
         self.dirty: dict[bytes, int] = untracked({})
         """Each with the memory of its old value, if that is kept."""
+        self.withdrawn: dict[bytes, None] = {}
+        """The keys whose rows may be those of a paused script. Nothing is captured meanwhile, unless another client
+        needs a view, which first makes them dirty."""
         self.unbuilt: list[bytes] = untracked([])
         """The keys that the scan has found, and that are not captured yet."""
         self.views: dict[View, None] = {}
@@ -91,7 +96,7 @@ class Updater:
     @property
     def is_in_query(self) -> bool:
         """Whether a query uses the index."""
-        return bool(self.views or self.scanning_queries)
+        return bool(self.views or self.scanning_queries or self.withdrawn)
 
     # -- what is left to do -------------------------------------------------------------------------------------------
 
@@ -114,6 +119,8 @@ class Updater:
     @property
     def has_work(self) -> bool:
         """Whether ``advance`` would do anything, after ``capture_some``."""
+        if self.withdrawn:
+            return self._has_job
         return bool(self.dirty or self.unbuilt) or self._has_job or self.is_scanned != self.is_built
 
     @property
@@ -151,6 +158,13 @@ class Updater:
         self.dirty[key] = kept_bytes
         self._dirty_bytes += WAITING_KEY_BYTES + len(key)
 
+    def mark_withdrawn(self) -> None:
+        """Give up the rows of a paused script."""
+        for key in self.withdrawn:
+            if key not in self.dirty:
+                self.mark(key)
+        self.withdrawn = {}
+
     def _for_views(self, value: Indexed | None) -> Indexed | None:
         if not self.views:
             return None
@@ -165,6 +179,8 @@ class Updater:
 
     def capture(self, db: Database, count: int) -> None:
         """Capture up to so many keys of the scan, and as many dirty ones."""
+        if self.withdrawn:
+            return
         for _ in range(min(count, len(self.unbuilt))):
             key = self.unbuilt.pop()
             if key not in self.dirty:
@@ -206,6 +222,8 @@ class Updater:
         assert self.is_scanned
         view = View(self.index, db)
         hashes = self._with_expired_fields(db, view)
+        if self.withdrawn:
+            self.mark_withdrawn()
         for key in hashes:
             if key not in self.dirty:
                 self.mark(key)
@@ -321,6 +339,7 @@ class Updater:
             key for slot in db.filled_slots() for key in db.values[slot] if key.startswith(self.definition.prefixes)
         }
         keys = (covered | {index.keys[number] for number in index.current}) - self.dirty.keys() - self._newest.keys()
+        keys -= self.withdrawn.keys()
         fresh = Updater(self.definition)
         fresh.unbuilt += sorted(keys)
         while fresh.has_work:

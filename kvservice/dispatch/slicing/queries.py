@@ -3,6 +3,7 @@
 A query comes here once its read is confirmed. It waits, and then sees a later state, while
 
     its index is far behind      after WAIT_MS it gets LOADING
+    a script has its index       likewise. The script has queried it, written keys of it, and is paused
     too many queries run         after WAIT_MS it gets an error that says so
 
 Once the results of the running queries fill their share of the memory, only the oldest large one goes on.
@@ -135,6 +136,8 @@ class Queries:
             Indexes.of(db).scan.keys_left(db, updater) > SHORT_SCAN
             or len(updater.dirty) + len(updater.unbuilt) + updater.due_hashes(db) > CAPTURED_KEYS_MAX
             or is_far_behind(updater)
+            # Both this query and the script's next one would have to index all these keys again.
+            or updater.withdrawn
         ):
             return Loading(reading.BUILDING)
         if (
