@@ -127,6 +127,11 @@ LOCKS: Final = Conditions(3, ("transfer", "kill", "partition", "clock step", "sn
 DOCUMENTS: Final = Conditions(
     3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, document_clients=3, fault_seconds=10
 )
+SLOW_QUERIES: Final = Conditions(
+    3, ("transfer",), 2_000_000, 100_000, document_clients=8, fault_seconds=5, entry_pause_us=200,
+    thresholds=(("dispatch.slicing.jobs.SLICE_SECONDS", 0.02), ("search.updates.UNITS_PER_KEY_MIN", 60_000)),
+)  # fmt: skip
+"""Writes overtake queries, and a single key that waits for its index slows the writers."""
 """Queries at nodes that restart and fall behind."""
 RANGES: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, rangers=3)
 FIELDS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, field_clients=4)
@@ -271,6 +276,7 @@ EXPECTED: Final = {
         DOCUMENTS._replace(faults=JOBS.faults, fault_mean_us=3_000_000, fault_seconds=30),
         seed=3,
     ),
+    "changes a row under a view": Expected("linearizability", SLOW_QUERIES),
     "keeps the postings of old values": Expected("indexes equal the keys", DOCUMENTS),
     "removes ranges by what a node still stores": Expected("equal states", RANGES),
     "keeps the deadline of an overwritten field": Expected("expiring fields", FIELDS),

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import closing
 
 import pytest
 
+from kvservice.dispatch.slicing.index_writers import IndexWriters
+from kvservice.search.content import Index
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.document_clients import DocumentClient, DocumentLedger
 from kvservice.simulation.sharded_world import ShardedWorld
 from kvservice.simulation.thresholds import SMALL_INDEX_VALUES
 from kvservice.simulation.world import World
-from tests.simulation.planted_bugs import DOCUMENTS
+from tests.simulation.planted_bugs import DOCUMENTS, SLOW_QUERIES
 
 pytestmark = pytest.mark.slow
 
@@ -27,6 +30,31 @@ def test_queries_that_wait_and_pause_are_linearizable_and_a_seed_repeats_them() 
     first, second = (World(0, DOCUMENTS._replace(thresholds=small, entry_pause_us=200)) for _ in range(2))
     assert ledger_after_run(first).queries == ledger_after_run(second).queries > 20
     assert first.events() == second.events()
+
+
+def test_simulated_writes_overtake_queries_and_wait_for_their_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    counts: Counter[str] = Counter()
+    store, makes_wait = Index.store, IndexWriters.makes_wait
+
+    def counting_store(index, *arguments):
+        if index.open_views:
+            counts["rows stored during a query"] += 1
+        return store(index, *arguments)
+
+    def counting_makes_wait(*arguments):
+        is_held = makes_wait(*arguments)
+        if is_held:
+            counts["held writes"] += 1
+        return is_held
+
+    monkeypatch.setattr(Index, "store", counting_store)
+    monkeypatch.setattr(IndexWriters, "makes_wait", counting_makes_wait)
+    # Any change of the product changes what a seed does, so further seeds make up for an uneventful one.
+    for seed in range(10):
+        ledger_after_run(World(seed, SLOW_QUERIES))
+        if counts["rows stored during a query"] >= 30 and counts["held writes"] >= 10:
+            return
+    pytest.fail(f"too few events: {counts}")
 
 
 @pytest.mark.nightly
