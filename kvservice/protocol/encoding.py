@@ -129,17 +129,13 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
 def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> None:
     """Append the encoding of a less common reply type. Raises TypeError if the value is not a reply."""
     match reply:
-        case dict():
-            # Each result of a search is one, and usually has only strings.
-            head, elements = opened(reply, protocol)
-            out.append(head)
-            if texts := compiled and compiled.encoded(elements, null):
-                out.append(texts)
-            else:
-                _encode_into(elements, out, protocol, null)
         case Status():
             out.append(b"+%b\r\n" % reply.text.translate(_LINE_ENDS))
-        case list():
+        case ByProtocol() if protocol == 2 and type(form := reply.resp2) is list:
+            # The compiled encoder takes a page of search results once their maps are flat arrays.
+            page: Reply = [[*chain.from_iterable(each.items())] if type(each) is dict else each for each in form]
+            _encode_into([page], out, protocol, null)
+        case list() | dict():
             head, elements = opened(reply, protocol)
             out.append(head)
             _encode_into(elements, out, protocol, null)

@@ -50,6 +50,12 @@ class ResultBudget:
         self.add_fields(fields, text_bytes)
         return RESULT_BYTES + fields * FIELD_BYTES + text_bytes
 
+    def add_keys(self, keys: Collection[bytes]) -> None:
+        """Count a result for each of a few keys, so far without fields. Raise RequestError."""
+        self._object_bytes += RESULT_BYTES * len(keys)
+        self._work.spend(len(keys))
+        self.add_fields(0, sum(map(len, keys)))
+
     def remove_result(self, fields: int, text_bytes: int) -> None:
         """Undo ``add_result``."""
         self._object_bytes -= RESULT_BYTES + fields * FIELD_BYTES

@@ -54,7 +54,7 @@ UNITS_PER_VECTORS_PIECE: Final = 250
 UNITS_BY_EDITS: Final = {1: 3, 2: 8, 3: 25}
 """For comparing a fuzzy word with one term."""
 JOINED_ROWS_PER_UNIT: Final = 8192
-MEMBERS_PER_UNIT: Final = 4
+MEMBERS_PER_UNIT: Final = 2
 NUMBERS_PER_UNIT: Final = 16
 VECTORS_PER_UNIT: Final = 16
 SEARCHED_BYTES_PER_UNIT: Final = 512

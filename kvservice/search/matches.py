@@ -29,13 +29,14 @@ from kvservice.search.postings import Numbered, pieces_of, values_at
 from kvservice.search.query_parser import Query
 from kvservice.search.work import Work
 
-PIECE: Final = 500
+PIECE: Final = 250
 """So many rows are sorted, merged or freed between two pauses."""
 FEW_ROWS: Final = 50
 """Sorting so many rows is faster than discarding some with numpy."""
 SELECTED_MAX: Final = 16_384
 """numpy cannot pause, so it is not asked for more first rows than this."""
 PLACE_BYTES: Final = 150
+UNITS_PER_PLACE: Final = 2
 
 Place: TypeAlias = tuple[int, float | bytes, bytes, int]
 """What is compared of a row: 0 unless it lacks a value, its value or text, its key, and its number."""
@@ -122,7 +123,7 @@ def first_rows(index: Index, rows: BitMap, count: int, order: Order, work: Work,
 
 
 def _sorted_places(index: Index, numbers: Numbered, values: Numbered, order: Order, work: Work) -> list[Place]:
-    work.spend(len(numbers))
+    work.spend(UNITS_PER_PLACE * len(numbers))
     keys = index.keys
     last = -1 if order.is_descending else 1
     places: list[Place] = []
@@ -208,7 +209,7 @@ class _Runs:
         """Yield the first places in order, in pieces."""
         first = islice(merge(*self._runs, reverse=self._order.is_descending), self._count)
         while places := [*islice(first, PIECE)]:
-            self._work.spend(len(places))
+            self._work.spend(UNITS_PER_PLACE * len(places))
             yield places
 
     def free(self) -> None:

@@ -74,6 +74,8 @@ from kvservice.search.words import WORD, term_of, unescaped
 from kvservice.search.work import Work
 
 DEPTH_MAX: Final = 128
+ROWS_PER_LEVEL_BYTE: Final = 4
+"""While a filter runs, each level of nesting may hold two sets with a bit for every row."""
 UNITS_PER_OPERAND: Final = 5
 VECTOR_TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE", "SHARD_K_RATIO")
 
@@ -192,6 +194,8 @@ class Query:
         self._depth += 1
         if self._depth > DEPTH_MAX:
             raise RequestError(f"a query may be nested at most {DEPTH_MAX} levels deep")
+        if self._depth > 1:
+            self._work.hold(self._depth * len(self._index.keys) // ROWS_PER_LEVEL_BYTE)
         self._work.spend(UNITS_PER_OPERAND)
         scanner = self._scanner
         first = scanner.peek()

@@ -67,6 +67,8 @@ def test_quick_rows_of_random_keys_equal_the_general_ones(on, monkeypatch):
 
 def test_returned_members_equal_the_matches_of_their_paths(monkeypatch):
     rng, node = Random(0), IndexedNode("FT.CREATE i ON JSON SCHEMA $.none TAG")
+    # One unusual document would keep its whole piece from the quick way.
+    monkeypatch.setattr(results, "RESULTS_PIECE", 2)
     node.say(*([b"JSON.SET", b"%d" % key, b"$", random_json(rng)] for key in range(50)))
     for _ in range(60):
         paths = " ".join(rng.sample(PATHS, 2))
