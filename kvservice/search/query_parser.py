@@ -361,7 +361,7 @@ class Query:
         target = columns[0].target(scanner.value_of(vector))
         if scanner.take(_OPENING_OF_ATTRIBUTES):
             for attribute in self._attributes():
-                options += attribute
+                options.extend(attribute)
         name = self._name_distance(target, options, b"__%b_score" % field_name)
         if not name:
             raise scanner.syntax_error("the name of the distance is empty")
