@@ -1,4 +1,4 @@
-"""The definitions of the indexes, and their aliases. Each node derives the content itself (search/content)."""
+"""The definitions of the indexes, and their aliases. Each node derives the content itself (search/indexes)."""
 
 from __future__ import annotations
 
