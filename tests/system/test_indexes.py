@@ -139,6 +139,7 @@ def test_follower_sends_search_errors_without_a_prefix(follower, protocol):
 
 def test_follower_answers_queries_over_grpc_and_http(follower):
     assert total_over_grpc(follower, "FT.SEARCH docs *") == WIDE
+    assert total_over_grpc(follower, "FT.AGGREGATE docs @n:[1,5] FILTER @n>2") == 3
     command = ["FT.SEARCH", "docs", "@n:[7 7]", "RETURN", "1", "n"]
     response = httpx.post(f"http://{endpoint_of(follower, 'admin')}/v1/command", json={"command": command})
     assert dict(response.json()["reply"])["results"] == [
@@ -154,7 +155,8 @@ def test_restricted_user_finds_and_deletes_only_its_own_keys_at_a_follower(follo
     call(follower, "FT.CREATE own PREFIX 1 own: SCHEMA n NUMERIC", **ann)
     assert call(follower, "FT.SEARCH own * NOCONTENT", **ann) == [1, b"own:1"]
     assert total_over_grpc(follower, "FT.SEARCH own *", b"ann:secret") == 1
-    for line in ("FT.SEARCH docs *", "FT.SEARCH alias *", "FT.DROPINDEX docs DD", f"FT.CREATE other {SCHEMA}"):
+    queries = "FT.SEARCH docs *", "FT.SEARCH alias *", "FT.AGGREGATE alias *", "FT.TAGVALS docs n"
+    for line in (*queries, "FT.DROPINDEX docs DD", f"FT.CREATE other {SCHEMA}"):
         with pytest.raises(redis.exceptions.NoPermissionError):
             call(follower, line, **ann)
         with pytest.raises(grpc.RpcError, match="PERMISSION_DENIED"):

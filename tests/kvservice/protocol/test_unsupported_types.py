@@ -11,7 +11,7 @@ from tests.kvservice.fake_node import FakeNode, texts
 @pytest.mark.parametrize(
     ("name", "kind"),
     [
-        ("ft.aggregate", "advanced search"),
+        ("ft.hybrid", "advanced search"),
         ("BF.ADD", "probabilistic types"),
         ("TDIGEST.ADD", "probabilistic types"),
         ("TS.ADD", "time series"),
