@@ -277,7 +277,7 @@ EXPECTED: Final = {
         seed=3,
     ),
     "changes a row under a view": Expected("linearizability", SLOW_QUERIES),
-    "keeps the postings of old values": Expected("indexes equal the keys", DOCUMENTS),
+    "keeps the postings of old values": Expected("indexes equal the keys", DOCUMENTS, seed=8),
     "removes ranges by what a node still stores": Expected("equal states", RANGES),
     "keeps the deadline of an overwritten field": Expected("expiring fields", FIELDS),
     "loads fields without their deadlines": Expected(
@@ -334,7 +334,7 @@ COSTLY: Final = frozenset(
         "reads by answers to an earlier round",
         "reads before the no op is committed",
         "forwards twice",
-        "keeps the postings of old values",
+        "changes a row under a view",
         "returns a partly applied call",
         "keeps the writes of a killed script",
         "redoes scripts without their listeners",
