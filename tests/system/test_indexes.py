@@ -18,7 +18,7 @@ from tests.harness.waiting import until
 
 SCHEMA = "ON JSON PREFIX 1 doc: SCHEMA $.n AS n NUMERIC"
 WIDE = 12_000
-"""A query with so many candidates runs with a log entry."""
+"""A query with so many results takes many slices."""
 
 
 def call(node: NodeProcess, line: str, protocol: int = 2, **login: str):
