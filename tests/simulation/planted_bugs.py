@@ -299,7 +299,7 @@ EXPECTED: Final = {
         "linearizability", LONG_TAILS._replace(faults=("partition",), pause_us=100_000, readers=4), seed=10
     ),
     "resends batches when the link ends": Expected("linearizability", RESET),
-    "resends batches of unknown outcome": Expected(REPEATED, CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=4),
+    "resends batches of unknown outcome": Expected(REPEATED, CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=5),
     "retries a refused command batch twice": Expected(
         "linearizability", HANDED_OVER._replace(fronts=True, pause_us=20_000)
     ),

@@ -3,7 +3,7 @@
 A query comes here once its read is confirmed. It waits, and then sees a later state, while
 
     its index is far behind      after WAIT_MS it gets LOADING
-    a script has its index       likewise. The script has queried it, written keys of it, and is paused
+    a script has its index       likewise. The script has queried it, written many keys of it, and is paused
     too many queries run         after WAIT_MS it gets an error that says so
 
 Once the results of the running queries fill their share of the memory, only the oldest large one goes on.
@@ -41,6 +41,8 @@ SMALL_QUERY_BYTES: Final = 128 * 1024
 SHORT_SCAN: Final = 200
 CAPTURED_KEYS_MAX: Final = 1000
 """So many keys are scanned or captured for a query without a pause."""
+WITHDRAWN_KEYS_MAX: Final = 10
+"""A query beside a paused script indexes that script's keys again, and so does the script's next query."""
 STARTS_PER_STEP: Final = 4
 WAIT_STEP_SECONDS: Final = 0.002
 TOO_MANY: Final = "too many long queries are running on this node; try again later"
@@ -136,8 +138,7 @@ class Queries:
             Indexes.of(db).scan.keys_left(db, updater) > SHORT_SCAN
             or len(updater.dirty) + len(updater.unbuilt) + updater.due_hashes(db) > CAPTURED_KEYS_MAX
             or is_far_behind(updater)
-            # Both this query and the script's next one would have to index all these keys again.
-            or updater.withdrawn
+            or len(updater.withdrawn) > WITHDRAWN_KEYS_MAX
         ):
             return Loading(reading.BUILDING)
         if (

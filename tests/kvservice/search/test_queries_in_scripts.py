@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from kvservice.dispatch.slicing.queries import WITHDRAWN_KEYS_MAX
 from kvservice.keyspace.pausing import PIECE
 from kvservice.search.content import Index
 from tests.kvservice.dispatch.slicing.long_work import next_slices
@@ -31,7 +32,7 @@ def pausing_node():
 
 @pytest.mark.parametrize("has_reader", [False, True])
 @pytest.mark.parametrize("form", ["pipeline", "clients", "loop", "transaction"])
-def test_scripts_that_query_and_insert_index_each_key_at_most_three_times(form, has_reader, monkeypatch):
+def test_scripts_that_query_and_insert_do_not_index_their_keys_again_after_each_pause(form, has_reader, monkeypatch):
     node, stored, store = pausing_node(), [], Index.store
     monkeypatch.setattr(Index, "store", lambda *args: stored.append(args[1]) or store(*args))
     one = script(INSERT + PAUSE)
@@ -56,7 +57,8 @@ def test_scripts_that_query_and_insert_index_each_key_at_most_three_times(form, 
     assert all(reply in ([0], [COUNT]) for reply in plain(reader.replies))
     assert pauses >= COUNT
     # Once in the draft, once when that is withdrawn, and once for the entry.
-    assert max(map(stored.count, stored)) <= 3
+    repeated = {key for key in stored if stored.count(key) > 3}
+    assert len(repeated) <= (WITHDRAWN_KEYS_MAX if has_reader else 0)
 
 
 @pytest.mark.parametrize("seed", range(30))
