@@ -56,6 +56,10 @@ class Plane(Enum):
     SERVER = "server"
 
 
+Job = Callable[[Callable[[int], object]], Reply]
+"""The rest of a query whose instant is fixed (commands/search/reading). Its argument is told the work so far."""
+
+
 class Walk(Protocol):
     """A read of very many keys that runs in steps, while other commands run between the steps."""
 
@@ -176,8 +180,9 @@ class CommandSpec:
     """Checked before the command is proposed, if it can make a value longer than its longest argument."""
     sizes_after: Callable[[Args, SizeOf], dict[bytes, int]] | None = None
     """Predicts the sizes of its keys, if it can add far more memory than its own size (commands/base/growth)."""
-    begin: Callable[[Any, Args], Walk | None] | None = None
-    """Starts the command as a read in steps if ``run`` would take long, and returns None otherwise."""
+    begin: Callable[[Any, Args], Walk | Job | None] | None = None
+    """Starts the command as a read in steps if ``run`` would take long, and returns None otherwise.
+    A command with ``uses_index`` always returns a job."""
     begins_from: int = 0
     """``begin`` is tried only from this many arguments on, counting the name."""
     start: Handler | None = None

@@ -114,7 +114,7 @@ class Updater:
     @property
     def lag_ms(self) -> int:
         """An estimate of the time for the waiting keys."""
-        return int((len(self.dirty) + len(self._queue) + len(self.unbuilt)) * self.key_ms)
+        return int(self.waiting_keys * self.key_ms)
 
     @property
     def has_work(self) -> bool:

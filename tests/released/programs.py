@@ -53,9 +53,11 @@ def released_program(commit: str) -> Program:
     CHECKOUTS.mkdir(parents=True, exist_ok=True)
     with (CHECKOUTS / f"{commit}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (code / "complete").exists():
+        # Which packages a checkout needs of its own depends on those of today.
+        complete, pins = code / "complete", (ROOT / "requirements.lock").read_text()
+        if not complete.exists() or complete.read_text() != pins:
             check_out(commit, code)
-            (code / "complete").touch()
+            complete.write_text(pins)
     python_path = os.pathsep.join(str(code / folder) for folder in ("proto", "clients/python", "packages"))
     # Without "no", the editable install would lend it compiled modules of today. A release from before there were any
     # refuses the variable.

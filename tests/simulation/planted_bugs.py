@@ -127,12 +127,12 @@ LOCKS: Final = Conditions(3, ("transfer", "kill", "partition", "clock step", "sn
 DOCUMENTS: Final = Conditions(
     3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, document_clients=3, fault_seconds=10
 )
+"""Queries at nodes that restart and fall behind."""
 SLOW_QUERIES: Final = Conditions(
     3, ("transfer",), 2_000_000, 100_000, document_clients=8, fault_seconds=5, entry_pause_us=200,
     thresholds=(("dispatch.slicing.jobs.SLICE_SECONDS", 0.02), ("search.updates.UNITS_PER_KEY_MIN", 60_000)),
 )  # fmt: skip
 """Writes overtake queries, and a single key that waits for its index slows the writers."""
-"""Queries at nodes that restart and fall behind."""
 RANGES: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, rangers=3)
 FIELDS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, field_clients=4)
 LISTS: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, types=("list",))

@@ -36,6 +36,7 @@ from kvservice.protocol.table import (
     CommandSpec,
     CommandTable,
     GrowthCheck,
+    Job,
     KeyFinder,
     KeysAfter,
     KeysAnywhere,
@@ -77,7 +78,7 @@ class Fields(TypedDict, total=False):
     """The field ``keys``. A public command needs it only if its syntax does not show the positions."""
     quick: bool
     shown_as: Callable[[Args], list[Args]]
-    begin: Callable[[Any, Args], Walk | None]
+    begin: Callable[[Any, Args], Walk | Job | None]
     needs_order: bool
     find_level: Callable[[Args], int]
     slot_keys: KeyFinder

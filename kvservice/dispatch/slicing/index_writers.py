@@ -59,7 +59,6 @@ class IndexWriters:
     ) -> None:
         self.deciding_lags: Callable[[], Mapping[int, int]] = self.own_lags
         """Returns the lags that decide, in the same form. cluster/fitness sets it; a single node has only its own."""
-        self.held_writes = 0
         self._machine, self._db, self._indexing = machine, machine.databases[0], work
         self._status, self._timers, self._holds = status, timers, holds
         self._buckets: dict[int, _Bucket] = {}
@@ -99,7 +98,6 @@ class IndexWriters:
         else:
             for updater in slowed:
                 if self._buckets[updater.id].tokens_ms <= 0:
-                    self.held_writes += 1
                     self._waiting[session] = self._timers.now(), updater.id
                     self._holds.hold(session, Hold.INDEX)
                     return True

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final, cast
 
 from kvservice.commands.search import reading
-from kvservice.commands.search.reading import IndexBehindError, Job, ViewJob
+from kvservice.commands.search.reading import IndexBehindError, ViewJob
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.slicing.indexing import Indexing, is_far_behind
@@ -29,6 +29,7 @@ from kvservice.errors import Loading, RedanError, RequestError
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.scopes import without_scope
+from kvservice.protocol.table import Job
 from kvservice.search.indexes import Indexes
 from kvservice.search.updates import KEPT_HASH_BYTES_MAX, Updater
 from kvservice.state_machine.call_modes import WALK
