@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Final, TypeAlias, cast
+from typing import Final, TypeAlias
 
 from msgspec import UNSET, Struct, defstruct, json
 
@@ -62,10 +62,13 @@ def _cached_reader(chains: tuple[Chain, ...], member_type: type) -> MemberReader
         decode = json.Decoder(_struct_for(chains, attributes, member_type)).decode
     except ValueError:
         return None  # msgspec refuses names that JSON has to escape
-    pick = attrgetter(*[".".join(attributes[name] for name in chain) for chain in chains])
+    pick: Callable[[Struct], tuple[object, ...]] = attrgetter(
+        *[".".join(attributes[name] for name in chain) for chain in chains]
+    )
     if len(chains) == 1:
+        # For a single name, attrgetter returns no tuple.
         return lambda text: (pick(decode(text)),)
-    return lambda text: cast("tuple[object, ...]", pick(decode(text)))
+    return lambda text: pick(decode(text))
 
 
 def _struct_for(chains: Sequence[Chain], attributes: dict[str, str], member_type: type) -> type[Struct]:
