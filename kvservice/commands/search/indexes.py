@@ -26,11 +26,11 @@ from kvservice.search.work import Work
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.indexes import IndexTable, Meaning, Usage
 from kvservice.state_machine.tables.shards import ShardTable
-from kvservice.structures import SortedSet
+from kvservice.structures import Document, ExpiringHash, Hash, SortedSet
 from replication.feature_level import LEVEL_7
 
 USAGE_MAX: Final = Usage(fields=32_768, prefixes=8192, tokens=256 * 1024, encoded_bytes=8 << 20)
-"""Bounds the memory that indexes take without any row, outside ``maxmemory``: about 1 KB for a field, and up to 300
+"""Bounds the memory that indexes take without any row, outside ``maxmemory``: about 3 KB for a field, and up to 300
 bytes for a token. It applies from level 7 on, and allows whatever the earlier limits did."""
 INDEXES_MAX: Final = 4096
 ALIASES_MAX: Final = 4096
@@ -188,10 +188,12 @@ def _keys_in(db: Database, definition: Definition) -> list[bytes]:
                 raise RequestError(f"DD deletes at most {DELETED_KEYS_MAX} keys; {DELETE_YOURSELF}")
     keys = []
     for key in candidates.names(0, len(candidates)):
+        value = db.get(key)
+        assert isinstance(value, Document | Hash | ExpiringHash)
         # A key with an invalid value is not in the index. One that is only too large to read belongs to it.
         with suppress(InvalidValueError):
             with suppress(UnreadableError):
-                for _values in schema.values_of(db.get(key), db.is_expired, work):
+                for _values in schema.values_of(value, db.is_expired, work):
                     pass
             keys.append(key)
     check(work.units)
