@@ -14,11 +14,12 @@ from time import monotonic
 import pytest
 import redis
 
+from bench.lib.baseline import COMMIT, built_baseline
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S
 from tests.harness.waiting import until
-from tests.released.programs import TODAY, released_program
+from tests.released.programs import TODAY, Program, released_program
 from tests.released.releases import level_of
 from tests.released.test_upgrade_under_load import check_log
 
@@ -37,6 +38,15 @@ VARIANTS = {
 }
 """The definition, the vocabulary, and the number of words in a text."""
 QUERIES = [["*"], ["@group:{g3}"], ["-@group:{g3} @number:[10 40]"], ["*", "SORTBY", "number", "DESC"]]
+
+
+@pytest.fixture(scope="module")
+def release() -> Program:
+    """Return 0.4.0, compiled unless today's program is not: the fallbacks count more memory for the same keys."""
+    program, compiled = released_program(COMMIT), TODAY.environment["REDAN_COMPILED"]
+    if compiled == "no":
+        return program
+    return program._replace(code=built_baseline(None), environment={**program.environment, "REDAN_COMPILED": compiled})
 
 
 def client_of(node: ClusterNode) -> redis.Redis:
@@ -81,16 +91,18 @@ def found_by(node: ClusterNode, query: list[str]) -> list[str]:
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1800)  # The first one builds the release.
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_upgrade_of_a_nearly_full_cluster_evicts_no_key_and_keeps_its_index(variant: str, tmp_path: Path) -> None:
+def test_upgrade_of_a_nearly_full_cluster_evicts_no_key_and_keeps_its_index(
+    variant: str, release: Program, tmp_path: Path
+) -> None:
     definition, vocabulary, length = VARIANTS[variant]
     random = Random(0)
     texts = {f"item:{number}": random.choices(vocabulary, k=length) for number in range(KEYS)}
     cluster = ClusterProcesses(tmp_path, 3)
     nodes = list(cluster.nodes.values())
     for node in nodes:
-        released_program("4df262d").is_run_by(node)
+        release.is_run_by(node)
     with cluster:
         cluster.until(lambda: {level_of(node) for node in nodes} == {6}, "the level of the release")
         with client_of(cluster.leader()) as client:
