@@ -112,7 +112,7 @@ class Indexes:
                 del self._by_prefix[prefix]
         self.busy.pop(updater, None)
         updater.abandon()
-        updater.index.discard(updater.dirty, updater.unbuilt)
+        updater.index.discard(updater.dirty, updater.unbuilt, updater.field_expiry)
         _free_unused(db, updater)
 
     def close(self, db: Database, updater: Updater, view: View) -> None:
@@ -138,6 +138,13 @@ class Indexes:
                     self.busy[updater] = None
                     if len(updater.dirty) == CAPTURED_KEYS:
                         self.on_backlog()
+
+    def touch_expiry(self, key: bytes, expiry_ms: int | None) -> None:
+        """Note a key's new expiry time. Hot path."""
+        for updater in self.covering(key):
+            if not updater.takes_expiry(key, expiry_ms):
+                self.touch(key)
+                return
 
     def cost_of(self, key: bytes) -> int:
         """Estimate the memory of a key's rows."""

@@ -29,7 +29,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.search.content import Index, Indexed, Memory, View
 from kvservice.search.definitions import Definition
 from kvservice.search.work import UNITS_PER_MS, Work
-from kvservice.structures import Document, ExpiringHash, Hash
+from kvservice.structures import Document, ExpiringHash, Hash, SortedSet
 from kvservice.structures.untracked import untracked
 
 CAPTURED_KEYS: Final = 200
@@ -87,6 +87,8 @@ class Updater:
         self._queue: deque[_Captured | View] = deque()
         self._newest: dict[bytes, _Captured] = {}
         """The last item of each key that is in the queue, or is being stored."""
+        self.field_expiry = SortedSet()
+        """The hashes with fields that expire, by the earliest such time when they were captured."""
         self._job = pausing.Sliced(lambda: True)
         self._work = Work()
         self._is_paused = False
@@ -137,7 +139,7 @@ class Updater:
         """Estimate the memory, without ``kept_bytes``."""
         memory = self.index.memory()
         word_bytes = memory.word_bytes if self.wants_words else 0
-        return Memory(memory.counted_bytes, memory.extra_bytes + self._dirty_bytes, word_bytes)
+        return Memory(memory.counted_bytes, memory.extra_bytes + self._dirty_bytes + self.field_expiry.cost, word_bytes)
 
     # -- writes -------------------------------------------------------------------------------------------------------
 
@@ -157,6 +159,17 @@ class Updater:
             self._old_value_bytes += kept_bytes
         self.dirty[key] = kept_bytes
         self._dirty_bytes += WAITING_KEY_BYTES + len(key)
+
+    def takes_expiry(self, key: bytes, expiry_ms: int | None) -> bool:
+        """Note a new expiry time without reading the key again; return False if the key has to be marked instead."""
+        if key in self.dirty or key in self.withdrawn:
+            return True
+        if self.views or key in self._newest:
+            return False
+        number = self.index.number_of(key)
+        if number is not None:
+            self.index.set_expiry(number, expiry_ms)
+        return True
 
     def mark_withdrawn(self) -> None:
         """Give up the rows of a paused script."""
@@ -199,6 +212,8 @@ class Updater:
         slot = slot_of(key)
         stored, expiry_times = db.values[slot].get(key), db.expires[slot]
         value: Indexed | None = None
+        if self.field_expiry:
+            self.field_expiry.remove(key)
         if self.definition.is_on_json:
             if isinstance(stored, Document):
                 value = stored
@@ -206,35 +221,34 @@ class Updater:
             value = stored
         elif isinstance(stored, ExpiringHash):
             value = stored.fields
+            if stored.earliest_ms is not None:
+                self.field_expiry.put(key, float(stored.earliest_ms))
         captured = _Captured(key, value, None if expiry_times is None else expiry_times.get(key), kept_bytes)
         self._newest[key] = captured
         self._queue.append(captured)
 
     def due_hashes(self, db: Database) -> int:
         """Return how many hashes with expired fields ``add_view`` would look at."""
-        if self.definition.is_on_json or not db.expiring_hashes:
+        if not self.field_expiry:
             return 0
         # Times are whole numbers, so this includes the bound.
-        return int(db.expiring_hashes.below(db.clock.due_by(db.clock.now_ms) + 0.5))
+        return int(self.field_expiry.below(db.clock.due_by(db.clock.now_ms) + 0.5))
 
     def add_view(self, db: Database) -> View:
         """Return a view of this instant, which may not be open yet. This never pauses. Raise TimestampNeeded."""
         assert self.is_scanned
         view = View(self.index, db)
-        hashes = self._with_expired_fields(db, view)
         if self.withdrawn:
             self.mark_withdrawn()
-        for key in hashes:
-            if key not in self.dirty:
-                self.mark(key)
         if self.dirty or self.unbuilt:
             self.capture(db, self.waiting_keys)
-        self.views[view] = None
-        for key, copy in hashes.items():
+        for key, copy in self._with_expired_fields(db, view).items():
             # The key stays dirty, because the next query may see an earlier time if this one's script is stopped.
             self.mark(key)
+            self._capture(db, key, 0)
             captured = self._newest[key]
             captured.value, captured.expired = copy.fields, (copy, view.expired_ms)
+        self.views[view] = None
         if self._queue or self._is_paused:
             self._queue.append(view)
         else:
@@ -244,12 +258,12 @@ class Updater:
     def _with_expired_fields(self, db: Database, view: View) -> dict[bytes, ExpiringHash]:
         """Return copies of the hashes whose expired fields the log has yet to remove."""
         copies = {}
-        for key in db.expiring_hashes.names(0, self.due_hashes(db)):
-            value = db.peek(key) if key.startswith(self.definition.prefixes) else None
-            if isinstance(value, ExpiringHash):
-                if value.count_due(view.due_ms) > value.count_due(view.expired_ms):
-                    raise TimestampNeeded
-                copies[key] = value.copy()
+        for key in self.field_expiry.names(0, self.due_hashes(db)):
+            value = db.peek(key)
+            assert isinstance(value, ExpiringHash), "every change is captured"
+            if value.count_due(view.due_ms) > value.count_due(view.expired_ms):
+                raise TimestampNeeded
+            copies[key] = value.copy()
         return copies
 
     def close(self, view: View) -> None:

@@ -12,6 +12,7 @@ Leaves to the caller: calling ``renew`` before each caller's commands (dispatch/
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -35,7 +36,7 @@ DROPPED: Final = ErrorReply(WriteReplyDropped())
 class ReplyBudget:
     """The budget of the commands that run now."""
 
-    __slots__ = ("bytes_max", "expects_long", "kept_bytes", "left")
+    __slots__ = ("_readers", "bytes_max", "expects_long", "kept_bytes", "left")
 
     def __init__(self) -> None:
         self.bytes_max = self.left = DEFAULT_BYTES
@@ -44,10 +45,20 @@ class ReplyBudget:
         """Whether a command has announced that it is long, so that the next reply is handled with pauses."""
         self.kept_bytes = 0
         """The documents that unfinished long reads of all clients refer to (commands/documents/long_reads)."""
+        self._readers: Counter[int] = Counter()
 
-    def keep(self, size_bytes: int) -> None:
-        """Count the documents of a long read, or with a negative size, stop counting them."""
-        self.kept_bytes += size_bytes
+    def keep(self, source: object, size_bytes: int) -> None:
+        """Count a document, or a list of them, for a long read. One that several reads share counts once."""
+        if id(source) not in self._readers:
+            self.kept_bytes += size_bytes
+        self._readers[id(source)] += 1
+
+    def release(self, source: object, size_bytes: int) -> None:
+        """Undo ``keep``."""
+        self._readers[id(source)] -= 1
+        if not self._readers[id(source)]:
+            del self._readers[id(source)]
+            self.kept_bytes -= size_bytes
 
     def renew(self) -> None:
         """Reset the budget for the next client's commands."""

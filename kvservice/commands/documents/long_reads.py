@@ -29,23 +29,23 @@ def _stop_if_long(visits: int) -> None:
         raise _LongReadError
 
 
-def now_or_later(ctx: Context, size_bytes: int, answer: Answer) -> Reply:
-    """Return the reply to a read of so many bytes of documents, or a ``LongReply`` if computing it takes long."""
+def now_or_later(ctx: Context, source: object, size_bytes: int, answer: Answer) -> Reply:
+    """Return the reply to a read of a document or a list of them, or a ``LongReply`` if computing it takes long."""
     try:
         return answer(Budget(_stop_if_long))
     except _LongReadError:
         pass
     if ctx.replies.kept_bytes > ctx.replies.bytes_max:
         return answer(Budget(ctx.expect))
-    return later(ctx, size_bytes, answer)
+    return later(ctx, source, size_bytes, answer)
 
 
-def later(ctx: Context, size_bytes: int, answer: Answer) -> LongReply:
+def later(ctx: Context, source: object, size_bytes: int, answer: Answer) -> LongReply:
     """Return a reply that a job computes."""
     pieces = _only_piece(answer)
-    ctx.replies.keep(size_bytes)
+    ctx.replies.keep(source, size_bytes)
     # Compiled code may drop the reply unread, and run the command again on the general path.
-    weakref.finalize(pieces, ctx.replies.keep, -size_bytes)
+    weakref.finalize(pieces, ctx.replies.release, source, size_bytes)
     reply = LongReply(bytes, pieces)
     reply.is_job = True
     reply.size = LONG_ELEMENTS

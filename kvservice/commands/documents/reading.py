@@ -55,7 +55,7 @@ def json_get(ctx: Context, args: Args) -> Reply:
         if len(args) == 2 or args[2] == b".":
             return document.text
         return b"[%b]" % document.text
-    return now_or_later(ctx, _size_of(document), partial(_get, document, args))
+    return now_or_later(ctx, document, _size_of(document), partial(_get, document, args))
 
 
 def _size_of(document: Document | None) -> int:
@@ -118,7 +118,9 @@ class _ManyDocuments(ManyKeys):
         self.used = [*self.used, self._command[-1]]
 
     def reply(self) -> Reply:
-        return later(self._ctx, self._size_bytes, partial(_get_of_each, self._documents, self._command))
+        return later(
+            self._ctx, self._documents, self._size_bytes, partial(_get_of_each, self._documents, self._command)
+        )
 
 
 @command("json.mget key:0+ path", "readonly", **READ | {"begin": _ManyDocuments, "begins_from": MANY_ARGUMENTS})
@@ -126,7 +128,7 @@ def json_mget(ctx: Context, args: Args) -> Reply:
     """Returns the values at one path in several JSON documents."""
     ctx.expect(len(args))
     documents = [_document_or_none(ctx, key) for key in each(args[1:-1])]
-    return now_or_later(ctx, sum(map(_size_of, each(documents))), partial(_get_of_each, documents, args))
+    return now_or_later(ctx, documents, sum(map(_size_of, each(documents))), partial(_get_of_each, documents, args))
 
 
 def _get_of_each(documents: list[Document | None], args: Args, budget: Budget) -> Reply:
@@ -154,7 +156,7 @@ def _describe(
     def answer(budget: Budget) -> Reply:
         return _description(budget, document, path_text, describe, kind, mismatch, needs_match=needs_match)
 
-    return now_or_later(ctx, _size_of(document), answer)
+    return now_or_later(ctx, document, _size_of(document), answer)
 
 
 def _description(
@@ -191,7 +193,7 @@ def json_type(ctx: Context, args: Args) -> Reply:
         types = _description(budget, document, optional_path(args), _type_name, needs_match=False)
         return ByProtocol(types, [types])
 
-    return now_or_later(ctx, _size_of(document), answer)
+    return now_or_later(ctx, document, _size_of(document), answer)
 
 
 def _type_name(tree: Tree, place: Place) -> Reply:
@@ -251,7 +253,7 @@ def json_arrindex(ctx: Context, args: Args) -> Reply:
         raise command.specs["json.arrindex"].arity_error()
     start, stop = (position_of(args[at]) if len(args) > at else 0 for at in (4, 5))
     document = read_document(ctx, args[1])
-    return now_or_later(ctx, _size_of(document), partial(_positions, document, args, start, stop))
+    return now_or_later(ctx, document, _size_of(document), partial(_positions, document, args, start, stop))
 
 
 def _positions(document: Document | None, args: Args, start: int, stop: int, budget: Budget) -> Reply:

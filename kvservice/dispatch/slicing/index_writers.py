@@ -34,6 +34,7 @@ TICK_SECONDS: Final = 0.005
 BURST_SECONDS: Final = 0.02
 """A bucket holds the tokens of this time."""
 WAIT_SECONDS_MAX: Final = 1.0
+RATE_MIN: Final = 0.02
 """Scripts can keep an index behind for ever, which must not starve its other writers."""
 CALM_SECONDS: Final = 0.5
 """An index stays slowed for so long after its last lag or held writer, or each pipeline would be a new burst."""
@@ -126,7 +127,7 @@ class IndexWriters:
         }
         for index_id, bucket in self._buckets.items():
             lag_ms = lags.get(index_id, 0)
-            rate = min(RATE_MAX, max(0, indexing.STOP_MS - lag_ms) / max(1, lag_ms))
+            rate = min(RATE_MAX, max(RATE_MIN, (indexing.STOP_MS - lag_ms) / max(1, lag_ms)))
             tokens_ms = max(-DEBT_MS_MAX, bucket.tokens_ms) + 1000 * elapsed_s * rate
             bucket.tokens_ms = min(tokens_ms, 1000 * BURST_SECONDS * rate)
         self._status.slows_indexed_writes = self._is_tick_due = bool(self._buckets)

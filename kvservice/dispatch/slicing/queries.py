@@ -6,7 +6,8 @@ A query comes here once its read is confirmed. It waits, and then sees a later s
     a script has its index       likewise. The script has queried it, written many keys of it, and is paused
     too many queries run         after WAIT_MS it gets an error that says so
 
-Once the results of the running queries fill their share of the memory, only the oldest large one goes on.
+Of the queries that turn out to be long, only the oldest few go on. Once the results of the running queries fill their
+share of the memory, only the oldest large one does.
 
 Guarantees: no entry waits for such a query. The queries of one index begin in the order of their arrival.
 """
@@ -16,7 +17,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Final, cast
+from itertools import islice
+from typing import Final, NamedTuple, cast
 
 from kvservice.commands.search import reading
 from kvservice.commands.search.reading import IndexBehindError, ViewJob
@@ -26,17 +28,22 @@ from kvservice.dispatch.slicing.indexing import Indexing, is_far_behind
 from kvservice.dispatch.slicing.scheduler import Task
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import Loading, RedanError, RequestError
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.scopes import without_scope
 from kvservice.protocol.table import Job
 from kvservice.search.indexes import Indexes
 from kvservice.search.updates import KEPT_HASH_BYTES_MAX, Updater
+from kvservice.search.work import UNITS_PER_MS
 from kvservice.state_machine.call_modes import WALK
 from kvservice.state_machine.tables.indexes import IndexTable
 
 RUNNING_MAX: Final = 128
 RUNNING_PER_INDEX_MAX: Final = 64
+LONG_UNITS: Final = 50 * UNITS_PER_MS
+LONG_RUNNING_MAX: Final = 4
+"""More long queries would all end late, instead of one after another."""
 SMALL_QUERY_BYTES: Final = 128 * 1024
 """A query with less memory never waits for that of others."""
 SHORT_SCAN: Final = 200
@@ -46,7 +53,16 @@ WITHDRAWN_KEYS_MAX: Final = 10
 """A query beside a paused script indexes that script's keys again, and so does the script's next query."""
 STARTS_PER_STEP: Final = 4
 WAIT_STEP_SECONDS: Final = 0.002
-TOO_MANY: Final = "too many long queries are running on this node; try again later"
+
+
+class _Confirmed(NamedTuple):
+    """A query whose read is confirmed."""
+
+    call: Call
+    now_ms: int
+    """The time that it has to see. If that advanced during a wait, it could need one entry after another."""
+    due_s: float
+    """The end of its wait."""
 
 
 class Queries:
@@ -67,24 +83,24 @@ class Queries:
         self._db, self._table = machine.databases[0], machine.tables.of(IndexTable)
         self.running: dict[ViewJob, None] = {}
         """The oldest first."""
-        self._waiting: dict[bytes, deque[tuple[float, Call]]] = {}
-        """By the name of their index, each with the end of its wait."""
-        self._released: tuple[float, Call] | None = None
+        self._waiting: dict[bytes, deque[_Confirmed]] = {}
+        """By the name of their index."""
         self._is_polling = self._has_progressed = False
         runner.long_reads.begin_query = self._begin
         machine.context.index_limits.keeps_too_much = self._keeps_too_much
 
     def _begin(self, call: Call) -> bool:
         """Take over a query. Return False if it fails at once: the caller then runs it normally, to get the error."""
-        machine = self._machine
-        if self._released is not None and self._released[1] is call:
-            due_s = self._released[0]
-        else:
-            name, due_s = without_scope(call.commands[0][1])[0], self._now() + reading.WAIT_MS / 1000
-            # FT.INFO reports a backlog instead of waiting for it, and holds no results.
-            if call.specs[0].name != "ft.info" and (name in self._waiting or self._obstacle(name)):
-                self._let_wait(name, due_s, call)
-                return True
+        name = without_scope(call.commands[0][1])[0]
+        query = _Confirmed(call, self._machine.clock.now_ms, self._now() + reading.WAIT_MS / 1000)
+        # FT.INFO reports a backlog instead of waiting for it, and holds no results.
+        if call.specs[0].name != "ft.info" and (name in self._waiting or self._obstacle(name)):
+            self._let_wait(name, query)
+            return True
+        return self._start(query)
+
+    def _start(self, query: _Confirmed) -> bool:
+        machine, call = self._machine, query.call
         try:
             [job] = cast("list[Job]", machine.call(machine.select(call.db), call.specs[0], call.commands, WALK))
         except RedanError:
@@ -92,7 +108,7 @@ class Queries:
         if not isinstance(job, ViewJob):
             self._runner.answer_long(call, job(bool), 0)
             return True
-        job.due_s = due_s
+        job.due_s = query.due_s
         self.running[job] = None
         self._runner.long_reads.start_job(
             call, partial(_answer, job), partial(self._must_wait, job), partial(self._ended, job)
@@ -104,15 +120,22 @@ class Queries:
         if job.updater.kept_bytes:
             self._indexing.start()
 
-    # -- memory -------------------------------------------------------------------------------------------------------
+    # -- running queries ----------------------------------------------------------------------------------------------
 
     def _must_wait(self, job: ViewJob) -> bool:
-        """Return whether a query that has paused has to leave the memory to older ones."""
-        if job.held_bytes <= SMALL_QUERY_BYTES:
+        """Return whether a query that has paused has to leave the memory or the processor to older ones."""
+        job.discount_pause()
+        return (self._lacks_memory(job) or self._lacks_turn(job)) and not job.reason_to_end()
+
+    def _lacks_memory(self, job: ViewJob) -> bool:
+        if job.work.held_bytes <= SMALL_QUERY_BYTES:
             return False
-        large = [each for each in self.running if each.held_bytes > SMALL_QUERY_BYTES]
-        is_full = sum([each.held_bytes for each in large]) > self._budget.result_bytes_max
-        return is_full and job is not large[0] and job.reason_to_end() is None
+        large = [each for each in self.running if each.work.held_bytes > SMALL_QUERY_BYTES]
+        return job is not large[0] and sum([each.work.held_bytes for each in large]) > self._budget.result_bytes_max
+
+    def _lacks_turn(self, job: ViewJob) -> bool:
+        long_jobs = (each for each in self.running if each.own_units > LONG_UNITS)
+        return job.own_units > LONG_UNITS and job not in islice(long_jobs, LONG_RUNNING_MAX)
 
     def _keeps_too_much(self, own_bytes: int) -> bool:
         budget = self._budget
@@ -147,11 +170,11 @@ class Queries:
             or len(updater.views) >= RUNNING_PER_INDEX_MAX
             or (updater.kept_bytes and self._keeps_too_much(updater.kept_bytes))
         ):
-            return RequestError(TOO_MANY)
+            return RequestError(reading.TOO_MANY_QUERIES)
         return None
 
-    def _let_wait(self, name: bytes, due_s: float, call: Call) -> None:
-        self._waiting.setdefault(name, deque()).append((due_s, call))
+    def _let_wait(self, name: bytes, query: _Confirmed) -> None:
+        self._waiting.setdefault(name, deque()).append(query)
         self._indexing.start()
         if not self._is_polling:
             self._is_polling = True
@@ -180,10 +203,11 @@ class Queries:
             # Under a load of writes, the dirty keys would never become few enough by themselves.
             updater.capture(self._db, CAPTURED_KEYS_MAX)
         for _ in range(min(STARTS_PER_STEP, len(queue))):
-            due_s, call = queue[0]
+            call, now_ms, due_s = queue[0]
+            self._machine.begin_read(now_ms)
             error = self._status.refusal or self._obstacle(name)
             if error is None:
-                self._release(*queue.popleft())
+                self._release(queue.popleft())
             elif self._status.refusal or call.session.is_closed or due_s <= self._now():
                 queue.popleft()
                 self._runner.answer_long(call, ErrorReply(error), 0)
@@ -193,10 +217,13 @@ class Queries:
         if not queue:
             del self._waiting[name]
 
-    def _release(self, due_s: float, call: Call) -> None:
-        self._released = due_s, call
-        has_begun = self._runner.begin_long(call)
-        self._released = None
+    def _release(self, query: _Confirmed) -> None:
+        call = query.call
+        try:
+            has_begun = self._start(query)
+        except TimestampNeeded:
+            self._runner.wait_for_time(call)
+            return
         if not has_begun:
             call.session.remove_pending()
             self._finish_reads(call, self._runner.read_call(call))

@@ -78,7 +78,7 @@ def test_queries_beyond_the_limit_wait_for_a_place_and_then_get_an_error(limit, 
 
     *running, late = ask(node, SLOW, 3)
     node.now_s += reading.WAIT_MS / 1000
-    assert replies_of(node, [late]) == [f"ERR {queries.TOO_MANY}"]
+    assert replies_of(node, [late]) == [f"ERR {reading.TOO_MANY_QUERIES}"]
     for peer in running:
         peer.close()
     node.until(lambda: not node.replica.queries.running)
@@ -93,12 +93,45 @@ def test_large_results_are_made_one_at_a_time_once_their_memory_is_used_up(query
     assert node.say("FT.SEARCH i @n:[7,7] NOCONTENT") == [1, b"k:7"]
     assert not any(peer.replies for peer in peers)
     while running := node.replica.queries.running:
-        *others, most = sorted(job.held_bytes for job in running)
+        *others, most = sorted(job.work.held_bytes for job in running)
         assert max(others, default=0) < 3 * queries.SMALL_QUERY_BYTES
         largest = max(largest, most)
         next_slices(node)
     assert largest > 10 * queries.SMALL_QUERY_BYTES
     assert not any(isinstance(reply, str) for reply in replies_of(node, peers))
+
+
+def test_long_queries_take_turns_and_are_not_timed_while_others_run(monkeypatch):
+    monkeypatch.setattr(queries, "LONG_UNITS", 600)
+    node = built(1000)
+    peers = ask(node, "FT.SEARCH i * SORTBY t LIMIT 0 1 NOCONTENT TIMEOUT 50", 8)
+    while not peers[0].replies:
+        node.now_s += 0.1
+        next_slices(node)
+    assert [*node.replica.queries.running][-1].own_units < 2000
+    assert replies_of(node, peers) == [[1000, b"k:0"]] * 8
+
+
+def test_query_that_waits_needs_only_one_entry_however_many_keys_expire_meanwhile(monkeypatch):
+    monkeypatch.setattr(queries, "CAPTURED_KEYS_MAX", 5)
+    node = built(200)
+    node.say(*(f"PEXPIRE k:{number} {number + 1}" for number in range(200)))
+    node.driver.now_ms += 1
+    [peer] = ask(node, COUNT)
+    for _ in range(5):
+        node.say(*(f"HSET k:new{number} n 1" for number in range(10)))
+        node.driver.now_ms += 1
+        for _ in range(20):
+            next_slices(node)
+    assert isinstance(plain(peer.taken()[0]), list)
+
+
+def test_new_expiry_time_does_not_make_the_index_read_its_key_again():
+    node = built(10)
+    node.say("PEXPIRE k:1 10", "PEXPIRE k:2 10", "PERSIST k:2")
+    assert not node.updater().has_work
+    node.driver.now_ms += 100
+    assert node.say(COUNT) == [9]
 
 
 def test_query_waits_while_very_many_hashes_have_expired_fields(monkeypatch):
@@ -107,6 +140,8 @@ def test_query_waits_while_very_many_hashes_have_expired_fields(monkeypatch):
     node.say(*(f"HPEXPIRE k:{number} 10 FIELDS 1 t" for number in range(10)))
     node.driver.now_ms += 100
     node.say("SET time passes")
+    node.work_in_background()
+    assert node.say("FT.CREATE other PREFIX 1 other: SCHEMA n NUMERIC", "FT.SEARCH other *") == [0]
     peers = ask(node, "FT.SEARCH i @t:{x}")
     for _ in range(50):
         next_slices(node)

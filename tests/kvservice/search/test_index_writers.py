@@ -16,11 +16,12 @@ TEXT = ",".join(f"w{number}" for number in range(600))
 
 
 def behind_elsewhere(create):
-    """Return a node whose index is so far behind on a majority that its writers are stopped, and that lag."""
+    """Return a node whose index is far behind on a majority and has used up its tokens, and that lag."""
     node = IndexedNode(create, COUNT)
     lags = {node.updater().id: indexing.STOP_MS}
     node.replica.index_writers.deciding_lags = lambda: lags
     node.replica.index_writers.check()
+    node.replica.index_writers._buckets[node.updater().id].tokens_ms = -index_writers.DEBT_MS_MAX
     return node, lags
 
 
@@ -62,6 +63,10 @@ def test_held_writer_goes_on_slowly_even_if_the_index_never_catches_up():
     began_s = node.now_s
     assert node.say("HSET k:1 n 1", "HSET k:2 n 1") == 1
     assert node.now_s - began_s == pytest.approx(2 * index_writers.WAIT_SECONDS_MAX, abs=0.1)
+    node.replica.index_writers._buckets[node.updater().id].tokens_ms = 0
+    began_s = node.now_s
+    node.fill(100)
+    assert 0 < node.now_s - began_s < index_writers.WAIT_SECONDS_MAX
     lags.clear()
     node.until(lambda: not node.replica.status.checks_each_write())
 
