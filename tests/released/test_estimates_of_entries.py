@@ -82,8 +82,7 @@ def visits_and_bytes(line, monkeypatch):
     monkeypatch.setattr(Budget, "__init__", lambda budget, *more: budgets.append(budget) or build(budget, *more))
     reply = node.say([(json.dumps(LONG) if word == "LONG" else word).encode() for word in line.split()])
     assert reply == "OK" or not isinstance(reply, str)
-    # JSON.ARRINDEX has a second budget, for its argument.
-    return max((budget._visits, budget._output_bytes) for budget in budgets)
+    return budgets[-1]._visits, budgets[-1]._output_bytes
 
 
 @pytest.mark.parametrize(("value", "schema", "units"), DELETION_UNITS)

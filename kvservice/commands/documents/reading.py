@@ -257,7 +257,7 @@ def json_arrindex(ctx: Context, args: Args) -> Reply:
 
 
 def _positions(document: Document | None, args: Args, start: int, stop: int, budget: Budget) -> Reply:
-    wanted = place_of(value_of(args[3], budget.another()).text)
+    wanted = place_of(value_of(args[3], budget).text)
     if document is None:
         raise RequestError(NO_PATH)
 
@@ -266,7 +266,7 @@ def _positions(document: Document | None, args: Args, start: int, stop: int, bud
         positions = range(len(array))[nearest_position(start, len(array)) : stop or None]
         return next((at for at in positions if tree.are_equal((array, at), wanted, is_strict=True)), -1)
 
-    return _description(budget, document, args[2], first_position, "array")
+    return _description(budget.another(), document, args[2], first_position, "array")
 
 
 @command("json.resp key:0 [path]", "readonly", **READ)

@@ -138,15 +138,12 @@ def test_query_waits_while_very_many_hashes_have_expired_fields(monkeypatch):
     monkeypatch.setattr(queries, "CAPTURED_KEYS_MAX", 5)
     node = built(10, lambda number: f"n {number} t x")
     node.say(*(f"HPEXPIRE k:{number} 10 FIELDS 1 t" for number in range(10)))
+    node.say("FT.CREATE other PREFIX 1 other: SCHEMA n NUMERIC")
+    node.work_in_background()
     node.driver.now_ms += 100
     node.say("SET time passes")
-    node.work_in_background()
-    assert node.say("FT.CREATE other PREFIX 1 other: SCHEMA n NUMERIC", "FT.SEARCH other *") == [0]
-    peers = ask(node, "FT.SEARCH i @t:{x}")
-    for _ in range(50):
-        next_slices(node)
-    assert not peers[0].replies
-    node.say(*(f"HSET k:{number} n 1" for number in range(5)))
+    peers, [of_other_index] = ask(node, "FT.SEARCH i @t:{x}"), ask(node, "FT.SEARCH other *")
+    assert (peers[0].replies, plain(of_other_index.replies)) == ([], [[0]])
     assert replies_of(node, peers) == [[0]]
 
 

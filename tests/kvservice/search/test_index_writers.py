@@ -92,7 +92,7 @@ def test_query_behind_few_long_texts_holds_nobody_and_is_not_told_to_narrow_itse
     node.submit("FT.SEARCH i @n:[7,7] NOCONTENT")
     assert node.say("SET a b", "GET a", peer=node.peer()) == b"b"
     assert not node.client.replies
-    node.now_s += reading.WAIT_MS
+    node.now_s += reading.WAIT_MS / 1000 + 1
     node.until(lambda: node.client.replies)
     assert plain(node.client.taken()) == [f"LOADING {reading.BUILDING}"]
     assert node.say("FT.SEARCH i @n:[7,7] NOCONTENT") == [1, b"k:7"]

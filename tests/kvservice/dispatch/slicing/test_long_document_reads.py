@@ -80,3 +80,11 @@ def test_waiting_reads_keep_a_bounded_amount_of_replaced_documents(node):
     node.until(lambda: kept.append(budget.kept_bytes) or len(node.client.replies) == 8)
     assert node.client.replies[1::2] == [3001, 3002, 3003, 3004]
     assert 0 < max(kept) <= 2 * len(DOCUMENT)
+
+
+def test_waiting_reads_of_one_document_count_it_once_and_need_no_entry(node):
+    node.machine.replies.bytes_max = len(DOCUMENT)
+    entries = len(node.driver.log)
+    node.replica.runner.turn.budget_ns = 1 << 50
+    assert node.say(*["JSON.ARRLEN k"] * 4) == 3000
+    assert len(node.driver.log) == entries
