@@ -23,6 +23,8 @@ from replication.wiring import unconnected
 
 SMALL_BYTES: Final = 256 * 1024
 """Giving up a smaller index would not help the node."""
+MEASURED_STEPS: Final = 4
+"""The memory of a busy index is measured after so many steps."""
 SAMPLE_ROWS: Final = 16
 """The size of an index is projected once it has so many rows."""
 SPARE_DIRTY_KEYS: Final = 100_000
@@ -189,7 +191,8 @@ class Indexes:
             self._give_up(db, updater, limits, FAILED)
             limits.on_defect(error)
         _free_unused(db, updater)
-        if updater.dropped_bytes is not None:
+        updater.steps += 1
+        if updater.dropped_bytes is not None or (updater.steps % MEASURED_STEPS and updater.has_work):
             return
         before = self.memory
         self._extra_bytes_max, self._key_bytes = limits.extra_bytes_max(), db.bytes_used

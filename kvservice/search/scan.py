@@ -15,7 +15,7 @@ from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import cost_of
 from kvservice.search.updates import Updater
 
-SCANNED_KEYS: Final = 400
+SCANNED_KEYS: Final = 200
 """In one step."""
 
 

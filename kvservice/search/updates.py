@@ -34,6 +34,8 @@ from kvservice.structures.untracked import untracked
 
 CAPTURED_KEYS: Final = 200
 """How many keys background work captures at a time."""
+STEPS_PER_PIECE: Final = 3
+"""Another client's write waits for a step in each of its turns, on several nodes."""
 SAMPLE_KEYS: Final = 512
 """The work for a key is estimated from about so many recent ones."""
 UNITS_PER_KEY_MIN: Final = 15
@@ -82,6 +84,7 @@ class Updater:
         """Why the index was given up, so that its queries must end."""
         self.found_bytes = self.read_bytes = 0
         """The size of the values that the scan has found, and of those that the job has read."""
+        self.steps = 0
         self.wants_words = True
         self._has_dropped_words = False
         self._queue: deque[_Captured | View] = deque()
@@ -90,7 +93,7 @@ class Updater:
         self.field_expiry = SortedSet()
         """The hashes with fields that expire, by the earliest such time when they were captured."""
         self._job = pausing.Sliced(lambda: True)
-        self._work = Work()
+        self._work = Work(parts=STEPS_PER_PIECE)
         self._is_paused = False
         self._dirty_bytes = self._old_value_bytes = 0
         self._sample_keys = self._sample_began_units = 0
@@ -275,7 +278,7 @@ class Updater:
     # -- the job, which alone changes rows and postings ---------------------------------------------------------------
 
     def advance(self) -> None:
-        """Run the job up to its next pause, which takes about a millisecond."""
+        """Run the job up to its next pause, which takes about half a millisecond."""
         was_paused, self._is_paused = self._is_paused, False
         self._is_paused = self._job.resume() if was_paused else self._job.begin(self._work_off)
         if self.is_scanned and not (self.unbuilt or self._queue):

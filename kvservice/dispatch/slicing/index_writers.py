@@ -30,16 +30,14 @@ from kvservice.search.indexes import Indexes
 from kvservice.search.updates import Updater
 from kvservice.state_machine.machine import Machine
 
-TICK_SECONDS: Final = 0.005
-BURST_SECONDS: Final = 0.02
-"""A bucket holds the tokens of this time."""
+TICK_SECONDS: Final = 0.004
+PART_MS: Final = 4
+"""What a bucket holds. That is about a hundred small documents."""
 WAIT_SECONDS_MAX: Final = 1.0
 RATE_MIN: Final = 0.02
-"""Scripts can keep an index behind for ever, which must not starve its other writers."""
+"""In seconds of indexing per second. Scripts can keep an index behind for ever, which must not starve other writers."""
 CALM_SECONDS: Final = 0.5
 """An index stays slowed for so long after its last lag or held writer, or each pipeline would be a new burst."""
-RATE_MAX: Final = 4.0
-"""In seconds of indexing per second. Those are estimates, and a fast machine needs less."""
 DEBT_MS_MAX: Final = 1000
 IS_JSON_BY_GROUP: Final = {"hash": False, "json": True}
 
@@ -119,7 +117,7 @@ class IndexWriters:
 
     def _fill(self) -> None:
         lags, now_s = self.deciding_lags(), self._timers.now()
-        elapsed_s, self._filled_s = min(BURST_SECONDS, now_s - self._filled_s), now_s
+        elapsed_s, self._filled_s = now_s - self._filled_s, now_s
         for index_id in [*lags, *[index_id for _since_s, index_id in self._waiting.values()]]:
             self._buckets.setdefault(index_id, _Bucket(now_s)).needed_s = now_s
         self._buckets = {
@@ -127,9 +125,9 @@ class IndexWriters:
         }
         for index_id, bucket in self._buckets.items():
             lag_ms = lags.get(index_id, 0)
-            rate = min(RATE_MAX, max(RATE_MIN, (indexing.STOP_MS - lag_ms) / max(1, lag_ms)))
+            rate = max(RATE_MIN, (indexing.STOP_MS - lag_ms) / max(1, lag_ms))
             tokens_ms = max(-DEBT_MS_MAX, bucket.tokens_ms) + 1000 * elapsed_s * rate
-            bucket.tokens_ms = min(tokens_ms, 1000 * BURST_SECONDS * rate)
+            bucket.tokens_ms = min(tokens_ms, PART_MS)
         self._status.slows_indexed_writes = self._is_tick_due = bool(self._buckets)
         if self._buckets:
             self._timers.after(TICK_SECONDS, self._tick)
