@@ -42,10 +42,14 @@ Place: TypeAlias = tuple[int, float | bytes, bytes, int]
 """What is compared of a row: 0 unless it lacks a value, its value or text, its key, and its number."""
 
 
+def _all_equal(numbers: Numbered) -> Numbered:
+    return np.zeros(len(numbers))
+
+
 class Order(NamedTuple):
     """What rows are sorted by, before their keys. Rows without a value come last in both directions."""
 
-    values: Callable[[Numbered], Numbered] = lambda numbers: np.zeros(len(numbers))
+    values: Callable[[Numbered], Numbered] = _all_equal
     """NaN stands for none."""
     text: Callable[[int], bytes | None] | None = None
     """If given, this decides. The values may then be equal for different texts, but never in the opposite order."""

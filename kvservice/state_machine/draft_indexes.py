@@ -10,9 +10,12 @@ Leaves to the caller: ``resume`` or ``finish`` after each ``pause``.
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import TYPE_CHECKING
 
-from kvservice.search.indexes import Indexes
-from kvservice.search.updates import Updater
+if TYPE_CHECKING:
+    # They load numpy, which the command line does without.
+    from kvservice.search.indexes import Indexes
+    from kvservice.search.updates import Updater
 
 
 class DraftIndexes:
