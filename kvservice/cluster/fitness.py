@@ -211,7 +211,7 @@ class Fitness:
         self._node.set_behind({name for name, its in voters.items() if any(map(its.lag.is_behind, fit))})
         self.flow_control.update({name: its.lag for name, its in voters.items() if name != raft.name})
         # A follower's fast paths join the writes of many clients, which the leader could then not tell apart.
-        self._replica.status.slows_writes = self._replica.throttle.rate > 0 or self._of_leader().slows_writes
+        self._replica.status.set_slows_writes(self._replica.throttle.rate > 0 or self._of_leader().slows_writes)
 
     def _deciding_index_lags(self) -> dict[int, int]:
         """Return for each index its lag on the leader or on the fastest majority, whichever is larger."""

@@ -24,6 +24,7 @@ class ReplicaStatus:
     """Whether the replica serves commands, and its role in the Raft group."""
 
     __slots__ = (
+        "_slows_any",
         "hard_state_at_start",
         "is_cut_off",
         "is_room_limited",
@@ -67,16 +68,20 @@ class ReplicaStatus:
         """Whether this node slows the writers of an index (slicing/index_writers)."""
         self.slows_writes = False
         """Whether the leader, which may be this node, admits writes at a limited rate (cluster/flow_control)."""
+        self._slows_any = False
+
+    def set_slows_writes(self, slows: bool) -> None:
+        """Change ``slows_writes``."""
+        self.slows_writes, self._slows_any = slows, slows or self.slows_indexed_writes
+
+    def set_slows_indexed_writes(self, slows: bool) -> None:
+        """Change ``slows_indexed_writes``."""
+        self.slows_indexed_writes, self._slows_any = slows, slows or self.slows_writes
 
     def checks_each_write(self) -> bool:
         """Return whether writes are slowed or ``is_log_behind()``, so that no write may take a fast path. Hot path."""
         node = self.node
-        return (
-            self.slows_writes
-            or self.slows_indexed_writes
-            or node.is_stalled
-            or node.bytes_pending + node.unsynced_bytes > self.log_bytes_max
-        )
+        return self._slows_any or node.is_stalled or node.bytes_pending + node.unsynced_bytes > self.log_bytes_max
 
     def is_log_behind(self) -> bool:
         """Return whether writes arrive faster than the log commits them, so that further ones are refused. Hot path."""

@@ -128,7 +128,8 @@ class IndexWriters:
             rate = max(RATE_MIN, (indexing.STOP_MS - lag_ms) / max(1, lag_ms))
             tokens_ms = max(-DEBT_MS_MAX, bucket.tokens_ms) + 1000 * elapsed_s * rate
             bucket.tokens_ms = min(tokens_ms, PART_MS)
-        self._status.slows_indexed_writes = self._is_tick_due = bool(self._buckets)
+        self._is_tick_due = bool(self._buckets)
+        self._status.set_slows_indexed_writes(bool(self._buckets))
         if self._buckets:
             self._timers.after(TICK_SECONDS, self._tick)
 

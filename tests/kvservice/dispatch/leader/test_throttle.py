@@ -18,7 +18,7 @@ SECONDS = {b"cheap": 20e-6, b"costly": 0.002, b"huge": 0.3, b"endless": 1000}
 
 def slow_writes(replica, rate):
     replica.throttle.set_rate(rate, "n2")
-    replica.status.slows_writes = rate > 0
+    replica.status.set_slows_writes(rate > 0)
 
 
 def use_up_tokens(replica):
@@ -106,7 +106,7 @@ def test_slowed_pipeline_through_a_follower_runs_whole_and_in_order_across_a_cha
     cluster.settle()
     leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
     slow_writes(leader.replica, 0.01)
-    follower.replica.status.slows_writes = is_follower_told
+    follower.replica.status.set_slows_writes(is_follower_told)
     follower.send(writer := follower.peer(), *["INCR k"] * 200)
     follower.send(writer, "INCR k")
     for _ in range(5):
