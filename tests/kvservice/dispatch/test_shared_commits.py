@@ -27,7 +27,8 @@ MUST_WAIT = {
     "blocks": "blpop brpop blmove brpoplpush blmpop bzpopmin bzpopmax bzmpop wait waitaof",
     "reads many keys in slices, while later writes of the pipeline must not be visible": "keys scan",
     "runs alone like all commands on an index, because a query may wait for it and must not see later writes": (
-        "ft.search ft.info ft.create ft.alter ft.dropindex ft.aliasadd ft.aliasupdate ft.aliasdel"
+        "ft.search ft.aggregate ft.tagvals ft.info ft.create ft.alter ft.dropindex "
+        "ft.aliasadd ft.aliasupdate ft.aliasdel"
     ),
     "reports on the commands before it, and must not see those after it": (
         "info role client|info client|list acl|log slowlog latency memory config|resetstat function|stats "
