@@ -21,7 +21,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import ONE_KEY, Args, no_keys
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD, Subscriptions
 
@@ -47,7 +47,7 @@ command = CommandGroup("pubsub")
 @command(
     "publish channel message", "pubsub loading stale fast", since="2.0.0", level=2,
     complexity="O(N+M) where N is the number of subscribers and M the number of patterns", access="write",
-    channels=slice(1, 2),
+    channels=slice(1, 2), changes=no_keys,
 )  # fmt: skip
 def publish(ctx: Context, args: Args) -> Reply:
     """Publishes a message to a channel."""
@@ -59,14 +59,10 @@ def publish(ctx: Context, args: Args) -> Reply:
     return count + sum([clients for _pattern, clients in table.patterns.matching(channel)])
 
 
-def _no_keys(_args: Args) -> Args:
-    return ()
-
-
 @command(
     "spublish shardchannel message", "pubsub loading stale fast", keys="not_key", since="7.0.0", level=2,
     positions=ONE_KEY, complexity="O(N+M) where N is the number of subscribers and M the number of patterns",
-    find_keys=_no_keys, slot_keys=lambda args: args[1:2], access="write", channels=slice(1, 2),
+    find_keys=no_keys, slot_keys=lambda args: args[1:2], access="write", channels=slice(1, 2), changes=no_keys,
 )  # fmt: skip
 def spublish(ctx: Context, args: Args) -> Reply:
     """Publishes a message to a shard channel."""
@@ -134,14 +130,14 @@ def shard_numsub(ctx: Context, args: Args) -> Reply:
     return _counts(ctx, args, SHARD)
 
 
-@command.internal(HEAR, -3, "write", level=2)
+@command.internal(HEAR, -3, "write", level=2, changes=no_keys)
 def apply_report(ctx: Context, args: Args) -> Reply:
     """Take over how many clients of a node subscribe to some names now."""
     ctx.tables.of(Subscriptions).apply_report(args[1], int(args[2]), args[3::2], list(map(int, args[4::2])))
     return OK
 
 
-@command.internal(HEAR_NOT, -2, "write", level=2)
+@command.internal(HEAR_NOT, -2, "write", level=2, changes=no_keys)
 def hear_not(ctx: Context, args: Args) -> Reply:
     """Forget the clients of nodes that are gone."""
     for life in args[1:]:

@@ -29,6 +29,8 @@ Args = Sequence[bytes]
 
 Handler = Callable[[Any, Args], Reply]
 KeyFinder = Callable[[Args], Sequence[bytes]]
+ChangeFinder = Callable[[Args], Sequence[bytes] | None]
+"""Returns the names of the keys, in any database, that a command may change; None for every key."""
 GrowthCheck = Callable[[Args, Callable[[bytes], int], int], None]
 """Raises RequestError if the command would make a value longer than the limit (third argument). The second argument
 returns the current length of a key's value. Arguments that the command itself rejects are ignored."""
@@ -47,6 +49,11 @@ QUOTED_BYTES_MAX: Final = 128
 def are_alike(commands: Sequence[Args]) -> bool:
     """Return whether all commands have the same name and number of arguments, without a loop in Python."""
     return len(set(map(NAME_OF, commands))) == 1 and len(set(map(len, commands))) == 1
+
+
+def no_keys(_args: Args) -> Sequence[bytes]:
+    """The ``KeyFinder`` or ``ChangeFinder`` of a command that names or changes no key."""
+    return ()
 
 
 class Plane(Enum):
@@ -235,6 +242,13 @@ class CommandSpec:
     """Whether LRU and LFU eviction count the command as a use of its keys."""
     reads_node_state: bool = False
     """Whether nodes that have applied the same entries may give different replies, as with DBSIZE or a random pick."""
+    shows_time: bool = False
+    """Whether the reply of this read can change with the clock although no key expires, as that of TTL does."""
+    reads_only_keys: bool = False
+    """Whether this internal read uses no state other than the keys that it names. Public reads need not say so."""
+    changes: ChangeFinder | None = None
+    """Replaces the default of ``changed_keys``. It must include keys on which the command wakes blocked clients, and be
+    None if the command can change the reply to a read of any key, as a change of users or slots does."""
     keeps_values: bool = False
     """Whether the write neither changes a value in place nor moves it, so that a script's journal need not copy it."""
     crosses_databases: bool = False
@@ -269,6 +283,9 @@ class CommandSpec:
     deny_oom: bool = field(init=False)
     is_quick: bool = field(init=False)
     """The resolved ``quick``. A batch of quick commands is timed once, and each counts an equal share."""
+    depends_only_on_keys: bool = field(init=False)
+    """Whether it is a read whose reply depends only on the keys that it names, and on whether they have expired.
+    A follower may answer it while unapplied entries change other keys (dispatch/unapplied_keys)."""
 
     def __post_init__(self) -> None:
         fixed = object.__setattr__
@@ -294,10 +311,17 @@ class CommandSpec:
         )
         fixed(self, "needs_leader", self.is_write or "readonly" in uses)
         fixed(self, "deny_oom", self.is_data and "denyoom" in self.flags)
-        is_of_client = not self.name.startswith("redan.") or bool(self.counts_as and self.counts_as.changes_data)
+        is_public = not self.name.startswith("redan.")
+        is_of_client = is_public or bool(self.counts_as and self.counts_as.changes_data)
         is_import = self.checked_as is not None and self.deny_oom
         fixed(self, "changes_data", self.is_data and "write" in self.flags and (is_of_client or is_import))
         fixed(self, "is_quick", "fast" in self.flags if self.quick is None else self.quick)
+        is_keyed_read = self.is_data and self.needs_leader and not self.is_write and (self.keys.first or self.find_keys)
+        has_own_path = self.is_script or self.blocking or self.uses_index or self.has_key_patterns
+        # Subcommands (OBJECT, XINFO) describe how a key is stored and used.
+        shows_more = self.access or self.reads_node_state or self.shows_time or "|" in self.name
+        is_known = is_public or self.reads_only_keys
+        fixed(self, "depends_only_on_keys", bool(is_keyed_read and is_known and not (has_own_path or shows_more)))
 
     def keys_of(self, args: Args) -> Sequence[bytes]:
         """Return the keys that ``args`` names."""
@@ -308,6 +332,18 @@ class CommandSpec:
             return ()
         last = key_spec.last if key_spec.last >= 0 else len(args) + key_spec.last
         return args[key_spec.first : last + 1 : key_spec.step]
+
+    def changed_keys(self, args: Args) -> Sequence[bytes] | None:
+        """Return the keys that the command may change as part of a log entry; None for every key.
+
+        Unless ``changes`` says otherwise, a public write changes the keys that it names, and every key if it names
+        none. An internal command changes every key. What the blocked clients that it wakes change is not included.
+        """
+        if self.changes is not None:
+            return self.changes(args)
+        if self.is_script or self.name.startswith("redan."):
+            return None
+        return (self.keys_of(args) or None) if self.is_write else ()
 
     def slot_keys_of(self, args: Args) -> Sequence[bytes]:
         """Return the keys whose slot decides on which shard the command runs."""
@@ -391,6 +427,19 @@ class CommandTable:
         if spec is None:
             raise unknown_command(args)
         return leaf(spec, args)
+
+    def changed_keys(self, commands: Iterable[Args]) -> list[bytes] | None:
+        """Return the keys that logged commands may change, with repetitions; None for every key. Hot path."""
+        keys: list[bytes] = []
+        for args in commands:
+            try:
+                found = self.spec_for(args).changed_keys(args)
+            except RequestError:
+                return None
+            if found is None:
+                return None
+            keys += found
+        return keys
 
     def may_write(self, args: Args) -> bool:
         """Return whether a command is a valid write."""

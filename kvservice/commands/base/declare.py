@@ -32,6 +32,7 @@ from kvservice.protocol.table import (
     NO_KEYS,
     Args,
     Blocking,
+    ChangeFinder,
     CheckedAs,
     CommandSpec,
     CommandTable,
@@ -84,6 +85,9 @@ class Fields(TypedDict, total=False):
     slot_keys: KeyFinder
     checked_as: CheckedAs
     changes_only_tables: bool
+    changes: ChangeFinder
+    shows_time: bool
+    reads_only_keys: bool
 
 
 class Options(Fields, total=False):

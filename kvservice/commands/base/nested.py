@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from kvservice.errors import NotWithShards, RequestError
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, Handler, flags
+from kvservice.protocol.table import Args, ChangeFinder, CommandSpec, CommandTable, Handler, flags
 from kvservice.state_machine.context import Context
 from replication.feature_level import OLDEST_LEVEL
 
@@ -164,6 +164,11 @@ def wrapping(prefix: bytes, inner: CommandSpec, run: Handler, arity: int, **fiel
     """Return the spec of the wrapper around one command, with that command's flags, level and statistics."""
     inherited: dict[str, Any] = {"flags": inner.flags, "group": inner.group, "level": inner.level, "counts_as": inner}
     return CommandSpec(prefix.decode().lower() + inner.name, run, arity, quick=False, **(inherited | fields))
+
+
+def changes_from(position: int, table: CommandTable) -> ChangeFinder:
+    """Return the field ``changes`` of a wrapper around the one command at ``position``."""
+    return lambda args: table.changed_keys([args[position:]])
 
 
 def transaction_fields(

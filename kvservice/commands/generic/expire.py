@@ -133,7 +133,7 @@ def _seconds(time_ms: int) -> int:
 
 command.add(
     expiry_reader(_seconds, True), "ttl key:0", "readonly fast", keys="RO access", since="1.0.0", level=1,
-    tips="nondeterministic_output", touches_keys=False, summary="Returns the TTL of a key in seconds.",
+    tips="nondeterministic_output", touches_keys=False, shows_time=True, summary="Returns the TTL of a key in seconds.",
 )  # fmt: skip
 
 
@@ -143,7 +143,8 @@ def _milliseconds(time_ms: int) -> int:
 
 command.add(
     expiry_reader(_milliseconds, True), "pttl key:0", "readonly fast", keys="RO access", since="2.6.0", level=1,
-    tips="nondeterministic_output", touches_keys=False, summary="Returns the TTL of a key in milliseconds.",
+    tips="nondeterministic_output", touches_keys=False, shows_time=True,
+    summary="Returns the TTL of a key in milliseconds.",
 )  # fmt: skip
 command.add(
     expiry_reader(_seconds, False), "expiretime key:0", "readonly fast", keys="RO access", since="7.0.0", level=1,

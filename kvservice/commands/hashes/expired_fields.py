@@ -96,7 +96,9 @@ def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: S
     return removed
 
 
-@command.internal(EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1), slot_keys=in_any_slots)
+@command.internal(
+    EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1), slot_keys=in_any_slots, changes=lambda args: args[2:]
+)
 def _expire_fields(ctx: Context, args: Args) -> Reply:
     db, left = ctx.db, int(args[1])
     ctx.expect(left)

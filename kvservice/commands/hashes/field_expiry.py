@@ -177,7 +177,7 @@ for _name, _unit_ms, _is_relative, _summary in (
     command.add(
         _reading_deadlines(_unit_ms, is_relative=_is_relative), f"{_name} key:0 {_FIELDS}", "readonly fast",
         keys="RO access", since="7.4.0", level=3, complexity=OF_NAMED, summary=_summary, sliced=True,
-        tips="nondeterministic_output" if _is_relative else "",
+        tips="nondeterministic_output" if _is_relative else "", shows_time=_is_relative,
     )  # fmt: skip
 
 

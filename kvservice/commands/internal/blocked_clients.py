@@ -35,13 +35,13 @@ from contextlib import suppress
 from typing import Final, cast
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.nested import wrapping
+from kvservice.commands.base.nested import changes_from, wrapping
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder, no_keys
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import (
     KEPT,
@@ -77,14 +77,14 @@ REASONS: Final[dict[bytes, Reply]] = {b"TIMEOUT": NULL_ARRAY, b"ERROR": ErrorRep
 command = CommandGroup()
 
 
-@command.internal(UNWAIT, -3, "write", level=2)
+@command.internal(UNWAIT, -3, "write", level=2, changes=no_keys)
 def unwait(context: Context, args: Args) -> Reply:
     """End these waits, and return how many existed."""
     table = context.tables.of(BlockedClientTable)
     return sum([table.end(name, REASONS[args[1]]) for name in args[2:]])
 
 
-@command.internal(DOUBT, -2, "write", level=2)
+@command.internal(DOUBT, -2, "write", level=2, changes=no_keys)
 def doubt(context: Context, args: Args) -> Reply:
     """Return how many of these waits exist, and prevent the others from ever starting."""
     table = context.tables.of(BlockedClientTable)
@@ -94,7 +94,7 @@ def doubt(context: Context, args: Args) -> Reply:
     return sum([name in table for name in args[1:]])
 
 
-@command.internal(EXPIRED, -2, "write", level=2)
+@command.internal(EXPIRED, -2, "write", level=2, changes=lambda args: args[1:])
 def expired(context: Context, args: Args) -> Reply:
     """Mark these keys as possibly gone, so that the commands that need them run again."""
     table = context.tables.of(BlockedClientTable)
@@ -103,7 +103,7 @@ def expired(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(DUE, -2, "write", level=3)
+@command.internal(DUE, -2, "write", level=3, changes=lambda args: args[1:])
 def due(context: Context, args: Args) -> Reply:
     """Mark these keys as ready, so that the commands that are blocked on them run again."""
     table = context.tables.of(BlockedClientTable)
@@ -112,7 +112,7 @@ def due(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(TOGETHER, 1, "write", level=2)
+@command.internal(TOGETHER, 1, "write", level=2, changes=no_keys)
 def together(context: Context, _args: Args) -> Reply:
     """Serve no blocked client before the end of this entry."""
     context.tables.of(BlockedClientTable).are_together = True
@@ -187,6 +187,7 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
         wrapping(
             PREFIX, spec, run, -(COMMAND_AT + 2), flags=spec.flags - {"blocking", "readonly"} | {"write"},
             find_keys=_keys_from(COMMAND_AT, table), shown_as=lambda args: [args[COMMAND_AT:]],
+            changes=changes_from(COMMAND_AT, table),
             # A command that has run as a read first is counted already.
             counts_as=spec if spec.blocking.fixed is None else None,
         )
@@ -231,7 +232,7 @@ def _put_back(table: CommandTable, context: Context, given: Given) -> bool:
     return True
 
 
-@command.internal(SEND_OFFER, 2, "write", level=4)
+@command.internal(SEND_OFFER, 2, "write", level=4, changes=no_keys)
 def send_offer(context: Context, args: Args) -> Reply:
     """End an offer, and return whether it existed."""
     return int(context.tables.of(BlockedClientTable).take_offer(args[1]) is not None)
@@ -273,7 +274,7 @@ def unwait_left(table: CommandTable, context: Context, args: Args) -> Reply:
     return [[given.wait.db, encode_replies([given.reply]), *given.wait.command] for given in rest]
 
 
-@command.internal(DELIVERED, -3, "write", level=6)
+@command.internal(DELIVERED, -3, "write", level=6, changes=no_keys)
 def delivered(context: Context, args: Args) -> Reply:
     """Drop the kept replies that their node has dealt with."""
     context.tables.of(BlockedClientTable).confirm(args[1], int(args[2]), {*args[3:]})

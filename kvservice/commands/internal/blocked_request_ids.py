@@ -66,6 +66,7 @@ def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
         partial(_run, spec),
         -(COMMAND_AT + 1),
         find_keys=lambda args: spec.keys_of(args[COMMAND_AT:]),
+        changes=lambda args: spec.changed_keys(args[COMMAND_AT:]),
         blocking=blocking,
         shown_as=lambda args: [args[COMMAND_AT:]],
     )

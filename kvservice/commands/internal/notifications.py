@@ -24,7 +24,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.keyspace.events import EVICTED
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args
+from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args, no_keys
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
@@ -43,7 +43,9 @@ KEPT_MS: Final = 3_600_000
 command = CommandGroup()
 
 
-@command.internal(EXPIRE, -2, "write", level=2, positions=ALL_KEYS, slot_keys=in_any_slots)
+@command.internal(
+    EXPIRE, -2, "write", level=2, positions=ALL_KEYS, slot_keys=in_any_slots, changes=lambda args: args[1:]
+)
 def _expired(context: Context, args: Args) -> Reply:
     db, stamp_ms = context.db, context.clock.expired_ms
     for key in args[1:]:
@@ -53,7 +55,7 @@ def _expired(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(EVICT, 2, "write", level=2, positions=ONE_KEY, slot_keys=in_any_slots)
+@command.internal(EVICT, 2, "write", level=2, positions=ONE_KEY, slot_keys=in_any_slots, changes=lambda args: args[1:2])
 def _evicted(context: Context, args: Args) -> Reply:
     if not context.db.delete(args[1]):
         return 0
@@ -64,7 +66,9 @@ def _evicted(context: Context, args: Args) -> Reply:
     return 1
 
 
-@command.internal(EVICT_IF, 4, "write", level=3, positions=ONE_KEY, slot_keys=in_any_slots)
+@command.internal(
+    EVICT_IF, 4, "write", level=3, positions=ONE_KEY, slot_keys=in_any_slots, changes=lambda args: args[1:2]
+)
 def _evicted_if(context: Context, args: Args) -> Reply:
     _, key, among, settings_digest = args
     if int(settings_digest) != context.tables.of(ClusterSettings).digest:
@@ -74,7 +78,7 @@ def _evicted_if(context: Context, args: Args) -> Reply:
     return _evicted(context, args)
 
 
-@command.internal(WATCH, 1, "write", level=2)
+@command.internal(WATCH, 1, "write", level=2, changes=no_keys)
 def _watched(context: Context, _args: Args) -> Reply:
     stamp_ms = context.clock.stamp_ms
     context.tables.of(NotificationTable).watch(stamp_ms, stamp_ms)

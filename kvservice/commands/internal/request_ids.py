@@ -18,12 +18,12 @@ from dataclasses import replace
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.nested import Several, Variants
+from kvservice.commands.base.nested import Several, Variants, changes_from
 from kvservice.commands.internal.leases import GRANT
 from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, leaf
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, leaf, no_keys
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import (
@@ -79,7 +79,7 @@ def without_owner(args: Args) -> Args:
     return args[:2] if args[0] == GRANT else args
 
 
-@command.internal(ANSWER, -4, "write", level=2, changes_only_tables=True)
+@command.internal(ANSWER, -4, "write", level=2, changes_only_tables=True, changes=no_keys)
 def remember(context: Context, args: Args) -> Reply:
     """Remember the reply of a command that has run Lua."""
     context.request_ids.remember_encoded(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:]))
@@ -180,7 +180,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         run if _compiled is None else _compiled.in_front_of(run),
         run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
         find_keys=keys_of, slot_keys=slot_keys_of, check_growth=check_growth, find_level=level_of,
-        shown_as=lambda args: [args[COMMAND_AT:]],
+        shown_as=lambda args: [args[COMMAND_AT:]], changes=changes_from(COMMAND_AT, table),
     )  # fmt: skip
     del specs[_NAMES.reading]  # Only writes have request ids.
     return [*specs.values()]

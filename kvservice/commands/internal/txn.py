@@ -167,6 +167,7 @@ def _shown_as(args: Args) -> list[Args]:
 @command.derived
 def _specs(table: CommandTable) -> Iterable[CommandSpec]:
     fields = transaction_fields(table, commands_in, compared_keys) | {"shown_as": _shown_as}
+    fields["changes"] = lambda args: table.changed_keys(commands_in(args))
     keys_of = fields.pop("slot_keys")
 
     def slot_keys(args: Args) -> Sequence[bytes]:

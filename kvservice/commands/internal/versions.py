@@ -20,7 +20,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.hashes.expired_fields import opened_hash, without_expired
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args, CheckedAs
+from kvservice.protocol.table import ONE_KEY, Args, CheckedAs, no_keys
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.journal import Journal
 from kvservice.state_machine.tables.versions import RENEWED_MS, KeyVersion, VersionTable
@@ -53,7 +53,10 @@ def has_version(context: Context, key: bytes, version: int) -> bool:
     return noted is not None and noted.version == version
 
 
-@command.internal(LOOK, 2, "readonly", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", 1))
+@command.internal(
+    LOOK, 2, "readonly", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", 1), changes=no_keys,
+    shows_time=True,
+)  # fmt: skip
 def look(context: Context, args: Args) -> Reply:
     """Return a key's version, or null if a log entry must assign or renew it, and the key's type."""
     value = context.db.get(args[1])
@@ -64,7 +67,9 @@ def look(context: Context, args: Args) -> Reply:
     return [noted.version if noted is not None and is_kept else None, type_of(value).type_name]
 
 
-@command.internal(GIVE, 2, "write", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", 1))
+@command.internal(
+    GIVE, 2, "write", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", 1), changes=lambda args: args[1:2]
+)
 def give(context: Context, args: Args) -> Reply:
     """Return a key's version, assigning one if needed, and the key's type."""
     assert context.applying, "versions are not given beside scripts"

@@ -61,13 +61,13 @@ def _removed(ctx: Context, args: Args, event: bytes) -> int:
     return removed
 
 
-@command.internal(POPPED, -3, "write", level=2, positions=ONE_KEY)
+@command.internal(POPPED, -3, "write", level=2, positions=ONE_KEY, changes=lambda args: args[1:2])
 def popped(ctx: Context, args: Args) -> Reply:
     """Remove the members that an SPOP has drawn."""
     return _removed(ctx, args, b"spop")
 
 
-@command.internal(DRAINED, 2, "write", level=2, positions=ONE_KEY)
+@command.internal(DRAINED, 2, "write", level=2, positions=ONE_KEY, changes=lambda args: args[1:2])
 def drain(ctx: Context, args: Args) -> Reply:
     """Remove all members for an SPOP; large sets are freed in slices."""
     key = args[1]

@@ -144,7 +144,7 @@ def _by_name(
 
 
 @command(
-    "xinfo|consumers key:0 groupname", "readonly", keys="RO access", since="5.0.0", level=2,
+    "xinfo|consumers key:0 groupname", "readonly", keys="RO access", since="5.0.0", level=2, shows_time=True,
     complexity="O(N) where N is the number of consumers", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def about_consumers(ctx: Context, args: Args) -> Reply:
@@ -187,7 +187,7 @@ def about_groups(ctx: Context, args: Args) -> Reply:
 
 @command(
     "xinfo|stream key:0 [FULL=full([COUNT=count:integer])]", "readonly", keys="RO access", since="5.0.0", level=2,
-    complexity="O(N) where N is the number of groups, consumers and entries returned",
+    complexity="O(N) where N is the number of groups, consumers and entries returned", shows_time=True,
 )  # fmt: skip
 def about_stream(ctx: Context, args: Args) -> Reply:
     """Describes a stream."""

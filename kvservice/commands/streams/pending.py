@@ -85,7 +85,7 @@ def _range_of(args: Args) -> PendingRange:
 
 @command(
     "xpending key:0 group [filters([IDLE=min-idle-time:integer@6.2.0] start end count:integer [consumer])]", "readonly",
-    keys="RO access", since="5.0.0", level=2,
+    keys="RO access", since="5.0.0", level=2, shows_time=True,
     complexity="O(N) where N is the number of entries looked at, or of consumers", tips="nondeterministic_output",
 )  # fmt: skip
 def xpending(ctx: Context, args: Args) -> Reply:

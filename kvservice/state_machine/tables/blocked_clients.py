@@ -34,7 +34,7 @@ Reference: Redis ``blocked.c``, ``handleClientsBlockedOnKeys``.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -198,6 +198,10 @@ class BlockedClientTable:
     def is_awaited(self, place: Place) -> bool:
         """Return whether a client is blocked on a key."""
         return place in self._by_place
+
+    def queues_of(self, keys: Container[bytes]) -> list[Collection[Wait]]:
+        """Return the clients that are blocked on each of these keys, in any database. It visits every awaited key."""
+        return [waits.values() for (_db, key), waits in self._by_place.items() if key in keys]
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
