@@ -13,8 +13,9 @@ SLEEP_NS = 50_000_000
 
 
 async def work_and_sleep() -> None:
-    started_ns = perf_counter_ns()
     meter = LoopMeter(asyncio.get_running_loop())
+    # Making the meter loads a library, which can take long and is neither work nor sleep of the loop.
+    started_ns = perf_counter_ns()
     deadline = perf_counter() + 0.1
     while perf_counter() < deadline:
         pass
@@ -25,6 +26,7 @@ async def work_and_sleep() -> None:
     assert worked_ns >= 100_000_000
     async with asyncio.timeout(BOUND_SECONDS):
         # What is asleep is not counted: the difference to the time that goes by grows.
+        # The meter is read last, so that a process which is descheduled in between does not see that as sleep.
         while perf_counter_ns() - started_ns - meter.read()[1] < SLEEP_NS:
             await asyncio.sleep(0.02)
     assert meter.read()[0] > turns
