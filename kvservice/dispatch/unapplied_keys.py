@@ -15,6 +15,7 @@ Leaves to the caller: keys and hash fields that expire by the timestamps of thes
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 from kvservice.protocol.encoding import decode_commands
@@ -40,6 +41,8 @@ class UnappliedKeys:
         self._keys: set[bytes] | None = None
         self._of_entries: dict[tuple[int, int], list[bytes] | None] = {}
         """By term and index, so that each entry is parsed once."""
+        self._of_wait = lru_cache(WAITS_MAX)(lambda command: machine.table.changed_keys([command]))
+        """Workers block with the same command again and again, and parsing an XREADGROUP takes about 4 µs."""
 
     def find(self, log: RaftLog) -> set[bytes] | None:
         """Return the keys, or None for every key. The caller must not change the set. Hot path."""
@@ -85,10 +88,11 @@ class UnappliedKeys:
             woken += sum(map(len, queues))
             if woken > WAITS_MAX:
                 return None
-            # The workers of a queue mostly block with the same command.
-            found = self._machine.table.changed_keys({tuple(wait.command) for queue in queues for wait in queue})
-            if found is None:
-                return None
-            added = set(found) - keys
+            added = set()
+            for command in {tuple(wait.command) for queue in queues for wait in queue}:
+                if (found := self._of_wait(command)) is None:
+                    return None
+                added.update(found)
+            added -= keys
             keys |= added
         return keys
