@@ -14,6 +14,7 @@ Layout:
     META         JSON: format, identity (hex), salt (hex), log_created, charter (the cluster metadata, hex),
                  incarnation, crc32c over the others as compact JSON
     LOCK         flock; holds the pid of its holder as text
+    LEASES       empty; there while read leases are in use (kvservice/cluster/lease_note)
     RESERVE      persistence.reserve
     wal/         persistence.segment
     snapshots/   persistence.snapshot_format
@@ -47,6 +48,7 @@ RESTORING = "RESTORING"
 
 META = "META"
 LOCK = "LOCK"
+LEASES = "LEASES"
 
 
 class Meta(NamedTuple):
@@ -67,9 +69,11 @@ class Meta(NamedTuple):
 class DataDir:
     """An open data directory."""
 
-    def __init__(self, path: Path, disk: Disk, meta: Meta, lock: int | None) -> None:
+    def __init__(self, path: Path, disk: Disk, meta: Meta, lock: int | None, *, had_lease_note: bool) -> None:
         self.path = path
         self.meta = meta
+        self.had_lease_note = had_lease_note
+        """Whether LEASES existed when the directory was opened."""
         self._disk = disk
         self._lock = lock
 
@@ -85,13 +89,14 @@ class DataDir:
         disk.make_dirs(path)
         handle = take_lock(path) if lock else None
         try:
-            if RESTORING in disk.listdir(path):
+            names = disk.listdir(path)
+            if RESTORING in names:
                 raise RestoreUnfinished(f"{path} holds a restore that did not finish; run `redan restore` again")
             found = read_meta(path, disk)
             if found is None:
                 found = Meta(identity, make_salt(), False)
                 _create(path, disk, found)
-            return cls(path, disk, found, handle)
+            return cls(path, disk, found, handle, had_lease_note=LEASES in names)
         except BaseException:
             if handle is not None:
                 os.close(handle)
@@ -145,6 +150,14 @@ class DataDir:
         incarnation = max(least, self.meta.incarnation + 1)
         self._write(self.meta._replace(incarnation=incarnation))
         return incarnation
+
+    def set_lease_note(self, *, exists: bool) -> None:
+        """Create or remove LEASES durably. Raises `DiskFailed`."""
+        if exists:
+            self._disk.close(self._disk.open(self.path / LEASES, "create"))
+        elif LEASES in self._disk.listdir(self.path):
+            self._disk.unlink(self.path / LEASES)
+        self._disk.fsync_dir(self.path)
 
     def set_aside(self, names: Sequence[str], label: str) -> list[Path]:
         """Move the files and directories at these relative paths into `damaged`, and recreate the directories.

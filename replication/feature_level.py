@@ -12,8 +12,10 @@ the first version that can. A cluster uses it only once every member has announc
    long strings in pieces in snapshots and parcels, and further corrections.
 5. Owners of leases and request ids, commands above 33 MiB, the record of an import, and the release of all held expiry
    times of a slot in one entry.
-6. Popped elements are kept until their node has confirmed their delivery, or is treated as failed.
-7. Ranked queries, FT.AGGREGATE, FT.TAGVALS, the default dialect and scorer, and more indexes and aliases.
+6. JSON documents and indexes. Popped elements are kept until their node has confirmed their delivery, or is treated as
+   failed.
+7. Ranked queries, FT.AGGREGATE, FT.TAGVALS, the default dialect and scorer, and more indexes and aliases. Every
+   member grants and honours read leases (replication/lease_grants).
 """
 
 from typing import Final

@@ -107,6 +107,32 @@ class NoPeers:
         """Ignore the configuration."""
 
 
+class LeaseNote(Protocol):
+    """The note on disk that tells the node's next process that read leases are in use (replication/lease_grants)."""
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether the note is on disk, and is not being removed."""
+
+    def write(self) -> None:
+        """Begin to write the note. The call may be ignored while an earlier change is under way."""
+
+    def remove(self) -> None:
+        """Begin to remove the note."""
+
+
+class NoLeaseNote:
+    """The note of a node that cannot write one, and so takes no part in read leases."""
+
+    is_durable = False
+
+    def write(self) -> None:
+        """Do nothing."""
+
+    def remove(self) -> None:
+        """Do nothing."""
+
+
 Fetched = Callable[["list[Entry] | StorageError"], None]
 
 

@@ -51,12 +51,17 @@ from replication.core import membership
 from replication.core.membership import Configuration
 from replication.core.raft import Raft
 from replication.core.settings import TICK_MS, Settings
+from replication.follower_lease_node import FollowerLeaseNode
+from replication.leased_node import LeasedNode
+from replication.node import Node
 from replication.salvage import salvage
 from replication.snapshot_receiver import remove_partial_snapshots
 from replication.storage import LogEnd, Storage
 
 REPAIRS_MAX: Final = 3
 """META, log and snapshots may each turn out to be damaged. A fourth failure points to a bug."""
+NODE_CLASSES: Final[dict[str, type[Node]]] = {"lease": LeasedNode, "follower-lease": FollowerLeaseNode}
+"""The read modes that need more of the Raft driver than ``Node`` has."""
 
 log = Log("cluster")
 

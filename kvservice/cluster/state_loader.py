@@ -20,6 +20,7 @@ from typing import Final, Protocol
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.containment import Containment
+from kvservice.cluster.lease_note import LeaseNoteFile
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.dispatch.replica import Replica
@@ -83,6 +84,7 @@ class StateLoader:
         self._node: Node | None = None
         self._crash_point = crash_point
         self.repair_files = RepairFiles(opening.directory, opening.disk, crash_point)
+        self.lease_note = LeaseNoteFile(opening.directory, opening.scheduler, spawn, on_failed)
         self._last_run = Record()
         self.containment: Containment
         self._cluster_meta: ClusterMeta
@@ -116,6 +118,7 @@ class StateLoader:
             # The log now records the quarantine, so the metadata no longer has to.
             self._cluster_meta = opened.cluster_meta._replace(is_quarantined=False)
             await self._write_cluster_meta()
+        await self.lease_note.open(has_lost_data=opened.raft.is_quarantined)
         return opened
 
     def attach(self, node: Node, snapshots: SnapshotTaker) -> None:

@@ -5,6 +5,7 @@ not applied, whether that entry is still on its way or waits in the node's own l
 
     lag               consequence                                                   carried out by
     FORWARD_MS        a follower forwards its clients' commands                     forwarding/sent_batches
+                      and releases its read lease                                   local_reads
     REPORT_MS         the node reports its lag to the others ten times a second     cluster/fitness
     BEHIND_MS more    it leads only if the voter with the smaller lag cannot        cluster/fitness
     SLOW_WRITES_MS    if a majority needs the node, the leader slows the writes     cluster/flow_control
@@ -158,6 +159,11 @@ class Lag:
             and not self.is_disk_slow
             and not self._machine.is_paused
         )
+
+    def keeps_up(self) -> bool:
+        """Return whether the leader's clients may wait for this node. A long entry alone does not delay its replies."""
+        entries = self._status.node.lag_entries
+        return entries is not None and entries <= FORWARD_ENTRIES and self.lag_ms < FORWARD_MS and not self.is_disk_slow
 
     def is_far_behind(self) -> bool:
         """Measure, and return whether clients should use another node."""

@@ -36,7 +36,7 @@ from kvservice.grpc.session import SessionEnded, start_timeout
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.session import Routing
+from kvservice.protocol.session import Kind, Routing
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 from persistence.compiled import load
 from redan.kv.v1 import kv_pb2
@@ -84,6 +84,7 @@ class ResubmittedCalls(NamedTuple):
 class CallBatch(CollectingSession[None]):
     """A batch of fast-path calls to one method, and the session that submits their commands."""
 
+    kind = Kind.PROXY
     routing = Routing.RELAYED
 
     def __init__(self, fast_path: FastPath, method: MethodDescriptor, batch: Any, started_ns: int) -> None:

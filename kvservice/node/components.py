@@ -59,6 +59,13 @@ class ConsensusPort(Protocol):
     def term(self) -> int:
         """Current term."""
 
+    def holds_lease(self) -> bool:
+        """Return whether this node holds a read lease."""
+
+    @property
+    def lease_recalls(self) -> int:
+        """How many read leases this node has recalled."""
+
     @property
     def last_index(self) -> int:
         """Index of the last entry of the log."""

@@ -20,6 +20,7 @@ from kvservice.commands.internal.request_ids import without_owner
 from kvservice.commands.internal.transactions import WATCH
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.internal_client import OnReplies
+from kvservice.dispatch.local_reads import may_use_lease
 from kvservice.errors import (
     DeadlinePassed,
     Loading,
@@ -227,6 +228,8 @@ class Relay:
                 if link is not None:
                     self._watch_links[args[1]] = link
         if shard == self.map.number:
+            if may_use_lease(sender.session):
+                request.is_stale = None
             self._relayed.run(request, answered, partial(_note_session, sender))
             return
         if link is None:

@@ -57,6 +57,8 @@ class FakeConsensus:
         self.applied_index = 10
         self.bytes_pending = 0
         self.proposals_pending = 2
+        self.lease_recalls = 0
+        self.holds_lease = lambda: False
         self.is_replayed = True
         self.replay_remaining = 0
 

@@ -67,6 +67,11 @@ class QueueNode:
         """Index of the last entry."""
         return len(self.log)
 
+    lease_recalls = 0
+
+    def holds_lease(self) -> bool:
+        return False
+
     @property
     def proposals_pending(self) -> int:
         """Entries that wait for ``commit``."""

@@ -1,7 +1,8 @@
 """Tells the leader which keys the clients of a follower read, under an LRU or LFU eviction policy.
 
 Only the leader chooses what to evict, but a follower answers its clients' reads itself. It therefore sends the
-checksums of their keys with its next request (keyspace/access). The leader finds the keys of writes in the batches.
+checksums of their keys with its next request (keyspace/access). Reads under a lease cause no request, so a timer sends
+one for them. The leader finds the keys of writes in the batches.
 
 Guarantees: a key that is used often reaches the leader's table, on whichever node it is used. Single uses may not: of a
 long batch only the latest are sent, and those of a node's last batch wait for its next one.
