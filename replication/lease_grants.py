@@ -74,6 +74,8 @@ class LeaseGrants:
         """When the last promise ends that this node has made, or has heard of in a vote."""
         self._note_until_ms = self._promised_until_ms
         self._committed_at_check = 0
+        self._majority_index = 0
+        """What this leader could commit without the holders."""
 
     # -- granting ------------------------------------------------------------------------------------------------------
 
@@ -124,7 +126,8 @@ class LeaseGrants:
 
     def _limit_commit(self, majority_index: int) -> int:
         """Return how much of what a majority has may be committed. Hot path."""
-        index, progress = majority_index, self._raft.progress
+        index = self._majority_index = majority_index
+        progress = self._raft.progress
         for holder in self.holders:
             if holder not in progress:
                 return 0
@@ -143,7 +146,7 @@ class LeaseGrants:
             return False
         now_ms = self._clock_ms()
         asked = [holder for holder, promise in self.holders.items() if promise.number is not None]
-        for holder in self.recalls.find_late(asked, now_ms):
+        for holder in self.recalls.find_late(self._majority_index, asked, now_ms):
             self._transport.send(holder, [LeaseRecall(self._raft.term)])
         ended = [holder for holder in self.holders if self._has_ended(holder, now_ms)]
         if ended:
@@ -160,6 +163,7 @@ class LeaseGrants:
             del self.holders[holder]
         if not self.holders:
             self._raft.limit_commit = None
+            self.recalls.stop_timing()
         self._raft.commit_limit_raised()
 
     # -- elections -----------------------------------------------------------------------------------------------------
@@ -184,4 +188,5 @@ class LeaseGrants:
                 voters.append(UNKNOWN_VOTER)
         self.holders = dict.fromkeys(voters, Promise(self._promised_until_ms, None))
         raft.limit_commit = self._limit_commit if voters else None
+        self._majority_index = 0
         self.recalls.stop_timing()

@@ -72,7 +72,11 @@ class LeaseRecalls:
 
     def is_barred(self, peer: str, now_ms: int) -> bool:
         """Return whether a peer must not get a lease now."""
-        return peer in self._records and now_ms < self._records[peer].barred_until_ms
+        return self._is_stalling(peer) or (peer in self._records and now_ms < self._records[peer].barred_until_ms)
+
+    def _is_stalling(self, peer: str) -> bool:
+        timed = self._timed
+        return timed is not None and timed.checks >= STALLED_CHECKS and peer in timed.awaited
 
     def time_commit(self, majority_index: int, holders: Collection[str]) -> None:
         """Begin to time the commit of an entry, or score the holders that have acknowledged it since the last call."""
@@ -84,9 +88,9 @@ class LeaseRecalls:
             late_ms = max(LATE_MS_MIN, self._log_time.now_ms() - proposed_ms)
             self._timed = TimedCommit(majority_index, now_ms + late_ms, [*holders])
         timed = self._timed
-        answered = [holder for holder in timed.awaited if holder in holders]
-        timed.awaited = [holder for holder in answered if raft.progress[holder].match < timed.index]
-        for holder in answered:
+        awaited = [holder for holder in timed.awaited if holder in holders and holder in raft.progress]
+        timed.awaited = [holder for holder in awaited if raft.progress[holder].match < timed.index]
+        for holder in awaited:
             if holder not in timed.awaited:
                 self._score(holder, is_late=now_ms >= timed.late_at_ms)
         if not timed.awaited:
@@ -104,19 +108,16 @@ class LeaseRecalls:
         """Forget the commit that is being timed. The next check begins another."""
         self._timed, self.is_timing = None, False
 
-    def find_late(self, holders: Collection[str], now_ms: int) -> list[str]:
+    def find_late(self, majority_index: int, holders: Collection[str], now_ms: int) -> list[str]:
         """Bar and return the holders that are to be recalled. Call this once per wakeup of the node."""
-        timed, stalled = self._timed, []
-        if timed is not None and timed.index <= self._raft.log.committed:
-            # The promises to the awaited holders have ended.
-            self.stop_timing()
-        elif timed is not None:
-            timed.checks += 1
-            stalled = timed.awaited if timed.checks >= STALLED_CHECKS else []
+        # No further acknowledgement may come, so a commit that is held back already has to be timed from here.
+        self.time_commit(majority_index, holders)
         self.is_timing = True
+        if self._timed is not None:
+            self._timed.checks += 1
         for holder in holders:
             record = self._record_of(holder)
-            if now_ms >= record.barred_until_ms and (holder in stalled or record.late_score >= LATE_SCORE_MAX):
+            if now_ms >= record.barred_until_ms and (self._is_stalling(holder) or record.late_score >= LATE_SCORE_MAX):
                 self._bar(record, now_ms)
         # A recall may be lost, so it is repeated until the holder has released its lease.
         return [holder for holder in holders if self.is_barred(holder, now_ms)]
