@@ -19,6 +19,7 @@ from replication.core.log import RaftLog
 from replication.core.membership import Change, Configuration
 from replication.core.messages import EntryKind, InstallSnapshot, Message
 from replication.core.raft import Raft, Settings
+from replication.follower_lease_node import FollowerLeaseNode
 from replication.leased_node import LeasedNode
 from replication.node import TICK_MS, Node
 from replication.storage import Storage
@@ -38,6 +39,20 @@ class KilledError(BaseException):
     """
 
 
+class LeaseNote:
+    """The note that read leases are in use. It survives a crash, and is written at once unless the disk is stalled."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self.is_durable = False
+
+    def write(self) -> None:
+        self.is_durable = not self._member.is_disk_stalled
+
+    def remove(self) -> None:
+        self.is_durable = False
+
+
 class Member:
     """One node with its disk. Only the disk and the snapshots survive a crash."""
 
@@ -52,6 +67,10 @@ class Member:
         self.initial = initial
         self.settings = cluster.settings
         """The member's Raft settings. A change takes effect at its next start."""
+        self.lease_ms = cluster.lease_ms
+        """With more than 0, the member starts with ``read_mode`` follower-lease and leases of this length."""
+        self.should_hold_lease = True
+        self.lease_note = LeaseNote(self)
         self.disk = FaultyDisk()
         self.snapshots: list[Snapshot] = []
         self.incarnation = 0
@@ -83,21 +102,22 @@ class Member:
         members = snapshot.configuration if snapshot else self.initial
         raft = Raft(name, self.settings, end.hard_state, members, log, cluster.rng.randrange)
         self.machine = KeyValues(self, snapshot)
-        self.node = (LeasedNode if self.settings.read_lease else Node)(
+        self.node = (FollowerLeaseNode if self.lease_ms else LeasedNode if self.settings.read_lease else Node)(
             raft,
             self.storage,
             self.machine,
             Switchboard(cluster, self),
             wall_clock_ms=lambda: cluster.now_ms + self.clock_error_ms,
             monotonic_clock_ms=lambda: cluster.now_ms,
+            lease_note=self.lease_note,
             last_stamp_ms=end.last_stamp_ms,
             kept_bytes=cluster.kept_bytes,
             crash_point=self._reach,
             on_damage=self._damage_found,
             on_failed=self.damage.append,
         )
-        if isinstance(self.node, LeasedNode):
-            self.node.lease_clock_ms = lambda: cluster.now_ms
+        if isinstance(self.node, FollowerLeaseNode):
+            self.node.lease_ms, self.node.should_hold_lease = self.lease_ms, lambda: self.should_hold_lease
         self.incarnation += 1
         self.is_up = True
         self.node.start()
@@ -208,8 +228,15 @@ class Cluster:
     """Members n1, n2, … of one group."""
 
     def __init__(
-        self, voters: int = 3, *, seed: int = 0, settings: Settings | None = None, kept_bytes: int = 64 * 1024
+        self,
+        voters: int = 3,
+        *,
+        seed: int = 0,
+        settings: Settings | None = None,
+        kept_bytes: int = 64 * 1024,
+        lease_ms: int = 0,
     ) -> None:
+        self.lease_ms = lease_ms
         self.rng = random.Random(seed)
         self.settings = settings or Settings()
         self.kept_bytes = kept_bytes
@@ -261,6 +288,8 @@ class Cluster:
             for member in list(self.members.values()):
                 if member.is_up:
                     member.run(lambda member: member.node.tick())
+                    # This adds no tick, and lets the node check its read leases.
+                    member.run(lambda member: member.node.pass_ticks(0))
             self.settle()
 
     def until(self, condition: Callable[[], bool], ticks_max: int = 1000) -> None:
@@ -288,7 +317,7 @@ class Cluster:
 
     def elect(self, name: str = "n1") -> Member:
         """Have a member win the first election."""
-        if self.settings.read_lease:
+        if self.settings.read_lease or self.lease_ms:
             # With leases, a node that has just started grants no vote until its minimum election timeout has passed.
             self.tick(self.settings.election_ticks_min - 1)
         self.members[name].node.raft.campaign()

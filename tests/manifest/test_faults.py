@@ -5,24 +5,30 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.harness.certificates import authority, certificate
-from tests.harness.cluster_processes import store
+from tests.harness.cluster_processes import REDIS_ERRORS, store
 from tests.harness.small_disk import fill, needs_mount, small_disk
 from tests.harness.waiting import until
 from tests.helm.pods import READY_SECONDS_MAX, Pod, PodSet
 from tests.system.test_full_disks import refusal
 
 SMALL = ("--set", "shutdown.waitSeconds=1,settings.wal_segment_bytes=1mb,settings.snapshot_every_bytes=0")
+FOLLOWER_LEASE = "shutdown.waitSeconds=1,settings.read_mode=follower-lease,settings.read_lease_ms=500"
 
 
 def wait_for(pod: Pod, condition: Callable[[str], bool], what: str) -> None:
     """Wait until a condition holds for the log of a pod."""
     log = pod.log_path.read_text
     until(lambda: condition(log()), lambda: f"{pod.name}: {what}\n{log()[-4000:]}", timeout_s=READY_SECONDS_MAX)
+
+
+def has_read_locally(client) -> bool:
+    return client.get("k") == b"v" and client.info("raft")["raft_local_reads"] > 0
 
 
 @needs_mount
@@ -75,6 +81,16 @@ def test_helm_pods_form_cluster_with_peer_tls_from_existing_secret(tmp_path: Pat
         pods.wait_until_ready()
         store(pods.pods[0].client(), "k", "v")
         assert pods.pods[1].client().get("k") == b"v"
+
+
+@pytest.mark.timeout(600)
+def test_helm_pods_read_locally_with_follower_leases(tmp_path: Path) -> None:
+    with PodSet(tmp_path, "--set", FOLLOWER_LEASE) as pods:
+        pods.scale(3)
+        pods.wait_until_ready()
+        store(pods.pods[0].client(), "k", "v")
+        for pod in pods.pods:
+            until(partial(has_read_locally, pod.client()), f"a local read at {pod.name}", ignoring=REDIS_ERRORS)
 
 
 @pytest.mark.timeout(600)

@@ -18,6 +18,10 @@ from replication.core.messages import (
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
+    LeaseGrant,
+    LeaseRecall,
+    LeaseRelease,
+    LeaseRequest,
     Message,
     RequestVote,
     TimeoutNow,
@@ -59,8 +63,12 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(Heartbeat, NUMBERS, NUMBERS, NUMBERS, NUMBERS),
     st.builds(HeartbeatReply, NUMBERS, NUMBERS),
     st.builds(RequestVote, NUMBERS, NUMBERS, NUMBERS, st.booleans(), st.booleans()),
-    st.builds(VoteReply, NUMBERS, st.booleans(), st.booleans(), NUMBERS, NUMBERS),
+    st.builds(VoteReply, NUMBERS, st.booleans(), st.booleans(), NUMBERS, NUMBERS, NUMBERS),
     st.builds(TimeoutNow, NUMBERS),
+    st.builds(LeaseRequest, NUMBERS, NUMBERS, NUMBERS),
+    st.builds(LeaseGrant, NUMBERS, NUMBERS, NUMBERS, NUMBERS),
+    st.builds(LeaseRecall, NUMBERS),
+    st.builds(LeaseRelease, NUMBERS, NUMBERS),
 )
 DIGESTS = st.none() | st.builds(StateDigest, NUMBERS, st.integers(0, 2**64 - 1))
 

@@ -211,3 +211,21 @@ def test_follower_does_not_abandon_unreachable_leader_early_when_lease_reads_are
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n2")
     assert raft.leader == "n2"
+
+
+def test_leader_commits_no_further_than_its_limit_until_that_is_raised() -> None:
+    raft = established(node())
+    raft.limit_commit = lambda index: min(index, 2)
+    for _ in range(2):
+        raft.propose(EntryKind.COMMANDS, STAMP_MS, b"x")
+    acknowledge(raft, turn(raft))
+    assert (raft.log.committed, raft.log.last_index) == (2, 3)
+    raft.limit_commit = None
+    raft.commit_limit_raised()
+    assert raft.log.committed == 3
+
+
+def test_raised_commit_limit_has_no_effect_on_follower() -> None:
+    raft = node()
+    raft.commit_limit_raised()
+    assert raft.ready() is None
