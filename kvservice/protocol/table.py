@@ -244,8 +244,6 @@ class CommandSpec:
     """Whether nodes that have applied the same entries may give different replies, as with DBSIZE or a random pick."""
     shows_time: bool = False
     """Whether the reply of this read can change with the clock although no key expires, as that of TTL does."""
-    reads_only_keys: bool = False
-    """Whether this internal read uses no state other than the keys that it names. Public reads need not say so."""
     changes: ChangeFinder | None = None
     """Replaces the default of ``changed_keys``. It must include keys on which the command wakes blocked clients, and be
     None if the command can change the reply to a read of any key, as a change of users or slots does."""
@@ -320,8 +318,7 @@ class CommandSpec:
         has_own_path = self.is_script or self.blocking or self.uses_index or self.has_key_patterns
         # Subcommands (OBJECT, XINFO) describe how a key is stored and used.
         shows_more = self.access or self.reads_node_state or self.shows_time or "|" in self.name
-        is_known = is_public or self.reads_only_keys
-        fixed(self, "depends_only_on_keys", bool(is_keyed_read and is_known and not (has_own_path or shows_more)))
+        fixed(self, "depends_only_on_keys", bool(is_keyed_read and is_public and not (has_own_path or shows_more)))
 
     def keys_of(self, args: Args) -> Sequence[bytes]:
         """Return the keys that ``args`` names."""

@@ -87,7 +87,6 @@ class Fields(TypedDict, total=False):
     changes_only_tables: bool
     changes: ChangeFinder
     shows_time: bool
-    reads_only_keys: bool
 
 
 class Options(Fields, total=False):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from random import Random
 
 import pytest
@@ -99,6 +98,5 @@ def test_ordinary_keyed_reads_depend_only_on_their_keys_and_other_commands_do_no
     assert names.isdisjoint(others.split())
 
 
-def test_internal_read_depends_only_on_its_keys_only_if_it_says_so() -> None:
-    assert [spec for spec in TABLE.internal_specs if spec.depends_only_on_keys and not spec.reads_only_keys] == []
-    assert replace(TABLE.find_any(b"REDAN.VALUEDIGESTS"), reads_only_keys=True).depends_only_on_keys
+def test_no_internal_read_counts_as_depending_only_on_its_keys() -> None:
+    assert [spec for spec in TABLE.internal_specs if spec.depends_only_on_keys] == []
