@@ -173,11 +173,19 @@ def simulate(
     shards: Annotated[
         int, typer.Option("--shards", metavar="N", min=1, max=8, help="Number of shards, between which slots move.")
     ] = 1,
+    read_mode: Annotated[
+        Literal["follower-lease", "mixed"] | None,
+        typer.Option(
+            "--read-mode",
+            metavar="MODE",
+            help="follower-lease for all nodes, or mixed for any mode at each start; by default the seed chooses.",
+        ),
+    ] = None,
 ) -> None:
     """Run a cluster with simulated time, disks, network and faults; exit code 1 if it violates a guarantee."""
     from kvservice.cli.simulate import simulate_command
 
-    raise typer.Exit(simulate_command(seed, hours, runs, trace, shards))
+    raise typer.Exit(simulate_command(seed, hours, runs, trace, shards, read_mode or ""))
 
 
 @config_app.command("print", context_settings=_TAKES_SETTINGS, add_help_option=False)

@@ -19,27 +19,30 @@ SEED_MAX: Final = 1_000_000_000
 """Upper bound of random seeds, which keeps them short enough to type."""
 
 
-def simulate_command(seed: int | None, hours: float, runs: int, trace_lines: int, shards: int) -> int:
+def simulate_command(seed: int | None, hours: float, runs: int, trace_lines: int, shards: int, read_mode: str) -> int:
     """Run consecutive seeds from ``seed``, each for ``hours`` simulated hours, and return the exit code."""
     first = randbelow(SEED_MAX) if seed is None else seed
+    conditions = Conditions(shards=shards, read_mode=read_mode)
     reports: list[Report] = []
     for number in range(first, first + runs):
-        report = simulate(number, hours * HOUR_SECONDS, Conditions(shards=shards))
+        report = simulate(number, hours * HOUR_SECONDS, conditions)
         reports.append(report)
         print(report.line(), flush=True)
         if report.failure is not None:
-            _explain(report.seed, hours, shards, report.failure, trace_lines)
+            _explain(report.seed, hours, conditions, report.failure, trace_lines)
             return EXIT_FAILURE
     if runs > 1:
         print(total_line(reports))
     return EXIT_CLEAN
 
 
-def _explain(seed: int, hours: float, shards: int, failure: Failure, trace_lines: int) -> None:
+def _explain(seed: int, hours: float, conditions: Conditions, failure: Failure, trace_lines: int) -> None:
+    flags = f" --shards {conditions.shards}" if conditions.shards > 1 else ""
+    flags += f" --read-mode {conditions.read_mode}" if conditions.read_mode else ""
     lines = [
         *failure.events[max(0, len(failure.events) - trace_lines) :],
         f"redan: seed {seed} failed after {failure.at_seconds:.3f} virtual seconds: {failure.reason}",
         *failure.detail.splitlines(),
-        f"redan: replay it by: redan simulate --seed {seed} --hours {hours:g}" + f" --shards {shards}" * (shards > 1),
+        f"redan: replay it by: redan simulate --seed {seed} --hours {hours:g}{flags}",
     ]
     print("\n".join(lines), file=sys.stderr)

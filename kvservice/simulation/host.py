@@ -14,8 +14,9 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar, get_args
 
+from kvservice.settings.config import ReadMode
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.disk import PowerCut, SimulatedDisk
 from kvservice.simulation.environment import Environment
@@ -25,7 +26,7 @@ from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.history import Change, Position
 from persistence.errors import Damaged, StorageError
 from replication.core.settings import Settings
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import LEVEL_7, NEWEST_LEVEL
 
 
 class Killed(BaseException):
@@ -96,6 +97,10 @@ class Host(Generic[P]):
         """How many databases its process has beyond those that every node has. A start never takes one away."""
         self.databases = 0
         """The setting that its last process was started with."""
+        self.read_modes: list[str] = []
+        """The ``read_mode`` of each of its processes so far."""
+        self._promised_until_us = 0
+        """Until when a leader's lease may depend on an ended process that had ``read_mode`` lease."""
         self.has_log = False
         self.is_damaged = False
         self.has_rotted = False
@@ -132,7 +137,7 @@ class Host(Generic[P]):
     @property
     def settings(self) -> Settings:
         """The Raft settings of this host's processes."""
-        settings = self.world.settings
+        settings = self.world.settings._replace(read_lease=self.read_modes[-1] == "lease")
         if self.name not in self.world.patient:
             return settings
         return settings._replace(
@@ -171,9 +176,21 @@ class Host(Generic[P]):
         is_first = self.name in self.world.founders and self.incarnation == 1
         self.feature_level = self.world.first_level if is_first else NEWEST_LEVEL
         self.is_paused = False
-        self.world.trace("%s starts, incarnation %d", self.name, self.incarnation)
+        self.read_modes.append(self._next_read_mode())
+        self.world.trace("%s starts, incarnation %d, %s", self.name, self.incarnation, self.read_modes[-1])
         self.process = process = self._new_process(self)
         self.enter(process, process.boot)
+
+    def _next_read_mode(self) -> str:
+        wanted = self.world.conditions.read_mode
+        modes = get_args(ReadMode) if wanted == "mixed" else (wanted,)
+        if self.world.clock.now_us < self._promised_until_us:
+            # A node has to stay down for an election timeout before it changes from lease to another mode than these.
+            modes = ("lease", "follower-lease")
+        known = [mode for mode in modes if mode != "follower-lease" or self.feature_level >= LEVEL_7]
+        if wanted and known:
+            return self.random.choice(known)
+        return "lease" if self.world.settings.read_lease else "linearizable"
 
     def start_later(self, delay_us: int) -> None:
         """Start a process after a while, unless one was started or ended meanwhile."""
@@ -249,6 +266,9 @@ class Host(Generic[P]):
         self._inbox.clear()
         self.crash_point = None
         if process is not None:
+            if self.settings.read_lease:
+                timeout_us = int(self.settings.election_ticks_min * self.world.tick_us * self.drift)
+                self._promised_until_us = self.world.clock.now_us + timeout_us
             self.world.network.detach(self.name, resets=resets)
             process.end(resets=resets)
 

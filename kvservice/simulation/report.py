@@ -48,6 +48,10 @@ class Report(NamedTuple):
     convergences: int
     entries_applied: int
     states_compared: int
+    local_reads: int
+    """This and the next count the reads of clients at nodes with ``read_mode`` follower-lease."""
+    fallback_reads: int
+    recalls: int
     failure: Failure | None
 
     @property
@@ -65,6 +69,7 @@ class Report(NamedTuple):
             f"faults {sum(self.faults.values()):,}: {faults}; "
             f"acknowledged writes checked {self.acknowledged:,}; histories {self.histories:,}{undecided}; "
             f"states compared {self.states_compared:,}; converged {_counted(self.convergences, 'time')}; "
+            f"{_reads_of([self])}"
             f"speed {self.speed:,.0f} x real time"
         )
 
@@ -101,6 +106,9 @@ def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) ->
         convergences=world.counts["convergences"],
         entries_applied=world.rules.entries_applied,
         states_compared=world.rules.states_compared,
+        local_reads=world.counts["local reads"],
+        fallback_reads=world.counts["fallback reads"],
+        recalls=world.counts["recalls"],
         failure=failure,
     )
 
@@ -113,6 +121,14 @@ def _counted(count: int, what: str) -> str:
     return f"{count:,} {what}" if count == 1 else f"{count:,} {what}s"
 
 
+def _reads_of(reports: list[Report]) -> str:
+    """Return the part of a line about read leases; nothing if no node had that mode."""
+    local = sum(report.local_reads for report in reports)
+    reads = local + sum(report.fallback_reads for report in reports)
+    recalls = sum(report.recalls for report in reports)
+    return f"local reads {local / reads:.0%} of {reads:,}; recalls {recalls:,}; " if reads else ""
+
+
 def total_line(reports: list[Report]) -> str:
     """Return the sums of several runs as one line."""
     virtual = sum(report.virtual_seconds for report in reports)
@@ -123,5 +139,6 @@ def total_line(reports: list[Report]) -> str:
         f"faults {sum(sum(report.faults.values()) for report in reports):,}; "
         f"acknowledged writes checked {sum(report.acknowledged for report in reports):,}; "
         f"histories {sum(report.histories for report in reports):,}; "
+        f"{_reads_of(reports)}"
         f"speed {virtual / max(processor, 1e-9):,.0f} x real time"
     )

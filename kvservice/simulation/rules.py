@@ -13,6 +13,7 @@ They have the Raft paper's names where it has one:
     match                  the newest leader's match index for a peer is on that peer's disk
     own term               a leader commits by counting replicas only for entries of its own term
     equal states           at the same index, all state machines are equal
+    read leases            a node that holds a read lease is a voter, and has every entry that any node has committed
 
 Guarantees: a violation raises `RuleBroken` in the event that causes it.
 Leaves to the caller: reporting the events, and checking client histories (simulation/ledger).
@@ -29,6 +30,7 @@ from kvservice.keyspace.value_types import type_of
 if TYPE_CHECKING:
     from replication.core.membership import Configuration
     from replication.core.messages import Entry, HardState
+    from replication.node import Node
 
 REMEMBERED: Final = 20_000
 """How many recent entries and digests are kept. A node that is further behind gets a snapshot."""
@@ -127,6 +129,8 @@ class Rules:
         self._entries: dict[int, Entry] = {}
         self._digests: dict[int, tuple[str, int]] = {}
         self._applied: dict[str, int] = {}
+        self._committed = (0, 0)
+        """The index and term of the newest committed entry. Kept only in runs with read leases."""
 
     def started(self, name: str, applied: int) -> None:
         """Note that a process begins with a state at an index, or has restored one."""
@@ -235,6 +239,22 @@ class Rules:
     def _has(self, name: str, entry: Entry) -> bool:
         disk = self.disks.get(name)
         return disk is not None and (disk.is_doubtful or disk.holds(entry.index, entry.term))
+
+    def has_committed_more(self, node: Node) -> bool:
+        """Note a node's commit index, and return whether no node had reached it before."""
+        log = node.raft.log
+        if log.committed <= self._committed[0]:
+            return False
+        self._committed = log.committed, log.term_of(log.committed) or 0
+        return True
+
+    def read_lease(self, node: Node) -> None:
+        """Check a node that may hold a read lease. A history shows a violation only if a client reads just then."""
+        raft, (index, term) = node.raft, self._committed
+        if index > raft.log.committed and raft.log.term_of(index) != term and node.holds_lease():
+            raise RuleBroken("read leases", f"{raft.name} holds one without the committed entry {index} of term {term}")
+        if not raft.configuration.is_voter(raft.name) and node.holds_lease():
+            raise RuleBroken("read leases", f"{raft.name} holds one, and is no voter")
 
     def state(self, name: str, index: int, digest: int) -> None:
         """Check a node's state digest against that of the first node to reach the index."""

@@ -33,14 +33,14 @@ from kvservice.shards.shards import TICK_SECONDS, Shards
 from kvservice.shards.transport import Receiver, Stream
 from kvservice.simulation.adoption import replace_a_shard
 from kvservice.simulation.clients import Client, ClientSession, Server
-from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.environment import SECOND_US, UPGRADES_EVERY
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.host import Host
 from kvservice.simulation.keyless_clients import KeylessClient
 from kvservice.simulation.process import NodeHost, Process
 from kvservice.simulation.queues import SETTLE_SECONDS, settle
-from kvservice.simulation.seeds import with_options_by_seed
+from kvservice.simulation.seeds import with_options_by_seed, with_read_mode_by_seed
 from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Filler, Repeater, TaggedLedger
 from kvservice.simulation.shard_rules import ShardRules
 from kvservice.simulation.shard_streams import Routes
@@ -195,9 +195,10 @@ class ShardedWorld(Shard):
         self.shard_rules = ShardRules(conditions.shards, USED_SLOTS)
         self.shards: list[Shard] = [self]
         self.last_acting: NodeHost
-        self._is_chosen_by_seed = conditions._replace(shards=ANY.shards) == ANY
+        self._is_chosen_by_seed = conditions.is_ordinary
         if self._is_chosen_by_seed:
             conditions = with_options_by_seed(with_workloads_by_seed(conditions, seed), seed)
+            conditions = with_read_mode_by_seed(conditions, seed)
             first_level = LEVEL_3 if seed % UPGRADES_EVERY == 1 else None
             # The checks of these workloads would take an evicted key for a lost one.
             needs_all_keys = conditions.field_clients or conditions.swappers or conditions.stream_workers
@@ -228,10 +229,11 @@ class ShardedWorld(Shard):
             client.db = db
             self.clients.append(client)
         self._add_application(self.clients[0].db)
-        of_run = self.ledger, self._servers, pause_us
+        of_run = self.ledger, self._servers, self._reader_pause_us
         for at in range(conditions.readers):
             self.clients.append(Client(f"r{at}", self.clock, Random(f"{self.seed} r{at}"), *of_run, only_reads=True))
             self.clients[-1].db = self.clients[0].db
+        of_run = self.ledger, self._servers, pause_us
         for at in range(conditions.keyless_clients):
             self.clients.append(KeylessClient(f"k{at}", self.clock, Random(f"{self.seed} k{at}"), *of_run))
         if conditions.evicts:
@@ -344,7 +346,7 @@ class ShardedWorld(Shard):
             parcels.CHUNK_BYTES = usual_bytes  # type: ignore[attr-defined]
 
     def close(self) -> None:
-        """Close the sockets of a run that has ended."""
+        """Complete the counts of a run that has ended, and close its sockets."""
         for shard in self.shards:
             World.close(shard)
 
