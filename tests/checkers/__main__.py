@@ -13,7 +13,7 @@ from random import Random, SystemRandom
 
 from tests.checkers import tools
 from tests.checkers.faults import ALL_FAULTS, FAULTS
-from tests.checkers.plan import Plan, Report, counted
+from tests.checkers.plan import FOLLOWER_LEASE, Plan, Report, counted
 from tests.checkers.run import CHECKERS, run
 from tests.checkers.shards import UNFIT_FAULTS
 
@@ -25,12 +25,30 @@ SETUPS: dict[str, dict] = {
     "shards-of-five": {"shards": 2, "nodes": 5},
     "shards-in-upgrade": {"shards": 2, "released_nodes": 1},
 }
-# With wrong clocks nobody can say when a key or lease must end, so only two setups have them.
+FOLLOWER_LEASE_SETUPS: dict[str, dict] = {
+    f"{FOLLOWER_LEASE}{suffix}": {"read_mode": FOLLOWER_LEASE, **settings}
+    for suffix, settings in {
+        "": {},
+        "-five": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
+        "-shards": {"shards": 2, "uncompiled_nodes": 1},
+        "-switching": {"switches_read_mode": True, "local_share_min": 0},
+        "-upgrade": {"released_nodes": 2, "local_share_min": 0},
+        "-clocks": {"uncompiled_nodes": 1},
+    }.items()
+}
+ALL_SETUPS = SETUPS | FOLLOWER_LEASE_SETUPS
+# With wrong clocks nobody can say when a key or lease must end, so only some setups have them.
 OWN_FAULTS = {
     "lease": ["clock"],
     "shards": ["cut-between-shards"],
     "shards-of-five": ["cut-between-shards", "clock-between-shards"],
     "shards-in-upgrade": ["cut-between-shards", "diverge"],
+    "follower-lease": ["pause-follower", "pause-leader", "pause-busy-follower", "replace-member"],
+    "follower-lease-five": ["pause-follower", "pause-busy-follower", "replace-member"],
+    "follower-lease-shards": ["pause-follower", "cut-between-shards"],
+    "follower-lease-switching": ["restart-follower", "restart-leader", "kill-leader", "kill-all"],
+    "follower-lease-upgrade": ["upgrade"],
+    "follower-lease-clocks": ["clock", "pause-busy-follower"],
 }
 # The other checkers use keys of several slots together, or look into the nodes of one cluster.
 WITH_SHARDS = {"coordination": "coordination", "equality": "coordination", "shared-connections": "shared-connections"}
@@ -44,12 +62,18 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.checkers", description=__doc__)
     parser.add_argument("--minutes", type=float, default=20, help="time for all runs together (default: 20)")
     parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**9), help="of the first run")
-    parser.add_argument("--checkers", nargs="+", choices=CHECKERS, default=list(CHECKERS))
-    parser.add_argument("--setups", nargs="+", choices=SETUPS, default=list(SETUPS))
+    parser.add_argument("--checkers", nargs="+", choices=CHECKERS)
+    parser.add_argument("--setups", nargs="+", choices=ALL_SETUPS)
+    parser.add_argument("--read-mode", choices=[FOLLOWER_LEASE], help="by default, run histories in this mode's setups")
     faults = list(ALL_FAULTS)
     parser.add_argument("--faults", nargs="+", choices=faults, metavar="FAULT", help=", ".join(faults))
     parser.add_argument("--python", default=sys.executable, help="interpreter of another installation to check")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    arguments.checkers = arguments.checkers or (["histories"] if arguments.read_mode else list(CHECKERS))
+    arguments.setups = arguments.setups or list(FOLLOWER_LEASE_SETUPS if arguments.read_mode else SETUPS)
+    if arguments.read_mode and (others := SETUPS.keys() & arguments.setups):
+        parser.error(f"these setups have another read mode: {', '.join(sorted(others))}")
+    return arguments
 
 
 def pair_up(checkers: list[str], setups: list[str], count: int) -> list[tuple[str, str]]:
@@ -61,7 +85,7 @@ def pair_up(checkers: list[str], setups: list[str], count: int) -> list[tuple[st
 def checker_for(name: str, setup: str) -> str:
     """Return the checker itself if it can run in a setup, or else one that can."""
     # Release 0.2.0 is known to fail on shared connections.
-    if name == "shared-connections" and "released_nodes" in SETUPS[setup]:
+    if name == "shared-connections" and "released_nodes" in ALL_SETUPS[setup]:
         return "histories"
     return WITH_SHARDS.get(name, "histories") if "shards" in setup else name
 
@@ -114,7 +138,12 @@ def main() -> int:
             faults = [*dict.fromkeys([*faults, *kind.REQUIRED_FAULTS, *OWN_FAULTS.get(setup, ())])]
         if "shards" in setup:
             faults = [fault for fault in faults if fault not in UNFIT_FAULTS]
-        plan = Plan(checker, seconds, tuple(faults), seed, python=arguments.python, **SETUPS[setup])
+        if "upgrade" in faults:
+            # It could remove the last node of the release before the upgrade.
+            faults = [fault for fault in faults if fault != "replace-member"]
+        # The other checkers have no clients that only read.
+        settings = ALL_SETUPS[setup] | ({} if checker == "histories" else {"local_share_min": 0})
+        plan = Plan(checker, seconds, tuple(faults), seed, python=arguments.python, **settings)
         reports.append(report := run(plan))
         print(report, flush=True)
         if not report.passed:

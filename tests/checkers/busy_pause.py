@@ -1,4 +1,4 @@
-"""Stops a leader in the middle of serving pipelined reads, and checks the reads that are sent while it is stopped.
+"""Stops a node in the middle of serving pipelined reads, and checks the reads that are sent while it is stopped.
 
 A pause at a random moment mostly finds a node waiting for input, where it has decided nothing yet.
 """
@@ -33,24 +33,24 @@ def stopped(node: Node) -> Iterator[None]:
         node.process.send_signal(signal.SIGCONT)
 
 
-def replies_after_pause(leader: Node, other: Node) -> list:
-    """Return the leader's replies to reads that were sent after another node had replaced OLD by NEW."""
+def replies_after_pause(node: Node, other: Node) -> list:
+    """Return a node's replies to reads that were sent after another node had replaced OLD by NEW."""
     replies = []
-    wait_for(lambda: leader.call("SET", KEY, OLD) == b"OK", f"{leader.name} to take a write")
+    wait_for(lambda: node.call("SET", KEY, OLD) == b"OK", f"{node.name} to take a write")
     with ExitStack() as stack:
         try:
-            first, *rest = (stack.enter_context(Connection(leader.ports.resp)) for _ in range(CONNECTIONS))
+            first, *rest = (stack.enter_context(Connection(node.ports.resp)) for _ in range(CONNECTIONS))
             for connection in (first, *rest):
                 connection.send([("GET", KEY)])
             for connection in (first, *rest):
                 connection.read()
             # This short stop lets the node find all pipelines at once.
-            with stopped(leader):
+            with stopped(node):
                 first.send(FIRST_PIPELINE)
                 for connection in rest:
                     connection.send_bytes(PIPELINE)
             first.read()
-            with stopped(leader):
+            with stopped(node):
                 wait_for(lambda: other.call("SET", KEY, NEW) == b"OK", "the majority to take a write")
                 for connection in rest:
                     connection.send([("GET", KEY)])

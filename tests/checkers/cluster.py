@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import grpc
 
-from tests.checkers.plan import Plan
+from tests.checkers.plan import FOLLOWER_LEASE, Plan
 from tests.checkers.resp import HOST, REPLY_TIMEOUT_S, Connection, ErrorReply
 from tests.checkers.tools import HISTORIES
 from tests.harness.certificates import authority, certificate
@@ -34,6 +34,8 @@ COMMON_FLAGS = (
     *("--snapshot-every-bytes", "1mb", "--wal-segment-bytes", "256kb"),
     *("--enable-debug-command", "local", "--log-format", "json"),
 )
+# In this order, a node changes between follower-lease and each other mode in both directions.
+SWITCHED_READ_MODES = (FOLLOWER_LEASE, "linearizable", FOLLOWER_LEASE, "lease")
 CHANNEL_OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 300),
@@ -97,6 +99,7 @@ class Node:
         self.is_released = False
         """Whether it runs the last release instead of the installed program."""
         self.planted_bug = ""
+        self.starts = 0
         self.is_removed = False
         self.diverged_lines: set[int] = set()
         """The numbers of the log lines that were written while a fault made a member differ."""
@@ -243,12 +246,19 @@ class Cluster:
             node.process = subprocess.Popen(
                 command, cwd=self.folder, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
+        node.starts += 1
         if self.proxy:
             pids = {each.machine: each.process.pid for each in self.nodes if each.process}
             self.proxy.order("pids", *(pids.get(machine, 0) for machine in range(len(self.machines))))
 
+    def _read_mode(self, node: Node) -> str:
+        if self.plan.switches_read_mode:
+            return SWITCHED_READ_MODES[(node.machine + node.starts) % len(SWITCHED_READ_MODES)]
+        # The last release does not have that mode.
+        return "linearizable" if node.is_released and self.plan.read_mode == FOLLOWER_LEASE else self.plan.read_mode
+
     def _flags(self, node: Node) -> list:
-        flags = ["--name", node.name, "--data-dir", node.data_dir, "--read-mode", self.plan.read_mode, *COMMON_FLAGS]
+        flags = ["--name", node.name, "--data-dir", node.data_dir, "--read-mode", self._read_mode(node), *COMMON_FLAGS]
         flags += ["--advertise-peer-addr", self.peer_address(node), *node.cluster_flags, *self.shard_flags]
         planes = ["resp", "grpc", "admin", "peer", *["cluster"] * (self.plan.shards > 1)]
         if files := self.certificate:

@@ -88,6 +88,25 @@ class Injector:
             self.report.add_violation("stale read after a pause", f"{stale} of {len(replies)} reads at {node.name}")
         return bool(stale) or busy_pause.NEW in replies
 
+    def pause_holder_amid_reads(self, node: Node) -> bool:
+        def holds_lease() -> bool:
+            node.call("GET", busy_pause.KEY)
+            return node.info().get("raft_holds_read_lease") == "1"
+
+        # After an earlier fault, the leader may refuse it one for some seconds.
+        wait_for(holds_lease, f"{node.name} to hold a read lease")
+        return self.pause_amid_reads(node)
+
+    def upgrade(self) -> bool:
+        """Restart the nodes of the last release with the installed program, one at a time."""
+        released = [node for node in self.cluster.nodes if node.is_released]
+        for node in released:
+            node.is_released = False
+            self.restart(node)
+            self.cluster.wait_until_all_serve()
+            time.sleep(self.a_while())
+        return bool(released)
+
     def outage(self, overtime_s: float) -> bool:
         """Pause all nodes but one, until some time after that one has begun to close its connections."""
         # Release 0.2.0 is known to leave connections open and silent after this.
@@ -294,9 +313,14 @@ SHARD_FAULTS: dict[str, Fault] = {
 ALL_FAULTS: dict[str, Fault] = {
     **FAULTS,
     **SHARD_FAULTS,
-    # It writes a key of its own, so only the checkers that ask for it get it.
+    "upgrade": lambda inject: inject.upgrade(),
+    # These write a key of their own, so only the checkers and setups that ask for them get them.
     "pause-busy-leader": lambda inject: inject.pause_amid_reads(inject.leader()),
+    "pause-busy-follower": lambda inject: inject.pause_holder_amid_reads(inject.follower()),
 }
+
+READING_FAULTS = ("pause-busy-leader", "pause-busy-follower")
+"""Each sends 30,000 reads of its own, which would decide the share of local reads."""
 
 LONG_FAULTS = ("fall-behind",)
 """These last until their work is done, and not for a fixed time."""

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 
 from tests.checkers.checker import Checker
 from tests.checkers.cluster import wait_for
+from tests.checkers.plan import FOLLOWER_LEASE
 from tests.checkers.resp import HOST
 from tests.checkers.tools import HISTORIES
 
@@ -45,6 +46,7 @@ class Histories(Checker):
         flags = {"seed": self.plan.seed, "folder": self.cluster.folder, "clocks-are-right": self.plan.clocks_are_right}
         flags["released-nodes"] = self.plan.released_nodes > 0
         flags["sharded"] = self.plan.shards > 1
+        flags["readers"] = self.plan.read_mode == FOLLOWER_LEASE
         machines = [ports for shard in self.cluster.shards for ports in shard.machines]
         for plane in ("resp", "grpc"):
             port = f"{plane}_tls" if self.plan.tls else plane

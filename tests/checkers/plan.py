@@ -9,6 +9,8 @@ from pathlib import Path
 
 TEXTS_SHOWN_OF_A_KIND = 3
 DEFECT_IN_LOG = "defect in a log"
+FOLLOWER_LEASE = "follower-lease"
+ROLES = ("leader", "followers")
 
 
 @dataclass(frozen=True)
@@ -22,6 +24,10 @@ class Plan:
     shards: int = 1
     """Each has `nodes` nodes. With more than one, slots move all the time."""
     read_mode: str = "linearizable"
+    switches_read_mode: bool = False
+    """Each node has another read mode after each restart."""
+    local_share_min: float = 0.5
+    """With follower-lease, more than this share of all reads must be local, and some at followers."""
     tls: bool = False
     """Mutual TLS between the nodes, and for the clients of the checker."""
     uncompiled_nodes: int = 0
@@ -41,6 +47,7 @@ class Plan:
 
     def __str__(self) -> str:
         settings = [f"{self.nodes} nodes", f"{self.read_mode} reads"]
+        settings += ["other modes after restarts"] * self.switches_read_mode
         settings += [f"{self.shards} shards"] * (self.shards > 1)
         settings += ["TLS"] * self.tls + ["skewed clocks"] * (not self.clocks_are_right)
         settings += [f"{self.uncompiled_nodes} without compiled modules"] * bool(self.uncompiled_nodes)
@@ -58,6 +65,9 @@ class Report:
     """What was checked, by kind."""
     faults: Counter[str] = field(default_factory=Counter)
     """Only those that took effect."""
+    local_reads: Counter[str] = field(default_factory=Counter)
+    fallback_reads: Counter[str] = field(default_factory=Counter)
+    """Both by role, of the nodes with follower-lease."""
     violations: list[tuple[str, str]] = field(default_factory=list)
     """Kind and description."""
     digests: dict[str, str] = field(default_factory=dict)
@@ -88,6 +98,15 @@ class Report:
                 self.add_violation("too few operations", f"{kind}: {self.operations[kind]}, needed {least:.0f}")
         if absent := [fault for fault in self.plan.faults if not self.faults[fault]]:
             self.add_violation("too few faults", f"never took effect: {', '.join(absent)}")
+        if self.plan.read_mode == FOLLOWER_LEASE:
+            local, least = self.local_reads, self.plan.local_share_min
+            if local.total() <= least * (local + self.fallback_reads).total() or not local["followers"]:
+                self.add_violation("too few local reads", f"needed over {least:.0%}, and some at followers")
+
+    def _local_shares(self) -> str:
+        local, reads = self.local_reads, self.local_reads + self.fallback_reads
+        parts = [("all", local.total(), reads.total()), *((role, local[role], reads[role]) for role in ROLES)]
+        return ", ".join(f"{name} {part / max(1, whole):.0%} of {whole:,}" for name, part, whole in parts)
 
     def __str__(self) -> str:
         digests = "equal" if self.digests_are_equal else f"DIFFER {self.digests}" if self.digests else "NOT COMPARED"
@@ -95,6 +114,7 @@ class Report:
             f"{'passed' if self.passed else 'FAILED'}: {self.plan}, {self.seconds:.0f} s",
             f"operations: {counted(self.operations)}",
             f"faults: {counted(self.faults)}",
+            *[f"local reads: {self._local_shares()}"] * (self.plan.read_mode == FOLLOWER_LEASE),
             *self.notes,
             f"violations: {len(self.violations)}; digests: {digests}; defects in the logs: {len(self.defects)}",
         ]

@@ -73,6 +73,23 @@ def lease_is_checked_once_for_a_poll() -> None:
     Gate._begin_read = lambda gate: gate._replica.machine.clock.now_ms
 
 
+def read_lease_is_checked_before_the_sockets_are_read() -> None:
+    from kvservice.gateway.gate import Gate
+    from replication.follower_lease_node import FollowerLeaseNode
+
+    poll, holds_lease = Gate._poll, FollowerLeaseNode.holds_lease
+
+    def check_and_poll(gate):
+        was_held = gate._replica.status.node.holds_lease()
+        FollowerLeaseNode.holds_lease = lambda _node: was_held
+        try:
+            poll(gate)
+        finally:
+            FollowerLeaseNode.holds_lease = holds_lease
+
+    Gate._poll = check_and_poll
+
+
 def long_replies_never_end() -> None:
     from kvservice.dispatch.slicing.long_replies import LongReplies
 

@@ -13,8 +13,9 @@ from tests.checkers.checker import Checker
 from tests.checkers.cluster import Cluster, StuckError
 from tests.checkers.coordination import Coordination
 from tests.checkers.equality import Equality
-from tests.checkers.faults import ALL_FAULTS, LINK_FAULTS, LONG_FAULTS, Injector
+from tests.checkers.faults import ALL_FAULTS, LINK_FAULTS, LONG_FAULTS, READING_FAULTS, Injector
 from tests.checkers.histories import Histories, LateReads
+from tests.checkers.local_reads import ReadCounter
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.redis_comparison import RedisComparison
 from tests.checkers.shards import Operator, found_shards
@@ -81,7 +82,12 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
     began = time.monotonic()
     # The first round is always finished. Wrong clocks come first in it, so that all other faults meet them.
     owed = sorted(random.sample(plan.faults, len(plan.faults)), key=lambda fault: fault.startswith("clock"))
+    if "upgrade" in owed:
+        # Half of the faults meet the mixed cluster, and half the upgraded one.
+        owed.remove("upgrade")
+        owed.insert(len(owed) // 2, "upgrade")
     further: list[str] = []
+    reads = ReadCounter(cluster, report)
 
     def is_over() -> bool:
         report.seconds = time.monotonic() - began
@@ -104,12 +110,15 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
                 print(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - began:.1f} s: {fault}", file=log)
                 injector = random.choice(injectors) if plan.shards > 1 else injectors[0]
                 injector.victim = "all"
+                reads.collect()
                 with checker.during_long_fault() if fault in LONG_FAULTS else nullcontext():
                     took_effect = ALL_FAULTS[fault](injector)
                 place = f" in shard {injectors.index(injector)}" * (plan.shards > 1)
                 print(f"    of {injector.victim}{place}, until {time.monotonic() - began:.1f} s", file=log)
                 injector.cluster.wait_until_all_serve()
+                reads.collect(discard=fault in READING_FAULTS)
                 checker.after_fault()
                 if took_effect:
                     report.faults[fault] += 1
                     break
+    reads.collect()

@@ -36,6 +36,20 @@ def test_consistency_check_fails_if_it_ran_too_few_operations_or_injected_too_fe
     assert report.passed == (not kinds)
 
 
+@pytest.mark.parametrize(
+    ("at_leader", "at_followers", "share_min", "is_enough"),
+    [(50, 51, 0.5, True), (50, 50, 0.5, False), (0, 1, 0, True), (500, 0, 0, False)],
+)
+def test_consistency_check_with_read_leases_fails_if_too_few_reads_were_local(
+    tmp_path, at_leader, at_followers, share_min, is_enough
+):
+    plan = Plan("histories", 10, (), seed=1, read_mode="follower-lease", local_share_min=share_min)
+    local_reads = Counter(leader=at_leader, followers=at_followers)
+    report = Report(plan, tmp_path, local_reads=local_reads, fallback_reads=Counter(followers=100))
+    report.require_effort({})
+    assert report.kinds == (set() if is_enough else {"too few local reads"})
+
+
 @pytest.mark.parametrize("digests", [{}, {"n1": "a", "n2": "b"}])
 def test_consistency_check_fails_when_data_checksums_of_nodes_are_missing_or_differ(tmp_path, digests):
     assert not Report(Plan("histories", 10, (), seed=1), tmp_path, digests=digests).passed

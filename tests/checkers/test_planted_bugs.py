@@ -73,6 +73,12 @@ def test_consistency_checker_detects_stale_lease_read_of_leader_that_was_stopped
     failed_run("late-reads", planted_bug=bug, read_mode="lease", faults=("pause-busy-leader",), until_found=kinds)
 
 
+def test_consistency_checker_detects_stale_read_of_follower_that_was_stopped_while_it_held_a_lease(failed_run):
+    bug, kinds = "read_lease_is_checked_before_the_sockets_are_read", {"stale read after a pause"}
+    faults = ("pause-busy-follower",)
+    failed_run("late-reads", planted_bug=bug, read_mode="follower-lease", faults=faults, until_found=kinds)
+
+
 def test_comparison_with_redis_detects_exec_that_watch_should_have_aborted(failed_run):
     kinds = {"differs from Redis"}
     report = failed_run("redis-comparison", planted_bug="watch_sees_no_changes", until_found=kinds, seconds=0)

@@ -28,6 +28,13 @@ def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_
     assert_passes(Plan("histories", 15, faults, seed=2, read_mode="lease", tls=True))
 
 
+def test_histories_are_linearizable_while_every_node_reads_under_its_own_lease():
+    faults = ("pause-busy-follower", "isolate-follower", "isolate-leader", "kill-leader")
+    # Beside other tests, nodes get so little processor time that the leader often recalls their leases.
+    settings = {"read_mode": "follower-lease", "uncompiled_nodes": 1, "local_share_min": 0}
+    assert_passes(Plan("histories", 12, faults, seed=10, **settings))
+
+
 def test_histories_are_linearizable_while_a_shard_is_added_and_removed():
     report = assert_passes(Plan("histories", 0, ("kill-all",), seed=8, shards=2, nodes=1))
     assert all(report.faults[step] for step in ("add-shard", "move-busy-slots", "remove-shard"))

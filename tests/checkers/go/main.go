@@ -33,6 +33,7 @@ var (
 	folder           string
 	onlyLateReads    bool
 	sharded          bool
+	hasReaders       bool
 )
 
 var (
@@ -86,6 +87,7 @@ func readFlags(arguments []string) {
 	flags.BoolVar(&onlyLateReads, "only-late-reads", false, "run no other workload")
 	flags.BoolVar(&sharded, "sharded", false, "keep to the rules for shards: one slot for each command, and declared keys")
 	flags.BoolVar(&hasRedis8, "redis-8", false, "also use commands of Redis 8, which the first releases lack")
+	flags.BoolVar(&hasReaders, "readers", false, "add a client at each node that only reads registers")
 	hasRelease := flags.Bool("released-nodes", false, "whether some nodes run the last release")
 	hasDocuments := flags.Bool("documents", false, "also use documents and indexes")
 	flags.Parse(arguments)

@@ -21,6 +21,12 @@ const (
 	searchTimeout           = 3 * time.Second
 )
 
+const (
+	registerWriters = 6
+	// Enough for the readers to outnumber the reads of all other workloads, which mostly meet writes.
+	settledReadsMax = 7
+)
+
 const compareAndSet = `local value = redis.call('GET', KEYS[1]) or '0'
 if value == ARGV[2] then redis.call('SET', KEYS[1], ARGV[1]) end
 return value`
@@ -103,29 +109,63 @@ func randomWrite(c *client, key string, value, expected int64) registerOperation
 		operation("compare-and-set", "EVAL", compareAndSet, "1", key, text, decimal(expected)))
 }
 
+func randomRegister(c *client, generation int64) string {
+	return fmt.Sprintf("register:%d:%d", generation, c.random.Intn(4))
+}
+
+// keysForReader returns keys of earlier generations, which a node with a read lease can answer at once, and then one
+// that is being written. That one is last, because the reads behind it wait if it does.
+func keysForReader(c *client, generation int64) (keys []string) {
+	for range min(generation, settledReadsMax) {
+		keys = append(keys, randomRegister(c, c.random.Int63n(generation)))
+	}
+	return append(keys, randomRegister(c, generation))
+}
+
 func registers() (int, string) {
 	var lock sync.Mutex
 	var operations, unknownWrites, overGRPC atomic.Int64
 	histories := map[string][]porcupine.Operation{}
 
-	runClients("registers", 6, func(c *client) {
+	clients, perGeneration := registerWriters, int64(operationsPerGeneration)
+	if hasReaders {
+		// The readers lengthen each history, and need earlier generations soon after the start.
+		clients, perGeneration = clients+len(respAddresses), perGeneration/10
+	}
+	generation := func(serial int64) int64 { return serial/perGeneration + unknownWrites.Load()/unknownPerGeneration }
+
+	runClients("registers", clients, func(c *client) {
 		c.usesGRPC = c.id%3 == 0
+		isReader := c.id >= registerWriters
+		if isReader {
+			c.fixedNode = c.id - registerWriters
+		}
 		lastSeen := map[string]int64{}
 		for c.next() {
 			var keys []string
 			var inputs []registerInput
 			var commands []command
-			onlyReads := c.oneIn(3)
-			for range 1 + c.random.Intn(4) {
-				serial := operations.Add(1)
-				generation := serial/operationsPerGeneration + unknownWrites.Load()/unknownPerGeneration
-				key := fmt.Sprintf("register:%d:%d", generation, c.random.Intn(4))
-				operation := randomRead(c, key)
-				if !onlyReads && !c.oneIn(3) {
-					// Values are far apart, so that increments do not make one of another.
-					operation = randomWrite(c, key, serial*10000, lastSeen[key])
-				}
+			add := func(key string, operation registerOperation) {
 				keys, inputs, commands = append(keys, key), append(inputs, operation.input), append(commands, operation.command)
+			}
+			if isReader {
+				// This takes effect at the next connection.
+				c.usesGRPC = c.oneIn(4)
+				for _, key := range keysForReader(c, generation(operations.Load())) {
+					add(key, randomRead(c, key))
+				}
+			} else {
+				onlyReads := c.oneIn(3)
+				for range 1 + c.random.Intn(4) {
+					serial := operations.Add(1)
+					key := randomRegister(c, generation(serial))
+					operation := randomRead(c, key)
+					if !onlyReads && !c.oneIn(3) {
+						// Values are far apart, so that increments do not make one of another.
+						operation = randomWrite(c, key, serial*10000, lastSeen[key])
+					}
+					add(key, operation)
+				}
 			}
 			for i, r := range c.exchange(commands...) {
 				if r.outcome() == notApplied || !r.ok() && inputs[i].kind == "read" {
@@ -167,7 +207,7 @@ func recordedOperation(clientID int, input registerInput, r reply) porcupine.Ope
 
 // checkRegisters ends each history with a read, so that a lost write shows. Undecided histories do not count as checked.
 func checkRegisters(histories map[string][]porcupine.Operation) (checked, undecided int) {
-	c := newClient("final reads", 6)
+	c := newClient("final reads", registerWriters+len(respAddresses))
 	defer c.disconnect()
 	for key, history := range histories {
 		sent := now()
