@@ -28,9 +28,6 @@ from replication.core.messages import (
     LeaseRecall,
     LeaseRelease,
     LeaseRequest,
-    Message,
-    RequestVote,
-    VoteReply,
 )
 from replication.core.quorum import is_granted
 from replication.node import LEADER, Node
@@ -108,6 +105,8 @@ class FollowerLeaseNode(Node):
             and lease.term == raft.term == log.last_term
             and log.last_index >= lease.floor_index
             and lease.configuration is raft.configuration
+            # The leader stops waiting for a member as soon as it has applied its removal.
+            and not log.configuration_indexes
             and self._restoring is None
             and not self.is_stopped
         )
@@ -211,20 +210,6 @@ class FollowerLeaseNode(Node):
         super()._change_leadership()
 
     # -- messages ------------------------------------------------------------------------------------------------------
-
-    def _step(self, sender: str, message: Message) -> None:
-        if self._ticks >= self.raft.settings.election_ticks_min or not self._may_depose_leader(message):
-            super()._step(sender, message)
-
-    def _may_depose_leader(self, message: Message) -> bool:
-        """Return whether a message belongs to an election that the leader has not asked for.
-
-        The last process of this node may have had ``read_mode`` lease, and have promised to stay out of such elections
-        for an election timeout.
-        """
-        if type(message) is RequestVote:
-            return not message.leadership_transfer
-        return type(message) is VoteReply and not self.raft.is_transfer
 
     def _step_lease(self, sender: str, message: LeaseMessage) -> None:
         if type(message) is LeaseGrant:

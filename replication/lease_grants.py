@@ -129,10 +129,12 @@ class LeaseGrants:
         index = self._majority_index = majority_index
         progress = self._raft.progress
         for holder in self.holders:
-            if holder not in progress:
+            if holder in progress:
+                if progress[holder].match < index:
+                    index = progress[holder].match
+            elif holder == UNKNOWN_VOTER:
                 return 0
-            if progress[holder].match < index:
-                index = progress[holder].match
+            # Any other has been removed. Its log has that change, or it lacks its floor, so it holds no lease.
         if self.recalls.is_timing:
             self.recalls.time_commit(majority_index, self.holders)
         return index

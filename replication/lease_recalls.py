@@ -40,8 +40,8 @@ class Record(Struct):
     """How one peer has done as a holder."""
 
     late_score: int = 0
-    is_steadily_late: bool = False
-    """Whether it was recalled for its score, and has not brought that down to 0 since."""
+    is_in_doubt: bool = False
+    """Whether it was recalled, and has not brought its score down to 0 since."""
     barred_until_ms: int = 0
     barred_ms: int = 0
     """The length of the last bar."""
@@ -102,7 +102,7 @@ class LeaseRecalls:
             record.late_score += 1
         elif record.late_score:
             record.late_score -= 1
-            record.is_steadily_late &= record.late_score > 0
+            record.is_in_doubt &= record.late_score > 0
 
     def stop_timing(self) -> None:
         """Forget the commit that is being timed. The next check begins another."""
@@ -123,11 +123,10 @@ class LeaseRecalls:
         return [holder for holder in holders if self.is_barred(holder, now_ms)]
 
     def _bar(self, record: Record, now_ms: int) -> None:
-        is_repeated = record.is_steadily_late or now_ms < record.barred_until_ms + FORGIVEN_MS
+        is_repeated = record.is_in_doubt or now_ms < record.barred_until_ms + FORGIVEN_MS
         record.barred_ms = min(max(2 * record.barred_ms if is_repeated else 0, BARRED_MS_MIN), BARRED_MS_MAX)
         record.barred_until_ms = now_ms + record.barred_ms
-        if record.late_score >= LATE_SCORE_MAX:
-            record.late_score, record.is_steadily_late = RETRIED_SCORE, True
+        record.late_score, record.is_in_doubt = min(record.late_score + 1, RETRIED_SCORE), True
         self.count += 1
 
     def _record_of(self, peer: str) -> Record:

@@ -84,7 +84,7 @@ class ResubmittedCalls(NamedTuple):
 class CallBatch(CollectingSession[None]):
     """A batch of fast-path calls to one method, and the session that submits their commands."""
 
-    kind = Kind.PROXY
+    kind = Kind.CALL_BATCH
     routing = Routing.RELAYED
 
     def __init__(self, fast_path: FastPath, method: MethodDescriptor, batch: Any, started_ns: int) -> None:

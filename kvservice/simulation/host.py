@@ -185,8 +185,8 @@ class Host(Generic[P]):
         wanted = self.world.conditions.read_mode
         modes = get_args(ReadMode) if wanted == "mixed" else (wanted,)
         if self.world.clock.now_us < self._promised_until_us:
-            # A node has to stay down for an election timeout before it changes from lease to another mode than these.
-            modes = ("lease", "follower-lease")
+            # A node has to stay down for an election timeout before it changes from lease to another mode.
+            modes = ("lease",)
         known = [mode for mode in modes if mode != "follower-lease" or self.feature_level >= LEVEL_7]
         if wanted and known:
             return self.random.choice(known)

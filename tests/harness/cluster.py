@@ -317,7 +317,7 @@ class Cluster:
 
     def elect(self, name: str = "n1") -> Member:
         """Have a member win the first election."""
-        if self.settings.read_lease or self.lease_ms:
+        if self.settings.read_lease:
             # With leases, a node that has just started grants no vote until its minimum election timeout has passed.
             self.tick(self.settings.election_ticks_min - 1)
         self.members[name].node.raft.campaign()

@@ -235,11 +235,10 @@ def test_broken_connection_does_not_end_promise():
 
 @pytest.mark.parametrize("settings", [Settings(), Settings(read_lease=True)], ids=["linearizable", "lease"])
 def test_nodes_in_other_read_modes_grant_and_honour_leases(settings):
-    cluster = Readers(readers=["n2"])
-    for name in "n1", "n3":
-        cluster.kill(name)
-        cluster[name].lease_ms, cluster[name].settings = 0, settings
-        cluster.restart(name)
+    cluster = Readers(readers=["n2"], settings=settings, lease_ms=0)
+    cluster.kill("n2")
+    cluster["n2"].lease_ms, cluster["n2"].settings = LEASE_MS, Settings()
+    cluster.restart("n2")
     cluster.elect("n1")
     cluster.until(lambda: cluster.holders() == ["n2"])
     assert not cluster["n1"].node.reads_at_once
@@ -299,6 +298,19 @@ def test_lease_ends_with_configuration():
     cluster.settle()
     assert "n1" not in cluster.holders()
     cluster.until(lambda: cluster.holders() == ["n1", "n2", "n3"])
+
+
+def test_leader_does_not_wait_for_holder_that_it_has_removed():
+    cluster = reading(lease_ms=LEASE_MS_MAX)
+    cluster["n1"].is_disk_stalled = cluster["n3"].is_disk_stalled = True
+    cluster.change(Change(ChangeKind.REMOVE, "n2"))
+    cluster.settle()
+    # n2 has acknowledged its removal, and never learns that it is committed.
+    cluster.isolate("n2")
+    cluster["n1"].is_disk_stalled = cluster["n3"].is_disk_stalled = False
+    cluster.settle()
+    assert cluster.ticks_until_done(cluster.write("k=1")) == 0
+    assert "n2" not in cluster.holders()
 
 
 def test_quarantined_node_neither_asks_nor_grants(sent):
@@ -375,13 +387,15 @@ def test_restarted_grantor_reports_longest_promise():
     assert cluster.ticks_until_done(cluster.write("k=1")) == promise_ms(LEASE_MS_MAX) // 10 + 1
 
 
-def test_cluster_in_which_nobody_has_asked_does_not_wait_after_restarts():
-    cluster = Readers(readers=[], lease_ms=0)
+@pytest.mark.parametrize("lease_ms", [0, LEASE_MS])
+def test_cluster_in_which_nobody_has_asked_does_not_wait_after_restarts(lease_ms):
+    cluster = Readers(readers=[], lease_ms=lease_ms)
     cluster.elect("n1")
     for name in "n2", "n3":
         cluster.kill(name)
         cluster.restart(name)
-    replace_leader(cluster, "n2", "n1")
+    cluster.kill("n1")
+    cluster.elect("n2")
     assert cluster.ticks_until_done(cluster.write("k=1")) == 0
 
 
@@ -394,23 +408,6 @@ def test_leader_sends_no_recall_to_voter_that_has_not_asked_it(sent):
     cluster.tick(2 * PROMISE_TICKS)
     assert cluster.leader.name == "n2"
     assert LeaseRecall not in [type(message) for _sender, _receiver, message in sent]
-
-
-def test_node_that_switches_from_lease_mode_keeps_its_promise_not_to_vote():
-    cluster = Cluster(settings=Settings(read_lease=True))
-    cluster.elect("n1")
-    cluster._cut |= {("n1", "n3"), ("n3", "n1")}
-    cluster.until(lambda: cluster["n3"].node.leader_id is None)
-    cluster.kill("n2")
-    cluster.isolate("n1")
-    cluster["n2"].settings, cluster["n2"].lease_ms = Settings(), LEASE_MS
-    cluster.restart("n2")
-    assert cluster["n1"].node.reads_at_once
-    while cluster["n1"].node.reads_at_once:
-        cluster["n3"].node.raft.campaign()
-        cluster.tick()
-        assert cluster.leader.name == "n1"
-    cluster.until(lambda: cluster["n2"].node.leader_id not in (None, "n1"))
 
 
 # -- recalls -----------------------------------------------------------------------------------------------------------
@@ -463,10 +460,16 @@ def test_holder_that_is_steadily_a_little_late_delays_few_writes():
     assert cluster.holders() == ["n1", "n3"]
 
 
-def test_bar_of_steadily_late_holder_grows_even_if_writes_are_rare():
+@pytest.mark.parametrize("stalls", [False, True])
+def test_bar_of_late_holder_grows_even_if_writes_are_rare(stalls):
     cluster = reading()
     for _ in range(30):
-        write_with_late_disks(cluster, n2=LATE_MS_MIN)
+        if stalls:
+            cluster["n2"].is_disk_stalled = True
+            cluster.ticks_until_done(cluster.write("k=v"))
+            cluster["n2"].is_disk_stalled = False
+        else:
+            write_with_late_disks(cluster, n2=LATE_MS_MIN)
         cluster.now_ms += 3000
         cluster.tick(5)
     assert cluster["n1"].node.grants.recalls._records["n2"].barred_ms == BARRED_MS_MAX
