@@ -36,6 +36,7 @@ from typing import Final, NamedTuple
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.report import Failure, simulate
 from kvservice.simulation.thresholds import LONG_REPLY
+from replication.feature_level import NEWEST_LEVEL
 from tests.simulation import (
     planted_around_core,
     planted_between_paths,
@@ -46,6 +47,7 @@ from tests.simulation import (
     planted_in_followers,
     planted_in_fronts,
     planted_in_indexes,
+    planted_in_leases,
     planted_in_local_state,
     planted_in_locks,
     planted_in_messages,
@@ -89,6 +91,7 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_fronts)
     | _plants(planted_in_local_state)
     | _plants(planted_in_requests)
+    | _plants(planted_in_leases)
 )
 
 
@@ -149,6 +152,13 @@ JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, work
 
 DIFFERING: Final = MIXED._replace(mixers=4, settings_differ=True)
 SHARED: Final = Conditions(3, ("transfer",), 200_000, 2_000_000, fronts=True, shared_connections=6, fault_seconds=12)
+HOLDING: Final = Conditions(
+    3, ("partition", "slow link"), 400_000, 50_000, readers=3, fault_seconds=10, first_level=NEWEST_LEVEL,
+    read_mode="follower-lease",
+)  # fmt: skip
+"""Holders of read leases that fall behind, or are cut off."""
+SUCCEEDED: Final = HOLDING._replace(faults=("partition", "transfer"), read_leases_ms=(500,))
+"""Read leases that outlast their leader."""
 
 
 class Expected(NamedTuple):
@@ -324,6 +334,21 @@ EXPECTED: Final = {
     "logs replies under an earlier call": Expected(
         ("applied once", "linearizability", "invalid command", "AssertionError"), SHARED._replace(faults=("reset",))
     ),
+    "ignores unapplied entries": Expected("linearizability", HOLDING, seed=1),
+    "ignores the keys of a transaction": Expected("linearizability", HOLDING._replace(transactors=4)),
+    "commits without holders": Expected("read leases", HOLDING),
+    "promise shorter than the lease": Expected(
+        "read leases", HOLDING._replace(faults=("partition",), read_leases_ms=(250,))
+    ),
+    "read lease that never ends": Expected("read leases", HOLDING),
+    "read lease counted from the grant": Expected(
+        "read leases", HOLDING._replace(faults=("storm", "pause"), fault_mean_us=700_000), seed=1
+    ),
+    "reads after a release": Expected(
+        "read leases", HOLDING._replace(faults=("slow link", "slow disk"), read_leases_ms=(500,)), seed=1
+    ),
+    "new leader does not wait for holders": Expected("read leases", SUCCEEDED),
+    "ignores the promises in votes": Expected("read leases", SUCCEEDED._replace(read_leases_ms=(100, 500)), seed=4),
 }
 
 
@@ -344,6 +369,12 @@ COSTLY: Final = frozenset(
         "pops again after a snapshot",
         "retries a refused command batch twice",
         "remembers what each node has read",
+        "ignores the keys of a transaction",
+        "promise shorter than the lease",
+        "read lease that never ends",
+        "read lease counted from the grant",
+        "reads after a release",
+        "new leader does not wait for holders",
     }
 )
 """Bugs that need five nodes, a rare seed or a long run. Only `make nightly` searches for them."""

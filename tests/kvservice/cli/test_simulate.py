@@ -67,3 +67,9 @@ def test_command_printed_to_reproduce_failed_simulation_includes_number_of_shard
     with MISTAKES["retires a shard on its own word"].plant():
         assert run_command(["simulate", "--seed", "0", "--hours", "0.01", "--runs", "30", "--shards", "2"]) == 1
     assert capsys.readouterr().err.endswith("--hours 0.01 --shards 2\n")
+
+
+def test_command_printed_to_reproduce_failed_simulation_includes_read_mode(capsys, monkeypatch):
+    monkeypatch.setattr("kvservice.simulation.process.Process.deliver", None)
+    assert run_command(["simulate", "--seed", "0", "--runs", "30", "--read-mode", "mixed"]) == 1
+    assert capsys.readouterr().err.endswith("--hours 0.1 --read-mode mixed\n")
