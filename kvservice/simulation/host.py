@@ -183,7 +183,7 @@ class Host(Generic[P]):
 
     def _next_read_mode(self) -> str:
         wanted = self.world.conditions.read_mode
-        modes = get_args(ReadMode) if wanted == "mixed" else (wanted,)
+        modes: tuple[str, ...] = get_args(ReadMode) if wanted == "mixed" else (wanted,)
         if self.world.clock.now_us < self._promised_until_us:
             # A node has to stay down for an election timeout before it changes from lease to another mode.
             modes = ("lease",)
