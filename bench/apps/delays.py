@@ -17,10 +17,10 @@ ROUND_TRIP_US: Final = 1000
 SYNC_US: Final = 2000
 
 
-def on_slow_disk(command: Sequence[str]) -> list[str]:
-    """Return a command line whose syncs take SYNC_US."""
+def on_slow_disk(command: Sequence[str], sync_us: int = SYNC_US) -> list[str]:
+    """Return a command line whose syncs take so long."""
     library = built("slow_sync", "-shared", "-fPIC")
-    return ["env", f"LD_PRELOAD={library}", f"SYNC_MICROSECONDS={SYNC_US}", *command]
+    return ["env", f"LD_PRELOAD={library}", f"SYNC_MICROSECONDS={sync_us}", *command]
 
 
 @contextmanager

@@ -59,6 +59,7 @@ def driving(
     ``is_shared``: all clients use one connection. ``is_limited``: they log in as the limited user. BullMQ ignores both.
     """
     environment = os.environ | ({"JOBS_AUTH": LIMITED_LOGIN} if is_limited else {})
+    environment["JOBS_SECOND_STEP_SHARE"] = str(load.second_step_share)
     SCRATCH.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="driver-", dir=SCRATCH) as folder:
         steps, errors = Path(folder) / "steps", Path(folder) / "errors"

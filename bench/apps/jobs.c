@@ -20,7 +20,10 @@
    due. The same SEED gives the same times.
 
    The answer is a line with the jobs done, the seconds that took and, with a RATE, the latency of each job in ms. An
-   unexpected reply ends the program with 1. JOBS_AUTH in the environment is the arguments of AUTH. */
+   unexpected reply ends the program with 1. JOBS_AUTH in the environment is the arguments of AUTH.
+
+   With JOBS_SECOND_STEP_SHARE in the environment, a job is a single step: the second with that probability, and
+   otherwise the first. Only the latencies of the first are printed. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <math.h>
@@ -42,7 +45,7 @@ struct text {
 };
 
 struct step {
-    int reply_count;
+    int reply_count, waits_for_replica;
     struct text request, replies[REPLIES_MAX];
 };
 
@@ -61,8 +64,10 @@ struct connection {
 };
 
 static struct step steps[STEPS_MAX];
-static int step_count, first_port, timer, waits_for_replica;
+static int step_count, first_port, timer;
+static int steps_waiting_for_replica; /* that are under way */
 static long long key_count, jobs_begun;
+static double second_step_share;
 
 static void fail(const char *message) {
     fprintf(stderr, "%s\n", message);
@@ -93,7 +98,7 @@ static void read_steps(const char *path) {
         struct step *step = &steps[step_count];
         step->reply_count = replies;
         step->request = read_text(file);
-        waits_for_replica |= memmem(step->request.bytes, step->request.size, "WAITAOF", 7) != NULL;
+        step->waits_for_replica = memmem(step->request.bytes, step->request.size, "WAITAOF", 7) != NULL;
         for (int i = 0; i < replies; i++) step->replies[i] = read_text(file);
     }
     if (!step_count) fail("there are no steps");
@@ -106,12 +111,14 @@ static void put_digits(char *at, int count, long long number) {
 
 static void send_step(struct client *client) {
     static char request[BUFFER_BYTES + 16]; /* with room for a mark that is cut short */
-    const struct text *form = &steps[client->step].request;
     if (client->step == 0) {
         client->key = random() % key_count;
         client->unique = jobs_begun++;
         client->began_ms = seconds_of(CLOCK_REALTIME) * 1000;
+        if (second_step_share) client->step = random() < second_step_share * RAND_MAX;
     }
+    const struct text *form = &steps[client->step].request;
+    steps_waiting_for_replica += steps[client->step].waits_for_replica;
     memcpy(request, form->bytes, form->size);
     for (char *at = request; (at = memchr(at, '@', request + form->size - at)); at++) {
         if (at[1] == 'K') put_digits(at, 12, client->key);
@@ -172,6 +179,7 @@ static struct client *answered_client(struct connection *connection) {
     memmove(connection->input, at, connection->input_size);
     if (client->replies_seen < step->reply_count) return NULL;
     connection->first = client->next;
+    steps_waiting_for_replica -= step->waits_for_replica;
     return client;
 }
 
@@ -202,10 +210,10 @@ static void make_primary_ask_replicas(void) {
 
 /* Returns how many events have come; one at least. */
 static int wait_for_replies(int poller, struct epoll_event *events) {
-    int count, timeout_ms = waits_for_replica ? 1 : 1000;
+    int count, timeout_ms = steps_waiting_for_replica ? 1 : 1000;
     for (int silence_ms = 0; (count = epoll_wait(poller, events, EVENTS_MAX, timeout_ms)) <= 0;) {
         if ((silence_ms += timeout_ms) >= SILENCE_SECONDS_MAX * 1000) fail("the server does not answer");
-        if (waits_for_replica) make_primary_ask_replicas();
+        if (steps_waiting_for_replica) make_primary_ask_replicas();
     }
     return count;
 }
@@ -243,10 +251,11 @@ static void work(int poller, struct client *clients, int client_count, double se
             if (!events[i].data.ptr) continue; /* the timer */
             receive(events[i].data.ptr);
             for (struct client *client; (client = answered_client(events[i].data.ptr));) {
-                client->step = (client->step + 1) % step_count;
+                int is_timed = rate && !(second_step_share && client->step);
+                client->step = second_step_share ? 0 : (client->step + 1) % step_count;
                 done += client->step == 0;
                 double now = seconds_of(CLOCK_MONOTONIC);
-                if (client->step == 0 && rate) fprintf(record, " %.3f", 1000 * (now - client->due));
+                if (client->step == 0 && is_timed) fprintf(record, " %.3f", 1000 * (now - client->due));
                 if (client->step == 0 && (rate || now > end)) idle[returned++ % client_count] = client;
                 else send_step(client);
             }
@@ -261,6 +270,8 @@ static void work(int poller, struct client *clients, int client_count, double se
 int main(int argc, char **argv) {
     if (argc < 6) fail("usage: jobs FILE CLIENTS CONNECTIONS KEYS PORT...");
     read_steps(argv[1]);
+    if (getenv("JOBS_SECOND_STEP_SHARE")) second_step_share = atof(getenv("JOBS_SECOND_STEP_SHARE"));
+    if (second_step_share && step_count != 2) fail("a share needs two steps");
     int client_count = atoi(argv[2]), connection_count = atoi(argv[3]), poller = epoll_create1(0);
     key_count = atoll(argv[4]);
     first_port = atoi(argv[5]);

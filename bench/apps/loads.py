@@ -58,6 +58,8 @@ class Load(NamedTuple):
     """How many units of the rate one job is: a pipeline counts each of its commands."""
     expires_soon: bool = False
     """Whether its keys must be deleted after a turn, because they would expire during the turn of another server."""
+    second_step_share: float = 0
+    """If not 0, a job is only one of two steps, and this share of the jobs is the second."""
 
 
 def writing(*exchanges: Exchange) -> Step:

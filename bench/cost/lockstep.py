@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import hiredis
 
+from bench.lib.baseline import stemmer
 from bench.lib.interpreter import optimised_redan
 from bench.lib.report import REDIS_SERVER, SCRATCH
 from bench.lib.resp_client import encode
@@ -199,13 +200,15 @@ class Servers:
 
 
 @contextmanager
-def started(checkout: Path | None, nodes: int, callgrind: Sequence[str]) -> Iterator[Servers]:
+def started(
+    checkout: Path | None, nodes: int, callgrind: Sequence[str], flags: Sequence[str] = ()
+) -> Iterator[Servers]:
     """Run the nodes of a built checkout, or one Redis without one. ``callgrind`` is its command line, or empty."""
     SCRATCH.mkdir(parents=True, exist_ok=True)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(dir=SCRATCH)))
-        library, flags = folder / "lockstep.so", ["-DWITH_CALLGRIND"] if callgrind else []
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", *flags, HERE / "lockstep.c", "-o", library], check=True)
+        library, defines = folder / "lockstep.so", ["-DWITH_CALLGRIND"] if callgrind else []
+        subprocess.run(["cc", "-O2", "-shared", "-fPIC", *defines, HERE / "lockstep.c", "-o", library], check=True)
         # Under valgrind a node binds its ports late. On an address of its own, nobody else takes them meanwhile.
         servers = Servers(stack, folder, f"127.0.0.{200 + os.getpid() % 50}", nodes)
         environment = os.environ | {"LOCKSTEP": str(folder), "LD_PRELOAD": str(library), "PYTHONHASHSEED": "0"}
@@ -213,7 +216,9 @@ def started(checkout: Path | None, nodes: int, callgrind: Sequence[str]) -> Iter
         log = stack.enter_context((folder / "log").open("wb"))
         processes = []
         for command in _redan_commands(checkout, servers) if checkout else [_redis_command(servers)]:
-            process = subprocess.Popen([*callgrind, *command], env=environment, cwd=folder, stdout=log, stderr=log)
+            process = subprocess.Popen(
+                [*callgrind, *command, *flags], env=environment, cwd=folder, stdout=log, stderr=log
+            )
             processes.append(stack.enter_context(process))
             stack.callback(process.kill)
         try:
@@ -232,6 +237,8 @@ def _redis_command(servers: Servers) -> list[str]:
 def _redan_commands(checkout: Path, servers: Servers) -> Iterator[list[str]]:
     # Every checkout runs with this one's interpreter and packages, so that only its own code makes a difference.
     folders = checkout, checkout / "proto", checkout / "clients/python", sysconfig.get_path("purelib"), HERE
+    if "snowballstemmer==" in (checkout / "requirements.lock").read_text():
+        folders += (stemmer(),)
     start = f"import runpy, sys; sys.path += {[*map(str, folders)]}; runpy.run_module('kvservice', run_name='__main__')"
     peer_ports = [free_port() for _ in servers.ports]
     members = ",".join(f"n{number}={servers.host}:{port}" for number, port in enumerate(peer_ports))

@@ -8,6 +8,9 @@
 Queries are medians at one client, which asks both sides in turn. Bulk writes are pipelines of 500, and are timed until
 the index has them. The release builds postings of words only after the first query for a word, which is not part of
 its build time here. No node takes snapshots, so that none falls into the run of one side only.
+
+With ``--read-mode``, the three nodes have that mode, and a client at each of them reads 50 times a second. "Local
+reads" has the share at the leader and at each follower, in which queries count too.
 """
 
 from __future__ import annotations
@@ -23,12 +26,13 @@ from pathlib import Path
 from random import Random
 from statistics import median
 from time import perf_counter, sleep
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.features.documents import CREATE, FIRST_PLACED, document, milliseconds
 from bench.lib.baseline import COMMIT, built_baseline
 from bench.lib.clusters import RedanCluster
 from bench.lib.experiment import Cell, Table, print_and_save, progress
+from bench.lib.read_leases import FOLLOWER_LEASE, local_shares, on_loopback, reading_at, reads_at, wait_for_leases
 from bench.lib.resp_client import RespClient, encode
 from bench.lib.servers import NO_SNAPSHOTS
 
@@ -98,9 +102,9 @@ class Node:
 
 
 @contextmanager
-def started(size: int, fsync: str, checkout: Path | None = None) -> Iterator[list[Node]]:
+def started(size: int, fsync: str, checkout: Path | None = None, flags: Sequence[str] = ()) -> Iterator[list[Node]]:
     """Start an empty cluster, and return its nodes with the leader first."""
-    with RedanCluster(size, [*NO_SNAPSHOTS, "--fsync", fsync], checkout) as cluster, ExitStack() as clients:
+    with RedanCluster(size, [*NO_SNAPSHOTS, "--fsync", fsync, *flags], checkout) as cluster, ExitStack() as clients:
         cluster.start()
         leader = cluster.leader()
         numbers = sorted(cluster.numbers, key=lambda number: number != leader)
@@ -243,9 +247,20 @@ def time_sets(port: int, parent: Connection) -> float:
     return sorted(times)[len(times) * 99 // 100]
 
 
-def sets_beside(act: Callable[[], object], nodes: Sequence[Node], pool: ProcessPoolExecutor) -> list[float]:
+class Sets(NamedTuple):
+    """The result of ``time_sets`` at each node, and the shares of local reads meanwhile."""
+
+    times: list[float]
+    local_reads: str | None
+
+
+def sets_beside(act: Callable[[], object], nodes: Sequence[Node], pool: ProcessPoolExecutor) -> Sets:
     """Time SETs at some nodes during an action. Each has a process, so that it does not wait for this one's GIL."""
     nodes[0].cluster.rest(WAIT_SECONDS_MAX)
+    ports = nodes[0].cluster.resp_ports
+    addresses = on_loopback(sorted(ports, key=lambda port: port != nodes[0].port))
+    wait_for_leases(addresses)
+    before = reads_at(addresses)
     results = []
     with ExitStack() as stops:
         for node in nodes:
@@ -256,7 +271,7 @@ def sets_beside(act: Callable[[], object], nodes: Sequence[Node], pool: ProcessP
                 raise TimeoutError("the other client did not connect")
             here.recv()
         act()
-    return [result.result() for result in results]
+    return Sets([result.result() for result in results], local_shares(reads_at(addresses, before)))
 
 
 def repeat_query(node: Node, query: str, seconds: float) -> None:
@@ -273,14 +288,14 @@ def waits(nodes: Sequence[Node], count: int, seconds: float, pool: ProcessPoolEx
     more = range(count, count + min(count // 4, WRITES_MAX))
     inserts = [insertion(number) for number in more]
 
-    def beside_load(writer: Node) -> list[float]:
-        times = beside(partial(writer.write, inserts))
+    def beside_load(writer: Node) -> Sets:
+        sets = beside(partial(writer.write, inserts))
         writer.write([encode(b"DEL", b"order:%d" % number) for number in more])
-        return times
+        return sets
 
-    def rows(situation: str, times: list[float], other: str, other_times: list[float]) -> Iterator[Row]:
-        for role, time, other_time in zip(by_role, times, other_times, strict=True):
-            yield [situation, role, time, other, other_time, time - other_time, time / other_time]
+    def rows(situation: str, sets: Sets, other: str, other_sets: Sets) -> Iterator[Row]:
+        for role, time, other_time in zip(by_role, sets.times, other_sets.times, strict=True):
+            yield [situation, role, time, other, other_time, time - other_time, time / other_time, sets.local_reads]
 
     nodes[0].fill(count)
     alone = beside(partial(sleep, seconds))
@@ -300,10 +315,22 @@ def measure(part: str, options: argparse.Namespace) -> Table:
     progress(f"measuring {part}")
     count = options.documents
     with ExitStack() as stack:
-        nodes = stack.enter_context(started(3 if part == "three-nodes" else 1, options.fsync))
+        flags = ["--read-mode", options.read_mode] if options.read_mode and part == "three-nodes" else []
+        nodes = stack.enter_context(started(3 if part == "three-nodes" else 1, options.fsync, flags=flags))
+        if flags:
+            stack.enter_context(reading_at(on_loopback([node.port for node in nodes])))
         if part in ("one-node", "three-nodes"):
             pool = stack.enter_context(ProcessPoolExecutor(2, multiprocessing.get_context("spawn")))
-            head = ["Beside", "SET at the", "Its time", "Compared with", "That time", "Difference", "Ratio"]
+            head = [
+                "Beside",
+                "SET at the",
+                "Its time",
+                "Compared with",
+                "That time",
+                "Difference",
+                "Ratio",
+                "Local reads",
+            ]
             rows = waits(nodes, count, options.seconds, pool)
             return Table(f"{part}, 99th percentile of another client's SET in ms", head, list(rows))
         if not options.no_baseline:
@@ -320,6 +347,7 @@ def main() -> None:
     parser.add_argument("--baseline", type=Path, help=f"a built checkout of {COMMIT}; by default one is made in build/")
     parser.add_argument("--no-baseline", action="store_true", help="measure only this checkout")
     parser.add_argument("--fsync", choices=("always", "os"), default="always")
+    parser.add_argument("--read-mode", choices=("linearizable", FOLLOWER_LEASE), help="for three-nodes")
     parser.add_argument("--seconds", type=float, default=4, help="for which SETs are timed alone and beside a query")
     options = parser.parse_args()
     print_and_save("indexes", *[measure(part, options) for part in options.only])

@@ -27,17 +27,17 @@ def built_baseline(checkout: Path | None) -> Path:
         for check in ("require", "load"):
             subprocess.run([sys.executable, "compiled_modules.py", check], cwd=folder, check=True)
     # Now, because the caller may later enter a network namespace.
-    _stemmer()
+    stemmer()
     return checkout
 
 
 def running_from(checkout: Path) -> list[str]:
     """Return the beginning of a command line that makes Python import Redan from a checkout."""
-    folders = [checkout, checkout / "proto", checkout / "clients" / "python", _stemmer()]
+    folders = [checkout, checkout / "proto", checkout / "clients" / "python", stemmer()]
     return ["env", f"--chdir={checkout}", f"PYTHONPATH={os.pathsep.join(map(str, folders))}"]
 
 
-def _stemmer() -> Path:
+def stemmer() -> Path:
     """Return a folder with the release's stemmer, which would use this checkout's PyStemmer if it could import that."""
     folder = folder_on_demand("snowballstemmer")
     if not folder.exists():

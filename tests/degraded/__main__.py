@@ -22,6 +22,7 @@ from bench.lib import report
 from bench.lib.baseline import COMMIT, built_baseline
 from bench.lib.clusters import SIDES, ClusterSide
 from bench.lib.experiment import Cell, Table, cell_text, print_and_save, progress
+from bench.lib.read_leases import FOLLOWER_LEASE
 from tests.degraded.clusters import MIB, DegradedEtcd, DegradedRedan
 from tests.degraded.situations import Situation, situations
 from tests.degraded.trial import Trial
@@ -35,21 +36,24 @@ UPDATES_S: Final = 60
 DEFAULTS: Final = situations(OVERLOAD_S, KEYS, UPDATES_S)
 
 
-def measure(name: str, situation: Situation, side: ClusterSide, baseline: float = math.nan) -> Trial:
-    cluster = DegradedRedan(situation.options) if side == "redan" else DegradedEtcd()
+def measure(
+    name: str, situation: Situation, side: ClusterSide, baseline: float = math.nan, read_mode: str | None = None
+) -> Trial:
+    options = [*situation.options, *(["--read-mode", read_mode] if read_mode else [])]
+    cluster = DegradedRedan(options) if side == "redan" else DegradedEtcd()
     with cluster.started(situation.volume_bytes, LOGS / f"{name}-{side}"):
         trial = Trial(cluster, baseline)
         progress(f"{name}, {side}: A, B and C are the nodes {trial.nodes}")
-        trial.run(situation.run)
+        trial.run(situation.run, has_readers=bool(read_mode) and side == "redan")
     return trial
 
 
-def measure_baseline(name: str, situation: Situation, checkout: Path) -> Trial:
+def measure_baseline(name: str, situation: Situation, checkout: Path, *, has_readers: bool) -> Trial:
     cluster = DegradedRedan(situation.options, checkout)
     with cluster.started(situation.volume_bytes, LOGS / f"{name}-{COMMIT}"):
         trial = Trial(cluster)
         progress(f"{name}, {COMMIT}: A, B and C are the nodes {trial.nodes}")
-        trial.run(situation.run_baseline, counts_lost=False)
+        trial.run(situation.run_baseline, counts_lost=False, has_readers=has_readers)
     return trial
 
 
@@ -68,6 +72,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--keys", type=int, default=KEYS, help="for many-keys; by default %(default)s")
     parser.add_argument("--update-seconds", type=int, default=UPDATES_S, help="of documents; by default %(default)s")
     parser.add_argument("--baseline", type=Path, help=f"a built checkout of {COMMIT}; by default one is made in build/")
+    parser.add_argument(
+        "--read-mode",
+        choices=("linearizable", FOLLOWER_LEASE),
+        help=f"for this checkout; also adds a client that reads at each of its nodes, and of those of {COMMIT}",
+    )
     options = parser.parse_args(arguments)
     if unknown := {*options.names, *options.skip} - DEFAULTS.keys():
         parser.error(f"no such situation: {', '.join(sorted(unknown))}")
@@ -91,10 +100,11 @@ def main(arguments: list[str]) -> int:
         try:
             baseline = math.nan
             if sized[name].run_baseline:
-                earlier = measure_baseline(name, sized[name], built_baseline(options.baseline))
+                checkout = built_baseline(options.baseline)
+                earlier = measure_baseline(name, sized[name], checkout, has_readers=bool(options.read_mode))
                 rows.append(row_of(sized[name].title, COMMIT, earlier))
                 baseline = earlier.figure
-            trial = measure(name, sized[name], side, baseline)
+            trial = measure(name, sized[name], side, baseline, options.read_mode)
         except Exception:
             traceback.print_exc()
             failed.append(f"{name} ({side} was not measured)")

@@ -16,6 +16,7 @@ from threading import Event
 from typing import Final
 
 from bench.lib.baseline import COMMIT
+from bench.lib.read_leases import local_shares, reads_at
 from bench.lib.resp_client import encode
 from bench.lib.servers import cpu_seconds
 from tests.degraded.clusters import FAILURES, NAMES
@@ -158,10 +159,14 @@ def _updating(trial: Trial, node: int) -> Iterator[list[float]]:
 
 def _hold_load(trial: Trial, updates: list[float], seconds: int) -> float:
     """Let the load run, note what other clients see of it, and return its rate."""
+    addresses = trial.resp_addresses()
+    reads = reads_at(addresses)
     since_s, elections = time.monotonic(), trial.count_elections()
     time.sleep(seconds)
     rate = _rate(updates, since_s)
     trial.notes.append(f"{rate:.0f} updates/s, {_latencies(trial, since_s)}")
+    if shares := local_shares(reads_at(addresses, reads)):
+        trial.notes.append(f"local reads {shares}")
     if trial.cluster.count_events(trial.leader, "writes_slowed"):
         trial.notes.append("the leader slowed the writes")
     elections = trial.count_elections() - elections

@@ -17,6 +17,7 @@ from functools import partial
 from itertools import combinations, count, pairwise
 from typing import Final, NamedTuple
 
+from bench.lib import read_leases
 from tests.degraded.clusters import FAILURES, NAMES, DegradedCluster, Finding
 from tests.degraded.faults import NoEffectError, repeating, slow_links
 from tests.degraded.waiting_clients import Address, Report, WaitingClients, waiting_clients
@@ -78,13 +79,15 @@ class Trial:
         self._first_term = cluster.term()
         self._began_s = self._ended_s = time.monotonic()
 
-    def run(self, situation: Callable[[Trial], None], *, counts_lost: bool = True) -> None:
+    def run(self, situation: Callable[[Trial], None], *, counts_lost: bool = True, has_readers: bool = False) -> None:
         """Go through a situation, end its faults, and look for lost writes."""
         # The faults end first, so that no client has to wait for its timeout.
         with self._clients, self.faults:
             for node in self.nodes:
                 self._clients.enter_context(repeating(partial(self._write_small, node), WRITE_INTERVAL_S))
             self.expect_writes(self.nodes)
+            if has_readers:
+                self._clients.enter_context(read_leases.reading_at(self.resp_addresses()))
             self._began_s = time.monotonic()
             with repeating(self._observe, STATUS_INTERVAL_S):
                 try:
@@ -233,6 +236,11 @@ class Trial:
     @property
     def elapsed_s(self) -> float:
         return time.monotonic() - self._began_s
+
+    def resp_addresses(self) -> list[read_leases.Address]:
+        """Return the addresses of Redan's running nodes, in the order A, B, C."""
+        cluster = self.cluster
+        return [(cluster.resp_ports[node], cluster.hosts[node]) for node in self.nodes if node in cluster.running()]
 
     def writes_since(self, since_s: float) -> list[Write]:
         return [write for write in self.writes if write.sent_s >= since_s]
