@@ -294,7 +294,7 @@ EXPECTED: Final = {
         "equal states", FIELDS._replace(faults=("snapshot", "snapshot", "kill"))
     ),
     "starts without what derives from its tables": Expected(
-        "equal states", MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000)
+        "equal states", MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000), seed=1
     ),
     "logs one effect for a whole transaction": Expected("linearizability", MIXED),
     "reads behind an entry that was proposed before": Expected("linearizability", STALLED, seed=10),
