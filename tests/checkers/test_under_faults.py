@@ -31,8 +31,7 @@ def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_
 def test_histories_are_linearizable_while_every_node_reads_under_its_own_lease():
     faults = ("pause-busy-follower", "isolate-follower", "isolate-leader", "kill-leader")
     # Beside other tests, nodes get so little processor time that the leader often recalls their leases.
-    settings = {"read_mode": "follower-lease", "uncompiled_nodes": 1, "local_share_min": 0}
-    assert_passes(Plan("histories", 12, faults, seed=10, **settings))
+    assert_passes(Plan("histories", 12, faults, seed=10, read_mode="follower-lease", local_share_min=0))
 
 
 def test_histories_are_linearizable_while_a_shard_is_added_and_removed():

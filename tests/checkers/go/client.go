@@ -46,7 +46,12 @@ type client struct {
 }
 
 func newClient(name string, id int) *client {
-	return &client{id: id, random: randomFor(name, id), fixedNode: -1, movedTo: -1, pause: usualPause}
+	pause := usualPause
+	if hasReaders {
+		// Nodes that are saturated hold no read leases.
+		pause *= 8
+	}
+	return &client{id: id, random: randomFor(name, id), fixedNode: -1, movedTo: -1, pause: pause}
 }
 
 func (c *client) oneIn(n int) bool { return c.random.Intn(n) == 0 }

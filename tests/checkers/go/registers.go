@@ -138,7 +138,7 @@ func registers() (int, string) {
 		c.usesGRPC = c.id%3 == 0
 		isReader := c.id >= registerWriters
 		if isReader {
-			c.fixedNode = c.id - registerWriters
+			c.fixedNode, c.pause = c.id-registerWriters, usualPause/2
 		}
 		lastSeen := map[string]int64{}
 		for c.next() {
