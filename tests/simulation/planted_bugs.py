@@ -342,7 +342,7 @@ EXPECTED: Final = {
     ),
     "read lease that never ends": Expected("read leases", HOLDING),
     "read lease counted from the grant": Expected(
-        "read leases", HOLDING._replace(faults=("storm", "pause"), fault_mean_us=700_000), seed=1
+        "read leases", HOLDING._replace(faults=("storm", "pause"), fault_mean_us=700_000), seed=7
     ),
     "reads after a release": Expected(
         "read leases", HOLDING._replace(faults=("slow link", "slow disk"), read_leases_ms=(500,)), seed=1
@@ -372,7 +372,6 @@ COSTLY: Final = frozenset(
         "ignores the keys of a transaction",
         "promise shorter than the lease",
         "read lease that never ends",
-        "read lease counted from the grant",
         "reads after a release",
         "new leader does not wait for holders",
     }
