@@ -351,6 +351,7 @@ nightly-planted-bugs: install
 	$(BIN)/python -m tests.simulation.planted_bugs
 nightly-checkers: checker-tools
 	$(BIN)/python -m tests.checkers --minutes $(MINUTES)
+	$(BIN)/python -m tests.checkers --minutes 20 --read-mode follower-lease
 nightly-failovers: checker-tools
 	TEST_FAILOVERS=$(FAILOVERS) $(BIN)/python -m pytest -s tests/system/test_failovers.py
 nightly-kills: install

@@ -105,7 +105,7 @@ class FollowerLeaseNode(Node):
             and lease.term == raft.term == log.last_term
             and log.last_index >= lease.floor_index
             and lease.configuration is raft.configuration
-            # The leader stops waiting for a member as soon as it has applied its removal.
+            # The leader stops waiting for a member once it has applied its removal.
             and not log.configuration_indexes
             and self._restoring is None
             and not self.is_stopped

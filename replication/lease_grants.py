@@ -30,6 +30,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from replication.core.messages import LeaseGrant, LeaseRecall, LeaseRelease, LeaseRequest
+from replication.core.progress import Progress
 from replication.core.raft import LEADER, Raft
 from replication.lease_recalls import LeaseRecalls
 from replication.log_time import LogTime
@@ -40,7 +41,9 @@ LEASE_MS_MAX: Final = 500
 NOTE_KEPT_MS: Final = 60_000
 """The note stays for this long after the last request, so that occasional reads do not keep rewriting it."""
 UNKNOWN_VOTER: Final = ""
-"""Stands for the voters of an unapplied membership change. It acknowledges nothing."""
+"""Stands for the voters of an unapplied membership change."""
+NO_PROGRESS: Final = Progress(1, 1, 1)
+"""That of a holder which is no peer, and so acknowledges nothing."""
 
 
 def promise_ms(lease_ms: int) -> int:
@@ -73,6 +76,7 @@ class LeaseGrants:
         self._promised_until_ms = clock_ms() + promise_ms(LEASE_MS_MAX) if note.is_durable else 0
         """When the last promise ends that this node has made, or has heard of in a vote."""
         self._note_until_ms = self._promised_until_ms
+        self._awaited: list[Progress] = []
         self._committed_at_check = 0
         self._majority_index = 0
         """What this leader could commit without the holders."""
@@ -99,7 +103,7 @@ class LeaseGrants:
                 return
             earlier = self.holders.get(sender, Promise(0, None))
             self.holders[sender] = Promise(max(earlier.until_ms, until_ms), max(earlier.number or 0, request.number))
-            raft.limit_commit = self._limit_commit
+            self._await_holders()
             floor_index = max(raft.log.committed, raft.progress[sender].match)
         self._promised_until_ms = max(self._promised_until_ms, until_ms)
         self._transport.send(sender, [LeaseGrant(raft.term, request.number, floor_index, self._log_time.now_ms())])
@@ -124,17 +128,19 @@ class LeaseGrants:
 
     # -- honouring -----------------------------------------------------------------------------------------------------
 
+    def _await_holders(self) -> None:
+        """Let commits wait for the holders as they are now."""
+        self._awaited = [self._raft.progress.get(holder, NO_PROGRESS) for holder in self.holders]
+        self._raft.limit_commit = self._limit_commit if self.holders else None
+        if not self.holders:
+            self.recalls.stop_timing()
+
     def _limit_commit(self, majority_index: int) -> int:
         """Return how much of what a majority has may be committed. Hot path."""
         index = self._majority_index = majority_index
-        progress = self._raft.progress
-        for holder in self.holders:
-            if holder in progress:
-                if progress[holder].match < index:
-                    index = progress[holder].match
-            elif holder == UNKNOWN_VOTER:
-                return 0
-            # Any other has been removed. Its log has that change, or it lacks its floor, so it holds no lease.
+        for progress in self._awaited:
+            if progress.match < index:
+                index = progress.match
         if self.recalls.is_timing:
             self.recalls.time_commit(majority_index, self.holders)
         return index
@@ -157,15 +163,18 @@ class LeaseGrants:
 
     def _has_ended(self, holder: str, now_ms: int) -> bool:
         promise, progress = self.holders[holder], self._raft.progress.get(holder)
+        if now_ms >= promise.until_ms:
+            return True
+        if progress is None:
+            # A removed member has that change in its log, or lacks its floor, so it holds no lease.
+            return holder != UNKNOWN_VOTER
         # An acknowledgement shows that the voter is in this term, which has ended any lease of an earlier one.
-        return now_ms >= promise.until_ms or (promise.number is None and progress is not None and progress.match > 0)
+        return promise.number is None and progress.match > 0
 
     def _stop_waiting_for(self, holders: list[str]) -> None:
         for holder in holders:
             del self.holders[holder]
-        if not self.holders:
-            self._raft.limit_commit = None
-            self.recalls.stop_timing()
+        self._await_holders()
         self._raft.commit_limit_raised()
 
     # -- elections -----------------------------------------------------------------------------------------------------
@@ -189,6 +198,6 @@ class LeaseGrants:
             if raft.log.configuration_indexes:
                 voters.append(UNKNOWN_VOTER)
         self.holders = dict.fromkeys(voters, Promise(self._promised_until_ms, None))
-        raft.limit_commit = self._limit_commit if voters else None
+        self._await_holders()
         self._majority_index = 0
         self.recalls.stop_timing()

@@ -300,7 +300,7 @@ def test_lease_ends_with_configuration():
     cluster.until(lambda: cluster.holders() == ["n1", "n2", "n3"])
 
 
-def test_leader_does_not_wait_for_holder_that_it_has_removed():
+def test_leader_stops_waiting_for_holder_that_it_has_removed():
     cluster = reading(lease_ms=LEASE_MS_MAX)
     cluster["n1"].is_disk_stalled = cluster["n3"].is_disk_stalled = True
     cluster.change(Change(ChangeKind.REMOVE, "n2"))
@@ -309,7 +309,7 @@ def test_leader_does_not_wait_for_holder_that_it_has_removed():
     cluster.isolate("n2")
     cluster["n1"].is_disk_stalled = cluster["n3"].is_disk_stalled = False
     cluster.settle()
-    assert cluster.ticks_until_done(cluster.write("k=1")) == 0
+    assert cluster.ticks_until_done(cluster.write("k=1")) == 1
     assert "n2" not in cluster.holders()
 
 
