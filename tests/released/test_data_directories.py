@@ -108,7 +108,8 @@ def test_node_opens_data_of_older_release_and_keeps_it_with_new_writes(
     node.environment["REDAN_COMPILED"] = compiled
     with node, node.client() as client:
         # Transactions were added after the first releases, but must work from the first command on.
-        assert client.pipeline(transaction=True).dbsize().ping().execute() == [client.dbsize(), True]
+        # DBSIZE would not do here: it falls while the node removes the keys that expired when it was down.
+        assert client.pipeline(transaction=True).set("new", "v").get("new").delete("new").execute() == [True, b"v", 1]
         check_keys(node, archive, held)
         held = write_more(node, held)
         assert node.stop() == EXIT_CLEAN
