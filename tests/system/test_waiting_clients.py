@@ -22,6 +22,7 @@ CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
 WAITING = ["blocking_lists.txt", "blocking_sorted_sets.txt", "blocking_streams.txt"]
 WORKERS = 4
 JOBS = 150
+HOUR_MS = 3_600_000
 
 
 def test_blocking_command_scenarios_pass_on_single_node(tmp_path: Path) -> None:
@@ -71,7 +72,7 @@ class Reader(Worker):
 
     def take(self) -> bytes:
         """Wait for the entry after the last one that was read."""
-        [[_, [[entry_id, _]]]] = self._client.xread({"news": self.taken[-1] if self.taken else "$"}, 1, 0)
+        [[_, [[entry_id, _]]]] = self._client.xread({"news": self.taken[-1] if self.taken else "$"}, 1, HOUR_MS)
         return bytes(entry_id)
 
 
@@ -117,8 +118,9 @@ def test_blocked_xread_clients_receive_each_entry_once_across_failover(tmp_path:
         readers = [Reader(node) for node in living for _ in range(2)]
         for reader in readers:
             reader.start()
+        # blocked_clients also counts a reader whose $ is not resolved yet. This field counts it once it is in the log.
         for each in (client, other):
-            cluster.until(lambda each=each: each.info("clients")["blocked_clients"] == 2, "the readers to wait")
+            cluster.until(lambda each=each: each.info("clients")["clients_in_timeout_table"] == 2, "waiting readers")
         killed.kill()
         for number in range(JOBS):
             # The stream shows whether an UNKNOWN write was applied.
