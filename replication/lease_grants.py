@@ -5,8 +5,9 @@ A node in the mode follower-lease holds a lease once the leader and a majority h
 
 1. The leader grants only after its first commit, and only to a voter that keeps up. It names a *floor*, at least its
    commit index, which the holder's log must reach.
-2. While its promise lasts, the leader commits nothing that the holder has not acknowledged. Only the clock or the
-   holder's release ends a promise. A broken connection does not, since the holder may still be serving reads.
+2. While its promise lasts, the leader commits nothing that the holder has not acknowledged. Only the clock, the
+   holder's release or its removal from the cluster ends a promise. A broken connection does not, since the holder may
+   still be serving reads.
 3. A vote reports how much longer the voter's promises last. For that time, a new leader takes every other voter for a
    holder, until that voter acknowledges an entry of the new term. With an unapplied membership change in its log, it
    does not know all voters, and commits nothing.
@@ -18,10 +19,11 @@ The voters of a later leader include either the holder, whose lease has ended wi
 reports the promise. So every entry that any leader commits is in the holder's log.
 
 Guarantees: that holds unless another node's clock runs a seventh faster than the holder's. Leases only delay commits,
-so no clock can endanger a write. Lease messages go only to peers that have asked, and so know them.
+so no clock can endanger a write. Grants and recalls go only to peers that have asked for a lease, so an older version
+never gets one.
 Leaves to the caller: dropping lease messages of other terms, a clock that keeps running while the process is stopped,
 and writing the note before a node starts in quarantine, because it has lost any earlier note.
-Reference: Moraru et al., Paxos Quorum Leases (2014); Raft thesis, section 6.4.1.
+Reference: Raft thesis, section 6.4.1.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ from replication.log_time import LogTime
 STALLED_CHECKS: Final = 3
 """Checks count instead of time, because after a stall of the leader the acknowledgement may be waiting in a socket."""
 LATE_MS_MIN: Final = 4
-"""More than a round trip between the zones of a region, and than equal nodes usually differ under load."""
+"""Equal nodes differ a little under load, and that should not cost a holder its lease."""
 LATE_SCORE_MAX: Final = 8
 RETRIED_SCORE: Final = LATE_SCORE_MAX - 2
 """A holder that was steadily late begins its next lease with this score, so that trying it again costs few writes."""
