@@ -32,8 +32,8 @@ from kvservice.grpc.commands import (
     ttl_ms,
 )
 from kvservice.grpc.convert import to_value
+from kvservice.grpc.encoding import LONG_BYTES, with_values
 from kvservice.grpc.lease_access import check_attach
-from kvservice.grpc.long_values import LONG_BYTES, with_values
 from kvservice.grpc.pipeline import Pipeline
 from kvservice.grpc.scan import read_page, scan_query_of, token_of
 from kvservice.grpc.status import InvalidField

@@ -28,8 +28,7 @@ from kvservice.errors import RedanError, RequestError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, NotAMessage, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
-from kvservice.grpc.convert import encode_values
-from kvservice.grpc.long_values import LONG_BYTES, encode_long_values
+from kvservice.grpc.encoding import encode_values
 from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -178,10 +177,7 @@ class Pipeline:
         size_bytes = size_of(replies)
         await unsent.wait_to_encode(self._context, min(size_bytes, limit_bytes), is_stream=True)
         head = kv_pb2.PipelineResponse(header=self._backend.header(), batch_id=batch.batch_id)
-        if size_bytes > LONG_BYTES:
-            message = await encode_long_values(replies, limit_bytes, head.SerializeToString())
-        else:
-            message = encode_values(replies, limit_bytes, head.SerializeToString())
+        message = await encode_values(replies, limit_bytes, head.SerializeToString())
         # The server makes another copy, and the client may never read it.
         replies.clear()
         await unsent.write(self._context, message)

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvservice.errors import Loading, WrongType
-from kvservice.grpc.convert import ReplyTooLarge, encode_values, to_value
-from kvservice.grpc.long_values import encode_long_values, with_values
+from kvservice.grpc.convert import ReplyTooDeep, ReplyTooLarge, to_value
+from kvservice.grpc.encoding import SHORT_BYTES_MAX, encode_values, with_values
 from kvservice.protocol.reply import (
     OK,
     ByProtocol,
@@ -54,19 +54,19 @@ replies: st.SearchStrategy[Reply] = st.recursive(
 )
 
 
-def read_back(encoded: bytes) -> list[kv_pb2.Value]:
-    return list(kv_pb2.PipelineResponse.FromString(encoded).values)
+def sent(batch: list[Reply], limit: int = LIMIT) -> list[kv_pb2.Value]:
+    return list(kv_pb2.PipelineResponse.FromString(asyncio.run(encode_values(batch, limit))).values)
 
 
 @pytest.mark.slow
 @given(st.lists(replies, max_size=20))
 def test_custom_protobuf_reply_encoder_matches_generated_code(batch: list[Reply]) -> None:
-    assert read_back(encode_values(batch, LIMIT)) == [to_value(reply) for reply in batch]
+    assert sent(batch) == [to_value(reply) for reply in batch]
 
 
 def test_protobuf_reply_encoder_handles_lengths_at_varint_boundaries() -> None:
     batch: list[Reply] = [b"x" * size for size in (*range(140), 16381, 16382, 16383, 16384, 16385)]
-    assert [value.bulk for value in read_back(encode_values(batch, LIMIT))] == batch
+    assert [value.bulk for value in sent(batch)] == batch
 
 
 @pytest.mark.slow
@@ -75,17 +75,27 @@ def test_estimated_size_of_reply_is_not_far_below_its_real_protobuf_size(batch: 
     assert to_value(batch).ByteSize() <= size_of(batch) + 64
 
 
-@given(st.lists(st.binary(max_size=400), max_size=40), st.integers(200, 4000))
-def test_grpc_reply_exceeding_size_limit_is_replaced_by_error_at_same_position(batch: list[bytes], limit: int) -> None:
-    values = read_back(encode_values(list(batch), limit))
-    assert len(values) == len(batch)
-    for value, reply in zip(values, batch, strict=True):
-        assert value.bulk == reply if value.WhichOneof("kind") == "bulk" else value.error.reason == ReplyTooLarge.reason
-    assert sum(len(value.bulk) for value in values) <= limit
+@pytest.mark.slow
+@given(st.lists(replies | st.integers(100, 400).map(bytes), max_size=20), st.integers(200, 2000))
+def test_grpc_reply_is_replaced_by_error_only_if_it_does_not_fit_and_is_not_short(batch, limit) -> None:
+    room = limit
+    for value, reply in zip(sent(batch, limit), batch, strict=True):
+        is_short = (len(reply) if type(reply) is bytes else size_of(reply)) <= SHORT_BYTES_MAX
+        if is_short or size_of(reply) <= room:
+            assert value == to_value(reply)
+            room -= kv_pb2.PipelineResponse(values=[value]).ByteSize()
+        else:
+            assert value.error.reason == ReplyTooLarge.reason
+
+
+def test_short_grpc_reply_is_smaller_than_the_error_that_could_replace_it() -> None:
+    short, refused = sent([bytes(SHORT_BYTES_MAX), bytes(SHORT_BYTES_MAX + 1)], 0)
+    assert (short.WhichOneof("kind"), refused.WhichOneof("kind")) == ("bulk", "error")
+    assert short.ByteSize() < refused.ByteSize()
 
 
 def test_oversized_grpc_reply_does_not_affect_other_replies_in_batch() -> None:
-    values = read_back(encode_values([b"a", b"x" * 5000, b"b", [b"y" * 5000], OK], 1000))
+    values = sent([b"a", b"x" * 5000, b"b", [b"y" * 5000], OK], 1000)
     assert [value.WhichOneof("kind") for value in values] == ["bulk", "error", "bulk", "error", "status"]
     assert values[1].error.outcome == kv_pb2.OUTCOME_UNKNOWN
 
@@ -123,15 +133,15 @@ def test_varint_encoder_writes_seven_bits_per_byte() -> None:
 
 @pytest.mark.slow
 @given(st.lists(replies, max_size=10))
-def test_protobuf_encoder_for_long_replies_matches_the_one_for_short_replies(batch: list[Reply]) -> None:
+def test_protobuf_encoder_matches_generated_code_around_a_reply_that_is_too_deep(batch: list[Reply]) -> None:
     deep: Reply = []
     for _ in range(60):
         deep = [deep]
-    batch += [MapReply(batch * 2), PairsReply(batch * 2), ByProtocol(1, [b"x" * 2000]), deep, [b"x" * (1 << 20)], OK]
-    encoded = asyncio.run(encode_long_values(batch, 1 << 20, b""))
-    assert read_back(encoded) == read_back(encode_values(batch, 1 << 20))
+    batch += [MapReply(batch * 2), PairsReply(batch * 2), ByProtocol(1, [b"x" * 2000]), OK]
+    assert sent([*batch, deep, *batch]) == [*map(to_value, [*batch, ErrorReply(ReplyTooDeep()), *batch])]
 
 
 def test_long_reply_is_encoded_as_protobuf_over_many_turns() -> None:
     reply: Reply = ByProtocol(None, {b"results": [{b"id": b"key"}] * 5000})
     assert len([*with_values(kv_pb2.ExecuteResponse(), "value", [reply]).__await__()]) > 5
+    assert len([*encode_values([reply], LIMIT).__await__()]) > 5

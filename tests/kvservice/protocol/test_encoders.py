@@ -1,22 +1,27 @@
 """Every encoder of replies either knows a type or raises TypeError. None takes an unknown one for an array."""
 
+import asyncio
+
 import pytest
 
 from kvservice.errors import RequestError
-from kvservice.grpc.convert import encode_values, to_value
+from kvservice.grpc.convert import to_value
+from kvservice.grpc.encoding import encode_values, with_values
 from kvservice.http.api.values import reply_to_json
 from kvservice.protocol import long_reply, reply
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.reply_text import printed
 from kvservice.scripting.values import as_tables
+from redan.kv.v1 import kv_pb2
 
 ENCODERS = {
     "RESP2": lambda value: encode_resp2([value]),
     "RESP3": lambda value: encode_resp3([value]),
     "peer": lambda value: encode_replies([value]),
     "gRPC": to_value,
-    "gRPC pipeline": lambda value: encode_values([value], 1000),
+    "gRPC pipeline": lambda value: asyncio.run(encode_values([value], 1000)),
+    "gRPC long reply": lambda value: asyncio.run(with_values(kv_pb2.ExecuteResponse(), "value", [value])),
     "JSON": reply_to_json,
     "console": printed,
     "Lua": lambda value: as_tables(value, 3),

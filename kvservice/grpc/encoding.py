@@ -1,9 +1,9 @@
-"""Encodes replies with many elements as protobuf, and lets the event loop run in between.
+"""Writes the protobuf wire format of replies by hand, and lets the event loop run during long ones.
 
-The generated classes take 80 us for each result of FT.SEARCH, so one long reply could cost the leader an election.
+The generated classes are several times slower and cannot pause, so one long reply could cost the leader an election.
 
 Guarantees: the bytes decode to what ``to_value`` builds. Long strings are copied only once, into the response.
-Leaves to the caller: encoding short replies at once, which is faster (grpc/convert).
+Reference: Protocol Buffers encoding; redan.kv.v1.Value.
 """
 
 from __future__ import annotations
@@ -14,17 +14,39 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
-from kvservice.grpc.convert import LEVELS_MAX, VALUES_TAG, ReplyTooDeep, ReplyTooLarge, encode_values, to_value
+from kvservice.grpc.convert import LEVELS_MAX, ReplyTooDeep, ReplyTooLarge, to_value
+from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import OK, ByProtocol, ErrorReply, MapReply, PairsReply, Reply, SetReply
 from kvservice.protocol.reply_size import size_of
+from redan.kv.v1 import kv_pb2
 from replication.protobuf_fields import varint
 
 LONG_BYTES: Final = 128 * 1024
-"""By ``size_of``. A shorter reply has at most 10,000 elements."""
+"""A unary call converts a shorter reply, by ``size_of``, without a pause. It has at most 10,000 elements."""
+SHORT_BYTES_MAX: Final = 120
+"""The longest string for which both length prefixes, of the Value and of the bytes, take one byte."""
 SLICE_VALUES: Final = 2000
 JOINED_BYTES_MAX: Final = 1024
 """The parts of a shorter field are joined, because as separate objects they would take many times its size."""
 _FIRST, _SECOND, _BULK, _ARRAY, _SET, _MAP = (bytes((number << 3 | 2,)) for number in (1, 2, 3, 7, 8, 9))
+_VALUES: Final = b"\x1a"
+"""The tag of PipelineResponse.values."""
+
+
+def _string_head(tag: bytes, size: int) -> bytes:
+    """Return what precedes a string in a Value field."""
+    kind = _BULK + varint(size)
+    return tag + varint(len(kind) + size) + kind
+
+
+def _in_batch(reply: Reply) -> bytes:
+    return kv_pb2.PipelineResponse(values=[to_value(reply)]).SerializeToString()
+
+
+_REPLY_HEADS: Final = [_string_head(_VALUES, size) for size in range(SHORT_BYTES_MAX + 1)]
+_OK: Final = _in_batch(OK)
+_NULL: Final = _in_batch(None)
+_SMALL_INTEGERS: Final = {number: _in_batch(number) for number in range(-64, 64)}
 
 
 class EncodedResponse(NamedTuple):
@@ -49,18 +71,20 @@ class _Encoder:
         self._count += 1
         if self._count % SLICE_VALUES == 0:
             await sleep(0)
-        reply = reply.resp3 if isinstance(reply, ByProtocol) else reply
-        start, length = self._open(), 0
+        while type(reply) is ByProtocol:
+            reply = reply.resp3
         if type(reply) is bytes:
-            self.parts.append(reply)
-            kind, length = _BULK, len(reply)
-        elif isinstance(reply, (dict, MapReply)):
+            head = _string_head(tag, len(reply))
+            self.parts += (head + reply,) if len(reply) <= JOINED_BYTES_MAX else (head, reply)
+            return len(head) + len(reply)
+        start, length = self._open(), 0
+        if isinstance(reply, (dict, MapReply)):
             kind = _MAP
             for key, value in reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True):
                 entry = self._open()
                 size = await self.put(_FIRST, key, level + 3) + await self.put(_SECOND, value, level + 3)
                 length += self._close(entry, _FIRST, b"", size)
-        elif isinstance(reply, list):
+        elif isinstance(reply, list) and not isinstance(reply, ENCODED_LISTS):
             kind = _SET if isinstance(reply, SetReply) else _ARRAY
             for element in reply.pairs() if isinstance(reply, PairsReply) else reply:
                 length += await self.put(_FIRST, element, level + 2)
@@ -89,19 +113,36 @@ async def with_values(response: Message, field: str, replies: Iterable[Reply]) -
     return EncodedResponse(b"".join(encoder.parts))
 
 
-async def encode_long_values(replies: list[Reply], limit_bytes: int, head: bytes) -> bytes:
-    """Do what ``encode_values`` does."""
-    if not any(issubclass(kind, (list, dict)) for kind in set(map(type, replies))):
-        return encode_values(replies, limit_bytes, head)
+async def encode_values(replies: Iterable[Reply], limit_bytes: int, head: bytes = b"") -> bytes:
+    """Return ``head`` followed by the replies, encoded as the field ``values`` of PipelineResponse. Hot path.
+
+    A reply is replaced by an error if it is nested too deeply, or does not fit into what the encoded replies before
+    it have left of ``limit_bytes``. A short one is always sent, because the error would be longer.
+    """
     encoder, total = _Encoder(head), 0
+    append = encoder.parts.append
     for reply in replies:
-        start, size_bytes = len(encoder.parts), size_of(reply)
-        fits = total + size_bytes <= limit_bytes or reply is None or reply is OK or type(reply) is int
-        try:
-            total += await encoder.put(
-                VALUES_TAG, reply if fits else ErrorReply(ReplyTooLarge(size_bytes, limit_bytes)), 1
-            )
-        except ReplyTooDeep as error:
-            del encoder.parts[start:]
-            total += await encoder.put(VALUES_TAG, ErrorReply(error), 1)
+        if type(reply) is bytes and (size := len(reply)) <= SHORT_BYTES_MAX:
+            total += size + 4
+            append(_REPLY_HEADS[size])
+            append(reply)
+        elif reply is OK:
+            total += len(_OK)
+            append(_OK)
+        elif reply is None:
+            total += len(_NULL)
+            append(_NULL)
+        elif type(reply) is int and reply in _SMALL_INTEGERS:
+            total += len(_SMALL_INTEGERS[reply])
+            append(_SMALL_INTEGERS[reply])
+        # The size is estimated, because encoding a reply that is too large would double its memory.
+        elif (size := size_of(reply)) > SHORT_BYTES_MAX and total + size > limit_bytes:
+            await encoder.put(_VALUES, ErrorReply(ReplyTooLarge(size, limit_bytes)), 1)
+        else:
+            start = len(encoder.parts)
+            try:
+                total += await encoder.put(_VALUES, reply, 1)
+            except ReplyTooDeep as error:
+                del encoder.parts[start:]
+                await encoder.put(_VALUES, ErrorReply(error), 1)
     return b"".join(encoder.parts)
