@@ -1,27 +1,21 @@
 """The fast RESP parser: uses C routines for well-formed input, and ``StrictParser`` for everything else.
 
-Four fast readers are tried first. Each accepts only input that it provably reads the same way as the strict parser.
+Three fast readers are tried first. Each accepts only input that it provably reads the same way as the strict parser.
 
-a. One short command: split at every CRLF, take every second piece as an argument, and compare each header with the one
-   that the argument's length requires. If all match, the chunk is the canonical encoding of that command.
-   The compiled reader (bulk_strings.pyx) checks the same while it walks through the chunk.
+a. One short command: the compiled reader (bulk_strings.pyx) checks that the chunk is its canonical encoding. Without
+   the compiled modules, cases b and c read it.
 b. Many commands, with no RESP3 type byte anywhere: hiredis reads them. A secret integer is fed after the chunk, and
    comes back as the last item only if the chunk ends between commands. Every item must be a non-empty list of bytes.
    The bytes ``( + = % > | ~`` are excluded because hiredis also returns those types as bytes or lists. It skips the two
    bytes after a bulk string unchecked, so searching only at line starts would miss them.
 c. Many commands, with one of those bytes in a value or an incomplete last command: hiredis reads the complete commands,
    and encoding them again must reproduce the start of the chunk. The remainder goes to the strict parser.
-d. Only inline commands, without quotes, unusual whitespace, NUL, HTTP keywords or the first byte of a TLS hello: split
-   into lines and then at whitespace.
 
 Guarantees: the result equals that of ``StrictParser`` for any bytes, however they are split into chunks. Memory has the
 same bounds, because hiredis, which allocates whatever a header claims (also for nested arrays), never sees headers that
 claim more than the chunk can hold. ``decode_commands(raw)`` equals ``commands``, so ``raw`` can be stored in the log as
 it is. In case b the two bytes after an argument may differ from CRLF, which no reader checks.
 Leaves to the caller: running the commands, then sending ``error`` and closing without feeding more.
-Cost per command (CPython 3.11, 2-core cloud machine): a single GET 950 ns, SET 1,150 ns; GET at pipeline depth 64 310
-ns; SET of 64-byte values at depth 16 520 ns, or 860 ns with a ``=`` in each value.
-hiredis alone takes 160 to 220 ns of that.
 Reference: redis/src/networking.c; hiredis/read.c.
 """
 
@@ -29,7 +23,6 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable
 from itertools import chain
 from typing import Final
 
@@ -40,7 +33,6 @@ from kvservice.protocol.encoding import compiled, encode_commands
 from kvservice.protocol.limits import (
     BULK_BYTES_FLOOR,
     HELD_PER_RECEIVED_MAX,
-    INLINE_BYTES_MAX,
     MULTIBULK_LENGTH_MAX,
     Limits,
 )
@@ -50,26 +42,18 @@ from kvservice.protocol.table import Args
 _MULTIBULK: Final = ord("*")
 _LINE_FEED: Final = ord("\n")
 _PERCENT, _PARENTHESIS, _PLUS, _EQUALS, _GREATER, _BAR, _TILDE = b"%(+=>|~"
-"""As integers: ``37 in chunk`` is one memchr of 15 ns, ``b"%" in chunk`` takes 210 ns."""
+"""As integers, because ``37 in chunk`` is one memchr, and many times faster than ``b"%" in chunk``."""
 
 _LARGE_HEADER: Final = re.compile(rb"\*([0-9]{3,8})")
 _ARGUMENT_BYTES_MIN: Final = 6
 _CUT_ARGUMENTS_MAX: Final = 100_000
 """How many arguments headers may claim beyond what fits into the chunk, to allow for an incomplete last command."""
-_NUL, _DOUBLE_QUOTE, _SINGLE_QUOTE, _VERTICAL_TAB, _FORM_FEED, _TLS = b"\0\"'\v\f\x16"
 _SECRET: Final = (1 << 61) | secrets.randbits(61)
 _END_MARK: Final = b":%d\r\n" % _SECRET
 """It is secret because a client could otherwise send the marker itself, followed by half a command."""
 
-_PIECES_MAX: Final = 46
-"""Case a costs 700 ns plus 140 ns per argument, case b 3,400 ns plus 40 ns. Case a is used up to 22 arguments."""
-
-_BULK_HEADS: Final = tuple(b"$%d" % length for length in range(BULK_BYTES_FLOOR + 1))
-_MULTIBULK_HEADS: Final = tuple(b"*%d" % count for count in range(_PIECES_MAX // 2))
-
-
 _idle_readers: Final[list[hiredis.Reader]] = []
-"""A pool of empty hiredis readers, in practice one; creating a reader takes 320 ns.
+"""A pool of empty hiredis readers, in practice one. Creating a reader costs as much as parsing a command.
 
 With a reader per connection, every connection would keep a buffer as large as its largest chunk.
 """
@@ -134,7 +118,7 @@ class Parser:
         # Unauthenticated clients have tighter limits, which only the strict parser enforces.
         if self._strict is None and authenticated:
             # Case a.
-            if len(chunk) <= BULK_BYTES_FLOOR and (command := _one_command(chunk)) is not None:
+            if compiled and len(chunk) <= BULK_BYTES_FLOOR and (command := compiled.one_command(chunk)) is not None:
                 return Parsed([command], chunk)
             return self._read_many(chunk)
         return self._resume(chunk, authenticated)
@@ -156,10 +140,9 @@ class Parser:
 
     def _read_many(self, chunk: bytes) -> Parsed:
         limits = self._limits
-        # Case d: inline commands.
+        # Inline commands.
         if not chunk.startswith(b"*"):
-            lines = _read_lines(chunk)
-            return Parsed(lines, None) if lines is not None else self._parse_strictly(chunk, [], b"")
+            return self._parse_strictly(chunk, [], b"")
         # The chunk could exceed the query buffer limit, which only the strict parser enforces.
         if len(chunk) * HELD_PER_RECEIVED_MAX > limits.query_buffer_bytes_max:
             return self._parse_strictly(chunk, [], b"")
@@ -220,40 +203,6 @@ class Parser:
         return Parsed(commands, _raw_of(commands, before, raw))
 
 
-def _read_one(chunk: bytes) -> list[bytes] | None:
-    """Read a chunk that is one command in canonical form (case a), else return None."""
-    if chunk.rfind(b"*") != 0:
-        # Probably a pipeline, which is not worth splitting.
-        return None
-    pieces = chunk.split(b"\r\n")
-    count, heads = len(pieces), _BULK_HEADS
-    if count == 6:
-        head, name_head, name, key_head, key, end = pieces
-        if head == b"*2" and name_head == heads[len(name)] and key_head == heads[len(key)] and not end:
-            return [name, key]
-        return None
-    if count == 8:
-        head, name_head, name, key_head, key, value_head, value, end = pieces
-        if (
-            head == b"*3"
-            and name_head == heads[len(name)]
-            and key_head == heads[len(key)]
-            and value_head == heads[len(value)]
-            and not end
-        ):
-            return [name, key, value]
-        return None
-    if count > _PIECES_MAX or pieces.pop():
-        return None
-    args = pieces[2::2]
-    if not args or pieces[0] != _MULTIBULK_HEADS[len(args)]:
-        return None
-    return args if pieces[1::2] == [heads[len(argument)] for argument in args] else None
-
-
-_one_command: Final[Callable[[bytes], list[bytes] | None]] = _read_one if compiled is None else compiled.one_command
-
-
 def _read_whole(chunk: bytes) -> list[Args] | None:
     """Read a chunk without type marks that holds complete commands only (case b), else return None."""
     reader = _idle_readers.pop() if _idle_readers else hiredis.Reader()
@@ -280,28 +229,6 @@ def _claims_too_much(large: list[bytes], chunk_bytes: int) -> bool:
     """
     claims = list(map(int, large))
     return max(claims) > MULTIBULK_LENGTH_MAX or sum(claims) > chunk_bytes // _ARGUMENT_BYTES_MIN + _CUT_ARGUMENTS_MAX
-
-
-def _read_lines(chunk: bytes) -> list[Args] | None:
-    """Read a chunk of whole inline commands without quotes (case d), else return None."""
-    if (
-        chunk[-1:] != b"\n"
-        or chunk.find(b"\n*") >= 0
-        or _DOUBLE_QUOTE in chunk
-        or _SINGLE_QUOTE in chunk
-        or _NUL in chunk
-        or _VERTICAL_TAB in chunk
-        or _FORM_FEED in chunk
-        or _TLS in chunk
-    ):
-        return None
-    lowered = chunk.lower()
-    if lowered.find(b"post") >= 0 or lowered.find(b"host:") >= 0:
-        return None
-    lines = chunk.split(b"\n")
-    if len(chunk) > INLINE_BYTES_MAX and max(map(len, lines)) > INLINE_BYTES_MAX:
-        return None
-    return list(filter(None, map(bytes.split, lines)))
 
 
 def _has_type_marks(chunk: bytes) -> bool:

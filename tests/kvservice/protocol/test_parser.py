@@ -106,8 +106,6 @@ def test_long_command_is_parsed_in_one_step_only_if_complete_alone_and_within_li
 def test_resp_parser_reads_single_commands_pipelines_and_input_that_ends_mid_command() -> None:
     short, many, marked = GET, GET * 20, encode_command([b"SET", b"k", b"a=b"]) * 20
     parser = Parser(Limits())
-    assert parser_module._read_one(short) == [b"GET", b"key"]
-    assert parser_module._read_one(many) is None
     assert parser_module._read_whole(many) == [[b"GET", b"key"]] * 20
     assert parser_module._read_prefix(marked + many + b"*3\r\n$3")[1] == marked + many
     for chunk in (short, many, marked, marked + many):
