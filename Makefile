@@ -91,29 +91,25 @@ export PYTHONDONTWRITEBYTECODE :=
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
-.PHONY: help
-help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-
 .PHONY: program
-program: ## Install Redan and its pinned dependencies into .venv; as root, also install a compiler
+program: ## Everyday: Install Redan and its pinned dependencies into .venv; as root, also install a compiler
 	@.ci/install/program
 
 .PHONY: install
-install: program ## Also install what `make test` needs
+install: program ## Everyday: Also install what `make test` needs
 	@.ci/install/tools
 
 .PHONY: run
-run: program ## Serve on the default ports, with the data in ./data
+run: program ## Everyday: Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: demo
-demo: program ## Run a job queue on three nodes, kill their leader three times, and count the jobs
+demo: program ## Everyday: Run a job queue on three nodes, kill their leader three times, and count the jobs
 	@.ci/install/demo
 	@$(BIN)/python examples/demo.py
 
 .PHONY: test
-test: check-and-core pytest-basic ## Run the linters and the main tests, which need no root and no other toolchain; 5 minutes
+test: check-and-core pytest-basic ## Everyday: Run the linters and the main tests, which need no root and no other toolchain; 5 minutes
 
 .PHONY: check-and-core
 check-and-core: install
@@ -132,7 +128,7 @@ pytest-basic: install
 	$(PYTEST) -n $(BASIC_WORKERS) --dist worksteal --part=basic $(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: test-all
-test-all: ## Run `make test` and all other tests of CI; needs root and every tool, and skips nothing
+test-all: ## More tests: Run `make test` and all other tests of CI; needs root and every tool, and skips nothing
 	.ci/run
 
 # Runs the tests of CI_JOBS in one pool of workers, except those that `make test` already runs.
@@ -141,7 +137,7 @@ pytest-jobs: tools
 	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) -p tests.harness.worker_pool $(CI_JOBS:%=--part=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: durations
-durations: ## Write tests/durations.tsv from the times of the last `make test-all`
+durations: ## Generated files: Write tests/durations.tsv from the times of the last `make test-all`
 	$(BIN)/python -m tests.harness.durations
 
 .PHONY: sanitizer-sample
@@ -159,7 +155,7 @@ client-unit-tests: client-tools
 
 # The clients take longest to build, so they are sorted first.
 .PHONY: tools
-tools: $(addsuffix -tools,$(sort $(CI_JOBS:clients=client))) ## Install and build all that test-all needs
+tools: $(addsuffix -tools,$(sort $(CI_JOBS:clients=client))) ## Tools: Install and build all that test-all needs
 
 .PHONY: server-tools deployment-tools client-tools
 server-tools: debian-server servers console-tools checker-tools http2-tools s3-tools bullmq
@@ -167,25 +163,25 @@ deployment-tools: debian-deployment image chart-tools s3-tools
 client-tools: debian-clients clients
 
 .PHONY: check
-check: lint typecheck proto-check config-check helm-check ## Lint, type checks, and checks that generated files are up to date
+check: lint typecheck proto-check config-check helm-check ## Everyday: Lint, type checks, and checks that generated files are up to date
 
 .PHONY: lint
-lint: install ## Run ruff on the code and hadolint on the Dockerfile
+lint: install ## More tests: Run ruff on the code and hadolint on the Dockerfile
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/hadolint Dockerfile
 
 .PHONY: format
-format: install ## Apply ruff's fixes and formatting
+format: install ## Everyday: Apply ruff's fixes and formatting
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
 .PHONY: typecheck
-typecheck: install ## Run mypy --strict on the program, the Python client, the examples and the chart's generator
+typecheck: install ## More tests: Run mypy --strict on the program, the Python client, the examples and the chart's generator
 	$(BIN)/mypy
 
 .PHONY: proto
-proto: install ## Generate the protobuf stubs
+proto: install ## Generated files: Generate the protobuf stubs
 	PATH="$(CURDIR)/$(BIN):$$PATH" proto/generate.sh
 	clients/python/generate.sh
 	$(BIN)/python clients/python/unasync.py
@@ -193,7 +189,7 @@ proto: install ## Generate the protobuf stubs
 	clients/rust/generate.sh
 
 .PHONY: proto-check
-proto-check: install ## Lint the protobufs, and check that they are compatible and that the stubs are up to date
+proto-check: install ## Generated files: Lint the protobufs, and check that they are compatible and that the stubs are up to date
 	$(BIN)/buf lint proto
 	$(BIN)/buf format --diff --exit-code proto
 	for image in tests/released/*/proto.binpb; do $(BIN)/buf breaking proto --against "$$image" || exit 1; done
@@ -202,22 +198,22 @@ proto-check: install ## Lint the protobufs, and check that they are compatible a
 	$(BIN)/python clients/python/unasync.py --check
 
 .PHONY: config-files
-config-files: install ## Generate .env.example, redan.toml and the chart's list of settings
+config-files: install ## Generated files: Generate .env.example, redan.toml and the chart's list of settings
 	$(BIN)/redan config example --format env >.env.example
 	$(BIN)/redan config example --format toml >redan.toml
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
 .PHONY: config-check
-config-check: install ## Check that .env.example and redan.toml are up to date
+config-check: install ## Generated files: Check that .env.example and redan.toml are up to date
 	$(BIN)/redan config example --format env | diff -u .env.example -
 	$(BIN)/redan config example --format toml | diff -u redan.toml -
 
 .PHONY: helm-docs
-helm-docs: install ## Generate the table of helm/redan/VALUES.md and the schema of its settings
+helm-docs: install ## Generated files: Generate the table of helm/redan/VALUES.md and the schema of its settings
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
 .PHONY: helm-check
-helm-check: install ## Check that the chart's table and schema are up to date
+helm-check: install ## Generated files: Check that the chart's table and schema are up to date
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py --check
 
 # As root, these install the programs from Debian that a job of CI, the benchmarks or test-degraded need.
@@ -227,115 +223,115 @@ debian-server debian-deployment debian-clients debian-bench debian-degraded: ins
 
 # This target waits for user-tools because both run Maven, and two Maven runs must not download into its cache at once.
 .PHONY: clients
-clients: user-tools ## Build the clients in all languages, into build/clients
+clients: user-tools ## Tools: Build the clients in all languages, into build/clients
 	@.ci/clients/build_all
 
 .PHONY: servers
-servers: install ## Install Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
+servers: install ## Tools: Install Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
 	@.ci/install/servers
 
 .PHONY: checker-tools
-checker-tools: servers ## Install the checkers of histories and Redis 7.2 into build/checker-tools
+checker-tools: servers ## Tools: Install the checkers of histories and Redis 7.2 into build/checker-tools
 	@.ci/install/checker_tools
 
 .PHONY: bench-tools
-bench-tools: servers bullmq ## Install Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
+bench-tools: servers bullmq ## Tools: Install Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
 
 .PHONY: bullmq
 bullmq:
 	@.ci/install/bench_tools
 
 .PHONY: chart-tools
-chart-tools: ## Install helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
+chart-tools: ## Tools: Install helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
 	@.ci/install/chart_tools
 
 .PHONY: kubernetes-tools
-kubernetes-tools: install ## Install Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
+kubernetes-tools: install ## Tools: Install Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
 	@.ci/install/kubernetes_tools
 
 .PHONY: user-tools
-user-tools: install ## Install third-party packages, such as Django, into build/user-tools, at pinned versions
+user-tools: install ## Tools: Install third-party packages, such as Django, into build/user-tools, at pinned versions
 	@.ci/install/user_tools
 
 .PHONY: all-user-tools
-all-user-tools: user-tools ## Also install LangGraph, mem0, RedisVL and Redis OM for Node, which CI does not need
+all-user-tools: user-tools ## Tools: Also install LangGraph, mem0, RedisVL and Redis OM for Node, which CI does not need
 	@.ci/install/user_tools nightly
 
 .PHONY: http2-tools
-http2-tools: ## Build h2spec into build/http2-tools, at a pinned version
+http2-tools: ## Tools: Build h2spec into build/http2-tools, at a pinned version
 	@.ci/install/http2_tools
 
 .PHONY: console-tools
-console-tools: install ## Install Chromium, Playwright, axe-core and schemathesis
+console-tools: install ## Tools: Install Chromium, Playwright, axe-core and schemathesis
 	@.ci/install/console_tools
 
 .PHONY: s3-tools
-s3-tools: install ## Install an S3 server into build/s3-tools, at a pinned version
+s3-tools: install ## Tools: Install an S3 server into build/s3-tools, at a pinned version
 	@.ci/install/s3_tools
 
 .PHONY: test-security
-test-security: clients ## Test TLS, ACL users and secrets, with stock clients and our own
+test-security: clients ## More tests: Test TLS, ACL users and secrets, with stock clients and our own
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-sanitizers
-test-sanitizers: install ## Test and briefly fuzz the compiled modules under ASan and UBSan; needs gcc
+test-sanitizers: install ## More tests: Test and briefly fuzz the compiled modules under ASan and UBSan; needs gcc
 	.ci/sanitizers $(SIDE_BY_SIDE) -m '$(SANITIZED_MARKERS)' -k '$(SANITIZED_NAMES)' $(SANITIZED_TESTS) $(PYTEST_ARGS)
 	$(MAKE) fuzz FUZZ_SECONDS=2
 
 .PHONY: fuzz
-fuzz: install ## Feed damaged inputs to each parser for FUZZ_SECONDS, under ASan and UBSan
+fuzz: install ## More tests: Feed damaged inputs to each parser for FUZZ_SECONDS, under ASan and UBSan
 	TEST_FUZZ_SECONDS=$(FUZZ_SECONDS) TEST_FUZZ_SEED=$(FUZZ_SEED) .ci/sanitizers -n $(JOBS) -rP tests/fuzz $(PYTEST_ARGS)
 
 .PHONY: test-console
-test-console: console-tools ## Test the HTTP API, and the console in headless Chromium; screenshots go to build/console
+test-console: console-tools ## More tests: Test the HTTP API, and the console in headless Chromium; screenshots go to build/console
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/kvservice/http/api $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
-test-ecosystem: debian-clients all-user-tools ## Test third-party clients and frameworks through a failover
+test-ecosystem: debian-clients all-user-tools ## More tests: Test third-party clients and frameworks through a failover
 	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages search_packages connect operator_tools) $(PYTEST_ARGS)
 
 .PHONY: test-helm
-test-helm: debian-deployment chart-tools helm-check ## Check the chart with Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
+test-helm: debian-deployment chart-tools helm-check ## More tests: Check the chart with Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
 .PHONY: test-manifest
-test-manifest: install chart-tools s3-tools ## Run the chart's pods and jobs as local processes: TLS only, backups, a full volume
+test-manifest: install chart-tools s3-tools ## More tests: Run the chart's pods and jobs as local processes: TLS only, backups, a full volume
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/manifest $(PYTEST_ARGS)
 
 .PHONY: test-kubernetes
-test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-deployment kubernetes-tools) ## Test chart and image on a real Kubernetes; needs root; DRILL_ARGS="grow evict"
+test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-deployment kubernetes-tools) ## More tests: Test chart and image on a real Kubernetes; needs root; DRILL_ARGS="grow evict"
 	$(BIN)/python -m tests.kubernetes $(DRILL_ARGS)
 
 .PHONY: test-degraded
-test-degraded: debian-degraded ## Test clusters with slow, hung, full and overloaded parts, beside etcd; needs root; DEGRADED_ARGS="--help"
+test-degraded: debian-degraded ## More tests: Test clusters with slow, hung, full and overloaded parts, beside etcd; needs root; DEGRADED_ARGS="--help"
 	$(BIN)/python -m tests.degraded $(DEGRADED_ARGS)
 
 .PHONY: image
-image: debian-deployment ## Build the image with buildah, and a parser for compose.yaml, into build/image; needs root
+image: debian-deployment ## Release: Build the image with buildah, and a parser for compose.yaml, into build/image; needs root
 	@.ci/release/build_image
 
 .PHONY: test-image
-test-image: install chart-tools image ## Test the image under runc with Docker, chart and Compose settings; needs root
+test-image: install chart-tools image ## More tests: Test the image under runc with Docker, chart and Compose settings; needs root
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
 .PHONY: test-platforms
-test-platforms: debian-deployment ## Try `make run` and `make test` on a bare Debian 13 and 12, and on Python 3.14; needs root
+test-platforms: debian-deployment ## More tests: Try `make run` and `make test` on a bare Debian 13 and 12, and on Python 3.14; needs root
 	$(BIN)/python -m tests.platforms $(PLATFORMS)
 
 .PHONY: pytest
-pytest: install ## Run selected tests: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
+pytest: install ## Everyday: Run selected tests: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
 	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: pytest-python
-pytest-python: install ## Like `make pytest`, but without the compiled modules, and with a new interpreter for each node
+pytest-python: install ## More tests: Like `make pytest`, but without the compiled modules, and with a new interpreter for each node
 	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
-test-clients: client-unit-tests ## Test the clients in all languages through a failover; names missing tools
+test-clients: client-unit-tests ## More tests: Test the clients in all languages through a failover; names missing tools
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
-nightly: ## Run test-all, then other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
+nightly: ## More tests: Run test-all, then other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
@@ -362,7 +358,7 @@ nightly-conversations: servers
 		tests/kvservice/commands/newer
 
 .PHONY: core-coverage
-core-coverage: install ## Check that the tests of the consensus core cover all its branches
+core-coverage: install ## More tests: Check that the tests of the consensus core cover all its branches
 	@mkdir -p build
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest $(SIDE_BY_SIDE) $(CORE_TESTS)
@@ -370,43 +366,43 @@ core-coverage: install ## Check that the tests of the consensus core cover all i
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: debian-bench bench-tools ## Measure all published figures, 30 minutes; needs root, Go and Node; BENCH_ARGS="--help"
+bench: debian-bench bench-tools ## Benchmarks: Measure all published figures, 40 minutes; needs root, Go and Node; BENCH_ARGS="--help"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: cost
-cost: install bullmq ## Count the bytecodes of a job, and compare them with the baseline; COST_ARGS="--help"
+cost: install bullmq ## Benchmarks: Count the bytecodes of a job, and compare them with the baseline; COST_ARGS="--help"
 	$(BIN)/python -m bench.cost $(COST_ARGS)
 
 .PHONY: soak
-soak: install bench-tools ## Run three nodes with large data and real applications for 40 minutes; SOAK_ARGS="--minutes 10"
+soak: install bench-tools ## More tests: Run three nodes with large data and real applications for 40 minutes; SOAK_ARGS="--minutes 10"
 	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
 .PHONY: bench-redis
-bench-redis: debian-bench bench-tools ## Compare more commands and settings with Redis, 20 minutes; BENCH_ARGS="--only NAME"
+bench-redis: debian-bench bench-tools ## Benchmarks: Compare more commands and settings with Redis, 20 minutes; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.redis $(BENCH_ARGS)
 
 .PHONY: bench-features
-bench-features: debian-bench bench-tools ## Benchmark large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
+bench-features: debian-bench bench-tools ## Benchmarks: Benchmark large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.features $(BENCH_ARGS)
 
 .PHONY: bench-decisions
-bench-decisions: debian-bench bench-tools ## Repeat the measurements behind docs/internals/decisions.md; BENCH_ARGS="--only NAME"
+bench-decisions: debian-bench bench-tools ## Benchmarks: Repeat the measurements behind docs/internals/decisions.md; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs
-bench-docs: install ## Update the published tables and the chart from bench/results
+bench-docs: install ## Benchmarks: Update the published tables and the chart from bench/results
 	$(BIN)/python -m bench.render
 
 .PHONY: wheels
-wheels: ## Build manylinux wheels with the compiled modules into dist; PYTHONS="python3.11 python3.12"
+wheels: ## Release: Build manylinux wheels with the compiled modules into dist; PYTHONS="python3.11 python3.12"
 	@.ci/release/build_wheels $(or $(PYTHONS),$(PYTHON))
 
 .PHONY: release
-release: chart-tools ## Build wheels, image, chart and notes of this commit into dist; PYTHONS="python3.11 python3.12"
+release: chart-tools ## Release: Build wheels, image, chart and notes of this commit into dist; PYTHONS="python3.11 python3.12"
 	@.ci/release/build_release $(or $(PYTHONS),$(PYTHON))
 
 .PHONY: lock
-lock: ## Write the lock files from the installed versions
+lock: ## Generated files: Write the lock files from the installed versions
 	$(BIN)/python .ci/locks/write_locks.py
 	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/locks/write_locks.py chart; fi
 	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/locks/write_locks.py user; fi
@@ -419,6 +415,14 @@ lock: ## Write the lock files from the installed versions
 	if [ -x build/wheel-tools/3.11/bin/python ]; then build/wheel-tools/3.11/bin/python .ci/locks/write_locks.py wheel; fi
 
 .PHONY: clean
-clean: ## Remove the virtual environment and caches; data stays
+clean: ## Everyday: Remove the virtual environment and caches; data stays
 	rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find kvservice replication persistence proto tests bench helm clients -name __pycache__ -type d -prune -exec rm -rf {} +
+
+# Lists each target whose comment begins with one of these headings.
+.PHONY: help
+help: ## Everyday: List the targets
+	@for heading in Everyday 'More tests' 'Generated files' Benchmarks Release Tools; do \
+		printf '\n%s:\n' "$$heading"; \
+		awk -F ":.*## $$heading: " '/^[a-z0-9-]+:/ && NF > 1 { printf "  %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST); \
+	done

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import subprocess
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -239,3 +240,9 @@ def test_redan_serve_flags_in_documentation_examples_exist(path: Path) -> None:
     flags = {flag for command in commands for flag in re.findall(r"--([a-z][a-z-]+)", command)}
     settings = {name.replace("_", "-") for name in SETTINGS}
     assert {flag.removesuffix("-file") for flag in flags} <= settings | {"help", "config"}
+
+
+def test_make_help_lists_every_described_target_once() -> None:
+    described = re.findall(r"^([\w-]+):.*## ", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    shown = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
+    assert sorted(re.findall(r"^  (\S+)", shown, re.MULTILINE)) == sorted(described)

@@ -29,14 +29,26 @@ COMMANDS: Final = {
         "shards": "shard",
     },
 }
-"""For each group, the modules of this package and what the ``app`` of each defines, in the order of the help."""
+"""For each group, the modules of this package and what the ``app`` of each defines."""
+
+HELP_SECTIONS: Final = {
+    "redan": {
+        "Everyday commands": "serve dev ctl config",
+        "Backup and migration": "backup backups restore import export",
+        "Diagnosis and recovery": "verify log recover reset-admin simulate",
+        "About this program": "help version completion",
+    },
+}
+"""The headings in a group's help, with their commands. Other groups have one list, in the order of COMMANDS."""
 
 
 class LazyCommands(UserDict[str, Any]):
     """The commands of a group by name. ``data`` holds the name of a command's module until the command is built."""
 
     def __init__(self, group: str) -> None:
-        super().__init__({name: module for module, names in COMMANDS[group].items() for name in names.split()})
+        modules = _by_command(COMMANDS[group])
+        self._sections = _by_command(HELP_SECTIONS.get(group, {}))
+        super().__init__({name: modules[name] for name in [*self._sections, *modules]})
 
     def __getitem__(self, name: str) -> Any:
         """Return a command, and build it on first use."""
@@ -47,4 +59,9 @@ class LazyCommands(UserDict[str, Any]):
                 if name == (command.name or get_command_name(command.callback.__name__)):
                     part.registered_commands.append(command)
             self.data[name] = get_group(part).commands[name]
+            self.data[name].rich_help_panel = self._sections.get(name)
         return self.data[name]
+
+
+def _by_command(table: dict[str, str]) -> dict[str, str]:
+    return {name: key for key, names in table.items() for name in names.split()}

@@ -83,6 +83,16 @@ def test_cli_command_table_lists_exactly_the_commands_that_the_modules_define() 
     assert defined == command_table.COMMANDS["redan"] | command_table.COMMANDS["ctl"]
 
 
+def test_cli_help_shows_every_command_under_its_heading(capsys):
+    sections = command_table.HELP_SECTIONS["redan"]
+    assert sorted(" ".join(sections.values()).split()) == sorted(path[0] for path in COMMANDS if len(path) == 1)
+    rest = printed(capsys, "--help")
+    for heading, names in sections.items():
+        for word in (heading, *names.split()):
+            _, found, rest = rest.partition(f" {word} ")
+            assert found, word
+
+
 def test_cli_help_for_unknown_command_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["help", "sevre"]) == 2
     assert "No such command 'sevre'" in capsys.readouterr().err
