@@ -24,7 +24,7 @@ const inFull = (value) => (isText(value) ? value : printable(value));
 const indented = (value) =>
   (isText(value) && value.length <= JSON_CHARACTERS_MAX && indentedJson(value)) || inFull(value);
 
-function expandable(value, whole = inFull) {
+export function expandable(value, whole = inFull) {
   return printable(value).length <= SHORT_CHARACTERS_MAX ? shown(value) : folded(shown(value), whole(value));
 }
 

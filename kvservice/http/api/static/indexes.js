@@ -4,20 +4,20 @@ import { refusal } from "./account.js";
 import { addressOf } from "./address.js";
 import { command } from "./api.js";
 import { inUrl, printable } from "./bytes.js";
-import { ENTRY_COLUMNS, shown } from "./cells.js";
+import { expandable, shown } from "./cells.js";
 import { copyable } from "./dialogs.js";
-import { button, byId, draw, h, soft, table } from "./dom.js";
+import { button, byId, draw, h, mono, table } from "./dom.js";
 import { count, counted } from "./format.js";
-import { treeOf, treeView } from "./tree.js";
 
 const PAGE_RESULTS = 10;
-const FIELDS_MAX = 50; // of a hash; its own page has the others
+const SCORE_DIGITS = 4;
 
 let chosen = null;
 let requests = 0; // only the answer to the latest one is shown
 
 const named = (pairs) => Object.fromEntries(pairs);
 const spaced = (items) => items?.map((item) => [item, " "]);
+const keyLink = (key) => h("a", { href: addressOf("key", key) }, shown(key));
 
 function indexLink(index) {
   return h(
@@ -27,12 +27,20 @@ function indexLink(index) {
   );
 }
 
+// FT.INFO names only one of the keys that are left out.
+function notIndexed(index) {
+  const errors = named(index["Index Errors"]);
+  const failures = Number(errors["indexing failures"]);
+  const example = [keyLink(errors["last indexing error key"]), ` (${printable(errors["last indexing error"])})`];
+  return [count(failures), failures > 0 && [failures > 1 ? ", such as " : ": ", example]];
+}
+
 const INDEX_COLUMNS = [
-  ["Index", indexLink, "wide"],
+  ["Index", indexLink],
   ["On", (index) => index.error?.message ?? (index.key_type === "JSON" ? "documents" : "hashes")],
   ["Prefixes", (index) => spaced(index.prefixes?.map((prefix) => (prefix === "" ? "all keys" : shown(prefix))))],
   ["Keys", (index) => !index.error && [count(index.num_docs), Number(index.indexing) > 0 && " so far"], "number"],
-  ["Not indexed", (index) => !index.error && count(index.hash_indexing_failures), "number"],
+  ["Not indexed", (index) => !index.error && notIndexed(index)],
 ];
 
 export function startIndexes() {
@@ -46,7 +54,7 @@ export function startIndexes() {
 async function readIndex(name) {
   try {
     const info = named(await command(0, ["FT.INFO", name]));
-    return { name, ...info, ...named(info.index_definition) };
+    return { name, ...info, ...named(info.index_definition), fields: info.attributes.map(named) };
   } catch (error) {
     return { name, error };
   }
@@ -70,44 +78,64 @@ export async function showIndexes({ name }) {
   ];
   draw("indexes-table", indexes.length ? table(INDEX_COLUMNS, indexes) : advice);
   if (!chosen) return;
-  const fields = chosen.attributes.map(named).map(({ attribute, type }) => `@${printable(attribute)} ${type}`);
+  const fields = chosen.fields.map(({ attribute, type }) => `@${printable(attribute)} ${type}`);
   draw("index-name", "Query ", shown(chosen.name));
   draw("index-fields", `Fields: ${fields.join(", ")}`);
   draw("matches");
   byId("index").hidden = false;
 }
 
+// Fields are labelled by their position, because a name may be binary. Dialect 3 returns all values of a path.
+async function readPage(index, query, offset) {
+  const returned = index.fields.flatMap(({ attribute }, position) => [attribute, "AS", position]);
+  const options = ["RETURN", returned.length, ...returned, "LIMIT", offset, PAGE_RESULTS, "DIALECT", 3];
+  const args = ["FT.SEARCH", index.name, query, ...options];
+  try {
+    return await command(0, [...args, "WITHSCORES"]);
+  } catch (error) {
+    // A node cannot rank during an upgrade, or without the memory for its lists of words.
+    if (!/\brank/.test(error.message)) throw error;
+    return command(0, args);
+  }
+}
+
 async function search(query, offset) {
   const request = ++requests;
   try {
-    const args = ["FT.SEARCH", chosen.name, query, "LIMIT", offset, PAGE_RESULTS, "DIALECT", 2];
-    const { total_results: total, results } = named(await command(0, args));
+    const { total_results: total, results } = named(await readPage(chosen, query, offset));
     if (request !== requests) return;
     const matches = results
       .map(named)
-      .map(({ id: key, extra_attributes: fields }) =>
-        chosen.key_type === "JSON" ? { key, tree: treeOf(named(fields).$, false) } : { key, fields },
-      );
+      .map(({ id, score, extra_attributes: values }) => ({ key: id, score: Number(score), values: named(values) }));
     drawMatches({ query, offset, total, matches });
   } catch (error) {
     if (request === requests) draw("matches", refusal(error));
   }
 }
 
-function drawMatches(page) {
-  const { query, offset, total, matches } = page;
+// Anything but strings stays as it was sent, because JavaScript would round long numbers.
+function valuesOfPath(array) {
+  const values = JSON.parse(array).flat();
+  return values.every((value) => typeof value === "string") ? values.join(", ") : array.slice(1, -1);
+}
+
+function fieldColumn({ attribute, type, dim }, position) {
+  function cell({ values }) {
+    if (values[position] === undefined) return null;
+    const value = chosen.key_type === "JSON" ? valuesOfPath(values[position]) : values[position];
+    const isVector = type === "VECTOR" && value !== "null" && value !== "";
+    return isVector ? h("span.tag", null, counted(dim, "dimension", "dimensions")) : expandable(value);
+  }
+  return [printable(attribute), cell, type === "NUMERIC" ? "number" : "fixed"];
+}
+
+function drawMatches({ query, offset, total, matches }) {
   const end = offset + matches.length;
-  const [, fieldsCell] = ENTRY_COLUMNS.fields;
-  const content = ({ tree, fields }) =>
-    tree
-      ? treeView(tree, () => drawMatches(page))
-      : [
-          fieldsCell({ fields: fields.slice(0, FIELDS_MAX) }),
-          fields.length > FIELDS_MAX && soft("The key has more fields."),
-        ];
+  const scoreColumn = ["Score", ({ score }) => mono(score.toPrecision(SCORE_DIGITS)), "number"];
   const columns = [
-    ["Key", ({ key }) => h("a", { href: addressOf("key", key) }, shown(key)), "name"],
-    ["Value", content, "line"],
+    ["Key", ({ key }) => keyLink(key), "name"],
+    ...(matches.some(({ score }) => score > 0) ? [scoreColumn] : []),
+    ...chosen.fields.map(fieldColumn),
   ];
   const range = matches.length > 0 && total > matches.length && `${count(offset + 1)} to ${count(end)} of `;
   draw(
@@ -119,6 +147,7 @@ function drawMatches(page) {
       offset > 0 && button("Previous", () => search(query, offset - PAGE_RESULTS)),
       end < total && button("Next", () => search(query, end)),
     ),
-    matches.length > 0 && h("div.entries", null, table(columns, matches)),
+    matches.length > 0 &&
+      h("div.entries", { role: "region", "aria-label": "Matches", tabindex: 0 }, table(columns, matches)),
   );
 }

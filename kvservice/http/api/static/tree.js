@@ -14,9 +14,9 @@ const hasMembers = ({ text }) => "{[".includes(text[0]) && text.length > 2;
 const cut = (text, length) => printable(text.length > length ? `${text.slice(0, length)}…` : text);
 
 // Returns the state of a tree, for `treeView`.
-export function treeOf(text, isOpen = true) {
+export function treeOf(text) {
   const root = branch("$", text);
-  if (isOpen && hasMembers(root)) toggle(root);
+  if (hasMembers(root)) toggle(root);
   return root;
 }
 
