@@ -8,9 +8,6 @@ If the configured address fails, it is tried in turn with the address that the p
 advertises (``advertised``). Each broken or refused stream is reported once, in the next event-loop turn. While the
 stream is closed the last few messages are kept, so that a vote request sent during the connect is not lost.
 Leaves to the caller: resending lost messages (the Raft core does), and running `run` in a task.
-
-Between two processes on two cores, kill -9 of a peer is reported after 5 ms at the median, and connecting and greeting
-takes 2 to 5 ms.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Reads old log entries in a thread, so that the event loop never waits for the disk.
 
-The thread releases the GIL every few entries. With 1 KiB entries on two cores, that cuts the median delay of an
-event-loop timer from 3.3 ms to 0.1 ms, and the read rate from 70 to 50 MB/s.
+The thread releases the GIL every few entries. It reads more slowly for that, but does not delay the event loop.
 
 Guarantees: ``read`` never blocks. Results arrive in the order of the calls, on the node's thread.
 Leaves to the caller: bounding concurrent reads. The node has at most one per peer and one for its own replay.

@@ -60,7 +60,8 @@ LONG_ENTRY_DELAY_MS: Final = 1000
 LONG_ENTRY_BACKLOG_MS: Final = 250
 """How much one long entry adds to ``Lag.delay_ms`` and to ``Lag.backlog_ms``. A queue of such entries adds up."""
 AFTER_SNAPSHOT_MS: Final = 3000
-"""The most that ``Lag.delay_ms`` carries over to the next entry after a snapshot that left nothing to apply."""
+"""A follower that keeps up only by snapshots must still send its clients away. So after a snapshot that leaves nothing
+to apply, the next entry begins with the earlier ``Lag.delay_ms``, but with no more than this."""
 SAMPLE_SHARE: Final = 0.01
 """Samples are this share of the lag apart, so that even a lag of days needs only some thousand."""
 

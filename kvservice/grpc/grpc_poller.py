@@ -1,11 +1,9 @@
 """Configures gRPC's C core through environment variables: poller, logging and DNS resolver.
 
-A node uses that core, through grpc.aio, as the fallback for the compiled transports; the figures below are for that.
+A node uses that core, through grpc.aio, as the fallback for the compiled transports.
 
 Poller: the default event engine reads on its own threads, which wake the completion queue's thread, which wakes the
-event loop. The completion queue's own poller needs one wakeup. A 100-byte round trip on a stream between two processes
-takes 215 us (300 us of processor time) instead of 395 us (475 us). On three nodes with 50 clients, SET at pipeline
-depth 16 is 13 % faster, and GET without pipelining 5 to 15 %.
+event loop. The completion queue's own poller needs one wakeup, which shortens every round trip.
 
 Logging: the core writes one or more non-JSON lines for each failed handshake. Redan logs ``peer_unreachable`` instead,
 once per reason.

@@ -48,8 +48,10 @@ class LazyFreeing:
         self._long_values = LongValues()
         self._slices = WorkFactor(SLICES_MAX)
         self._is_running = False
-        self._least_overhead_bytes = self._goal_bytes = inf
-        """The least overhead since the last round began, and the overhead at which its retries end."""
+        self._least_overhead_bytes = inf
+        """The overhead is resident memory minus the size of the data. Its growth is measured from this minimum."""
+        self._goal_bytes = inf
+        """Free pages are returned to the system repeatedly, until the overhead has fallen to this."""
         self._retry_seconds = 0
         self._round_at_s = self._retry_at_s = 0.0
 
