@@ -67,6 +67,13 @@ def test_readme_quickstart_works_with_redan_cli_instead_of_redis_cli(tmp_path: P
     assert (put, get.splitlines()[-1].split()) == ("stored", ["greeting", "hello"])
 
 
+def test_grpc_client_in_the_readme_prints_its_value(tmp_path: Path) -> None:
+    program = first_section().split("```python\n")[1].split("```")[0]
+    with NodeProcess(tmp_path, "--grpc-front", "no") as node:
+        program = program.replace(SHOWN_ADDRESS, "{}:{}".format(*node.addresses["grpc"]))
+        assert output_of(sys.executable, "-c", program) == "b'hello'"
+
+
 def test_buf_curl_examples_in_grpc_docs_work(tmp_path: Path) -> None:
     page = (ROOT / "docs/reference/grpc.md").read_text(encoding="utf-8")
     commands = [shlex.split(text) for text in BUF_CURL.findall(page.replace("\\\n", ""))]
