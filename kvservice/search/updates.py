@@ -324,6 +324,9 @@ class Updater:
             fields, expired_ms = captured.expired
             while fields.remove_due(expired_ms, pausing.PIECE) == pausing.PIECE:
                 self._work.spend(pausing.PIECE)
+            if not len(fields.fields):
+                # The key goes with its last field. As an empty row, it would match every negation.
+                captured.value = None
         if not captured.is_outdated:
             value = captured.value
             if value is not None:
