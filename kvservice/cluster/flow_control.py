@@ -7,6 +7,10 @@ second. It admits less than that while the majority's backlog is above TARGET_MS
 While writes are slowed, the work is what dispatch/leader/throttle has estimated. The measured speed is then in the
 same unit as the rate, so that wrong estimates, and writes that are never slowed, cancel out.
 
+Without a rate, all writes that have arrived become one entry. Deep pipelines of expensive writes make entries of many
+seconds, for which all clients wait, and which no follower reports as a backlog. So after such an entry, and after
+slowing, writes are admitted at the leader's FULL_RATE until none has had to wait for CALM_SECONDS.
+
 Guarantees: the rate is never 0. Learners, and voters that the majority does not need, slow nothing. Neither does a
 backlog that the leader has too, nor a follower that works on one long entry and then catches up by itself.
 Leaves to the caller: calling ``note_work`` at each tick, and ``update`` whenever a report may have changed.
@@ -41,6 +45,10 @@ HALVING_SECONDS: Final = 1.0
 """A lower speed than that is believed only gradually, because a single long entry can fake it."""
 SPEED_UP_SECONDS: Final = 0.7
 """The time constant with which the rate grows while the majority keeps up: it doubles about twice a second."""
+FULL_RATE: Final = 1.0
+"""All of the leader's time. It only divides bursts of writes into short entries, and is not reported as slowing."""
+LONG_ENTRY_SECONDS: Final = 1.0
+CALM_SECONDS: Final = 2.0
 RISING_REPORTS: Final = 2
 SPEED_MIN: Final = 0.004
 """The lowest rate is then about a hundred SETs a second."""
@@ -98,6 +106,10 @@ class FlowControl:
         self._rising = 0
         """In how many reports in a row the majority's lag has not fallen, since it finished its first entry."""
         self._began_s = self._updated_s = 0.0
+        self._entry_began = 0, 0.0
+        """The applied index, and the total of ``applying_seconds`` when it was first seen."""
+        self._long_entry_s = -inf
+        """When this node last worked on an entry for LONG_ENTRY_SECONDS."""
 
     def note_work(self) -> None:
         """Remember this node's work. A follower does so too, because it may lead next."""
@@ -105,17 +117,27 @@ class FlowControl:
         seconds = admitted - self._admitted if self._throttle.rate else applying - self._applying
         self._applying, self._admitted = applying, admitted
         self._history.add(self._node.applied_index, seconds)
+        self._note_long_entry(applying)
+
+    def _note_long_entry(self, applying: float) -> None:
+        index, before = self._entry_began
+        if index != self._node.applied_index:
+            self._entry_began = self._node.applied_index, applying
+        elif applying - before >= LONG_ENTRY_SECONDS and self._node.is_leader:
+            self._long_entry_s = self._now()
+            if not self._throttle.rate:
+                self._throttle.set_rate(FULL_RATE)
 
     def update(self, followers: Mapping[str, LagReport]) -> None:
         """Set the rate by the reports of the other voters that respond."""
-        slowest = self._slowest_needed(followers) if self._node.is_leader else None
         now_s = self._now()
         elapsed_s, self._updated_s = now_s - self._updated_s, now_s
-        if slowest is None:
-            self._stop()
+        if not self._node.is_leader:
+            self._progress.clear()
+            self._throttle.set_rate(0)
             return
-        report = followers[slowest]
-        if not report.lag_ms:
+        slowest = self._slowest_needed(followers)
+        if slowest is None or not (report := followers[slowest]).lag_ms:
             self._speed_up(elapsed_s)
             return
         self._note_progress(report.applied_index, now_s)
@@ -124,8 +146,11 @@ class FlowControl:
             self._report, self._rising = report, self._rising + 1 if is_rising else 0
         # A backlog of few long entries shows in the leader's work long before it shows in their age.
         backlog_ms = max(report.backlog_ms - self._lag.backlog_ms, self._unapplied_ms)
-        if not self._throttle.rate:
-            if backlog_ms < SLOW_WRITES_MS or self._rising < RISING_REPORTS:
+        if not self._throttle.is_for_member:
+            # Entries are short while they are divided, so a backlog of them will not end by itself.
+            has_short_entries = self._throttle.rate and self._began_s > self._long_entry_s
+            if backlog_ms < SLOW_WRITES_MS or not (has_short_entries or self._rising >= RISING_REPORTS):
+                self._stop_if_calm()
                 return
             self._began_s = now_s
         if not self._throttle.slowed_for:
@@ -138,14 +163,16 @@ class FlowControl:
     def _speed_up(self, elapsed_s: float) -> None:
         """Raise the rate gradually. Followers that have just caught up would be seconds behind again at full speed."""
         rate = self._throttle.rate * (1 + elapsed_s / SPEED_UP_SECONDS)
-        if 0 < rate < 1:
-            self._throttle.set_rate(rate, self._throttle.slowed_for)
+        if 0 < rate < FULL_RATE and (member := self._throttle.slowed_for):
+            self._throttle.set_rate(rate, member)
         else:
-            self._stop()
+            self._progress.clear()
+            self._stop_if_calm()
 
-    def _stop(self) -> None:
-        self._progress.clear()
-        self._throttle.set_rate(0)
+    def _stop_if_calm(self) -> None:
+        if self._throttle.rate:
+            is_calm = self._now() - max(self._throttle.last_wait_s, self._long_entry_s) >= CALM_SECONDS
+            self._throttle.set_rate(0 if is_calm else FULL_RATE)
 
     def _slowest_needed(self, followers: Mapping[str, LagReport]) -> str | None:
         """Return the last follower of the majority that has applied most; None if it needs none, or there is none."""

@@ -12,6 +12,7 @@ Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
 be buffered. Parsing, and with it reading, also pauses for lack of memory (gateway/buffered_session). Until a client has
 authenticated, slices are shorter, a command that waits pauses reading, and a full write buffer closes the connection.
+A client whose writes are slowed is not read until it has their replies.
 """
 
 from __future__ import annotations
@@ -224,6 +225,8 @@ class Connection(BufferedSession, asyncio.Protocol):
         elif self.pending > PENDING_MAX or (len(self.backlog) > BACKLOG_MAX if self.authenticated else self.holds):
             # Backpressure: the client sends faster than its commands complete. Or its AUTH waits, and the outcome
             # decides how long its next commands may be.
+            self._pause_reading()
+        elif self.is_slowed and self._awaits_slowed_writes:
             self._pause_reading()
 
     def _read_slice(self) -> None:
@@ -600,11 +603,18 @@ class Connection(BufferedSession, asyncio.Protocol):
             self._transport.pause_reading()
 
     @property
+    def _awaits_slowed_writes(self) -> bool:
+        # Reading ahead would fill the node's share of input, and other clients would then be read at the slowed rate.
+        # A blocked client is read nevertheless, because the node must notice if it disconnects.
+        return self.is_slowed and self.awaited is None and bool(self.pending or self.backlog)
+
+    @property
     def _may_read(self) -> bool:
         # Reading resumes at half of the command limits, so that it does not toggle with every reply.
         return (
             self._phase is OPEN
             and not self.waits_for_memory
+            and not self._awaits_slowed_writes
             and self.pending <= PENDING_MAX // 2
             and (len(self.backlog) <= BACKLOG_MAX // 2 if self.authenticated else not self.holds)
             and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
@@ -614,6 +624,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _resume_reading(self) -> None:
         if self._is_read_paused and self._transport is not None and self._may_read:
+            self.is_slowed = False
             if not self._unread:
                 self._is_read_paused = False
                 self._transport.resume_reading()

@@ -17,6 +17,7 @@ Leaves to the caller: keeping writes off the fast paths while ``ReplicaStatus.sl
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from math import inf
 from typing import Final, NamedTuple
 
@@ -45,6 +46,8 @@ class _Part(NamedTuple):
 
     commands: int
     seconds: float
+    kinds: tuple[Hashable, ...] = ()
+    """The kind of each write, for as long as the cost of one of them is a guess."""
 
 
 class Throttle:
@@ -56,7 +59,11 @@ class Throttle:
         self.admitted_seconds = 0.0
         """The estimated work of all writes that were admitted here."""
         self.slowed_seconds = 0.0
-        """For how long writes were slowed in all."""
+        """For how long writes were slowed for the sake of a member, in all."""
+        self.is_for_member = False
+        """Whether there is a rate because a member is behind, and not only to keep entries short."""
+        self.last_wait_s = -inf
+        """When a session last waited."""
         self._member, self._shown_until_s = "", -inf
         self._runner, self._status, self._timers, self._holds = runner, status, timers, holds
         self._costs = WriteCosts(runner.machine.table, timers.now)
@@ -73,9 +80,10 @@ class Throttle:
         return self._member if self._timers.now() < self._shown_until_s and self._status.node.is_leader else ""
 
     def set_rate(self, rate: float, member: str = "") -> None:
-        """Slow writes to a rate for the sake of a member, or with 0 stop doing so."""
+        """Slow writes to a rate for the sake of a member or of none, or with 0 stop doing so."""
         self._fill()
-        if rate:
+        self.is_for_member = bool(rate and member)
+        if self.is_for_member:
             self._member, self._shown_until_s = member, self._filled_s + SHOWN_SECONDS
         self.rate, self._runner.write_costs = rate, self._costs if rate else None
 
@@ -86,11 +94,11 @@ class Throttle:
         """
         if session.paid_commands or not self._status.node.is_leader:
             return False
-        seconds = self._seconds_of(session, spec, args)
-        begins_part = position == 0 if session.kind is REMOTE else seconds > 0
+        kind = self._kind_of(spec, args)
+        begins_part = position == 0 if session.kind is REMOTE else kind is not None
         if not begins_part:
             return False
-        part = self._part_of(session, commands, position, seconds)
+        part = self._part_of(session, commands, position, kind)
         if not part.seconds:
             return False
         weight = self._weight(session, part)
@@ -101,16 +109,18 @@ class Throttle:
             return False
         self._waiting[session], self._least_weight = part, min(weight, self._least_weight)
         self._holds.hold(session, Hold.THROTTLE)
+        session.is_slowed = True
         self._tick_later()
         return True
 
-    def _seconds_of(self, session: Session, spec: CommandSpec, args: Args) -> float:
+    def _kind_of(self, spec: CommandSpec, args: Args) -> Hashable:
         kind = self._costs.kind_of(spec, args)
-        is_slowed = kind is not None and may_write(self._runner.machine, spec, args)
-        return self._costs.estimate(session, kind) if is_slowed else 0.0
+        return kind if kind is not None and may_write(self._runner.machine, spec, args) else None
 
-    def _part_of(self, session: Session, commands: list[Args], first: int, seconds: float) -> _Part:
-        """Extend a command that costs ``seconds`` by the following ones, which are not admitted yet."""
+    def _part_of(self, session: Session, commands: list[Args], first: int, kind: Hashable) -> _Part:
+        """Extend a command of some kind by the following ones, which are not admitted yet."""
+        kinds = [] if kind is None else [kind]
+        seconds = 0.0 if kind is None else self._costs.estimate(session, kind)
         table = self._runner.machine.table
         find = table.find_any if session.is_trusted else table.find
         seconds_max = inf if session.kind is REMOTE else self.rate * PART_SECONDS
@@ -121,18 +131,28 @@ class Throttle:
             # After a command such as MULTI, only admission can tell what will run.
             if spec is None or not spec.is_data or len(args) < spec.arity_min:
                 break
-            more = self._seconds_of(session, spec, args)
-            if seconds + more > seconds_max:
-                break
-            seconds, end = seconds + more, end + 1
-        return _Part(end - first, seconds)
+            if (kind := self._kind_of(spec, args)) is not None:
+                more = self._costs.estimate(session, kind)
+                if seconds + more > seconds_max:
+                    break
+                seconds += more
+                kinds.append(kind)
+            end += 1
+        is_timed = all(self._costs.timed_seconds(session, each) for each in dict.fromkeys(kinds))
+        return _Part(end - first, seconds, () if is_timed else tuple(kinds))
+
+    def _corrected(self, session: Session) -> _Part:
+        """Return a waiting part, with the real cost of its writes in place of a guess if that is known by now."""
+        part = self._waiting[session]
+        seconds = [self._costs.timed_seconds(session, kind) for kind in part.kinds]
+        return _Part(part.commands, sum(seconds)) if seconds and all(seconds) else part
 
     def _weight(self, session: Session, part: _Part) -> float:
         return self._costs.usage(session) + part.seconds
 
     def _fill(self) -> None:
         before_s, self._filled_s = self._filled_s, self._timers.now()
-        self.slowed_seconds += self._filled_s - before_s if self.rate else 0
+        self.slowed_seconds += self._filled_s - before_s if self.is_for_member else 0
         half = self.rate / 2
         tokens, capacity = half * (self._filled_s - before_s), half * BURST_SECONDS
         overflow = max(0.0, self._for_lightest + tokens - capacity)
@@ -168,8 +188,10 @@ class Throttle:
         self._is_tick_due = False
         held = [*self._holds.sessions(Hold.THROTTLE)]
         goes_on = self.rate and self._status.refusal is None and self._status.node.is_leader
-        self._waiting = {session: self._waiting[session] for session in held} if goes_on else {}
+        self._waiting = {session: self._corrected(session) for session in held} if goes_on else {}
         self._fill()
+        if self._waiting:
+            self.last_wait_s = self._filled_s
         for session, part in [*self._waiting.items()]:
             if not self._pay_in_turn(session, part):
                 break

@@ -3,6 +3,8 @@
 The size of a write alone says little: a short command may rewrite a large document. So a write is expected to take as
 long as its client's recent ones of the same *kind*, which is the command or script and the rough size. If there were
 none, the recent first writes of other clients count, because some programs connect anew for each write.
+If there were none of those either, one write is taken to be cheap, and all further ones to be expensive until it has
+been timed.
 
 Guarantees: memory is bounded, however many clients and scripts there are.
 Leaves to the caller: timing the calls, which is done only while writes are slowed.
@@ -25,8 +27,10 @@ SLOWED_INTERNAL_COMMANDS: Final = (
     *(f"redan.import.{name}" for name in ("batch", "keys", "packed", "piece", "replay")),
 )
 """The prefixes of those that carry clients' data. All others keep leases, locks, deliveries and the cluster going."""
-UNKNOWN_SECONDS: Final = 200e-6
-"""For a command that has not been timed yet. Ten times a SET, so that a long pipeline of it is tried in parts."""
+TRIAL_SECONDS: Final = 200e-6
+"""For the one write that is taken to be cheap: ten times a SET."""
+UNTIMED_SECONDS: Final = 0.02
+"""For the further ones: an update of a large document."""
 SECONDS_MIN: Final = 2e-6
 USAGE_SECONDS: Final = 1.0
 """The time constant with which a client's usage is forgotten."""
@@ -50,6 +54,8 @@ class WriteCosts:
         """By client and kind of write."""
         self._of_first: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
         """By kind, the cost of clients' first writes, and when the last one ran."""
+        self._trials: OrderedDict[Hashable, float] = OrderedDict()
+        """By kind, when a write was last taken to be cheap."""
         self._usage: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
         """By client, its usage and when that was computed."""
         self._ahead: OrderedDict[Hashable, float] = OrderedDict()
@@ -71,7 +77,16 @@ class WriteCosts:
 
     def estimate(self, session: Session, kind: Hashable) -> float:
         """Return how long one write is expected to take."""
-        return self._seconds.get((session.client_key, kind)) or self._seconds_of_first(kind, UNKNOWN_SECONDS)
+        if seconds := self.timed_seconds(session, kind):
+            return seconds
+        if self.now() - self._trials.get(kind, -inf) < FIRST_WRITES_SECONDS:
+            return UNTIMED_SECONDS
+        _keep(self._trials, kind, self.now())
+        return TRIAL_SECONDS
+
+    def timed_seconds(self, session: Session, kind: Hashable) -> float:
+        """Return how long comparable writes have taken; 0 if none has been timed."""
+        return self._seconds.get((session.client_key, kind)) or self._seconds_of_first(kind, 0.0)
 
     def _seconds_of_first(self, kind: Hashable, default: float) -> float:
         seconds, at_s = self._of_first.get(kind, (0.0, -inf))

@@ -99,6 +99,7 @@ class IndexWriters:
                 if self._buckets[updater.id].tokens_ms <= 0:
                     self._waiting[session] = self._timers.now(), updater.id
                     self._holds.hold(session, Hold.INDEX)
+                    session.is_slowed = True
                     return True
         for updater in slowed:
             self._buckets[updater.id].tokens_ms -= updater.key_ms

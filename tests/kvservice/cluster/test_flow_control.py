@@ -130,3 +130,27 @@ def test_followers_that_keep_up_for_a_moment_do_not_get_the_full_load_at_once():
     leader.control.update(dict.fromkeys(leader.speeds, NO_LAG))
     assert leader.run(1) < 0.3
     assert leader.seconds_behind("n2") < 1
+
+
+@pytest.mark.parametrize("speed", [3, None], ids=["followers keep up", "followers are silent"])
+def test_waiting_writes_are_not_released_all_at_once_when_the_slowing_ends(speed):
+    leader = Leader(0.4, 0.4)
+    leader.run(5)
+    leader.speeds = dict.fromkeys(leader.speeds, speed)
+    for _ in range(10):
+        leader.throttle.last_wait_s = leader.fake.now_s
+        share = leader.run(1)
+        assert leader.throttle.rate
+    assert (share, leader.throttle.slowed_for) == (1, "")
+    leader.run(2)
+    assert not leader.throttle.rate
+
+
+def test_writes_after_a_long_entry_are_divided_but_not_reported_as_slowed(log):
+    leader = Leader(1, 1)
+    leader.run(1)
+    leader.control.applying_seconds = lambda: 3
+    leader.control.note_work()
+    assert (leader.run(1), leader.throttle.rate) == (1, flow_control.FULL_RATE)
+    leader.run(2)
+    assert (leader.throttle.rate, leader.throttle.slowed_seconds, log.warning.call_count) == (0, 0, 0)

@@ -10,6 +10,8 @@ from kvservice.gateway.connection import READ_SLICE_BYTES, Connection
 from kvservice.gateway.outbox import Outbox
 from kvservice.node import memory_budget
 from kvservice.protocol.limits import Limits
+from kvservice.search.indexes import Indexes
+from tests.kvservice.dispatch.leader.test_throttle import slow_writes, use_up_tokens
 from tests.kvservice.fake_node import FakeNode, resp
 from tests.kvservice.gateway.test_connection import Wire, small_node
 
@@ -71,6 +73,41 @@ async def test_slow_raft_commits_throttle_bulk_writers_but_not_short_commands(no
 
     await run(node, writers, 100)
     assert [writer.sent for writer in writers] == [OK * 20] * 10
+
+
+@pytest.mark.parametrize("cause", ["followers", "index"])
+async def test_slowed_writers_leave_room_for_the_requests_of_others(node, cause):
+    node.run(node.peer(), "FT.CREATE i SCHEMA f TAG")
+    node.run(node.peer(), "FT.SEARCH i *")
+    if cause == "index":
+        [updater] = Indexes.of(node.machine.databases[0]).by_definition.values()
+        node.replica.index_writers.deciding_lags = lambda: {updater.id: 10_000}
+        node.replica.index_writers.check()
+    else:
+        use_up_tokens(node.replica)
+    writers = [Client(node, b"".join(resp(f"HSET {n}:{m} g {'v' * 4000}") for m in range(100))) for n in range(3)]
+    await run(node, writers, 30)
+    assert all(writer.connection.holds for writer in writers)
+    other = Client(node, resp("GET " + "k" * 2000))
+    await run(node, [other], 3)
+    assert other.sent == b"$-1\r\n"
+
+    slow_writes(node.replica, 0)
+    node.replica.index_writers.deciding_lags = dict
+    for _ in range(50):
+        node.now_s += 1
+        await run(node, writers, 2)
+    assert [writer.sent for writer in writers] == [b":1\r\n" * 100] * 3
+
+
+async def test_client_that_blocks_after_a_slowed_write_is_read_so_that_its_end_is_noticed(node):
+    use_up_tokens(node.replica)
+    worker = Client(node, resp("SET k v") + resp("BLPOP jobs 0") + resp("PING"))
+    await run(node, [worker], 3)
+    assert worker.is_paused
+    slow_writes(node.replica, 0)
+    await run(node, [worker], 5)
+    assert (worker.sent, worker.is_paused) == (OK, False)
 
 
 async def test_throttled_writer_receives_clusterdown_once_raft_log_stalls(node):

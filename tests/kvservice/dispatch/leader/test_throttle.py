@@ -86,6 +86,8 @@ def test_first_write_of_a_client_is_not_judged_by_much_larger_ones_of_the_same_c
 def test_first_write_of_a_client_is_not_judged_by_the_writes_of_clients_that_stay_connected():
     node = SlowedNode()
     node.load("huge", 20)
+    node.tick(1600)
+    assert all(node.written[peer] for peer in node.loads)
     node.tick(300)
     assert node.run(node.peer(), "INCR cheap") == [1]
 
@@ -182,3 +184,21 @@ def test_only_the_internal_commands_that_carry_data_of_clients_are_slowed():
     imports = {f"import.{name}" for name in ("batch", "keys", "packed", "piece", "replay")}
     assert slowed(b"REDAN.LOCK") == {"exec", "txn", "deleterange", "lease.set", *imports}
     assert slowed(b"SET") - slowed(b"REDAN.LOCK") == {"once"}
+
+
+@pytest.mark.parametrize(("clients", "depth"), [(50, 1), (1, 500)])
+def test_only_a_few_writes_of_an_unknown_cost_are_admitted_together(clients, depth):
+    node = SlowedNode()
+    node.tick(100)
+    node.load("huge", clients, depth)
+    node.tick()
+    assert 1 <= node.machine.databases[0].peek(b"huge") <= 5
+    assert node.replica.throttle.last_wait_s == node.now_s
+
+
+def test_many_new_clients_go_on_as_soon_as_their_writes_turn_out_to_be_cheap():
+    node = SlowedNode()
+    node.tick(100)
+    node.load("cheap", 100)
+    node.tick(5)
+    assert all(node.written[peer] for peer in node.loads)
