@@ -47,8 +47,10 @@ SPEED_UP_SECONDS: Final = 0.7
 """The time constant with which the rate grows while the majority keeps up: it doubles about twice a second."""
 FULL_RATE: Final = 1.0
 """All of the leader's time. It only divides bursts of writes into short entries, and is not reported as slowing."""
-LONG_ENTRY_SECONDS: Final = 1.0
+LONG_ENTRY_SECONDS: Final = 0.5
 CALM_SECONDS: Final = 2.0
+NEXT_BURST_SECONDS_MAX: Final = 10.0
+"""The clients of a long entry may need as long as it took to send their next writes. Calm counts only after that."""
 RISING_REPORTS: Final = 2
 SPEED_MIN: Final = 0.004
 """The lowest rate is then about a hundred SETs a second."""
@@ -95,6 +97,7 @@ class FlowControl:
         self.applying_seconds: Callable[[], float] = lambda: replica.machine.write_ns / 1e9
         """The total time of this node's writes. The simulator sets its own: no run may depend on a real clock."""
         self._node, self._lag, self._throttle, self._now = node, replica.lag, replica.throttle, replica.timers.now
+        self._long_entries = replica.runner.long_entries
         self._history = WorkHistory()
         self._applying = self._admitted = 0.0
         """The two totals of work at the last tick."""
@@ -107,9 +110,9 @@ class FlowControl:
         """In how many reports in a row the majority's lag has not fallen, since it finished its first entry."""
         self._began_s = self._updated_s = 0.0
         self._entry_began = 0, 0.0
-        """The applied index, and the total of ``applying_seconds`` when it was first seen."""
-        self._long_entry_s = -inf
-        """When this node last worked on an entry for LONG_ENTRY_SECONDS."""
+        """The applied index, and the total of ``applying_seconds`` before the entry that follows it."""
+        self._next_burst_s = -inf
+        """Until when the clients of the last long entry are expected to write again."""
 
     def note_work(self) -> None:
         """Remember this node's work. A follower does so too, because it may lead next."""
@@ -121,10 +124,12 @@ class FlowControl:
 
     def _note_long_entry(self, applying: float) -> None:
         index, before = self._entry_began
-        if index != self._node.applied_index:
+        # Scripts and speculative runs count as work too, but they run before their entry.
+        if index != self._node.applied_index or not self._long_entries.is_running:
             self._entry_began = self._node.applied_index, applying
         elif applying - before >= LONG_ENTRY_SECONDS and self._node.is_leader:
-            self._long_entry_s = self._now()
+            expected_s = self._now() + min(applying - before, NEXT_BURST_SECONDS_MAX)
+            self._next_burst_s = max(self._next_burst_s, expected_s)
             if not self._throttle.rate:
                 self._throttle.set_rate(FULL_RATE)
 
@@ -148,7 +153,7 @@ class FlowControl:
         backlog_ms = max(report.backlog_ms - self._lag.backlog_ms, self._unapplied_ms)
         if not self._throttle.is_for_member:
             # Entries are short while they are divided, so a backlog of them will not end by itself.
-            has_short_entries = self._throttle.rate and self._began_s > self._long_entry_s
+            has_short_entries = self._throttle.rate and self._began_s > self._next_burst_s
             if backlog_ms < SLOW_WRITES_MS or not (has_short_entries or self._rising >= RISING_REPORTS):
                 self._stop_if_calm()
                 return
@@ -171,7 +176,7 @@ class FlowControl:
 
     def _stop_if_calm(self) -> None:
         if self._throttle.rate:
-            is_calm = self._now() - max(self._throttle.last_wait_s, self._long_entry_s) >= CALM_SECONDS
+            is_calm = self._now() - max(self._throttle.last_wait_s, self._next_burst_s) >= CALM_SECONDS
             self._throttle.set_rate(0 if is_calm else FULL_RATE)
 
     def _slowest_needed(self, followers: Mapping[str, LagReport]) -> str | None:

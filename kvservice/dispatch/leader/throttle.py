@@ -9,8 +9,8 @@ The rate is in seconds of work per second (dispatch/leader/write_costs). It fill
 A session pays for a part of its pipeline at a time. A forwarded call is one part, because its rest would fail if the
 leader changed in between. Followers keep their calls short meanwhile.
 
-Guarantees: no write is refused, and some waiting write is admitted at least every WAIT_SECONDS_MAX. A read waits only
-behind a write of its own session. Nothing here runs while writes are not slowed.
+Guarantees: no write is refused, and between entries some waiting write is admitted at least every WAIT_SECONDS_MAX.
+A read waits only behind a write of its own session. Nothing here runs while there is no rate.
 Leaves to the caller: keeping writes off the fast paths while ``ReplicaStatus.slows_writes``, and counting down
 ``Session.paid_commands``.
 """
@@ -73,6 +73,8 @@ class Throttle:
         """Of the waiting sessions."""
         self._for_lightest = self._in_turn = self._filled_s = 0.0
         self._is_tick_due = False
+        self._paused_entry = 0, 0.0
+        """The index of the last entry that was seen paused, and since when."""
 
     @property
     def slowed_for(self) -> str:
@@ -159,15 +161,24 @@ class Throttle:
         self._for_lightest += tokens - overflow
         self._in_turn = min(capacity, max(self._in_turn, -half * WAIT_SECONDS_MAX) + tokens + overflow)
 
+    def _is_in_long_entry(self) -> bool:
+        """Writes that were admitted during a long entry would wait for its end, and make the next one as long."""
+        machine = self._runner.machine
+        if not machine.is_paused:
+            return False
+        if self._paused_entry[0] != machine.index:
+            self._paused_entry = machine.index, self._filled_s
+        return self._filled_s - self._paused_entry[1] > PART_SECONDS
+
     def _pay_as_lightest(self, session: Session, part: _Part) -> bool:
-        if part.seconds > self._for_lightest:
+        if part.seconds > self._for_lightest or self._is_in_long_entry():
             return False
         self._for_lightest -= part.seconds
         self._admit(session, part)
         return True
 
     def _pay_in_turn(self, session: Session, part: _Part) -> bool:
-        if self._in_turn < 0:
+        if self._in_turn < 0 or self._is_in_long_entry():
             return False
         self._in_turn -= part.seconds
         self._admit(session, part)

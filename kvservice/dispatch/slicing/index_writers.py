@@ -16,7 +16,7 @@ Leaves to the caller: keeping writes off the fast paths while ``ReplicaStatus.sl
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -33,7 +33,11 @@ from kvservice.state_machine.machine import Machine
 TICK_SECONDS: Final = 0.004
 PART_MS: Final = 4
 """What a bucket holds. That is about a hundred small documents."""
-WAIT_SECONDS_MAX: Final = 1.0
+CHEAP_WAIT_SECONDS: Final = 1.0
+WAIT_SECONDS_MAX: Final = 10.0
+OVERDUE_RATE: Final = 0.25
+"""A write goes on without tokens once it is overdue. Between the two limits, it waits for so long that such writes add
+at most this much indexing per second. Otherwise a few clients with large transactions would outrun the index."""
 RATE_MIN: Final = 0.02
 """In seconds of indexing per second. Scripts can keep an index behind for ever, which must not starve other writers."""
 CALM_SECONDS: Final = 0.5
@@ -50,6 +54,14 @@ class _Bucket(Struct, eq=False):
     tokens_ms: float = 0.0
 
 
+class _Wait(NamedTuple):
+    """A write that waits for an index."""
+
+    since_s: float
+    index_id: int
+    indexing_seconds: float
+
+
 class IndexWriters:
     """The slowed indexes of one node, and the sessions that wait for them."""
 
@@ -61,8 +73,8 @@ class IndexWriters:
         self._machine, self._db, self._indexing = machine, machine.databases[0], work
         self._status, self._timers, self._holds = status, timers, holds
         self._buckets: dict[int, _Bucket] = {}
-        self._waiting: dict[Session, tuple[float, int]] = {}
-        """Since when each session waits, and for which index; the oldest first."""
+        self._waiting: dict[Session, _Wait] = {}
+        """The oldest first."""
         self._released: Session | None = None
         self._filled_s = 0.0
         self._is_tick_due = False
@@ -97,7 +109,8 @@ class IndexWriters:
         else:
             for updater in slowed:
                 if self._buckets[updater.id].tokens_ms <= 0:
-                    self._waiting[session] = self._timers.now(), updater.id
+                    seconds = sum(each.key_ms for each in slowed) / 1000
+                    self._waiting[session] = _Wait(self._timers.now(), updater.id, seconds)
                     self._holds.hold(session, Hold.INDEX)
                     session.is_slowed = True
                     return True
@@ -119,7 +132,7 @@ class IndexWriters:
     def _fill(self) -> None:
         lags, now_s = self.deciding_lags(), self._timers.now()
         elapsed_s, self._filled_s = now_s - self._filled_s, now_s
-        for index_id in [*lags, *[index_id for _since_s, index_id in self._waiting.values()]]:
+        for index_id in [*lags, *[wait.index_id for wait in self._waiting.values()]]:
             self._buckets.setdefault(index_id, _Bucket(now_s)).needed_s = now_s
         self._buckets = {
             each: bucket for each, bucket in self._buckets.items() if now_s < bucket.needed_s + CALM_SECONDS
@@ -137,9 +150,10 @@ class IndexWriters:
     def _tick(self) -> None:
         self._waiting = {session: self._waiting[session] for session in self._holds.sessions(Hold.INDEX)}
         self._fill()
-        for session, (since_s, index_id) in [*self._waiting.items()]:
-            is_overdue = self._filled_s - since_s >= WAIT_SECONDS_MAX or self._status.refusal is not None
-            if is_overdue or self._buckets[index_id].tokens_ms > 0:
+        for session, (since_s, index_id, indexing_seconds) in [*self._waiting.items()]:
+            wait_seconds = max(CHEAP_WAIT_SECONDS, len(self._waiting) * indexing_seconds / OVERDUE_RATE)
+            is_overdue = self._filled_s - since_s >= min(wait_seconds, WAIT_SECONDS_MAX)
+            if is_overdue or self._status.refusal is not None or self._buckets[index_id].tokens_ms > 0:
                 self._released = session
                 self._holds.release(session, Hold.INDEX)
         self._released = None

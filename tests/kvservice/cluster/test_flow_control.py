@@ -149,8 +149,9 @@ def test_waiting_writes_are_not_released_all_at_once_when_the_slowing_ends(speed
 def test_writes_after_a_long_entry_are_divided_but_not_reported_as_slowed(log):
     leader = Leader(1, 1)
     leader.run(1)
+    leader.fake.replica.runner.long_entries.is_running = True
     leader.control.applying_seconds = lambda: 3
     leader.control.note_work()
-    assert (leader.run(1), leader.throttle.rate) == (1, flow_control.FULL_RATE)
+    assert (leader.run(3), leader.throttle.rate) == (1, flow_control.FULL_RATE)
     leader.run(2)
     assert (leader.throttle.rate, leader.throttle.slowed_seconds, log.warning.call_count) == (0, 0, 0)

@@ -62,13 +62,30 @@ def test_held_writer_goes_on_slowly_even_if_the_index_never_catches_up():
     node, lags = behind_elsewhere(HASHES)
     began_s = node.now_s
     assert node.say("HSET k:1 n 1", "HSET k:2 n 1") == 1
-    assert node.now_s - began_s == pytest.approx(2 * index_writers.WAIT_SECONDS_MAX, abs=0.1)
+    assert node.now_s - began_s == pytest.approx(2 * index_writers.CHEAP_WAIT_SECONDS, abs=0.1)
     node.replica.index_writers._buckets[node.updater().id].tokens_ms = 0
     began_s = node.now_s
     node.fill(100)
-    assert 0 < node.now_s - began_s < index_writers.WAIT_SECONDS_MAX
+    assert 0 < node.now_s - began_s < index_writers.CHEAP_WAIT_SECONDS
     lags.clear()
     node.until(lambda: not node.replica.status.checks_each_write())
+
+
+@pytest.mark.parametrize(("key_ms", "seconds"), [(20, 3.2), (1000, index_writers.WAIT_SECONDS_MAX)])
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["MULTI", *(f"JSON.SET {n} $ 1" for n in range(10)), "EXEC"],
+        ["JSON.MSET " + " ".join(f"{n} $ 1" for n in range(10))],
+    ],
+)
+def test_writes_of_many_keys_wait_in_proportion_to_their_indexing_time(monkeypatch, lines, key_ms, seconds):
+    node, _lags = behind_elsewhere(DOCUMENTS)
+    monkeypatch.setattr(type(node.updater()), "key_ms", key_ms)
+    assert all(is_held(node, *lines) for _ in range(4))
+    began_s = node.now_s
+    node.until(lambda: node.db.key_count)
+    assert node.now_s - began_s == pytest.approx(seconds, abs=0.1)
 
 
 def test_load_of_long_texts_is_admitted_in_parts_and_keeps_the_backlog_short():

@@ -202,3 +202,16 @@ def test_many_new_clients_go_on_as_soon_as_their_writes_turn_out_to_be_cheap():
     node.load("cheap", 100)
     node.tick(5)
     assert all(node.written[peer] for peer in node.loads)
+
+
+def test_writes_do_not_pile_up_behind_a_long_entry():
+    node = SlowedNode()
+    node.run(node.peer(), "INCR huge")
+    node.machine.set_paused(True)
+    node.replica.pauses.begin_entry()
+    node.load("huge", 20)
+    node.tick(1000)
+    node.machine.set_paused(False)
+    node.replica.pauses.end_entry()
+    node.tick()
+    assert 2 <= node.machine.databases[0].peek(b"huge") <= 3
