@@ -90,12 +90,12 @@ class SimulatedFile:
         self.lost.update(self.old)
         self.old.clear()
 
-    def cut(self, keep: KeepSector) -> None:
-        """Apply a power cut."""
+    def cut(self, keep: Callable[[int], bool]) -> None:
+        """Apply a power cut that keeps the dirty sectors whose numbers ``keep`` accepts."""
         size = self.durable_size
         for sector, content in sorted({**self.lost, **self.old}.items()):
             start = sector * SECTOR_BYTES
-            if sector in self.old and keep():
+            if sector in self.old and keep(sector):
                 size = max(size, min(start + SECTOR_BYTES, len(self.cache)))
             else:
                 end = min(start + SECTOR_BYTES, len(self.cache))
@@ -110,7 +110,7 @@ class SimulatedDisk:
     """Files in memory."""
 
     def __init__(self) -> None:
-        self.calls = 0
+        self._changes = 0
         """The number of modifying calls so far."""
         self.syncs = 0
         self.is_full = False
@@ -139,17 +139,16 @@ class SimulatedDisk:
 
     def cut_power_at(self, nth: int, *, after: bool) -> None:
         """Cut the power before or after the nth changing call from now on (1 is the next one)."""
-        self._cut_at = self.calls + nth
+        self._cut_at = self._changes + nth
         self._cut_after = after
 
     def power_returns(self, keep: KeepSector, names_kept: int = 0) -> None:
         """Apply a power cut in which the first ``names_kept`` unsynced directory changes survive."""
-        for _, changes in self._pending[:names_kept]:
-            _apply(self._durable_names, changes)
+        self._durable_names = self._surviving_names(names_kept)
         self._pending.clear()
         self._names = dict(self._durable_names)
         for path in sorted(self._names):
-            self._names[path].cut(keep)
+            self._names[path].cut(lambda _sector: keep())
         self.close_all()
 
     def close_all(self) -> None:
@@ -186,9 +185,9 @@ class SimulatedDisk:
     def wipe(self) -> None:
         """Erase everything, as if the disk had been replaced."""
         # Handles are never reused: a dead process's generator may still close its own when it is garbage collected.
-        kept = self.is_full, self.calls, self.syncs, self._next_handle
+        kept = self.is_full, self._changes, self.syncs, self._next_handle
         self.__init__()  # type: ignore[misc]
-        self.is_full, self.calls, self.syncs, self._next_handle = kept
+        self.is_full, self._changes, self.syncs, self._next_handle = kept
 
     # ---- the Disk protocol
 
@@ -219,8 +218,7 @@ class SimulatedDisk:
     def pread(self, handle: int, count: int, offset: int) -> bytes:
         """Read count bytes at offset; fewer only at the end of the file."""
         path, file = self._file(handle)
-        if self._faults:
-            self._check("pread", path)
+        self._check("pread", path)
         return bytes(file.cache[offset : offset + count])
 
     def pwritev(self, handle: int, buffers: Sequence[bytes], offset: int) -> None:
@@ -241,19 +239,19 @@ class SimulatedDisk:
         """Write the buffers at offset, durably. Hot path."""
         if self._faults or self._cut_at or self.is_full or self._is_off:
             self.pwritev(handle, buffers, offset)
-            self._sync(handle, offset, offset + sum(map(len, buffers)))
+            self._sync("fdatasync", handle, offset, offset + sum(map(len, buffers)))
             return
-        self.calls += 2
+        self._changes += 2
         self.syncs += 1
         self._file(handle)[1].store_durably(b"".join(buffers), offset)
 
     def fdatasync(self, handle: int) -> None:
         """Make the content and length of the file durable."""
-        self._sync(handle, 0, None)
+        self._sync("fdatasync", handle, 0, None)
 
     def fsync(self, handle: int) -> None:
         """Make the file with all its metadata durable."""
-        self._sync(handle, 0, None)
+        self._sync("fsync", handle, 0, None)
 
     def drop_cached(self, handle: int) -> None:
         """Do nothing: the simulation already keeps cached and durable content apart."""
@@ -314,10 +312,10 @@ class SimulatedDisk:
             raise PowerCut
         return self._handles[handle]
 
-    def _sync(self, handle: int, start: int, end: int | None) -> None:
+    def _sync(self, call: str, handle: int, start: int, end: int | None) -> None:
         path, file = self._file(handle)
         try:
-            self._begin("sync", path)
+            self._begin(call, path)
         except DiskFailed:
             file.sync_failed()
             raise
@@ -331,6 +329,12 @@ class SimulatedDisk:
     def _change_names(self, directory: Path, changes: dict[Path, SimulatedFile | None]) -> None:
         _apply(self._names, changes)
         self._pending.append((directory, changes))
+
+    def _surviving_names(self, names_kept: int) -> dict[Path, SimulatedFile]:
+        names = dict(self._durable_names)
+        for _, changes in self._pending[:names_kept]:
+            _apply(names, changes)
+        return names
 
     def _rename_tree(self, source: Path, target: Path | None) -> None:
         """Move a directory, or remove it if there is no target."""
@@ -353,6 +357,8 @@ class SimulatedDisk:
 
     def _check(self, call: str, path: Path) -> None:
         self._check_power()
+        if call in ("fsync", "fdatasync"):
+            call = "sync"
         if call in self._faults:
             nth, errno = self._faults[call]
             if nth > 1:
@@ -364,14 +370,14 @@ class SimulatedDisk:
     def _begin(self, call: str, path: Path) -> None:
         """Count a modifying call, and inject a scheduled error or power cut before it."""
         self._check_power()
-        self.calls += 1
-        if self.calls == self._cut_at and not self._cut_after:
+        self._changes += 1
+        if self._changes == self._cut_at and not self._cut_after:
             self._is_off = True
             raise PowerCut
         self._check(call, path)
 
     def _end(self) -> None:
-        if self.calls == self._cut_at and self._cut_after:
+        if self._changes == self._cut_at and self._cut_after:
             self._is_off = True
             raise PowerCut
 

@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.simulation.disk import PowerCut
 from persistence.data_dir import DataDir, Meta, _checksum, read_meta
 from persistence.disk import RealDisk
 from persistence.errors import Damaged, DataDirIncompatible, DataDirInUse, DiskFailed
-from tests.harness.disk import FaultyDisk, PowerCutError, keep_all
+from tests.harness.disk import FaultyDisk, keep_all
 
 PATH = Path("/node/data")
 SALT = b"12345678"
@@ -234,7 +235,7 @@ def test_data_dir_opens_after_power_loss_at_any_point_of_its_creation() -> None:
         for after in (False, True):
             disk = FaultyDisk()
             disk.cut_power_at(nth, after=after)
-            with pytest.raises(PowerCutError):
+            with pytest.raises(PowerCut):
                 open_dir(disk).mark_log_created()
             for survivor in (disk.after_power_cut(), disk.after_power_cut(keep_all, disk.names_pending)):
                 again = open_dir(survivor, b"again", b"87654321")

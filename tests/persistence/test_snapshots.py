@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvservice.simulation.disk import PowerCut
 from persistence import snapshot
 from persistence.disk import Disk, RealDisk
 from persistence.errors import Damaged, DataDirIncompatible, DiskFailed
@@ -23,7 +24,7 @@ from persistence.snapshot import (
     remove_temporaries,
     snapshot_path,
 )
-from tests.harness.disk import FaultyDisk, PowerCutError, keep_all
+from tests.harness.disk import FaultyDisk, keep_all
 
 DIRECTORY = Path("/data/snapshots")
 META = SnapshotMeta(100, 3, 1_700_000_000_000, b"members: n1")
@@ -137,7 +138,7 @@ def test_power_loss_during_snapshot_write_leaves_complete_old_or_new_snapshot() 
             disk = FaultyDisk()
             save(disk, older)
             disk.cut_power_at(nth, after=after)
-            with pytest.raises(PowerCutError):
+            with pytest.raises(PowerCut):
                 save(disk)
             for survivor in (
                 disk.after_power_cut(),

@@ -6,11 +6,12 @@ from random import Random
 
 import pytest
 
+from kvservice.simulation.disk import PowerCut
 from persistence.errors import DiskFailed
 from persistence.log_writer import WalOptions
 from persistence.record import KIND_ENTRY
 from persistence.wal import Wal
-from tests.harness.disk import FaultyDisk, KeepSector, PowerCutError, keep_all, keep_none
+from tests.harness.disk import FaultyDisk, KeepSector, keep_all, keep_none
 from tests.persistence.logs import (
     HARD_STATE,
     SMALL,
@@ -106,7 +107,7 @@ def test_power_loss_at_any_wal_disk_call_loses_no_acknowledged_entry(options: Wa
     for nth in range(1, count + 1):
         life = Life(options)
         life.disk.cut_power_at(nth, after=after)
-        with pytest.raises(PowerCutError):
+        with pytest.raises(PowerCut):
             life.run()
         for survivor in survivors(life.disk, nth):
             life.check(survivor)
@@ -149,7 +150,7 @@ def torn() -> FaultyDisk:
     write_each(wal, [entry(1), entry(2)])
     disk.cut_power_at(2, after=False)
     wal.append([entry(3, 9000)], 0)
-    with pytest.raises(PowerCutError):
+    with pytest.raises(PowerCut):
         wal.write_queued()
     return disk.after_power_cut(keep=lambda _path, sector: sector % 3 != 1)
 
@@ -164,7 +165,7 @@ def in_the_switch() -> FaultyDisk:
         wal, _ = open_log(probe)
         probe.cut_power_at(nth, after=False)
         wal.append([entry(3, 60_000)], 0)
-        with pytest.raises(PowerCutError):
+        with pytest.raises(PowerCut):
             wal.write_queued()
         if probe.calls[-1][0] == "rename":
             return probe.after_power_cut()
@@ -193,7 +194,7 @@ def test_power_loss_during_wal_recovery_does_not_change_recovered_records(
         for after in (False, True):
             disk = FaultyDisk(start.files())
             disk.cut_power_at(nth, after=after)
-            with pytest.raises(PowerCutError):
+            with pytest.raises(PowerCut):
                 read_back(disk)
             for survivor in survivors(disk, nth):
                 assert read_back(survivor) == expected

@@ -6,11 +6,12 @@ from random import Random
 
 import pytest
 
+from kvservice.simulation.disk import SECTOR_BYTES, PowerCut
 from persistence.errors import Damaged
 from persistence.record import WalRecord
 from persistence.recovery import read_tail
 from persistence.segment import read_header
-from tests.harness.disk import SECTOR_BYTES, FaultyDisk, PowerCutError
+from tests.harness.disk import FaultyDisk
 from tests.persistence.logs import (
     SMALL,
     entry,
@@ -150,7 +151,7 @@ def test_torn_wal_batch_is_recovered_completely_or_not_at_all(size: int) -> None
     disk.cut_power_at(2, after=False)
     batch = [entry(4, size), entry(5, size)]
     wal.append(batch, 0)
-    with pytest.raises(PowerCutError):
+    with pytest.raises(PowerCut):
         wal.write_queued()
     [path] = segment_paths(disk.after_power_cut())
     dirty = disk.dirty_sectors(path)
@@ -189,7 +190,7 @@ def test_wal_accepts_new_entries_after_recovering_from_torn_write() -> None:
     write_each(wal, FULL[:3])
     disk.cut_power_at(2, after=False)
     wal.append([entry(4, 3000)], 0)
-    with pytest.raises(PowerCutError):
+    with pytest.raises(PowerCut):
         wal.write_queued()
     after = disk.after_power_cut(keep=lambda _path, sector: sector % 2 == 0)
     wal, report = open_log(after)

@@ -4,12 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
+from kvservice.simulation.disk import PowerCut
 from persistence.errors import Damaged, DataDirIncompatible
 from persistence.log_writer import WalOptions
 from persistence.record import FRAME_HEADER, RECORD_HEADER, WalRecord, frame_crc, frame_key
 from persistence.segment import encode_header, prepared_path
 from persistence.wal import Wal
-from tests.harness.disk import FaultyDisk, PowerCutError
+from tests.harness.disk import FaultyDisk
 from tests.persistence.logs import (
     DIRECTORY,
     SALT,
@@ -161,7 +162,7 @@ def switch_cut_at(step: str) -> FaultyDisk:
     write(wal, hard_state(3), entry(1, 60_000))
     disk.cut_power_at(wanted, after=False)
     wal.append([entry(2, 60_000)], 0)
-    with pytest.raises(PowerCutError):
+    with pytest.raises(PowerCut):
         wal.write_queued()
     return disk.after_power_cut()
 

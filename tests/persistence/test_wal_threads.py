@@ -363,8 +363,6 @@ def test_wal_write_finishing_after_reported_failure_is_not_acknowledged(reports:
 class FillingDisk(FaultyDisk):
     """Once it is full, no file grows until another is removed."""
 
-    is_full = False
-
     def pwritev(self, handle: int, buffers: Sequence[bytes], offset: int) -> None:
         if self.is_full and offset >= self.size(handle):
             raise DiskFailed("pwrite", "a test's disk", ENOSPC)
