@@ -17,12 +17,13 @@ from tests.checkers.plan import FOLLOWER_LEASE, Plan, Report, counted
 from tests.checkers.run import CHECKERS, run
 from tests.checkers.shards import UNFIT_FAULTS
 
+# Some checkers cannot run with shards. Every other setup has none, so that each checker runs within two rounds.
 SETUPS: dict[str, dict] = {
     "default": {},
-    "lease": {"read_mode": "lease"},
-    "tls": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
     "shards": {"shards": 3, "uncompiled_nodes": 1},
+    "lease": {"read_mode": "lease"},
     "shards-of-five": {"shards": 2, "nodes": 5},
+    "tls": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
     "shards-in-upgrade": {"shards": 2, "released_nodes": 1},
 }
 FOLLOWER_LEASE_SETUPS: dict[str, dict] = {

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.checkers.__main__ import FAULT_S, SETUPS, choose_faults, pair_up
+from tests.checkers.__main__ import FAULT_S, RUN_S, SETUPS, checker_for, choose_faults, pair_up
 from tests.checkers.cluster import is_defect
 from tests.checkers.faults import FAULTS
 from tests.checkers.plan import Plan, Report
@@ -74,6 +74,12 @@ def test_consistency_checker_treats_errors_and_crashes_as_bugs_unless_caused_by_
 def test_long_consistency_check_covers_every_configuration_and_every_kind_of_fault():
     assert len(set(pair_up(list(CHECKERS), list(SETUPS), 36))) == len(CHECKERS) * len(SETUPS)
     assert {*choose_faults(FAULT_S * len(FAULTS), 12, Counter(), Random(1)), "clock"} == set(FAULTS)
+
+
+def test_consistency_check_of_twenty_minutes_reaches_every_checker_and_setup():
+    pairs = pair_up(list(CHECKERS), list(SETUPS), 20 * 60 // RUN_S)
+    assert {checker_for(name, setup) for name, setup in pairs} == set(CHECKERS)
+    assert {setup for _name, setup in pairs} == set(SETUPS)
 
 
 def test_short_consistency_checks_together_cover_every_kind_of_fault():
