@@ -36,7 +36,7 @@ DROPPED: Final = ErrorReply(WriteReplyDropped())
 class ReplyBudget:
     """The budget of the commands that run now."""
 
-    __slots__ = ("_readers", "bytes_max", "expects_long", "kept_bytes", "left")
+    __slots__ = ("_entry_bytes", "_entry_index", "_readers", "bytes_max", "expects_long", "kept_bytes", "left")
 
     def __init__(self) -> None:
         self.bytes_max = self.left = DEFAULT_BYTES
@@ -46,6 +46,13 @@ class ReplyBudget:
         self.kept_bytes = 0
         """The documents that unfinished long reads of all clients refer to (commands/documents/long_reads)."""
         self._readers: Counter[int] = Counter()
+        self._entry_index = self._entry_bytes = 0
+
+    def count_read_in_entry(self, index: int, size_bytes: int) -> int:
+        """Count documents that are read while an entry is applied; return how many bytes were before, in that entry."""
+        before = self._entry_bytes if index == self._entry_index else 0
+        self._entry_index, self._entry_bytes = index, before + size_bytes
+        return before
 
     def keep(self, source: object, size_bytes: int) -> None:
         """Count a document, or a list of them, for a long read. One that several reads share counts once."""

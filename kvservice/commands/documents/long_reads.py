@@ -10,11 +10,18 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
+from typing import Final
 
 from kvservice.documents.limits import Budget
 from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import Reply
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
+
+SHORT_BYTES: Final = 2048
+"""A job would cost more than most reads of such a document."""
+ENTRY_BYTES_MAX: Final = 256 * 1024
+"""The rest of a pipeline runs with a log entry, for which all clients wait. After this much text in one entry, further
+reads become jobs without an attempt."""
 
 Answer = Callable[[Budget], Reply]
 """Computes a reply from documents that are looked up already. It may be stopped and called again."""
@@ -31,10 +38,12 @@ def _stop_if_long(visits: int) -> None:
 
 def now_or_later(ctx: Context, source: object, size_bytes: int, answer: Answer) -> Reply:
     """Return the reply to a read of a document or a list of them, or a ``LongReply`` if computing it takes long."""
-    try:
-        return answer(Budget(_stop_if_long))
-    except _LongReadError:
-        pass
+    is_counted = ctx.applying and size_bytes > SHORT_BYTES
+    if not is_counted or ctx.replies.count_read_in_entry(ctx.index, size_bytes) < ENTRY_BYTES_MAX:
+        try:
+            return answer(Budget(_stop_if_long))
+        except _LongReadError:
+            pass
     if ctx.replies.kept_bytes > ctx.replies.bytes_max:
         return answer(Budget(ctx.expect))
     return later(ctx, source, size_bytes, answer)

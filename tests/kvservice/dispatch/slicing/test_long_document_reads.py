@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from kvservice.commands.documents import long_reads
 from kvservice.dispatch.slicing.long_replies import JOBS_MAX
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
@@ -88,3 +89,21 @@ def test_waiting_reads_of_one_document_count_it_once_and_need_no_entry(node):
     node.replica.runner.turn.budget_ns = 1 << 50
     assert node.say(*["JSON.ARRLEN k"] * 4) == 3000
     assert len(node.driver.log) == entries
+
+
+@pytest.mark.parametrize("line", READS[:-1], ids=lambda line: line[:25])
+def test_entry_does_not_attempt_every_read_of_a_pipeline(line, monkeypatch):
+    document = json.dumps([{"a": ["x" * 500]}] * 10).encode()
+    node = IndexedNode([b"JSON.SET", b"k", b"$", document])
+    expected = encode_resp2(node.run(node.client, line)) * 20
+    in_entry, budget = [], long_reads.Budget
+    monkeypatch.setattr(long_reads, "ENTRY_BYTES_MAX", len(document) * 3 // 2)
+    monkeypatch.setattr(
+        long_reads, "Budget", lambda *args: in_entry.append(node.machine.context.applying) or budget(*args)
+    )
+    node.submit("SET a b", *[line] * 20)
+    node.until(lambda: len(node.client.replies) == 21)
+    assert (encode_resp2(node.client.taken()[1:]), sum(in_entry)) == (expected, 2)
+    node.submit("MULTI", "SET a b", *[line] * 20, "EXEC")
+    node.until(lambda: len(node.client.replies) == 23)
+    assert encode_resp2(node.client.taken()[-1][1:]) == expected
