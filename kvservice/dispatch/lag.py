@@ -257,10 +257,9 @@ class Lag:
         self.backlog_ms = max(0, now.backlog_ms - oldest.backlog_ms)
         delay_ms = max(0, now.delay_ms - oldest.delay_ms)
         # Clients hear nothing of the entries that a snapshot skips, so their wait goes on until an entry is applied.
-        if applied != self._snapshot_index:
-            self._carried_ms = 0
-        elif applied != self._applied:
-            self._carried_ms = max(0, self.delay_ms - delay_ms) if samples else min(self.delay_ms, AFTER_SNAPSHOT_MS)
+        if applied != self._applied:
+            waited_ms = max(self.delay_ms, self._carried_ms) if applied == self._snapshot_index else 0
+            self._carried_ms = max(0, waited_ms - delay_ms) if samples else min(waited_ms, AFTER_SNAPSHOT_MS)
         self.delay_ms = delay_ms + self._carried_ms if samples else 0
 
     def _is_arriving(self) -> bool:

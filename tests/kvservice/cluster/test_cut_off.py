@@ -1,5 +1,7 @@
 """When a node sends its clients away: without a leader, or while its log is behind the leader's."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from kvservice.cluster.cut_off import CutOffDetector
@@ -133,5 +135,16 @@ def test_follower_that_gets_one_snapshot_after_the_other_under_load_sends_its_cl
     follower = Follower()
     for _ in range(8):
         follower.run(1000, commits=1)
+        follower.install_snapshot()
+    assert follower.sent_away_ms
+
+
+def test_follower_remembers_its_delay_while_it_loads_the_next_snapshot():
+    follower = Follower()
+    for _ in range(8):
+        follower.run(1000, commits=1)
+        for listener in follower.replica.runner.on_restore:
+            listener(SimpleNamespace(last_index=follower.committed))
+        follower.measure()
         follower.install_snapshot()
     assert follower.sent_away_ms
