@@ -1,4 +1,4 @@
-"""Measure all published figures. It takes about half an hour, and needs a machine that does nothing else.
+"""Measure all published figures. It takes about 40 minutes, and needs a machine that does nothing else.
 
 Each part is saved to bench/results when it ends. A part that fails does not stop the others, and leaves its earlier
 result as it was. Afterwards, `make bench-docs` updates the pages.
@@ -26,13 +26,13 @@ from bench.lib.report import ROOT, environment, program_commit, write
 from bench.lib.servers import Redan
 from bench.published import PARTS, PUBLISHED, QUICK, problems, read
 
-PART_SECONDS_MAX: Final = 900.0
+PART_SECONDS_MAX: Final = 1400.0
 """About twice what the longest part needs."""
 CLEAN_UP_SECONDS_MAX: Final = 30.0
 
 
 def unmet_requirements(names: Sequence[str], *, is_quick: bool) -> Iterator[str]:
-    """Yield what a run lacks, so that it fails at once and not after half an hour."""
+    """Yield what a run lacks, so that it fails at once and not near its end."""
     yield from apps.missing_tools(apps.parse([]))
     yield from (program for program in ("redis-benchmark", "etcd", "openssl") if not shutil.which(program))
     if not go_program():

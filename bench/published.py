@@ -31,10 +31,17 @@ class Part(NamedTuple):
 
 
 _LOADS: Final = "--load bullmq limiter lock get-1 set-1 set-16"
+_THREE_NODES: Final = "bench.apps --nodes 3 --product redis redan follower-lease"
 PARTS: Final = {
     "one-node": Part(f"bench.apps --nodes 1 {_LOADS}", "--quick"),
-    "three-nodes": Part(f"bench.apps --nodes 3 {_LOADS}", "--quick"),
-    "delay": Part("bench.apps --nodes 3 --delays --route all --load limiter lock get-1 set-1 --latency", "--quick"),
+    "three-nodes": Part(f"{_THREE_NODES} {_LOADS}", "--quick"),
+    "delay": Part(
+        f"{_THREE_NODES} --rounds 5 --delays --route all --load limiter lock get-1 set-1 --latency", "--quick"
+    ),
+    "follower-lease": Part(
+        "bench.features.local_reads --no-targets --rounds 5 --only mixed-get mixed-rate kill-leader kill-follower",
+        "--rounds 1 --seconds 0.1",
+    ),
     "tls": Part("bench.redis --only tls --rounds 3 --seconds 2.5", "--quick --rounds 1 --seconds 0.1"),
     "failover": Part("bench.cluster.failovers", "--faults 1"),
     "grpc": Part("bench.cluster.request_ids", "--rounds 1 --seconds 0.3 --filled 1000"),

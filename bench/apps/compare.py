@@ -15,7 +15,7 @@ import argparse
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from time import monotonic, sleep
 from typing import Final, get_args
 
@@ -25,14 +25,15 @@ from bench.apps.first_script import measure_first_scripts
 from bench.apps.loads import LIMITED_USER, LOADS, READS
 from bench.apps.tables import SIZES, Result, Series, all_tables
 from bench.lib import interpreter
+from bench.lib.read_leases import FOLLOWER_LEASE, READ_EVERY_SECONDS, on_loopback, reads_at, repeating_at
 from bench.lib.report import median, percentile, significant, write
 
 Say = Callable[[str], None]
-ROUNDS: Final = 3
-SECONDS: Final = 5.0
-WARM_UP_SHARE: Final = 0.2
-LATENCY_TURN_SHARE: Final = 0.6
-"""Turns with random arrivals are shorter, because there are twice as many. They still have thousands of jobs."""
+ROUNDS: Final = 9
+SECONDS: Final = 2.0
+WARM_UP_SHARE: Final = 0.5
+LATENCY_TURN_SHARE: Final = 0.5
+"""Turns with random arrivals are shorter, because there are twice as many."""
 SHARES_OF_CAPACITY: Final = (0.2, 0.5)
 SETTLE_SECONDS: Final = 0.03
 """After its last reply a load leaves work to followers and replicas, which belongs to its processor time."""
@@ -94,6 +95,22 @@ class Contestant:
         self._end_turn(len(latencies))
         return percentile(latencies, 50), percentile(latencies, 99)
 
+    @contextmanager
+    def using_leases(self, figures: Series) -> Iterator[None]:
+        """With follower leases, also read at each node, and add the share of local reads to ``figures``.
+
+        A node that nobody reads from holds no lease, so a load of writes would not show the cost of the mode.
+        """
+        if self.deployment.product != FOLLOWER_LEASE:
+            yield
+            return
+        nodes = on_loopback(self.deployment.ports("all"))
+        before = reads_at(nodes)
+        with repeating_at(nodes, b"GET unwritten", READ_EVERY_SECONDS):
+            yield
+        local, total = map(sum, zip(*reads_at(nodes, before), strict=True))
+        figures.setdefault("local_percent", []).append(round(100 * local / max(1, total)))
+
     def _end_turn(self, jobs: int) -> float:
         """Leave no work for the turn of another server; return the processor time before the clean-up."""
         self.jobs += jobs
@@ -117,7 +134,7 @@ class Contestant:
 def parse(arguments: list[str]) -> argparse.Namespace:
     """Return the options; exits with 2 if they make no sense."""
     parser = argparse.ArgumentParser(prog="python -m bench.apps", description="Run the loads of applications.")
-    names, products = [*LOADS, FIRST_SCRIPT], [*PEERS, "redan"]
+    names, products = [*LOADS, FIRST_SCRIPT], [*PEERS, "redan", FOLLOWER_LEASE]
     with_steps = [name for name, load in LOADS.items() if load.steps]
     parser.add_argument("--rounds", type=int, help=f"alternating rounds (default {ROUNDS})")
     parser.add_argument("--seconds", type=float, help=f"length of each side's turn in a round (default {SECONDS})")
@@ -178,7 +195,8 @@ def measure_rates(contestants: Sequence[Contestant], options: argparse.Namespace
         contestant.take_turn(options.seconds * WARM_UP_SHARE)
     for number, contestant in in_turns(contestants, options.rounds):
         snapshots = contestant.deployment.snapshots()
-        rate, cpu_us = contestant.run(options.seconds)
+        with contestant.using_leases(contestant.series):
+            rate, cpu_us = contestant.run(options.seconds)
         contestant.series["snapshots"] += contestant.deployment.snapshots() - snapshots
         contestant.series["rates"].append(rate)
         contestant.series["cpu_us"].append(cpu_us)
@@ -191,8 +209,9 @@ def measure_latencies(contestants: Sequence[Contestant], options: argparse.Names
     for share in SHARES_OF_CAPACITY:
         for number, contestant in in_turns(contestants, options.rounds):
             rate = significant(share * min(capacities))
-            p50, p99 = contestant.latency(options.seconds * LATENCY_TURN_SHARE, rate, seed=number)
             found = contestant.series["latency"].setdefault(f"{share:.0%}", {"rate": rate, "p50": [], "p99": []})
+            with contestant.using_leases(found):
+                p50, p99 = contestant.latency(options.seconds * LATENCY_TURN_SHARE, rate, seed=number)
             found["p50"].append(p50)
             found["p99"].append(p99)
             say(f"round {number}: {contestant}: at {rate:,.0f}/s, p50 {p50:.2f} ms, p99 {p99:.2f} ms")
@@ -237,6 +256,7 @@ def measure(options: argparse.Namespace, say: Say) -> Result:
             deployments = [
                 stack.enter_context(deployed(product, nodes, options.redan_options, has_delays=options.delays))
                 for product in [*options.products, *["lease"] * compares_reads]
+                if nodes > 1 or product != FOLLOWER_LEASE
             ]
             for deployment in deployments:
                 say(f"{deployment.product} runs as {', '.join(map(str, deployment.pids))}")

@@ -18,8 +18,8 @@ from bench.lib.report import TOOLS
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import Redis, cpu_seconds
 
-Product = Literal["redis", "valkey", "redan", "lease"]
-"""The last is Redan with ``read_mode = lease``."""
+Product = Literal["redis", "valkey", "redan", "lease", "follower-lease"]
+"""The last two are Redan with that ``read_mode``."""
 Route = Literal["all", "leader", "follower"]
 """The nodes that clients connect to. The only server of Redis that takes every command is the primary."""
 PEERS: Final[dict[Product, Path]] = {
@@ -121,7 +121,7 @@ def deployed(
     """Start servers, wait until they replicate, and remove them afterwards. For ``has_delays`` see apps/delays."""
     with ExitStack() as stack:
         if product not in PEERS:
-            read_mode = ["--read-mode=lease"] if product == "lease" else []
+            read_mode = [] if product == "redan" else [f"--read-mode={product}"]
             cluster = stack.enter_context(_Nodes(nodes, [*redan_options, *read_mode]))
             cluster.distant_ports = stack.enter_context(distant(cluster.peer_ports)) if has_delays else ()
             cluster.start()

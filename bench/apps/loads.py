@@ -161,4 +161,4 @@ COMMANDS: Final = {
 }
 LOADS: Final = APPLICATIONS | COMMANDS
 READS: Final = "get-1"
-"""The load that compares the read modes."""
+"""The only load that also runs with ``read_mode = lease``, and with all clients at the leader."""

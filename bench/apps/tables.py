@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from bench.apps.loads import COMMANDS, LOADS, READS
 from bench.lib.experiment import Cell, Table, cell_text, side_by_side
+from bench.lib.read_leases import FOLLOWER_LEASE
 from bench.lib.report import table
 
 Result = dict[str, Any]
@@ -20,17 +21,23 @@ SIZES: Final = {1: "One node", 3: "Three nodes"}
 def rates(result: Result, nodes: int) -> Table:
     """Return the rates, ratios and processor times for one size of deployment."""
     names = _names(result)
-    others = [product for product in names if product != "redan"]
+    others = [product for product in names if product not in ("redan", FOLLOWER_LEASE)]
+    has_leases = FOLLOWER_LEASE in names
     rows: list[list[Cell]] = []
     for name, load in LOADS.items():
         found = {product: _find(result, name, product, nodes) for product in names}
         if any(found.values()):
             ratios = [_ratio(found.get("redan"), found[product]) for product in others]
+            if has_leases:
+                leased = found[FOLLOWER_LEASE]
+                ratios += [_ratio(leased, found.get("redis")), _medians([leased], "local_percent")]
             snapshots = " / ".join(str(each["snapshots"]) if each else "–" for each in found.values())
             rows.append(
                 [load.title, _medians(found.values(), "rates"), *ratios, _medians(found.values(), "cpu_us"), snapshots]
             )
     head = ["Load", f"Per second: {' / '.join(names.values())}", *(f"Ratio to {names[each]}" for each in others)]
+    if has_leases:
+        head += ["`follower-lease` to Redis", "Its local reads, %"]
     return Table("", [*head, "Processor, µs", "Snapshots"], rows)
 
 
@@ -73,6 +80,7 @@ def read_modes(result: Result) -> str:
         "`linearizable`, clients at all nodes": _find(result, READS, "redan", 3),
         "`linearizable`, clients at the leader": _find(result, READS, "redan", 3, "leader"),
         "`lease`, clients at the leader": _find(result, READS, "lease", 3, "leader"),
+        "`follower-lease`, clients at all nodes": _find(result, READS, FOLLOWER_LEASE, 3),
     }
     rows: list[list[Cell]] = []
     for title, series in sides.items() if _matching(result, product="lease") else ():
@@ -122,18 +130,20 @@ def headlines(result: Result) -> str:
         for nodes in SIZES:
             ours = _find(result, name, "redan", nodes)
             row += [_medians([ours], "rates"), _ratio(ours, _find(result, name, "redis", nodes))]
-        rows.append(row)
-    return _table(["Load", *(word for size in SIZES.values() for word in (size, "Ratio to Redis"))], rows)
+        rows.append([*row, _ratio(_find(result, name, FOLLOWER_LEASE, 3), _find(result, name, "redis", 3))])
+    head = [word for size in SIZES.values() for word in (size, "Ratio to Redis")]
+    return _table(["Load", *head, "Ratio with `follower-lease`"], rows)
 
 
 def headline_latencies(result: Result) -> str:
     """Return the latency of a read and of a write on three nodes, for the README."""
+    names = _names(result)
     rows: list[list[Cell]] = []
     for name in (READS, "set-1"):
-        theirs, ours = map(lightest_latency, pairs(result, 3)[name])
-        figures = [median(side[what]) for what in PERCENTILES for side in (ours, theirs)]
-        rows.append([f"{LOADS[name].title}, {cell_text(ours['rate'])} a second", *figures])
-    return _table(["Latency, ms", *(f"{name}, {what}" for what in PERCENTILES for name in ("Redan", "Redis"))], rows)
+        sides = [lightest_latency(series) for product in names if (series := _find(result, name, product, 3))]
+        figures = [side_by_side(median(side[what]) for what in PERCENTILES) for side in sides]
+        rows.append([f"{LOADS[name].title}, {cell_text(sides[0]['rate'])} a second", *figures])
+    return _table(["p50 / p99, ms", *names.values()], rows)
 
 
 def all_tables(result: Result) -> str:
@@ -148,7 +158,7 @@ def all_tables(result: Result) -> str:
 
 
 def _names(result: Result) -> dict[str, str]:
-    names = {"redis": "Redis", "valkey": "Valkey", "redan": "Redan"}
+    names = {"redis": "Redis", "valkey": "Valkey", "redan": "Redan", FOLLOWER_LEASE: "`follower-lease`"}
     return {product: name for product, name in names.items() if _matching(result, product=product)}
 
 

@@ -1,7 +1,8 @@
 """What documents and indexes cost: ``python -m bench.features.documents``.
 
 One node has documents of 1 KB with five indexed fields. Rates are of 50 clients without an index, in alternating
-rounds. Memory is the growth of the process. Times are medians at one client, and PING's is the longest of all.
+rounds. Memory is the growth of the process. Times of queries are medians at one client. Beside a build and wide
+queries, another client sends GET and SET in turn, for a key that no index covers.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from typing import Any, Final
 
 from bench.lib.experiment import Cell, Table, print_and_save
 from bench.lib.load import RUN_SECONDS_MAX, read_output
+from bench.lib.report import percentile
 from bench.lib.resp_client import RespClient, encode
 from bench.lib.servers import Redan
 
@@ -34,6 +36,10 @@ FIRST_PLACED: Final = 1_700_000_000
 DIMENSIONS: Final = 1536
 ROUNDS: Final = 3
 BUILD_TRIES_MAX: Final = 200
+SAMPLE_SECONDS: Final = 4.0
+
+Latencies = dict[str, list[float]]
+"""Milliseconds, by the name of the command."""
 
 
 def document(number: int) -> bytes:
@@ -80,14 +86,34 @@ def milliseconds(act: Callable[[], object]) -> float:
     return (perf_counter() - started) * 1000
 
 
-def beside_pings(server: Redan, act: Callable[[], object]) -> tuple[float, float]:
-    """Return how long something takes, and the slowest PING meanwhile."""
+def beside_other_client(server: Redan, act: Callable[[], float]) -> tuple[float, Latencies]:
+    """Return the result of something, and the latencies of another client meanwhile."""
+    latencies: Latencies = {"SET": [], "GET": []}
     with ThreadPoolExecutor(1) as pool, server.client() as client:
-        running, slowest = pool.submit(milliseconds, act), 0.0
-        while not running.done():
-            slowest = max(slowest, milliseconds(partial(client.call, b"PING")))
-            sleep(0.002)
-        return running.result(), slowest
+        running = pool.submit(act)
+        while not (running.done() and latencies["GET"]):
+            for command, expected in (("SET other value", b"OK"), ("GET other", b"value")):
+                started = perf_counter()
+                if (reply := client.call(*command.encode().split())) != expected:
+                    raise RuntimeError(f"{command} answered {reply!r}")
+                latencies[command.split()[0]].append((perf_counter() - started) * 1000)
+                sleep(0.002)
+        return running.result(), latencies
+
+
+def latency_rows(busy: Latencies, idle: Latencies) -> Iterator[list[Cell]]:
+    """Compare the other client's latencies with those on the idle node."""
+    for name in ("GET", "SET"):
+        for title, figure in (("p99", lambda times: percentile(times, 99)), ("longest", max)):
+            yield compared(f"{name} meanwhile, {title}, ms", figure(busy[name]), "idle node", figure(idle[name]))
+
+
+def median_ms(act: Callable[[], object]) -> float:
+    """Repeat something for SAMPLE_SECONDS, and return how long it takes."""
+    times, end = [], perf_counter() + SAMPLE_SECONDS
+    while perf_counter() < end:
+        times.append(milliseconds(act))
+    return median(times)
 
 
 def compared(measure: str, ours: float, other: str, theirs: float | None) -> list[Cell]:
@@ -122,11 +148,13 @@ def queries(count: int) -> Iterator[list[Cell]]:
             each.run_many(size, lambda number: encode(b"JSON.SET", b"order:%d" % number, b"$", document(number)), 500)
         filled_bytes = server.rss_bytes()
         yield compared("Memory of a document, bytes", (filled_bytes - empty_bytes) / count, "its text", DOCUMENT_BYTES)
+        _, idle = beside_other_client(server, partial(milliseconds, partial(sleep, SAMPLE_SECONDS)))
         client.call(*CREATE.split())
-        build_ms, ping_ms = beside_pings(server, partial(search, client, count, b"orders", b"*", b"LIMIT", b"0", b"0"))
+        wait_for_index = partial(search, client, count, b"orders", b"*", b"LIMIT", b"0", b"0")
+        build_ms, busy = beside_other_client(server, partial(milliseconds, wait_for_index))
         yield ["Memory of its index, bytes", (server.rss_bytes() - filled_bytes) / count, "", None, None]
         yield [f"Indexing {count:,} documents, s", build_ms / 1000, "", None, None]
-        yield ["Longest PING meanwhile, ms", ping_ms, "", None, None]
+        yield from latency_rows(busy, idle)
         small_client.call(*CREATE.split())
         times: dict[RespClient, list[float]] = {each: [] for each in sides}
         for each, size in [*sides.items()] * 1000:
@@ -135,9 +163,10 @@ def queries(count: int) -> Iterator[list[Cell]]:
         yield compared(
             "Query with 10 matches, ms", median(times[client]), f"among {count // 10:,}", median(times[small_client])
         )
-        wide_ms, ping_ms = beside_pings(server, partial(search, client, count // 2, b"orders", b"-@state:{paid}"))
-        yield ["Query that tests all documents, ms", wide_ms, "", None, None]
-        yield ["Longest PING meanwhile, ms", ping_ms, "", None, None]
+        wide_query = partial(search, client, count // 2, b"orders", b"-@state:{paid}")
+        wide_ms, busy = beside_other_client(server, partial(median_ms, wide_query))
+        yield ["Query that matches half of them, ms", wide_ms, "", None, None]
+        yield from latency_rows(busy, idle)
 
 
 def nearest(count: int) -> list[Cell]:

@@ -85,6 +85,7 @@ BESIDE_REDIS: Final[dict[str, tuple[Load, int]]] = {
 }
 """The load of a row and its arrivals per second, or 0 for clients that never pause."""
 HEAD: Final = ("Measure", REDIS, *MODES, "Judged: default", f"Judged: {FOLLOWER_LEASE}", "Target", "Met", "Local reads")
+MEASURED: Final = ("Measure", REDIS, *MODES, "Local reads")
 
 Turn = Callable[[int], tuple[float, Sequence[Reads]]]
 """Takes the number of a round; returns one side's figure, and the reads at its nodes."""
@@ -240,6 +241,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=ROWS, default=list(ROWS))
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seconds", type=float, default=1, help="of a turn; twice as many with the slow disk")
+    parser.add_argument("--no-targets", action="store_true", help="show only what was measured")
     options = parser.parse_args()
     rows: list[list[Cell]] = []
     for part, its_rows in (
@@ -249,7 +251,8 @@ def main() -> None:
     ):
         if names := [name for name in its_rows if name in options.only]:
             rows += part(names, options)
-    print_and_save("local_reads", Table("", HEAD, rows))
+    head = MEASURED if options.no_targets else HEAD
+    print_and_save("local_reads", Table("", head, [[row[HEAD.index(name)] for name in head] for row in rows]))
 
 
 if __name__ == "__main__":

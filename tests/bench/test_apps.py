@@ -102,6 +102,15 @@ def test_benchmark_compares_read_modes_with_clients_at_the_leader_and_only_for_g
         assert client.info(b"raft")["raft_read_mode"] == "lease"
 
 
+@pytest.mark.nightly
+def test_benchmark_of_writes_with_follower_leases_makes_nodes_hold_leases() -> None:
+    options = parse(
+        ["--rounds", "3", "--seconds", "1", "--load", "set-alone", "--nodes", "3", "--product", "follower-lease"]
+    )
+    [series] = compare.measure(options, lambda _text: None)["series"]
+    assert max(series["local_percent"]) > 0
+
+
 @pytest.mark.slow
 def test_benchmark_measures_latency_at_20_and_50_percent_of_capacity(redis: Deployment) -> None:
     [series] = measured("limiter", redis)

@@ -28,9 +28,11 @@ def results() -> Results:
         common = {"nodes": nodes, "route": "all", "is_limited": False, "cpu_us": [1], "snapshots": 0}
         made[name]["series"] = [
             common
-            | {"load": load, "product": side, "rates": [6000 / ms]}
+            | {"load": load, "product": side, "rates": [6000 / ms], "local_percent": [90]}
             | {"latency": {"20%": {"rate": 200, "p50": [ms], "p99": [10 * ms]}}}
-            for load, (side, ms) in product(("get-1", "set-1"), (("redis", nodes), ("redan", 2 * nodes)))
+            for load, (side, ms) in product(
+                ("get-1", "set-1"), (("redis", nodes), ("redan", 2 * nodes), ("follower-lease", 4))
+            )
         ]
     return made
 
@@ -89,7 +91,7 @@ def test_inserting_benchmark_results_into_docs_changes_only_text_between_markers
 def test_readme_shows_latency_of_three_nodes_under_each_servers_name(results: Results) -> None:
     lines = render.blocks(results)["headline-latencies"].splitlines()
     head, _rule, get, _set = ([cell.strip() for cell in line.split("|")[2:-1]] for line in lines)
-    assert (head, get) == (["Redan, p50", "Redis, p50", "Redan, p99", "Redis, p99"], ["6", "3", "60", "30"])
+    assert (head, get) == (["Redis", "Redan", "`follower-lease`"], ["3 / 30", "6 / 60", "4 / 40"])
 
 
 def test_benchmark_chart_draws_slower_server_with_shorter_bar_and_later_dot(results: Results) -> None:
