@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 import replication.node
+from kvservice.cluster.cut_off import CutOffDetector
 from kvservice.cluster.feature_level import Levels
 from kvservice.commands.internal import key_ranges
 from kvservice.dispatch.slicing import key_orders
@@ -169,6 +170,8 @@ def test_skipping_idle_ticks_does_not_change_simulation(
     conditions: Conditions, seeds: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Seeds with a message and a tick in the same microsecond are left out, since scheduling order decides there."""
+    # The lag is sampled whenever a node wakes, so a sleeping node notices up to MEASURE_MS later that it is far behind.
+    monkeypatch.setattr(CutOffDetector, "_count_behind", lambda *_arguments: 0)
     slept = [trace_of(seed, conditions) for seed in seeds]
     monkeypatch.setattr(Node, "ticks_until_due", lambda _node: 1)
     monkeypatch.setattr(Node, "pass_ticks", lambda node, count: [node.tick() for _ in range(count)])
