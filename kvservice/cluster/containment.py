@@ -62,6 +62,8 @@ class Status(Struct, frozen=True, omit_defaults=True):
     """An operator's request that this node coordinates: the member to repair next, and the trusted member."""
     wants_vote: bool = False
     """Whether this node is a learner that has caught up and asks to be promoted."""
+    is_empty: bool = False
+    """Whether this node has no data. If it has lost its data, its peers still remember the digests of that."""
 
 
 class Containment:
@@ -116,6 +118,7 @@ class Containment:
         if machine.index == self._index_at_check and not machine.is_paused:
             machine.digests.mark(machine.index)
         self._index_at_check = machine.index
+        self.status = replace(self.status, is_empty=not self._node.last_index)
         self._note_answers()
         self._divergence.compare_again()
         self._update_standing()

@@ -245,8 +245,8 @@ class Repair:
         statuses = self._statuses()
         if self._node.is_stopped:
             return "this node stops"
-        if source not in statuses:
-            return f"{source} does not answer"
+        if problem := self._unable(source):
+            return f"{source} {problem}"
         for member, status in statuses.items():
             # If two nodes began in the same second, the one with the smaller name continues.
             if status.is_repairing and (member < self._name or member == source):
@@ -315,4 +315,7 @@ class Repair:
         """Return why a member cannot take part in a repair; "" if it can."""
         if not self._containment.is_responsive(member):
             return "does not answer"
-        return "runs a version without repairs" if self._containment.status_of(member) is None else ""
+        if (status := self._containment.status_of(member)) is None:
+            return "runs a version without repairs"
+        # A contained leader sends no snapshot, so waiting for this member could block all repairs for ever.
+        return "has no data, and waits for the leader's" if status.is_empty else ""

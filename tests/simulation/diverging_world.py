@@ -10,13 +10,12 @@ Additional invariants:
 - no restart brings back a state that a repair has replaced;
 - no two voters load a replacement state at the same time;
 - in a healed cluster, a node that differs from a majority neither serves nor leads;
-- once an operator has trusted any one member, all members have its state and serve.
+- once an operator has trusted any one member that has data, all members have its state and serve.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import suppress
 from typing import Final
 
 from kvservice.cluster.standing import Standing
@@ -50,6 +49,8 @@ class DivergingWorld(World):
         self._before_repair: dict[str, frozenset[bytes]] = {}
         self._replaced: dict[str, frozenset[bytes]] = {}
         """For each host, the corrupt keys that its last repair removed."""
+        self._refusals: dict[str, str] = {}
+        """For each host, why an operator could not trust it."""
         self._look()
         self._corrupt()
 
@@ -86,8 +87,10 @@ class DivergingWorld(World):
             return
 
         async def ask() -> None:
-            with suppress(RedanError):
+            try:
                 await repairs.repair.trust(trusted)
+            except RedanError as error:
+                self._refusals[trusted] = str(error)
 
         self.trace("%s is asked to trust %s", repairs.process.host.name, trusted)
         repairs.process.scheduler.spawn(ask())
@@ -152,6 +155,9 @@ class DivergingWorld(World):
         for _ in range(HEAL_SECONDS // 5):
             if self._are_alike():
                 break
+            with_data = [process.host.name for process in self._settled() if process.node.last_index]
+            if trusted not in with_data and "has no data" in self._refusals.get(trusted, ""):
+                trusted = self.random.choice(with_data)
             self._trust(trusted)
             self.clock.run_until(self.clock.now_us + 5 * SECOND_US)
         else:

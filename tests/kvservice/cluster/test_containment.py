@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec import msgpack
 
 from kvservice.cluster.containment import LEADER_CHECKS, NO_DIGEST, SILENT_CHECKS, Containment, Status
-from kvservice.cluster.errors import Diverged
+from kvservice.cluster.errors import Diverged, RepairRefused
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_files import RECORD, RepairFiles
 from kvservice.settings.config import Config
@@ -212,3 +214,34 @@ def test_automatic_repair_of_diverged_node_does_not_overwrite_data_chosen_by_ope
     member.containment.state_repaired()
     assert not member.second(n2=1, n3=1).begins_repair
     assert not member.restarted().second(n2=1, n3=1).begins_repair
+
+
+def after_n3_has_lost_its_data():
+    """Return a member that still knows n3's differing digest, a `Repair` whose waits are bounded, and its tasks."""
+    member, empty, tasks = Member().second(n2=(SAME, Status(order=("n1", "n3"))), n3=1), Member(), []
+    empty.containment.check()
+    member.containment.digest_received("n3", empty.containment.digest())
+    scheduler = AsyncMock(now=float, sleep=AsyncMock(side_effect=[None] * 10 + [AssertionError("it waits for ever")]))
+    parts = member.replica, member.node, Mock(), member.containment, AsyncMock(broadcast=nothing), scheduler
+    return member, Repair(*parts, spawn=tasks.append, on_failed=pytest.fail), tasks
+
+
+def test_operator_cannot_trust_member_that_has_lost_its_data():
+    member, repair, _tasks = after_n3_has_lost_its_data()
+    member.second(n2=SAME)
+    with pytest.raises(RepairRefused, match=r"n3 has no data.*nothing was changed"):
+        asyncio.run(repair.trust("n3"))
+
+
+def test_repair_skips_member_that_has_lost_its_data():
+    member, repair, _tasks = after_n3_has_lost_its_data()
+    member.second(n2=SAME)
+    assert asyncio.run(repair.trust("n2")) == ([], {"n3": "has no data, and waits for the leader's"})
+
+
+def test_repair_is_abandoned_if_its_source_has_lost_its_data():
+    member, repair, tasks = after_n3_has_lost_its_data()
+    repair.check()
+    assert member.containment.status.is_repairing
+    asyncio.run(*tasks)
+    assert not member.containment.status.is_repairing
