@@ -58,7 +58,7 @@ NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations n
 # place of the compiled modules. The tests of persistence, of data from released versions and of the compiled modules
 # are not listed, because they already cover both implementations. `make nightly` repeats all tests with the fallbacks.
 FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py gateway snapshots \
-	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py \
+	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py search/test_search_answers.py \
 	commands/newer/test_conversations.py::test_replies_match_recordings_of_redis_8_and_valkey) \
 	tests/system/test_durability.py
 
