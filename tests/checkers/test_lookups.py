@@ -19,7 +19,7 @@ LEFT_OUT = {"spop", "scan"}
 TWICE_IN_REDIS = {"xread", "xreadgroup"}
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def redis():
     with Oracle(server=REDIS_7_2) as oracle:
         yield oracle

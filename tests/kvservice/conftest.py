@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.harness.inprocess import InProcess
-from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.harness.oracle import Oracle
 
 
 @pytest.fixture
@@ -14,10 +14,8 @@ def ours() -> InProcess:
     return InProcess()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture
 def oracle() -> Iterator[Oracle]:
-    """A real redis-server."""
-    if REDIS_SERVER is None:
-        pytest.skip("redis-server is not installed, so there is nothing to compare with")
+    """A new redis-server, so that no test inherits the selected database, keys or settings of another."""
     with Oracle() as server:
         yield server

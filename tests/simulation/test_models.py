@@ -24,7 +24,7 @@ from tests.simulation.modelled_store import ModelledStore
 KEYS = (b"{k}a", b"{k}b")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def oracle() -> Iterator[Oracle]:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")

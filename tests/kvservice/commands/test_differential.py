@@ -66,7 +66,7 @@ KIND_OF = {
 }
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def comparison(oracle: Oracle) -> Comparison:
     ours = InProcess()
 

@@ -24,13 +24,13 @@ BULK_BYTES_MAX = 1 << 20
 """The least that Redis takes for proto-max-bulk-len."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def oracle() -> Iterator[Oracle]:
     with Oracle("--proto-max-bulk-len", str(BULK_BYTES_MAX)) as server:
         yield server
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def guarded() -> Iterator[Oracle]:
     with Oracle() as server:
         server.send([[b"CONFIG", b"SET", b"requirepass", b"secret"]])

@@ -43,7 +43,7 @@ WITH_DELETIONS = "stream with deletions"
 """Redis writes deleted entries too, with a mark."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def permissive() -> Iterator[Oracle]:
     with Oracle("--enable-debug-command", "yes") as oracle:
         yield oracle

@@ -25,14 +25,14 @@ IDEMPOTENCE = (b"idmp-duration", b"idmp-maxsize", b"pids-tracked", b"iids-tracke
 UNUSED = dict(zip(IDEMPOTENCE, (100, 100, 0, 0, 0, 0), strict=True))
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def redis() -> Iterator[Oracle]:
     with Oracle(server=REDIS_8_8) as server:
         server.send([SETTINGS])
         yield server
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def valkey() -> Iterator[Oracle]:
     with Oracle(server=VALKEY_9_1) as server:
         yield server

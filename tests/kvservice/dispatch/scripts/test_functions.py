@@ -31,7 +31,7 @@ def node() -> FakeNode:
     return FakeNode()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def redis() -> Iterator[Oracle]:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed")

@@ -77,7 +77,7 @@ DEBUG DIGEST
 """.strip().splitlines()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def permissive() -> Iterator[Oracle]:
     """A real redis-server whose DEBUG may be used."""
     if REDIS_SERVER is None:
