@@ -3,7 +3,7 @@
 The entry pauses for that time, as a long one does on a real node. Where the leader runs its clients' calls one by one,
 each takes its own part, so that dispatch/leader/write_costs can tell them apart.
 
-Guarantees: an entry without a cost does not pause.
+Guarantees: an entry without a cost does not pause. One with a ``costly_write`` takes only as long as it costs.
 """
 
 from __future__ import annotations
@@ -48,6 +48,9 @@ class SimulatedWork:
 
     def _entry_begins(self, entry: Entry) -> None:
         self._left_us = self._cost_us(entry.payload) if entry.kind == COMMANDS else 0
+        # A follower makes more of the other pauses than the leader, so they would make every follower a slow one.
+        pause_us = 0 if _COST.search(entry.payload) else self._host.world.entry_pause_us
+        self._runner.long_entries.pause_seconds = pause_us / 1_000_000
 
     def _run_slowly(self, call: Call) -> list[Reply]:
         if self._left_us and self._runner.machine.context.applying:

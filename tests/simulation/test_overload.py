@@ -18,9 +18,10 @@ from tests.simulation.planted_between_paths import edited
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", OVERLOADS)
-@pytest.mark.parametrize("nodes", [3, 5])
-def test_cluster_with_slow_followers_keeps_a_majority_close_and_fails_over_soon(kind, nodes):
-    report = simulate(nodes, 1, Conditions(nodes, ("transfer",), fault_seconds=1, scripters=1, overload=kind))
+@pytest.mark.parametrize(("seed", "nodes", "entry_pause_us"), [(3, 3, 0), (5, 5, 0), (1, 3, 2_000)])
+def test_cluster_with_slow_followers_keeps_a_majority_close_and_fails_over_soon(kind, seed, nodes, entry_pause_us):
+    conditions = Conditions(nodes, ("transfer",), fault_seconds=1, scripters=1, overload=kind)
+    report = simulate(seed, 1, conditions._replace(entry_pause_us=entry_pause_us))
     assert report.failure is None, "\n".join([report.failure.reason, report.failure.detail, *report.failure.events])
     assert kind in report.faults
 
