@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from kvservice.dispatch import router
 from kvservice.dispatch.leader import throttle
 from kvservice.errors import DeadlinePassed
 from kvservice.grpc import session
@@ -90,13 +91,19 @@ async def test_grpc_set_calls_in_one_batch_time_out_and_are_cancelled_independen
         }
 
 
-async def test_cancelled_grpc_write_is_not_retried_after_leadership_loss() -> None:
+async def test_cancelled_grpc_write_is_not_retried_after_leadership_loss(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Otherwise a call that waits a few milliseconds behind the first is proposed, and can no longer be withdrawn.
+    monkeypatch.setattr(router, "APPLY_SECONDS", PATIENCE_MS)
+    monkeypatch.setattr(router, "APPLY_SECONDS_MAX", PATIENCE_MS)
     async with serving(leader_wait_ms=PATIENCE_MS) as (node, client):
         await client.kv.Get(kv_pb2.GetRequest())
         node.log.is_held = True
         first = asyncio.ensure_future(client.kv.Set(kv_pb2.SetRequest(key=b"first")))
         await until(lambda: node.replica.node.proposals_pending > 0)
-        gone, stays = (client.kv.Set(kv_pb2.SetRequest(key=key)) for key in (b"gone", b"stays"))
+        gone = client.kv.Set(kv_pb2.SetRequest(key=b"gone"))
+        await until(lambda: node.api.gate.running == 2)
+        await asyncio.sleep(0.05)
+        stays = client.kv.Set(kv_pb2.SetRequest(key=b"stays"))
         await until(lambda: node.api.gate.running == 3 and node.replica.router.calls_open > 0)
         lose_leader(node)
         await until(lambda: node.replica.forwarder.calls_pending > 0)
