@@ -61,7 +61,7 @@ FAULT_S = 4
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.checkers", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=20, help="time for all runs together (default: 20)")
+    parser.add_argument("--minutes", type=float, default=20, help="planned for all runs together (default: 20)")
     parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**9), help="of the first run")
     parser.add_argument("--checkers", nargs="+", choices=CHECKERS)
     parser.add_argument("--setups", nargs="+", choices=ALL_SETUPS)
@@ -125,12 +125,13 @@ def main() -> int:
     count = max(len(arguments.checkers), len(arguments.setups), int(total_s / RUN_S))
     pairs = pair_up(arguments.checkers, arguments.setups, count)
     pairs = [(checker_for(name, setup), setup) for name, setup in pairs]
+    # The times are fixed in advance, so that a run that takes too long does not shorten those of other checkers.
+    seconds_per_share = total_s / sum(CHECKERS[name].SHARE_OF_TIME for name, _setup in pairs)
     reports: list[Report] = []
     for number, (checker, setup) in enumerate(pairs):
         seed, kind = arguments.seed + number, CHECKERS[checker]
         to_come = [CHECKERS[name] for name, _setup in pairs[number:]]
-        share = kind.SHARE_OF_TIME / sum(each.SHARE_OF_TIME for each in to_come)
-        seconds = (began + total_s - time.monotonic()) * share - OVERHEAD_S
+        seconds = kind.SHARE_OF_TIME * seconds_per_share - OVERHEAD_S
         faults = arguments.faults or kind.ONLY_FAULTS
         if not faults:
             so_far = sum((report.faults for report in reports), Counter())
