@@ -4,47 +4,22 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
-from types import SimpleNamespace
 
 import pytest
 
 from kvservice.dispatch.lag import FORWARD_ENTRIES, FORWARD_MS
 from kvservice.errors import ShuttingDown
 from kvservice.gateway.gate import is_built
+from kvservice.protocol.reply import OK
 from kvservice.protocol.session import CONNECTION, REMOTE, Kind
-from replication.core.log import RaftLog
 from replication.feature_level import LEVEL_6
 from tests.harness.waiting import until
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
+from tests.kvservice.dispatch.lease_holder import Holder
 from tests.kvservice.fake_node import START_MS, resp
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 needs_front = pytest.mark.skipif(not is_built(), reason="needs the compiled front")
-
-
-class Holder:
-    """Stands in for the lease of a follower. Its log has the entries that the fake node has not committed yet."""
-
-    def __init__(self, node):
-        self._node = node
-        self.is_leader = self.has_read = False
-        self.has_lease = self.has_applied_all = True
-        self.now_ms = START_MS
-        node.replica.local_reads.attach(self, 100)
-
-    def holds_lease(self):
-        return self.has_lease
-
-    def leader_time_ms(self):
-        return self.now_ms
-
-    @property
-    def raft(self):
-        machine = self._node.machine
-        log = RaftLog(machine.index, machine.term, machine.index)
-        for entry, _batch in self._node.driver.queued:
-            log.append(entry)
-        return SimpleNamespace(log=log)
 
 
 class HoldingNode(SteppedNode):
@@ -53,7 +28,7 @@ class HoldingNode(SteppedNode):
     def __init__(self, *, has_front, **options):
         super().__init__(has_front=has_front, read_mode="follower-lease", **options)
         self.node.driver.reads_at_once = False
-        self.node.replica.router.sends_batches = lambda: True
+        self.node.replica.forwarder.batches.is_usable = lambda: True
         self.holder = Holder(self.node)
         self.ask(self.connect(), "SET a 1", "SET b 2", "HSET h f v", "SADD s m", "SET brief v PX 1000")
 
@@ -237,3 +212,23 @@ def test_leader_learns_of_keys_that_follower_reads_without_any_request():
     cluster.settle()
     hot, cold = asker.taken()
     assert hot > cold
+
+
+@pytest.mark.parametrize("read", KEYED + NOT_KEYED)
+def test_read_follows_forwarded_write_when_follower_has_just_caught_up(read):
+    cluster = cluster_led_by_n1(sends_batches=True, read_mode="follower-lease")
+    cluster.settle()
+    n2 = cluster.nodes["n2"]
+    Holder(n2)
+    client, lines = n2.peer(), read.split(";")
+    client.kind = CONNECTION
+    n2.driver.lag_entries = FORWARD_ENTRIES + 1
+    n2.send(client, "SET b 2")
+    assert client.forwarded_calls == 1
+    n2.driver.lag_entries = 0
+    n2.send(client, *lines)
+    cluster.settle()
+    replies = client.taken()
+    n2.send(client, *lines)
+    cluster.settle()
+    assert replies == [OK, *client.taken()]

@@ -18,7 +18,9 @@ from kvservice.dispatch.forwarding import sent_batches
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.errors import NotAppliedError, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.session import CONNECTION
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, moves
+from tests.kvservice.dispatch.lease_holder import Holder
 from tests.kvservice.fake_node import FakeNode, Peer
 from tests.simulation.planted_between_paths import edited
 
@@ -108,12 +110,20 @@ def text_of(reply: Reply) -> bytes:
     return reply.text
 
 
-def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches: bool = False) -> tuple[int, int, int]:
+def converse(
+    seed: int, steps: int, *, adds_origin_headers: bool, sends_batches: bool = False, read_mode: str = "linearizable"
+) -> tuple[int, int, int]:
     rng = random.Random(seed)
-    cluster = FakeCluster(adds_origin_headers=adds_origin_headers, sends_batches=sends_batches)
+    cluster = FakeCluster(adds_origin_headers=adds_origin_headers, sends_batches=sends_batches, read_mode=read_mode)
     cluster.elect("n1")
     cluster.tell_all()
     callers = [Caller(node, number) for number, node in enumerate(list(cluster.nodes.values()) * 2)]
+    if read_mode == "follower-lease":
+        for node in cluster.nodes.values():
+            # The fake cluster grants no real leases. Without a time, each read makes the checks and then falls back.
+            Holder(node).now_ms = 0
+        for caller in callers:
+            caller.peer.kind = CONNECTION
     for _ in range(steps):
         if rng.random() < 0.3:
             rng.choice(callers).ask(rng)
@@ -174,11 +184,12 @@ def appends_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("appends_in_batches")
+@pytest.mark.parametrize("read_mode", ["linearizable", "follower-lease"])
 @pytest.mark.parametrize("first_seed", range(0, 100, 50))
-def test_mixed_batched_and_forwarded_commands_apply_in_order_and_at_most_once(first_seed: int) -> None:
+def test_mixed_batched_and_forwarded_commands_apply_in_order_and_at_most_once(first_seed: int, read_mode: str) -> None:
     for seed in range(first_seed, first_seed + 50):
         try:
-            converse(seed, 400, adds_origin_headers=True, sends_batches=True)
+            converse(seed, 400, adds_origin_headers=True, sends_batches=True, read_mode=read_mode)
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error}") from error
 
