@@ -125,13 +125,14 @@ def main() -> int:
     count = max(len(arguments.checkers), len(arguments.setups), int(total_s / RUN_S))
     pairs = pair_up(arguments.checkers, arguments.setups, count)
     pairs = [(checker_for(name, setup), setup) for name, setup in pairs]
-    # The times are fixed in advance, so that a run that takes too long does not shorten those of other checkers.
-    seconds_per_share = total_s / sum(CHECKERS[name].SHARE_OF_TIME for name, _setup in pairs)
+    planned_s_per_share = total_s / sum(CHECKERS[name].SHARE_OF_TIME for name, _setup in pairs)
     reports: list[Report] = []
     for number, (checker, setup) in enumerate(pairs):
         seed, kind = arguments.seed + number, CHECKERS[checker]
         to_come = [CHECKERS[name] for name, _setup in pairs[number:]]
-        seconds = kind.SHARE_OF_TIME * seconds_per_share - OVERHEAD_S
+        left_s_per_share = (began + total_s - time.monotonic()) / sum(each.SHARE_OF_TIME for each in to_come)
+        # Later runs make up for one that took too long, but each keeps half of its time, so that every checker counts.
+        seconds = kind.SHARE_OF_TIME * max(left_s_per_share, planned_s_per_share / 2) - OVERHEAD_S
         faults = arguments.faults or kind.ONLY_FAULTS
         if not faults:
             so_far = sum((report.faults for report in reports), Counter())
