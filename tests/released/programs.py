@@ -47,6 +47,11 @@ TODAY: Final = Program(ROOT, {name: os.environ.get(name) for name in ("PYTHONPAT
 
 def released_program(commit: str) -> Program:
     """Return the program of a released commit, such as "b11048f"."""
+    return Program(*code_and_environment(commit), LEVELS[commit])
+
+
+def code_and_environment(commit: str) -> tuple[Path, dict[str, str | None]]:
+    """Return the folder with the sources of a commit, and the environment variables with which they run."""
     if not hasattr(os, "RWF_DSYNC"):
         pytest.skip("this Python was built without os.RWF_DSYNC, which the releases need")
     code = CHECKOUTS / commit
@@ -62,7 +67,7 @@ def released_program(commit: str) -> Program:
     # Without "no", the editable install would lend it compiled modules of today. A release from before there were any
     # refuses the variable.
     compiled = "no" if (code / "persistence" / "compiled.py").exists() else None
-    return Program(code, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}, LEVELS[commit])
+    return code, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}
 
 
 def upgraded_from(level_min: int = 1) -> pytest.MarkDecorator:

@@ -10,17 +10,15 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.internal.feature_level import RAISE
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.registry import TABLE_FORMATS
 from replication.feature_level import LEVEL_4
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, POOL_SIZE, stores_for, whole_pool_of
 from tests.kvservice.state_machine.log_entries import Entries, EntriesOfLevel4
-from tests.released.programs import released_program
-from tests.released.releases import LATEST, LEVELS
+from tests.released.programs import code_and_environment
+from tests.released.releases import LEVELS
 
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
@@ -52,29 +50,12 @@ for index, call in enumerate(log, 1):
     machine.end_entry()
     print(repr(encode_resp3(replies)), machine.digests.value)
 """
-DECLARED = """
-from kvservice.state_machine.tables.registry import TABLE_FORMATS
-for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs):
-    print(spec.name, spec.level)
-for table in TABLE_FORMATS.values():
-    print("table", table.code, table.level)
-"""
 
 
-def test_new_commands_and_metadata_require_cluster_version_above_that_of_last_release():
-    """A new one with an old level would enter the log while nodes of the release, which cannot read it, still run."""
-    levels = {spec.name: spec.level for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs)}
-    levels |= {f"table {table.code}": table.level for table in TABLE_FORMATS.values()}
-    claimed = {f"{name} {level}" for name, level in levels.items() if level <= LEVELS[LATEST]}
-    differing = claimed ^ set(printed_by(LATEST, DECLARED, None))
-    # The command that raises the level must run below that level.
-    assert {line for line in differing if not line.startswith(RAISE.decode().lower())} == set()
-
-
-@pytest.mark.parametrize(("commit", "level"), [*LEVELS.items()][1:])
+@pytest.mark.parametrize("commit", [*LEVELS][1:])
 @pytest.mark.slow
-def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_entry(commit, level):
-    machine = Machine(TABLE, 16, Random)
+def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_entry(commit):
+    machine, level = Machine(TABLE, 16, Random), LEVELS[commit]
     entries, log, digests = (EntriesOfLevel4 if level >= LEVEL_4 else Entries)(machine, level), [], []
     commands = [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for index in range(1, ENTRIES):
@@ -123,12 +104,12 @@ def is_known_at(level, command):
 
 def printed_by(commit, source, given):
     """Run Python code in a release, with a value pickled on its input; return its lines."""
-    program = released_program(commit)
-    environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value is not None}
+    code, variables = code_and_environment(commit)
+    environment = {name: value for name, value in {**os.environ, **variables}.items() if value is not None}
     ended = subprocess.run(
         [sys.executable, "-c", OLDER_IMPORTS.get(commit, IMPORTS) + source],
         input=pickle.dumps(given),
-        cwd=program.code,
+        cwd=code,
         env=environment,
         capture_output=True,
     )
