@@ -2,6 +2,7 @@
 
     python compiled_modules.py packages   print the Debian packages that would let this machine build more modules
     python compiled_modules.py notice     print one line if any module cannot be built here, and otherwise nothing
+    python compiled_modules.py describe   print the compiler, flags, headers and libraries that a build would use
     python compiled_modules.py require    fail unless every module can be built here
     python compiled_modules.py load       fail unless every module that can be built here can also be imported
 
@@ -12,12 +13,15 @@ the platform, or a test program of a few lines that does not compile. Any later 
 from __future__ import annotations
 
 import os
+import re
 import shlex
+import shutil
 import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -101,8 +105,18 @@ MODULES: Final[dict[str, tuple[Library, ...]]] = {
     "replication.forward_wire_compiled": (),
 }
 """The C libraries of each module. persistence/compiled.py chooses between a module and its Python fallback."""
+SHARED_MODULE: Final = "persistence.cython_shared"
+"""Cython's helper functions, which all other modules import instead of containing them. It has no source."""
 
 SWITCH_ADVICE: Final = "To install without compiled modules, set REDAN_COMPILED=no. Redan is slower then."
+
+
+class Found(NamedTuple):
+    """How a test program was built."""
+
+    flags: list[str]
+    files: list[str]
+    """The headers and libraries that the compiler and the linker have read."""
 
 
 class Plan(NamedTuple):
@@ -114,6 +128,10 @@ class Plan(NamedTuple):
     """The Debian packages that the other modules need."""
     obstacle: str = ""
     """Why the other modules are left out."""
+    compiler: tuple[str, ...] = ()
+    """The command of the C compiler, and what it says about its version."""
+    system_files: Mapping[str, list[str]] = {}
+    """For each module, the compiler, and the headers and libraries that the test programs of its libraries used."""
 
     def notice(self) -> str:
         """Return one line that says what is left out, why, and what to install; empty if nothing is left out."""
@@ -137,25 +155,32 @@ def make_plan() -> Plan:
     # A Python that is not the system's brings its own headers.
     python_headers = ("python{}.{}-dev".format(*sys.version_info),) if sys.base_prefix == "/usr" else ()
     packages = (*python_headers, *(library.debian_package for library in libraries))
-    if not _builds("#include <stdio.h>", []):
-        return Plan({}, ("gcc", "libc6-dev", *packages), "there is no working C compiler")
-    if not _builds("#include <Python.h>", []):
+    if not (python := _try_to_build("#include <Python.h>", [])):
+        if not _try_to_build("#include <stdio.h>", []):
+            return Plan({}, ("gcc", "libc6-dev", *packages), "there is no working C compiler")
         return Plan({}, packages, "the headers of Python are missing")
-    found = {
-        library: next((flags for flags in _candidates(library) if _builds(library.program, flags)), None)
-        for library in libraries
+    with ThreadPoolExecutor() as threads:
+        found = {library: each for library, each in zip(libraries, threads.map(_find, libraries), strict=True) if each}
+    buildable = {name: needed for name, needed in MODULES.items() if found.keys() >= set(needed)}
+    flags = {name: [flag for library in needed for flag in found[library].flags] for name, needed in buildable.items()}
+    command = _compiler_command()
+    of_all = [shutil.which(command[0]) or command[0], *python.files]
+    files = {
+        name: [*of_all, *(file for library in needed for file in found[library].files)]
+        for name, needed in (buildable | {SHARED_MODULE: ()}).items()
     }
-    if (shared := found[LUA]) is not None:
-        static = [f"-l:lib{flag[2:]}.a" if flag.startswith("-llua") else flag for flag in shared]
-        static += STATIC_LUA_FLAGS.split()
-        found[LUA] = static if _builds(STATIC_LUA_PROGRAM, static) else shared
-    flags = {
-        name: [flag for library in needed for flag in found[library] or ()]
-        for name, needed in MODULES.items()
-        if all(found[library] is not None for library in needed)
-    }
-    missing = tuple(library.debian_package for library in libraries if found[library] is None)
-    return Plan(flags, missing, f"the files of {' and '.join(missing)} are missing" if missing else "")
+    missing = tuple(library.debian_package for library in libraries if library not in found)
+    obstacle = f"the files of {' and '.join(missing)} are missing" if missing else ""
+    return Plan(flags, missing, obstacle, (*command, _output_of([*command, "--version"]) or ""), files)
+
+
+def _find(library: Library) -> Found | None:
+    """Return how to build with a library, or None if this machine lacks it. Lua is linked statically if it can be."""
+    found = next(filter(None, (_try_to_build(library.program, flags) for flags in _candidates(library))), None)
+    if library is not LUA or found is None:
+        return found
+    static = [f"-l:lib{flag[2:]}.a" if flag.startswith("-llua") else flag for flag in found.flags]
+    return _try_to_build(STATIC_LUA_PROGRAM, static + STATIC_LUA_FLAGS.split()) or found
 
 
 def _candidates(library: Library) -> Iterator[list[str]]:
@@ -167,19 +192,35 @@ def _candidates(library: Library) -> Iterator[list[str]]:
     yield library.usual_flags.split()
 
 
-def _builds(program: str, flags: list[str]) -> bool:
-    """Return whether a C program can be compiled and linked, with the compiler and flags that setuptools uses."""
+def _compiler_command() -> list[str]:
+    """Return the compiler, with the flags that setuptools uses for compiling and for linking."""
     configured = sysconfig.get_config_vars()
     own_compiler = configured.get("CC") or "cc"
     linker_flags = (configured.get("LDSHARED") or "").removeprefix(own_compiler)
     words = [os.environ.get("CC", own_compiler), linker_flags, configured.get("CFLAGS"), configured.get("CCSHARED")]
     words += map(os.environ.get, ("CPPFLAGS", "CFLAGS", "LDFLAGS"))
-    command = shlex.split(" ".join(filter(None, words)))
+    return shlex.split(" ".join(filter(None, words)))
+
+
+def _try_to_build(program: str, flags: list[str]) -> Found | None:
+    """Compile and link a C program; return None if that fails."""
     with tempfile.TemporaryDirectory() as folder:
-        source = Path(folder, "probe.c")
+        source, rule = Path(folder, "probe.c"), Path(folder, "probe.d")
         source.write_text(program + "\n")
-        command += ["-I", sysconfig.get_path("include"), str(source), "-o", str(source.with_suffix(".so")), *flags]
-        return _output_of(command) is not None
+        command = [*_compiler_command(), "-I", sysconfig.get_path("include"), "-MD", "-MF", str(rule), "-Wl,--trace"]
+        linked = _output_of([*command, str(source), "-o", str(source.with_suffix(".so")), *flags])
+        if linked is None:
+            return None
+        # Some linkers print a line as `-lm (PATH)` or `PATH(MEMBER)`.
+        read = [*prerequisites_in(rule.read_text()), *re.split(r"[()\n]", linked)]
+    # The temporary files are gone by now.
+    return Found(flags, sorted({name for name in read if os.path.isfile(name)}))
+
+
+def prerequisites_in(rule: str) -> list[str]:
+    """Return the files that a C compiler has read, from the rule for make that its option -MD writes."""
+    words = re.findall(r"(?:\\[ #]|\S)+", rule.partition(": ")[2].replace("\\\n", " "))
+    return [re.sub(r"\\([ #])", r"\1", word).replace("$$", "$") for word in words]
 
 
 def _output_of(command: list[str]) -> str | None:
@@ -197,6 +238,8 @@ def main(action: str) -> str | None:
         print(*plan.packages)
     elif action == "notice":
         print(plan.notice())
+    elif action == "describe":
+        print(plan.compiler, plan.flags, sorted({file for files in plan.system_files.values() for file in files}))
     elif action == "require":
         return f"This build must have all compiled modules, but {plan.notice()}" if plan.obstacle else None
     elif action == "load":
