@@ -1,5 +1,5 @@
-# `make run` starts a node. `make test`, `make test-all` and `make nightly` run increasingly large test suites; see
-# tests/README.md. `make help` lists the other targets.
+# `make run` starts a node. `make test`, `make test-all`, `make nightly-tests` and `make nightly` run increasingly long
+# test suites; see tests/README.md. `make help` lists the other targets.
 # `make run` and `make test` need Python 3.11 or later, and make.
 # All other dependencies are installed into .venv and build/, at the versions in the lock files.
 
@@ -21,8 +21,9 @@ JOBS ?= 2
 # cores, because tests with real processes spend much of their time waiting for elections and timeouts.
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
-JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
+JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 5 / 2)))
 PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
+POOL = TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) -p tests.harness.worker_pool
 # The tests of the Raft core. The target core-coverage runs them, so pytest-basic and the CI jobs leave them out.
 CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,core_contained.py interactions.py membership.py progress.py quorum.py \
@@ -57,10 +58,13 @@ NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations n
 # A sample of tests for each client interface, which `make test-all` runs a second time with the Python fallbacks in
 # place of the compiled modules. The tests of persistence, of data from released versions and of the compiled modules
 # are not listed, because they already cover both implementations. `make nightly` repeats all tests with the fallbacks.
-FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py gateway snapshots \
-	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py search/test_search_answers.py \
-	commands/newer/test_conversations.py::test_replies_match_recordings_of_redis_8_and_valkey) \
+FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py \
+	gateway/test_redis_parity.py gateway/test_logins.py snapshots dispatch/clients/test_multi.py \
+	dispatch/clients/test_watch.py state_machine/test_digest.py search/test_search_answers.py) \
 	tests/system/test_durability.py
+# `make nightly-tests` adds these.
+LONGER_FALLBACK_SAMPLE = $(FALLBACK_SAMPLE) $(addprefix tests/kvservice/,gateway \
+	commands/newer/test_conversations.py::test_replies_match_recordings_of_redis_8_and_valkey)
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
@@ -109,19 +113,21 @@ demo: program ## Everyday: Run a job queue on three nodes, kill their leader thr
 	@$(BIN)/python examples/demo.py
 
 .PHONY: test
-test: check-and-core pytest-basic ## Everyday: Run the linters and the main tests, which need no root and no other toolchain; 5 minutes
+test: check-and-core pytest-basic ## Everyday: Run the linters and the main tests, which need no root and no other toolchain; 2 minutes
 
 .PHONY: check-and-core
 check-and-core: install
-	$(MAKE) --jobs=$(JOBS) --output-sync check core-coverage .venv/.collected
+	$(MAKE) --jobs=$(JOBS) --assume-old=install --output-sync check core-coverage .venv/.collected-basic
 
 # Collects the tests once to write their .pyc files, so that the pytest workers do not all compile them at once.
-.venv/.collected: | install
-	$(BIN)/python -m pytest --collect-only --part=basic $(WITHOUT_CORE) >/dev/null || true
+.venv/.collected-%: | install
+	$(BIN)/python -m pytest --collect-only --part=$* $(WITHOUT_CORE) >/dev/null || true
 	@touch $@
 
-# The order of sets is the same in every run of `make test`, so that no test fails by chance.
-pytest-basic core-coverage: export PYTHONHASHSEED = 0
+# The order of sets is the same in every run, so that no test fails by chance.
+pytest-basic core-coverage pytest-jobs nightly-tests: export PYTHONHASHSEED = 0
+# `make test` and CI run a sample of the long tests; see tests/harness/sizes.py.
+pytest-basic pytest-jobs fallback-sample: export TEST_SIZE = sample
 
 .PHONY: pytest-basic
 pytest-basic: install
@@ -134,10 +140,10 @@ test-all: ## More tests: Run `make test` and all other tests of CI; needs root a
 # Runs the tests of CI_JOBS in one pool of workers, except those that `make test` already runs.
 .PHONY: pytest-jobs
 pytest-jobs: tools
-	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) -p tests.harness.worker_pool $(CI_JOBS:%=--part=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
+	$(POOL) $(CI_JOBS:%=--part=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: durations
-durations: ## Generated files: Write tests/durations.tsv from the times of the last `make test-all`
+durations: ## Generated files: Write tests/durations.tsv from the times of the last `make test-all` and `make nightly-tests`
 	$(BIN)/python -m tests.harness.durations
 
 .PHONY: sanitizer-sample
@@ -158,9 +164,12 @@ client-unit-tests: client-tools
 tools: $(addsuffix -tools,$(sort $(CI_JOBS:clients=client))) ## Tools: Install and build all that test-all needs
 
 .PHONY: server-tools deployment-tools client-tools
-server-tools: debian-server servers console-tools checker-tools http2-tools s3-tools bullmq
-deployment-tools: debian-deployment image chart-tools s3-tools
-client-tools: debian-clients clients
+server-tools: debian-server servers console-tools checker-tools http2-tools bullmq
+deployment-tools: debian-chart chart-tools
+client-tools: clients
+
+.PHONY: all-tools
+all-tools: tools debian-deployment debian-clients debian-degraded debian-bench all-user-tools all-chart-tools s3-tools image ## Tools: Install and build all that nightly-tests needs
 
 .PHONY: check
 check: lint typecheck proto-check config-check helm-check ## Everyday: Lint, type checks, and checks that generated files are up to date
@@ -216,14 +225,13 @@ helm-docs: install ## Generated files: Generate the table of helm/redan/VALUES.m
 helm-check: install ## Generated files: Check that the chart's table and schema are up to date
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py --check
 
-# As root, these install the programs from Debian that a job of CI, the benchmarks or test-degraded need.
-.PHONY: debian-server debian-deployment debian-clients debian-bench debian-degraded
-debian-server debian-deployment debian-clients debian-bench debian-degraded: install
+# As root, these install the programs from Debian that a group of tests or the benchmarks need.
+.PHONY: debian-server debian-chart debian-deployment debian-clients debian-bench debian-degraded
+debian-server debian-chart debian-deployment debian-clients debian-bench debian-degraded: install
 	@.ci/install/debian_tools $(@:debian-%=%)
 
-# This target waits for user-tools because both run Maven, and two Maven runs must not download into its cache at once.
 .PHONY: clients
-clients: user-tools ## Tools: Build the clients in all languages, into build/clients
+clients: install ## Tools: Build the clients in all languages, into build/clients
 	@.ci/clients/build_all
 
 .PHONY: servers
@@ -242,19 +250,24 @@ bullmq:
 	@.ci/install/bench_tools
 
 .PHONY: chart-tools
-chart-tools: ## Tools: Install helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
+chart-tools: ## Tools: Install Helm 4 into build/chart-tools, at a pinned version
 	@.ci/install/chart_tools
+
+.PHONY: all-chart-tools
+all-chart-tools: install chart-tools ## Tools: Also install Helm 3, checkov and the schemas of Kubernetes
+	@.ci/install/chart_tools nightly
 
 .PHONY: kubernetes-tools
 kubernetes-tools: install ## Tools: Install Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
 	@.ci/install/kubernetes_tools
 
+# This target waits for clients because both run Maven, and two Maven runs must not download into its cache at once.
 .PHONY: user-tools
-user-tools: install ## Tools: Install third-party packages, such as Django, into build/user-tools, at pinned versions
+user-tools: clients ## Tools: Install third-party packages, such as Django, into build/user-tools, at pinned versions
 	@.ci/install/user_tools
 
 .PHONY: all-user-tools
-all-user-tools: user-tools ## Tools: Also install LangGraph, mem0, RedisVL and Redis OM for Node, which CI does not need
+all-user-tools: user-tools ## Tools: Also install LangGraph, mem0, RedisVL and Redis OM for Node
 	@.ci/install/user_tools nightly
 
 .PHONY: http2-tools
@@ -270,7 +283,7 @@ s3-tools: install ## Tools: Install an S3 server into build/s3-tools, at a pinne
 	@.ci/install/s3_tools
 
 .PHONY: test-security
-test-security: clients ## More tests: Test TLS, ACL users and secrets, with stock clients and our own
+test-security: user-tools ## More tests: Test TLS, ACL users and secrets, with stock clients and our own
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-sanitizers
@@ -291,7 +304,7 @@ test-ecosystem: debian-clients all-user-tools ## More tests: Test third-party cl
 	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages search_packages connect operator_tools) $(PYTEST_ARGS)
 
 .PHONY: test-helm
-test-helm: debian-deployment chart-tools helm-check ## More tests: Check the chart with Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
+test-helm: debian-chart all-chart-tools helm-check ## More tests: Check the chart with Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
 .PHONY: test-manifest
@@ -327,7 +340,7 @@ pytest-python: install ## More tests: Like `make pytest`, but without the compil
 	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
-test-clients: client-unit-tests ## More tests: Test the clients in all languages through a failover; names missing tools
+test-clients: client-unit-tests user-tools ## More tests: Test the clients in all languages through a failover; names missing tools
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
@@ -335,8 +348,9 @@ nightly: ## More tests: Run test-all, then other platforms, all tests without co
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
-nightly-tests: tools all-user-tools debian-degraded debian-bench bench-tools
-	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
+nightly-tests: all-tools ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
+	$(POOL) --part=nightly $(PYTEST_ARGS)
+	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(LONGER_FALLBACK_SAMPLE)
 nightly-simulations: install
 	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
@@ -404,6 +418,7 @@ release: chart-tools ## Release: Build wheels, image, chart and notes of this co
 .PHONY: lock
 lock: ## Generated files: Write the lock files from the installed versions
 	$(BIN)/python .ci/locks/write_locks.py
+	if [ -x build/uv/bin/uv ]; then $(BIN)/python .ci/locks/write_locks.py installer; fi
 	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/locks/write_locks.py chart; fi
 	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/locks/write_locks.py user; fi
 	if [ -x build/user-tools/arq/bin/python ]; then build/user-tools/arq/bin/python .ci/locks/write_locks.py arq; fi

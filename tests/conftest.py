@@ -15,6 +15,8 @@ import pytest
 import typer.main
 from hypothesis import given, settings, strategies
 
+from tests.harness.sizes import examples
+
 # Tests start hundreds of nodes. Where the environment forbids byte code, each would compile for seconds.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
@@ -28,8 +30,8 @@ os.environ["PATH"] = f"{Path(__file__).resolve().parents[1] / 'build/test-tools/
 # Typer builds the parsers again at each call. Tests run many commands in one process.
 typer.main.get_command = functools.cache(typer.main.get_command)
 
-settings.register_profile("new-examples", deadline=None)
-settings.register_profile("same-examples", deadline=None, derandomize=True)
+settings.register_profile("new-examples", deadline=None, max_examples=examples(100))
+settings.register_profile("same-examples", deadline=None, max_examples=examples(100), derandomize=True)
 settings.load_profile("same-examples")
 
 

@@ -11,12 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness import durations, targets
+from tests.harness import durations, targets, worker_pool
 from tests.harness.process import ROOT, TIMEOUT_S
 
-CI_TARGETS = ("install", "tools", "test", "fallback-sample", "sanitizer-sample", "client-unit-tests", "pytest-jobs")
+CI_TARGETS = (
+    *("install", "tools", "test", "fallback-sample", "sanitizer-sample"),
+    *(".venv/.collected-server", "client-unit-tests", "pytest-jobs"),
+)
 FILES = {
-    "tests/test_some.py": """
+    "tests/persistence/test_some.py": """
 import pytest
 def test_plain(): pass
 @pytest.mark.root
@@ -29,8 +32,14 @@ def test_kernel(): pytest.skip("no IPv6 here")
     "tests/helm/test_chart.py": "def test_in_folder(): pass",
     "clients/tests/test_installing.py": "def test_at_night(): pass",
     "tests/system/test_cluster.py": "def test_main(): pass",
-    "tests/system/test_packages.py": "def test_framework(): pass",
+    "tests/system/test_examples.py": "def test_framework(): pass",
     "tests/kubernetes/test_drill.py": "def test_quick(): pass",
+    "tests/test_sweep.py": "from tests.harness.sizes import sized\ndef test_sampled(): pass",
+    "tests/test_random.py": """
+from hypothesis import given, strategies
+@given(strategies.none())
+def test_random(value): pass
+""",
     "tests/system/test_other.py": "def test_other(): pass",
 }
 
@@ -62,7 +71,6 @@ def test_basic_test_suite_runs_only_ordinary_tests_and_can_treat_skips_as_failur
     assert outcomes(tmp_path, "basic", no_skips) == {
         "plain": "PASSED",
         "main": "PASSED",
-        "quick": "PASSED",
         "skipped_by_marker": by_marker,
         "skipped_inside": inside,
         "kernel": "SKIPPED",
@@ -72,10 +80,10 @@ def test_basic_test_suite_runs_only_ordinary_tests_and_can_treat_skips_as_failur
 @pytest.mark.parametrize(
     ("job", "names"),
     [
-        ("server", ["marked", "other"]),
-        ("deployment", ["in_folder"]),
+        ("server", ["marked", "other", "random", "sampled"]),
+        ("deployment", ["in_folder", "quick"]),
         ("clients", ["framework"]),
-        ("server deployment clients", ["framework", "in_folder", "marked", "other"]),
+        ("server deployment clients", ["framework", "in_folder", "marked", "other", "quick", "random", "sampled"]),
     ],
 )
 def test_each_test_outside_basic_suite_runs_and_is_timed_in_exactly_one_ci_job(
@@ -107,10 +115,12 @@ def test_table_of_durations_sums_up_files_and_make_targets(tmp_path: Path) -> No
         assert (ended.returncode, ended.stdout) == (status, "said\n")
     (tmp_path / durations.MEASURED / "basic.tsv").write_text("8\t1\ta.py::test_one\n")
     (tmp_path / durations.MEASURED / "jobs.tsv").write_text("2\t1\ta.py::test_two\n3\t1\ta.py::test_three\n")
+    earlier = [durations.Row(1, 1, name) for name in ("jobs gone.py", "nightly b.py")]
+    durations.write_rows(tmp_path / durations.TABLE, earlier)
     durations.write_table(tmp_path)
     names = [row.name for row in durations.read_rows(tmp_path / durations.TABLE)]
-    assert sorted(names) == ["basic a.py", "jobs a.py", "make image"]
-    assert durations.seconds_in_jobs(tmp_path) == {"a.py": 5}
+    assert sorted(names) == ["basic a.py", "jobs a.py", "make image", "nightly b.py"]
+    assert durations.seconds_in("jobs", tmp_path) == {"a.py": 5}
 
 
 def test_ci_script_runs_every_job_and_rejects_unknown_job_name() -> None:
@@ -133,10 +143,31 @@ def test_ci_script_makes_every_target_and_fails_if_any_does(failing: str, tmp_pa
     assert ended.returncode == (failing != "nothing")
 
 
-def test_nightly_suite_selects_only_nightly_tests(tmp_path: Path) -> None:
-    assert outcomes(tmp_path, "nightly", "1") == {"at_night": "PASSED"}
+def test_nightly_suite_selects_nightly_tests_and_those_of_which_ci_runs_a_sample(tmp_path: Path) -> None:
+    assert outcomes(tmp_path, "nightly", "1") == dict.fromkeys(["at_night", "random", "sampled"], "PASSED")
+
+
+def test_only_test_modules_choose_a_size_so_that_nightly_tests_find_every_sampled_test() -> None:
+    files = [path for folder in ("tests", "clients/tests") for path in (ROOT / folder).rglob("*.py")]
+    helpers = [path for path in files if not path.name.startswith("test_")]
+    assert [path.name for path in helpers if re.search(r"\b(sized\(|IS_SAMPLE)", path.read_text())] == ["sizes.py"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not worker_pool.may_raise_priority(), reason="this machine lets no process raise its priority")
+def test_worker_pool_lowers_the_priority_of_simulations_only(tmp_path: Path) -> None:
+    usual = os.nice(0)
+    text = "import os\ndef test_priority(): assert os.nice(0) == {}"
+    files = {
+        "tests/simulation/test_first.py": text.format(min(usual + worker_pool.NICENESS, 19)),
+        "tests/system/test_second.py": text.format(usual),
+        "pytest.ini": "[pytest]\ntimeout = 60",
+    }
+    plugins = ("-p", "xdist", "-p", "timeout", "-p", worker_pool.__name__)
+    assert "2 passed" in output_of(tmp_path, files, *plugins, "-n", "1", "--part=server")
 
 
 def test_paths_listed_in_test_selection_plugin_exist() -> None:
-    named = [*targets.MAIN_SYSTEM_TESTS, *sum((targets.MARKED_PATHS | targets.JOB_PATHS).values(), ())]
+    named = [*targets.BASIC_PATHS, *worker_pool.COMPUTING_PATHS]
+    named += sum((targets.MARKED_PATHS | targets.JOB_PATHS).values(), ())
     assert [path for path in named if not (ROOT / path).exists()] == []

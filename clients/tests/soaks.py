@@ -44,6 +44,7 @@ from typing import Final
 import pytest
 
 from tests.harness.process import ROOT
+from tests.harness.waiting import pauses
 
 BUILT: Final = ROOT / "build" / "clients"
 STEP: Final = ROOT / ".ci" / "clients" / "step"
@@ -108,11 +109,13 @@ class Soak:
     def wait_for(self, more: int) -> None:
         """Wait for so many more lines of each kind."""
         goals = {kind: len(self.of_kind(kind)) + more for kind in self._kinds}
-        deadline = time.monotonic() + WAIT_S
-        while any(len(self.of_kind(kind)) < goal for kind, goal in goals.items()):
+        lacking = more * len(goals)
+        attempts = pauses(
+            lambda: f"{self.name} to be served:\n{self._said.read_text()[-2000:]}", WAIT_S, lambda: lacking
+        )
+        while lacking := sum(max(0, goal - len(self.of_kind(kind))) for kind, goal in goals.items()):
             assert self._process.poll() is None, f"{self.name} ended:\n{self._said.read_text()[-2000:]}"
-            assert time.monotonic() < deadline, f"{self.name} is not served:\n{self._said.read_text()[-2000:]}"
-            time.sleep(POLL_S)
+            time.sleep(max(next(attempts), POLL_S))
 
     def wait_for_line(self, pattern: str) -> None:
         """Wait for a line that matches, in upper or lower case; it may be the program's last."""

@@ -14,8 +14,9 @@ import pytest
 import redis
 
 from clients.tests.soaks import LANGUAGES, PIPED, Soak, languages_with, skip_without, soaks, wait_for_each
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.links import ReachableCluster, cut_off, has_namespaces
+from tests.harness.sizes import first_in_ci
 
 SOME: Final = 30
 """The number of writes of each kind before the kill, and again after it."""
@@ -52,12 +53,19 @@ def without_leader(cluster: ClusterProcesses, how: str) -> Iterator[None]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("who", "how"), [("clients", "killed"), ("clients", "paused"), ("bare stubs", "killed")])
+@pytest.mark.parametrize(
+    ("who", "how"),
+    [
+        ("clients", "killed"),
+        pytest.param("clients", "paused", marks=pytest.mark.nightly),
+        pytest.param("bare stubs", "killed", marks=pytest.mark.nightly),
+    ],
+)
 def test_clients_lose_no_acknowledged_write_and_repeat_none_when_leader_fails(
     tmp_path: Path, who: str, how: str
 ) -> None:
     skip_without(*LANGUAGES)
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         options = ["--bare"] if who == "bare stubs" else []
         addresses = [node.grpc_endpoint for node in cluster.nodes.values()]
         with soaks(addresses, tmp_path, "soak", *options) as running:
@@ -71,12 +79,12 @@ def test_clients_lose_no_acknowledged_write_and_repeat_none_when_leader_fails(
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("how", ["killed", "paused"])
+@pytest.mark.parametrize("how", first_in_ci(["killed", "paused"]))
 def test_clients_see_each_key_change_once_and_get_rising_fencing_tokens_when_leader_fails(
     tmp_path: Path, how: str
 ) -> None:
     skip_without(*languages_with("coordinate"))
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         addresses = [node.grpc_endpoint for node in cluster.nodes.values()]
         with soaks(addresses, tmp_path, "coordinate") as running:
             wait_for_each(running, FEW)
@@ -88,6 +96,7 @@ def test_clients_see_each_key_change_once_and_get_rising_fencing_tokens_when_lea
     assert_coordinated(running, tokens)
 
 
+@pytest.mark.nightly
 @pytest.mark.root
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("step", ["soak", "coordinate"])

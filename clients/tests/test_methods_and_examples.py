@@ -61,6 +61,7 @@ def run(command: Sequence[str], folder: Path, **variables: str) -> str:
     return done.stdout
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_client_readme_examples_print_the_output_given_in_their_comments(
     language: str, tmp_path: Path, cluster: ClusterProcesses

@@ -19,6 +19,7 @@ from kvservice.grpc.front_server import is_built
 from redan_client import AsyncClient, NotAppliedError, Settings, Tls
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.sizes import first_in_ci, sized
 from tests.harness.tls_nodes import (
     PASSWORD,
     SERVER_NAME,
@@ -33,7 +34,7 @@ from tests.harness.tls_nodes import (
 pytestmark = pytest.mark.timeout(600)
 STOCK: Final = ROOT / "clients" / "tests" / "stock"
 NODE_MODULES: Final = ROOT / "build" / "user-tools" / "node_modules"
-PROGRAMS: Final = {
+ALL_PROGRAMS: Final = {
     **{one: ("grpc", [str(STEP), one, "soak"]) for one in LANGUAGES},
     **{f"{one}-stub": ("grpc", [str(STEP), one, "soak", "--bare"]) for one in ("python", "go", "node")},
     "redis-py": ("resp", [sys.executable, str(STOCK / "redis_py.py")]),
@@ -41,6 +42,7 @@ PROGRAMS: Final = {
     "go-redis": ("resp", [str(BUILT / "go" / "go-redis")]),
 }
 """The port that each program connects to, and its command line."""
+PROGRAMS: Final = {name: ALL_PROGRAMS[name] for name in sized(LANGUAGES, ALL_PROGRAMS)}
 TLS_HANDSHAKE: Final = b"\x16"
 
 
@@ -93,7 +95,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory, made: Certificates) -> Itera
 def run_all_until(line: str, node: NodeProcess, folder: Path, **variables: str) -> None:
     """Run every program against TLS ports until it prints `line`. Its keys are prefixed with the folder's name."""
     skip_without(*LANGUAGES)
-    if not NODE_MODULES.exists():
+    if "ioredis" in PROGRAMS and not NODE_MODULES.exists():
         pytest.skip("make user-tools installs ioredis")
 
     def run(name: str) -> None:
@@ -108,7 +110,7 @@ def run_all_until(line: str, node: NodeProcess, folder: Path, **variables: str) 
         list(pool.map(run, PROGRAMS))
 
 
-@pytest.mark.parametrize("case", [Case(), Case("open", shows="")], ids=["client certificate", "none"])
+@pytest.mark.parametrize("case", first_in_ci([Case(), Case("open", shows="")]), ids=["client certificate", "none"])
 def test_every_client_writes_over_tls_as_a_named_user(
     tmp_path: Path, made: Certificates, nodes: dict[str, NodeProcess], case: Case
 ) -> None:
@@ -116,7 +118,7 @@ def test_every_client_writes_over_tls_as_a_named_user(
     assert nodes[case.node].client().mget(f"{tmp_path.name}-{name}:1" for name in PROGRAMS) == [b"1"] * len(PROGRAMS)
 
 
-@pytest.mark.parametrize("case", REFUSED.values(), ids=REFUSED)
+@pytest.mark.parametrize("case", first_in_ci(REFUSED.values()), ids=REFUSED)
 def test_every_client_fails_and_writes_nothing_with_bad_certificate_or_credentials(
     tmp_path: Path, made: Certificates, nodes: dict[str, NodeProcess], case: Case
 ) -> None:
@@ -124,6 +126,7 @@ def test_every_client_fails_and_writes_nothing_with_bad_certificate_or_credentia
     assert nodes[case.node].client().keys(f"{tmp_path.name}-*") == []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("step", ["soak", "coordinate"])
 def test_tls_clients_keep_working_after_leader_is_killed(tmp_path: Path, made: Certificates, step: str) -> None:
     skip_without(*LANGUAGES)
@@ -168,6 +171,7 @@ def dead_end() -> Iterator[tuple[str, list[bytes]]]:
             server.shutdown()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("told", ["missing", "unusable"])
 def test_clients_keep_using_follower_over_tls_when_leader_tls_address_is_unusable(
     tmp_path: Path, made: Certificates, told: str
@@ -185,6 +189,7 @@ def test_clients_keep_using_follower_over_tls_when_leader_tls_address_is_unusabl
     assert set(first_bytes) - {b""} == ({TLS_HANDSHAKE} if told == "unusable" else set())
 
 
+@pytest.mark.nightly
 async def test_async_client_follows_leader_over_tls_and_never_falls_back_to_plaintext(
     tmp_path: Path, made: Certificates
 ) -> None:

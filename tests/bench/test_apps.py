@@ -35,6 +35,7 @@ def test_benchmark_workload_gets_expected_replies_and_data_from_real_redis(name:
     assert len(series["rates"]) == len(series["cpu_us"]) == 2
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("name", "complaint"), [("limiter", "error reply: -NOSCRIPT"), ("get-16", "unexpected reply")])
 def test_benchmark_workload_fails_on_wrong_reply(name: str, complaint: str, redis: Deployment) -> None:
     with redis.client() as client:
@@ -47,6 +48,7 @@ def test_benchmark_workload_fails_on_wrong_reply(name: str, complaint: str, redi
         driver.run(0.01)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["lock", "leaderboard"])
 def test_benchmark_clients_sharing_a_connection_receive_their_own_replies(name: str, redis: Deployment) -> None:
     options = parse(["--rounds", "1", "--seconds", "0.01", "--shared-connection"])
@@ -56,7 +58,7 @@ def test_benchmark_clients_sharing_a_connection_receive_their_own_replies(name: 
         assert int(client.info(b"stats")["total_connections_received"]) - before < LOADS[name].clients
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(not shutil.which("cc"), reason="cc is not installed")
 def test_benchmark_runs_on_three_nodes_with_network_and_disk_delays() -> None:
     with deployed("redan", 3, ["--election-timeout-ms", "3000"], has_delays=True) as deployment:
@@ -86,7 +88,7 @@ def test_benchmark_table_shows_median_over_rounds_of_throughput_ratio_between_se
     assert tables.beside_peers(result, 1) == ""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_benchmark_compares_read_modes_with_clients_at_the_leader_and_only_for_get() -> None:
     options = ["--quick", "--load", "get-1", "set-1", "--nodes", "3", "--product", "redan"]
     result = compare.measure(parse(options), lambda _text: None)
@@ -111,7 +113,7 @@ def test_benchmark_of_writes_with_follower_leases_makes_nodes_hold_leases() -> N
     assert max(series["local_percent"]) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_benchmark_measures_latency_at_20_and_50_percent_of_capacity(redis: Deployment) -> None:
     [series] = measured("limiter", redis)
     capacity = sum(series["rates"]) / 2
@@ -119,7 +121,7 @@ def test_benchmark_measures_latency_at_20_and_50_percent_of_capacity(redis: Depl
     assert [len(each["p99"]) for each in series["latency"].values()] == [2, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_benchmark_latency_includes_time_that_jobs_spend_queued(redis: Deployment) -> None:
     # The only client needs at least 1 ms for each job, and about 100 are due within 1 ms.
     redis.require_ok(b"CONFIG SET hz 500")
@@ -130,6 +132,7 @@ def test_benchmark_latency_includes_time_that_jobs_spend_queued(redis: Deploymen
     assert [place for place, ms in enumerate(latencies) if ms < place] == []
 
 
+@pytest.mark.nightly
 def test_benchmark_clients_of_restricted_acl_user_receive_noperm(redis: Deployment) -> None:
     redis.require_ok(LIMITED_USER)
     with (
@@ -139,6 +142,7 @@ def test_benchmark_clients_of_restricted_acl_user_receive_noperm(redis: Deployme
         driver.run(0.01)
 
 
+@pytest.mark.nightly
 def test_benchmark_runs_redis_with_default_save_setting_and_counts_snapshots(redis: Deployment) -> None:
     before = redis.snapshots()
     with redis.client() as client:

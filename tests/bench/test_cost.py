@@ -36,6 +36,7 @@ def test_no_load_needs_more_bytecodes_than_the_baseline():
     assert main([]) is None
 
 
+@pytest.mark.nightly
 @NEEDS_COMPILED
 @pytest.mark.tools
 def test_meter_repeats_its_counts_and_fails_against_lower_ones(tmp_path):

@@ -23,6 +23,7 @@ def test_histories_are_linearizable_while_nodes_die_pause_and_fall_behind():
     assert_passes(Plan("histories", 20, faults, seed=1))
 
 
+@pytest.mark.nightly
 def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_member():
     faults = ("clock", "isolate-leader", "pause-busy-leader", "transfer", "replace-member")
     assert_passes(Plan("histories", 15, faults, seed=2, read_mode="lease", tls=True))
@@ -34,6 +35,7 @@ def test_histories_are_linearizable_while_every_node_reads_under_its_own_lease()
     assert_passes(Plan("histories", 12, faults, seed=10, read_mode="follower-lease", local_share_min=0))
 
 
+@pytest.mark.nightly
 def test_histories_are_linearizable_while_a_shard_is_added_and_removed():
     report = assert_passes(Plan("histories", 0, ("kill-all",), seed=8, shards=2, nodes=1))
     assert all(report.faults[step] for step in ("add-shard", "move-busy-slots", "remove-shard"))
@@ -48,6 +50,7 @@ def test_read_sent_while_earlier_reply_is_delayed_is_not_stale_when_leader_pause
     assert_passes(Plan("late-reads", 8, ("pause-leader",), seed=6))
 
 
+@pytest.mark.nightly
 def test_random_pipelines_return_same_replies_as_redis_under_faults():
     faults = ("transfer", "restart-leader", "reset-links")
     assert_passes(Plan("redis-comparison", 12, faults, seed=3, uncompiled_nodes=1), tools.REDIS_SERVER)
@@ -57,6 +60,7 @@ def test_replicas_are_equal_after_restarts_and_a_restore():
     assert_passes(Plan("equality", 10, ("restart-follower", "kill-leader", "wipe"), seed=4, uncompiled_nodes=1))
 
 
+@pytest.mark.nightly
 def test_leases_locks_idempotency_keys_and_key_versions_stay_correct_under_faults():
     assert_passes(Plan("coordination", 12, ("pause-leader", "kill-leader", "isolate-follower"), seed=5))
 

@@ -27,7 +27,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from kvservice.errors import OutcomeUnknownError
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, free_ports
 from tests.harness.process import POLL_S, TIMEOUT_S
 
 PASSWORD: Final = "password-of-the-test"
@@ -61,7 +61,7 @@ class ProxiedCluster(ClusterProcesses):
 
     def __init__(self, folder: Path, *options: str) -> None:
         self.folder = folder
-        self.options = ("--requirepass", PASSWORD, *options)
+        self.options = ("--requirepass", PASSWORD, *DEFAULT_ELECTION_TIMEOUT, *options)
         ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
         members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
         self._service = socket.create_server(("127.0.0.1", 0))

@@ -1,7 +1,7 @@
 """A cluster of real processes on 127.0.0.1, with helpers to start, stop and query its nodes.
 
-Guarantees: leaving the context leaves no process behind; every wait has a timeout, and the timeout error names the
-condition that was not met.
+Guarantees: entering the context returns once the cluster has settled; leaving it leaves no process behind; every wait
+has a timeout, and the timeout error names the condition that was not met.
 Leaves to the caller: checking the results.
 """
 
@@ -18,7 +18,9 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stderr, redirect_stdout, suppress
+from functools import partial
 from io import StringIO
+from itertools import pairwise
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
@@ -29,20 +31,28 @@ from redis.exceptions import ClusterDownError
 
 from kvservice.cli.program import run_command
 from kvservice.cluster.client import ClusterClient
+from kvservice.cluster.feature_level import allowed_level
+from kvservice.settings.config import Config
 from redan.cluster.v1 import cluster_pb2
+from replication.feature_level import OLDEST_LEVEL
 from tests.harness.process import POLL_S, TIMEOUT_S, NodeProcess
-from tests.harness.waiting import until
+from tests.harness.waiting import Progress, until
 
 REDIS_ERRORS: Final = (redis.RedisError, OSError)
 FREE_PORTS: Final = range(20_000, 32_000)
 PORT_TRIES: Final = 200
 PORT_TURN: Final = Path(tempfile.gettempdir()) / f"redan-test-ports-{os.getuid()}"
 """A file, shared by all test processes, that holds the index in FREE_PORTS of the next port to hand out."""
+LEVEL_VARIABLE: Final = "REDAN_FEATURE_LEVEL_MAX"
 KEEPS_CLIENTS: Final = ("--cut-off-after-ms", "0")
 """Options that stop a node from closing its client connections when it has had no leader for some time.
 
 Without them, a test's result would depend on whether an election finishes before that timeout.
 """
+LONG_ELECTION_TIMEOUT: Final = ("--election-timeout-ms", "2000")
+"""Every member gets this first, so that a busy machine causes no election. The failover after a kill is as quick."""
+DEFAULT_ELECTION_TIMEOUT: Final = ("--election-timeout-ms", str(Config.model_fields["election_timeout_ms"].default))
+"""Options for tests in which a node falls silent or is busy for long, and for tests of leases."""
 
 
 class ClusterNode(NodeProcess):
@@ -52,7 +62,7 @@ class ClusterNode(NodeProcess):
         folder.mkdir(parents=True, exist_ok=True)
         self.name = name
         self.peer_address = f"127.0.0.1:{port}"
-        super().__init__(folder, "--name", name, "--peer-addr", self.peer_address, *options)
+        super().__init__(folder, "--name", name, "--peer-addr", self.peer_address, *LONG_ELECTION_TIMEOUT, *options)
 
     @property
     def grpc_endpoint(self) -> str:
@@ -71,6 +81,22 @@ class ClusterNode(NodeProcess):
             line["event"] == event and all(line.get(name) == value for name, value in fields.items())
             for line in self.events()
         )
+
+    def allowed_level(self) -> int:
+        """Return the feature level to which this node lets its cluster rise."""
+        limits = [value for flag, value in pairwise(self._options) if flag == "--feature-level-max"]
+        return allowed_level(self.level, int(limits[-1] if limits else self.environment.get(LEVEL_VARIABLE) or 0))
+
+    def has_settled(self, peers: set[str], level: int) -> bool:
+        """Return whether the log says that this process is connected to these peers, and has applied this level."""
+        connected: set[object] = set()
+        reached = OLDEST_LEVEL
+        for line in self.events():
+            if line["event"] == "peer_connected":
+                connected.add(line["peer"])
+            elif line["event"] == "feature_level_reached":
+                reached = int(str(line["feature_level"]))
+        return connected >= peers and reached >= level
 
 
 class ClusterProcesses:
@@ -91,7 +117,7 @@ class ClusterProcesses:
         try:
             for node in self.nodes.values():
                 node.launch()
-            self.wait_until_ready()
+            self.until_settled()
         except BaseException:
             self.kill_all()
             raise
@@ -116,6 +142,19 @@ class ClusterProcesses:
         """Wait until every node reports that it is ready."""
         for node in self.running():
             node.wait_until_ready()
+
+    def until_settled(self) -> None:
+        """Wait until all members are ready, are connected to each other, and have applied the rise of the level.
+
+        A node is ready once it follows a leader, which can be before the rest. This reads only the nodes' logs, so it
+        needs no credentials.
+        """
+        self.wait_until_ready()
+        level = min(node.allowed_level() for node in self.nodes.values())
+        for name, node in self.nodes.items():
+            self.until(
+                partial(node.has_settled, self.nodes.keys() - {name}, level), f"{name} to settle at level {level}"
+            )
 
     def running(self) -> list[ClusterNode]:
         """Return the running nodes."""
@@ -146,26 +185,29 @@ class ClusterProcesses:
         leader = self.leader()
         return [node for node in self.running() if node is not leader]
 
-    def until(self, condition: Callable[[], bool], what: str) -> None:
+    def until(self, condition: Callable[[], bool], what: str, progress: Progress = lambda: None) -> None:
         """Wait for a condition. If it raises because a node does not respond, it counts as not yet met."""
 
         def with_logs() -> str:
             logs = (f"{name}:\n{node.log_path.read_text()[-3000:]}" for name, node in self.nodes.items())
             return "\n".join([what, *logs])
 
-        until(condition, with_logs, ignoring=(*REDIS_ERRORS, grpc.RpcError))
+        until(condition, with_logs, ignoring=(*REDIS_ERRORS, grpc.RpcError), progress=progress)
 
     def until_all_applied(self) -> None:
         """Wait until every running node has applied all entries that the leader's log holds at the time of the call."""
         leader = self.leader()
         goal = leader.status().last_index
 
+        applied: dict[str, int] = {}
+
         def has_all(node: ClusterNode) -> bool:
             state = node.status()
+            applied[node.name] = min(state.applied_index, goal)
             return bool(state.applied_index >= goal and not state.quarantined)
 
         for node in self.running():
-            self.until(lambda node=node: has_all(node), f"{node.name} to apply {goal}")  # type: ignore[misc]
+            self.until(partial(has_all, node), f"{node.name} to apply {goal}", applied.copy)
 
     def ctl(self, *arguments: str, at: ClusterNode | None = None) -> Any:
         """Run ``redan ctl`` against a node; return its output. Raises RuntimeError with its error message.
@@ -227,7 +269,8 @@ class Writer(threading.Thread):
     def wait_for(self, count: int) -> None:
         """Wait until this many more writes are acknowledged."""
         goal = len(self.acknowledged) + count
-        self._cluster.until(lambda: len(self.acknowledged) >= goal, f"{count} writes ({self.errors[-3:]})")
+        what = f"{count} writes ({self.errors[-3:]})"
+        self._cluster.until(lambda: len(self.acknowledged) >= goal, what, lambda: len(self.acknowledged))
 
     def stop(self) -> list[str]:
         """Stop, and return the keys whose writes were acknowledged."""

@@ -53,20 +53,33 @@ def file_of(test: str) -> str:
     return test.partition("::")[0]
 
 
+def run_of(parts: list[str]) -> str:
+    return parts[0] if parts in (["basic"], ["nightly"]) else "jobs"
+
+
+def rows_of(run: str, root: Path) -> list[Row]:
+    """Return the rows of a run in the table."""
+    rows = read_rows(root / TABLE) if (root / TABLE).exists() else []
+    return [row for row in rows if row.name.startswith(f"{run} ")]
+
+
 def write_table(root: Path) -> None:
-    """Write a row such as "make image" for each target, and one such as "jobs PATH" for each file of a pytest run."""
-    rows = [
-        row._replace(name=f"{run} {file_of(row.name)}")
-        for run in ("make", "basic", "jobs")
-        for row in read_rows(root / MEASURED / f"{run}.tsv")
-    ]
+    """Write a row such as "make clients" for each target, and one such as "jobs PATH" for each file of a pytest run.
+
+    A run that has not been measured keeps its rows.
+    """
+    rows: list[Row] = []
+    for run in ("make", "basic", "jobs", "nightly"):
+        if (measured := root / MEASURED / f"{run}.tsv").exists():
+            rows += [row._replace(name=f"{run} {file_of(row.name)}") for row in read_rows(measured)]
+        else:
+            rows += rows_of(run, root)
     write_rows(root / TABLE, summed(rows))
 
 
-def seconds_in_jobs(root: Path) -> dict[str, float]:
-    """Return how long each file takes in the jobs of CI, according to the table."""
-    rows = read_rows(root / TABLE) if (root / TABLE).exists() else []
-    return {row.name.removeprefix("jobs "): row.elapsed_s for row in rows if row.name.startswith("jobs ")}
+def seconds_in(run: str, root: Path) -> dict[str, float]:
+    """Return how long each file takes in a run, according to the table."""
+    return {row.name.removeprefix(f"{run} "): row.elapsed_s for row in rows_of(run, root)}
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
@@ -82,8 +95,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     terminalreporter.write_sep("=", f"slowest {SLOWEST_FILES} files")
     for row in summed(test._replace(name=file_of(test.name)) for test in tests)[:SLOWEST_FILES]:
         terminalreporter.write_line(f"{row.elapsed_s:6.1f}s {row.name}")
-    run = parts[0] if parts in (["basic"], ["nightly"]) else "jobs"
-    write_rows(config.rootpath / MEASURED / f"{run}.tsv", tests)
+    write_rows(config.rootpath / MEASURED / f"{run_of(parts)}.tsv", tests)
 
 
 def processor_s() -> float:

@@ -24,8 +24,9 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.fork_server import ForkedNode, can_fork
-from tests.harness.waiting import TIMEOUT_S
+from tests.harness.waiting import TIMEOUT_S, pauses
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 POLL_S: Final = 0.01
@@ -43,6 +44,8 @@ class NodeProcess:
         """Environment variables of the node in addition to those of the test; None removes one."""
         self.code = ROOT
         """The source tree from which the node runs."""
+        self.level = NEWEST_LEVEL
+        """The feature level of that code."""
         self.python = sys.executable
         """The interpreter that runs the node."""
         self.wrapper: tuple[str, ...] = ()
@@ -119,10 +122,9 @@ class NodeProcess:
 
         Tests need to wait because a node may send a reply before it writes the related log line.
         """
-        deadline = time.monotonic() + TIMEOUT_S
+        attempts = pauses(lambda: f"{len(found)} of {count} {name}", progress=lambda: len(found))
         while len(found := [line for line in self.events() if line.get("event") == name]) < count:
-            assert time.monotonic() < deadline, f"{len(found)} of {count} {name} within {TIMEOUT_S} s"
-            time.sleep(POLL_S)
+            time.sleep(next(attempts))
         return found
 
     def connect(self, plane: str = "resp") -> socket.socket:

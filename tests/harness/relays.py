@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, free_ports
 from tests.harness.process import TIMEOUT_S
 
 PART_BYTES: Final = 1 << 16
@@ -159,7 +159,7 @@ class RelayCluster(ClusterProcesses):
 
     def __init__(self, folder: Path, count: int, *options: str) -> None:
         self.folder = folder
-        self.options = options
+        self.options = (*DEFAULT_ELECTION_TIMEOUT, *options)
         names = [f"n{number + 1}" for number in range(count)]
         ports = dict(zip(names, free_ports(count), strict=True))
         self.links = Relays(ports, lambda: {node.name: node.pid for node in self.running()})

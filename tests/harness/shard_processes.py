@@ -78,7 +78,7 @@ class ShardProcesses:
                 self._program.is_run_by(node)
                 node.launch()
         for number in numbers:
-            self[number].wait_until_ready()
+            self[number].until_settled()
 
     def nodes(self) -> list[ClusterNode]:
         """Return the running nodes of all shards."""

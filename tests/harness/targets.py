@@ -1,8 +1,9 @@
-"""A pytest plugin that sorts the tests into `make test`, the jobs of CI and `make nightly`.
+"""A pytest plugin that sorts the tests into `make test`, the jobs of CI and `make nightly-tests`.
 
-Guarantees: each test is in exactly one ``--part``. Tests marked ``nightly`` belong to ``nightly``. Tests that have none
-of the markers listed in ``BEYOND_MAKE_TEST`` belong to ``basic``. The rest go to ``deployment``, ``clients`` or
-``server`` by their path. With TEST_NO_SKIPS=1, a test that would be skipped fails.
+Guarantees: each test is in exactly one ``--part``. Tests marked ``nightly`` belong to ``nightly``. Tests in
+``BASIC_PATHS`` that have none of the markers in ``BEYOND_MAKE_TEST`` belong to ``basic``. The rest go to
+``deployment``, ``clients`` or ``server`` by their path. ``--part=nightly`` also selects the tests of which CI runs only
+a sample (sizes.py). With TEST_NO_SKIPS=1, a test that would be skipped fails.
 Leaves to the caller: marking single tests. Whole folders and files get their markers here.
 """
 
@@ -15,6 +16,8 @@ from typing import Final, TypeVar
 
 import pytest
 
+from tests.harness.sizes import sized
+
 pytest_plugins = ["tests.harness.durations"]
 
 BEYOND_MAKE_TEST: Final = ("slow", "tools", "root", "checkers")
@@ -22,7 +25,30 @@ BEYOND_MAKE_TEST: Final = ("slow", "tools", "root", "checkers")
 MARKED_PATHS: Final = {
     "nightly": (
         "clients/tests/test_installing.py",
+        "clients/tests/test_wrong_ports.py",
         "tests/bench/test_bench_scripts.py",
+        "tests/image/",
+        "tests/kvservice/backup/test_s3.py",
+        "tests/manifest/",
+        "tests/system/test_busy_nodes.py",
+        "tests/system/test_first_endpoint_cut_off.py",
+        "tests/system/test_large_bitmaps.py",
+        "tests/system/test_large_values.py",
+        "tests/system/test_many_commands.py",
+        "tests/system/test_memory_given_back.py",
+        "tests/system/test_new_addresses.py",
+        "tests/system/test_operator_tools.py",
+        "tests/system/test_packages.py",
+        "tests/system/test_progress_alarms.py",
+        "tests/system/test_ranges.py",
+        "tests/system/test_rotation.py",
+        "tests/system/test_runbooks.py",
+        "tests/system/test_search_packages.py",
+        "tests/system/test_shard_clients.py",
+        "tests/system/test_shard_monitoring.py",
+        "tests/system/test_slow_writes.py",
+        "tests/system/test_standard_streams.py",
+        "tests/system/test_without_linux.py",
     ),
     "tools": (
         "clients/tests/",
@@ -43,33 +69,29 @@ MARKED_PATHS: Final = {
         "tests/system/test_protected_mode.py",
         "tests/system/test_read_modes.py",
     ),
-    "slow": (
-        "tests/kvservice/dispatch/forwarding/test_conversations.py",
-        "tests/kvservice/dispatch/slicing/test_long_entries.py",
-        "tests/kvservice/dispatch/slicing/test_speculator.py",
-        "tests/kvservice/gateway/test_unread_replies.py",
-        "tests/kvservice/migration/test_import_live.py",
-        "tests/kvservice/migration/test_import_scan.py",
-        "tests/kvservice/migration/test_verify.py",
-        "tests/kvservice/process/test_value_limit.py",
-        "tests/kvservice/state_machine/test_snapshot_equivalence.py",
-        "tests/released/test_data_directories.py",
-        "tests/security/test_secrets.py",
-        "tests/security/test_tls.py",
-        "tests/security/test_user_files.py",
-        "tests/simulation/test_mixed_clients.py",
-        "tests/simulation/test_planted_bugs.py",
-        "tests/simulation/test_stream_jobs.py",
-        "tests/system/",
-    ),
+    "slow": ("tests/kvservice/state_machine/test_snapshot_equivalence.py",),
 }
-MAIN_SYSTEM_TESTS: Final = (
-    "tests/system/test_any_node_serves.py",
+BASIC_PATHS: Final = (
+    # Raft, the log, the commands and the state machine.
+    "tests/replication/",
+    "tests/persistence/",
+    "tests/kvservice/commands/",
+    "tests/kvservice/state_machine/",
+    # A sample of the rest: both protocols, scripts, transactions, a simulator seed, a kill -9 and a failover.
+    "tests/kvservice/gateway/test_redis_parity.py",
+    "tests/kvservice/grpc/test_key_value.py",
+    "tests/kvservice/grpc/test_txn.py",
+    "tests/kvservice/dispatch/scripts/test_scripts.py",
+    "tests/kvservice/dispatch/clients/test_multi.py",
+    "tests/simulation/test_seeds.py",
     "tests/system/test_cluster.py",
     "tests/system/test_durability.py",
-    "tests/system/test_pipelines_with_scripts.py",
+    # The mistakes that are easiest to make in a change.
+    "tests/released/test_declared_levels.py",
+    "tests/test_compiled_modules.py",
+    "tests/test_docs.py",
 )
-"""The files of tests/system that `make test` runs."""
+"""Where the tests of `make test` are."""
 
 JOB_PATHS: Final = {
     "deployment": (
@@ -80,6 +102,7 @@ JOB_PATHS: Final = {
         "tests/manifest/",
         "tests/platforms/",
         "tests/system/test_installing.py",
+        "tests/test_build_inputs.py",
     ),
     "clients": (
         "clients/tests/",
@@ -91,7 +114,7 @@ JOB_PATHS: Final = {
         "tests/system/test_shard_clients.py",
     ),
 }
-"""The test paths of the CI jobs other than ``server``. Tests in these paths that `make test` runs stay in ``basic``."""
+"""The test paths of the CI jobs other than ``server``."""
 PARTS: Final = ("basic", "server", *JOB_PATHS, "nightly")
 
 MACHINE_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ", "this Python was built ")
@@ -105,7 +128,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--part",
         action="append",
         choices=PARTS,
-        help="run only the tests of `make test`, of a job, or of `make nightly`; may be repeated",
+        help="run only the tests of `make test`, of a job, or of `make nightly-tests`; may be repeated",
     )
 
 
@@ -115,13 +138,13 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if not parts or not collection_path.is_file():
         return None
     path = collection_path.relative_to(config.rootpath).as_posix()
-    is_wanted = "nightly" in parts or job_of(path) in parts or ("basic" in parts and not markers_of(path))
-    return None if is_wanted else True
+    if "nightly" in parts:
+        return None
+    is_wanted = job_of(path) in parts or ("basic" in parts and path.startswith(BASIC_PATHS))
+    return None if is_wanted and "nightly" not in markers_of(path) else True
 
 
 def markers_of(path: str) -> list[str]:
-    if path.startswith(MAIN_SYSTEM_TESTS):
-        return []
     return [marker for marker, paths in MARKED_PATHS.items() if path.startswith(paths)]
 
 
@@ -135,15 +158,24 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for marker in markers_of(item.nodeid):
             item.add_marker(marker)
     if parts := config.getoption("part"):
-        config.hook.pytest_deselected(items=[item for item in items if part_of(item) not in parts])
-        items[:] = [item for item in items if part_of(item) in parts]
+        config.hook.pytest_deselected(items=[item for item in items if not is_in(parts, item)])
+        items[:] = [item for item in items if is_in(parts, item)]
+
+
+def is_in(parts: list[str], item: pytest.Item) -> bool:
+    return part_of(item) in parts or ("nightly" in parts and is_sampled(item))
+
+
+def is_sampled(item: pytest.Item) -> bool:
+    """Return whether CI may run a test at less than its full size."""
+    return getattr(item.module, "sized", None) is sized or hasattr(item.function, "hypothesis")
 
 
 def part_of(item: pytest.Item) -> str:
     markers = {marker.name for marker in item.iter_markers()}
     if "nightly" in markers:
         return "nightly"
-    if markers.isdisjoint(BEYOND_MAKE_TEST):
+    if item.nodeid.startswith(BASIC_PATHS) and markers.isdisjoint(BEYOND_MAKE_TEST):
         return "basic"
     return job_of(item.nodeid)
 

@@ -17,14 +17,20 @@ POLL_S_MAX: Final = 0.05
 
 Result = TypeVar("Result")
 Description = str | Callable[[], str]
+Progress = Callable[[], object]
+"""Returns a counter of the awaited work. Its speed depends on the machine, so only a standstill is an error."""
 
 
-def pauses(what: Description, timeout_s: float = TIMEOUT_S) -> Iterator[float]:
-    """Yield the pause after each attempt, and raise TimeoutError when the time is up."""
-    began = time.monotonic()
-    while (waited_s := time.monotonic() - began) < timeout_s:
+def pauses(what: Description, timeout_s: float = TIMEOUT_S, progress: Progress = lambda: None) -> Iterator[float]:
+    """Yield the pause after each attempt, and raise TimeoutError when ``progress`` has not changed for the timeout."""
+    began = moved = time.monotonic()
+    seen = progress()
+    while (now := time.monotonic()) - moved < timeout_s:
         # Polling takes processor time from parallel tests, so the interval grows with the wait.
-        yield min(POLL_S_MIN + waited_s / 10, POLL_S_MAX)
+        yield min(POLL_S_MIN + (now - began) / 10, POLL_S_MAX)
+        if (latest := progress()) != seen:
+            seen = latest
+            moved = time.monotonic()
     raise TimeoutError(f"still waiting after {timeout_s:.0f} s: {what() if callable(what) else what}")
 
 
@@ -34,9 +40,10 @@ def until(
     *,
     ignoring: tuple[type[Exception], ...] = (),
     timeout_s: float = TIMEOUT_S,
+    progress: Progress = lambda: None,
 ) -> Result:
     """Return the first true result of a condition. An error of a type in ``ignoring`` counts as a false result."""
-    pause = pauses(what, timeout_s)
+    pause = pauses(what, timeout_s, progress)
     while True:
         with suppress(*ignoring):
             if result := condition():

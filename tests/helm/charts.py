@@ -18,10 +18,12 @@ from typing import Any, Final
 import pytest
 import yaml
 
+from tests.harness.sizes import first_in_ci
+
 ROOT: Final = Path(__file__).resolve().parents[2]
 CHART: Final = ROOT / "helm" / "redan"
 TOOLS: Final = ROOT / "build" / "chart-tools"
-HELMS: Final = ("helm3", "helm4")
+HELMS: Final = first_in_ci(("helm4", "helm3"))
 CI_FILES: Final = tuple(sorted(path.name for path in (CHART / "ci").glob("*-values.yaml")))
 RELEASE: Final = "keys"
 NAMESPACE: Final = "shop"
@@ -38,7 +40,7 @@ def tool(name: str) -> str:
     """Return the path of a tool in build/chart-tools; skips the test where it is not."""
     path = TOOLS / name
     if not path.exists():
-        pytest.skip(f"{name} is not in build/chart-tools; .ci/install/chart_tools installs it where it can be had")
+        pytest.skip(f"{name} is not in build/chart-tools; `make all-chart-tools` installs it where it can be had")
     return str(path)
 
 

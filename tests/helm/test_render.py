@@ -48,11 +48,13 @@ def test_helm_chart_renders_identically_twice(helm: str, name: str) -> None:
     assert again == (0, rendered(helm, *ci_options(name)))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", CI_FILES)
 def test_helm_3_and_helm_4_render_identical_manifests(name: str) -> None:
     assert manifests(*ci_options(name), helm="helm3") == manifests(*ci_options(name), helm="helm4")
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_helm_manifests_pass_strict_kubernetes_schema_validation() -> None:
     native = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] not in CUSTOM_APIS]
@@ -73,6 +75,7 @@ def test_kubernetes_schema_validation_detects_misspelled_field() -> None:
     assert "publishNotReadyAdresses" in text
 
 
+@pytest.mark.nightly
 def test_helm_monitors_and_certificates_pass_custom_resource_schema_validation() -> None:
     tool("node_modules")
     watched = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] in CUSTOM_APIS]
@@ -121,6 +124,7 @@ def test_prometheus_alerts_fire_only_in_expected_scenarios(tmp_path: Path) -> No
     assert "RedanNoLeader" in text
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_checkov_findings_for_helm_chart_match_accepted_baseline(tmp_path: Path) -> None:
     checkov = tool("venv/bin/checkov")
@@ -152,6 +156,7 @@ def every_switch(schema: dict[str, Any], path: str = "") -> Iterator[str]:
         yield from every_switch(inner, f"{path}{name}.")
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_every_helm_boolean_and_enum_value_renders_valid_manifests() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))

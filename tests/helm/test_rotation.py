@@ -135,6 +135,7 @@ def test_helm_job_creates_secrets_for_rotation_but_not_those_supplied_by_user():
     }
 
 
+@pytest.mark.nightly
 def test_helm_hook_skips_checking_credentials_when_image_is_of_older_release():
     old = released_program("b11048f")
     (container,) = one("Pod", ends="-check")["spec"]["initContainers"]

@@ -169,6 +169,7 @@ def test_helm_pod_finds_shard_0_when_release_name_looks_like_a_shard_name():
     assert start.shard_flags("a-s1-s1-2", 1, 1, "peers") == ["--shard", "1", "--home", "a-s1-0.peers:7401"]
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_helm_hooks_scale_release_to_two_shards_and_back_without_losing_keys(tmp_path):
     keys = [f"key{number}" for number in range(200)]

@@ -13,7 +13,7 @@ from helm.redan.files import prepare
 from helm.redan.files.prepare import Release, rollout_refusal, shrink_refusal
 from tests.helm.charts import CHART, HELMS, RELEASE, manifests, one, ran, tool
 from tests.helm.pods import PodSet, ctl, program_path
-from tests.released.releases import RELEASES, label
+from tests.released.releases import RELEASES, label, older_nightly
 
 
 def nodes(states: str) -> list[prepare.Node]:
@@ -226,7 +226,7 @@ def test_helm_upgrade_of_node_settings_changes_nothing_outside_pod_template() ->
 
 
 @pytest.mark.parametrize("helm", HELMS)
-@pytest.mark.parametrize("release", RELEASES, ids=label)
+@pytest.mark.parametrize("release", older_nightly(RELEASES), ids=label)
 def test_helm_upgrade_with_default_values_of_older_release_retains_volumes(
     helm: str, release: Path, tmp_path: Path
 ) -> None:

@@ -14,7 +14,7 @@ import yaml
 from helm.redan import generate
 from kvservice.settings.sources import load_config
 from tests.helm.charts import CHART, CI_FILES, HELMS, NAMESPACE, RELEASE, ci_options, node_files, ran, rendered, tool
-from tests.released.releases import RELEASES, label
+from tests.released.releases import RELEASES, label, older_nightly
 
 BOUNDS = ("script_memory_max", "query_buffer_bytes_max", "output_buffer_bytes_max")
 
@@ -80,7 +80,7 @@ def test_helm_chart_rejects_enabling_both_service_monitor_and_pod_monitor(helm: 
 
 
 @pytest.mark.parametrize("helm", HELMS)
-@pytest.mark.parametrize("release", RELEASES, ids=label)
+@pytest.mark.parametrize("release", older_nightly(RELEASES), ids=label)
 def test_helm_chart_renders_identically_with_reused_values_of_older_release(
     helm: str, release: Path, tmp_path: Path
 ) -> None:

@@ -25,6 +25,7 @@ from persistence.snapshot import (
     snapshot_path,
 )
 from tests.harness.disk import FaultyDisk, keep_all
+from tests.harness.sizes import examples
 
 DIRECTORY = Path("/data/snapshots")
 META = SnapshotMeta(100, 3, 1_700_000_000_000, b"members: n1")
@@ -66,7 +67,7 @@ def saved(chunks: list[bytes] = CHUNKS) -> tuple[FaultyDisk, Path]:
     return disk, snapshot_path(DIRECTORY, 100, 3)
 
 
-@settings(max_examples=50)
+@settings(max_examples=examples(50))
 @given(st.lists(st.binary(max_size=5000)), st.binary(max_size=100), st.binary(max_size=40))
 def test_snapshot_file_round_trips_chunks_metadata_and_footer(
     chunks: list[bytes], configuration: bytes, digest: bytes

@@ -13,6 +13,7 @@ from persistence.log_writer import WalOptions
 from persistence.record import KIND_ENTRY, WalRecord
 from persistence.wal import Wal
 from tests.harness.disk import FaultyDisk
+from tests.harness.sizes import examples
 from tests.persistence.logs import (
     DIRECTORY,
     SALT,
@@ -72,7 +73,7 @@ def test_empty_wal_append_writes_nothing_but_is_acknowledged() -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(st.lists(st.lists(st.lists(RECORDS, max_size=4), min_size=1, max_size=4), max_size=12), st.data())
 def test_random_wal_records_survive_restarts_kills_and_power_loss_in_order(
     batches: list[list[list[WalRecord]]], data: st.DataObject

@@ -59,6 +59,7 @@ def test_newest_tested_python_matches_last_package_classifier():
     assert [name for name in PROJECT["classifiers"] if ":: Python :: 3." in name][-1].endswith(NEWEST_PYTHON)
 
 
+@pytest.mark.nightly
 def test_compiled_modules_build_and_node_and_cluster_serve_on_newest_python(tmp_path):
     compiler = quick_compiler(tmp_path)
     copy_generated_c(tmp_path / "sources")

@@ -39,6 +39,7 @@ class Program(NamedTuple):
     def is_run_by(self, node: NodeProcess) -> None:
         """Let a node run this version from its next start on."""
         node.code = self.code
+        node.level = self.level
         node.environment.update(self.environment)
 
 

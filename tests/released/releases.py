@@ -14,7 +14,7 @@ import os
 import subprocess
 import tempfile
 import time
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -23,6 +23,7 @@ import redis
 
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.process import NodeProcess
+from tests.harness.sizes import nightly
 
 HERE: Final = Path(__file__).resolve().parent
 RELEASES: Final = tuple(sorted(path.parent for path in HERE.glob("*/expected.json")))
@@ -59,6 +60,13 @@ def archives(count: int) -> list[Path]:
     """Return the data directories of all releases that so many nodes wrote together."""
     words = {1: ("one-node-*", "snapshot-and-log-*"), 3: ("three-nodes-*",)}[count]
     return sorted(path for release in RELEASES for word in words for path in release.glob(f"{word}.tar.gz"))
+
+
+def older_nightly(paths: Iterable[Path], but: str = "") -> list[object]:
+    """Return releases or their files as test cases. CI takes the latest, and files whose name begins with ``but``."""
+    return [
+        path if LATEST in path.parts[-2:] or (but and path.name.startswith(but)) else nightly(path)[0] for path in paths
+    ]
 
 
 def label(path: Path) -> str:

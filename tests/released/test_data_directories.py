@@ -26,6 +26,7 @@ from tests.released.releases import (
     having,
     label,
     level_of,
+    older_nightly,
     own_ports,
     unpack,
 )
@@ -98,7 +99,7 @@ def test_verify_command_accepts_cluster_member_data_of_every_release(archive: Pa
 
 
 @with_and_without_compiled_modules
-@each_archive_of_one
+@pytest.mark.parametrize("archive", older_nightly(archives(1), but="snapshot-and-log"), ids=label)
 def test_node_opens_data_of_older_release_and_keeps_it_with_new_writes(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
@@ -118,7 +119,7 @@ def test_node_opens_data_of_older_release_and_keeps_it_with_new_writes(
 
 
 @with_and_without_compiled_modules
-@each_archive_of_three
+@pytest.mark.parametrize("archive", older_nightly(archives(3)), ids=label)
 @pytest.mark.usefixtures("_own_ports")
 def test_cluster_opens_data_of_older_release_and_keeps_it_with_new_writes(
     archive: Path, compiled: str, tmp_path: Path
@@ -141,7 +142,7 @@ def test_cluster_opens_data_of_older_release_and_keeps_it_with_new_writes(
 
 
 @with_and_without_compiled_modules
-@pytest.mark.parametrize("archive", [archive for archive in archives(1) if questions(archive)], ids=label)
+@pytest.mark.parametrize("archive", older_nightly([*filter(questions, archives(1))], but="snapshot-and-log"), ids=label)
 def test_node_started_on_data_of_older_release_replies_as_that_release_did(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
@@ -152,7 +153,7 @@ def test_node_started_on_data_of_older_release_replies_as_that_release_did(
 
 
 @with_and_without_compiled_modules
-@pytest.mark.parametrize("archive", [archive for archive in archives(3) if questions(archive)], ids=label)
+@pytest.mark.parametrize("archive", older_nightly([*filter(questions, archives(3))]), ids=label)
 @pytest.mark.usefixtures("_own_ports")
 def test_every_cluster_member_started_on_data_of_older_release_replies_as_that_release_did(
     archive: Path, compiled: str, tmp_path: Path
@@ -165,7 +166,7 @@ def test_every_cluster_member_started_on_data_of_older_release_replies_as_that_r
 
 
 @with_and_without_compiled_modules
-@pytest.mark.parametrize("archive", having("backup.tgz"), ids=label)
+@pytest.mark.parametrize("archive", older_nightly(having("backup.tgz")), ids=label)
 def test_backup_made_by_older_release_verifies_and_restores(archive: Path, compiled: str, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     redan("backups", "verify", tmp_path / "backup")
@@ -174,7 +175,7 @@ def test_backup_made_by_older_release_verifies_and_restores(archive: Path, compi
     check_answers_before_and_after_a_restart(node, archive)
 
 
-@pytest.mark.parametrize("archive", having("backup.tgz"), ids=label)
+@pytest.mark.parametrize("archive", older_nightly(having("backup.tgz")), ids=label)
 def test_backup_of_older_release_restores_from_first_snapshot_plus_log(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     _first, *later = sorted((tmp_path / "backup" / "snapshots").iterdir())

@@ -65,11 +65,13 @@ def upgraded(tmp_path):
     node.kill()
 
 
+@pytest.mark.nightly
 def test_node_replays_old_log_entry_whose_reads_return_gigabytes(upgraded):
     _limited, client = upgraded(READS)
     assert (client.get("a"), client.strlen("big")) == (b"1", 10 * MB)
 
 
+@pytest.mark.nightly
 def test_node_replays_old_log_entry_whose_setbits_add_gigabytes_of_padding(upgraded):
     limited, client = upgraded(DAYS)
     assert client.dbsize() == 101

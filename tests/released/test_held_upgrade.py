@@ -44,7 +44,7 @@ def use_features_of_the_newest_level(node: NodeProcess) -> None:
     redan("ctl", "put", "held", "yes", "--endpoint", endpoint_of(node))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_node_can_be_downgraded_while_cluster_version_is_pinned_and_later_only_from_backup(tmp_path):
     old, target = released_program(BEFORE_NEWEST_LEVEL), tmp_path / "backups"

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
 def test_import_into_cluster_with_older_nodes_lists_keys_that_they_cannot_store(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, 2, "--enable-debug-command", "yes", "--election-timeout-ms", "2000")
+    cluster = ClusterProcesses(tmp_path, 2, "--enable-debug-command", "yes")
     released_program("b11048f").is_run_by(cluster["n1"])
     commands = """MSETEX 2 a 1 b 2 NX PXAT 4000000000000; HSETEX h KEEPTTL FIELDS 1 f 1.5;
         HSETEX h FNX FIELDS 2 g 1 i 2; HGETDEL h FIELDS 1 i; DELEX b; XADD s KEEPREF MAXLEN 5 1-1 f v;
@@ -50,7 +50,7 @@ def test_import_from_running_redis_works_when_leader_or_import_tool_runs_release
     tmp_path: Path, released: str
 ) -> None:
     program = released_program("9c89d4b")
-    cluster = ClusterProcesses(tmp_path, 2, "--election-timeout-ms", "2000", "--cluster-enabled", "never")
+    cluster = ClusterProcesses(tmp_path, 2, "--cluster-enabled", "never")
     if released == "leader":
         program.is_run_by(cluster["n1"])
     with cluster, redis_server(tmp_path) as source, closing(Node(cluster["n1"])) as node:
@@ -70,7 +70,7 @@ def test_import_from_running_redis_works_when_leader_or_import_tool_runs_release
 def test_documents_and_indexes_are_listed_and_restore_fails_alike_until_every_member_is_upgraded(
     tmp_path: Path,
 ) -> None:
-    cluster = ClusterProcesses(tmp_path, 2, "--election-timeout-ms", "2000")
+    cluster = ClusterProcesses(tmp_path, 2)
     released_program("510fe46").is_run_by(cluster["n1"])
     with cluster, search_source() as source:
         for name, member in cluster.nodes.items():

@@ -14,11 +14,12 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.state_machine.machine import Machine
 from replication.feature_level import LEVEL_4
+from tests.harness.sizes import nightly
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, POOL_SIZE, stores_for, whole_pool_of
 from tests.kvservice.state_machine.log_entries import Entries, EntriesOfLevel4
 from tests.released.programs import code_and_environment
-from tests.released.releases import LEVELS
+from tests.released.releases import LATEST, LEVELS
 
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
@@ -52,7 +53,7 @@ for index, call in enumerate(log, 1):
 """
 
 
-@pytest.mark.parametrize("commit", [*LEVELS][1:])
+@pytest.mark.parametrize("commit", [*nightly(*[*LEVELS][1:-1]), LATEST])
 @pytest.mark.slow
 def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_entry(commit):
     machine, level = Machine(TABLE, 16, Random), LEVELS[commit]

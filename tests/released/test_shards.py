@@ -14,7 +14,7 @@ from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
 from tests.released.programs import TODAY, released_program, upgraded_from
-from tests.released.releases import having, label, own_ports, unpack
+from tests.released.releases import having, label, older_nightly, own_ports, unpack
 from tests.system.test_shard_copies import ctl, keys_of, restored_cluster
 from tests.system.test_shard_moves import make_leader
 
@@ -36,7 +36,7 @@ def check_keys(node: NodeProcess) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("compiled", ["yes", pytest.param("no", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("archive", having("two-shards-killed.tgz"), ids=label)
+@pytest.mark.parametrize("archive", older_nightly(having("two-shards-killed.tgz")), ids=label)
 def test_slot_move_interrupted_by_kill_in_earlier_release_finishes_after_upgrade(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
@@ -60,7 +60,7 @@ def test_slot_move_interrupted_by_kill_in_earlier_release_finishes_after_upgrade
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("archive", having("backup-of-shards.tgz"), ids=label)
+@pytest.mark.parametrize("archive", older_nightly(having("backup-of-shards.tgz")), ids=label)
 def test_sharded_backup_of_earlier_release_restores_each_key_once(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     redan("backups", "verify", tmp_path / "backup")
@@ -71,6 +71,7 @@ def test_sharded_backup_of_earlier_release_restores_each_key_once(archive: Path,
         check_keys(nodes[1])
 
 
+@pytest.mark.nightly
 @upgraded_from(level_min=3)
 @pytest.mark.timeout(600)  # Twelve starts, half of them without compiled modules.
 def test_rolling_upgrade_of_two_shards_loses_no_write_during_slot_moves(commit: str, tmp_path: Path) -> None:

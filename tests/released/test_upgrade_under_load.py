@@ -22,6 +22,7 @@ from tests.harness.cluster_processes import REDIS_ERRORS, ClusterNode, ClusterPr
 from tests.harness.oracle import Connection
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.harness.resp2 import encode_command
+from tests.harness.sizes import first_in_ci
 from tests.released.programs import TODAY, released_program, upgraded_from
 from tests.released.releases import LEVELS, level_of
 
@@ -145,7 +146,7 @@ def check_log(node: ClusterNode) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("first", ["followers", "leader"])
+@pytest.mark.parametrize("first", first_in_ci(["leader", "followers"]))
 @upgraded_from(level_min=2)
 def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(
     commit: str, first: str, tmp_path: Path

@@ -32,7 +32,7 @@ def say(connection, text):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ClusterProcesses(tmp_path_factory.mktemp("cluster"), 2, "--election-timeout-ms", "2000") as cluster:
+    with ClusterProcesses(tmp_path_factory.mktemp("cluster"), 2) as cluster:
         with cluster.leader().client() as client:
             client.set("other:1", "hidden")
             client.rpush("own:list", 1)

@@ -47,7 +47,7 @@ ENDED = {grpc.StatusCode[name] for name in ("UNAUTHENTICATED", "PERMISSION_DENIE
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     """The first node serves gRPC with the compiled server, and the second with grpc.aio."""
-    cluster = ClusterProcesses(tmp_path_factory.mktemp("cluster"), 2, "--election-timeout-ms", "2000")
+    cluster = ClusterProcesses(tmp_path_factory.mktemp("cluster"), 2)
     cluster["n2"].environment["REDAN_GRPC_FRONT"] = "no"
     with cluster:
         with cluster.leader().client() as client:

@@ -352,33 +352,6 @@ EXPECTED: Final = {
 }
 
 
-COSTLY: Final = frozenset(
-    {name for name, expected in EXPECTED.items() if expected.seed > 2 or expected.conditions.nodes == 5}
-    | {
-        "reads without a round",
-        "reads by answers to an earlier round",
-        "reads before the no op is committed",
-        "forwards twice",
-        "changes a row under a view",
-        "returns a partly applied call",
-        "keeps the writes of a killed script",
-        "redoes scripts without their listeners",
-        "begins its history before its snapshot",
-        "ends no lease after a failover",
-        "keeps the deadline of an overwritten field",
-        "pops again after a snapshot",
-        "retries a refused command batch twice",
-        "remembers what each node has read",
-        "ignores the keys of a transaction",
-        "promise shorter than the lease",
-        "read lease that never ends",
-        "reads after a release",
-        "new leader does not wait for holders",
-    }
-)
-"""Bugs that need five nodes, a rare seed or a long run. Only `make nightly` searches for them."""
-
-
 class Catch(NamedTuple):
     """The result of a search for a planted bug. ``failure`` is None if it was not found."""
 

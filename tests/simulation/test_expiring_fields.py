@@ -14,7 +14,9 @@ from kvservice.simulation.history import Operation
 from kvservice.simulation.linearizability import check
 from kvservice.simulation.world import World
 from tests.harness.oracle import REDIS_8_8, Oracle
+from tests.harness.sizes import first_in_ci
 from tests.simulation.planted_bugs import FIELDS
+from tests.simulation.runs import run_until
 from tests.simulation.test_models import told
 
 RUNS = {
@@ -28,14 +30,13 @@ RUNS = {
 }
 
 
-@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize("name", first_in_ci(RUNS, 2))
 @pytest.mark.slow
 def test_hash_field_expiry_is_linearizable_under_simulated_faults(name, monkeypatch):
     monkeypatch.setattr(pausing, "PIECE", 1)
     world = World(2, RUNS[name]._replace(fault_seconds=15))
-    world.run(15.0)
     hashes = hashes_of(world.clients)
-    assert hashes.checked > 100
+    run_until(world, 15, lambda: hashes.checked > 100)
     assert hashes.undecided == 0
 
 

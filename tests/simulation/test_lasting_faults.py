@@ -16,7 +16,11 @@ from kvservice.simulation.seeds import conditions_of
 from replication.core.state import RaftState
 from replication.node import Node
 from replication.send_queue import SendQueue
+from tests.harness.sizes import first_in_ci
 from tests.simulation.planted_between_paths import edited
+
+LOSE_JOBS = ("hung follower", "follower without entries")
+"""The faults under which a job would be lost if a node kept its waiting clients."""
 
 
 def run(seed, *faults, nodes=3, lease=False):
@@ -31,7 +35,9 @@ def check_progress(seed, *faults, **options):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", NODE_FAULTS)
+@pytest.mark.parametrize(
+    "fault", [pytest.param(fault, marks=[pytest.mark.nightly] * (fault not in LOSE_JOBS)) for fault in NODE_FAULTS]
+)
 def test_cluster_with_slow_disks_and_links_makes_progress_under_lasting_node_fault(fault):
     check_progress(NODE_FAULTS.index(fault), *SHARED_FAULTS, fault)
 
@@ -44,7 +50,7 @@ def test_five_nodes_in_lease_mode_make_progress_under_each_pair_of_lasting_fault
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", first_in_ci(range(6)))
 def test_leader_keeps_leadership_when_disks_of_majority_hang_at_same_time(seed):
     with patch.object(fitness, "log") as log:
         check_progress(seed, "hung majority")

@@ -13,6 +13,7 @@ from kvservice.simulation.process import Process
 from kvservice.simulation.queues import Worker
 from kvservice.simulation.world import World
 from tests.simulation.planted_bugs import EVICTING, JOBS
+from tests.simulation.runs import run_until
 
 
 def test_simulated_clients_with_mixed_pipelines_use_every_way_of_sending_commands(
@@ -52,26 +53,31 @@ def test_simulated_clients_with_mixed_pipelines_use_every_way_of_sending_command
     monkeypatch.setattr(Mixer, "_take", noting_replies)
     monkeypatch.setattr(Mixer, "_part", noting_parts)
     world = World(2, EVICTING._replace(faults=("transfer", "snapshot", "pause at a write"), fault_mean_us=2_000_000))
-    world.run(15.0)
     ways = ["a read that ends within a command", "sent while a reply is late", "evicted"]
-    assert [way for way in (*ways, "EXEC", "EVAL", "EVALSHA", "FCALL") if not seen[way]] == []
-    assert {rule for client in world.clients if isinstance(client, Mixer) for rule in client.checked} == {
+    mixers = [client for client in world.clients if isinstance(client, Mixer)]
+    rules = {
         "watched keys are unchanged",
         "a version names one value",
         "keys end with their lease",
         "only keys with a deadline are evicted",
         "a script finds its own writes",
     }
+
+    def has_tried_all():
+        is_each_way_seen = all(seen[way] for way in (*ways, "EXEC", "EVAL", "EVALSHA", "FCALL"))
+        return is_each_way_seen and {rule for mixer in mixers for rule in mixer.checked} == rules
+
+    run_until(world, 15, has_tried_all)
     assert world.ledger.undecided == 0
 
 
 def test_no_queued_job_is_lost_when_simulated_nodes_catch_up_by_snapshot() -> None:
     world = World(0, JOBS)
-    world.run(15.0)
-    assert world.counts["snapshots received"] > 0
-    assert next(len(client.queue.taken) for client in world.clients if isinstance(client, Worker)) > 50
+    queue = next(client.queue for client in world.clients if isinstance(client, Worker))
+    run_until(world, 15, lambda: world.counts["snapshots received"] > 0 and len(queue.taken) > 50)
 
 
+@pytest.mark.nightly
 def test_simulation_with_scripts_and_evictions_is_deterministic() -> None:
     def log_of_run():
         world = World(2, EVICTING._replace(pause_us=500_000))

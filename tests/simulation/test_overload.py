@@ -18,7 +18,10 @@ from tests.simulation.planted_between_paths import edited
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", OVERLOADS)
-@pytest.mark.parametrize(("seed", "nodes", "entry_pause_us"), [(3, 3, 0), (5, 5, 0), (1, 3, 2_000)])
+@pytest.mark.parametrize(
+    ("seed", "nodes", "entry_pause_us"),
+    [(3, 3, 0), *(pytest.param(*case, marks=pytest.mark.nightly) for case in [(5, 5, 0), (1, 3, 2_000)])],
+)
 def test_cluster_with_slow_followers_keeps_a_majority_close_and_fails_over_soon(kind, seed, nodes, entry_pause_us):
     conditions = Conditions(nodes, ("transfer",), fault_seconds=1, scripters=1, overload=kind)
     report = simulate(seed, 1, conditions._replace(entry_pause_us=entry_pause_us))

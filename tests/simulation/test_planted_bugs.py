@@ -14,7 +14,7 @@ from kvservice.simulation.world import World
 from replication.core import follower
 from tests.simulation.ordinary_search import Bug, search
 from tests.simulation.planted_between_paths import edited
-from tests.simulation.planted_bugs import COSTLY, EXPECTED, PLANTED_BUGS, catch, line_of
+from tests.simulation.planted_bugs import EXPECTED, PLANTED_BUGS, catch, line_of
 from tests.simulation.planted_in_shards import MISTAKES
 
 SEEDS_MAX = 60
@@ -39,10 +39,9 @@ def check_that_it_is_found(name: str) -> None:
         check_run_without_a_bug(caught.seed, expected.conditions)
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.nightly] * (name in COSTLY)) for name in PLANTED_BUGS]
-)
+@pytest.mark.parametrize("name", PLANTED_BUGS)
 def test_the_simulator_finds_a_planted_bug(name: str) -> None:
     check_that_it_is_found(name)
 
@@ -86,4 +85,3 @@ def test_every_patch_that_plants_a_bug_still_applies_to_current_code() -> None:
 def test_every_planted_bug_declares_the_violation_that_it_causes() -> None:
     assert len(PLANTED_BUGS) >= 25
     assert {name for name, expected in EXPECTED.items() if expected.violation} == set(PLANTED_BUGS)
-    assert PLANTED_BUGS.keys() > COSTLY

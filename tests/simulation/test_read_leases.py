@@ -16,6 +16,7 @@ from replication.feature_level import LEVEL_6
 from replication.follower_lease_node import FollowerLeaseNode
 from tests.simulation.planted_bugs import HOLDING
 from tests.simulation.planted_in_shards import MOVING
+from tests.simulation.runs import run_until
 
 pytestmark = pytest.mark.slow
 
@@ -55,9 +56,7 @@ def test_reads_are_local_while_simulated_slots_move() -> None:
         nodes=3, shards=2, pause_us=200_000, readers=6, fault_seconds=15, read_mode="follower-lease"
     )
     with closing(ShardedWorld(0, conditions)) as world:
-        world.run(1.0)
-    assert world.shard_rules.moves > 0
-    assert world.counts["local reads"] > 0
+        run_until(world, 1, lambda: world.shard_rules.moves > 0 and world.counts["local reads"] > 0)
 
 
 def test_simulated_upgrade_uses_read_leases_only_once_every_member_knows_them(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,6 +67,7 @@ def test_simulated_upgrade_uses_read_leases_only_once_every_member_knows_them(mo
     assert simulate(1, 1.0, UPGRADED).failure.reason.startswith("nobody gets what it cannot read")
 
 
+@pytest.mark.nightly
 def test_simulator_detects_a_read_lease_of_a_learner(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         FollowerLeaseNode, "holds_lease", lambda node: node.raft.name in node.raft.configuration.learners

@@ -14,12 +14,13 @@ from kvservice.simulation.report import simulate
 from kvservice.simulation.seeds import conditions_of
 from replication.errors import Overloaded
 from replication.node import Node
+from tests.harness.sizes import first_in_ci
 
 SMALL_ENTRIES = {"dispatch.router.ENTRY_BYTES_MAX": 100}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1004, 1007, 1014])
+@pytest.mark.parametrize("seed", first_in_ci([1014, 1004, 1007]))
 def test_proposal_refused_during_a_submission_loses_and_reorders_nothing(monkeypatch, seed):
     refused, random, propose = Counter(), Random(seed), Node.propose
 

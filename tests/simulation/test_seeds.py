@@ -26,6 +26,7 @@ from kvservice.simulation.world import World
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from replication.leased_node import LeasedNode
 from replication.node import Node
+from tests.harness.sizes import first_in_ci, nightly
 from tests.simulation.planted_bugs import (
     CROWD,
     EVENTS,
@@ -38,12 +39,13 @@ from tests.simulation.planted_bugs import (
     SHARED,
     TRANSACTIONS,
 )
+from tests.simulation.runs import run_until
 
 SEEDS = range(1, 31)
 
 
 def marks_of(seed: int) -> list[pytest.MarkDecorator]:
-    return [] if seed <= 3 else [pytest.mark.slow]
+    return [] if seed == 1 else [pytest.mark.slow] if seed <= 6 else [pytest.mark.nightly]
 
 
 @pytest.mark.parametrize(
@@ -62,7 +64,10 @@ def test_simulation_with_default_conditions_finds_no_violation(seed: int, second
 
 
 @pytest.mark.parametrize(
-    "faults", [("members", "transfer", "partition"), ("snapshot", "kill", "pause"), ("wipe", "transfer", "power cut")]
+    "faults",
+    first_in_ci(
+        [("snapshot", "kill", "pause"), ("members", "transfer", "partition"), ("wipe", "transfer", "power cut")]
+    ),
 )
 @pytest.mark.slow
 def test_transactions_stay_atomic_and_isolated_under_simulated_faults(faults: tuple[str, ...]) -> None:
@@ -70,7 +75,7 @@ def test_transactions_stay_atomic_and_isolated_under_simulated_faults(faults: tu
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
 
 
-@pytest.mark.parametrize("faults", [("transfer", "partition", "members"), ("snapshot", "kill", "wipe")])
+@pytest.mark.parametrize("faults", first_in_ci([("transfer", "partition", "members"), ("snapshot", "kill", "wipe")]))
 @pytest.mark.parametrize(
     "conditions",
     [TRANSACTIONS._replace(scripters=2, types=("string", "list", "set", "zset")), LEASED, EVENTS, RANGES],
@@ -86,44 +91,40 @@ def test_simulation_finds_no_violation_when_long_writes_are_applied_in_steps(
     # Killed nodes stay down for seconds, in which no entry can pause.
     seconds = 30 if "kill" in faults else 12
     conditions = conditions._replace(fault_mean_us=seconds * 60_000)
-    report = simulate(5, 1.0, conditions._replace(faults=faults, fault_seconds=seconds, entry_pause_us=15_000))
-    assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
-    assert len(pauses) > 20
+    with closing(World(5, conditions._replace(faults=faults, fault_seconds=seconds, entry_pause_us=15_000))) as world:
+        run_until(world, 1, lambda: len(pauses) > 20)
 
 
 @pytest.mark.slow
 def test_simulator_accepts_script_results_with_numbers_too_large_for_lua() -> None:
     world = World(1, SCRIPTS)
     world.ledger._values = 1 << 53
-    world.run(15.0)
-    assert world.ledger.judged > 10
+    run_until(world, 15, lambda: world.ledger.judged > 10)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("faults", [("transfer", "partition"), ("kill", "snapshot", "pause", "reset")])
+@pytest.mark.parametrize("faults", first_in_ci([("kill", "snapshot", "pause", "reset"), ("transfer", "partition")]))
 def test_subscribers_on_all_simulated_nodes_receive_messages_in_same_order(faults: tuple[str, ...]) -> None:
     world = World(7, MESSAGES._replace(faults=faults))
-    world.run(15.0)
-    assert messages_received(world.clients) > 100
+    run_until(world, 15, lambda: messages_received(world.clients) > 100)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("faults", [("transfer", "partition"), ("kill", "snapshot", "pause")])
+@pytest.mark.parametrize("faults", first_in_ci([("transfer", "partition"), ("kill", "snapshot", "pause")]))
 def test_key_watchers_see_same_changes_on_every_simulated_node(faults: tuple[str, ...]) -> None:
     world = World(7, EVENTS._replace(faults=faults))
-    world.run(15.0)
-    assert sum(client.seen for client in world.clients if isinstance(client, KeyWatcher)) > 100
+    run_until(world, 15, lambda: sum(client.seen for client in world.clients if isinstance(client, KeyWatcher)) > 100)
 
 
-@pytest.mark.parametrize("faults", [("transfer", "partition", "clock step"), ("kill", "snapshot", "pause")])
+@pytest.mark.parametrize(
+    "faults", first_in_ci([("transfer", "partition", "clock step"), ("kill", "snapshot", "pause")])
+)
 @pytest.mark.slow
 def test_fencing_token_lets_only_lock_holder_write_under_simulated_faults(faults: tuple[str, ...]) -> None:
     world = World(7, LOCKS._replace(faults=faults))
-    world.run(60.0)
     register = register_of(world.clients)
     assert register is not None
-    assert len(register.holders) > 10
-    assert min(register.writes, register.refused) > 10
+    run_until(world, 60, lambda: min(len(register.holders), register.writes, register.refused) > 10)
 
 
 @pytest.mark.slow
@@ -134,10 +135,11 @@ def test_reading_and_deleting_range_of_keys_is_atomic_with_and_without_sorted_in
     monkeypatch.setattr(key_ranges, "AT_ONCE_KEYS", keys_at_once)
     monkeypatch.setattr(key_orders, "AT_ONCE_KEYS", keys_at_once)
     world = World(7, RANGES)
-    world.run(15.0)
-    assert sum(client.ranges_read for client in world.clients if isinstance(client, RangeClient)) > 20
+    readers = [client for client in world.clients if isinstance(client, RangeClient)]
+    run_until(world, 15, lambda: sum(reader.ranges_read for reader in readers) > 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", [("transfer",), ("transfer", "kill"), ("transfer", "wipe", "lost write")])
 def test_blocking_pops_lose_or_duplicate_no_element_under_simulated_faults(faults: tuple[str, ...]) -> None:
     report = simulate(1, 1.0, QUEUES._replace(faults=faults))
@@ -151,6 +153,7 @@ def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, i
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
+@pytest.mark.slow
 def test_simulation_that_uses_c_extension_for_redis_protocol_is_deterministic() -> None:
     conditions = SHARED._replace(fault_mean_us=500_000, pause_us=200_000, fault_seconds=5)
     with closing(World(2, conditions)) as world:
@@ -160,6 +163,7 @@ def test_simulation_that_uses_c_extension_for_redis_protocol_is_deterministic() 
     assert trace_of(2, conditions) == (world.events(), world.network.sent, world.ledger.acknowledged)
 
 
+@pytest.mark.slow
 def test_same_seed_gives_identical_simulation() -> None:
     assert trace_of(3) == trace_of(3) != trace_of(9)
 
@@ -178,12 +182,14 @@ def test_skipping_idle_ticks_does_not_change_simulation(
     assert [trace_of(seed, conditions) for seed in seeds] == slept
 
 
+@pytest.mark.slow
 def test_simulator_seeds_vary_size_at_which_entry_counts_as_large() -> None:
     assert min(World(seed).large_bytes for seed in SEEDS) == 0
     assert max(World(seed).large_bytes for seed in SEEDS) == replication.node.LARGE_BYTES
 
 
 @pytest.mark.parametrize(("nodes", "disk_us", "waits"), [(1, 100, True), (1, 2000, False), (3, 100, False)])
+@pytest.mark.slow
 def test_event_loop_waits_for_disk_only_on_single_node_with_fast_disk(
     nodes: int, disk_us: int, waits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,13 +209,11 @@ def test_simulator_seeds_cover_both_lease_reads_and_read_index() -> None:
     assert max(abs(host.drift - 1.0) for host in world.hosts.values()) > DRIFT
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", first_in_ci(range(3)))
 @pytest.mark.slow
 def test_relative_ttls_keep_their_duration_despite_simulated_clock_jumps(seed: int) -> None:
     world = World(seed, Conditions(3, ("clock step", "transfer", "kill"), 700_000, 1_000_000))
-    world.run(60)
-    assert world.counts["clock step"] > 10
-    assert world.counts["lifetimes"] > 0
+    run_until(world, 60, lambda: world.counts["clock step"] > 10 and world.counts["lifetimes"] > 0)
 
 
 RENEWED = Conditions(3, ("kill",), 1_000_000, 500_000)
@@ -219,19 +223,19 @@ def levels_of(world: World) -> set[int]:
     return {host.process.state.machine.level for host in world.hosts.values() if host.process is not None}
 
 
+@pytest.mark.slow
 def test_simulator_seeds_cover_every_initial_cluster_version() -> None:
     assert {World(seed).first_level for seed in SEEDS} == set(range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
+@pytest.mark.parametrize("level", [*nightly(*range(OLDEST_LEVEL, NEWEST_LEVEL - 1)), NEWEST_LEVEL - 1])
 def test_simulated_rolling_upgrade_reaches_newest_cluster_version(level: int) -> None:
     world = World(6, RENEWED._replace(first_level=level))
     assert {host.feature_level for host in world.hosts.values()} == {level}
     assert levels_of(world) == {OLDEST_LEVEL}
-    world.run(40)
+    run_until(world, 40, lambda: levels_of(world) == {NEWEST_LEVEL})
     assert {host.feature_level for host in world.hosts.values()} == {NEWEST_LEVEL}
-    assert levels_of(world) == {NEWEST_LEVEL}
 
 
 @pytest.mark.nightly

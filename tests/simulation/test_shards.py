@@ -15,6 +15,7 @@ from kvservice.simulation.shard_clients import Repeater
 from kvservice.simulation.shard_workloads import LOSSLESS_FAULTS, TAKER_FAULTS
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL
+from tests.harness.sizes import first_in_ci
 from tests.simulation.planted_in_shards import MISTAKES, MOVING, differently_encoded
 
 SEEDS_MAX = 10
@@ -30,7 +31,7 @@ RUNS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize("name", first_in_ci(RUNS))
 def test_no_write_is_lost_or_repeated_during_simulated_slot_moves(name):
     world = ShardedWorld(2, RUNS[name]._replace(fault_seconds=24))
     with differently_encoded():
@@ -68,21 +69,21 @@ def test_no_element_is_lost_when_blocked_clients_leave_while_slots_move():
     assert len(clients["w0"].queue.taken) > 10
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_queued_jobs_and_hash_field_expiry_survive_slot_moves():
     clients = run_with(faults=FAILING, workers=2, field_clients=3)
     assert len(clients["b0"].queue.taken) > 10
     assert hashes_of(clients.values()).checked > 10
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_consumer_group_survives_slot_moves_and_no_message_arrives_twice():
     clients = run_with(faults=FAILING, consumers=3, publishers=2)
     assert len(clients["g0"].shared.confirmed) > 10
     assert sum(len(audience) > 3 for audience in clients["l0"].audience.values()) > 10
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_job_queue_on_stream_and_compare_and_set_lock_stay_correct_while_slots_move():
     clients = run_with(faults=FAILING, stream_workers=3, swappers=3)
     assert len(clients["xw0"].jobs.finished) > 3

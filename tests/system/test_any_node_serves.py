@@ -18,13 +18,11 @@ from tests.kvservice.grpc.local_node import Client, failure_of
 PIPELINE = 10_000
 CONNECTIONS = 1_000
 OK = b"+OK\r\n"
-NO_ELECTIONS = ("--election-timeout-ms", "2000")
-"""On a busy machine, a shorter timeout would cause elections, and writes would fail as UNKNOWN."""
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *NO_ELECTIONS) as running:
+    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3) as running:
         yield running
 
 

@@ -140,6 +140,7 @@ def test_point_in_time_restore_gives_expected_data_from_backup_taken_across_fail
         assert known_backups(node) == []
 
 
+@pytest.mark.nightly
 def test_restored_cluster_has_new_id_and_accepts_nodes_with_old_names(tmp_path: Path) -> None:
     target = tmp_path / "target"
     with ClusterProcesses(tmp_path / "old", 3, *CALM) as old:
@@ -226,6 +227,7 @@ def test_killed_backup_resumes_after_its_last_complete_part(tmp_path: Path, fron
         assert node.client().mget(values) == list(values.values())
 
 
+@pytest.mark.nightly
 def test_backup_reports_purged_log_entries_as_gap(tmp_path: Path) -> None:
     target = tmp_path / "target"
     with NodeProcess(tmp_path, "--wal-segment-bytes", "64kb") as node:
@@ -247,6 +249,7 @@ def test_backup_reports_purged_log_entries_as_gap(tmp_path: Path) -> None:
     assert (len(found["snapshots"]), len(found["restorable"]), found["gaps"]) == (2, 1, [])
 
 
+@pytest.mark.nightly
 def test_continuous_backup_takes_snapshots_and_retries_while_target_is_unavailable(tmp_path: Path) -> None:
     target, output = tmp_path / "target", tmp_path / "follow.log"
     (tmp_path / "volume").mkdir()
@@ -274,6 +277,7 @@ def test_continuous_backup_takes_snapshots_and_retries_while_target_is_unavailab
         assert node.client().get("meanwhile") == b"written"
 
 
+@pytest.mark.nightly
 def test_continuous_backup_starts_over_when_target_directory_is_removed(tmp_path: Path) -> None:
     target, output = tmp_path / "target", tmp_path / "follow.log"
     with (
@@ -289,6 +293,7 @@ def test_continuous_backup_starts_over_when_target_directory_is_removed(tmp_path
     redan("backups", "verify", target)
 
 
+@pytest.mark.nightly
 def test_backup_walkthrough_in_manual_produces_documented_output(tmp_path: Path) -> None:
     page = (ROOT / "docs/guides/backup.md").read_text().split("\n## ")[1]
     steps = re.findall(r"^\$ (.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from redan.kv.v1 import kv_pb2
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
 from tests.kvservice.grpc.local_node import Client, failure_of
 
 PATIENCE = ("--leader-wait-ms", "60000")
@@ -18,7 +18,7 @@ PATIENCE = ("--leader-wait-ms", "60000")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *PATIENCE) as running:
+    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *DEFAULT_ELECTION_TIMEOUT, *PATIENCE) as running:
         yield running
 
 

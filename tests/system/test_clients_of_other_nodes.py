@@ -10,11 +10,11 @@ import pytest
 import redis
 
 from kvservice.node.commands.registry import TABLE
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
 from tests.released.programs import released_program
-from tests.system.test_pubsub import CALM
+from tests.system.test_pubsub import WITHOUT_SYNCS
 
 OF_THE_CLUSTER = ("--client-scope", "cluster")
 OWN_CONNECTION = "caching getname getredir id info no-evict no-touch reply setinfo setname trackinginfo help"
@@ -64,7 +64,7 @@ class Connection:
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
     """Three nodes. On n1 and n2, CLIENT commands cover the whole cluster, and n3 has the default scope."""
-    cluster = ClusterProcesses(tmp_path_factory.mktemp("clients"), 3, *CALM)
+    cluster = ClusterProcesses(tmp_path_factory.mktemp("clients"), 3, *WITHOUT_SYNCS)
     for name in ("n1", "n2"):
         cluster[name].environment["REDAN_CLIENT_SCOPE"] = "cluster"
     with cluster:
@@ -186,7 +186,7 @@ def test_info_role_and_wait_report_two_replicas_on_every_node(whole):
 
 def test_client_list_omits_clients_of_frozen_node(tmp_path):
     options = ("--cut-off-after-ms", "2000", "--fsync", "os", *OF_THE_CLUSTER)
-    with ClusterProcesses(tmp_path, 3, *options) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *options) as cluster:
         silent, other = cluster.followers()
         subscriber, caller = Connection(silent), Connection(other)
         subscriber.ask("SUBSCRIBE", "lock")
@@ -214,7 +214,7 @@ def test_client_list_and_kill_reach_clients_of_other_shards(tmp_path):
 
 
 def test_client_list_and_kill_skip_nodes_of_earlier_release(tmp_path):
-    cluster = ClusterProcesses(tmp_path, 3, *CALM)
+    cluster = ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS)
     released_program("9c89d4b").is_run_by(cluster["n3"])
     cluster["n1"].environment["REDAN_CLIENT_SCOPE"] = "cluster"
     with cluster:

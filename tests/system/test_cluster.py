@@ -12,7 +12,14 @@ import pytest
 
 from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, free_ports, missing
+from tests.harness.cluster_processes import (
+    DEFAULT_ELECTION_TIMEOUT,
+    ClusterNode,
+    ClusterProcesses,
+    Writer,
+    free_ports,
+    missing,
+)
 
 LARGE_BYTES = 8 << 20
 """Nine such values exceed the amount of log that is kept for a node that is down."""
@@ -58,7 +65,7 @@ def test_killing_leader_loses_no_acknowledged_write(tmp_path: Path) -> None:
 
 
 def test_a_paused_leader_is_replaced_and_comes_back_as_a_follower(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         leader = cluster.leader()
         followers = cluster.followers()
         leader.pause()

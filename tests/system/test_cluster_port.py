@@ -118,7 +118,7 @@ def test_redis_cli_cluster_check_passes_with_two_shards(cluster):
 
 
 def test_moved_reply_names_new_leader_of_owning_shard(tmp_path):
-    with ShardProcesses(tmp_path, shards=2, nodes=2, options=("--election-timeout-ms", "2000")) as cluster:
+    with ShardProcesses(tmp_path, shards=2, nodes=2) as cluster:
         key, owner = cluster.key_on(1), cluster[1]
         [successor] = owner.followers()
         owner.ctl("transfer", successor.name)

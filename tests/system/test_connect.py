@@ -249,6 +249,7 @@ def test_connect_docs_list_tested_client_library_versions() -> None:
         assert re.search(rf'{package}(==|": "| v|</artifactid>\s*<version>){re.escape(row.version)}\b', pins), library
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
 def test_client_libraries_with_documented_settings_lose_or_repeat_no_write_on_failover(

@@ -21,8 +21,7 @@ from tests.kvservice.dispatch.scripts.generated_scripts import scripts
 CONVERSATIONS = 100
 CALLS = 60
 SCRIPTS_EACH = 30
-CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A long election timeout, because an election on a busy machine would make a write UNKNOWN."""
+WITHOUT_SYNCS = ("--fsync", "os")
 
 
 @pytest.fixture(scope="module", params=["alone", "follower"])
@@ -32,7 +31,7 @@ def connection(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
         with NodeProcess(folder, "--fsync", "os") as node, node.connect() as peer:
             yield Connection(peer)
         return
-    with ClusterProcesses(folder, 3, *CALM) as cluster, cluster.followers()[0].connect() as peer:
+    with ClusterProcesses(folder, 3, *WITHOUT_SYNCS) as cluster, cluster.followers()[0].connect() as peer:
         yield Connection(peer)
 
 

@@ -9,7 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, free_ports, missing, store
+from tests.harness.cluster_processes import (
+    DEFAULT_ELECTION_TIMEOUT,
+    ClusterNode,
+    ClusterProcesses,
+    Writer,
+    free_ports,
+    missing,
+    store,
+)
 from tests.released.programs import released_program
 
 pytestmark = pytest.mark.slow
@@ -105,7 +113,7 @@ def test_redan_recover_turns_copied_data_directory_into_separate_cluster(
 def test_cloned_node_cannot_replace_original_that_is_stopped_or_paused(
     tmp_path: Path, staging: ClusterProcesses
 ) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         original = cluster.followers()[0]
         old_copy, impatient = elsewhere(staging, original), elsewhere(staging, original)
         store(original.client(), "k", "v")

@@ -70,6 +70,7 @@ def test_adding_shard_moves_the_slots_and_keys_that_dry_run_predicted(tmp_path):
         assert cluster_port_client(cluster.nodes()[0]).mget(KEYS) == [b"v"] * len(KEYS)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["down", "has keys"])
 def test_shard_add_rejects_shard_that_is_down_or_not_empty(tmp_path, fault):
     """If such a shard became active, no plan could finish without it, and commands that need all shards would fail."""
@@ -92,6 +93,7 @@ def test_shard_add_rejects_shard_that_is_down_or_not_empty(tmp_path, fault):
             assert home.client().dbsize() == 0
 
 
+@pytest.mark.nightly
 def test_removed_shard_can_be_added_again_only_while_running(tmp_path):
     with ShardProcesses(tmp_path, shards=2) as cluster:
         [other] = cluster[1].running()
@@ -104,6 +106,7 @@ def test_removed_shard_can_be_added_again_only_while_running(tmp_path):
         assert states(cluster) == ["active", "active"]
 
 
+@pytest.mark.nightly
 def test_blocked_slot_move_reports_reason_and_can_be_stopped(tmp_path):
     with ShardProcesses(tmp_path, options=("--fsync", "os")) as cluster:
         cluster.prepare()

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import pytest
 import redis
 
 from kvservice.cli.local_cluster import LISTENERS
@@ -146,6 +147,7 @@ def test_redan_dev_exits_and_shows_reason_for_invalid_setting(tmp_path: Path) ->
     assert "read-mode" in said or "read_mode" in said
 
 
+@pytest.mark.nightly
 def test_redan_dev_removes_temporary_data_directory_on_exit(tmp_path: Path) -> None:
     with dev(tmp_path, "--nodes", "1") as cluster:
         said = cluster.wait_for(TOLD)
@@ -156,6 +158,7 @@ def test_redan_dev_removes_temporary_data_directory_on_exit(tmp_path: Path) -> N
     assert not Path(place[1]).exists()
 
 
+@pytest.mark.nightly
 def test_redan_dev_stops_its_nodes_on_sighup(tmp_path: Path) -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # whoever runs the tests may have it ignored (nohup)
     try:
@@ -168,6 +171,7 @@ def test_redan_dev_stops_its_nodes_on_sighup(tmp_path: Path) -> None:
         signal.signal(signal.SIGHUP, before)
 
 
+@pytest.mark.nightly
 def test_redan_dev_splits_slots_evenly_between_password_protected_shards(tmp_path: Path) -> None:
     with dev(tmp_path, "--shards", "2", "--requirepass", "sésame") as cluster:
         ports = re.findall(r"^  s\d-n1  pid \d+ +redis \S+ +cluster [\d.]+:(\d+)", cluster.wait_for(TOLD), re.MULTILINE)

@@ -63,6 +63,7 @@ def test_demo_does_every_job_once_and_prints_what_the_readme_shows():
     assert shape(printed) in shape((ROOT / "README.md").read_text())
 
 
+@pytest.mark.nightly
 def test_demo_counts_a_job_that_has_vanished_as_lost(cluster, client, capsys):
     from demo import Demo
 
@@ -95,6 +96,7 @@ def test_queue_example_does_each_job_once_whichever_reply_is_lost(client, monkey
         assert (done, client.xlen(queue.key)) == (["one"], 0)
 
 
+@pytest.mark.nightly
 def test_queue_example_takes_over_the_job_of_a_dead_worker(client):
     from job_queue import JobQueue
 
@@ -106,6 +108,7 @@ def test_queue_example_takes_over_the_job_of_a_dead_worker(client):
     assert done == ["one"]
 
 
+@pytest.mark.nightly
 def test_new_worker_of_the_queue_example_drains_a_queue_that_has_filled_maxmemory(client):
     from job_queue import JobQueue
 
@@ -122,6 +125,7 @@ def test_new_worker_of_the_queue_example_drains_a_queue_that_has_filled_maxmemor
         client.config_set("maxmemory", 0)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("job_ms_max", [0, 600_000])
 def test_job_that_raises_in_the_queue_example_is_kept_and_does_not_hold_up_the_others(client, job_ms_max):
     from job_queue import JobQueue
@@ -135,11 +139,13 @@ def test_job_that_raises_in_the_queue_example_is_kept_and_does_not_hold_up_the_o
     assert (done, client.xlen("jobs")) == ([1, "no number"], 0)
 
 
+@pytest.mark.nightly
 def test_lock_example_is_fenced_after_a_failover(cluster, client):
     printed = output_after_kill(cluster, sys.executable, "fenced_lock.py")
     assert re.fullmatch(r"published edition 1 with token \d+\na write with the old token was refused\n", printed)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON_OF_OM.exists(), reason="make user-tools installs Redis OM")
 def test_documents_example_finds_its_document_after_each_failover(cluster, client):
     for _ in range(2):
@@ -154,6 +160,7 @@ def test_program_in_the_readme_prints_its_job(cluster, client, capsys):
     assert (capsys.readouterr().out, client.keys()) == ("send the invoice\n", [])
 
 
+@pytest.mark.nightly
 def test_commands_of_the_safe_patterns_succeed_in_their_order(client):
     page = (ROOT / "docs/guides/patterns.md").read_text()
     commands = re.findall(r"\| `([A-Z]+ [^`]+)`", page)

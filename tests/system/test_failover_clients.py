@@ -23,7 +23,7 @@ from redis.cluster import RedisCluster
 from redis.retry import Retry
 
 from kvservice.errors import OutcomeUnknownError
-from tests.harness.cluster_processes import REDIS_ERRORS, ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, REDIS_ERRORS, ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.harness.resp2 import encode_command
 
@@ -145,7 +145,7 @@ def assert_served(callers: Sequence[Caller], *, unknown_max: int) -> None:
 
 @pytest.mark.parametrize("how", ["killed", "paused"])
 def test_failover_fails_only_inflight_writes_of_follower_clients(tmp_path: Path, how: str) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         leader, followers = cluster.leader(), cluster.followers()
         before = term_of(followers[0])
         with calling(followers) as callers:
@@ -164,7 +164,7 @@ def test_failover_fails_only_inflight_writes_of_follower_clients(tmp_path: Path,
 
 
 def test_commands_sent_while_there_is_no_leader_wait_for_next_leader(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3, "--leader-wait-ms", "30000") as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, "--leader-wait-ms", "30000") as cluster:
         leader, (follower, other) = cluster.leader(), cluster.followers()
         other.pause()
         try:
@@ -186,7 +186,7 @@ def test_commands_sent_while_there_is_no_leader_wait_for_next_leader(tmp_path: P
 
 
 def test_clients_of_killed_leader_reconnect_and_are_served_by_other_nodes(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         leader, followers = cluster.leader(), cluster.followers()
         before = term_of(leader)
         with calling([leader], then=followers) as callers:
@@ -200,7 +200,10 @@ def test_clients_of_killed_leader_reconnect_and_are_served_by_other_nodes(tmp_pa
 
 
 def test_leadership_transfer_causes_no_client_errors(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster, calling(list(cluster.nodes.values())) as callers:
+    with (
+        ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster,
+        calling(list(cluster.nodes.values())) as callers,
+    ):
         before = term_of(cluster["n1"])
         for _ in range(HAND_OVERS):
             cluster.ctl("transfer", cluster.followers()[0].name)
@@ -209,7 +212,7 @@ def test_leadership_transfer_causes_no_client_errors(tmp_path: Path) -> None:
 
 
 def test_graceful_leader_shutdown_causes_no_errors_for_clients_of_other_nodes(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         leader, followers = cluster.leader(), cluster.followers()
         before = term_of(leader)
         with calling(followers) as callers:
@@ -220,7 +223,7 @@ def test_graceful_leader_shutdown_causes_no_errors_for_clients_of_other_nodes(tm
 
 
 def test_cluster_client_with_retries_sees_no_error_during_failover(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         host, port = cluster.followers()[0].addresses["resp"]
         client: Any = RedisCluster(host=host, port=port, retry=Retry(ExponentialBackoff(cap=0.2, base=0.01), 20))
         for number in range(3 * SOME):

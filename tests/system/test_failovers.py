@@ -18,7 +18,7 @@ from typing import Final
 import pytest
 
 from kvservice.simulation.rules import RuleBroken
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.failovers import (
     SMALL,
     Trial,
@@ -62,7 +62,7 @@ def in_rounds(*steps: Step) -> Iterator[Step]:
 
 
 def test_three_nodes_stay_linearizable_when_leader_dies_stalls_stops_or_loses_disk(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, 3, *SMALL)
+    cluster = ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *SMALL)
     with Trial("three", cluster, SEED) as trial:
         for step in in_rounds(
             lambda: trial.fail_over("killed", kill),
@@ -105,7 +105,7 @@ def go_through_cut_links(name: str, cluster: NamespaceCluster | RelayCluster) ->
 
 @pytest.mark.nightly
 def test_five_nodes_stay_linearizable_under_double_failures_and_membership_changes(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, 5, *SMALL)
+    cluster = ClusterProcesses(tmp_path, 5, *DEFAULT_ELECTION_TIMEOUT, *SMALL)
     random = Random(SEED)
     with Trial("five", cluster, SEED) as trial:
         for number in range(ROUNDS):
@@ -150,7 +150,7 @@ def test_five_nodes_stay_linearizable_under_partitions_and_overlapping_random_fa
 @needs_mount
 def test_three_nodes_stay_linearizable_when_leader_disk_fills_up(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
-        cluster = ClusterProcesses(tmp_path, 3, *SMALL)
+        cluster = ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *SMALL)
         cluster["n1"].data_dir = disk / "data"
         with Trial("full", cluster, SEED) as trial:
             for _ in range(ROUNDS):

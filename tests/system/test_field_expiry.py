@@ -15,7 +15,7 @@ def set_active_expiry(cluster, is_on):
 
 def test_hash_field_ttls_survive_restarts_and_new_leader_removes_expired_fields(tmp_path):
     names = [f"f{number}" for number in range(FIELDS)]
-    with ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes", "--election-timeout-ms", "2000") as cluster:
+    with ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes") as cluster:
         leader, (restarted, other) = cluster.leader(), cluster.followers()
         # Turn off active expiry, so that the fields are still stored when the leader dies.
         set_active_expiry(cluster, 0)

@@ -12,7 +12,13 @@ import pytest
 
 from kvservice.gateway.gate import is_built
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
-from tests.harness.cluster_processes import KEEPS_CLIENTS, REDIS_ERRORS, ClusterProcesses, store
+from tests.harness.cluster_processes import (
+    DEFAULT_ELECTION_TIMEOUT,
+    KEEPS_CLIENTS,
+    REDIS_ERRORS,
+    ClusterProcesses,
+    store,
+)
 from tests.harness.failovers import raft_of
 from tests.harness.process import TIMEOUT_S
 from tests.harness.shard_processes import ShardProcesses
@@ -22,7 +28,7 @@ MODE = ("--read-mode", "follower-lease", "--read-lease-ms", "500")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    cluster = ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *MODE, *KEEPS_CLIENTS)
+    cluster = ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *DEFAULT_ELECTION_TIMEOUT, *MODE, *KEEPS_CLIENTS)
     if is_built():
         cluster["n3"].environment["REDAN_COMPILED"] = "no"
     with cluster:
@@ -115,7 +121,7 @@ def test_stopped_follower_returns_no_old_value_when_it_continues(cluster):
 
 
 def test_node_notes_on_disk_that_leases_are_in_use_and_holds_none_as_read_replica(tmp_path):
-    with ClusterProcesses(tmp_path, 3, *MODE) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *MODE) as cluster:
         store(cluster["n1"].client(), "k", "v")
         cluster.until(lambda: not [*tmp_path.glob("*/*/LEASES")], "no note before the first read")
         follower = cluster.followers()[0]
@@ -169,7 +175,10 @@ def reads_after_writes(cluster):
 
 @pytest.mark.parametrize("other", ["linearizable", pytest.param("lease", marks=pytest.mark.nightly)])
 def test_cluster_switches_to_and_from_mode_node_by_node_without_stale_read(tmp_path, other):
-    with ClusterProcesses(tmp_path, 3, "--read-mode", other) as cluster, reads_after_writes(cluster) as checked:
+    with (
+        ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, "--read-mode", other) as cluster,
+        reads_after_writes(cluster) as checked,
+    ):
         store(cluster["n1"].client(), "k", "v")
         for mode in "follower-lease", other:
             for node in cluster.nodes.values():

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench.features.idle import wakes_of
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import NodeProcess
 
 ALONE_MAX = 10
@@ -46,7 +46,7 @@ def test_idle_single_node_rarely_wakes_up_and_still_serves_and_expires_keys(tmp_
 
 @pytest.mark.parametrize("read_mode", ["linearizable", "lease"])
 def test_idle_cluster_nodes_rarely_wake_up_and_still_detect_leader_failure(tmp_path: Path, read_mode: str) -> None:
-    with ClusterProcesses(tmp_path, 3, "--read-mode", read_mode) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, "--read-mode", read_mode) as cluster:
         leader = cluster.leader()
         await_rest(cluster.running(), IN_A_CLUSTER_MAX)
         leader.kill()

@@ -17,7 +17,7 @@ ACCOUNTS = 5000
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ClusterProcesses(tmp_path, 3, "--fsync", "os", "--election-timeout-ms", "2000") as running:
+    with ClusterProcesses(tmp_path, 3, "--fsync", "os") as running:
         for line in ("FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC body TEXT", "FT.AGGREGATE i *"):
             until(lambda line=line: call(running.leader(), line), line, ignoring=(redis.ResponseError,))
         yield running

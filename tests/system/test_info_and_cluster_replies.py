@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from redis.exceptions import ClusterDownError
 
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, store
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, store
 from tests.harness.waiting import until
 
 NAMED = {
@@ -20,7 +20,7 @@ NAMED = {
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path, 3) as running:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as running:
         yield running
 
 
@@ -169,7 +169,7 @@ def test_node_without_leader_reports_candidate_role_and_cluster_state_fail(clust
 
 
 def test_single_node_reports_itself_as_standalone_master_without_replicas(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 1) as cluster:
+    with ClusterProcesses(tmp_path, 1, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         node = cluster["n1"]
         fields = raft_of(node)
         assert (fields["raft_role"], fields["raft_leader"], fields["raft_voters"]) == ("leader", "n1", "n1")

@@ -174,6 +174,7 @@ def path_without_compilers(folder: Path) -> str:
     return str(folder)
 
 
+@pytest.mark.nightly
 def test_make_run_works_without_compiler_and_compiles_modules_once_there_is_one(newcomer: Newcomer) -> None:
     python = newcomer.clone / ".venv" / "bin" / "python"
     with newcomer.serving("make", "run", until="Ready", path=path_without_compilers(newcomer.home / "bin")) as lines:
@@ -305,6 +306,7 @@ def test_sdist_has_cython_sources_and_no_generated_c_is_shipped_or_tracked(tmp_p
     sources = tracked("*.pyx") | tracked("*.pxd") | tracked("*.pxi") | tracked("*.h")
     assert names >= sources | {
         "setup.py",
+        "build_inputs.py",
         "compiled_modules.py",
         "README.md",
         "LICENSE",

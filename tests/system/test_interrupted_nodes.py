@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 import redis
 
-from tests.harness.cluster_processes import ClusterProcesses, store
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses, store
 from tests.harness.oracle import Connection
 from tests.harness.resp2 import encode_command
 
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes") as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, "--enable-debug-command", "yes") as cluster:
         yield cluster
 
 

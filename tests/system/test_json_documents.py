@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from kvservice.documents.limits import DOCUMENT_BYTES_MAX, VALUES_MAX
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import NodeProcess
 
 
@@ -69,7 +69,7 @@ def test_continuous_writes_of_the_largest_documents_cause_no_election(tmp_path):
                 assert client.execute_command("JSON.SET", "k", "$", text) == b"OK"
                 client.execute_command("JSON.SET", "k", "$.a", "1")
 
-    with ClusterProcesses(tmp_path, 3) as cluster, ThreadPoolExecutor(2) as pool:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster, ThreadPoolExecutor(2) as pool:
         term = cluster.leader().status().term
         follower = cluster.followers()[0]
         # A new follower replaces its link once, and gives the writes on the old link only two seconds.

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.served_clients import ServedClients
 from tests.harness.several_clients import SEVERAL, play
-from tests.system.test_pubsub import CALM, messages_of
+from tests.system.test_pubsub import WITHOUT_SYNCS, messages_of
 
 KEYS = 60
 LIVES_MS = 3000
@@ -20,14 +22,16 @@ def test_keyspace_notification_scenarios_pass_on_single_node(tmp_path: Path) -> 
         play(SEVERAL / "keyspace_events.txt", clients)
 
 
+@pytest.mark.nightly
 def test_keyspace_notification_scenarios_pass_across_three_nodes(tmp_path: Path) -> None:
     with (
-        ClusterProcesses(tmp_path, 3, *CALM) as cluster,
+        ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster,
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,
     ):
         play(SEVERAL / "keyspace_events.txt", clients)
 
 
+@pytest.mark.nightly
 def test_keyspace_notifications_stay_enabled_after_restart_and_are_not_replayed(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node:
         with node.client() as client:
@@ -43,6 +47,7 @@ def test_keyspace_notifications_stay_enabled_after_restart_and_are_not_replayed(
             assert subscriber.get_message(timeout=0.2) is None, "a replay tells nobody"
 
 
+@pytest.mark.nightly
 def test_expired_event_is_published_once_on_every_node_despite_failover(tmp_path: Path) -> None:
     """As Spring Session listens: to the expired keys of all databases."""
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:

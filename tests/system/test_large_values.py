@@ -32,8 +32,6 @@ SIZES = [
     pytest.param(24, CHART, id="chart", marks=pytest.mark.nightly),
     pytest.param(512, LARGEST, id="largest", marks=[pytest.mark.nightly, pytest.mark.timeout(900)]),
 ]
-UNDISTURBED = (*PATIENT, "--election-timeout-ms", "2000")
-"""Other tests keep the machine busy. `make test-degraded` counts the elections with default timers."""
 WRITE_IN_PIECES = "redis.call('DEL', 'list') for i = 1, ARGV[1] do redis.call('RPUSH', 'list', ('x'):rep(2^20)) end"
 
 
@@ -66,7 +64,7 @@ def alarms_of(node):
 @pytest.mark.parametrize(("mebibytes", "options"), SIZES)
 def test_cluster_accepts_value_of_maximum_size_and_rejects_larger_one(tmp_path, mebibytes, options):
     value = noise(mebibytes)
-    with ClusterProcesses(tmp_path, 3, *options, *UNDISTURBED) as cluster:
+    with ClusterProcesses(tmp_path, 3, *options, *PATIENT) as cluster:
         follower, other = cluster.followers()
         client = follower.client()
         assert client.set("key", value)
@@ -140,7 +138,7 @@ def test_the_largest_value_survives_snapshot_backup_export_import_and_slot_move(
 @pytest.mark.parametrize("options", [(), CHART], ids=["default", "chart"])
 def test_laravel_drains_a_backlog_of_18000_due_jobs(tmp_path, options):
     program = Path(__file__).parent / "packages" / "laravel_queue.php"
-    with ClusterProcesses(tmp_path, 3, *options, *UNDISTURBED, "--cluster-enabled", "never") as cluster:
+    with ClusterProcesses(tmp_path, 3, *options, *PATIENT, "--cluster-enabled", "never") as cluster:
         follower = cluster.followers()[0]
         host, port = follower.addresses["resp"]
         assert subprocess.check_output(["php", program, host, str(port), "18000"], text=True) == "18000\n"

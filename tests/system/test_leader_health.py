@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import ROOT, TIMEOUT_S
 
 IN_A_ROW = 50
@@ -19,7 +19,7 @@ IN_A_ROW = 50
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3) as running:
+    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *DEFAULT_ELECTION_TIMEOUT) as running:
         yield running
 
 

@@ -17,8 +17,7 @@ from tests.kvservice.commands.strategies import ARGUMENTS, pool_of, stores
 HAND_OVERS = 9
 CALLS = 60
 PATIENCE_S = 60
-CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A long election timeout, because an election on a busy machine would make a write UNKNOWN."""
+WITHOUT_SYNCS = ("--fsync", "os")
 
 
 def unfinished(had_it: list[str]) -> bool:
@@ -31,7 +30,7 @@ def test_replies_match_redis_during_repeated_leadership_transfers(tmp_path: Path
     rng = Random(2)
     calls = [call for name in sorted(ARGUMENTS) for call in pool_of(name)]
     with (
-        ClusterProcesses(tmp_path, 3, *CALM) as cluster,
+        ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster,
         Oracle() as oracle,
         cluster["n1"].connect() as peer,
         leadership_going_round(cluster) as had_it,
@@ -45,7 +44,7 @@ def test_replies_match_redis_during_repeated_leadership_transfers(tmp_path: Path
 
 @pytest.mark.parametrize("mode", ["linearizable", "lease"])
 def test_reads_on_any_node_see_latest_write_during_leadership_transfers(tmp_path: Path, mode: str) -> None:
-    with ClusterProcesses(tmp_path, 3, *CALM, "--read-mode", mode) as cluster:
+    with ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS, "--read-mode", mode) as cluster:
         clients = [node.client() for node in cluster.nodes.values()]
         with leadership_going_round(cluster) as had_it:
             deadline = time.monotonic() + PATIENCE_S

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from uuid import uuid4
 
 import grpc
+import pytest
 from google.protobuf.duration_pb2 import Duration
 
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
@@ -111,6 +112,7 @@ async def test_lock_has_one_holder_at_a_time_across_failover(tmp_path: Path) -> 
     assert all(worker.added for worker in workers)
 
 
+@pytest.mark.nightly
 async def test_lock_of_dead_client_passes_to_next_waiter_despite_failover(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--fsync", "os") as cluster:
         leader = cluster.leader()
@@ -128,6 +130,7 @@ async def test_lock_of_dead_client_passes_to_next_waiter_despite_failover(tmp_pa
         assert dead.added == 0
 
 
+@pytest.mark.nightly
 def test_leases_and_locks_survive_debug_reload_and_restart(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--enable-debug-command", "yes") as node:
 

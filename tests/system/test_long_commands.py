@@ -16,8 +16,7 @@ KEYS = [b"m%d" % number for number in range(120_000)]
 NAMES = KEYS[:SIZE]
 COPIES = 3 if SortedSet is fallback.SortedSet else 20
 """The number of sets in the long union. It is lower for the Python fallback, which is much slower."""
-OPTIONS = ("--election-timeout-ms", "2000", "--enable-debug-command", "yes")
-"""On a busy machine, a shorter timeout would cause leader changes that have nothing to do with the command."""
+OPTIONS = ("--enable-debug-command", "yes")
 
 
 @pytest.fixture(scope="module")
@@ -43,6 +42,7 @@ def node(cluster: ClusterProcesses, request: pytest.FixtureRequest) -> Iterator[
     assert not any(each.has_said("state_diverged") for each in cluster.running())
 
 
+@pytest.mark.nightly
 def test_other_clients_can_write_during_long_zunionstore(node: ClusterNode) -> None:
     asking, other = patient(node), patient(node)
     other.delete("to")
@@ -61,6 +61,7 @@ def test_other_clients_can_write_during_long_zunionstore(node: ClusterNode) -> N
     assert other.zscore("to", "m7") == 7 * COPIES
 
 
+@pytest.mark.nightly
 def test_mset_and_del_of_very_many_keys_are_atomic(node: ClusterNode) -> None:
     asking, other = patient(node), patient(node)
     seen = set()
@@ -72,6 +73,7 @@ def test_mset_and_del_of_very_many_keys_are_atomic(node: ClusterNode) -> None:
     assert seen <= {0, 2}
 
 
+@pytest.mark.nightly
 def test_long_zpopmin_keeps_its_order_in_pipeline(node: ClusterNode) -> None:
     asking = patient(node)
     asking.copy("zset", "popped", replace=True)
@@ -80,6 +82,7 @@ def test_long_zpopmin_keeps_its_order_in_pipeline(node: ClusterNode) -> None:
     assert (done, [member for member, _score in popped], left, count) == (True, NAMES[:-1], 1, 2)
 
 
+@pytest.mark.nightly
 def test_script_kill_interrupts_long_command_inside_script(cluster: ClusterProcesses) -> None:
     asking, other = patient(cluster.leader()), patient(cluster.leader())
     script = "return redis.call('ZUNIONSTORE', 'scripted', 200, unpack(ARGV))"

@@ -15,13 +15,10 @@ from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Connection
 from tests.kvservice.commands.long_calls import IN_ANY_ORDER, IN_ORDER, filling
 
-NO_ELECTIONS = ("--election-timeout-ms", "2000")
-"""On a busy machine, a shorter timeout would cause elections, and writes would fail as UNKNOWN."""
-
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *NO_ELECTIONS) as running:
+    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3) as running:
         with running.leader().connect() as peer:
             assert not [reply for reply in Connection(peer).send(filling()) if reply.startswith(b"-")]
         yield running

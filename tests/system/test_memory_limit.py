@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import readyz
 from tests.harness.tls_nodes import Certificates, tls_options
 from tests.system.memory_loads import GRPC, KEYS, LOADS, PATIENT, noise, running, value
@@ -26,7 +26,7 @@ LOAD_SECONDS = 10
 
 def full_cluster(folder, *options):
     with ClusterProcesses(
-        folder, 3, *POD, *NEVER_BUSY, *tls_options(Certificates(folder).good, "no"), *options
+        folder, 3, *DEFAULT_ELECTION_TIMEOUT, *POD, *NEVER_BUSY, *tls_options(Certificates(folder).good, "no"), *options
     ) as cluster:
         with cluster.leader().client() as client:
             client.set("large", noise())

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.harness.cluster_processes import ClusterProcesses, store
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses, store
 from tests.harness.failovers import raft_of
 
 SAID = "lease_not_honoured"
 
 
 def test_nodes_in_lease_mode_log_peer_that_uses_another_read_mode(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3, "--read-mode", "lease") as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, "--read-mode", "lease") as cluster:
         n1, n2, n3 = cluster.nodes.values()
         assert {raft_of(node)["raft_read_mode"] for node in (n1, n2, n3)} == {"lease"}
         assert not any(node.has_said(SAID) for node in (n1, n2, n3))

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.certificates import authority, certificate
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports, store
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, free_ports, store
 from tests.harness.names import HostsFile, dropping_packets
 from tests.released.programs import released_program
 
@@ -28,7 +28,7 @@ class Pods(ClusterProcesses):
 
     def __init__(self, folder: Path, hosts: HostsFile, domain: str, port: int) -> None:
         self.folder, self.hosts, self.domain, self.port = folder, hosts, domain, port
-        self.options, self.nodes = SECRET, {}
+        self.options, self.nodes = (*SECRET, *DEFAULT_ELECTION_TIMEOUT), {}
         self.addresses = {name: f"{name}.pods.{domain}:{port}" for name in NAMES}
 
     def make(self, name: str, ip: str, *options: str) -> ClusterNode:

@@ -14,7 +14,7 @@ import pytest
 import redis
 
 from redan.kv.v1 import kv_pb2
-from tests.harness.cluster_processes import KEEPS_CLIENTS, ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, KEEPS_CLIENTS, ClusterNode, ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S
 from tests.harness.resp2 import encode_command
@@ -71,7 +71,7 @@ def forwarded(node: ClusterNode) -> int:
 
 
 def test_write_without_quorum_returns_unknown_error_before_redis_py_would_retry_it(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as running:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as running:
         leader, (follower, other) = running.leader(), running.followers()
         host, port = leader.addresses["resp"]
         with redis.Redis(host, port) as client:

@@ -16,8 +16,7 @@ from tests.harness.resp2 import bulk_of, parts_of
 
 SCRIPT = "EVAL 'return 1' 0"
 OK = b"+OK\r\n"
-OPTIONS = ("--fsync", "os", "--election-timeout-ms", "2000", "--script-write-bytes-max", "16mb")
-"""On a busy machine, heartbeats wait behind an entry of 16 MiB for longer than the default timeout."""
+OPTIONS = ("--fsync", "os", "--script-write-bytes-max", "16mb")
 
 
 @pytest.fixture(scope="module")

@@ -15,8 +15,7 @@ from tests.harness.served_clients import ServedClients
 from tests.harness.several_clients import SEVERAL, play
 from tests.harness.waiting import until
 
-CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A long election timeout, so that a busy machine causes no election."""
+WITHOUT_SYNCS = ("--fsync", "os")
 MESSAGES = 300
 
 
@@ -39,7 +38,7 @@ def test_pubsub_and_client_tracking_scenarios_pass_on_single_node(tmp_path: Path
 
 def test_pubsub_and_client_tracking_scenarios_pass_across_three_nodes(tmp_path: Path) -> None:
     with (
-        ClusterProcesses(tmp_path, 3, *CALM) as cluster,
+        ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster,
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,
     ):
         play(SEVERAL / "pubsub_resp2.txt", clients)
@@ -48,7 +47,7 @@ def test_pubsub_and_client_tracking_scenarios_pass_across_three_nodes(tmp_path: 
 
 
 def test_subscribers_on_all_nodes_receive_all_messages_in_same_order(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3, *CALM) as cluster:
+    with ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster:
         nodes = list(cluster.nodes.values())
         subscribers = [node.client().pubsub() for node in nodes]
         for subscriber in subscribers:

@@ -53,6 +53,7 @@ def test_documented_examples_that_start_test_clusters_pass_and_leave_no_process_
     assert (processes_in(temporary), list(temporary.iterdir())) == ([], [])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("moment", ["starting", "ready"])
 def test_library_for_test_clusters_leaves_no_process_or_file_when_test_run_is_killed(temporary, moment):
     program = "import redan_testing, time; cluster = redan_testing.Cluster(3); print(flush=True); time.sleep(300)"
@@ -91,6 +92,7 @@ def logged_in_user(url):
         return client.acl_whoami()
 
 
+@pytest.mark.nightly
 def test_redis_urls_of_test_cluster_work_over_tls_and_with_special_characters_in_password(tmp_path):
     own = Certificates(tmp_path).good
     files = {"tls_cert": own.certificate, "tls_key": own.key, "tls_ca": own.authority}
@@ -99,6 +101,7 @@ def test_redis_urls_of_test_cluster_work_over_tls_and_with_special_characters_in
             assert logged_in_user(node.redis_url) == logged_in_user(node.redis_tls_url) == "default"
 
 
+@pytest.mark.nightly
 def test_redis_url_of_test_cluster_logs_in_as_another_user_if_default_user_is_off():
     users = "user default off\nuser app on >a@b/c ~* +@all\nuser other on >secret ~* +@all"
     with Cluster(1, acl_users=users) as cluster:
@@ -115,6 +118,7 @@ def test_starting_test_cluster_with_invalid_setting_raises_error_that_names_it(t
     assert (processes_in(temporary), list(temporary.iterdir())) == ([], [])
 
 
+@pytest.mark.nightly
 def test_starting_test_cluster_and_running_sync_neither_fork_nor_import_modules_of_user_project(tmp_path, monkeypatch):
     for name in ("kvservice", "persistence", "replication", "redan_testing"):
         (tmp_path / name).mkdir()

@@ -161,6 +161,7 @@ def test_redis_cluster_files_import_into_shards_or_single_node_and_export_back(
             assert_same(alone, *restarted)
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @each_server
 def test_import_rejects_files_with_overlapping_slots_before_changing_data(
@@ -212,6 +213,7 @@ def test_import_rejects_files_with_overlapping_slots_before_changing_data(
             assert "run SAVE on each primary" in refused(*folders)
 
 
+@pytest.mark.nightly
 def test_import_warns_when_file_of_one_redis_cluster_primary_is_missing(node: Node, tmp_path: Path) -> None:
     paths = []
     for first, last in RANGES:
@@ -227,6 +229,7 @@ def test_import_warns_when_file_of_one_redis_cluster_primary_is_missing(node: No
     assert first <= RANGES[1][0] < RANGES[1][1] <= last
 
 
+@pytest.mark.nightly
 def test_aof_import_routes_commands_to_shards_and_rejects_cross_slot_commands(
     node: Node, shards: ShardProcesses, tmp_path: Path
 ) -> None:
@@ -242,6 +245,7 @@ def test_aof_import_routes_commands_to_shards_and_rejects_cross_slot_commands(
         assert (ended.code, "is not within one slot" in ended.said, node("DBSIZE")) == (1, True, 2), ended
 
 
+@pytest.mark.nightly
 def test_cli_reactivates_ttls_suspended_during_import_on_all_shards(node: Node, shards: ShardProcesses) -> None:
     keys = [shards.key_on(number, "held") for number in (0, 1)]
     for process, key in zip(shards.nodes(), keys, strict=True):
@@ -252,6 +256,7 @@ def test_cli_reactivates_ttls_suspended_during_import_on_all_shards(node: Node, 
     assert [node("PEXPIRETIME", key) for key in keys] == [4_000_000_000_000] * 2
 
 
+@pytest.mark.nightly
 def test_live_import_from_redis_works_with_one_shard_but_is_rejected_with_two(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path / "source") as source, ShardProcesses(tmp_path) as cluster:
         ended = node.redan("import", source.url, "--flush")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import redis
 
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
 
@@ -106,7 +106,7 @@ def test_runaway_script_is_aborted_without_writes_or_leader_change(
     monkeypatch.setenv("REDAN_COMPILED", compiled)
     # The time limit is more than two election timeouts.
     options = ("--script-time-max", "1500", "--script-memory-max", "16mb", "--fsync", "os")
-    with ClusterProcesses(tmp_path, 3, *options) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *options) as cluster:
         leader = cluster.leader()
         client: Any = leader.client()
         assert client.eval(COUNT, 1, "n") == 2

@@ -52,6 +52,7 @@ def restored_keys(target: Any, folder: Path, *options: object) -> list[bytes]:
         return sorted(key for node in nodes for key in keys_of(node))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("dead", [pytest.param(0, marks=pytest.mark.nightly), 1])
 def test_backup_with_one_shard_down_copies_other_shard_and_is_marked_unfinished(
     cluster: ShardProcesses, tmp_path: Path, dead: int
@@ -78,6 +79,7 @@ def test_backup_with_one_shard_down_copies_other_shard_and_is_marked_unfinished(
     assert restored_keys(target, tmp_path / "new") == sorted(KEYS)
 
 
+@pytest.mark.nightly
 def test_backup_interrupted_before_copying_new_shard_still_restores_all_keys(tmp_path: Path) -> None:
     target = tmp_path / "target"
     with ShardProcesses(tmp_path / "old") as cluster:
@@ -150,6 +152,7 @@ def test_continuous_backup_of_shards_to_s3_over_tls_survives_failovers(tmp_path:
     assert restored_keys(target, tmp_path / "new") == keys
 
 
+@pytest.mark.nightly
 def test_import_or_export_fails_if_slots_move_between_shards_while_it_runs(
     cluster: ShardProcesses, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

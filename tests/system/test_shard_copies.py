@@ -141,6 +141,7 @@ def cluster(tmp_path: Path) -> Iterator[ShardProcesses]:
         yield processes
 
 
+@pytest.mark.nightly
 def test_shards_restored_one_by_one_form_cluster_separate_from_original(
     cluster: ShardProcesses, tmp_path: Path
 ) -> None:
@@ -168,6 +169,7 @@ def test_shards_restored_one_by_one_form_cluster_separate_from_original(
     assert late.encode() in keys_of(other)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("lost", [pytest.param(0, marks=pytest.mark.nightly), 1])
 def test_restored_shard_replaces_lost_one_only_if_no_slots_moved_since_backup(
     cluster: ShardProcesses, tmp_path: Path, lost: int
@@ -216,6 +218,7 @@ def test_recovered_shard_serves_only_after_operator_accepts_it_back_into_cluster
     assert sorted(keys_of(home)) == sorted(KEYS)
 
 
+@pytest.mark.nightly
 def test_shard_whose_directory_was_deleted_refuses_to_start_and_is_restored_from_its_rescued_keys(
     cluster: ShardProcesses, tmp_path: Path
 ) -> None:
@@ -264,6 +267,7 @@ def answer_of(node: NodeProcess, key: str) -> object:
         return error
 
 
+@pytest.mark.nightly
 def test_rdb_files_of_several_primaries_are_split_across_shards_and_exported_as_one(
     cluster: ShardProcesses, tmp_path: Path
 ) -> None:
@@ -297,6 +301,7 @@ def test_rdb_files_of_several_primaries_are_split_across_shards_and_exported_as_
             assert node.redan("import", loaded.url, "--verify")[:2] == (0, "")
 
 
+@pytest.mark.nightly
 def test_slots_cannot_move_between_shards_while_import_holds_lock_on_slot_map(cluster: ShardProcesses) -> None:
     home = cluster.nodes()[0]
     version = int(json.loads(ctl(home, "list", "-o", "json"))["goal_version"])

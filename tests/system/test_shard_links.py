@@ -14,7 +14,7 @@ from tests.harness.shard_processes import ShardProcesses
 def test_shard_reconnects_to_first_shard_after_leader_of_first_shard_is_killed(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("a secret that is long enough")
-    options = ("--cluster-secret-file", str(secret), "--election-timeout-ms", "2000")
+    options = ("--cluster-secret-file", str(secret))
     with ShardProcesses(tmp_path, nodes=3, options=options) as shards:
         home = shards[0]
         shards.prepare()

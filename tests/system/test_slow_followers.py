@@ -8,7 +8,7 @@ import pytest
 from kvservice.cli.program import run_command
 from tests.degraded.faults import repeating, throttled
 from tests.degraded.lagging_followers import DOCUMENT
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import readyz
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
@@ -33,7 +33,7 @@ def overload(stack, leader, slow_nodes):
 
 
 def test_status_and_metrics_name_the_follower_for_which_writes_are_slowed(tmp_path, capsys):
-    with ClusterProcesses(tmp_path, 3) as cluster, ExitStack() as stack:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster, ExitStack() as stack:
         leader, (slow, dead) = cluster.leader(), cluster.followers()
         dead.kill()
         overload(stack, leader, [slow])
@@ -46,7 +46,7 @@ def test_status_and_metrics_name_the_follower_for_which_writes_are_slowed(tmp_pa
 
 @pytest.mark.parametrize("ending", ["stop", "kill"])
 def test_follower_that_is_behind_slows_nobody_and_does_not_take_over(tmp_path, ending):
-    with ClusterProcesses(tmp_path, 3) as cluster, ExitStack() as stack:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster, ExitStack() as stack:
         leader, (slow, other) = cluster.leader(), cluster.followers()
         with overload(stack, leader, [slow]):
             cluster.until(lambda: "catching up" in readyz(slow)[1], "the follower to fall behind")
@@ -56,7 +56,7 @@ def test_follower_that_is_behind_slows_nobody_and_does_not_take_over(tmp_path, e
 
 
 def test_transfer_to_a_follower_that_is_behind_is_obeyed_and_it_is_ready_once_it_has_caught_up(tmp_path):
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         leader, slow = cluster.leader(), cluster.followers()[0]
         with ExitStack() as stack:
             overload(stack, leader, [slow])

@@ -16,7 +16,7 @@ WRITES = {
     "in-the-entry": ["SORT", "zset", "BY", "weight:*", "STORE", "sorted"],
 }
 # The test logs far less than this. It allows writes to run for the minimum of five seconds.
-OPTIONS = ("--snapshot-every-bytes", "16mb", "--election-timeout-ms", "2000")
+OPTIONS = ("--snapshot-every-bytes", "16mb")
 
 
 @pytest.mark.parametrize(("write", "nodes"), [("command", 3), ("script", 1), ("in-the-entry", 1)])

@@ -26,7 +26,7 @@ def send(node: ClusterNode, *calls: str | list[bytes]) -> list:
 
 def test_idempotent_xadd_and_blocked_xreadgroup_claim_work_across_failover(tmp_path):
     script = [b"EVAL", FROM_SCRIPT, b"1", b"s"]
-    options = ("--fsync", "os", "--election-timeout-ms", "2000", "--enable-debug-command", "yes")
+    options = ("--fsync", "os", "--enable-debug-command", "yes")
     with ClusterProcesses(tmp_path, 3, *options) as cluster:
         leader, (restarted, other) = cluster.leader(), cluster.followers()
         send(other, "CONFIG SET stream-idmp-duration 86400", "XGROUP CREATE s g 0 MKSTREAM")

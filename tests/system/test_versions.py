@@ -81,6 +81,7 @@ def test_compare_and_set_by_key_version_loses_or_repeats_no_increment_across_fai
         assert [version_at(cluster, node, b"quiet") for node in cluster.running()] == [quiet] * 3
 
 
+@pytest.mark.nightly
 def test_key_versions_are_not_reused_after_restore_from_backup(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as old, Client(endpoint_of(old), settings=PATIENT) as client:
         given = [increment(client) for _ in range(2)]
@@ -93,6 +94,7 @@ def test_key_versions_are_not_reused_after_restore_from_backup(tmp_path: Path) -
         assert increment(client) > max(given)
 
 
+@pytest.mark.nightly
 def test_scan_stream_returns_all_keys_when_its_node_is_killed(tmp_path: Path) -> None:
     # The values are more than the buffers between node and client hold, so the stream is open when its node dies.
     stored = {b"k%d" % number: bytes(16_000) for number in range(2_000)}

@@ -17,8 +17,7 @@ from tests.harness.process import NodeProcess
 from tests.harness.served_clients import ServedClients
 from tests.harness.several_clients import SEVERAL, play
 
-CALM = ("--fsync", "os", "--election-timeout-ms", "2000")
-"""A long election timeout, so that a busy machine causes no election."""
+WITHOUT_SYNCS = ("--fsync", "os")
 WAITING = ["blocking_lists.txt", "blocking_sorted_sets.txt", "blocking_streams.txt"]
 WORKERS = 4
 JOBS = 150
@@ -34,7 +33,7 @@ def test_blocking_command_scenarios_pass_on_single_node(tmp_path: Path) -> None:
 def test_blocking_command_scenarios_pass_across_three_nodes(tmp_path: Path) -> None:
     """INFO and HELLO are left out: INFO counts only one node's blocked clients, and HELLO describes the cluster."""
     with (
-        ClusterProcesses(tmp_path, 3, *CALM) as cluster,
+        ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster,
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,
     ):
         for name in WAITING:
@@ -138,7 +137,7 @@ def test_blocked_xread_clients_receive_each_entry_once_across_failover(tmp_path:
 def test_blocking_pop_with_idempotency_key_pops_once_when_retried_after_its_node_dies(tmp_path: Path) -> None:
     """The first job is given to the wait of the dead node, or to the repetition if that wait has ended before."""
     request = kv_pb2.ListPopRequest(keys=[b"jobs"], wait={"seconds": 600}, request_id="one")
-    with ClusterProcesses(tmp_path, 3, *CALM) as cluster:
+    with ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster:
         killed, living = cluster.followers()
         with (
             grpc.insecure_channel(killed.grpc_endpoint) as first,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 
 THREADS = 8
 INCREMENTS = 400
@@ -21,7 +21,7 @@ ADD = "return redis.call('INCR', KEYS[1])"
 
 @pytest.mark.parametrize("by_script", [False, True], ids=["INCR", "EVAL"])
 def test_increments_through_follower_succeed_exactly_once_across_failover(tmp_path: Path, *, by_script: bool) -> None:
-    with ClusterProcesses(tmp_path, 3, *PATIENT) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *PATIENT) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         answers: list[list[int]] = [[] for _ in range(THREADS)]
         is_over = threading.Event()

@@ -143,6 +143,7 @@ def test_program_run_under_lock_ends_when_node_stops_responding(lock: Lock, node
     assert "not kept alive in time" in lock.errors()
 
 
+@pytest.mark.nightly
 def test_program_run_under_lock_can_outlast_ttl_while_lease_is_renewed(lock: Lock) -> None:
     assert lock.start("sleep 7; exit 7", 0, ttl="6s").wait(TIMEOUT_S) == 7
 
@@ -160,6 +161,7 @@ def test_program_run_under_lock_ends_before_lock_is_released_if_cli_is_killed(lo
     assert lock.is_held()
 
 
+@pytest.mark.nightly
 def test_program_run_under_lock_ends_if_its_supervisor_process_is_killed(lock: Lock) -> None:
     ctl = lock.start(f"echo $PPID >>pids\n{FAMILY}", 7)
     os.kill(lock.pids()[0], signal.SIGKILL)
@@ -167,6 +169,7 @@ def test_program_run_under_lock_ends_if_its_supervisor_process_is_killed(lock: L
     assert (lock.running(), lock.is_held()) == ([], False)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_signal_to_cli_ends_shell_run_under_lock_and_its_children(lock: Lock, number: int) -> None:
     ctl = lock.start(f"{SLEEPER} | {SLEEPER}", 2)
@@ -185,6 +188,7 @@ while (number := signal.sigwait(signal.valid_signals())) != signal.SIGPROF:
 """Notes each signal that it gets, until SIGPROF."""
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("receivers", ["ctl", "group", "group without the command", "all"])
 def test_program_run_under_lock_gets_each_signal_once_and_keeps_the_lock(lock: Lock, receivers: str) -> None:
     leaving = "" if receivers in ("ctl", "group") else "import os; os.setpgid(0, 0)"
@@ -208,6 +212,7 @@ def test_program_run_under_lock_gets_each_signal_once_and_keeps_the_lock(lock: L
     assert [*map(int, record.read_text().split())] == numbers
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, -signal.SIGINT), (signal.SIGTERM, 143)])
 def test_cli_that_waits_for_the_lock_ends_like_a_command_that_got_the_signal(
     lock: Lock, number: int, code: int
@@ -220,6 +225,7 @@ def test_cli_that_waits_for_the_lock_ends_like_a_command_that_got_the_signal(
     assert lock.pids() == []
 
 
+@pytest.mark.nightly
 def test_program_run_under_lock_may_lack_a_shebang_and_inherits_only_the_open_files_of_cli(lock: Lock) -> None:
     command = [*lock.command("ls /proc/$$/fd >open; cat <&7")[:-2], "./job.sh"]
     (lock.folder / "job.sh").chmod(0o700)
@@ -230,16 +236,19 @@ def test_program_run_under_lock_may_lack_a_shebang_and_inherits_only_the_open_fi
     assert outcomes[1] == outcomes[0]
 
 
+@pytest.mark.nightly
 def test_environment_variable_with_lock_token_is_not_rejected_as_unknown_setting() -> None:
     load_config({}, {TOKEN_VARIABLE: "7"}, None)
     with pytest.raises(ConfigError):
         load_config({}, {f"{TOKEN_VARIABLE}S": "7"}, None)
 
 
+@pytest.mark.nightly
 def test_program_run_under_lock_ignores_sighup_with_nohup(lock: Lock) -> None:
     assert lock.start("kill -HUP $$; exit 7", 0, before=("nohup",)).wait(TIMEOUT_S) == 7
 
 
+@pytest.mark.nightly
 def test_cli_ends_leftover_children_of_program_run_under_lock_except_daemons(lock: Lock) -> None:
     script = f"""
         setsid {SLEEPER} &
@@ -253,6 +262,7 @@ def test_cli_ends_leftover_children_of_program_run_under_lock_except_daemons(loc
     assert "ended 1 process that sh had left running" in lock.errors()
 
 
+@pytest.mark.nightly
 def test_cli_finds_its_descendant_processes_without_proc_filesystem(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -307,6 +317,7 @@ WAYS: dict[str, Callable[[str], str]] = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("way", WAYS)
 def test_terminal_input_ctrl_z_and_ctrl_c_reach_program_run_under_lock(lock: Lock, way: str) -> None:
     shell = Shell(lock)
@@ -328,6 +339,7 @@ def test_terminal_input_ctrl_z_and_ctrl_c_reach_program_run_under_lock(lock: Loc
     shell.expect("code 130")
 
 
+@pytest.mark.nightly
 def test_ctrl_c_ends_program_run_under_lock_that_has_made_its_own_process_group(lock: Lock) -> None:
     shell = Shell(lock)
     shell.type(shlex.join(lock.command(f"exec timeout 600 {SLEEPER}")) + "\n")
@@ -338,12 +350,14 @@ def test_ctrl_c_ends_program_run_under_lock_that_has_made_its_own_process_group(
     shell.expect("code 130")
 
 
+@pytest.mark.nightly
 def test_cli_passes_piped_stdin_to_program_run_under_lock(lock: Lock) -> None:
     command = lock.command("tr a-z A-Z; yes | head -1")
     ran = subprocess.run(command, cwd=lock.folder, input="abc\n", capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "ABC\ny\n", "")
 
 
+@pytest.mark.nightly
 def test_suspended_program_run_under_lock_is_ended_when_its_lease_runs_out(lock: Lock) -> None:
     shell = Shell(lock)
     shell.type(shlex.join(lock.command(f"{SLEEPER} | {SLEEPER}", ttl="6s")) + "\n")
@@ -356,6 +370,7 @@ def test_suspended_program_run_under_lock_is_ended_when_its_lease_runs_out(lock:
     shell.expect("code 1\r")
 
 
+@pytest.mark.nightly
 def test_closing_terminal_ends_program_run_under_lock_and_releases_lock(lock: Lock) -> None:
     shell = Shell(lock)
     shell.type(shlex.join(lock.command(f"nohup {SLEEPER} | {SLEEPER}", ttl="10m")) + "\n")

@@ -17,6 +17,7 @@ from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
 from replication.feature_level import LEVEL_3
 from tests.harness.inprocess import InProcess
+from tests.harness.sizes import sized
 from tests.kvservice.commands.declared_keys import (
     SPECS,
     calls_of,
@@ -28,7 +29,7 @@ from tests.kvservice.commands.declared_keys import (
 )
 from tests.simulation.planted_in_shards import rewritten
 
-CALLS = 8
+CALLS = sized(3, 8)
 WITHOUT_DECLARED_KEYS = {*OF_ALL_KEYS, "swapdb", "ft.dropindex"}
 
 

@@ -20,6 +20,7 @@ from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.structures import COLLECTIONS
 from persistence.compiled import load
 from tests.harness.inprocess import InProcess
+from tests.harness.sizes import sized
 
 usual = load("kvservice.commands.fast_cases_compiled")
 pytestmark = pytest.mark.skipif(usual is None, reason="the compiled modules are not built or not wanted here")
@@ -140,7 +141,7 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(sized(2, 5)))
 def test_commands_in_c_extension_match_python_version_on_random_input(seed: int) -> None:
     """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
     rng = random.Random(seed)

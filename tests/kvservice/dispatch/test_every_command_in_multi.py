@@ -15,10 +15,11 @@ from kvservice.protocol.reply import QUEUED, Reply
 from kvservice.protocol.table import CommandSpec
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
+from tests.harness.sizes import sized
 from tests.kvservice.commands.strategies import EVERY_COMMAND, stores_for, whole_pool_of
 from tests.kvservice.fake_node import START_MS, FakeNode, Peer
 
-CALLS = 30
+CALLS = sized(10, 30)
 STORES = 6
 ABOUT_THE_TRANSACTION = {"multi", "exec", "discard", "watch", "unwatch", "reset", "quit"}
 FAIL_INSIDE = {"monitor"}
@@ -42,11 +43,11 @@ LEAVES = [leaf for spec in TABLE.specs if spec.blocking is None for leaf in (spe
 """Blocking commands are left out, because they wait only outside a transaction. scripts/several covers them."""
 
 
-def calls_of(spec: CommandSpec) -> list[list[bytes]]:
+def calls_of(spec: CommandSpec, count: int) -> list[list[bytes]]:
     """Return calls of a command: a sample of its generated calls, or else minimal calls with numbers as arguments."""
     words = spec.name.upper().encode().split(b"|")
     if spec.name in EVERY_COMMAND:
-        return Random(spec.name).sample(whole_pool_of(spec.name), CALLS)
+        return Random(spec.name).sample(whole_pool_of(spec.name), count)
     filled = [*words, *[b"1"] * (spec.arity_min - len(words))]
     return [filled] if spec.arity_max == spec.arity_min else [filled, [*filled, b"1"]]
 
@@ -86,7 +87,7 @@ def test_command_returns_same_reply_inside_multi_as_outside(spec: CommandSpec) -
     for store in Random(1).sample(stores_for(spec.name), STORES):
         answer(outside, there, store)
         answer(inside, here, store)
-    for call in calls_of(spec):
+    for call in calls_of(spec, CALLS):
         if "no_multi" in spec.flags:
             assert b"not allowed inside a transaction" in encode_resp2([answer(inside, here, [b"MULTI"], call)])
             answer(inside, here, [b"DISCARD"])

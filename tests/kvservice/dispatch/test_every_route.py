@@ -31,6 +31,7 @@ from kvservice.simulation.rules import digest_of
 from kvservice.state_machine.slot_check import OF_ALL_KEYS
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
+from tests.harness.sizes import sized
 from tests.kvservice.commands.declared_keys import (
     SPECS,
     calls_of,
@@ -49,6 +50,8 @@ from tests.kvservice.shards.fake_shards import Network
 pytestmark = pytest.mark.slow
 
 CALLS = 2 * int(os.environ.get("TEST_CONVERSATIONS", "1"))
+TRIES_ALL_PAIRS = sized(False, True)
+"""Otherwise a follower, whose route includes a leader, gets every form, and the other routes get the plain command."""
 TAG = b"{t}"
 FREE_PORT = {"grpc_addr": HostPort("127.0.0.1", 0)}
 LFU = {"maxmemory": 1 << 30, "maxmemory_policy": "allkeys-lfu", **FREE_PORT}
@@ -293,6 +296,8 @@ def scenarios(spec):
 
 
 def applies(kind, form, spec, call) -> bool:
+    if not (TRIES_ALL_PAIRS or kind is Follower or form is alone):
+        return False
     if form is in_a_script and ("noscript" in spec.flags or (spec.blocking and spec.blocking.waits)):
         return False
     if varies_in_one_build(spec) and not kind.tracks_use:
@@ -338,7 +343,7 @@ def test_command_behaves_same_over_grpc_and_http_as_over_resp(spec) -> None:
         plain.prepare(writes)
         reply, effects = plain.reply_to(call), plain.effects()
         is_exact = not (varies_in_one_build(spec) or spec.name == "spop")
-        kinds = [kind for kind in (Leader, Follower, Relay) if applies(kind, alone, spec, call)]
+        kinds = [kind for kind in sized((Follower,), (Leader, Follower, Relay)) if applies(kind, alone, spec, call)]
         for kind, (send, render), form in product(kinds, PROTOCOLS.items(), ("alone", "id", "transaction")):
             route, where = route_of(kind), f"{kind.__name__} {send.__name__} {form} {call!r:.200}"
             route.prepare(writes)

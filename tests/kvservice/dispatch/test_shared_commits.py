@@ -16,6 +16,7 @@ from kvservice.protocol.reply import Encoded, ErrorReply
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from replication.feature_level import LEVEL_4, NEWEST_LEVEL
+from tests.harness.sizes import sized
 from tests.kvservice.commands.declared_keys import SPECS, calls_of
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, link_from, moves
 from tests.kvservice.fake_node import START_MS, Peer, texts
@@ -265,7 +266,7 @@ def test_pipelined_select_starts_new_log_entry_in_cluster_with_older_nodes():
     assert cluster.run("n2", cluster.client("n2"), commands_of("set k 0;select 1;set k 1;select 2;set k 2")) == 3
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(sized(20, 40)))
 def test_pipelined_subscriptions_are_answered_in_order_and_counted_despite_faults(seed):
     cluster, rng = Cluster(), Random(seed)
     nodes = {cluster.client(name): name for name in ("n1", "n2", "n2", "n3")}

@@ -18,6 +18,7 @@ from kvservice.state_machine.tables.registry import FeatureLevel
 from persistence.compiled import load
 from replication.errors import OutcomeUnknown
 from replication.feature_level import NEWEST_LEVEL
+from tests.harness.sizes import sized
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
@@ -123,7 +124,7 @@ def counted(node):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(5)], (5, 2), (6, 2)])
+@pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(sized(2, 5))], (5, 2), (6, 2)])
 def test_compiled_and_python_resp_servers_give_same_log_and_replies_for_random_traffic(make_node, seed, level):
     front, python = make_node(has_front=True, level=level), make_node(has_front=False, level=level)
     for step, (ours, expected) in enumerate(zip(run_story(front, seed), run_story(python, seed), strict=True)):
@@ -159,7 +160,7 @@ def run_scripts(node, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sized(1, 3)))
 def test_compiled_and_python_resp_servers_give_same_log_and_replies_for_random_scripts(make_node, seed):
     front, python = make_node(has_front=True), make_node(has_front=False)
     for step, (ours, expected) in enumerate(zip(run_scripts(front, seed), run_scripts(python, seed), strict=True)):

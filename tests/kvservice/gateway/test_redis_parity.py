@@ -18,6 +18,7 @@ from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from tests.harness.hostile import FRAGMENTS, STREAMS, exchange
 from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.harness.sizes import examples
 
 pytestmark = pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 BULK_BYTES_MAX = 1 << 20
@@ -101,7 +102,7 @@ def test_malformed_resp_input_is_parsed_as_in_redis(oracle: Oracle, stream: byte
 
 
 @pytest.mark.slow
-@settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(300), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(stream=STREAMS)
 def test_random_resp_input_is_parsed_as_in_redis(oracle: Oracle, stream: bytes) -> None:
     assume(is_read_alike(stream))

@@ -229,7 +229,7 @@ def test_unread_http_responses_count_toward_node_wide_buffer_limit(node):
 
 @pytest.mark.slow
 def test_replies_to_forwarded_commands_stay_within_node_wide_buffer_limit(tmp_path):
-    with ClusterProcesses(tmp_path, 3, *LIMITS, "--election-timeout-ms", "2000") as cluster:
+    with ClusterProcesses(tmp_path, 3, *LIMITS) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         with follower.client() as client:
             # With keymiss notifications, a follower forwards its reads.

@@ -1,7 +1,7 @@
 """A node in this process with a gRPC server of its own: everything real but the disk.
 
 Guarantees: commands take the whole path of production, through consensus core and driver. The log is durable at the
-next turn of the event loop, unless ``log.is_held``.
+next turn of the event loop, unless ``log.is_held``. Its time stands still until ``start_clock``.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 from time import monotonic_ns, time_ns
 from typing import Any
 
@@ -104,31 +104,25 @@ class LocalNode(LoneParts):
         peers = {member.name: str(member.address) for member in self.config.members}
         members.configuration_changed(Configuration(tuple(sorted(peers)), addresses=peers), 0)
         self.api = ApiServer(self.connections, self.health, members)
-        self._stopped_at_ns: int | None = None
-        self._skipped_ns = 0
+        self._running_since_ns: int | None = None
 
     def _monotonic_ms(self) -> int:
-        return ((self._stopped_at_ns or monotonic_ns()) - self._skipped_ns) // 1_000_000
+        return 0 if self._running_since_ns is None else (monotonic_ns() - self._running_since_ns) // 1_000_000
 
-    @contextmanager
-    def time_stopped(self) -> Iterator[None]:
-        """Stop the clocks of the log, so that nothing expires however long the block takes."""
-        self._stopped_at_ns = monotonic_ns()
-        try:
-            yield
-        finally:
-            self._skipped_ns += monotonic_ns() - self._stopped_at_ns
-            self._stopped_at_ns = None
+    def start_clock(self) -> None:
+        """Let the time of the log run from now on. Until then it stands still, and nothing expires."""
+        self._running_since_ns = monotonic_ns()
 
     async def start(self) -> None:
         """Elect this node and serve."""
         raft = new_raft(self.config.name, LogEnd(0, 0, HardState(0, "")), 0, random_below=random.Random(0).randrange)
-        epoch_ms = time_ns() // 1_000_000 - self._monotonic_ms()
+        epoch_ms = time_ns() // 1_000_000
+        self.replica.runner.wall_clock_ms = wall_clock_ms = lambda: epoch_ms + self._monotonic_ms()
         node = Node(
             raft,
             self.log,
             self.replica.runner,
-            wall_clock_ms=lambda: epoch_ms + self._monotonic_ms(),
+            wall_clock_ms=wall_clock_ms,
             monotonic_clock_ms=self._monotonic_ms,
         )
         self.replica.node = node

@@ -68,7 +68,8 @@ async def test_cancelled_blocking_pop_can_be_retried_with_same_idempotency_key(n
 
 
 async def test_retry_of_timed_out_blocking_pop_consumes_nothing(node: Node) -> None:
-    _, client = node
+    running, client = node
+    running.start_clock()
     request = kv_pb2.ListPopRequest(keys=[b"l"], wait=Duration(nanos=20_000_000), request_id="one")
     assert not (await client.kv.ListPop(request)).values
     await push(client, b"l", b"1")

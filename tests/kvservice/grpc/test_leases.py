@@ -73,8 +73,8 @@ async def test_grpc_write_with_revoked_lease_returns_not_found_and_stores_nothin
 
 async def test_expired_lease_deletes_its_attached_keys(node: Node) -> None:
     running, client = node
-    with running.time_stopped():
-        await set_with(client, await lease_of(client, seconds=1), b"k")
+    await set_with(client, await lease_of(client, seconds=1), b"k")
+    running.start_clock()
     await until(lambda: not len(running.machine.tables.of(LeaseTable)))
     assert not (await client.kv.Exists(kv_pb2.ExistsRequest(keys=[b"k"]))).count
 

@@ -134,7 +134,8 @@ async def test_waiting_grpc_list_pop_is_counted_in_info_blocked_clients(node: Lo
     assert not node.replica.this_node.calls
 
 
-async def test_grpc_blocking_list_pop_returns_no_value_on_timeout(client: Client) -> None:
+async def test_grpc_blocking_list_pop_returns_no_value_on_timeout(node: LocalNode, client: Client) -> None:
+    node.start_clock()
     short = Duration(nanos=20_000_000)
     popped = await client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"none"], wait=short))
     assert not popped.HasField("key")

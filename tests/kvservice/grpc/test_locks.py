@@ -66,6 +66,7 @@ async def test_grpc_lock_wait_times_out_without_acquiring(node: Node) -> None:
     running, client = node
     first, second = await lease_of(client), await lease_of(client)
     await lock(client, first)
+    running.start_clock()
     assert not (await lock(client, second, wait=Duration(nanos=20_000_000))).acquired
     assert waiting_at(running) == 0
 
@@ -98,9 +99,9 @@ async def test_grpc_lock_waiter_leaves_queue_when_its_connection_closes(node: No
 
 async def test_grpc_lock_passes_to_waiter_when_holder_lease_expires(node: Node) -> None:
     running, client = node
-    with running.time_stopped():
-        first, second = await lease_of(client, seconds=1), await lease_of(client)
-        await lock(client, first)
+    first, second = await lease_of(client, seconds=1), await lease_of(client)
+    await lock(client, first)
+    running.start_clock()
     assert (await lock(client, second, wait=WAIT)).acquired
     failure = await failure_of(lock(client, first))
     assert (failure.code, failure.reason) == (grpc.StatusCode.NOT_FOUND, "LEASE_NOT_FOUND")

@@ -105,6 +105,7 @@ async def test_grpc_range_skips_expired_keys(node: Node) -> None:
     await store(client, b"a", b"c")
     await client.execute(b"SET", b"d", b"1", b"PX", b"100000")
     await client.execute(b"SET", b"b", b"1", b"PX", b"1")
+    running.start_clock()
     while (await client.execute(b"EXISTS", b"b")).integer:
         pass
     assert running.machine.databases[0].key_count == 4, "it is still stored"

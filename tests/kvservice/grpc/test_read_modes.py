@@ -94,6 +94,7 @@ async def test_stale_read_in_grpc_pipeline_sees_earlier_writes_of_same_stream() 
 async def test_stale_read_evaluates_expiry_at_time_of_last_applied_entry() -> None:
     async with serving() as (node, client):
         await client.execute(b"SET", b"text", b"old", b"PX", b"1")
+        node.start_clock()
         index = node.machine.index
         while node.machine.index == index:
             assert await get(client, STALE) == b"old"

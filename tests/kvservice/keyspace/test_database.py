@@ -17,6 +17,7 @@ from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from tests.harness.inprocess import InProcess
+from tests.harness.sizes import examples
 from tests.harness.stored import stored_items
 
 
@@ -46,7 +47,7 @@ LINES = (
 
 
 @pytest.mark.slow
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(
     st.lists(st.tuples(st.sampled_from(LINES), st.integers(0, 5), st.integers(0, 5), st.integers(0, 2)), max_size=30)
 )

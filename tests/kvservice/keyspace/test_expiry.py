@@ -11,6 +11,7 @@ from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.expiry_index import CORRECTIONS_MAX, HEAP_ENTRY_BYTES, HEAP_MAX
 from kvservice.keyspace.slots import SLOTS, slot_of
 from tests.harness.inprocess import START_MS, InProcess
+from tests.harness.sizes import examples
 from tests.harness.work import steps_of
 
 DAY_MS = 86_400_000
@@ -105,7 +106,7 @@ def test_outdated_entries_in_expiry_index_are_corrected_in_small_steps() -> None
 ACTS = ["set", "set", "postpone", "persist", "delete", "pass", "shrink", "flush", "reload"]
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(
     changes=st.lists(st.tuples(st.sampled_from(ACTS), st.integers(0, 11), st.integers(1, 50)), max_size=40),
     limit=st.integers(1, 5),

@@ -20,6 +20,7 @@ from kvservice.protocol.encoding import encode_resp3
 from kvservice.state_machine.debug_digest import DatasetDigest, digesting
 from kvservice.state_machine.key_digests import KeyDigests
 from kvservice.state_machine.snapshot import SnapshotWalk, parts_of
+from tests.harness.sizes import first_in_ci
 from tests.kvservice.commands.hearing import Hearing
 from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -112,7 +113,7 @@ def test_zero_filled_large_string_and_its_copy_use_memory_only_for_written_pages
     assert copied < 200_000
 
 
-@pytest.mark.parametrize("is_watched", [False, True])
+@pytest.mark.parametrize("is_watched", first_in_ci([True, False]))
 @pytest.mark.slow
 def test_every_command_gives_same_result_whether_string_is_stored_in_pages_or_in_one_piece(is_watched):
     pair, rng, met = Pair(), Random(2), 0

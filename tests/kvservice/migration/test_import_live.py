@@ -242,6 +242,7 @@ def test_export_during_writes_is_a_point_in_time_snapshot(node: Node, tmp_path: 
         assert loaded("DBSIZE") == 20_009
 
 
+@pytest.mark.nightly
 def test_migration_walkthrough_in_manual_prints_documented_output(
     node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -265,6 +266,7 @@ def test_migration_walkthrough_in_manual_prints_documented_output(
         assert varying.sub("", printed) == varying.sub("", shown)
 
 
+@pytest.mark.nightly
 def test_live_import_keeps_data_equal_to_source_redis_for_all_commands_of_test_suite(
     node: Node, source: Server, tmp_path: Path
 ) -> None:

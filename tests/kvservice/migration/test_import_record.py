@@ -104,6 +104,7 @@ def test_http_write_is_rejected_during_import(node: Node, node_process: NodeProc
     assert (response.is_client_error, "READONLY" in response.text, node("DBSIZE")) == (True, True, 0)
 
 
+@pytest.mark.nightly
 def test_cluster_restored_from_backup_taken_during_import_rejects_the_original_importer(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as process, Target([endpoint_of(process)]) as target:
         record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
@@ -200,6 +201,7 @@ def test_final_cutover_of_import_fails_after_source_failover_and_resumes_from_ne
     assert node("GET counter") == "2"
 
 
+@pytest.mark.nightly
 def test_documented_migration_steps_work_for_primary_under_sentinel(node: Node, source: Server, tmp_path: Path) -> None:
     section = (
         (ROOT / "docs/guides/migrate.md").read_text().partition("### A primary under Sentinel")[2].partition("###")[0]
@@ -231,6 +233,7 @@ def test_documented_migration_steps_work_for_primary_under_sentinel(node: Node, 
     assert node("GETSET greeting bye") == "hello"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_file", [True, False])
 def test_import_warns_about_evictions_and_reports_their_count(source: Server, tmp_path: Path, is_file: bool) -> None:
     source("DEBUG POPULATE 40000 key 100")

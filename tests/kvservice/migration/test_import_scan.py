@@ -72,6 +72,7 @@ def test_import_by_scan_copies_ongoing_changes_in_all_databases(node: Node, sour
     assert "keys: 7," in following.said
 
 
+@pytest.mark.nightly
 def test_import_by_scan_copies_ongoing_changes_to_consumer_groups(node: Node, source: Server, tmp_path: Path) -> None:
     source("EVAL", "for i = 1, 3000 do redis.call('XADD', 'large', i .. '-1', 'f', redis.sha1hex(i)) end", 0)
     run(source, "XADD small 1-1 f a; XADD small 2-1 f b; XGROUP CREATE small g 0; XGROUP CREATE large g 0")
@@ -85,6 +86,7 @@ def test_import_by_scan_copies_ongoing_changes_to_consumer_groups(node: Node, so
         run(source, "XACK small g 2-1; XCLAIM large g bob 0 2-1; XGROUP CREATE small other $")
 
 
+@pytest.mark.nightly
 def test_import_by_scan_rescans_only_the_database_that_was_flushed(node: Node, source: Server, tmp_path: Path) -> None:
     run(source, "MSET a 1 b 2 c 3 d 4; SELECT 1; MSET a 1 b 2")
     with followed(tmp_path, node, source) as following:
@@ -93,6 +95,7 @@ def test_import_by_scan_rescans_only_the_database_that_was_flushed(node: Node, s
         following.until_it_says("flushed; scanning db1 again")
 
 
+@pytest.mark.nightly
 def test_import_by_scan_picks_up_swapdb_on_source_even_as_read_only_user(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
@@ -101,6 +104,7 @@ def test_import_by_scan_picks_up_swapdb_on_source_even_as_read_only_user(
         source("SWAPDB 0 1")
 
 
+@pytest.mark.nightly
 def test_import_by_scan_works_if_info_of_source_redis_has_no_write_or_command_counters(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -125,6 +129,7 @@ def test_import_by_scan_works_if_info_of_source_redis_has_no_write_or_command_co
     assert node.content() == source.content()
 
 
+@pytest.mark.nightly
 def test_final_cutover_of_import_by_scan_fails_if_source_replica_was_promoted(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path) as source:
         source(READER)
@@ -184,6 +189,7 @@ def test_final_cutover_of_import_by_scan_waits_until_writes_to_source_stop(
     assert node("GET counter") == source("GET counter")
 
 
+@pytest.mark.nightly
 def test_import_by_scan_reports_and_copies_large_key_that_changes(node: Node, source: Server, tmp_path: Path) -> None:
     source("EVAL", "for i = 1, 30000 do redis.call('SADD', 'large', redis.sha1hex(i)) end", 0)
     with followed(tmp_path, node, source) as following:
@@ -192,6 +198,7 @@ def test_import_by_scan_reports_and_copies_large_key_that_changes(node: Node, so
         source("SPOP large")
 
 
+@pytest.mark.nightly
 def test_import_by_scan_counts_the_time_that_the_cluster_takes_to_store_a_large_key(source, monkeypatch) -> None:
     """The pause before the key's next copy follows from that time, and without it the import may never be in sync."""
     source("EVAL", "for i = 1, 30000 do redis.call('SADD', 'large', redis.sha1hex(i)) end", 0)
@@ -216,6 +223,7 @@ def test_import_by_scan_counts_the_time_that_the_cluster_takes_to_store_a_large_
             importer.follow(loader)
 
 
+@pytest.mark.nightly
 def test_import_by_scan_rejects_only_keys_of_a_database_that_the_cluster_lacks(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
@@ -241,6 +249,7 @@ def test_import_falls_back_to_scanning_if_source_user_may_not_replicate(
         assert node.content() == source.content()
 
 
+@pytest.mark.nightly
 def test_redis_without_client_tracking_can_be_imported_only_as_one_time_copy(node: Node, source: Server) -> None:
     run(source, f"{READER} -client; SET a 1")
     node("SET mine 1")
@@ -251,6 +260,7 @@ def test_redis_without_client_tracking_can_be_imported_only_as_one_time_copy(nod
     assert node("MGET a mine") == ["1", "1"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("command", ["REPLCONF", "PSYNC"])
 def test_import_falls_back_to_scanning_if_source_disconnects_replicas(node: Node, tmp_path: Path, command: str) -> None:
     with redis_server(tmp_path, "--rename-command", command, "", "--rename-command", "QUIT", command) as source:

@@ -21,13 +21,14 @@ from tests.harness import oracle
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.oracle import NEWER_SERVERS, REDIS_7_2, REDIS_8_8, VALKEY_9_1
 from tests.harness.process import TIMEOUT_S
+from tests.harness.sizes import first_in_ci
 from tests.kvservice.commands.makers import KEYS, Call
 from tests.kvservice.commands.newer_calls import FAMILIES
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, WIPERS, call_of
 from tests.kvservice.migration.servers import LIBRARY, WITHOUT_REPLICATION, Following, Node, Server, redis_server, until
 
 pytestmark = pytest.mark.tools
-each_server = pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
+each_server = pytest.mark.parametrize("server", first_in_ci(NEWER_SERVERS), ids=lambda server: server.name)
 
 SEED = 1
 NOT_REPLAYED_EXACTLY = {"bitfield", "geosearchstore", "georadius", "georadiusbymember", "pfadd", "pfmerge", "pfcount"}

@@ -98,6 +98,7 @@ def test_scanning_large_values_after_small_ones_evicts_nothing(node: Node, sourc
     assert (number(source, "evicted_keys"), node("DEBUG DIGEST")) == (0, source("DEBUG DIGEST"))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("kinds", "large", "rules", "is_cluster"),
     [
@@ -134,6 +135,7 @@ def test_scan_and_verify_under_writes_evict_nothing_with_a_tenth_of_maxmemory_fr
         assert (node("DEBUG DIGEST"), "lost the connection" in following.said) == (source("DEBUG DIGEST"), False)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["string", "hash"])
 def test_values_that_grow_just_before_they_are_read_evict_nothing(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -174,6 +176,7 @@ def test_long_string_that_changes_between_its_pieces_is_not_copied_as_a_mixture(
     assert (changes, node("GETRANGE long 0 0"), node("GETRANGE long -1 -1")) == ([], "b", "b")
 
 
+@pytest.mark.nightly
 def test_import_that_does_not_catch_up_names_the_free_memory_of_the_source(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -186,6 +189,7 @@ def test_import_that_does_not_catch_up_names_the_free_memory_of_the_source(
     assert node.redan("import", source.url).said.count("collections are read 2 at a time") == 1
 
 
+@pytest.mark.nightly
 def test_scanning_long_names_and_many_libraries_keeps_replies_small(node: Node, source: Server) -> None:
     source("EVAL", "for i = 1, 600 do redis.call('SET', i .. string.rep('n', 10000), '') end", 0)
     for at in range(0 if source.is_6 else 12):
@@ -209,6 +213,7 @@ def test_collection_larger_than_the_free_memory_is_refused_unless_evictions_are_
     assert (ended.code, 'warning: reading db0 "large"' in ended.said, node("HLEN large")) == (0, True, 2098), ended
 
 
+@pytest.mark.nightly
 def test_import_scans_if_the_backlog_for_a_replica_does_not_fit_into_the_source(node: Node, tmp_path: Path) -> None:
     with redis_server(tmp_path, "--repl-backlog-size", "5mb", "--maxmemory-policy", "allkeys-lru") as source:
         source("SET a 1")
@@ -217,6 +222,7 @@ def test_import_scans_if_the_backlog_for_a_replica_does_not_fit_into_the_source(
         assert (number(source, "repl_backlog_active"), node("GET a")) == (0, "1")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", [NO_PSYNC, ()], ids=["scan", "replication"])
 def test_cache_that_evicts_all_the_time_is_imported_and_the_last_line_counts_its_evictions(
     node: Node, tmp_path: Path, options: tuple[str, ...]
@@ -253,6 +259,7 @@ def churn(source: Server) -> None:
         until(lambda: max(map(int, re.findall(r"omem=(\d+)", source("CLIENT LIST")))) < 100_000)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", [NO_PSYNC, ()], ids=["scan", "replication"])
 def test_source_buffers_nothing_for_an_import_that_waits_for_the_cluster(
     node: Node, node_process: NodeProcess, tmp_path: Path, options: tuple[str, ...]
@@ -268,6 +275,7 @@ def test_source_buffers_nothing_for_an_import_that_waits_for_the_cluster(
         assert (node("MGET first last"), node("DBSIZE"), "lost the" in following.said) == (["1", "1"], 2, False)
 
 
+@pytest.mark.nightly
 def test_source_buffers_no_writes_while_the_cluster_takes_its_diskless_snapshot(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -283,6 +291,7 @@ def test_source_buffers_no_writes_while_the_cluster_takes_its_diskless_snapshot(
         assert (node.redan("import", source.url, "--no-follow").code, node("KEYS *")) == (0, ["a"])
 
 
+@pytest.mark.nightly
 def test_scan_stays_below_the_output_buffer_limit_of_the_source(node: Node, source: Server, tmp_path: Path) -> None:
     source("DEBUG POPULATE 3000 session 100")
     source("SELECT 1")
@@ -294,6 +303,7 @@ def test_scan_stays_below_the_output_buffer_limit_of_the_source(node: Node, sour
         assert "lost the connection" not in following.said
 
 
+@pytest.mark.nightly
 def test_scan_gives_up_on_a_value_for_which_the_source_always_closes_the_connection(
     node: Node, source: Server, tmp_path: Path
 ) -> None:
@@ -305,6 +315,7 @@ def test_scan_gives_up_on_a_value_for_which_the_source_always_closes_the_connect
     assert node("SET writable 1") == "OK"
 
 
+@pytest.mark.nightly
 def test_replica_gives_up_if_each_new_connection_ends_before_any_write(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -339,6 +350,7 @@ def test_keys_that_info_does_not_count_are_imported_and_compared(node: Node, sou
     assert (ended.code, "refuses SELECT" in ended.said) == (1, True), ended
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("uncounted")
 def test_database_that_info_does_not_count_and_that_is_first_used_during_the_import_is_copied(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
@@ -353,6 +365,7 @@ def test_database_that_info_does_not_count_and_that_is_first_used_during_the_imp
     assert node("DEBUG DIGEST") == source("DEBUG DIGEST")
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("uncounted")
 def test_keys_of_a_source_that_ignores_select_are_copied_once(node: Node, tmp_path: Path) -> None:
     with redis_server(
@@ -363,6 +376,7 @@ def test_keys_of_a_source_that_ignores_select_are_copied_once(node: Node, tmp_pa
     assert (ended.code, "keys: 1," in ended.said, node("GET a")) == (0, True, "1"), ended
 
 
+@pytest.mark.nightly
 def test_import_and_verify_fail_if_scan_finds_fewer_keys_than_info_counts(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -378,6 +392,7 @@ def test_import_and_verify_fail_if_scan_finds_fewer_keys_than_info_counts(
         assert (ended.code, "INFO counts 2" in last_line(ended.said)) == (1, True), ended
 
 
+@pytest.mark.nightly
 def test_switch_of_a_replica_waits_for_writes_that_info_does_not_count(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -397,6 +412,7 @@ def test_switch_of_a_replica_waits_for_writes_that_info_does_not_count(
         assert (node.redan("import", source.url).code, node("GET counter")) == (0, "4")
 
 
+@pytest.mark.nightly
 def test_documented_user_for_redis_6_can_scan_several_databases(node: Node, tmp_path: Path) -> None:
     manual = (ROOT / "docs/reference/import.md").read_text()
     rules = re.findall(r"`(~\* \+@read [^`]+)`", manual)[-1]

@@ -11,6 +11,7 @@ from kvservice.protocol.glob import matcher
 from kvservice.protocol.name_indexes import PatternIndex
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
+from tests.harness.sizes import examples
 from tests.harness.work import steps_of
 
 ALPHABET = b"ab-]^\\\n"
@@ -78,7 +79,7 @@ def test_subscription_pattern_may_have_more_than_1000_stars() -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(300), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     pattern=st.lists(st.sampled_from([bytes((byte,)) for byte in ALPHABET] + [b"*", b"?", b"[", b"[^"]), max_size=9),
     names=st.lists(

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.name_indexes import PatternIndex, PrefixIndex
+from tests.harness.sizes import examples
 
 
 def texts(alphabet, size):
@@ -36,7 +37,7 @@ def test_prefix_index_finds_all_stored_prefixes_of_a_name(prefixes, name):
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(
     st.lists(texts(b"aab**?[]^-\\", 6) | texts(b"a*", 2), max_size=30), st.lists(texts(b"aaabb*]\\", 4), max_size=10)
 )

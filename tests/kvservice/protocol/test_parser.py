@@ -13,6 +13,7 @@ from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.strict_parser import StrictParser
 from tests.harness.hostile import COMMANDS, FRAGMENTS, STREAMS, cut
+from tests.harness.sizes import examples
 from tests.harness.work import CountedBuffer, steps_of
 from tests.kvservice.protocol.test_strict_parser import walked
 
@@ -36,7 +37,7 @@ def parsed(pieces: list[bytes], limits: Limits = LIMITS) -> tuple[list[list[byte
 
 
 @pytest.mark.slow
-@settings(max_examples=400)
+@settings(max_examples=examples(400))
 @given(STREAMS, strategies.lists(strategies.integers(0, 200), max_size=4))
 @example(b"*1\r\n$4\r\nPINGXX*1\r\n+OK\r\n", [])
 @example(b"*2\r\n$3\r\nabcXX+OK\r\n", [])
@@ -132,7 +133,7 @@ def test_pipeline_is_parsed_correctly_when_its_first_command_arrives_in_two_part
         assert parsed(cut(stream, [offset])) == (commands, None)
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(
     strategies.lists(
         strategies.tuples(

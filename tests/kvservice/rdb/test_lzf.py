@@ -19,6 +19,7 @@ from kvservice.rdb.lzf import compress, decompress, decompress_in_python, no_com
 from kvservice.rdb.strings import LZF
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
+from tests.harness.sizes import examples
 
 Decompress = Callable[[bytes, int], bytes]
 USUAL: Final = EncodingLimits({})
@@ -58,7 +59,7 @@ def test_lzf_decoders_read_16_megabyte_value(decoder: Decompress, oracle: Oracle
     assert decoder(compressed_of(bulk_of(payload)), len(text)) == text
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(text=st.text("ab", max_size=600).map(str.encode) | st.binary(max_size=100))
 def test_lzf_compression_round_trips_through_compiled_and_python_decoders(text: bytes) -> None:
     packed = compress(text)
@@ -67,7 +68,7 @@ def test_lzf_compression_round_trips_through_compiled_and_python_decoders(text: 
         assert decompress(packed, len(text)) == decompress_in_python(packed, len(text)) == text
 
 
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @given(packed=st.binary(max_size=24), size=st.integers(1, 80))
 def test_compiled_and_python_lzf_decoders_agree_on_random_input(packed: bytes, size: int) -> None:
     def outcome(decoder: Decompress) -> bytes | None:

@@ -37,6 +37,7 @@ from kvservice.rdb.strings import (
 from kvservice.rdb.values import READERS, Items, reader_of
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of, parts_of
+from tests.harness.sizes import examples
 from tests.kvservice.commands.payloads import RECORDED, Recorded
 
 COLLECTIONS = [case for case in RECORDED if not case.is_stream]
@@ -97,7 +98,7 @@ def test_generic_rdb_collection_reader_rejects_stream_payloads(case: Recorded) -
         plain_of(case.payload)
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(elements=st.lists(texts, max_size=12), numbers=st.sets(st.sampled_from(EDGES[:-5]), min_size=1))
 def test_listpack_and_intset_encodings_round_trip(elements: list[bytes], numbers: set[int]) -> None:
     assert texts_of_listpack(listpack_of(elements)) == elements
@@ -148,7 +149,7 @@ def test_corrupted_rdb_collection_is_decoded_or_cleanly_rejected(body: bytes) ->
             is_read(body[:position] + bytes((byte,)) + body[position + 1 :])
 
 
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @given(kind=st.sampled_from(sorted(READERS)), rest=st.binary(max_size=40))
 def test_rdb_collection_readers_decode_or_cleanly_reject_random_bytes(kind: int, rest: bytes) -> None:
     is_read(bytes((kind,)) + rest)
@@ -164,7 +165,7 @@ def outcome(read: Callable[..., object], *args: object) -> object:
 
 
 @pytest.mark.slow
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @given(elements=st.lists(texts, min_size=1, max_size=6), at=st.integers(0, 500), byte=st.integers(0, 255))
 def test_compiled_and_python_rdb_codecs_give_same_results(elements: list[bytes], at: int, byte: int) -> None:
     scored = [(element, len(element) / 7) for element in elements]

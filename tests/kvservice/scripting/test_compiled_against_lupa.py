@@ -24,6 +24,7 @@ from kvservice.protocol.reply import (
     Verbatim,
 )
 from kvservice.scripting import engine as engine_module
+from tests.harness.sizes import sized
 from tests.kvservice.scripting.hosts import HOSTS, engine_with, evaluate
 
 SHOW = """
@@ -82,7 +83,7 @@ def test_lua_string_pattern_functions_match_stock_lua(engines, monkeypatch):
     rng = random.Random(1)
     lua = in_plain_lua(SHOW + PATTERN_CALLS)
     source = SHOW + PATTERN_CALLS.replace("= ...", "= unpack(ARGV)")
-    for _ in range(2500):
+    for _ in range(sized(1250, 2500)):
         texts = (
             "".join(rng.choices("aaabb1 ().]-A\0\n\xe9", k=rng.randrange(9))),
             "".join(rng.choices(PATTERN_PARTS, k=rng.randrange(5))),
@@ -199,7 +200,7 @@ return {all(ok, value), try(function() return (cjson.encode(value)) end), cmsgpa
 def test_cjson_and_cmsgpack_in_c_match_their_lua_versions_on_random_input(engines):
     rng = random.Random(2)
     decoded = 0
-    for _ in range(400):
+    for _ in range(sized(200, 400)):
         value = any_value(rng)
         text = json.dumps(value, ensure_ascii=rng.random() < 0.5, indent=rng.choice([None, 1]))
         for arguments in (
@@ -264,7 +265,7 @@ def exactly(reply):
 def test_c_and_python_lua_bindings_convert_replies_identically(engines):
     rng = random.Random(3)
     source = SHOW + "redis.setresp(ARGV[1] + 0) local reply = redis.pcall('X') return {show(reply), reply}"
-    for _ in range(1500):
+    for _ in range(sized(750, 1500)):
         reply, protocol = any_reply(rng), rng.choice([b"2", b"3"])
         compiled, with_lupa = (
             exactly(evaluate(engine, source, protocol, call=lambda *_, reply=reply: reply)) for engine in engines
@@ -290,7 +291,7 @@ def test_compiled_lua_struct_library_matches_lua_fallback(engines):
     rng, packed_count = random.Random(5), 0
     options = [*"bBhHiIlLTfdxs<> ", "i3", "I7", "i8", "I1", "c", "c2", "Bc0", "c0", *"bd" * 3]
     options += ["i9", "i0", "!4", "?"]
-    for _ in range(3000):
+    for _ in range(sized(1500, 3000)):
         chosen = rng.choices(options, k=rng.randrange(5))
         texts = ["'ab'", "'abcd'", "''", "'a\\0b'", "5"]
         letters = re.sub(r"[^a-zA-Z]|x", "", "".join(chosen))
@@ -340,7 +341,7 @@ def test_strings_convert_to_the_same_numbers_as_in_stock_lua(engines):
     source = "return string.format('%.17g %.17g', tonumber(ARGV[1]) or -1, tonumber(ARGV[1]) and ARGV[1] + 0 or -1)"
     expected = in_plain_lua("local ARGV = {...} " + source)
     rng = random.Random(1)
-    for _ in range(2000):
+    for _ in range(sized(1000, 2000)):
         digits = "".join(rng.choices("0123456789", k=rng.randrange(22)))
         before, after = rng.choice(["", "", "", " ", "-", "0x"]), rng.choice(["", "", "", " ", ".5", "e3", "x"])
         text = (before + digits + after).encode()

@@ -11,6 +11,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.machine import Machine, fast_path
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
+from tests.harness.sizes import sized
 from tests.kvservice.state_machine.log_entries import Entries, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed, keys_of
 
@@ -51,7 +52,9 @@ def compare(called, compiled, stamp_ms, commands):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("level", "seed"), [(OLDEST_LEVEL, 0), (2, 1), *[(NEWEST_LEVEL, seed) for seed in range(3)]])
+@pytest.mark.parametrize(
+    ("level", "seed"), [(OLDEST_LEVEL, 0), (2, 1), *[(NEWEST_LEVEL, seed) for seed in range(sized(1, 3))]]
+)
 def test_log_replay_in_c_extension_gives_same_result_as_running_commands_one_by_one(level, seed):
     called, compiled = at_level(level), at_level(level)
     entries, stamp_ms = Entries(called.machine, seed), START_MS

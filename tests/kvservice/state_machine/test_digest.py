@@ -15,6 +15,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine import digest
 from kvservice.state_machine.machine import Machine
+from tests.harness.sizes import sized
 
 DATABASES = 4
 START_MS = 1_700_000_000_000
@@ -99,7 +100,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sized(3, 6)))
 def test_data_checksum_is_equal_on_leader_follower_and_node_restored_from_snapshot(
     seed: int, small_bounds: None
 ) -> None:

@@ -23,12 +23,13 @@ from kvservice.state_machine.journal import Journal, UnsavedKey
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
+from tests.harness.sizes import sized
 from tests.harness.stored import stored_items
 from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed, keys_of
 
-SEEDS = range(3)
+SEEDS = range(sized(1, 3))
 ROUNDS = 120
 LISTENERS = ("saver", "watches", "blocked_clients", "notifications")
 READS = sorted(name for name in EVERY_COMMAND if name not in LOGGED and "readonly" in TABLE.named(name.encode()).flags)
@@ -195,12 +196,12 @@ def test_every_write_command_in_script_can_be_rolled_back_and_reapplied_exactly(
             each.apply(START_MS, filling)
         tried = entries.rng.sample(calls, min(len(calls), 30))
         succeeding = (args for args in calls[:2] + tried if entries.succeeds(spec, args))
-        successes += sum(undo_and_redo(leader, follower, args) for args in islice(succeeding, 2))
+        successes += sum(undo_and_redo(leader, follower, args) for args in islice(succeeding, sized(1, 2)))
         undo_and_redo(leader, follower, tried[0])
         # The journal covers a database only once it is written, so the first write must not reach another unseen.
         for each in (leader, follower):
             each.apply(START_MS, [*filling, words("SELECT 1"), *filling[1:]])
-        for args in calls[:2] + tried[:2]:
+        for args in sized(tried[:1], calls[:2] + tried[:2]):
             undo_and_redo(leader, follower, args, before_it=[words("SELECT 1")])
     assert successes
     check_expiry_index(leader.machine)

@@ -15,6 +15,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.name_indexes import PrefixIndex
 from kvservice.state_machine.machine import Machine
 from persistence.compiled import load
+from tests.harness.sizes import sized
 
 plain = load("kvservice.state_machine.fast_path")
 pytestmark = pytest.mark.skipif(plain is None, reason="the compiled modules are not built or not wanted here")
@@ -71,7 +72,7 @@ def has_same_values(ours: Database, theirs: Database) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sized(1, 3)))
 @pytest.mark.parametrize("way", ["replay", "set_all"])
 def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(seed: int, way: str) -> None:
     rng = random.Random(seed)
@@ -101,7 +102,7 @@ def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(see
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sized(1, 3)))
 def test_deletes_leave_same_data_counters_and_ttls_in_c_extension_and_python(seed: int) -> None:
     rng = random.Random(seed)
     clock = Clock()

@@ -22,6 +22,7 @@ from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, SLOT_KEYS_MAX
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 from tests.harness.inprocess import DATABASES, InProcess
+from tests.harness.sizes import examples
 from tests.harness.work import steps_of
 
 STEPS_MAX = 100_000
@@ -135,7 +136,7 @@ ROUNDS = st.lists(
 
 
 @pytest.mark.slow
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(rounds=ROUNDS, seed=st.integers(0, 1_000), budget=st.integers(1, 40))
 def test_writes_during_snapshot_do_not_change_its_content(
     rounds: list[list[tuple[str, int, int]]], seed: int, budget: int

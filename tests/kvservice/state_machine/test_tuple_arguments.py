@@ -11,10 +11,11 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp3
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
+from tests.harness.sizes import sized
 from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
 from tests.kvservice.fake_node import START_MS, FakeNode
 
-CALLS = 40
+CALLS = sized(20, 40)
 STORES = 25
 
 

@@ -14,6 +14,7 @@ from kvservice.structures.id_map import ALL, FACTOR, UNSUMMED_MAX, Block, Digest
 from kvservice.structures.selected import SharedList
 from kvservice.structures.stream_nodes import Node
 from kvservice.structures.streams import Delivery, Group
+from tests.harness.sizes import sized
 
 
 def free(value) -> None:
@@ -22,7 +23,7 @@ def free(value) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(sized(3, 8)))
 def test_copy_on_write_shared_list_and_its_copies_behave_like_python_lists(seed: int) -> None:
     rng = Random(seed)
     versions = [(SharedList(), [])]
@@ -51,7 +52,7 @@ def test_copy_on_write_shared_list_and_its_copies_behave_like_python_lists(seed:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sized(1, 3)))
 def test_large_list_and_its_copies_behave_like_python_lists(seed: int) -> None:
     rng = Random(seed)
     texts = [b"%d" % number * rng.choice([1, 1, 1, 200]) for number in range(30_000)]
@@ -177,7 +178,7 @@ def test_copied_stream_has_independent_groups_and_consumers() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sized(1, 4)))
 def test_incremental_checksum_of_pending_stream_entries_matches_full_computation(seed: int) -> None:
     rng = Random(seed)
     ours, model = DigestedIdMap(), {}

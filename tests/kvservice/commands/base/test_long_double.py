@@ -13,6 +13,7 @@ from kvservice.commands.base.long_double import LongDouble, add, parse, text_of_
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
+from tests.harness.sizes import examples
 
 DIGITS = st.text("0123456789", max_size=25)
 SIGN = st.sampled_from(["", "-", "+"])
@@ -38,7 +39,7 @@ LARGEST = LongDouble((1 << 64) - 1, 16384 - 64)
 
 
 @pytest.mark.slow
-@settings(max_examples=120, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(120), suppress_health_check=list(HealthCheck))
 @given(st.lists(st.one_of(DECIMALS, HEXADECIMALS), min_size=10, max_size=20))
 def test_incrbyfloat_results_match_redis(oracle: Oracle, texts: list[str]) -> None:
     commands = [[b"SET", b"f", texts[0].encode()], *([b"INCRBYFLOAT", b"f", text.encode()] for text in texts)]

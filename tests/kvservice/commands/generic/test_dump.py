@@ -16,6 +16,7 @@ from kvservice.rdb.lzf import compress, no_compression
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
+from tests.harness.sizes import examples
 
 TEXTS = [
     b"",
@@ -78,7 +79,7 @@ def test_redis_and_redan_restore_each_others_string_dumps(text: bytes, ours: InP
     assert ours.say("OBJECT ENCODING b") == bulk_of(encoding)
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(text=st.binary(max_size=300) | st.integers().map(lambda number: b"%d" % number))
 def test_any_string_round_trips_through_dump_and_restore(text: bytes) -> None:
     ours = InProcess()
@@ -139,7 +140,7 @@ def test_restore_command_rejects_malformed_payload_with_valid_checksum(ours: InP
         assert refused(ours, closed(body)) == f"ERR {BAD_FORMAT}", body
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(body=st.binary(max_size=40))
 def test_restore_command_accepts_or_cleanly_rejects_any_payload(body: bytes) -> None:
     ours = InProcess()

@@ -13,6 +13,7 @@ from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import Reply
 from tests.harness.inprocess import InProcess
+from tests.harness.sizes import examples
 from tests.harness.work import steps_of
 
 STEPS_MAX = 50_000
@@ -168,7 +169,7 @@ EVENTS = st.lists(
 
 
 @pytest.mark.slow
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(
     steps=st.lists(EVENTS, min_size=1, max_size=30),
     count=st.integers(1, 12),

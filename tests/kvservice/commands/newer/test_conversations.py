@@ -1,6 +1,6 @@
 """Redan replies to generated command sequences as Redis 8.8 does, or as Valkey 9.1 does for Valkey-only commands.
 
-`make test` replays recordings. If the servers are installed, they must match the recordings, and more seeds are run.
+CI replays recordings. The nightly tests check that the servers still match them, and run more seeds.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ def test_replies_match_recordings_of_redis_8_and_valkey(server: Server, family: 
         check(way, conversation, f"seed {seed}")
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.parametrize(("server", "family"), FILES)
 def test_installed_redis_8_and_valkey_still_give_recorded_replies(server: Server, family: str) -> None:
@@ -51,6 +52,7 @@ def test_installed_redis_8_and_valkey_still_give_recorded_replies(server: Server
                 assert line_of(again) == line_of(step), f"seed {seed}"
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.parametrize(("server", "family"), FILES)
 def test_replies_to_new_random_command_sequences_match_live_redis_8_and_valkey(server: Server, family: str) -> None:

@@ -13,6 +13,7 @@ from kvservice.rdb.streams import stream_of, stream_pieces
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_8_8, VALKEY_9_1, Oracle
+from tests.harness.sizes import sized
 from tests.kvservice.commands.newer.stream_calls import DECADES_MS
 
 pytestmark = pytest.mark.tools
@@ -102,7 +103,7 @@ def described(reply: list) -> dict:
     return stream
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sized(3, 6)))
 def test_random_stream_commands_and_dump_payloads_are_compatible_with_redis_8(
     redis: Oracle, valkey: Oracle, seed: int
 ) -> None:

@@ -14,6 +14,7 @@ from kvservice.structures import Stream
 from kvservice.structures.id_map import FULL
 from persistence.compiled import load
 from tests.harness.inprocess import START_MS, InProcess
+from tests.harness.sizes import sized
 from tests.kvservice.commands.paired_machines import in_python
 from tests.kvservice.commands.strategies import pool_of, stores
 
@@ -115,7 +116,7 @@ def test_consumer_group_commands_emit_same_keyspace_events_as_redis(ours: InProc
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sized(2, 4)))
 def test_memory_accounted_for_streams_stays_exact_after_random_commands(seed: int) -> None:
     ours, rng = InProcess(), Random(seed)
     calls = [call for name in CALLS for call in pool_of(name)]
@@ -176,7 +177,7 @@ def usual_call(rng: Random, added: int) -> str:
 
 @pytest.mark.slow
 @pytest.mark.skipif(load("kvservice.commands.streams.groups_compiled") is None, reason="the module is not compiled")
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sized(1, 3)))
 def test_xreadgroup_and_xack_in_c_extension_match_python_version(seed: int) -> None:
     compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
     fallbacks = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}

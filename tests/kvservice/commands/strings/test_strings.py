@@ -15,6 +15,7 @@ from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import ErrorReply, Reply
 from tests.harness.inprocess import InProcess
+from tests.harness.sizes import examples
 from tests.harness.stored import stored_items
 from tests.kvservice.commands.newer import compare_and_set_calls
 from tests.kvservice.commands.newer_calls import NEWER
@@ -38,7 +39,7 @@ REFUSALS = {
     "lcs": "The specified keys must contain string values",
     "delex": "Key should be of string type if conditions are specified",
 }
-QUICK = settings(max_examples=100, suppress_health_check=list(HealthCheck))
+QUICK = settings(max_examples=examples(100), suppress_health_check=list(HealthCheck))
 
 
 def image(ours: InProcess) -> bytes:

@@ -14,6 +14,7 @@ from kvservice.protocol.reply import NULL_ARRAY, ByProtocol, ErrorReply, Reply
 from kvservice.protocol.table import CommandSpec
 from kvservice.scripting.values import from_lua
 from kvservice.structures import Collection
+from tests.harness.sizes import sized
 from tests.kvservice.commands.strategies import stores_for
 from tests.kvservice.dispatch.test_every_command_in_multi import (
     LEAVES,
@@ -60,7 +61,7 @@ def test_command_returns_same_reply_inside_script_as_outside(spec: CommandSpec) 
     for store in Random(1).sample(stores_for(spec.name), STORES):
         answer(outside, there, store)
         answer(inside, here, store)
-    for call in calls_of(spec):
+    for call in calls_of(spec, sized(10, 30)):
         reply = answer(inside, here, in_script(call))
         if not spec.arity_min <= len(call) <= spec.arity_max:
             assert isinstance(reply, ErrorReply), call

@@ -13,6 +13,7 @@ from kvservice.protocol.session import Hold
 from replication.core.messages import Entry, EntryKind
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.harness.sizes import sized
 from tests.kvservice.commands.long_calls import short
 from tests.kvservice.dispatch.slicing.long_work import (
     AHEAD,
@@ -79,7 +80,7 @@ def refill(redis: Oracle) -> None:
     redis.send([[b"SELECT", b"0"], [b"FLUSHDB"], [b"SELECT", b"1"], [b"EVAL", script, b"0"], [b"SELECT", b"0"]])
 
 
-@pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY, ids=short)
+@pytest.mark.parametrize("line", (AHEAD + IN_THE_ENTRY)[:: sized(4, 1)], ids=short)
 def test_command_that_is_split_into_steps_gives_same_result_as_in_redis(
     node: FakeNode, redis: Oracle, line: str
 ) -> None:

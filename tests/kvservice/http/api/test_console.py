@@ -68,6 +68,7 @@ def take_locks(locker):
     locker.lock(b"nightly-report", locker.lease(b"worker:1"), waiting=2)
 
 
+@pytest.mark.nightly
 def test_console_pages_are_accessible_and_update_as_cluster_nodes_fail(tmp_path):
     with ClusterProcesses(tmp_path, 3, "--cluster-name", "orders-eu", "--maxmemory", "64mb") as cluster:
         leader = cluster.leader()
@@ -95,6 +96,7 @@ def test_web_console_can_browse_keys_and_run_commands(tmp_path):
         play("operating", {"n1": node})
 
 
+@pytest.mark.nightly
 def test_console_shows_documents_as_trees_and_queries_indexes(tmp_path):
     with NodeProcess(tmp_path) as node:
         play("documents", {"n1": node})

@@ -21,6 +21,7 @@ from kvservice.settings.config import Config
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.resp2 import bulk_of, encode_reply
 from tests.harness.server_plane import Caller, FakeThisNode
+from tests.harness.sizes import examples
 from tests.kvservice.commands.generated_collections import generated
 
 SAME = """
@@ -121,7 +122,7 @@ DATASETS = st.dictionaries(
 
 
 @pytest.mark.slow
-@settings(max_examples=150, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(150), suppress_health_check=list(HealthCheck))
 @given(dataset=DATASETS, reverse=st.booleans())
 def test_debug_digest_of_strings_matches_redis(
     permissive: Oracle, dataset: dict[tuple[int, bytes], tuple[bytes, bool]], reverse: bool
