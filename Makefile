@@ -113,11 +113,11 @@ demo: program ## Everyday: Run a job queue on three nodes, kill their leader thr
 	@$(BIN)/python examples/demo.py
 
 .PHONY: test
-test: check-and-core pytest-basic ## Everyday: Run the linters and the main tests, which need no root and no other toolchain; 2 minutes
+test: lint-and-core pytest-basic ## Everyday: Run the linters and the main tests, which need no root and no other toolchain; 2 minutes
 
-.PHONY: check-and-core
-check-and-core: install
-	$(MAKE) --jobs=$(JOBS) --assume-old=install --output-sync check core-coverage .venv/.collected-basic
+.PHONY: lint-and-core
+lint-and-core: install
+	$(MAKE) --jobs=$(JOBS) --assume-old=install --output-sync lint core-coverage .venv/.collected-basic
 
 # Collects the tests once to write their .pyc files, so that the pytest workers do not all compile them at once.
 .venv/.collected-%: | install
@@ -125,7 +125,7 @@ check-and-core: install
 	@touch $@
 
 # The order of sets is the same in every run, so that no test fails by chance.
-pytest-basic core-coverage pytest-jobs nightly-tests: export PYTHONHASHSEED = 0
+pytest-basic core-coverage pytest-jobs nightly-pool: export PYTHONHASHSEED = 0
 # `make test` and CI run a sample of the long tests; see tests/harness/sizes.py.
 pytest-basic pytest-jobs fallback-sample: export TEST_SIZE = sample
 
@@ -340,7 +340,7 @@ pytest-python: install ## More tests: Like `make pytest`, but without the compil
 	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
-test-clients: client-unit-tests user-tools ## More tests: Test the clients in all languages through a failover; names missing tools
+test-clients: client-unit-tests debian-clients user-tools ## More tests: Test the clients in all languages through a failover; names missing tools
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
@@ -348,8 +348,11 @@ nightly: ## More tests: Run test-all, then other platforms, all tests without co
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
-nightly-tests: all-tools ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
+nightly-tests: nightly-fallbacks nightly-pool ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
+.PHONY: nightly-pool nightly-fallbacks
+nightly-pool: all-tools
 	$(POOL) --part=nightly $(PYTEST_ARGS)
+nightly-fallbacks: install
 	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(LONGER_FALLBACK_SAMPLE)
 nightly-simulations: install
 	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"

@@ -88,10 +88,12 @@ def are_installed_modules_current() -> bool:
     recorded: set[tuple[str, str]] = set()
     for module in (*MODULES, SHARED_MODULE):
         for installed in Path().glob(f"{module.replace('.', '/')}.*.so"):
-            for output in (c_file_of(module), binary_of(module, installed.name)):
-                if not (digests := output.digests()):
-                    return False
-                recorded.update(digests.items())
+            binary = binary_of(module, installed.name)
+            of_c_file, of_binary = c_file_of(module).digests(), binary.digests()
+            if not (of_c_file and of_binary):
+                return False
+            # The build of a wheel renews the records, but not the installed module.
+            recorded.update(of_c_file.items(), of_binary.items(), [(str(installed), of_binary[str(binary.path)])])
     return all(_digest_of(name) == digest for name, digest in recorded)
 
 

@@ -22,6 +22,7 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from build_inputs import C_FILES, binary_of, c_file_of
 from compiled_modules import SHARED_MODULE, SWITCH_ADVICE, Plan, make_plan, prerequisites_in
 
+PACKAGES = ("kvservice", "replication", "persistence")
 FLAGS = [
     "-g0",
     "-fno-plt",
@@ -95,7 +96,9 @@ def translate(modules: list[str]) -> None:
     from Cython.Build.Dependencies import create_dependency_tree
     from Cython.Compiler.Errors import CompileError
 
-    settings = (Cython.__version__, CYTHON_OPTIONS)
+    # A new .pxd file changes a module that has not read it before.
+    declarations = sorted(str(path) for package in PACKAGES for path in Path(package).rglob("*.pxd"))
+    settings = (Cython.__version__, CYTHON_OPTIONS, declarations)
     changed = [name for name in modules if not c_file_of(name).is_current(settings)]
     if not changed:
         return

@@ -17,6 +17,7 @@ from tests.harness.process import ROOT, NodeProcess
 from tests.image.sources import source_files
 
 LUA_HOST = "kvservice.scripting.host_compiled"
+BUILD_WHEEL = "from setuptools.build_meta import build_wheel; build_wheel('dist')"
 
 
 @pytest.fixture
@@ -129,6 +130,17 @@ def test_build_compiles_only_the_modules_that_include_a_changed_file(checkout):
     checkout.run("-c", check).check_returncode()
 
 
+@pytest.mark.slow
+def test_installed_module_is_not_current_after_a_wheel_was_built_from_a_changed_source(checkout):
+    checkout.build()
+    with (checkout.folder / "persistence/durable.pyx").open("a") as file:
+        file.write("\nCHANGED = True\n")
+    assert checkout.compiled_by("-c", BUILD_WHEEL) == {"persistence.durable"}
+    assert not checkout.is_current()
+    assert checkout.build() == set()
+    checkout.run("-c", "from persistence.durable import CHANGED").check_returncode()
+
+
 @pytest.mark.nightly
 def test_build_compiles_the_lua_module_again_after_each_change_of_the_systems_lua(checkout, tmp_path):
     def system_file(name):
@@ -154,8 +166,7 @@ def test_build_compiles_the_lua_module_again_after_each_change_of_the_systems_lu
 
 @pytest.mark.slow
 def test_wheel_has_the_modules_of_the_checkout_and_serves_outside_of_it(checkout, tmp_path):
-    code = "from setuptools.build_meta import build_wheel; build_wheel('dist')"
-    assert checkout.compiled_by("-c", code) == set()
+    assert checkout.compiled_by("-c", BUILD_WHEEL) == set()
     [wheel] = (checkout.folder / "dist").iterdir()
     shutil.unpack_archive(wheel, tmp_path / "installed", "zip")
     shutil.rmtree(checkout.folder)

@@ -9,6 +9,7 @@ Leaves to the caller: marking single tests. Whole folders and files get their ma
 
 from __future__ import annotations
 
+import inspect
 import os
 from collections.abc import Generator
 from pathlib import Path
@@ -42,7 +43,6 @@ MARKED_PATHS: Final = {
         "tests/system/test_progress_alarms.py",
         "tests/system/test_ranges.py",
         "tests/system/test_rotation.py",
-        "tests/system/test_runbooks.py",
         "tests/system/test_search_packages.py",
         "tests/system/test_shard_clients.py",
         "tests/system/test_shard_monitoring.py",
@@ -96,10 +96,8 @@ BASIC_PATHS: Final = (
 JOB_PATHS: Final = {
     "deployment": (
         "tests/helm/",
-        "tests/image/",
         "tests/kubernetes/",
         "tests/kvservice/process/test_systemd.py",
-        "tests/manifest/",
         "tests/platforms/",
         "tests/system/test_installing.py",
         "tests/test_build_inputs.py",
@@ -108,10 +106,6 @@ JOB_PATHS: Final = {
         "clients/tests/",
         "tests/system/test_connect.py",
         "tests/system/test_examples.py",
-        "tests/system/test_operator_tools.py",
-        "tests/system/test_packages.py",
-        "tests/system/test_search_packages.py",
-        "tests/system/test_shard_clients.py",
     ),
 }
 """The test paths of the CI jobs other than ``server``."""
@@ -168,7 +162,10 @@ def is_in(parts: list[str], item: pytest.Item) -> bool:
 
 def is_sampled(item: pytest.Item) -> bool:
     """Return whether CI may run a test at less than its full size."""
-    return getattr(item.module, "sized", None) is sized or hasattr(item.function, "hypothesis")
+    if getattr(item.module, "sized", None) is sized:
+        return True
+    # Hypothesis can also run a function inside the test.
+    return hasattr(item.module, "given") and "@given" in inspect.getsource(item.function)
 
 
 def part_of(item: pytest.Item) -> str:

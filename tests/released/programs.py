@@ -71,13 +71,13 @@ def code_and_environment(commit: str) -> tuple[Path, dict[str, str | None]]:
     return code, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}
 
 
-def upgraded_from(level_min: int = 1) -> pytest.MarkDecorator:
-    """Run a live upgrade from each release, as ``commit``: from the latest in CI, and from the others nightly."""
+def upgraded_from(level_min: int = 1, in_ci: str = LATEST) -> pytest.MarkDecorator:
+    """Run a live upgrade from each release, as ``commit``: from one in CI, and from the others nightly."""
     commits = [commit for commit, level in LEVELS.items() if level >= level_min]
     return pytest.mark.parametrize(
         "commit",
         [
-            pytest.param(commit, marks=pytest.mark.slow if commit == LATEST else pytest.mark.nightly)
+            pytest.param(commit, marks=pytest.mark.slow if commit == in_ci else pytest.mark.nightly)
             for commit in commits
         ],
     )

@@ -11,15 +11,14 @@ from persistence.snapshot_format import FORMAT_VERSION
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterProcesses, Writer, missing
 from tests.harness.process import NodeProcess
-from tests.harness.sizes import first_in_ci
 from tests.released.programs import TODAY, Program, released_program, upgraded_from
-from tests.released.releases import LEVELS, level_of
+from tests.released.releases import BEFORE_NEWEST_LEVEL, LEVELS, level_of
 
 WRITES = 100
 
 
 @pytest.mark.timeout(300)  # Ten starts, under writes.
-@upgraded_from()
+@upgraded_from(in_ci=BEFORE_NEWEST_LEVEL)
 def test_rolling_upgrade_loses_no_acknowledged_write(commit: str, tmp_path: Path) -> None:
     old = released_program(commit)
     cluster = ClusterProcesses(tmp_path, 3)
@@ -84,7 +83,7 @@ def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", first_in_ci(commit for commit in reversed(LEVELS) if LEVELS[commit] < NEWEST_LEVEL))
+@pytest.mark.parametrize("commit", [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL])
 def test_older_release_refuses_to_replay_log_written_after_cluster_was_upgraded(commit, tmp_path):
     node = NodeProcess(tmp_path).start()
     node.kill()

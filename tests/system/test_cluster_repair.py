@@ -9,7 +9,7 @@ import redis
 
 from persistence.disk import RealDisk
 from persistence.snapshot import SnapshotFile, list_snapshots
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, free_ports
 from tests.harness.process import PLANES, NodeProcess, readyz
 
 
@@ -86,7 +86,7 @@ def test_joining_node_receives_new_snapshot_when_existing_one_on_leader_is_corru
 
 
 def test_removed_node_reports_removal_and_rejects_commands_even_after_restart(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         cluster["n1"].client().set("k", "v")
         removed, stays = cluster.followers()
         term = cluster.leader().status().term

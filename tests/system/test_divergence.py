@@ -29,7 +29,7 @@ from persistence.snapshot import SnapshotWriter, list_snapshots
 from redan.backup.v1 import backup_pb2, backup_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from replication.crash_points import REPAIR_CRASH_POINTS
-from tests.harness.cluster_processes import ClusterProcesses, Writer, missing, store
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses, Writer, missing, store
 from tests.harness.process import TIMEOUT_S, readyz
 from tests.released.programs import TODAY, released_program
 
@@ -125,7 +125,7 @@ def reply_of(connection):
 
 @pytest.mark.slow
 def test_diverged_follower_that_answered_no_write_is_repaired_automatically(tmp_path):
-    with ClusterProcesses(tmp_path, 3) as cluster:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         leader, odd = cluster.leader(), cluster.followers()[0]
         client = leader.client()
         client.set("key", "1")

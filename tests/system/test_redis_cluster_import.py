@@ -161,7 +161,6 @@ def test_redis_cluster_files_import_into_shards_or_single_node_and_export_back(
             assert_same(alone, *restarted)
 
 
-@pytest.mark.nightly
 @pytest.mark.tools
 @each_server
 def test_import_rejects_files_with_overlapping_slots_before_changing_data(

@@ -41,6 +41,7 @@ def damage_entry(directory: Path, key: bytes) -> None:
         file.write(b"?")
 
 
+@pytest.mark.nightly
 def test_redan_recover_uses_snapshot_and_wal_that_startup_moved_aside(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         survivor = cluster["n3"]
@@ -87,6 +88,7 @@ def test_node_with_corrupt_meta_file_starts_no_empty_cluster_and_can_be_restored
         assert keys_of(node) == set(KEYS)
 
 
+@pytest.mark.nightly
 def test_restore_and_recover_report_entries_lost_to_wal_corruption(tmp_path):
     with NodeProcess(tmp_path) as node:
         fill(node)
@@ -104,6 +106,7 @@ def test_restore_and_recover_report_entries_lost_to_wal_corruption(tmp_path):
         assert keys_of(node) == set(KEYS[:3])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_snapshot", [True, False])
 def test_a_flushall_is_undone_from_a_copy_of_the_data_directory(tmp_path, has_snapshot):
     with NodeProcess(tmp_path) as node, node.client() as client:
@@ -143,6 +146,7 @@ def client_of(node: NodeProcess, user: str | None, password: str | None) -> redi
     return redis.Redis(*node.addresses["resp"], username=user, password=password, retry=retry)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("shards", "members"), [(1, 1), (1, 3), pytest.param(2, 1, marks=pytest.mark.nightly)])
 def test_forgotten_admin_password_can_be_reset_without_changing_other_users(tmp_path, shards, members):
     with ShardProcesses(tmp_path, shards, members) as cluster:

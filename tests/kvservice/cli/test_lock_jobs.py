@@ -161,7 +161,6 @@ def test_program_run_under_lock_ends_before_lock_is_released_if_cli_is_killed(lo
     assert lock.is_held()
 
 
-@pytest.mark.nightly
 def test_program_run_under_lock_ends_if_its_supervisor_process_is_killed(lock: Lock) -> None:
     ctl = lock.start(f"echo $PPID >>pids\n{FAMILY}", 7)
     os.kill(lock.pids()[0], signal.SIGKILL)
@@ -357,7 +356,6 @@ def test_cli_passes_piped_stdin_to_program_run_under_lock(lock: Lock) -> None:
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "ABC\ny\n", "")
 
 
-@pytest.mark.nightly
 def test_suspended_program_run_under_lock_is_ended_when_its_lease_runs_out(lock: Lock) -> None:
     shell = Shell(lock)
     shell.type(shlex.join(lock.command(f"{SLEEPER} | {SLEEPER}", ttl="6s")) + "\n")

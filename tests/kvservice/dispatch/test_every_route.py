@@ -50,8 +50,6 @@ from tests.kvservice.shards.fake_shards import Network
 pytestmark = pytest.mark.slow
 
 CALLS = 2 * int(os.environ.get("TEST_CONVERSATIONS", "1"))
-TRIES_ALL_PAIRS = sized(False, True)
-"""Otherwise a follower, whose route includes a leader, gets every form, and the other routes get the plain command."""
 TAG = b"{t}"
 FREE_PORT = {"grpc_addr": HostPort("127.0.0.1", 0)}
 LFU = {"maxmemory": 1 << 30, "maxmemory_policy": "allkeys-lfu", **FREE_PORT}
@@ -296,8 +294,6 @@ def scenarios(spec):
 
 
 def applies(kind, form, spec, call) -> bool:
-    if not (TRIES_ALL_PAIRS or kind is Follower or form is alone):
-        return False
     if form is in_a_script and ("noscript" in spec.flags or (spec.blocking and spec.blocking.waits)):
         return False
     if varies_in_one_build(spec) and not kind.tracks_use:
@@ -325,7 +321,8 @@ def test_command_behaves_same_on_leader_follower_and_other_shard(spec) -> None:
             continue
         expected = outcome(Leader, alone, spec, writes, call)
         for kind in ROUTES:
-            for form in FORMS:
+            # The route through a follower includes a leader.
+            for form in FORMS if kind is Follower else sized([alone], FORMS):
                 if applies(kind, form, spec, call):
                     found = outcome(kind, form, spec, writes, call)
                     differences = {

@@ -350,7 +350,6 @@ def test_keys_that_info_does_not_count_are_imported_and_compared(node: Node, sou
     assert (ended.code, "refuses SELECT" in ended.said) == (1, True), ended
 
 
-@pytest.mark.nightly
 @pytest.mark.usefixtures("uncounted")
 def test_database_that_info_does_not_count_and_that_is_first_used_during_the_import_is_copied(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
@@ -376,7 +375,6 @@ def test_keys_of_a_source_that_ignores_select_are_copied_once(node: Node, tmp_pa
     assert (ended.code, "keys: 1," in ended.said, node("GET a")) == (0, True, "1"), ended
 
 
-@pytest.mark.nightly
 def test_import_and_verify_fail_if_scan_finds_fewer_keys_than_info_counts(
     node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -392,7 +390,6 @@ def test_import_and_verify_fail_if_scan_finds_fewer_keys_than_info_counts(
         assert (ended.code, "INFO counts 2" in last_line(ended.said)) == (1, True), ended
 
 
-@pytest.mark.nightly
 def test_switch_of_a_replica_waits_for_writes_that_info_does_not_count(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
