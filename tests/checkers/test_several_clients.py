@@ -44,7 +44,7 @@ def converse(node, seeds):
             comparison.converse(seed)
 
 
-@pytest.mark.parametrize("seeds", [range(24), pytest.param(range(24, 150), marks=pytest.mark.nightly)], ids=str)
+@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 150), marks=pytest.mark.nightly)], ids=str)
 def test_random_multi_client_commands_on_single_node_behave_as_on_redis(tmp_path, seeds):
     with NodeProcess(tmp_path, *OPTIONS) as node:
         converse(node, seeds)

@@ -94,16 +94,14 @@ class NodeProcess:
     def wait_until_ready(self, timeout_s: float = TIMEOUT_S) -> None:
         """Wait until the node reports that it is ready; raises RuntimeError with its log if it exits first."""
         assert self._process is not None
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
+        for pause_s in pauses(lambda: f"the node to be ready: {self.log_path.read_text()}", timeout_s):
             is_over = self._process.poll() is not None
             self.read_addresses()
             if any(line.get("event") == "node_ready" for line in self.events()):
                 return
             if is_over:
                 raise RuntimeError(f"the node ended with {self._process.returncode}: {self.log_path.read_text()}")
-            time.sleep(POLL_S)
-        raise TimeoutError(f"the node is not ready: {self.log_path.read_text()}")
+            time.sleep(pause_s)
 
     def read_addresses(self) -> None:
         """Record the listening addresses that the node has logged so far."""

@@ -109,6 +109,7 @@ def test_promtool_accepts_alert_rules_of_helm_chart(tmp_path: Path) -> None:
     assert f"{alerts} rules found" in text
 
 
+@pytest.mark.nightly
 def test_prometheus_alerts_fire_only_in_expected_scenarios(tmp_path: Path) -> None:
     promtool = program("promtool")
     (tmp_path / "rules.yaml").write_text((CHART / "files" / "alerts.yaml").read_text(encoding="utf-8"))

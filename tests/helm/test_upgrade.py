@@ -149,6 +149,7 @@ def members(pods: PodSet) -> list[str]:
     return sorted(member["name"][-1] for member in json.loads(ctl(pods, "members", "--output=json")))
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_helm_hook_removes_members_before_scale_down_and_re_adds_them_if_pods_remain(tmp_path: Path) -> None:
     with PodSet(tmp_path) as pods:

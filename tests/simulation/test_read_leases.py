@@ -56,7 +56,8 @@ def test_reads_are_local_while_simulated_slots_move() -> None:
         nodes=3, shards=2, pause_us=200_000, readers=6, fault_seconds=15, read_mode="follower-lease"
     )
     with closing(ShardedWorld(0, conditions)) as world:
-        run_until(world, 1, lambda: world.shard_rules.moves > 0 and world.counts["local reads"] > 0)
+        run_until(world, 1, lambda: world.shard_rules.moves > 0)
+    assert world.counts["local reads"] > 0
 
 
 def test_simulated_upgrade_uses_read_leases_only_once_every_member_knows_them(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -31,7 +31,7 @@ RUNS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", first_in_ci(RUNS))
+@pytest.mark.parametrize("name", first_in_ci(RUNS, 2))
 def test_no_write_is_lost_or_repeated_during_simulated_slot_moves(name):
     world = ShardedWorld(2, RUNS[name]._replace(fault_seconds=24))
     with differently_encoded():

@@ -31,6 +31,7 @@ from tests.harness.backups import back_up, endpoint_of, listed, redan, redan_run
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports, store
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.sizes import first_in_ci
 from tests.harness.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -195,7 +196,7 @@ def stalling(node: NodeProcess, bytes_max: int) -> Iterator[str]:
         listener.shutdown(socket.SHUT_RDWR)
 
 
-@pytest.mark.parametrize("front", ["yes", "no"])
+@pytest.mark.parametrize("front", first_in_ci(["yes", "no"]))
 def test_killed_backup_resumes_after_its_last_complete_part(tmp_path: Path, front: str) -> None:
     target, late = tmp_path / "target", tmp_path / "late"
     values = {f"key{number}": os.urandom(1 << 20) for number in range(14)}

@@ -316,6 +316,7 @@ def test_unauthenticated_clients_have_small_request_size_limits(tmp_path: Path) 
         assert exchange(node.connect, [mset]) == b"+OK\r\n+OK\r\n"
 
 
+@pytest.mark.nightly
 def test_node_serves_with_ten_thousand_idle_connections_using_little_memory(tmp_path: Path) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     count = min(10_000, hard - 500)

@@ -24,7 +24,8 @@ def with_disks(tmp_path):
     return cluster, disks
 
 
-@pytest.mark.parametrize("old_nodes", [["n2"], pytest.param(["n2", "n3"], marks=pytest.mark.nightly)], ids=len)
+@pytest.mark.nightly
+@pytest.mark.parametrize("old_nodes", [["n2"], ["n2", "n3"]], ids=len)
 def test_leader_with_hung_disk_transfers_leadership_in_mixed_version_cluster(tmp_path, old_nodes):
     cluster, disks = with_disks(tmp_path)
     for name in old_nodes:

@@ -20,6 +20,7 @@ import redis
 
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.oracle import REDIS_8_8
+from tests.harness.sizes import first_in_ci
 from tests.harness.waiting import TIMEOUT_S, until
 from tests.kvservice.migration.servers import LIBRARY, WITHOUT_REPLICATION, Following, Node, Server, redis_server
 
@@ -96,7 +97,7 @@ def mixed_load(source: Server, keys: int) -> Iterator[None]:
             writer.result()
 
 
-@pytest.mark.parametrize("way", ["replication", "scan"])
+@pytest.mark.parametrize("way", first_in_ci(["replication", "scan"]))
 @pytest.mark.parametrize(
     "keys",
     [

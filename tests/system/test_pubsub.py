@@ -30,6 +30,7 @@ def messages_of(subscriber: redis.client.PubSub, count: int) -> list[bytes]:
     return found
 
 
+@pytest.mark.nightly
 def test_pubsub_and_client_tracking_scenarios_pass_on_single_node(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node, ServedClients([node.connect]) as clients:
         for name in ("pubsub_resp2.txt", "pubsub_resp3.txt", "tracking.txt"):

@@ -8,6 +8,7 @@ from random import Random
 from urllib.request import urlopen
 
 import grpc
+import pytest
 import redis
 
 from kvservice.keyspace.slots import slot_of
@@ -139,6 +140,7 @@ def test_new_leader_finishes_slot_move_when_leader_is_killed_at_any_step(tmp_pat
             assert {tag: (increment_once(node, tag), content_at(node, tag)) for tag in moved} == moved
 
 
+@pytest.mark.nightly
 def test_slot_of_50_megabytes_is_moved_and_stays_readable_through_source_shard(tmp_path):
     with ShardProcesses(tmp_path, options=("--value-bytes-max", "32mb")) as cluster:
         cluster.prepare()

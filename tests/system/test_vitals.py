@@ -228,6 +228,7 @@ def test_maxmemory_that_does_not_fit_the_memory_limit_raises_an_alarm_until_it_i
         alarms_of(node, "maxmemory_too_high", 0)
 
 
+@pytest.mark.nightly
 def test_password_on_only_some_members_raises_an_alarm_that_ignores_members_of_an_old_release(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     released_program("510fe46").is_run_by(cluster["n3"])

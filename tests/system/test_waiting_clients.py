@@ -24,6 +24,7 @@ JOBS = 150
 HOUR_MS = 3_600_000
 
 
+@pytest.mark.nightly
 def test_blocking_command_scenarios_pass_on_single_node(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--fsync", "os") as node, ServedClients([node.connect]) as clients:
         for name in [*WAITING, "unblocking.txt"]:

@@ -22,6 +22,7 @@ def test_cluster_simulator_prints_one_summary_line_per_run(capsys: pytest.Captur
     assert re.fullmatch(pattern, out), out
 
 
+@pytest.mark.nightly
 def test_cluster_simulator_prints_total_after_several_runs(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["simulate", "--seed", "9", "--hours", "0.001", "--runs", "2"]) == 0
     lines = capsys.readouterr().out.splitlines()

@@ -16,6 +16,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import Plane
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
+from tests.harness.sizes import examples
 from tests.kvservice.commands.comparison import Comparison, alike
 from tests.kvservice.commands.geo_calls import PLACES
 from tests.kvservice.commands.group_calls import GROUPS
@@ -80,7 +81,9 @@ def comparison(oracle: Oracle) -> Comparison:
 @pytest.mark.slow
 @pytest.mark.parametrize("family", sorted(FAMILIES))
 def test_random_command_sequences_return_same_replies_as_redis(comparison: Comparison, family: str) -> None:
-    @settings(max_examples=CONVERSATIONS[family] * TIMES, print_blob=True, suppress_health_check=list(HealthCheck))
+    @settings(
+        max_examples=examples(CONVERSATIONS[family] * TIMES), print_blob=True, suppress_health_check=list(HealthCheck)
+    )
     @given(conversations(FAMILIES[family], kinds=KINDS.get(family, ("strings",))))
     def hold(conversation: list[list[bytes]]) -> None:
         comparison.check(conversation)
@@ -91,7 +94,7 @@ def test_random_command_sequences_return_same_replies_as_redis(comparison: Compa
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(ARGUMENTS))
 def test_each_data_command_returns_same_replies_as_redis(comparison: Comparison, name: str) -> None:
-    @settings(max_examples=15, print_blob=True, suppress_health_check=list(HealthCheck))
+    @settings(max_examples=examples(15), print_blob=True, suppress_health_check=list(HealthCheck))
     @given(conversations([name], kinds=KIND_OF.get(name, ("strings",))))
     def hold(conversation: list[list[bytes]]) -> None:
         comparison.check(conversation)

@@ -200,7 +200,7 @@ return {all(ok, value), try(function() return (cjson.encode(value)) end), cmsgpa
 def test_cjson_and_cmsgpack_in_c_match_their_lua_versions_on_random_input(engines):
     rng = random.Random(2)
     decoded = 0
-    for _ in range(sized(200, 400)):
+    for _ in range(400):
         value = any_value(rng)
         text = json.dumps(value, ensure_ascii=rng.random() < 0.5, indent=rng.choice([None, 1]))
         for arguments in (
@@ -291,7 +291,7 @@ def test_compiled_lua_struct_library_matches_lua_fallback(engines):
     rng, packed_count = random.Random(5), 0
     options = [*"bBhHiIlLTfdxs<> ", "i3", "I7", "i8", "I1", "c", "c2", "Bc0", "c0", *"bd" * 3]
     options += ["i9", "i0", "!4", "?"]
-    for _ in range(sized(1500, 3000)):
+    for _ in range(3000):
         chosen = rng.choices(options, k=rng.randrange(5))
         texts = ["'ab'", "'abcd'", "''", "'a\\0b'", "5"]
         letters = re.sub(r"[^a-zA-Z]|x", "", "".join(chosen))

@@ -91,6 +91,7 @@ def test_console_edits_every_key_type_without_overwriting_concurrent_changes(nod
     play("editing", {"n1": node}, NOT_UPGRADED=not_upgraded)
 
 
+@pytest.mark.nightly
 def test_web_console_can_browse_keys_and_run_commands(tmp_path):
     with NodeProcess(tmp_path) as node:
         play("operating", {"n1": node})
