@@ -348,10 +348,12 @@ nightly: ## More tests: Run test-all, then other platforms, all tests without co
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
-nightly-tests: nightly-fallbacks nightly-pool ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
-.PHONY: nightly-pool nightly-fallbacks
+nightly-tests: nightly-fallbacks nightly-alone nightly-pool ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
+.PHONY: nightly-pool nightly-alone nightly-fallbacks
 nightly-pool: all-tools
-	$(POOL) --part=nightly $(PYTEST_ARGS)
+	$(POOL) --part=nightly -m 'not alone' $(PYTEST_ARGS)
+nightly-alone: install
+	TEST_NO_SKIPS=1 $(PYTEST) -m alone
 nightly-fallbacks: install
 	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(LONGER_FALLBACK_SAMPLE)
 nightly-simulations: install

@@ -29,8 +29,8 @@ CHART = (
 LARGEST = ("--value-bytes-max", "512mb", "--script-memory-max", "2gb")
 SIZES = [
     pytest.param(64, (), id="default"),
-    pytest.param(24, CHART, id="chart", marks=pytest.mark.nightly),
-    pytest.param(512, LARGEST, id="largest", marks=[pytest.mark.nightly, pytest.mark.timeout(900)]),
+    pytest.param(24, CHART, id="chart"),
+    pytest.param(512, LARGEST, id="largest", marks=[pytest.mark.alone, pytest.mark.timeout(900)]),
 ]
 WRITE_IN_PIECES = "redis.call('DEL', 'list') for i = 1, ARGV[1] do redis.call('RPUSH', 'list', ('x'):rep(2^20)) end"
 
