@@ -102,7 +102,7 @@ def mixed_load(source: Server, keys: int) -> Iterator[None]:
     "keys",
     [
         pytest.param(2000, id="small"),
-        pytest.param(KEYS, id="large", marks=[pytest.mark.nightly, pytest.mark.timeout(0)]),
+        pytest.param(KEYS, id="large", marks=[pytest.mark.nightly, pytest.mark.alone, pytest.mark.timeout(0)]),
     ],
 )
 def test_import_from_redis_under_load_copies_all_data_despite_killed_processes(
