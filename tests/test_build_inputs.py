@@ -148,6 +148,7 @@ def test_build_compiles_the_lua_module_again_after_each_change_of_the_systems_lu
 
     lua = shutil.copytree(system_file("lua.h").parent, tmp_path / "lua")
     library = Path(shutil.copy(system_file("liblua*.a"), lua))
+    shutil.copy(system_file("liblua*.a").with_suffix(".so"), lua)
     flags = f"-I{lua} -L{lua} -l{library.stem.removeprefix('lib')}"
     (tmp_path / "pkg-config").write_text(f'#!/bin/sh\n[ "$3" = {LUA.pkg_config_names[0]} ] && echo {flags}\n')
     (tmp_path / "pkg-config").chmod(0o755)

@@ -131,7 +131,7 @@ def test_the_largest_value_survives_snapshot_backup_export_import_and_slot_move(
         check(source)
 
 
-@pytest.mark.nightly
+@pytest.mark.alone
 @pytest.mark.tools
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(not Path("/usr/share/php/Illuminate/Queue").exists(), reason="needs `make debian-clients`")
