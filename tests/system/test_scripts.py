@@ -92,26 +92,32 @@ def test_scripts_functions_and_their_writes_survive_failover_and_restart(cluster
     assert pipeline.execute() == [True, 12, b"12"]
 
 
+# Each kind meets only its own limit, because on a busy machine it can take seconds to fill the memory.
 RUNAWAYS = {
-    "while true do pcall(function() while true do end end) end": "ran longer",
-    "('a'):rep(100000):find(('.-'):rep(9) .. 'b')": "ran longer",
-    "local t = {} while true do pcall(function() t[#t + 1] = ('x'):rep(1e5) .. #t end) end": "not enough memory",
+    "ran longer": (
+        ("--script-time-max", "1500"),  # More than two election timeouts.
+        ["while true do pcall(function() while true do end end) end", "('a'):rep(100000):find(('.-'):rep(9) .. 'b')"],
+    ),
+    "not enough memory": (
+        ("--script-memory-max", "16mb"),
+        ["local t = {} while true do pcall(function() t[#t + 1] = ('x'):rep(1e5) .. #t end) end"],
+    ),
 }
 
 
+@pytest.mark.parametrize("reason", RUNAWAYS)
 @pytest.mark.parametrize("compiled", ["yes", "no"])
 def test_runaway_script_is_aborted_without_writes_or_leader_change(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: str, reason: str
 ) -> None:
     monkeypatch.setenv("REDAN_COMPILED", compiled)
-    # The time limit is more than two election timeouts.
-    options = ("--script-time-max", "1500", "--script-memory-max", "16mb", "--fsync", "os")
-    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *options) as cluster:
+    limit, sources = RUNAWAYS[reason]
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *limit, "--fsync", "os") as cluster:
         leader = cluster.leader()
         client: Any = leader.client()
         assert client.eval(COUNT, 1, "n") == 2
         term = client.info("raft")["raft_term"]
-        for source, reason in RUNAWAYS.items():
+        for source in sources:
             with pytest.raises(redis.ResponseError, match=reason):
                 client.eval("redis.call('SET', KEYS[1], 'never'); " + source, 1, "n")
         assert client.eval(COUNT, 1, "n") == 4
