@@ -352,7 +352,7 @@ nightly-tests: nightly-fallbacks nightly-alone nightly-pool ## More tests: Run t
 .PHONY: nightly-pool nightly-alone nightly-fallbacks
 nightly-pool: all-tools
 	$(POOL) --part=nightly -m 'not alone' $(PYTEST_ARGS)
-nightly-alone: install
+nightly-alone: all-tools
 	TEST_NO_SKIPS=1 $(PYTEST) -m alone
 nightly-fallbacks: install
 	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(LONGER_FALLBACK_SAMPLE)
