@@ -52,6 +52,7 @@ STEPS = {
         "auth.existingSecret=password2,auth.alternateSecret=password3": "new values of auth",
         "clusterSecret.existingSecret=cluster2": "new values of clusterSecret",
         "clusterSecret.existingSecret=mistyped": "cannot be used",
+        "auth.existingSecret=mistyped": "Secret of auth does not exist",
         "clusterSecret.enabled=false": "new values of clusterSecret",
         "clusterSecret.optional=true": "",
         TLS: "new values of peerTls",
@@ -103,10 +104,10 @@ def test_helm_hook_rejects_credential_rotation_only_when_a_step_is_skipped(runni
                 hidden = [content.decode() for files in secrets.values() for content in files.values()]
                 assert not any(text in written.read_text() for text in hidden)
                 written.rename(folder / "kept")
-                # A release with one node has no peers that could reject its new credentials.
+                # A release with one node has no peers that could reject its new credentials, but it needs a password.
                 sys.argv.append("--replicas=1")
                 check_credentials.main()
-                assert not written.exists()
+                assert written.exists() == ("does not exist" in refusal)
 
                 patch.setattr(prepare, "REFUSAL", folder / "kept")
                 patch.setattr(sys, "argv", ["prepare", "--settings="])

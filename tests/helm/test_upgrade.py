@@ -199,17 +199,6 @@ def test_helm_install_hook_validates_settings_and_environment_variables() -> Non
     assert (code, "less than twice heartbeat_interval_ms" in text) == (1, True), text
 
 
-def test_helm_hooks_do_not_depend_on_objects_created_later_in_first_install() -> None:
-    """Argo CD runs the hooks of an upgrade at the first sync too."""
-    values = "clientTls.issuedBy=certManager,clientTls.only=true,clientTls.authClients=yes,peerTls.issuedBy=certManager"
-    for name in ("-check", "-install"):
-        spec = one("Pod", "--set", values, ends=name)["spec"]
-        assert spec["serviceAccountName"] == "default"
-        of_objects = [volume for volume in spec.get("volumes", ()) if "emptyDir" not in volume]
-        needed = {volume["name"] for volume in of_objects if '"optional": true' not in json.dumps(volume)}
-        assert needed <= {"password", "cluster-secret"}
-
-
 def test_helm_hook_and_values_schema_agree_on_maximum_number_of_pods() -> None:
     schema = yaml.safe_load((CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert max(schema["properties"]["replicaCount"]["enum"]) == prepare.PODS_MAX

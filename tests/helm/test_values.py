@@ -116,7 +116,7 @@ def test_helm_values_schema_forbids_unknown_keys_in_chart_defined_objects() -> N
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert open_parts(schema, "values") == []
     values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
-    assert set(schema["properties"]) == {*values, "global"}
+    assert set(schema["properties"]) == {*values, "global", "enabled"}
     bare = {name for name, inner in schema["properties"].items() if inner == {"type": "object"}}
     assert bare <= open_by_nature
 

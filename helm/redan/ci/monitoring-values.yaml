@@ -26,6 +26,6 @@ extraObjects:
     kind: ConfigMap
     metadata:
       name: {{ include "redan.fullname" . }}-extra
-      namespace: {{ .Release.Namespace }}
+      namespace: {{ .Release.Namespace | quote }}
     data:
       written: as a text

@@ -47,6 +47,7 @@ ASK_SECONDS = 3.0
 NAME = "upgrade-check"
 """The name under which a node logs this program, if it refuses it."""
 STEPS = 'Follow the steps under "Rotate credentials" in OPERATIONS.md of the chart. To accept an outage: --no-hooks'
+NO_PASSWORD = "the new credentials cannot be used: the Secret of auth does not exist, or lacks the key auth.secretKey"
 
 
 class Via(NamedTuple):
@@ -161,10 +162,15 @@ def main() -> None:
         print("the certificates for clients do not exist yet, so the credentials are not checked", file=sys.stderr)
         return
     user, server_name = os.getenv("REDANCTL_USER"), os.getenv("REDANCTL_SERVER_NAME")
-    connection = connection_of(endpoints, user, arguments.password_file, server_name=server_name, **files)
+    lacks_password = arguments.password_file is not None and not arguments.password_file.exists()
+    password_file = None if lacks_password else arguments.password_file
+    connection = connection_of(endpoints, user, password_file, server_name=server_name, **files)
     with ThreadPoolExecutor(len(connection.endpoints)) as pool:
         answers = pool.map(partial(is_ready, connection), connection.endpoints)
     ready = [endpoint for endpoint, answer in zip(connection.endpoints, answers, strict=True) if answer]
+    if ready and lacks_password:
+        REFUSAL.write_text(NO_PASSWORD, encoding="utf-8")
+        return
     if not ready or len(ready) == arguments.replicas == 1:
         return
     try:

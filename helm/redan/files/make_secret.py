@@ -23,6 +23,11 @@ ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 PASSWORD_CHARACTERS = 32  # letters and digits: they need no quotes in a shell, a URL or a TOML file
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 CERTIFICATE_DAYS = 3650  # nothing renews them
+# Argo CD takes the label of the instance for its own, and would prune an object that no template renders.
+KEPT_BY_ARGO_CD = {
+    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+    "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
+}
 CREATED = 201
 CONFLICT = 409
 ANSWER_SECONDS = 30
@@ -75,7 +80,7 @@ def manifest(name: str, files: dict[str, bytes], instance: str) -> dict[str, obj
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": {"name": name, "labels": labels},
+        "metadata": {"name": name, "labels": labels, "annotations": KEPT_BY_ARGO_CD},
         "type": "Opaque",
         "data": {key: base64.b64encode(content).decode() for key, content in files.items()},
     }

@@ -24,7 +24,7 @@ set, and otherwise a subfolder of the backup volume, because the volume's root m
 - name: {{ . }}
   valueFrom:
     secretKeyRef:
-      name: {{ $.existingSecret }}
+      name: {{ $.existingSecret | quote }}
       key: {{ . }}
 {{- end }}
 {{- end }}

@@ -24,7 +24,7 @@ nothing. */ -}}
 {{- end }}
 {{- if $tls.only }}
 - name: REDANCTL_SERVER_NAME
-  value: {{ include "redan.serverName" . }}
+  value: {{ include "redan.serverName" . | quote }}
 {{- if not $tls.publicAuthority }}
 - name: REDANCTL_CACERT
   value: /run/secrets/redan-ca/ca.crt
@@ -52,16 +52,16 @@ nothing. */ -}}
 {{- if .Values.auth.enabled }}
 - name: password
   secret:
-    secretName: {{ include "redan.secret" . }}
+    secretName: {{ include "redan.secret" . | quote }}
     defaultMode: 0440
     items:
-      - key: {{ .Values.auth.secretKey }}
+      - key: {{ .Values.auth.secretKey | quote }}
         path: password
 {{- end }}
 {{- if and $tls.only (not $tls.publicAuthority) }}
 - name: ca
   secret:
-    secretName: {{ include "redan.clientTlsSecret" . }}
+    secretName: {{ include "redan.clientTlsSecret" . | quote }}
     defaultMode: 0440
     items:
       - key: ca.crt
@@ -71,7 +71,7 @@ nothing. */ -}}
 {{- $own := include "redan.callerCertificate" . | fromYaml }}
 - name: caller
   secret:
-    secretName: {{ $own.secret }}
+    secretName: {{ $own.secret | quote }}
     defaultMode: 0440
     items:
       - key: {{ $own.stem }}.crt

@@ -69,19 +69,12 @@ an environment variable to set to "yes", so that the node also accepts peers wit
 {{- end }}
 {{- end -}}
 
-{{- /* Renders the pod volumes for redan.credentials. Takes (list CONTEXT MAY-BE-MISSING), where CONTEXT is the chart's
-root context and MAY-BE-MISSING is a boolean. If it is true, the volumes are marked `optional`, so the pod starts even
-if a Secret does not exist. The pre-upgrade check passes true, so that it can run and report the missing Secret. */ -}}
 {{- define "redan.credentialVolumes" -}}
-{{- $mayBeMissing := index . 1 -}}
-{{- range include "redan.credentials" (index . 0) | fromYamlArray }}
+{{- range include "redan.credentials" . | fromYamlArray }}
 - name: {{ .name }}
   secret:
     secretName: {{ .secret | quote }}
     defaultMode: 0440
-    {{- if $mayBeMissing }}
-    optional: true
-    {{- end }}
     items:
       {{- range .files }}
       - key: {{ index . 0 | quote }}

@@ -10,18 +10,12 @@ include this one first. */ -}}
 
 {{- /* The base name of the chart's objects. It is cut to 44 characters so that names derived from it stay within
 Kubernetes' limit of 63. That leaves room for the shard and pod numbers ("-s31-6"), for the revision hash that a
-StatefulSet appends in a pod label, and for the longest suffix, "-first-backup-" plus five characters. */ -}}
+StatefulSet appends in a pod label, and for the longest suffix, "-first-backup-" plus five characters. The name of a
+release may have dots, and the alias of a subchart may have capitals and underscores, but that of a Service may not. */ -}}
 {{- define "redan.fullname" -}}
-{{- if .Values.fullnameOverride -}}
-{{- .Values.fullnameOverride | trunc 44 | trimSuffix "-" -}}
-{{- else -}}
-{{- $name := default .Chart.Name .Values.nameOverride -}}
-{{- if contains $name .Release.Name -}}
-{{- .Release.Name | trunc 44 | trimSuffix "-" -}}
-{{- else -}}
-{{- printf "%s-%s" .Release.Name $name | trunc 44 | trimSuffix "-" -}}
-{{- end -}}
-{{- end -}}
+{{- $chart := default .Chart.Name .Values.nameOverride -}}
+{{- $name := contains $chart .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $chart) -}}
+{{- default $name .Values.fullnameOverride | lower | replace "." "-" | replace "_" "-" | trunc 44 | trimAll "-" -}}
 {{- end -}}
 
 {{- define "redan.peers" -}}
@@ -60,8 +54,8 @@ StatefulSet appends in a pod label, and for the longest suffix, "-first-backup-"
 {{- /* Renders selector labels, which must never change in an upgrade. Takes (list CONTEXT COMPONENT). */ -}}
 {{- define "redan.selector" -}}
 {{- $context := index . 0 -}}
-app.kubernetes.io/name: {{ default $context.Chart.Name $context.Values.nameOverride | trunc 63 | trimSuffix "-" }}
-app.kubernetes.io/instance: {{ $context.Release.Name }}
+app.kubernetes.io/name: {{ default $context.Chart.Name $context.Values.nameOverride | trunc 63 | trimSuffix "-" | quote }}
+app.kubernetes.io/instance: {{ $context.Release.Name | quote }}
 app.kubernetes.io/component: {{ index . 1 }}{{ if eq (index . 1) "node" }}{{ with $context.Shard }}-s{{ . }}{{ end }}{{ end }}
 {{- end -}}
 

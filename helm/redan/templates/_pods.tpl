@@ -49,6 +49,27 @@ the other containers and do not keep a job from completing. */ -}}
 {{- toYaml (dict "metadata" $metadata "spec" $spec) -}}
 {{- end -}}
 
+{{- /* Like redan.pod, for a hook that runs before the release's objects are applied. Takes (list CONTEXT TEXT). Any Secret
+or ConfigMap may be among those objects, so the pod starts without them. The check before an upgrade reports a missing
+credential itself. */ -}}
+{{- define "redan.hookPod" -}}
+{{- $pod := include "redan.pod" (list (index . 0) "task" (index . 1)) | fromYaml -}}
+{{- $sources := list -}}
+{{- range $pod.spec.volumes -}}
+{{- $sources = concat $sources (list .) ((.projected).sources | default list) -}}
+{{- end -}}
+{{- range concat ($pod.spec.initContainers | default list) $pod.spec.containers -}}
+{{- $sources = concat $sources (.envFrom | default list) -}}
+{{- range .env }}{{ with .valueFrom }}{{ $sources = append $sources . }}{{ end }}{{ end -}}
+{{- end -}}
+{{- range $source := $sources -}}
+{{- range list "secret" "secretRef" "secretKeyRef" "configMap" "configMapRef" "configMapKeyRef" -}}
+{{- with get $source . }}{{ $_ := set . "optional" true }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $pod -}}
+{{- end -}}
+
 {{- /* Returns the values that apply to a component's pods: .Values for nodes, and .Values overridden by .Values.jobs
 for hooks and jobs. Takes (list CONTEXT COMPONENT). */ -}}
 {{- define "redan.podValues" -}}

@@ -69,21 +69,21 @@ port: http-admin
 port: https-admin
 scheme: https
 tlsConfig:
-  serverName: {{ include "redan.serverName" . }}
+  serverName: {{ include "redan.serverName" . | quote }}
   {{- if not $tls.publicAuthority }}
   ca:
     secret:
-      name: {{ include "redan.clientTlsSecret" . }}
+      name: {{ include "redan.clientTlsSecret" . | quote }}
       key: ca.crt
   {{- end }}
   {{- if eq $tls.authClients "yes" }}
   {{- $own := include "redan.callerCertificate" . | fromYaml }}
   cert:
     secret:
-      name: {{ $own.secret }}
+      name: {{ $own.secret | quote }}
       key: {{ $own.stem }}.crt
   keySecret:
-    name: {{ $own.secret }}
+    name: {{ $own.secret | quote }}
     key: {{ $own.stem }}.key
   {{- end }}
 {{- else -}}

@@ -6,8 +6,8 @@
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
 spec:
@@ -27,8 +27,8 @@ spec:
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
   annotations:
@@ -37,7 +37,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   {{- with $backup.storageClassName }}
-  storageClassName: {{ . }}
+  storageClassName: {{ . | quote }}
   {{- end }}
   resources:
     requests:
@@ -53,7 +53,7 @@ kind: Job
 metadata:
   # A job's pod template is immutable, so a changed template needs a new job name.
   name: {{ include "redan.fullname" . }}-first-backup-{{ sha256sum $pod | trunc 5 }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
 spec:
@@ -95,6 +95,6 @@ spec:
     {{- if not $backup.s3.url }}
     - name: backup
       persistentVolumeClaim:
-        claimName: {{ $backup.existingClaim | default (printf "%s-backup" (include "redan.fullname" .)) }}
+        claimName: {{ $backup.existingClaim | default (printf "%s-backup" (include "redan.fullname" .)) | quote }}
     {{- end }}
 {{- end }}

@@ -7,8 +7,8 @@ that a client's certificate is never accepted as the certificate of a peer node.
 apiVersion: cert-manager.io/v1
 kind: {{ index . 1 }}
 metadata:
-  name: {{ index . 2 }}
-  namespace: {{ $context.Release.Namespace }}
+  name: {{ index . 2 | quote }}
+  namespace: {{ $context.Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list $context "node") | nindent 4 }}
 {{- end -}}
@@ -25,8 +25,8 @@ spec:
 ---
 {{ include "redan.certManagerObject" (list $ "Certificate" $issuer.name) }}
 spec:
-  secretName: {{ $issuer.name }}
-  commonName: {{ $issuer.name }}
+  secretName: {{ $issuer.name | quote }}
+  commonName: {{ $issuer.name | quote }}
   isCA: true
   duration: 87600h
   # A renewed CA keeps its key, so that what it signed before stays valid.
@@ -39,12 +39,12 @@ spec:
 {{ include "redan.certManagerObject" (list $ "Issuer" $issuer.name) }}
 spec:
   ca:
-    secretName: {{ $issuer.name }}
+    secretName: {{ $issuer.name | quote }}
 {{- end }}
 ---
 {{ include "redan.certManagerObject" (list $ "Certificate" $secret) }}
 spec:
-  secretName: {{ $secret }}
+  secretName: {{ $secret | quote }}
   # Nodes warn 30 days before it expires, which is when cert-manager would renew by default.
   duration: 2160h
   renewBefore: 960h

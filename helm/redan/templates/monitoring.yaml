@@ -7,8 +7,8 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ include "redan.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.fullname" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
     {{- with $monitoring.labels }}
@@ -28,8 +28,8 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "redan.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.fullname" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
     {{- with $monitoring.labels }}
@@ -49,8 +49,8 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ include "redan.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.fullname" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
     {{- with $monitoring.labels }}
@@ -83,7 +83,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "redan.fullname" . }}-dashboard
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
     {{- with $monitoring.dashboard.labels }}

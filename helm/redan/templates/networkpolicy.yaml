@@ -5,8 +5,8 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "redan.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.fullname" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 spec:

@@ -14,8 +14,8 @@ for up to 30 s. */}}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $pod }}
-  namespace: {{ $.Release.Namespace }}
+  name: {{ $pod | quote }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list $ "pod") | nindent 4 }}
 spec:

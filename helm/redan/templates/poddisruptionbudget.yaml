@@ -6,8 +6,8 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "redan.setName" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.setName" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 spec:

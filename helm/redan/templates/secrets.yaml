@@ -6,8 +6,8 @@ cannot generate them, because a generated password or key would change each time
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
   annotations:
@@ -19,8 +19,8 @@ automountServiceAccountToken: false
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
   annotations:
@@ -36,8 +36,8 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
   annotations:
@@ -47,17 +47,17 @@ metadata:
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ $name }}
+  name: {{ $name | quote }}
 subjects:
   - kind: ServiceAccount
-    name: {{ $name }}
-    namespace: {{ .Release.Namespace }}
+    name: {{ $name | quote }}
+    namespace: {{ .Release.Namespace | quote }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
   annotations:
@@ -68,7 +68,7 @@ spec:
   backoffLimit: 4
   activeDeadlineSeconds: 300
   template:
-    {{- include "redan.pod" (list . "task" (include "redan.secretsPod" (list . $name))) | nindent 4 }}
+    {{- include "redan.hookPod" (list . (include "redan.secretsPod" (list . $name))) | nindent 4 }}
 {{- end }}
 
 {{- /* Renders the pod of the job that creates the secrets. Takes (list CONTEXT SERVICE-ACCOUNT). */}}
@@ -77,7 +77,7 @@ spec:
 {{- with index . 0 }}
 spec:
   restartPolicy: Never
-  serviceAccountName: {{ $name }}
+  serviceAccountName: {{ $name | quote }}
   automountServiceAccountToken: true
   containers:
     - name: secrets

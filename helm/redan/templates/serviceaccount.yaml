@@ -1,8 +1,8 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "redan.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.fullname" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
   {{- with .Values.serviceAccount.annotations }}

@@ -5,8 +5,8 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "redan.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.fullname" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "client") | nindent 4 }}
   {{- with .Values.service.annotations }}
@@ -44,8 +44,8 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "redan.peers" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.peers" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "peers") | nindent 4 }}
 spec:
@@ -96,8 +96,8 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "redan.admin" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.admin" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "admin") | nindent 4 }}
 spec:

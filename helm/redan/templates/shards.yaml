@@ -14,7 +14,7 @@ kind: Job
 metadata:
   # A job's pod template is immutable, so a changed template needs a new job name.
   name: {{ include "redan.fullname" . }}-prepare-{{ sha256sum $pod | trunc 5 }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
 spec:

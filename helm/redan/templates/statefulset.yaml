@@ -10,13 +10,13 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "redan.setName" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "redan.setName" . | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 spec:
   replicas: {{ .Values.replicaCount }}
-  serviceName: {{ include "redan.peers" . }}
+  serviceName: {{ include "redan.peers" . | quote }}
   # Pods start together, because a new cluster forms only when its members see each other. Updates still go one by one.
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
@@ -51,7 +51,7 @@ spec:
         accessModes:
           {{- toYaml .Values.persistence.accessModes | nindent 10 }}
         {{- with .Values.persistence.storageClassName }}
-        storageClassName: {{ . }}
+        storageClassName: {{ . | quote }}
         {{- end }}
         resources:
           requests:
@@ -264,24 +264,24 @@ spec:
     {{- with .Values.users.existingSecret }}
     - name: users
       secret:
-        secretName: {{ . }}
+        secretName: {{ . | quote }}
         defaultMode: 0440
         items:
-          - key: {{ $.Values.users.secretKey }}
+          - key: {{ $.Values.users.secretKey | quote }}
             path: users.acl
     {{- end }}
     {{- with .Values.restore.existingClaim }}
     - name: backup
       persistentVolumeClaim:
-        claimName: {{ . }}
+        claimName: {{ . | quote }}
         readOnly: true
     {{- end }}
-    {{- include "redan.credentialVolumes" (list . false) | nindent 4 }}
+    {{- include "redan.credentialVolumes" . | nindent 4 }}
     {{- with .Values.clientTls }}
     {{- if $clientTls }}
     - name: client-tls
       secret:
-        secretName: {{ $clientTls }}
+        secretName: {{ $clientTls | quote }}
         defaultMode: 0440
         items:
           - key: tls.crt

@@ -3,11 +3,11 @@
 runs the hooks of the target revision, so the first pod sees the values that are about to be applied. */ -}}
 apiVersion: v1
 kind: Pod
-{{- include "redan.pod" (list . "task" (include "redan.checkPod" .)) | nindent 0 }}
+{{- include "redan.hookPod" (list . (include "redan.checkPod" .)) | nindent 0 }}
 ---
 apiVersion: v1
 kind: Pod
-{{- include "redan.pod" (list . "task" (include "redan.installPod" .)) | nindent 0 }}
+{{- include "redan.hookPod" (list . (include "redan.installPod" .)) | nindent 0 }}
 
 {{- define "redan.checkPod" }}
 {{- $mounts := print (include "redan.callerMounts" .) "\n- {name: refusal, mountPath: /run/check}" }}
@@ -52,12 +52,10 @@ spec:
           mountPath: /etc/redan-installed
           readOnly: true
         {{- trim $mounts | nindent 8 }}
-  # A missing Secret is reported by the check, and does not keep this pod from starting.
-  {{- $volumes := print (include "redan.callerVolumes" .) (include "redan.credentialVolumes" (list . true)) | fromYamlArray }}
-  {{- range $volumes }}{{ if has .name (list "ca" "caller") }}{{ $_ := set .secret "optional" true }}{{ end }}{{ end }}
+  {{- $volumes := print (include "redan.callerVolumes" .) (include "redan.credentialVolumes" .) | fromYamlArray }}
   {{- $volumes = append $volumes (dict "name" "refusal" "emptyDir" (dict "sizeLimit" "1Mi")) }}
   {{- /* The hook runs before the upgrade, so this ConfigMap still holds the installed replica count. */}}
-  {{- $installed := dict "name" (printf "%s-replicas" (include "redan.fullname" .)) "optional" true }}
+  {{- $installed := dict "name" (printf "%s-replicas" (include "redan.fullname" .)) }}
   volumes: {{ append $volumes (dict "name" "installed" "configMap" $installed) | toJson }}
 {{- end }}
 
@@ -94,7 +92,7 @@ spec:
 {{- /* Renders the metadata of a Helm hook. Takes (list CONTEXT NAME EVENTS). */}}
 {{- define "redan.hookMetadata" -}}
 name: {{ include "redan.fullname" (index . 0) }}-{{ index . 1 }}
-namespace: {{ (index . 0).Release.Namespace }}
+namespace: {{ (index . 0).Release.Namespace | quote }}
 labels:
   {{- include "redan.labels" (list (index . 0) "task") | nindent 2 }}
   redan/task: {{ index . 1 }}

@@ -6,7 +6,7 @@ kind: Pod
 {{- define "redan.testPod" }}
 metadata:
   name: {{ include "redan.fullname" . }}-test
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "redan.labels" (list . "task") | nindent 4 }}
   annotations:
