@@ -1,4 +1,4 @@
-"""Idle nodes do almost nothing, measured in wake-ups of the thread that runs their event loop."""
+"""Idle nodes do almost nothing, measured in wake-ups of the thread that runs their event loop, and stay small."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench.features.idle import wakes_of
+from kvservice.node.memory_budget import PROGRAM_BYTES
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import NodeProcess
 
@@ -52,3 +53,12 @@ def test_idle_cluster_nodes_rarely_wake_up_and_still_detect_leader_failure(tmp_p
         leader.kill()
         with cluster.leader().client() as client:
             assert client.set("key", "value"), "those who slept have missed their leader"
+
+
+def test_node_without_data_fits_into_what_the_memory_budget_allows_for_the_program(tmp_path: Path) -> None:
+    node = NodeProcess(tmp_path)
+    # A forked node would share the pages of its parent.
+    node.environment |= {"TEST_FORK_NODES": "no"}
+    with node, node.client() as client:
+        assert client.eval("return 1", 0) == 1
+        assert node.resident_bytes <= PROGRAM_BYTES

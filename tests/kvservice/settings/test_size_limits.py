@@ -25,6 +25,7 @@ def limits_in_mib(config):
     [
         ({}, (64, 96, 256, 65)),
         (CHART, (24, 36, 64, 64)),
+        ({"process_memory_max": "1120mb", "maxmemory": "512mb"}, (32, 48, 256, 64)),
         ({"process_memory_max": "256mb"}, (16, 24, 256, 64)),
         ({"query_buffer_bytes_max": "16mb"}, (16, 96, 256, 64)),
         ({"output_buffer_bytes_max": "64mb"}, (32, 96, 64, 64)),
