@@ -111,6 +111,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         self._loop = loop
         self._is_slice_due = False
         self._is_sending_due = False
+        self._is_end_due = False
         self._is_stall_check_due = False
         self._written_bytes = 0
         """Total bytes handed to the transport."""
@@ -276,11 +277,11 @@ class Connection(BufferedSession, asyncio.Protocol):
         waits_for_copies = awaited is not None and awaited.give_up is not None and not awaited.is_timed
         if self.is_closed:
             return
-        if waits_for_copies or self._connections.replica.blocked.waits(self):
+        if waits_for_copies or self._connections.replica.blocked.ends_with_input(self):
             self.backlog.clear()
             self._end()
         else:
-            self._go_on()
+            self._end_if_answered()
         if not self.is_closed:
             # Poll, because a queued command may block later, and the connection is not notified when that happens. The
             # socket would otherwise stay open until a keepalive probe fails.
@@ -294,6 +295,8 @@ class Connection(BufferedSession, asyncio.Protocol):
     def resume_writing(self) -> None:
         """Continue with the queued replies."""
         self._is_write_paused = False
+        # As in Redis, a client that reads is not idle.
+        self.last_active_s = self._loop.time()
         self._send_waiting()
         self._count_buffers()
         self._go_on()
@@ -384,7 +387,14 @@ class Connection(BufferedSession, asyncio.Protocol):
         """Resume reading or finish closing, if the outstanding commands and replies allow it."""
         if self._phase is OPEN:
             self._resume_reading()
-        elif not (self.is_closed or self._owes_replies):
+        elif not (self.is_closed or self._owes_replies or self._is_end_due):
+            # The caller may be in the middle of this client's commands, and have further ones that nothing counts.
+            self._is_end_due = True
+            self._loop.call_soon(self._guarded(self._end_if_answered))
+
+    def _end_if_answered(self) -> None:
+        self._is_end_due = False
+        if not (self.is_closed or self._owes_replies):
             self._end()
 
     def check_invariants(self) -> None:
@@ -392,7 +402,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         super().check_invariants()
         assert not self._waiting or self._is_write_paused or self._is_sending_due, "nothing sends the queued replies"
         if self._phase is not OPEN:
-            assert self._owes_replies, "a connection that has all its replies has not closed"
+            assert self._owes_replies or self._is_end_due, "a connection that has all its replies has not closed"
         elif self._is_read_paused:
             assert self._is_slice_due or self._is_write_paused or not self._may_read, "nothing resumes reading"
 
@@ -563,7 +573,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _close_after_replies(self) -> None:
         if self._enter(Phase.CLOSING):
-            self._go_on()
+            self._end_if_answered()
             if not self.is_closed:
                 self._check_closing(None)
 

@@ -214,7 +214,9 @@ class Listener:
                     session.last_active_s = now_s
                 elif isinstance(session, Connection) and now_s - session.last_active_s > timeout_s:
                     session.count_scripts()
-                    if not (session.pending or session.waits_for_memory):
+                    if session.pending or session.waits_for_memory:
+                        session.last_active_s = now_s
+                    else:
                         session.close(after_replies=False)
 
     def _removed(self, is_repeated: bool) -> None:

@@ -76,14 +76,18 @@ class Backend:
         """The name of the cluster."""
         return self._members.cluster_id
 
-    def header(self) -> kv_pb2.ResponseHeader:
-        """Return a response header with the current term and applied index."""
+    def header_for(self, context: CallContext) -> kv_pb2.ResponseHeader:
+        """Return the header of a response that reflects the last commands of a call (grpc/indexed_session)."""
+        return self.header(self._open[context].answered_index)
+
+    def header(self, index: int = 0) -> kv_pb2.ResponseHeader:
+        """Return a response header with the current term, and by default with the applied index."""
         replica = self.replica
         return kv_pb2.ResponseHeader(
             cluster_id=self.cluster_id,
             node=self.config.name,
             term=replica.node.term,
-            index=replica.machine.index,
+            index=index or replica.machine.index,
         )
 
     async def read(self, context: CallContext, request: Read, args: Args) -> Reply:

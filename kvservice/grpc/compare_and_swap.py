@@ -35,10 +35,10 @@ class CompareAndSwap:
         assert isinstance(answers, list)
         if has_held:
             succeeded(answers[0])
-            return kv_pb2.CompareAndSwapResponse(header=self._backend.header(), swapped=True)
+            return kv_pb2.CompareAndSwapResponse(header=self._backend.header_for(context), swapped=True)
         # GET fails where the key holds no string.
         current = answers[0] if isinstance(answers[0], bytes) else None
-        return kv_pb2.CompareAndSwapResponse(header=self._backend.header(), current=current)
+        return kv_pb2.CompareAndSwapResponse(header=self._backend.header_for(context), current=current)
 
     def _command_of(self, request: kv_pb2.CompareAndSwapRequest) -> Args:
         """Return the command that does what a request asks for. Raise InvalidField."""

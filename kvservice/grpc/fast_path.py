@@ -31,10 +31,10 @@ from kvservice.grpc.callers import address_in, user_of
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, ending_of, seconds_of, text_of
+from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import owner_prefix
 from kvservice.grpc.session import SessionEnded, start_timeout
 from kvservice.observability.logs import Event, Log
-from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Kind, Routing
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
@@ -81,18 +81,15 @@ class ResubmittedCalls(NamedTuple):
         return 0, [(call, reply) for call, reply in zip(self.calls, replies, strict=True) if not call.is_over]
 
 
-class CallBatch(CollectingSession[None]):
+class CallBatch(IndexedSession[None]):
     """A batch of fast-path calls to one method, and the session that submits their commands."""
 
     kind = Kind.CALL_BATCH
     routing = Routing.RELAYED
 
     def __init__(self, fast_path: FastPath, method: MethodDescriptor, batch: Any, started_ns: int) -> None:
-        backend = fast_path.backend
-        address, now_s = address_in(batch.calls[0].peer), fast_path.loop.time()
-        super().__init__(backend.connections.next_session_id(), address, str(backend.config.grpc_addr.first), now_s)
-        self.protocol = 3
-        self.is_trusted = True
+        super().__init__(fast_path.backend.connections, address_in(batch.calls[0].peer), fast_path.loop.time())
+        self._submitted_index = fast_path.backend.replica.machine.index
         self._fast_path = fast_path
         self._method = method
         self._is_read = method is GET
@@ -176,7 +173,8 @@ class CallBatch(CollectingSession[None]):
             self._fast_path.run_again(self._method, others._replace(size_bytes=size_bytes), self._started_ns)
 
     def _answer_reads(self, replies: list[Reply]) -> None:
-        header, limit_bytes = self._fast_path.backend.header(), self._fast_path.gate.message_bytes_max
+        index = self.index_of_completed(self._batch.commands, self._submitted_index)
+        header, limit_bytes = self._fast_path.backend.header(index), self._fast_path.gate.message_bytes_max
         head = kv_pb2.GetResponse(header=header).SerializeToString()
         answered, others = self._batch.answer_each(replies, head, limit_bytes - len(head) - VALUE_HEAD_BYTES)
         self._count("OK", answered)

@@ -67,13 +67,15 @@ class HashExpiryCalls:
             raise InvalidField("condition", "cannot be combined with persist")
         args = [EXPIRE_COMMANDS[option], key, *time, *condition, *fields]
         results = list_of(await self._backend.once(context, request, args))
-        return kv_pb2.HashExpireResponse(header=self._backend.header(), applied=[result > 0 for result in results])
+        return kv_pb2.HashExpireResponse(
+            header=self._backend.header_for(context), applied=[result > 0 for result in results]
+        )
 
     async def ttl(self, request: kv_pb2.HashTtlRequest, context: CallContext) -> kv_pb2.HashTtlResponse:
         """HPTTL."""
         args = [b"HPTTL", check_key(request.key, "key", self._config), *self._fields(request.fields[:])]
         results = list_of(await self._backend.read(context, request, args))
-        response = kv_pb2.HashTtlResponse(header=self._backend.header())
+        response = kv_pb2.HashTtlResponse(header=self._backend.header_for(context))
         for left_ms in results:
             field = response.ttls.add(exists=left_ms != TTL_NO_KEY)
             if left_ms not in (TTL_NO_KEY, TTL_NEVER):
@@ -88,7 +90,7 @@ class HashExpiryCalls:
         options = [*known(SET_CONDITIONS, request.condition, "condition"), *_expiry(request, "keep_ttl", b"KEEPTTL")]
         args = [b"HSETEX", key, *options, b"FIELDS", b"%d" % len(request.entries), *pairs]
         applied = integer_of(await self._backend.once(context, request, args)) == 1
-        return kv_pb2.HashSetWithExpiryResponse(header=self._backend.header(), applied=applied)
+        return kv_pb2.HashSetWithExpiryResponse(header=self._backend.header_for(context), applied=applied)
 
     async def get_and_expire(
         self, request: kv_pb2.HashGetAndExpireRequest, context: CallContext
@@ -97,7 +99,7 @@ class HashExpiryCalls:
         key, fields = check_key(request.key, "key", self._config), self._fields(request.fields[:])
         args = [b"HGETEX", key, *_expiry(request, "persist", b"PERSIST"), *fields]
         lookups = self._lookups(await self._backend.once(context, request, args))
-        return kv_pb2.HashGetAndExpireResponse(header=self._backend.header(), lookups=lookups)
+        return kv_pb2.HashGetAndExpireResponse(header=self._backend.header_for(context), lookups=lookups)
 
     async def get_and_delete(
         self, request: kv_pb2.HashGetAndDeleteRequest, context: CallContext
@@ -105,4 +107,4 @@ class HashExpiryCalls:
         """HGETDEL."""
         args = [b"HGETDEL", check_key(request.key, "key", self._config), *self._fields(request.fields[:])]
         lookups = self._lookups(await self._backend.once(context, request, args))
-        return kv_pb2.HashGetAndDeleteResponse(header=self._backend.header(), lookups=lookups)
+        return kv_pb2.HashGetAndDeleteResponse(header=self._backend.header_for(context), lookups=lookups)

@@ -51,7 +51,7 @@ class HashCalls:
             raise InvalidField("if_absent", "requires exactly one entry")
         command = b"HSETNX" if request.if_absent else b"HSET"
         added = integer_of(await self._backend.once(context, request, [command, key, *pairs]))
-        return kv_pb2.HashSetResponse(header=self._backend.header(), added=added)
+        return kv_pb2.HashSetResponse(header=self._backend.header_for(context), added=added)
 
     async def get(self, request: kv_pb2.HashGetRequest, context: CallContext) -> kv_pb2.HashGetResponse:
         """HMGET."""
@@ -60,7 +60,7 @@ class HashCalls:
         values = list_of(await self._backend.read(context, request, args))
         self._backend.check_size(values)
         lookups = [kv_pb2.Lookup(value=bytes_of(value)) for value in values]
-        return kv_pb2.HashGetResponse(header=self._backend.header(), lookups=lookups)
+        return kv_pb2.HashGetResponse(header=self._backend.header_for(context), lookups=lookups)
 
     async def get_all(self, request: kv_pb2.HashGetAllRequest, context: CallContext) -> kv_pb2.HashGetAllResponse:
         """HGETALL."""
@@ -69,14 +69,14 @@ class HashCalls:
         assert isinstance(fields, dict)
         self._backend.check_size(fields)
         entries = [kv_pb2.FieldValue(field=field, value=value) for field, value in fields.items()]  # type: ignore[arg-type]
-        return kv_pb2.HashGetAllResponse(header=self._backend.header(), entries=entries)
+        return kv_pb2.HashGetAllResponse(header=self._backend.header_for(context), entries=entries)
 
     async def delete(self, request: kv_pb2.HashDeleteRequest, context: CallContext) -> kv_pb2.HashDeleteResponse:
         """HDEL."""
         key = check_key(request.key, "key", self._config)
         args = [b"HDEL", key, *check_values(request.fields[:], "fields", self._config)]
         deleted = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.HashDeleteResponse(header=self._backend.header(), deleted=deleted)
+        return kv_pb2.HashDeleteResponse(header=self._backend.header_for(context), deleted=deleted)
 
     async def increment(
         self, request: kv_pb2.HashIncrementRequest, context: CallContext
@@ -87,7 +87,7 @@ class HashCalls:
         field = check_value(request.field, "field", self._config)
         delta = request.delta if request.HasField("delta") else 1
         value = integer_of(await self._backend.once(context, request, [b"HINCRBY", key, field, b"%d" % delta]))
-        return kv_pb2.HashIncrementResponse(header=self._backend.header(), value=value)
+        return kv_pb2.HashIncrementResponse(header=self._backend.header_for(context), value=value)
 
     async def scan(self, request: kv_pb2.HashScanRequest, context: CallContext) -> kv_pb2.HashScanResponse:
         """HSCAN."""
@@ -95,4 +95,4 @@ class HashCalls:
         entries = [
             kv_pb2.FieldValue(field=field, value=value) for field, value in zip(texts[::2], texts[1::2], strict=True)
         ]
-        return kv_pb2.HashScanResponse(header=self._backend.header(), entries=entries, next_page_token=token)
+        return kv_pb2.HashScanResponse(header=self._backend.header_for(context), entries=entries, next_page_token=token)

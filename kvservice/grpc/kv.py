@@ -73,7 +73,7 @@ class KeyValueService:
         if request.versioning:
             return await self._get_versioned(request, context)
         value = bytes_of(await self._backend.read(context, request, [b"GET", key]))
-        return kv_pb2.GetResponse(header=self._backend.header(), value=value)
+        return kv_pb2.GetResponse(header=self._backend.header_for(context), value=value)
 
     async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> Response:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
@@ -85,7 +85,7 @@ class KeyValueService:
             found = await read_version(session, request.key)
         self._backend.check_size(found.content)
         response = kv_pb2.GetResponse(
-            header=self._backend.header(), version=found.version, type=found.type_name.decode()
+            header=self._backend.header_for(context), version=found.version, type=found.type_name.decode()
         )
         if isinstance(found.content, bytes):
             response.value = found.content
@@ -107,25 +107,25 @@ class KeyValueService:
         del request  # it has a copy of the value, which would wait for the log too
         if not returns_previous:
             applied = succeeded(await reply) is not None
-            return kv_pb2.SetResponse(header=self._backend.header(), applied=applied)
+            return kv_pb2.SetResponse(header=self._backend.header_for(context), applied=applied)
         previous = bytes_of(await reply)
         # With GET the reply does not say whether the value was stored, but the previous value and the condition do.
         applied = condition == kv_pb2.SET_CONDITION_UNSPECIFIED or (
             (previous is None) == (condition == kv_pb2.SET_CONDITION_IF_ABSENT)
         )
-        return kv_pb2.SetResponse(header=self._backend.header(), applied=applied, previous=previous)
+        return kv_pb2.SetResponse(header=self._backend.header_for(context), applied=applied, previous=previous)
 
     async def delete(self, request: kv_pb2.DeleteRequest, context: CallContext) -> kv_pb2.DeleteResponse:
         """DEL."""
         args = [b"DEL", *check_keys(request.keys[:], self._config)]
         deleted = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.DeleteResponse(header=self._backend.header(), deleted=deleted)
+        return kv_pb2.DeleteResponse(header=self._backend.header_for(context), deleted=deleted)
 
     async def exists(self, request: kv_pb2.ExistsRequest, context: CallContext) -> kv_pb2.ExistsResponse:
         """EXISTS."""
         args = [b"EXISTS", *check_keys(request.keys[:], self._config)]
         count = integer_of(await self._backend.read(context, request, args))
-        return kv_pb2.ExistsResponse(header=self._backend.header(), count=count)
+        return kv_pb2.ExistsResponse(header=self._backend.header_for(context), count=count)
 
     async def expire(self, request: kv_pb2.ExpireRequest, context: CallContext) -> kv_pb2.ExpireResponse:
         """PEXPIRE, PEXPIREAT or PERSIST."""
@@ -145,13 +145,13 @@ class KeyValueService:
             case _:
                 raise InvalidField("expiry", "one of ttl, expire_at and persist is required")
         applied = integer_of(await self._backend.once(context, request, args)) == 1
-        return kv_pb2.ExpireResponse(header=self._backend.header(), applied=applied)
+        return kv_pb2.ExpireResponse(header=self._backend.header_for(context), applied=applied)
 
     async def ttl(self, request: kv_pb2.TtlRequest, context: CallContext) -> kv_pb2.TtlResponse:
         """PTTL."""
         key = check_key(request.key, "key", self._config)
         left_ms = integer_of(await self._backend.read(context, request, [b"PTTL", key]))
-        response = kv_pb2.TtlResponse(header=self._backend.header(), exists=left_ms != TTL_NO_KEY)
+        response = kv_pb2.TtlResponse(header=self._backend.header_for(context), exists=left_ms != TTL_NO_KEY)
         if left_ms not in (TTL_NO_KEY, TTL_NEVER):
             response.ttl.CopyFrom(Duration(seconds=left_ms // 1000, nanos=left_ms % 1000 * 1_000_000))
         return response
@@ -162,7 +162,7 @@ class KeyValueService:
         key = check_key(request.key, "key", self._config)
         delta = request.delta if request.HasField("delta") else 1
         value = integer_of(await self._backend.once(context, request, [b"INCRBY", key, b"%d" % delta]))
-        return kv_pb2.IncrementResponse(header=self._backend.header(), value=value)
+        return kv_pb2.IncrementResponse(header=self._backend.header_for(context), value=value)
 
     async def multi_get(self, request: kv_pb2.MultiGetRequest, context: CallContext) -> kv_pb2.MultiGetResponse:
         """MGET."""
@@ -171,7 +171,7 @@ class KeyValueService:
         assert isinstance(values, list)
         self._backend.check_size(values)
         lookups = [kv_pb2.Lookup(value=bytes_of(value)) for value in values]
-        return kv_pb2.MultiGetResponse(header=self._backend.header(), lookups=lookups)
+        return kv_pb2.MultiGetResponse(header=self._backend.header_for(context), lookups=lookups)
 
     async def multi_set(self, request: kv_pb2.MultiSetRequest, context: CallContext) -> kv_pb2.MultiSetResponse:
         """MSET or MSETNX."""
@@ -185,7 +185,7 @@ class KeyValueService:
             args.append(check_key(entry.key, f"entries[{position}].key", self._config))
             args.append(check_value(entry.value, f"entries[{position}].value", self._config))
         reply = succeeded(await self._backend.once(context, request, args))
-        return kv_pb2.MultiSetResponse(header=self._backend.header(), applied=reply != 0)
+        return kv_pb2.MultiSetResponse(header=self._backend.header_for(context), applied=reply != 0)
 
     async def scan(self, request: kv_pb2.ScanRequest, context: CallContext) -> kv_pb2.ScanResponse:
         """SCAN, and MGET for values."""
@@ -194,7 +194,9 @@ class KeyValueService:
         session.select(query.database)
         page = await read_page(session, query)
         token = token_of(self._backend, query, page.cursor)
-        return kv_pb2.ScanResponse(header=self._backend.header(), entries=page.entries, next_page_token=token)
+        return kv_pb2.ScanResponse(
+            header=self._backend.header(page.log_index), entries=page.entries, next_page_token=token
+        )
 
     async def scan_stream(
         self, request: kv_pb2.ScanStreamRequest, context: CallContext
@@ -208,7 +210,7 @@ class KeyValueService:
             page = await read_page(session, query)
             if page.entries or page.cursor == 0:
                 token = token_of(self._backend, query, page.cursor)
-                header = self._backend.header()
+                header = self._backend.header(page.log_index)
                 yield kv_pb2.ScanStreamResponse(header=header, entries=page.entries, next_page_token=token)
             if page.cursor == 0:
                 return
@@ -223,8 +225,8 @@ class KeyValueService:
         command = self._backend.session(context).once(args, request.request_id)
         reply = succeeded(await self._backend.one(context, request.database, command, request.read_mode))
         if self._backend.check_size(reply) > LONG_BYTES:
-            return await with_values(kv_pb2.ExecuteResponse(header=self._backend.header()), "value", [reply])
-        return kv_pb2.ExecuteResponse(header=self._backend.header(), value=to_value(reply))
+            return await with_values(kv_pb2.ExecuteResponse(header=self._backend.header_for(context)), "value", [reply])
+        return kv_pb2.ExecuteResponse(header=self._backend.header_for(context), value=to_value(reply))
 
     async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> Response:
         """Evaluate comparisons and run the success or failure commands, atomically."""
@@ -234,10 +236,12 @@ class KeyValueService:
         has_held, values = reply
         assert isinstance(values, list)
         if self._backend.check_size(reply) > LONG_BYTES:
-            head = kv_pb2.TxnResponse(header=self._backend.header(), succeeded=bool(has_held))
+            head = kv_pb2.TxnResponse(header=self._backend.header_for(context), succeeded=bool(has_held))
             return await with_values(head, "values", values)
         return kv_pb2.TxnResponse(
-            header=self._backend.header(), succeeded=bool(has_held), values=[to_value(value) for value in values]
+            header=self._backend.header_for(context),
+            succeeded=bool(has_held),
+            values=[to_value(value) for value in values],
         )
 
     async def pipeline(self, context: CallContext) -> None:

@@ -57,7 +57,9 @@ class LeaseCalls:
             raise InvalidField("ttl", f"must be between 1 second and 30 days, got {milliseconds} ms")
         owner = [self._backend.session(context).user] if self._backend.replica.machine.level >= LEVEL_5 else []
         number = await self._write(context, request.request_id, [GRANT, b"%d" % milliseconds, *owner])
-        return kv_pb2.LeaseGrantResponse(header=self._backend.header(), lease_id=number, ttl=duration_of(milliseconds))
+        return kv_pb2.LeaseGrantResponse(
+            header=self._backend.header_for(context), lease_id=number, ttl=duration_of(milliseconds)
+        )
 
     async def keep_alive(
         self, request: kv_pb2.LeaseKeepAliveRequest, context: CallContext
@@ -65,13 +67,13 @@ class LeaseCalls:
         """REDAN.LEASE.KEEP."""
         await check_lease(self._backend, context, request.lease_id, Use.RENEW)
         milliseconds = await self._write(context, "", [KEEP, lease_number(request.lease_id)])
-        return kv_pb2.LeaseKeepAliveResponse(header=self._backend.header(), ttl=duration_of(milliseconds))
+        return kv_pb2.LeaseKeepAliveResponse(header=self._backend.header_for(context), ttl=duration_of(milliseconds))
 
     async def revoke(self, request: kv_pb2.LeaseRevokeRequest, context: CallContext) -> kv_pb2.LeaseRevokeResponse:
         """REDAN.LEASE.REVOKE."""
         await check_lease(self._backend, context, request.lease_id, Use.REVOKE)
         deleted = await self._write(context, request.request_id, [REVOKE, lease_number(request.lease_id)])
-        return kv_pb2.LeaseRevokeResponse(header=self._backend.header(), deleted=deleted)
+        return kv_pb2.LeaseRevokeResponse(header=self._backend.header_for(context), deleted=deleted)
 
     async def get(self, request: kv_pb2.LeaseGetRequest, context: CallContext) -> kv_pb2.LeaseGetResponse:
         """REDAN.LEASE.GET."""
@@ -81,7 +83,7 @@ class LeaseCalls:
         remaining_ms, milliseconds, keys, locks = list_of(await self._backend.one(context, 0, args, request.read_mode))
         self._backend.check_size([keys, locks])
         return kv_pb2.LeaseGetResponse(
-            header=self._backend.header(),
+            header=self._backend.header_for(context),
             remaining=duration_of(remaining_ms),
             ttl=duration_of(milliseconds),
             keys=[kv_pb2.KeyPlace(database=database, key=key) for database, key in keys],
@@ -97,4 +99,6 @@ class LeaseCalls:
         args = [LIST, b"%d" % last, b"%d" % count]
         numbers = list_of(await self._backend.one(context, 0, args, request.read_mode))
         token = token_at(self._backend, ASKED, numbers[-1]) if len(numbers) == count else ""
-        return kv_pb2.LeaseListResponse(header=self._backend.header(), lease_ids=numbers, next_page_token=token)
+        return kv_pb2.LeaseListResponse(
+            header=self._backend.header_for(context), lease_ids=numbers, next_page_token=token
+        )

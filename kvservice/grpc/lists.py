@@ -50,7 +50,7 @@ class ListCalls:
             command += b"X"
         args = [command, key, *check_values(request.values[:], "values", self._config)]
         length = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.ListPushResponse(header=self._backend.header(), length=length)
+        return kv_pb2.ListPushResponse(header=self._backend.header_for(context), length=length)
 
     async def pop(self, request: kv_pb2.ListPopRequest, context: CallContext) -> kv_pb2.ListPopResponse:
         """LMPOP or BLMPOP."""
@@ -61,7 +61,7 @@ class ListCalls:
         popped = list_of(await self._backend.once(context, request, args))
         self._backend.check_size(popped)
         key, values = popped or (None, [])
-        return kv_pb2.ListPopResponse(header=self._backend.header(), key=key, values=values)
+        return kv_pb2.ListPopResponse(header=self._backend.header_for(context), key=key, values=values)
 
     async def move(self, request: kv_pb2.ListMoveRequest, context: CallContext) -> kv_pb2.ListMoveResponse:
         """LMOVE or BLMOVE."""
@@ -74,27 +74,27 @@ class ListCalls:
         ]
         args = [b"BLMOVE", *args, seconds_of(request.wait)] if request.HasField("wait") else [b"LMOVE", *args]
         value = bytes_of(await self._backend.once(context, request, args))
-        return kv_pb2.ListMoveResponse(header=self._backend.header(), value=value)
+        return kv_pb2.ListMoveResponse(header=self._backend.header_for(context), value=value)
 
     async def range(self, request: kv_pb2.ListRangeRequest, context: CallContext) -> kv_pb2.ListRangeResponse:
         """LRANGE."""
         args = [b"LRANGE", check_key(request.key, "key", self._config), *_bounds(request)]
         values = list_of(await self._backend.read(context, request, args))
         self._backend.check_size(values)
-        return kv_pb2.ListRangeResponse(header=self._backend.header(), values=values)
+        return kv_pb2.ListRangeResponse(header=self._backend.header_for(context), values=values)
 
     async def length(self, request: kv_pb2.ListLengthRequest, context: CallContext) -> kv_pb2.ListLengthResponse:
         """LLEN."""
         key = check_key(request.key, "key", self._config)
         length = integer_of(await self._backend.read(context, request, [b"LLEN", key]))
-        return kv_pb2.ListLengthResponse(header=self._backend.header(), length=length)
+        return kv_pb2.ListLengthResponse(header=self._backend.header_for(context), length=length)
 
     async def trim(self, request: kv_pb2.ListTrimRequest, context: CallContext) -> kv_pb2.ListTrimResponse:
         """LTRIM."""
         check_not_empty(request, "key")
         args = [b"LTRIM", check_key(request.key, "key", self._config), *_bounds(request)]
         succeeded(await self._backend.once(context, request, args))
-        return kv_pb2.ListTrimResponse(header=self._backend.header())
+        return kv_pb2.ListTrimResponse(header=self._backend.header_for(context))
 
 
 def _bounds(request: kv_pb2.ListRangeRequest | kv_pb2.ListTrimRequest) -> list[bytes]:

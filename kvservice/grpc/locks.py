@@ -46,7 +46,7 @@ class LockCalls:
             token = await self._wait(context, name, lease, ttl_ms(request.wait, "wait"))
         else:
             token = integer_of(await self._backend.one(context, 0, [LOCK, name, lease, b""]))
-        return kv_pb2.LockResponse(header=self._backend.header(), acquired=token > 0, token=token)
+        return kv_pb2.LockResponse(header=self._backend.header_for(context), acquired=token > 0, token=token)
 
     async def _wait(self, context: CallContext, name: bytes, lease: bytes, milliseconds: int) -> int:
         session = self._backend.session(context)
@@ -64,12 +64,14 @@ class LockCalls:
         try:
             await check_lease(self._backend, context, request.lease_id, Use.LOCK)
         except LeaseNotFound:
-            return kv_pb2.UnlockResponse(header=self._backend.header(), released=False)
+            return kv_pb2.UnlockResponse(header=self._backend.header_for(context), released=False)
         released = integer_of(await self._backend.one(context, 0, args)) == 1
-        return kv_pb2.UnlockResponse(header=self._backend.header(), released=released)
+        return kv_pb2.UnlockResponse(header=self._backend.header_for(context), released=released)
 
     async def get(self, request: kv_pb2.LockGetRequest, context: CallContext) -> kv_pb2.LockGetResponse:
         """REDAN.LOCK.GET."""
         args = [GET, self._name(request.name)]
         lease_id, token, waiting = list_of(await self._backend.one(context, 0, args, request.read_mode))
-        return kv_pb2.LockGetResponse(header=self._backend.header(), lease_id=lease_id, token=token, waiting=waiting)
+        return kv_pb2.LockGetResponse(
+            header=self._backend.header_for(context), lease_id=lease_id, token=token, waiting=waiting
+        )

@@ -29,7 +29,7 @@ from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, NotAMessage, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.encoding import encode_values
-from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded
+from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded, Submitted
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
@@ -50,7 +50,7 @@ class Batch(NamedTuple):
 
     batch_id: int
     size_bytes: int
-    replies: Future[list[Reply]]
+    submitted: Submitted
     refused: list[tuple[int, RequestError]]
 
 
@@ -140,17 +140,18 @@ class Pipeline:
             if database != session.db and self._last is not None:
                 await wait([self._last])
             session.select(database)
-            replies = self._last = session.run(commands)
+            submitted = session.submit(commands)
+            self._last = submitted.replies
         else:
-            replies = self._loop.create_future()
-            replies.set_result([])
-        return Batch(request.batch_id, size_bytes, replies, refused)
+            submitted = Submitted([], self._backend.replica.machine.index, self._loop.create_future())
+            submitted.replies.set_result([])
+        return Batch(request.batch_id, size_bytes, submitted, refused)
 
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
         """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
         known(IS_STALE, read_mode, "read_mode")
-        if read_mode and any(map(self._backend.replica.table.may_write, commands)):
-            # A batch with writes ignores the requested read mode.
+        if read_mode == kv_pb2.READ_MODE_STALE and any(map(self._backend.replica.table.may_write, commands)):
+            # A batch with writes needs the leader anyway.
             read_mode = kv_pb2.READ_MODE_UNSPECIFIED
         if read_mode != self._read_mode:
             if self._last is not None:
@@ -170,19 +171,19 @@ class Pipeline:
             return False
         if isinstance(batch, RedanError):
             raise batch
-        replies = await batch.replies
+        replies = await batch.submitted.replies
         for position, error in batch.refused:
             replies.insert(position, ErrorReply(error))
         limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent
         size_bytes = size_of(replies)
         await unsent.wait_to_encode(self._context, min(size_bytes, limit_bytes), is_stream=True)
-        head = kv_pb2.PipelineResponse(header=self._backend.header(), batch_id=batch.batch_id)
+        head = kv_pb2.PipelineResponse(header=self._backend.header(batch.submitted.index), batch_id=batch.batch_id)
         message = await encode_values(replies, limit_bytes, head.SerializeToString())
         # The server makes another copy, and the client may never read it.
         replies.clear()
         await unsent.write(self._context, message)
-        session.release(batch.replies)
-        if self._last is batch.replies:
+        session.release(batch.submitted.replies)
+        if self._last is batch.submitted.replies:
             self._last = None
         self._bytes -= batch.size_bytes
         self._gate.requests.give_back(batch.size_bytes)

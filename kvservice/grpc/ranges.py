@@ -82,7 +82,7 @@ class RangeCalls:
         ]
         place, *page = list_of(await self._backend.read(context, request, args))
         return kv_pb2.RangeResponse(
-            header=self._backend.header(),
+            header=self._backend.header_for(context),
             entries=[_entry_of(*page[at : at + 3]) for at in range(0, len(page), 3)],
             next_page_token="" if place is None else new_token(self._backend, listing.asked, place),
         )
@@ -99,7 +99,7 @@ class RangeCalls:
         await self._put_in_order(context, listing)
         args = [DELETE_RANGE, listing.first, listing.end or b"", b"%d" % request.limit]
         deleted = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.DeleteRangeResponse(header=self._backend.header(), deleted=deleted)
+        return kv_pb2.DeleteRangeResponse(header=self._backend.header_for(context), deleted=deleted)
 
     async def _put_in_order(self, context: CallContext, listing: Listing) -> None:
         """Make every node build its ordered key index if it may lack one, and wait until the leader has it."""

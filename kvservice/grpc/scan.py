@@ -44,6 +44,8 @@ class Page(NamedTuple):
 
     entries: list[kv_pb2.ScanEntry]
     cursor: int
+    log_index: int
+    """The log index at which the keys were listed. Their values may be newer."""
 
 
 def scan_query_of(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, backend: Backend) -> ScanQuery:
@@ -90,8 +92,9 @@ async def read_page(session: ApiSession, query: ScanQuery) -> Page:
         # The keys are too long for one page, so retry with fewer. SCAN is read-only, so a retry only costs time.
         size //= min(8, size)
         cursor, keys = await _scan(session, query, max(1, size))
+    index = session.answered_index
     if not query.with_values or not keys:
-        return Page([kv_pb2.ScanEntry(key=key) for key in keys], cursor)
+        return Page([kv_pb2.ScanEntry(key=key) for key in keys], cursor, index)
     values = await _values_of(session, keys, by_key=query.has_shards)
     entries: list[kv_pb2.ScanEntry] = []
     total = 0
@@ -103,7 +106,7 @@ async def read_page(session: ApiSession, query: ScanQuery) -> Page:
             entries.append(kv_pb2.ScanEntry(key=key, value_omitted=True))
         else:
             entries.append(kv_pb2.ScanEntry(key=key, value=value))
-    return Page(entries, cursor)
+    return Page(entries, cursor, index)
 
 
 async def _values_of(session: ApiSession, keys: list[bytes], *, by_key: bool) -> list[Reply]:

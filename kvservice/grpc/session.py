@@ -18,9 +18,9 @@ from typing import Any, Final
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError
 from kvservice.grpc.commands import known
+from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
-from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import Hold, Kind, Routing, Session
@@ -55,7 +55,20 @@ def start_timeout(seconds: float) -> float:
     return seconds - min(seconds * RESPONSE_SHARE, RESPONSE_SECONDS_MAX)
 
 
-class ApiSession(CollectingSession[Future[list[Reply]]]):
+class Submitted:
+    """A batch of commands that has been submitted."""
+
+    __slots__ = ("commands", "index", "replies")
+
+    def __init__(self, commands: list[Args], index: int, replies: Future[list[Reply]]) -> None:
+        self.commands = commands
+        """Empty once it is answered."""
+        self.index = index
+        """The applied index when it was submitted. Once it is answered, the index for its response's header."""
+        self.replies = replies
+
+
+class ApiSession(IndexedSession[Submitted]):
     """One unary call, or one stream with all its batches."""
 
     routing = Routing.RELAYED
@@ -68,11 +81,10 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     """What the client gets in that case, if not SessionEnded."""
 
     def __init__(self, connections: Connections, address: str, loop: AbstractEventLoop) -> None:
-        super().__init__(connections.next_session_id(), address, str(connections.config.grpc_addr.first), loop.time())
-        self.protocol = 3
-        self.is_trusted = True
-        self._connections = connections
+        super().__init__(connections, address, loop.time())
         self._loop = loop
+        self.answered_index = 0
+        """The header's index for the batch that was answered last; 0 if there is none."""
         self.is_killed = False
         """Whether it was closed from outside: by CLIENT KILL, a change of its user, a shutdown or a disk failure."""
         self.is_evicted = False
@@ -151,17 +163,21 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
 
     def run(self, commands: list[Args]) -> Future[list[Reply]]:
         """Submit a non-empty list of non-empty commands, and return the future of their replies."""
-        future: Future[list[Reply]] = self._loop.create_future()
+        return self.submit(commands).replies
+
+    def submit(self, commands: list[Args]) -> Submitted:
+        """Like ``run``, for a caller that has several batches outstanding and needs the index of each."""
+        submitted = Submitted(commands, self._connections.replica.machine.index, self._loop.create_future())
         if self.is_closed:
-            future.cancel()
-            return future
+            submitted.replies.cancel()
+            return submitted
         if self._kept and not self.is_pipeline:
             self.release(next(iter(self._kept)))
-        self.waiting.append((len(commands), future))
+        self.waiting.append((len(commands), submitted))
         self._connections.submit(self, commands, None)
         if self.due_s < inf and self.holds and self._is_held_back:
             self._loop.call_later(self.due_s - self._connections.replica.timers.now(), self._end_hold)
-        return future
+        return submitted
 
     @property
     def _is_held_back(self) -> bool:
@@ -171,16 +187,18 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         """Fail a call that was held back until its deadline."""
         if self._is_held_back and len(self.waiting) == 1 and not self.has_begun:
             self.backlog.clear()
-            self.waiting.popleft()[1].set_exception(DeadlinePassed())
+            self.waiting.popleft()[1].replies.set_exception(DeadlinePassed())
 
-    def complete(self, submission: Future[list[Reply]], replies: list[Reply]) -> None:
+    def complete(self, submission: Submitted, replies: list[Reply]) -> None:
         """Complete a batch's future unless it was cancelled, and account for large replies."""
-        if not submission.done():
+        self.answered_index = submission.index = self.index_of_completed(submission.commands, submission.index)
+        submission.commands = []
+        if not submission.replies.done():
             # A copy, because a pipeline changes the list, and whoever has delivered it may still use it.
-            submission.set_result(replies[:])
+            submission.replies.set_result(replies[:])
         if self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX:
             self.coming_bytes = 0
-            self._kept[submission] = memory_bytes = memory_of(replies)
+            self._kept[submission.replies] = memory_bytes = memory_of(replies)
             self.kept_bytes += memory_bytes
             self._count_buffers()
 
@@ -230,8 +248,8 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         self.is_closed = True
         self.due_s = 0.0
         self.task, self.rechecks = None, ()
-        for _count, future in self.waiting:
-            future.cancel()
+        for _count, submitted in self.waiting:
+            submitted.replies.cancel()
         self.waiting.clear()
         self.collected.clear()
         if self._kept or self.coming_bytes:

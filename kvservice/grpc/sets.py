@@ -34,33 +34,33 @@ class SetCalls:
         key = check_key(request.key, "key", self._config)
         args = [b"SADD", key, *check_values(request.members[:], "members", self._config)]
         added = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SetAddResponse(header=self._backend.header(), added=added)
+        return kv_pb2.SetAddResponse(header=self._backend.header_for(context), added=added)
 
     async def remove(self, request: kv_pb2.SetRemoveRequest, context: CallContext) -> kv_pb2.SetRemoveResponse:
         """SREM."""
         key = check_key(request.key, "key", self._config)
         args = [b"SREM", key, *check_values(request.members[:], "members", self._config)]
         removed = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SetRemoveResponse(header=self._backend.header(), removed=removed)
+        return kv_pb2.SetRemoveResponse(header=self._backend.header_for(context), removed=removed)
 
     async def contains(self, request: kv_pb2.SetContainsRequest, context: CallContext) -> kv_pb2.SetContainsResponse:
         """SMISMEMBER."""
         key = check_key(request.key, "key", self._config)
         args = [b"SMISMEMBER", key, *check_values(request.members[:], "members", self._config)]
         contained = map(bool, list_of(await self._backend.read(context, request, args)))
-        return kv_pb2.SetContainsResponse(header=self._backend.header(), contained=contained)
+        return kv_pb2.SetContainsResponse(header=self._backend.header_for(context), contained=contained)
 
     async def members(self, request: kv_pb2.SetMembersRequest, context: CallContext) -> kv_pb2.SetMembersResponse:
         """SMEMBERS."""
         key = check_key(request.key, "key", self._config)
         members = list_of(await self._backend.read(context, request, [b"SMEMBERS", key]))
         self._backend.check_size(members)
-        return kv_pb2.SetMembersResponse(header=self._backend.header(), members=members)
+        return kv_pb2.SetMembersResponse(header=self._backend.header_for(context), members=members)
 
     async def scan(self, request: kv_pb2.SetScanRequest, context: CallContext) -> kv_pb2.SetScanResponse:
         """SSCAN."""
         members, token = await read_members(self._backend, context, b"SSCAN", request)
-        return kv_pb2.SetScanResponse(header=self._backend.header(), members=members, next_page_token=token)
+        return kv_pb2.SetScanResponse(header=self._backend.header_for(context), members=members, next_page_token=token)
 
     async def pop(self, request: kv_pb2.SetPopRequest, context: CallContext) -> kv_pb2.SetPopResponse:
         """SPOP."""
@@ -68,7 +68,7 @@ class SetCalls:
         args = [b"SPOP", check_key(request.key, "key", self._config), b"%d" % (request.count or 1)]
         members = list_of(await self._backend.once(context, request, args))
         self._backend.check_size(members)
-        return kv_pb2.SetPopResponse(header=self._backend.header(), members=members)
+        return kv_pb2.SetPopResponse(header=self._backend.header_for(context), members=members)
 
     async def combine(self, request: kv_pb2.SetCombineRequest, context: CallContext) -> kv_pb2.SetCombineResponse:
         """SUNION, SINTER, SDIFF, or one of them with STORE."""
@@ -78,8 +78,8 @@ class SetCalls:
             destination = check_key(request.destination, "destination", self._config)
             args = [command + b"STORE", destination, *keys]
             count = integer_of(await self._backend.once(context, request, args))
-            return kv_pb2.SetCombineResponse(header=self._backend.header(), count=count)
+            return kv_pb2.SetCombineResponse(header=self._backend.header_for(context), count=count)
         read = self._backend.session(context).once([command, *keys], request.request_id)
         members = list_of(await self._backend.read(context, request, read))
         self._backend.check_size(members)
-        return kv_pb2.SetCombineResponse(header=self._backend.header(), count=len(members), members=members)
+        return kv_pb2.SetCombineResponse(header=self._backend.header_for(context), count=len(members), members=members)

@@ -55,7 +55,7 @@ class SortedSetCalls:
         for position, entry in enumerate(request.entries):
             args += (_number(entry.score, f"entries[{position}].score"), entry.member)
         changed = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SortedSetAddResponse(header=self._backend.header(), changed=changed)
+        return kv_pb2.SortedSetAddResponse(header=self._backend.header_for(context), changed=changed)
 
     async def increment(
         self, request: kv_pb2.SortedSetIncrementRequest, context: CallContext
@@ -66,7 +66,7 @@ class SortedSetCalls:
         member = check_value(request.member, "member", self._config)
         delta = _number(request.delta, "delta") if request.HasField("delta") else b"1"
         score = succeeded(await self._backend.once(context, request, [b"ZINCRBY", key, delta, member]))
-        return kv_pb2.SortedSetIncrementResponse(header=self._backend.header(), score=score)  # type: ignore[arg-type]
+        return kv_pb2.SortedSetIncrementResponse(header=self._backend.header_for(context), score=score)  # type: ignore[arg-type]
 
     async def remove(
         self, request: kv_pb2.SortedSetRemoveRequest, context: CallContext
@@ -81,7 +81,7 @@ class SortedSetCalls:
         else:
             args = [REMOVALS[by], key, *_bounds(request, self._config)]
         removed = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SortedSetRemoveResponse(header=self._backend.header(), removed=removed)
+        return kv_pb2.SortedSetRemoveResponse(header=self._backend.header_for(context), removed=removed)
 
     async def score(self, request: kv_pb2.SortedSetScoreRequest, context: CallContext) -> kv_pb2.SortedSetScoreResponse:
         """ZMSCORE."""
@@ -89,7 +89,7 @@ class SortedSetCalls:
         args = [b"ZMSCORE", key, *check_values(request.members[:], "members", self._config)]
         scores = list_of(await self._backend.read(context, request, args))
         lookups = [kv_pb2.ScoreLookup(score=score) for score in scores]
-        return kv_pb2.SortedSetScoreResponse(header=self._backend.header(), lookups=lookups)
+        return kv_pb2.SortedSetScoreResponse(header=self._backend.header_for(context), lookups=lookups)
 
     async def rank(self, request: kv_pb2.SortedSetRankRequest, context: CallContext) -> kv_pb2.SortedSetRankResponse:
         """ZRANK or ZREVRANK."""
@@ -98,7 +98,7 @@ class SortedSetCalls:
         command = b"ZREVRANK" if request.reverse else b"ZRANK"
         rank = succeeded(await self._backend.read(context, request, [command, key, member]))
         assert rank is None or isinstance(rank, int)
-        return kv_pb2.SortedSetRankResponse(header=self._backend.header(), rank=rank)
+        return kv_pb2.SortedSetRankResponse(header=self._backend.header_for(context), rank=rank)
 
     async def range(self, request: kv_pb2.SortedSetRangeRequest, context: CallContext) -> kv_pb2.SortedSetRangeResponse:
         """ZRANGE."""
@@ -124,7 +124,7 @@ class SortedSetCalls:
             entries = [kv_pb2.ScoredMember(member=member) for member in members]
         else:
             entries = self._scored(list_of(await self._backend.read(context, request, [*args, b"WITHSCORES"])))
-        return kv_pb2.SortedSetRangeResponse(header=self._backend.header(), entries=entries)
+        return kv_pb2.SortedSetRangeResponse(header=self._backend.header_for(context), entries=entries)
 
     async def count(self, request: kv_pb2.SortedSetCountRequest, context: CallContext) -> kv_pb2.SortedSetCountResponse:
         """ZCARD, ZCOUNT or ZLEXCOUNT."""
@@ -132,7 +132,7 @@ class SortedSetCalls:
         by = request.WhichOneof("range")
         args = [b"ZCARD", key] if by is None else [COUNTS[by], key, *_bounds(request, self._config)]
         count = integer_of(await self._backend.read(context, request, args))
-        return kv_pb2.SortedSetCountResponse(header=self._backend.header(), count=count)
+        return kv_pb2.SortedSetCountResponse(header=self._backend.header_for(context), count=count)
 
     async def pop(self, request: kv_pb2.SortedSetPopRequest, context: CallContext) -> kv_pb2.SortedSetPopResponse:
         """ZMPOP or BZMPOP."""
@@ -141,7 +141,9 @@ class SortedSetCalls:
         args = [b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % (request.count or 1)]
         args = [b"BZMPOP", seconds_of(request.wait), *args] if request.HasField("wait") else [b"ZMPOP", *args]
         key, members = list_of(await self._backend.once(context, request, args)) or (None, [])
-        return kv_pb2.SortedSetPopResponse(header=self._backend.header(), key=key, entries=self._scored(members))
+        return kv_pb2.SortedSetPopResponse(
+            header=self._backend.header_for(context), key=key, entries=self._scored(members)
+        )
 
     def _scored(self, reply: Sequence[Any]) -> list[kv_pb2.ScoredMember]:
         """Convert a reply of members and scores, given either as a flat list or as pairs."""

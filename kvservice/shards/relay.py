@@ -20,7 +20,7 @@ from kvservice.commands.internal.request_ids import without_owner
 from kvservice.commands.internal.transactions import WATCH
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.local_reads import may_use_lease
+from kvservice.dispatch.read_modes import may_use_lease
 from kvservice.errors import (
     DeadlinePassed,
     Loading,
@@ -262,7 +262,7 @@ class Relay:
             session.address,
             session.protocol,
             # The read mode is that of the client's node, whatever the owner's is.
-            self.replica.runner.is_stale if session.is_stale is None else session.is_stale,
+            self.replica.read_modes.is_stale(session),
             session.no_touch,
             session.skips_slow_log,
             session.due_s - self.replica.timers.now(),

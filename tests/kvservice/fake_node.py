@@ -68,6 +68,7 @@ class QueueNode:
         return len(self.log)
 
     lease_recalls = 0
+    has_leader_lease = False
 
     def holds_lease(self) -> bool:
         return False

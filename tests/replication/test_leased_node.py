@@ -23,7 +23,7 @@ def led() -> Cluster:
 
 
 def has_lease(cluster: Cluster, name: str = "n1") -> bool:
-    return cluster[name].node.reads_at_once
+    return cluster[name].node.has_leader_lease
 
 
 def test_leader_has_no_lease_until_majority_has_answered_its_heartbeat() -> None:
@@ -203,7 +203,7 @@ def test_voter_that_starts_or_stops_supporting_leader_leases_is_reported_once() 
     assert [node.promised("n2", promised_ms) for promised_ms in promises_ms] == [
         True, False, True, False, False, False, True,
     ]  # fmt: skip
-    assert not node.reads_at_once
+    assert not node.has_leader_lease
 
 
 def test_leader_keeps_lease_when_non_voter_lacks_lease_support() -> None:
@@ -219,7 +219,7 @@ def test_single_voter_serves_reads_without_renewing_lease() -> None:
     cluster = Cluster(1, settings=Settings(read_lease=True))
     cluster.settle()
     cluster.now_ms += 100_000
-    assert has_lease(cluster)
+    assert cluster["n1"].node.reads_at_once
 
 
 def test_leader_lease_ends_when_wall_clock_jumps_forward_after_vm_pause() -> None:

@@ -202,10 +202,7 @@ def lease_longer_than_an_election() -> Planted:
 def lease_that_no_clock_ends() -> Planted:
     """A lease counts until the next tick finds that it is over; the process may have been stopped meanwhile."""
 
-    def reads_at_once(node: LeasedNode) -> bool:
-        return node._is_sole_leader or node._lease_end_ms > 0
-
-    with patch.object(LeasedNode, "reads_at_once", property(reads_at_once, vars(LeasedNode)["reads_at_once"].fset)):
+    with patch.object(LeasedNode, "has_leader_lease", property(lambda node: node._lease_end_ms > 0)):
         yield
 
 

@@ -624,7 +624,8 @@ type ResponseHeader struct {
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// Raft term of that node.
 	Term uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
-	// Index of the last log entry that was applied when the response was built. The response is at least this recent.
+	// Index of the log entry whose state the response reflects. A read contains every write up to this index, so a Watch
+	// that begins after it misses no change. A read that ran on another node, or in several steps, may be more recent.
 	Index         uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7828,7 +7829,7 @@ type PipelineRequest struct {
 	Database uint32 `protobuf:"varint,2,opt,name=database,proto3" json:"database,omitempty"`
 	// The commands, at most 10,000.
 	Commands []*Command `protobuf:"bytes,3,rep,name=commands,proto3" json:"commands,omitempty"`
-	// The consistency of the reads. A batch that writes ignores it.
+	// The consistency of the reads. A batch that writes ignores READ_MODE_STALE.
 	ReadMode      ReadMode `protobuf:"varint,14,opt,name=read_mode,json=readMode,proto3,enum=redan.kv.v1.ReadMode" json:"read_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

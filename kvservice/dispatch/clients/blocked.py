@@ -188,6 +188,18 @@ class BlockedClients:
         """Return whether a session is blocked."""
         return session in self._by_session
 
+    def ends_with_input(self, session: Session) -> bool:
+        """Return whether a session that has closed its sending side is to be treated as disconnected.
+
+        As in Redis, it is once its command has found no data. So is a session whose last command is a pop under way:
+        that client has more likely gone than not, and the element would be lost.
+        """
+        client = self._by_session.get(session)
+        if client is None:
+            return False
+        blocking = client.spec.blocking
+        return client.is_in_log or (blocking is not None and blocking.give_back is not None and not session.backlog)
+
     def key_counts(self) -> tuple[int, int]:
         """Return how many keys this node's clients are blocked on, and how many of those XREADGROUP needs to exist."""
         places: set[Place] = set()

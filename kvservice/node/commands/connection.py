@@ -195,3 +195,5 @@ def forget_settings(session: Session) -> None:
     session.reply_mode = "skip" if session.reply_mode == "skip" else "on"
     session.no_evict = False
     session.no_touch = False
+    session.expects_debugger = False
+    session.update_flags()

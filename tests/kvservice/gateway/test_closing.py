@@ -6,6 +6,7 @@ import pytest
 
 from kvservice.gateway.connection import BACKLOG_MAX
 from kvservice.gateway.gate import is_built
+from kvservice.gateway.listener import Listener
 from kvservice.protocol.session import Hold
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
@@ -34,8 +35,11 @@ def test_gracefully_closed_connection_stays_open_while_it_still_waits_for_anythi
         holds.hold(connection, second)
         connection.close(after_replies=True)
         holds.release(connection, first)
+        if second is not Hold.CALLS:  # That one ends by itself.
+            node.node.turn()
         assert not connection.is_closed
         holds.release(connection, second)
+        node.turn()
         assert connection.is_closed
 
 
@@ -58,3 +62,19 @@ def test_node_resumes_reading_from_connection_once_its_queued_commands_are_submi
     node.settle()
     # Otherwise the node would not notice that the blocked client disconnects.
     assert client.is_reading
+
+
+def test_client_is_not_idle_while_it_waits_for_a_reply_or_reads_one():
+    node = SteppedNode(has_front=False, timeout=5)
+    listener, client = Listener(node.node.connections, node._loop), node.connect()
+    client.send([[b"SET", b"key", b"value"]])
+    listener.close_idle(100)
+    node.settle()
+    listener.close_idle(101)
+    assert not client.connection.is_closed
+    node._loop.time = lambda: 200
+    client.connection.resume_writing()
+    listener.close_idle(201)
+    assert not client.connection.is_closed
+    listener.close_idle(206)
+    assert client.connection.is_closed

@@ -497,7 +497,7 @@ def test_read_forwarded_to_other_shard_uses_consistency_setting_of_forwarding_no
 ) -> None:
     cluster.client()("SET b 1")
     node = cluster.by_number[stale_shard]
-    node.replica.runner.is_stale = node.connections._is_stale = True
+    node.replica.read_modes.is_stale_by_default = True
     cluster.by_number[1].driver.reads_at_once = False
     cluster.by_number[1].lead(None, 9)
     assert cluster.client()("GET b") == replies

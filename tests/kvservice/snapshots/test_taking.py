@@ -43,7 +43,7 @@ class FakeNode:
         self.disk.make_dirs(SNAPSHOTS)
         self.config = Config(**settings)
         self.machine = Machine(TABLE, 16, random.Random)
-        self.runner = Runner(self.machine, Stats(self.config), Mock(), Mock(), lambda _seconds, _act: None)
+        self.runner = Runner(self.machine, Stats(self.config), Mock(), Mock(), Mock(), lambda _seconds, _act: None)
         self.runner.long_entries.first_slice_ns = self.runner.turn.budget_ns = 1 << 60
         self.runner.subscribe(Mock(), self.runner.replay)
         self.wal, _ = Wal.open(DATA / "wal", self.disk, WalOptions(segment_bytes=64 * 1024), salt=b"saltsalt")

@@ -11,7 +11,8 @@ pub struct ResponseHeader {
     /// Raft term of that node.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// Index of the last log entry that was applied when the response was built. The response is at least this recent.
+    /// Index of the log entry whose state the response reflects. A read contains every write up to this index, so a Watch
+    /// that begins after it misses no change. A read that ran on another node, or in several steps, may be more recent.
     #[prost(uint64, tag = "4")]
     pub index: u64,
 }
@@ -1563,7 +1564,7 @@ pub struct PipelineRequest {
     /// The commands, at most 10,000.
     #[prost(message, repeated, tag = "3")]
     pub commands: ::prost::alloc::vec::Vec<Command>,
-    /// The consistency of the reads. A batch that writes ignores it.
+    /// The consistency of the reads. A batch that writes ignores READ_MODE_STALE.
     #[prost(enumeration = "ReadMode", tag = "14")]
     pub read_mode: i32,
 }

@@ -1,0 +1,40 @@
+"""Finds the log index for the header of a gRPC response: that of the state which its replies reflect.
+
+The node may have applied further entries by the time that a response is built, above all while a long read pauses. A
+Watch that began at such a later index would miss their changes.
+
+Guarantees: the index of a read is never higher than that of the state that it has read.
+"""
+
+from __future__ import annotations
+
+from kvservice.dispatch.connections import Connections
+from kvservice.protocol.collecting_session import CollectingSession, Submission
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+
+
+class IndexedSession(CollectingSession[Submission]):
+    """A session that knows at which log index the first command of a submission has run."""
+
+    def __init__(self, connections: Connections, address: str, created_s: float) -> None:
+        super().__init__(connections.next_session_id(), address, str(connections.config.grpc_addr.first), created_s)
+        self.protocol = 3
+        self.is_trusted = True
+        self._connections = connections
+        self._first_index = 0
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Note the index of a submission's first replies. Hot path."""
+        if not self.collected:
+            self._first_index = self.ran_at_index
+        self.ran_at_index = 0
+        super().deliver(replies)
+
+    def index_of_completed(self, commands: list[Args], submitted_index: int) -> int:
+        """Return the index for the submission that is completing. ``submitted_index`` was applied when it was made."""
+        if self._first_index:
+            return max(self._first_index, submitted_index)
+        # The commands have waited for something, or have run on another node or through the relay between shards.
+        replica = self._connections.replica
+        return replica.machine.index if any(map(replica.table.may_write, commands)) else submitted_index

@@ -1,0 +1,112 @@
+"""The index in the header of a response is that of the state which was read, however late the response is built."""
+
+import asyncio
+
+import pytest
+
+from kvservice.grpc.session import ApiSession
+from redan.kv.v1 import kv_pb2
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
+from tests.kvservice.dispatch.slicing.long_work import next_slices
+from tests.kvservice.grpc.every_call import call
+from tests.kvservice.grpc.local_node import serving
+from tests.kvservice.grpc.test_read_modes import reads_of
+from tests.kvservice.search.indexed_node import IndexedNode
+
+COUNT = 3000
+READS = {
+    "a short read": "LLEN list",
+    "a walk": "KEYS k:*",
+    "a long reply": "LRANGE list 0 -1",
+    "a query": "FT.SEARCH i * SORTBY n LIMIT 0 10000 RETURN 1 n",
+    "a script": "EVAL_RO return(redis.call('LLEN','list')) 0",
+    "a script that could write": "EVAL return(redis.call('LLEN','list')) 0",
+}
+
+
+def count_in(reply):
+    """Return how many keys or elements a read has seen."""
+    if hasattr(reply, "resp2"):
+        return reply.resp2[0]
+    return reply if isinstance(reply, int) else len(reply)
+
+
+def session_on(node):
+    session = ApiSession(node.connections, "127.0.0.1:1", asyncio.get_running_loop())
+    session.begin(b"default")
+    return session
+
+
+@pytest.mark.parametrize("in_rounds", [False, True])
+@pytest.mark.parametrize("name", READS)
+async def test_index_of_a_read_includes_exactly_the_writes_that_it_has_seen(name, in_rounds):
+    node = IndexedNode("FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC")
+    node.fill(COUNT)
+    node.say([b"RPUSH", b"list", *[b"x"] * COUNT])
+    node.work_in_background()
+    node.driver.reads_at_once, node.replica.runner.scheduler.budget_ns = not in_rounds, 0
+    counts = {node.machine.index: COUNT}
+    submitted = session_on(node).submit([READS[name].encode().split()])
+    for count in range(COUNT + 1, 2 * COUNT):
+        if submitted.replies.done():
+            break
+        node.turn()
+        node.submit(f"HSET k:new{count} n 1", "RPUSH list x", peer=node.peer())
+        node.turn()
+        node.commit()
+        counts[node.machine.index] = node.db.key_count - 1
+        node.end_round()
+        next_slices(node)
+    assert count_in(submitted.replies.result()[0]) == counts[submitted.index]
+
+
+async def test_each_batch_of_a_pipeline_has_its_own_index():
+    node = IndexedNode()
+    node.say([b"RPUSH", b"list", *[b"x"] * COUNT])
+    node.replica.runner.scheduler.budget_ns, session = 0, session_on(node)
+    first = node.machine.index + 1
+    long = session.submit([[b"RPUSH", b"list", b"x"], [b"LRANGE", b"list", b"0", b"-1"]])
+    node.turn()
+    node.replica.router.flush()
+    short = session.submit([[b"RPUSH", b"list", b"x"]])
+    node.replica.router.flush()
+    node.until(short.replies.done)
+    assert (long.index, short.index) == (first, first + 1)
+
+
+async def test_index_of_a_forwarded_read_leaves_out_what_the_follower_has_applied_since():
+    cluster = cluster_led_by_n1()
+    leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
+    leader.send(leader.peer(), "SET k 1")
+    cluster.settle()
+    index = follower.machine.index
+    submitted = session_on(follower).submit([[b"GET", b"k"]])
+    cluster.turn()
+    for link in cluster.links:
+        link.carry()
+    cluster.turn()
+    cluster.end_rounds()
+    leader.send(leader.peer(), "SET k 2")
+    cluster.turn()
+    cluster.commit()
+    cluster.learn("n2")
+    assert not submitted.replies.done()
+    cluster.settle()
+    assert (submitted.replies.result(), submitted.index) == ([b"1"], index)
+
+
+async def test_every_read_call_reports_the_index_at_which_it_ran(monkeypatch):
+    complete = ApiSession.complete
+
+    def complete_and_apply_more(session, submission, replies):
+        complete(session, submission, replies)
+        node.machine.index += 1
+
+    async with serving() as (node, client):
+        await client.kv.Set(kv_pb2.SetRequest(key=b"text", value=b"old"))
+        requests = await reads_of(client, kv_pb2.READ_MODE_LINEARIZABLE)
+        index = node.machine.index
+        monkeypatch.setattr(ApiSession, "complete", complete_and_apply_more)
+        for name, request in requests.items():
+            assert (name, (await call(client.channel, name, request)).header.index) == (name, index)
+            node.machine.index = index
