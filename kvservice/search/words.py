@@ -53,7 +53,8 @@ def stem_of(word: bytes, language: str) -> bytes:
     if len(word) > STEMMED_BYTES_MAX or (word.isascii() and not word.isalpha()):
         return word
     try:
-        return _stemmer(language)(word)
+        # Some words are only an ending. With an empty stem, they would all find each other.
+        return _stemmer(language)(word) or word
     except UnicodeError:
         return word
 

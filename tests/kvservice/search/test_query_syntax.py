@@ -101,6 +101,22 @@ def test_every_language_has_the_stemmer_of_snowball_3():
     assert stem_of(b"university", "english") != stem_of(b"universal", "english")
 
 
+ONLY_ENDINGS = {"greek": ("ιστός", "έως"), "nepali": ("हरू", "मा"), "arabic": ("ــ", "ـــ")}
+
+
+def test_no_language_gives_a_word_an_empty_stem():
+    words = [word.encode() for pair in ONLY_ENDINGS.values() for word in pair] + ["\N{HEBREW POINT PATAH}".encode()]
+    assert [(name, word) for name in LANGUAGES for word in words if not stem_of(word, name.decode())] == []
+
+
+@pytest.mark.parametrize("language", ONLY_ENDINGS)
+def test_word_that_is_only_an_ending_finds_only_itself(language):
+    words = ONLY_ENDINGS[language]
+    node = IndexedNode(f"FT.CREATE i LANGUAGE {language} SCHEMA t TEXT", *(f"HSET {word} t {word}" for word in words))
+    for word in words:
+        assert node.say(f"FT.SEARCH i {word} NOCONTENT") == [1, word.encode()]
+
+
 def test_parentheses_and_quotes_are_accepted_around_stars_affixes_and_ranges():
     find = finder({"t": "phone", "v": "aaa?"})
     for query in ("((*))", "( ( * ) )=>[KNN 1 @v $p]", '@t:"pho"*', "*'one'", '*"hon"*', "phone=>{}"):
