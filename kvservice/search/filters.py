@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import chain, pairwise
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
 from pyroaring import BitMap
@@ -64,11 +65,23 @@ LOOKED_UP, COMPARED, TESTED, MEASURED = range(4)
 _STAGE: Final = attrgetter("stage")
 
 
-class Word(NamedTuple):
+@dataclass(frozen=True, eq=False, slots=True)
+class Word:
     """A word of a query that adds to the score, with its forms in each field."""
 
     forms: list[tuple[Column, list[bytes]]]
+
+
+class WordGroup(NamedTuple):
+    """The words of a part of a query that has a weight, or that a row can fail to match although it has some."""
+
+    words: Words
     weight: float = 1.0
+    select: Callable[[BitMap], BitMap] | None = None
+    """If given, the words add only to the scores of the rows that it returns."""
+
+
+Words: TypeAlias = tuple[Word | WordGroup, ...]
 
 
 class Filter(NamedTuple):
@@ -77,7 +90,10 @@ class Filter(NamedTuple):
     select: Callable[[BitMap], BitMap]
     stage: int = LOOKED_UP
     """The higher it is, the more each row costs, and the later an "and" applies it."""
-    words: tuple[Word, ...] = ()
+    words: Words = ()
+    """What adds to the score of a row that matches."""
+    needs_more_than_a_word: bool = False
+    """Whether ``words`` could also add to the score of a row that does not match, as in an "and" or a phrase."""
 
 
 EVERYTHING: Final = Filter(lambda rows: rows)
@@ -94,7 +110,7 @@ def all_of(parts: Sequence[Filter]) -> Filter:
             rows = part.select(rows)
         return rows
 
-    return _joined(select, parts)
+    return _joined(select, parts, attrgetter("words"), needs_more_than_a_word=True)
 
 
 def any_of(parts: Sequence[Filter]) -> Filter:
@@ -106,14 +122,25 @@ def any_of(parts: Sequence[Filter]) -> Filter:
             found |= part.select(rows)
         return found
 
-    return _joined(select, parts)
+    return _joined(select, parts, _words_if_matched, needs_more_than_a_word=False)
 
 
-def _joined(select: Callable[[BitMap], BitMap], parts: Sequence[Filter]) -> Filter:
+def _joined(
+    select: Callable[[BitMap], BitMap],
+    parts: Sequence[Filter],
+    words_of: Callable[[Filter], Words],
+    *,
+    needs_more_than_a_word: bool,
+) -> Filter:
     if len(parts) <= 1:
         return parts[0] if parts else NOTHING
-    words = [word for part in each(parts) for word in part.words]
-    return Filter(select, max(map(_STAGE, parts)), tuple(words))
+    words = [word for part in each(parts) for word in words_of(part)]
+    return Filter(select, max(map(_STAGE, parts)), tuple(words), needs_more_than_a_word)
+
+
+def _words_if_matched(part: Filter) -> Words:
+    """Return the words of a part that a result need not match, so that they score only if it does."""
+    return (WordGroup(part.words, select=part.select),) if part.words and part.needs_more_than_a_word else part.words
 
 
 def _pay_for_condition(rows: BitMap, work: Work) -> None:
@@ -132,19 +159,18 @@ def negated(part: Filter, work: Work) -> Filter:
 
 
 def optional(part: Filter, work: Work) -> Filter:
-    """Return a filter that matches everything, and scores the words of another."""
+    """Return a filter that matches everything, and scores the rows that match another."""
 
     def select(rows: BitMap) -> BitMap:
         _pay_for_condition(rows, work)
         return rows
 
-    return Filter(select, words=part.words)
+    return Filter(select, words=_words_if_matched(part))
 
 
-def weighted(part: Filter, factor: float, work: Work) -> Filter:
+def weighted(part: Filter, factor: float) -> Filter:
     """Return a filter whose words score so many times as much."""
-    work.spend(len(part.words))
-    return part._replace(words=tuple(Word(word.forms, word.weight * factor) for word in each(part.words)))
+    return part._replace(words=(WordGroup(part.words, factor),)) if part.words else part
 
 
 def where(rows: BitMap, test: Callable[[Numbered], Numbered], work: Work) -> BitMap:

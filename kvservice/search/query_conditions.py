@@ -113,7 +113,7 @@ def _phrase(scanner: Scanner, quoted: re.Match[bytes], columns: list[Column], st
             # Redis OM for Node takes the stop word from this text.
             raise SearchError(f"Syntax error at offset {found.start()} near {shown(found[0])}")
     scored = tuple(Word([(column, [word]) for column in columns]) for word in each(words))
-    return any_of([column.phrase(words) for column in columns])._replace(words=scored)
+    return any_of([column.phrase(words) for column in columns])._replace(words=scored, needs_more_than_a_word=True)
 
 
 # -- TAG --------------------------------------------------------------------------------------------------------------

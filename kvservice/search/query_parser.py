@@ -253,7 +253,7 @@ class Query:
             if name.lower() == b"weight":
                 weight = self._weight(value)
                 if part is not None:
-                    part = weighted(part, weight, self._work)
+                    part = weighted(part, weight)
             elif target is not None:
                 vector_options += [name, value]
             else:

@@ -8,6 +8,7 @@ A row's score is the SCORE of its index times this sum over the words of the que
 
 All forms of a word, in all the fields in which it is looked for, count as that word. Each occurrence adds the WEIGHT of
 its field to the frequency. The length is the number of words in all TEXT fields, without stop words.
+A word counts only for the rows that match every part of the query that it is in.
 
 Guarantees: nodes that have applied the same entries give the same scores. These depend neither on the numbers of rows,
 nor on whether a node has removed the keys that have expired by the log's time.
@@ -15,7 +16,7 @@ nor on whether a node has removed the keys that have expired by the log's time.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import cached_property
 from math import log
 from typing import Final, NamedTuple
@@ -25,8 +26,8 @@ from pyroaring import BitMap
 
 from kvservice.errors import RequestError
 from kvservice.search.content import View
-from kvservice.search.filters import AFTER_ALL, Word
-from kvservice.search.postings import ROWS_PER_UNIT, Numbered, Terms, bitmap_of, pieces_of, values_at
+from kvservice.search.filters import AFTER_ALL, Column, Word, Words
+from kvservice.search.postings import ROWS_PER_UNIT, Numbered, bitmap_of, pieces_of, values_at
 from kvservice.search.rows import TERM
 from kvservice.search.work import Work
 
@@ -41,19 +42,20 @@ UNITS_PER_PASS: Final = 5
 
 
 class _Statistics(NamedTuple):
+    rows: BitMap
+    """Those that have not expired."""
     average_length: float
-    rarities: list[float]
-    """One for each word of the query."""
 
 
 class Scorer:
     """The scores for the words of one query."""
 
-    def __init__(self, view: View, words: Sequence[Word], work: Work) -> None:
+    def __init__(self, view: View, words: Words, work: Work) -> None:
         self._view, self._words, self._work = view, words, work
+        self._rarities: dict[Word, float] = {}
 
     def scores(self, numbers: Numbered) -> Numbered:
-        """Return the scores of some distinct rows of the view, which may be in any order."""
+        """Return the scores of some distinct matches of the query, which may be in any order."""
         scores = np.zeros(len(numbers))
         for first in range(0, len(numbers), SCORED_PIECE):
             positions = first + np.argsort(numbers[first : first + SCORED_PIECE], kind="stable")
@@ -66,52 +68,68 @@ class Scorer:
         expired = view.expired_by(view.expired_ms, view.rows, work)
         rows = view.rows - expired
         length = view.length - sum(values_at(view.index.lengths, piece).sum() for piece in pieces_of(expired, work))
-        rarities = []
-        for word in self._words:
-            with_word = BitMap()
+        assert rows, "only a match is scored, and that has not expired"
+        return _Statistics(rows, max(1, length) / len(rows))
+
+    def _rarity(self, word: Word) -> float:
+        if word not in self._rarities:
+            rows, with_word = self._statistics.rows, BitMap()
             for column, forms in word.forms:
                 if column.terms is None:
                     raise RequestError("this node has too little memory to rank the words of the index; add memory")
                 with_word |= column.any_tag(forms).select(rows)
-            rarities.append(log(1 + (len(rows) - len(with_word) + 0.5) / (len(with_word) + 0.5)))
-        assert rows, "only a match is scored, and that has not expired"
-        return _Statistics(max(1, length) / len(rows), rarities)
+            self._rarities[word] = log(1 + (len(rows) - len(with_word) + 0.5) / (len(with_word) + 0.5))
+        return self._rarities[word]
 
     def _scores_of_ascending(self, numbers: Numbered) -> Numbered:
-        index, statistics = self._view.index, self._statistics
+        index = self._view.index
         self._spend_pass(len(numbers))
-        rows = bitmap_of(numbers.tobytes())
-        damping = K1 * (1 - B + B * values_at(index.lengths, numbers) / statistics.average_length)
+        damping = K1 * (1 - B + B * values_at(index.lengths, numbers) / self._statistics.average_length)
         scores = np.zeros(len(numbers))
-        # A client may give weights that overflow.
+        # A client may give weights that overflow, which must not affect the rows without the word.
         with np.errstate(all="ignore"):
-            for word, rarity in zip(self._words, statistics.rarities, strict=True):
+            for word, weight, rows in self._counting_words(bitmap_of(numbers.tobytes())):
+                factor = weight * self._rarity(word) * (K1 + 1)
                 frequencies = self._frequencies(word, numbers, rows)
                 self._spend_pass(len(numbers))
-                scores += word.weight * rarity * (K1 + 1) * frequencies / (frequencies + damping)
+                scores += np.where(frequencies, factor * frequencies / (frequencies + damping), 0)
             return scores * index.schema.definition.score
 
+    def _counting_words(self, matches: BitMap) -> Iterator[tuple[Word, float, BitMap]]:
+        """Yield each word with its weight, and with those of some matches for which it counts."""
+        # No recursion, because any number of weights can follow one another.
+        groups = [(iter(self._words), 1.0, matches)]
+        while groups:
+            words, weight, rows = groups[-1]
+            word = next(words, None)
+            if word is None:
+                groups.pop()
+            elif isinstance(word, Word):
+                yield word, weight, rows
+            else:
+                self._work.spend(1)
+                if matching := rows if word.select is None else word.select(rows):
+                    groups.append((iter(word.words), weight * word.weight, matching))
+
     def _frequencies(self, word: Word, numbers: Numbered, rows: BitMap) -> Numbered:
-        """Return the frequency of a word in some rows, which are given both in ascending order and as a set."""
+        """Return the frequency of a word for some ascending row numbers. It is 0 for those that are not in ``rows``."""
         frequencies = np.zeros(len(numbers))
         for column, forms in word.forms:
-            terms = column.terms
-            assert terms is not None
             for form in forms:
-                for times, found in self._occurrences(terms, form, rows):
+                for times, found in self._occurrences(column, form, rows):
                     self._spend_pass(len(found))
                     positions = numbers.searchsorted(np.frombuffer(found.to_array(), "I"))
                     frequencies[positions] += times * column.field.weight
         return frequencies
 
-    def _occurrences(self, terms: Terms, form: bytes, rows: BitMap) -> Iterator[tuple[int, BitMap]]:
+    def _occurrences(self, column: Column, form: bytes, rows: BitMap) -> Iterator[tuple[int, BitMap]]:
         """Yield counts with sets of rows. The counts of a row add up to how often it has the form."""
-        found = terms.rows_with([form], rows, self._work)
+        found = column.any_tag([form]).select(rows)
         if not found:
             return
         yield 1, found
-        repeats = terms.repeats
-        assert repeats is not None, "only TEXT fields have words"
+        repeats = column.terms and column.terms.repeats
+        assert repeats is not None, "only TEXT fields have words, and the rarity was taken from their postings"
         first = repeats.in_order.below(0.0, form + TERM)
         end = repeats.in_order.below(0.0, form + AFTER_ALL)
         for name in repeats.in_order.names(first, end - first):

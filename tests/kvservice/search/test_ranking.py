@@ -1,13 +1,17 @@
 """Scores equal a plain BM25, only a query that asks is ranked, and ranking waits for the whole cluster's upgrade."""
 
-from math import log
+import json
+from itertools import pairwise
+from math import inf, log
 from random import Random
 
 import pytest
 
 from kvservice.search import ranking
+from kvservice.search.defaults import DIALECTS
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import LEVEL_6
+from tests.harness.sizes import sized
 from tests.kvservice.search.indexed_node import IndexedNode
 from tests.kvservice.search.test_index_users import FORMS
 
@@ -16,46 +20,102 @@ WEIGHTS = {"title": 2.5, "body": 1}
 TEXTS = "FT.CREATE i SCHEMA s TEXT t TAG", "HSET a s 'oar and boat' t x", "HSET b s 'oar oar' t y"
 BY_KEY, BY_SCORE = [b"a", b"b"], [b"b", b"a"]
 ASKING = ["oar SCORER BM25STD", "oar WITHSCORES", "~oar", "oar=>{$weight:2}"]
+SCHEMA = {"title": "TEXT WEIGHT 2.5", "body": "TEXT", "t": "TAG", "n": "NUMERIC"}
 
 
-def plain_scores(records, terms):
-    lengths = {key: sum(word != "the" for text in texts.values() for word in text) for key, texts in records.items()}
-    average, scores = sum(lengths.values()) / len(records), {}
-    for fields, wanted, weight in terms:
-        frequencies = {}
-        for key, texts in records.items():
-            if found := [WEIGHTS[name] for name in fields for word in texts[name] if STEMS.get(word) == STEMS[wanted]]:
-                frequencies[key] = sum(found)
-        rarity = log(1 + (len(records) - len(frequencies) + 0.5) / (len(frequencies) + 0.5))
-        for key, frequency in frequencies.items():
-            saturated = 2.2 * frequency / (frequency + 1.2 * (0.25 + 0.75 * lengths[key] / average))
-            scores[key] = scores.get(key, 0) + weight * rarity * saturated
-    return scores
+def word_scores(records, fields, forms):
+    """Return the plain BM25 of each key that has one of some forms in one of some fields."""
+    lengths = {key: sum(word != "the" for name in WEIGHTS for word in record[name]) for key, record in records.items()}
+    average, frequencies = sum(lengths.values()) / len(records), {}
+    for key, record in records.items():
+        if found := [WEIGHTS[name] for name in fields for word in record[name] if word in forms]:
+            frequencies[key] = sum(found)
+    rarity = log(1 + (len(records) - len(frequencies) + 0.5) / (len(frequencies) + 0.5))
+    return {
+        key: rarity * 2.2 * frequency / (frequency + 1.2 * (0.25 + 0.75 * lengths[key] / average))
+        for key, frequency in frequencies.items()
+    }
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_scores_equal_plain_bm25_over_the_keys_that_have_not_expired(seed, monkeypatch):
+def random_condition(rng, records):
+    """Return the text of a condition, and the score of each key that matches it."""
+
+    def keys_where(test):
+        return {key: 0 for key, record in records.items() if test(record)}
+
+    def texts_of(record):
+        return [[word for word in record[name] if word != "the"] for name in fields]
+
+    fields, (word, other) = rng.sample([*WEIGHTS], rng.randint(1, 2)), rng.choices([*STEMS], k=2)
+    scope = f"@{'|'.join(fields)}:"
+    match rng.randrange(8):
+        case 0:
+            return "@t:{a}", keys_where(lambda record: record["t"] == "a")
+        case 1:
+            return "@n:[2 6]", keys_where(lambda record: 2 <= record["n"] <= 6)
+        case 2:
+            return f"{scope}oa*", keys_where(lambda record: any("oar" in text for text in texts_of(record)))
+        case 3 | 4:
+            found = keys_where(lambda record: any((word, other) in pairwise(text) for text in texts_of(record)))
+            first, second = word_scores(records, fields, [word]), word_scores(records, fields, [other])
+            return f'{scope}"{word} {other}"', {key: first[key] + second[key] for key in found}
+    return scope + word, word_scores(records, fields, [form for form in STEMS if STEMS[form] == STEMS[word]])
+
+
+def random_query(rng, records, depth=4):
+    """Like ``random_condition``, with operators. Parentheses make it mean the same in all dialects."""
+    if not depth or rng.random() < 0.15:
+        return random_condition(rng, records)
+    (text, scores), operator = random_query(rng, records, depth - 1), rng.choice("&&|||~-=")
+    if operator == "~":
+        return f"~({text})", {key: scores.get(key, 0) for key in records}
+    if operator == "-":
+        return f"-({text})", {key: 0 for key in records if key not in scores}
+    if operator == "=":
+        weight = rng.choice([0, 0.5, 3])
+        return f"({text})=>{{$weight:{weight}}}", {key: weight * score for key, score in scores.items()}
+    other_text, others = random_query(rng, records, depth - 1)
+    keys = scores.keys() | others.keys() if operator == "|" else scores.keys() & others.keys()
+    sums = {key: scores.get(key, 0) + others.get(key, 0) for key in keys}
+    return f"({text}){operator.replace('&', ' ')}({other_text})", sums
+
+
+@pytest.mark.parametrize("dialect", DIALECTS)
+@pytest.mark.parametrize("key_type", ["HASH", "JSON"])
+def test_scores_equal_plain_bm25_of_the_matching_parts_over_keys_that_have_not_expired(dialect, key_type, monkeypatch):
     monkeypatch.setattr(ranking, "SCORED_PIECE", 7)
-    rng, records = Random(seed), {}
-    node = IndexedNode("FT.CREATE i SCHEMA title TEXT WEIGHT 2.5 body TEXT")
-    for _ in range(30):
+    rng, records, root = Random(f"{dialect} {key_type}"), {}, "$." if key_type == "JSON" else ""
+    schema = " ".join(f"{root}{name} AS {name} {kind}" for name, kind in SCHEMA.items())
+    node = IndexedNode(f"FT.CREATE i ON {key_type} SCHEMA {schema}")
+    for _ in range(sized(15, 300)):
         for key in [f"k:{number}" for number in rng.sample(range(40), 4)]:
-            records[key] = {name: rng.choices([*STEMS, "the"], k=rng.choice([1, 3, 20])) for name in WEIGHTS}
-            node.say(f"HSET {key} " + " ".join(f"{name} {','.join(text)}" for name, text in records[key].items()))
+            texts = {name: rng.choices([*STEMS, "the"], k=rng.choice([1, 3, 20])) for name in WEIGHTS}
+            records[key] = dict(texts, t=rng.choice("ab"), n=rng.randrange(9))
+            stored = records[key] | {name: ",".join(text) for name, text in texts.items()}
+            fields = " ".join(f"{name} {value}" for name, value in stored.items())
+            node.say(f"JSON.SET {key} $ '{json.dumps(stored)}'" if root else f"HSET {key} {fields}")
         del records[key]
         node.say(rng.choice([f"DEL {key}", f"PEXPIRE {key} 5"]))
         node.driver.now_ms += 10
         node.say("SET time passes")
-        terms = [
-            (rng.sample([*WEIGHTS], rng.randint(1, 2)), word, rng.choice([0.5, 1, 3]))
-            for word in rng.choices([*STEMS], k=rng.randint(1, 3))
-        ]
-        query = "|".join(f"(@{'|'.join(fields)}:{word})=>{{$weight:{weight}}}" for fields, word, weight in terms)
-        _total, *found = node.say(f"FT.SEARCH i {query} NOCONTENT WITHSCORES LIMIT 0 99 DIALECT 2")
+        text, expected = random_query(rng, records)
+        query = f"i '{text}' DIALECT {dialect}"
+        _total, *found = node.say(f"FT.SEARCH {query} NOCONTENT WITHSCORES LIMIT 0 99")
         scores = dict(zip(map(bytes.decode, found[::2]), found[1::2], strict=True))
-        assert scores == pytest.approx(plain_scores(records, terms)), query
+        assert scores == pytest.approx(expected), query
         assert [*scores] == sorted(scores, key=lambda key: (-scores[key], key))
-        assert node.say(f"FT.SEARCH i {query} NOCONTENT WITHSCORES LIMIT 1 2 DIALECT 2")[1:] == found[2:6]
+        assert node.say(f"FT.SEARCH {query} NOCONTENT WITHSCORES LIMIT 1 2")[1:] == found[2:6]
+        _total, *best = node.say(f"FT.AGGREGATE {query} ADDSCORES SORTBY 2 @__score DESC MAX 3 LOAD 1 @__key")
+        assert [part for row in best for part in (row[b"__key"], float(row[b"__score"]))] == pytest.approx(found[:6])
+
+
+def test_overflowing_weight_and_empty_word_add_nothing_to_keys_that_they_do_not_match():
+    node = IndexedNode("FT.CREATE i SCHEMA s TEXT u TEXT", "HSET a s boat", "HSET b s oar u ''")
+    options = "NOCONTENT WITHSCORES DIALECT 2 PARAMS 2 p ''"
+    _total, *of_oar = node.say(f"FT.SEARCH i oar {options}")
+    heavy = "boat" + "=>{$weight:1e300}" * 2000
+    assert node.say(f"FT.SEARCH i oar|{heavy} {options}") == [2, b"a", inf, *of_oar]
+    assert node.say(f"FT.SEARCH i oar|@u:$p {options}") == [1, *of_oar]
 
 
 def keys_found(node, query):
