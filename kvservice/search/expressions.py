@@ -8,7 +8,8 @@
     operand    = number | quoted text | @property | "exists(" @property ")" | "(" expression ")" | ("!" | "-") operand
 
 A condition is 1 or 0, and 0, the empty text and null count as false. As in Redis, it is an error to use a property that
-a result lacks, except in ``exists``.
+a result lacks, except in ``exists``. Operators that apply from left to right add no depth, even with parentheses as
+in ``((a || b) || c) || d``.
 
 Guarantees: parsing and evaluating pause, and their depth is bounded. Any wrong expression raises RequestError.
 Leaves to the caller: bounding the length.
@@ -32,8 +33,8 @@ Value = float | bytes | None
 Properties = dict[bytes, Value]
 Expression = Callable[[Properties], Value]
 
-DEPTH_MAX: Final = 16
-"""Each level takes a dozen frames of Python's stack."""
+DEPTH_MAX: Final = 128
+"""Of operators whose operand is to their right. Each takes a frame of Python's stack."""
 UNITS_PER_TOKEN: Final = 3
 COMPARED_BYTES_PER_UNIT: Final = 8192
 
@@ -57,13 +58,15 @@ _ARITHMETIC: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"*": operator.mul,
     b"/": lambda dividend, divisor: dividend / divisor if divisor else dividend * inf,
 }
+_PRECEDENCE: Final = {b"||": 1, b"&&": 2, **dict.fromkeys(_COMPARISONS, 3), b"+": 4, b"-": 4, b"*": 5, b"/": 5}
+_OPENING, _PREFIX = 0, 6
+"""The precedence of an open parenthesis, and that of a sign before an operand."""
 
 
 def parse_expression(text: bytes, work: Work) -> tuple[Expression, list[bytes]]:
     """Return an expression as a function, and the names of the properties that it uses."""
     parser = _Parser(text, work)
-    expression = parser.expression(end=b"")
-    return expression, [*parser.names]
+    return parser.expression().evaluate, [*parser.names]
 
 
 def as_number(value: Value) -> float | None:
@@ -71,21 +74,75 @@ def as_number(value: Value) -> float | None:
     return number_in(value) if isinstance(value, bytes) else value
 
 
+class _Chain:
+    """An operand, and the operators that are applied to it in turn. A loop keeps the stack flat."""
+
+    __slots__ = ("_depth", "_first", "_rest", "_work")
+
+    def __init__(self, first: Expression, work: Work) -> None:
+        self._first, self._work = first, work
+        self._rest: list[tuple[bytes, _Chain | None]] = []
+        self._depth = 0
+
+    def add(self, sign: bytes, right: _Chain | None) -> None:
+        """Apply one more operator. Without a right operand, it is the "!" or "-" before all that the chain has."""
+        self._work.spend(1)
+        self._rest.append((sign, right))
+        if right is not None:
+            self._depth = max(self._depth, 1 + right._depth)
+            if self._depth > DEPTH_MAX:
+                raise RequestError(f"an expression may be nested at most {DEPTH_MAX} levels deep")
+
+    def evaluate(self, properties: Properties) -> Value:
+        """Return the value for a result."""
+        result, work = self._first(properties), self._work
+        for sign, right in self._rest:
+            work.spend(1)
+            if right is None:
+                result = float(not result) if sign == b"!" else -_number(result)
+            elif sign == b"||":
+                result = float(bool(result or right.evaluate(properties)))
+            elif sign == b"&&":
+                result = float(bool(result and right.evaluate(properties)))
+            else:
+                result = _combined(result, sign, right.evaluate(properties), work)
+        return result
+
+
 class _Parser:
-    """A recursive descent, with one method for each rule of the grammar."""
+    """Dijkstra's shunting-yard algorithm, which needs no recursion for parentheses."""
 
     def __init__(self, text: bytes, work: Work) -> None:
         self.names: dict[bytes, None] = {}
         self._work = work
         self._tokens = _TOKEN.finditer(text)
         self._next = next(self._tokens)
-        self._depth = 0
+        self._operands: list[_Chain] = []
+        self._waiting: list[tuple[int, bytes]] = []
+        """The operators and parentheses whose right side has not ended, each after its precedence."""
 
-    def expression(self, end: bytes) -> Expression:
-        """Parse an expression, and the token that must follow it."""
-        parsed = self._logic(b"||", self._both, ends_at=True)
-        self._expect(end)
-        return parsed
+    def expression(self) -> _Chain:
+        """Parse the whole text."""
+        while True:
+            while (found := self._take())["token"] in (b"(", b"!", b"-"):
+                self._waiting.append((_OPENING if found["token"] == b"(" else _PREFIX, found["token"]))
+            self._operands.append(_Chain(self._operand(found), self._work))
+            while (sign := (found := self._take())["token"]) not in _PRECEDENCE:
+                self._apply_from(_OPENING + 1)
+                if sign != (b")" if self._waiting else b""):
+                    raise _unexpected(found)
+                if not self._waiting:
+                    return self._operands.pop()
+                self._waiting.pop()
+            self._apply_from(_PRECEDENCE[sign])
+            self._waiting.append((_PRECEDENCE[sign], sign))
+
+    def _apply_from(self, precedence_min: int) -> None:
+        """Give the waiting operators with at least some precedence their operands."""
+        while self._waiting and self._waiting[-1][0] >= precedence_min:
+            precedence, sign = self._waiting.pop()
+            right = None if precedence == _PREFIX else self._operands.pop()
+            self._operands[-1].add(sign, right)
 
     def _take(self) -> re.Match[bytes]:
         """Return the next token. At the end of the text it is empty."""
@@ -99,53 +156,7 @@ class _Parser:
         if found["token"] != token:
             raise _unexpected(found)
 
-    def _both(self) -> Expression:
-        return self._logic(b"&&", self._comparison, ends_at=False)
-
-    def _comparison(self) -> Expression:
-        return self._chain(tuple(_COMPARISONS), self._sum)
-
-    def _sum(self) -> Expression:
-        return self._chain((b"+", b"-"), self._product)
-
-    def _product(self) -> Expression:
-        return self._chain((b"*", b"/"), self._operand)
-
-    def _logic(self, sign: bytes, parse_part: Callable[[], Expression], *, ends_at: bool) -> Expression:
-        """Parse parts that are evaluated only until one of them has the truth value ``ends_at``."""
-        work, parts = self._work, [parse_part()]
-        while self._next["token"] == sign:
-            self._take()
-            parts.append(parse_part())
-
-        def evaluate(properties: Properties) -> Value:
-            for part in parts:
-                work.spend(1)
-                if bool(part(properties)) == ends_at:
-                    return float(ends_at)
-            return float(not ends_at)
-
-        return evaluate if len(parts) > 1 else parts[0]
-
-    def _chain(self, signs: tuple[bytes, ...], parse_part: Callable[[], Expression]) -> Expression:
-        """Parse parts that are combined from left to right. A loop keeps the stack flat, however many there are."""
-        work, first = self._work, parse_part()
-        rest: list[tuple[bytes, Expression]] = []
-        while self._next["token"] in signs:
-            rest.append((self._take()["token"], parse_part()))
-
-        def evaluate(properties: Properties) -> Value:
-            result = first(properties)
-            for sign, part in rest:
-                result = _combined(result, sign, part(properties), work)
-            return result
-
-        return evaluate if rest else first
-
-    def _operand(self) -> Expression:
-        found = self._take()
-        if found["token"] in (b"(", b"!", b"-"):
-            return self._nested(found["token"])
+    def _operand(self, found: re.Match[bytes]) -> Expression:
         if found["function"]:
             return self._function(found["function"])
         if found["property"]:
@@ -154,22 +165,6 @@ class _Parser:
         if literal is None:
             raise _unexpected(found)
         return lambda _properties: literal
-
-    def _nested(self, sign: bytes) -> Expression:
-        if self._depth == DEPTH_MAX:
-            raise RequestError(f"an expression may be nested at most {DEPTH_MAX} levels deep")
-        self._depth += 1
-        inner = self.expression(end=b")") if sign == b"(" else self._operand()
-        self._depth -= 1
-        if sign == b"(":
-            return inner
-
-        def evaluate(properties: Properties) -> Value:
-            self._work.spend(1)
-            value = inner(properties)
-            return float(not value) if sign == b"!" else -_number(value)
-
-        return evaluate
 
     def _function(self, function: bytes) -> Expression:
         if function.lower() != b"exists":
@@ -211,7 +206,6 @@ def _number(value: Value) -> float:
 
 
 def _combined(left: Value, sign: bytes, right: Value, work: Work) -> float:
-    work.spend(1)
     if sign in _ARITHMETIC:
         return _ARITHMETIC[sign](_number(left), _number(right))
     compare = _COMPARISONS[sign]

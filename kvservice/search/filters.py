@@ -63,6 +63,7 @@ SEARCHED_BYTES_PER_UNIT: Final = 512
 # The stages of filters: rows are looked up in postings, compared in columns, tested one by one, or measured as vectors.
 LOOKED_UP, COMPARED, TESTED, MEASURED = range(4)
 _STAGE: Final = attrgetter("stage")
+_DEPTH: Final = attrgetter("depth")
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -94,6 +95,8 @@ class Filter(NamedTuple):
     """What adds to the score of a row that matches."""
     needs_more_than_a_word: bool = False
     """Whether ``words`` could also add to the score of a row that does not match, as in an "and" or a phrase."""
+    depth: int = 0
+    """How many filters are nested below this one. Each takes a frame of Python's stack, and may hold a set of rows."""
 
 
 EVERYTHING: Final = Filter(lambda rows: rows)
@@ -135,7 +138,7 @@ def _joined(
     if len(parts) <= 1:
         return parts[0] if parts else NOTHING
     words = [word for part in each(parts) for word in words_of(part)]
-    return Filter(select, max(map(_STAGE, parts)), tuple(words), needs_more_than_a_word)
+    return Filter(select, max(map(_STAGE, parts)), tuple(words), needs_more_than_a_word, 1 + max(map(_DEPTH, parts)))
 
 
 def _words_if_matched(part: Filter) -> Words:
@@ -155,7 +158,7 @@ def negated(part: Filter, work: Work) -> Filter:
         _pay_for_condition(rows, work)
         return rows - found
 
-    return Filter(select, max(part.stage, COMPARED))
+    return Filter(select, max(part.stage, COMPARED), depth=1 + part.depth)
 
 
 def optional(part: Filter, work: Work) -> Filter:
@@ -165,7 +168,7 @@ def optional(part: Filter, work: Work) -> Filter:
         _pay_for_condition(rows, work)
         return rows
 
-    return Filter(select, words=_words_if_matched(part))
+    return Filter(select, words=_words_if_matched(part), depth=part.depth)
 
 
 def weighted(part: Filter, factor: float) -> Filter:

@@ -30,7 +30,7 @@ Dialect 1, which lacks KNN, comparisons and ``ismissing``, and in which an unkno
     texts      = text | word word {word}   up to a stop word, or from the third word on up to a number
 
 The scopes are irregular because those of Redis are. In both dialects, punctuation without a meaning separates words,
-and a stop word is left out of the query.
+and a stop word is left out of the query. Parentheses add no depth to a list with one operator, such as ``((a|b)|c)|d``.
 
 Guarantees: the length, the depth and the number of terms are bounded. Any wrong query raises RequestError.
 """
@@ -40,7 +40,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from kvservice.errors import RequestError, SearchError
 from kvservice.search.arguments import Arguments, count_in, number_in, shown, unsupported
@@ -69,13 +69,22 @@ from kvservice.search.query_conditions import (
     parse_tags,
     parse_text,
 )
-from kvservice.search.query_scanner import QUOTED, Scanner, token
+from kvservice.search.query_scanner import QUOTED, TERMS_MAX, Scanner, token
 from kvservice.search.words import WORD, term_of, unescaped
 from kvservice.search.work import Work
 
-DEPTH_MAX: Final = 128
-ROWS_PER_LEVEL_BYTE: Final = 4
-"""While a filter runs, each level of nesting may hold two sets with a bit for every row."""
+SCOPES_MAX: Final = 128
+"""Of fields, minuses and tildes inside each other. Parsing one takes four frames of Python's stack."""
+DEPTH_MAX: Final = 400
+"""Of filters. A scope can have three: its negation, an "and" and an "or"."""
+FLAT_DEPTH: Final = 4
+"""What a query without parentheses can have: an "or" of an "and" of a phrase in several fields."""
+ROWS_PER_LEVEL_BYTE: Final = 8
+"""While a filter runs, each level of nesting may hold a set with a bit for every row."""
+PARENTHESES_MAX: Final = TERMS_MAX
+"""So many may be open, which allows for one around each operator."""
+PARENTHESIS_BYTES: Final = 200
+JOINED_PARTS_PER_UNIT: Final = 256
 UNITS_PER_OPERAND: Final = 5
 VECTOR_TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE", "SHARD_K_RATIO")
 
@@ -84,7 +93,7 @@ UNKNOWN_FIELD: Final = Filter(NOTHING.select)
 TextColumns: TypeAlias = list[Column] | None
 """The fields in which words are looked for; None for all TEXT fields."""
 
-_AFTER_OPERANDS: Final = (b"", b")", b"|", b"=")
+_AFTER_EXPRESSION: Final = (b"", b")", b"=")
 _STAR: Final = token(rb"([(\s]*+)\*([)\s]*+)(?==>|\Z)")
 _NEAREST: Final = token(rb"=>\s*+\[\s*+(?i:KNN)\s++(\S++)\s++@(%b)([^\]]++)\]" % WORD)
 _END: Final = token(rb"\Z")
@@ -112,6 +121,16 @@ _PLAIN_WORD: Final = token(rb"(%b)(?!\*)" % TEXT_WORD)
 _NUMBER_1: Final = re.compile(NUMBER_1)
 
 
+class _List(NamedTuple):
+    """An "and" or an "or" that is no filter yet, because it may turn out to be a part of a longer one."""
+
+    combine: Callable[[list[Filter]], Filter]
+    parts: list[Filter]
+
+
+_Part: TypeAlias = Filter | _List | None
+
+
 class Query:
     """A parsed query. The methods that return None have found only stop words."""
 
@@ -123,7 +142,7 @@ class Query:
         self._work = work
         self._is_dialect_1 = dialect == 1
         self._is_verbatim = is_verbatim
-        self._depth = 0
+        self._scopes = self._parentheses = 0
         self._all_text_columns: TextColumns = None
         self._vector_ranges: dict[Callable[..., object], Target] = {}
         """By the function of their filter, which parentheses do not change, so that their attributes find them."""
@@ -144,7 +163,12 @@ class Query:
             return EVERYTHING
         if not scanner.peek():
             return NOTHING
-        return self._expression(None) or NOTHING
+        found = self._expression(None) or NOTHING
+        if found.depth > DEPTH_MAX:
+            raise RequestError(f"the operators of a query may be nested at most {DEPTH_MAX} levels deep")
+        if found.depth > FLAT_DEPTH:
+            self._work.hold(found.depth * len(self._index.keys) // ROWS_PER_LEVEL_BYTE)
+        return found
 
     def _columns(self, names: list[bytes], kind: str | None, offset: int) -> list[Column]:
         """Return those of some fields that are indexed. They must be of a kind, if one is given."""
@@ -163,48 +187,85 @@ class Query:
 
     # -- operators ----------------------------------------------------------------------------------------------------
 
-    def _expression(self, columns: TextColumns) -> Filter | None:
-        return self._all(columns) if self._is_dialect_1 else self._any(columns)
+    def _expression(self, columns: TextColumns, end: re.Pattern[bytes] | None = None) -> Filter | None:
+        scanner = self._scanner
+        return self._operands(columns, lambda after: after not in _AFTER_EXPRESSION and not (end and scanner.sees(end)))
 
     def _any(self, columns: TextColumns) -> Filter | None:
-        parse_part = self._operand if self._is_dialect_1 else self._all
-        parts = [parse_part(columns)]
-        while self._scanner.peek() == b"|":
-            self._scanner.skip()
-            parts.append(parse_part(columns))
-        return _combined(any_of, parts)
-
-    def _all(self, columns: TextColumns, end: re.Pattern[bytes] | None = None) -> Filter | None:
-        parse_part = self._any if self._is_dialect_1 else self._operand
-        parts = [parse_part(columns)]
-        while self._scanner.peek() not in _AFTER_OPERANDS:
-            if end is not None and self._scanner.sees(end):
-                break
-            parts.append(parse_part(columns))
-        return _combined(all_of, parts)
+        """Parse what a field applies to in dialect 1."""
+        return self._operands(columns, lambda after: after == b"|")
 
     def _scope(self, columns: TextColumns) -> Filter | None:
         """Parse what a field, a minus or a tilde applies to in dialect 2."""
-        parts = [self._operand(columns)]
-        while self._scanner.peek() and self._scanner.sees(_STAYS_IN_SCOPE_2):
-            parts.append(self._operand(columns))
-        return _combined(all_of, parts)
+        return self._operands(columns, lambda _after: bool(self._scanner.sees(_STAYS_IN_SCOPE_2)))
+
+    def _operands(self, columns: TextColumns, goes_on: Callable[[bytes], bool]) -> Filter | None:
+        """Parse operands with their operators and parentheses.
+
+        Outside the parentheses, ``goes_on`` gets the byte after each operand. Libraries put parentheses around every
+        operator, so a long list would be too deep for a recursion.
+        """
+        scanner = self._scanner
+        # For the outside and each open parenthesis: the runs of operands that the stronger operator joins.
+        levels: list[list[list[_Part]]] = [[[]]]
+        while True:
+            while scanner.peek() == b"(":
+                self._open_parenthesis()
+                levels.append([[]])
+            levels[-1][-1].append(self._operand(columns))
+            while len(levels) > 1 and scanner.peek() in _AFTER_EXPRESSION:
+                closed = self._close_parenthesis(levels.pop())
+                levels[-1][-1].append(closed)
+            after = scanner.peek()
+            if len(levels) == 1 and not goes_on(after):
+                return _built(self._joined_runs(levels[0]))
+            if after == b"|":
+                scanner.skip()
+            if (after == b"|") != self._is_dialect_1:
+                levels[-1].append([])
+
+    def _open_parenthesis(self) -> None:
+        self._scanner.skip()
+        self._parentheses += 1
+        if self._parentheses > PARENTHESES_MAX:
+            raise RequestError(f"the parentheses of a query may be nested at most {PARENTHESES_MAX} levels deep")
+        self._work.hold(self._parentheses * PARENTHESIS_BYTES)
+        self._work.spend(UNITS_PER_OPERAND)
+
+    def _close_parenthesis(self, runs: list[list[_Part]]) -> _Part:
+        self._scanner.need(_CLOSING_PARENTHESIS)
+        self._parentheses -= 1
+        found = self._joined_runs(runs)
+        return self._with_all_attributes(_built(found)) if self._scanner.peek() == b"=" else found
+
+    def _joined_runs(self, runs: list[list[_Part]]) -> _Part:
+        stronger, weaker = (any_of, all_of) if self._is_dialect_1 else (all_of, any_of)
+        return self._joined(weaker, [self._joined(stronger, run) for run in runs])
+
+    def _joined(self, combine: Callable[[list[Filter]], Filter], parts: list[_Part]) -> _Part:
+        self._work.spend(1)
+        found = [part for part in parts if part is not None]
+        if len(found) <= 1:
+            return found[0] if found else None
+        flat: list[Filter] = []
+        for part in found:
+            if isinstance(part, Filter):
+                flat.append(part)
+            else:
+                self._work.spend(1 + len(part.parts) // JOINED_PARTS_PER_UNIT)
+                flat += part.parts if part.combine is combine else [part.combine(part.parts)]
+        return _List(combine, flat)
 
     def _operand(self, columns: TextColumns) -> Filter | None:
-        self._depth += 1
-        if self._depth > DEPTH_MAX:
-            raise RequestError(f"a query may be nested at most {DEPTH_MAX} levels deep")
-        if self._depth > 1:
-            self._work.hold(self._depth * len(self._index.keys) // ROWS_PER_LEVEL_BYTE)
+        """Parse an operand that does not begin with a parenthesis."""
+        self._scopes += 1
+        if self._scopes > SCOPES_MAX:
+            raise RequestError(f"fields, minuses and tildes may be nested at most {SCOPES_MAX} levels deep")
         self._work.spend(UNITS_PER_OPERAND)
         scanner = self._scanner
         first = scanner.peek()
         if first == b"@":
             found = self._condition()
-        elif first == b"(":
-            scanner.skip()
-            found = self._expression(columns)
-            scanner.need(_CLOSING_PARENTHESIS)
         elif first == b"~":
             scanner.skip()
             found = self._optional(columns)
@@ -216,14 +277,12 @@ class Query:
             found = self._missing(scanner.value_of(name[1]), name.start(1) - 1)
         else:
             found = self._text(columns)
-        while scanner.peek() == b"=" and scanner.take(_OPENING_OF_ATTRIBUTES):
-            found = self._with_attributes(found)
-        self._depth -= 1
-        return found
+        self._scopes -= 1
+        return self._with_all_attributes(found)
 
     def _negation(self, columns: TextColumns) -> Filter | None:
         self._scanner.count(b"-")
-        part = self._all(columns, _ENDS_NEGATION_1) if self._is_dialect_1 else self._scope(columns)
+        part = self._expression(columns, _ENDS_NEGATION_1) if self._is_dialect_1 else self._scope(columns)
         if part is None or part is UNKNOWN_FIELD:
             return part
         return negated(part, self._work)
@@ -231,7 +290,7 @@ class Query:
     def _optional(self, columns: TextColumns) -> Filter | None:
         self._scanner.count(b"~")
         self.asks_for_ranking = True
-        part = self._all(columns, _TILDE) if self._is_dialect_1 else self._scope(columns)
+        part = self._expression(columns, _TILDE) if self._is_dialect_1 else self._scope(columns)
         return None if part is None else optional(part, self._work)
 
     # -- attributes ---------------------------------------------------------------------------------------------------
@@ -245,6 +304,11 @@ class Query:
             self._scanner.count(b"")
             attributes.append((name, value))
         return attributes
+
+    def _with_all_attributes(self, part: Filter | None) -> Filter | None:
+        while self._scanner.peek() == b"=" and self._scanner.take(_OPENING_OF_ATTRIBUTES):
+            part = self._with_attributes(part)
+        return part
 
     def _with_attributes(self, part: Filter | None) -> Filter | None:
         target = None if part is None else self._vector_ranges.get(part.select)
@@ -283,13 +347,13 @@ class Query:
 
     def _texts(self, columns: TextColumns) -> Filter | None:
         """Parse a text, or a run of plain words, which is one operand in dialect 1."""
-        parts: list[Filter | None] = []
+        parts: list[_Part] = []
         while self._scanner.peek() and (word := self._scanner.sees(_PLAIN_WORD)):
             is_stop_word = term_of(unescaped(word[1])) in self._index.schema.stop_words
             if is_stop_word or (len(parts) >= 2 and _NUMBER_1.fullmatch(word[1])):
                 break
             parts.append(self._text(columns))
-        return _combined(all_of, parts) if parts else self._text(columns)
+        return _built(self._joined(all_of, parts)) if parts else self._text(columns)
 
     def _condition(self) -> Filter | None:
         scanner = self._scanner
@@ -384,8 +448,5 @@ class Query:
         return name
 
 
-def _combined(combine: Callable[[list[Filter]], Filter], parts: list[Filter | None]) -> Filter | None:
-    if len(parts) == 1:
-        return parts[0]
-    found = [part for part in parts if part is not None]
-    return combine(found) if found else None
+def _built(part: _Part) -> Filter | None:
+    return part.combine(part.parts) if isinstance(part, _List) else part

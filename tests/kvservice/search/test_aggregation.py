@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from kvservice.commands.search.pipelines import STEPS_MAX
-from kvservice.search import aggregation, budget
+from kvservice.search import aggregation, budget, query_parser
 from kvservice.search.expressions import DEPTH_MAX
 from tests.kvservice.search.indexed_node import IndexedNode, plain
 
@@ -136,8 +136,8 @@ PAST_A_LIMIT = {
     "steps": "FILTER 1 " * (STEPS_MAX + 1),
     "expressions": f"APPLY {'1+' * 10_000}1 " * 4,
     "names": "APPLY 1 AS " + "x" * 70_000,
-    "levels deep": "FILTER " + "(" * 1000,
-    "nested": "FILTER " + "!-" * 1000,
+    "levels deep": "FILTER " + "1+(" * 1000 + "1" + ")" * 1000,
+    "nested": "FILTER " + "1&&!(" * 1000 + "1" + ")" * 1000,
     "properties": "SORTBY 9" + " @n" * 9,
 }
 
@@ -149,11 +149,26 @@ def test_pipeline_past_a_limit_is_refused(limit):
     assert "at most" in refusal
 
 
-def test_deepest_query_and_expression_in_the_longest_pipeline_run_in_a_script():
-    node, query = IndexedNode(CREATE, "HSET k:1 s x n 1"), "(y|x " * 127 + "x" + ")" * 127
-    steps = f"FILTER {'(0||1&&1==0+1*' * DEPTH_MAX}1{')' * DEPTH_MAX}"
+DEEPEST = {
+    "parentheses": "(y|x " * (query_parser.DEPTH_MAX // 2) + "x" + ")" * (query_parser.DEPTH_MAX // 2),
+    "scopes": "y|x @s:(" * (query_parser.SCOPES_MAX - 2) + "x" + ")" * (query_parser.SCOPES_MAX - 2),
+}
+
+
+@pytest.mark.parametrize("query", DEEPEST)
+def test_deepest_query_and_expression_in_the_longest_pipeline_run_in_a_script(query):
+    node = IndexedNode(CREATE, "HSET k:1 s x n 1")
+    steps = f"DIALECT 2 ADDSCORES FILTER {'1*(' * DEPTH_MAX}1{')' * DEPTH_MAX}"
     steps += " SORTBY 1 @n GROUPBY 1 @n" * (STEPS_MAX // 2 - 1)
-    assert node.say(f"""EVAL "return redis.call(unpack(ARGV))[1]" 0 FT.AGGREGATE i '{query}' {steps}""") == 1
+    assert node.say(f"""EVAL "return redis.call(unpack(ARGV))[1]" 0 FT.AGGREGATE i '{DEEPEST[query]}' {steps}""") == 1
+
+
+@pytest.mark.parametrize("sign", OPERATORS)
+def test_expression_with_parentheses_around_every_operator_is_a_flat_list(sign):
+    node, text, value = IndexedNode(CREATE, "HSET k:1 n 1"), "@n", 1
+    for _ in range(2 * DEPTH_MAX):
+        text, value = f"({text}{sign}@n)", OPERATORS[sign][1](value, 1)
+    assert node.say(f"FT.AGGREGATE i * APPLY {text} AS x") == [1, {b"n": b"1", b"x": printed(value)}]
 
 
 KEEPING_ALL = [

@@ -1,10 +1,13 @@
 """How the spelling of a query decides which keys it finds."""
 
 import string
+from functools import reduce
 
 import pytest
 
+from kvservice.search.defaults import DIALECTS
 from kvservice.search.definitions import LANGUAGES
+from kvservice.search.query_parser import DEPTH_MAX
 from kvservice.search.words import stem_of
 from tests.kvservice.search.indexed_node import IndexedNode
 
@@ -125,6 +128,18 @@ def test_parentheses_and_quotes_are_accepted_around_stars_affixes_and_ranges():
         assert find("((@v:[VECTOR_RANGE 1 $p]))=>{" + attributes + "}", "aaa?") == [0]
     assert find("((*)").startswith("Syntax error")
     assert "not supported" in find("(phone @v:[VECTOR_RANGE 1 $p])=>{$YIELD_DISTANCE_AS: d}", "aaa?")
+
+
+@pytest.mark.parametrize("dialect", DIALECTS)
+@pytest.mark.parametrize("pair", ["({0}{sign}{1})", "({1}{sign}{0})", "(({0}){sign}({1}))"])
+def test_list_with_parentheses_around_every_operator_is_flat(pair, dialect):
+    def joined(sign, term):
+        return reduce(lambda *both: pair.format(*both, sign=sign), map(term.format, range(DEPTH_MAX + 10)))
+
+    find = finder(*({"g": f"x{number}", "t": f"x{number}"} for number in (0, DEPTH_MAX, 2 * DEPTH_MAX)))
+    assert find(joined(" | ", "@g:{{x{}}}"), dialect=dialect) == [0, 1]
+    assert find(joined(" ", "(-@g:{{x{}}})"), dialect=dialect) == [2]
+    assert find("-@t:" + joined("|", "x{}") + "=>{$weight:2}", dialect=dialect) == [2]
 
 
 def test_stop_word_early_in_a_phrase_has_the_error_of_redis_in_dialect_1():
