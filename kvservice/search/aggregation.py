@@ -22,7 +22,7 @@ from kvservice.keyspace.pausing import pause
 from kvservice.search.arguments import shown, unsupported
 from kvservice.search.budget import OBJECT_BYTES_MAX, ResultBudget, text_bytes_of
 from kvservice.search.content import View
-from kvservice.search.expressions import Expression, Properties, Value, as_number, parse_expression
+from kvservice.search.expressions import Expression, Properties, Property, Value, as_number, parse_expression, value_of
 from kvservice.search.loading import KEY, Loader
 from kvservice.search.matches import first_rows, matches, order_of
 from kvservice.search.postings import Numbered
@@ -92,14 +92,16 @@ class _Summary:
         return self.total / self.count if self.count else nan
 
 
+_Groups = dict[tuple[Value, ...], tuple[list[Property], list[_Summary]]]
+"""By the values in which its members agree: the properties that its first member has for them, and its summaries."""
+
+
 class Aggregation:
     """One run of a pipeline."""
 
-    def __init__(
-        self, view: View, query: Query, work: Work, budget: ResultBudget, *, has_scores: bool, as_arrays: bool
-    ) -> None:
+    def __init__(self, view: View, query: Query, work: Work, budget: ResultBudget, *, has_scores: bool) -> None:
         self._view, self._query, self._work, self._budget = view, query, work, budget
-        self._loader = Loader(view.index, work, budget, as_arrays=as_arrays)
+        self._loader = Loader(view.index, work, budget, as_arrays=query.has_arrays)
         self._computed: dict[bytes, Callable[[Numbered], Numbered]] = {}
         for name, target in query.distances.items():
             self._computed[name] = target.distances
@@ -107,9 +109,11 @@ class Aggregation:
             self._computed[SCORE] = Scorer(view, query.filter.words, work).scores
         self._known = set(self._computed)
         """The properties that results can have after the steps so far."""
+        self._as_sorted: set[bytes] = set()
+        """Those of them that are SORTABLE fields which only ``_having`` has loaded."""
         self._is_grouped = self._has_whole_hashes = False
         self._parsed_bytes = 0
-        self._groups: list[dict[tuple[Value, ...], list[_Summary]]] = []
+        self._groups: list[_Groups] = []
         self._runs: list[list[_Placed]] = []
         """These two are all that the steps keep. A complete run leaves each of them empty."""
         self.total = 0
@@ -150,15 +154,18 @@ class Aggregation:
             case Load() | LoadAll() if self._is_grouped:
                 raise unsupported("LOAD after GROUPBY")
             case Load(sources):
-                self._known.update(sources)
-                return self._loaded(self._loader.of_fields(sources, self._computed), results)
+                self._as_sorted.difference_update(sources)
+                return self._with_fields(sources, results)
             case LoadAll():
                 self._has_whole_hashes = not self._view.index.schema.definition.is_on_json
+                if as_stored := {name: name for name in sorted(self._as_sorted) if self._is_in_whole_hash(name)}:
+                    results = self._chained(Load(as_stored), results)
                 return self._loaded(self._loader.load_all, results)
             case Apply(text, name):
                 expression, used = self._parsed(text)
                 results = self._having(used, results)
                 self._known.add(name)
+                self._as_sorted.discard(name)
                 return self._applied(expression, name, results)
             case Keep(text):
                 expression, used = self._parsed(text)
@@ -180,11 +187,23 @@ class Aggregation:
     def _having(self, names: Iterable[bytes], results: Iterator[_Result]) -> Iterator[_Result]:
         """Load those of some properties that no step has made yet."""
         sources = {name: name for name in names if name not in self._known}
+        schema = self._view.index.schema
         for name in sources:
-            is_loadable = name == KEY or name in self._view.index.schema.columns or self._has_whole_hashes
+            is_loadable = name == KEY or name in schema.columns or self._has_whole_hashes
             if self._is_grouped or not is_loadable:
                 raise SearchError(f"Property `{shown(name)}` not loaded nor in schema")
-        return self._chained(Load(sources), results) if sources else results
+            if schema.columns.get(name) in schema.sort_columns and not self._is_in_whole_hash(name):
+                self._as_sorted.add(name)
+        return self._with_fields(sources, results) if sources else results
+
+    def _is_in_whole_hash(self, name: bytes) -> bool:
+        """Return whether ``LOAD *`` has loaded a field of the schema, which it does only under the hash's name."""
+        schema = self._view.index.schema
+        return self._has_whole_hashes and schema.fields[schema.columns[name]].path == name
+
+    def _with_fields(self, sources: dict[bytes, bytes], results: Iterator[_Result]) -> Iterator[_Result]:
+        self._known.update(sources)
+        return self._loaded(self._loader.of_fields(sources, self._computed, self._as_sorted), results)
 
     # -- the generators -----------------------------------------------------------------------------------------------
 
@@ -213,30 +232,33 @@ class Aggregation:
         passed = 0
         for result in results:
             self._work.spend(1)
-            if expression(result.properties):
+            if value_of(expression(result.properties)):
                 passed += 1
                 yield result
         self.total = passed
 
     def _grouped(self, step: Group, results: Iterator[_Result]) -> Iterator[_Result]:
-        groups: dict[tuple[Value, ...], list[_Summary]] = {}
+        groups: _Groups = {}
         self._groups.append(groups)
         for result in results:
-            values = tuple([self._hashed(result.properties.get(name)) for name in step.names])
-            summaries = groups.get(values)
-            if summaries is None:
-                self._budget.add_result(len(values) + len(step.reducers), text_bytes_of(values))
-                summaries = groups[values] = [_Summary() for _ in step.reducers]
-            self._work.spend(1 + len(summaries))
-            for reducer, summary in zip(step.reducers, summaries, strict=True):
-                number = 1.0 if reducer.source is None else as_number(result.properties.get(reducer.source))
+            get = result.properties.get
+            values = tuple([self._hashed(value_of(get(name))) for name in step.names])
+            group = groups.get(values)
+            if group is None:
+                common = [get(name) for name in step.names]
+                self._budget.add_result(len(common) + len(step.reducers), text_bytes_of(common))
+                group = groups[values] = common, [_Summary() for _ in step.reducers]
+            self._work.spend(1 + len(step.reducers))
+            for reducer, summary in zip(step.reducers, group[1], strict=True):
+                number = 1.0 if reducer.source is None else as_number(value_of(get(reducer.source)))
                 if number is not None:
                     summary.add(number)
         self.total = len(groups)
         for values in _drained([*groups]):
-            self._budget.remove_result(len(values) + len(step.reducers), text_bytes_of(values))
-            properties = dict(zip(step.names, values, strict=True))
-            for reducer, summary in zip(step.reducers, groups.pop(values), strict=True):
+            common, summaries = groups.pop(values)
+            self._budget.remove_result(len(common) + len(step.reducers), text_bytes_of(common))
+            properties = dict(zip(step.names, common, strict=True))
+            for reducer, summary in zip(step.reducers, summaries, strict=True):
                 properties[reducer.name] = summary.reduced(reducer.function)
             yield _Result(None, properties)
 
@@ -307,7 +329,7 @@ def _drained(items: list[Item]) -> Iterator[Item]:
 
 def _place(key: SortKey, properties: Properties) -> tuple[int, float | str]:
     """Return a pair that ascends in the wanted order. Missing values and NaN come last in both directions."""
-    value = properties.get(key.name, nan)
+    value = value_of(properties.get(key.name, nan))
     sign = -1 if key.is_descending else 1
     if value is None:
         return sign * _NULL, 0

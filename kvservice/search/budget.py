@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from kvservice.keyspace.pausing import PIECE, each_of
+from kvservice.search.expressions import Matches, Property
 from kvservice.search.matches import too_many_results
 from kvservice.search.work import Work
 
@@ -17,10 +18,17 @@ OBJECT_BYTES_MAX: Final = 100 << 20
 TEXT_BYTES_PER_UNIT: Final = 4096
 
 
-def text_bytes_of(values: Collection[object]) -> int:
+def text_bytes_in(value: Property) -> int:
+    """Return the length of the texts of one property."""
+    if isinstance(value, Matches):
+        return len(value.text) + text_bytes_in(value.first)
+    return len(value) if isinstance(value, bytes) else 0
+
+
+def text_bytes_of(values: Collection[Property]) -> int:
     """Return the length of the texts among some values, which may be all fields of a large hash."""
     paced = values if len(values) <= PIECE else each_of(values)
-    return sum([len(value) for value in paced if isinstance(value, bytes)])
+    return sum(map(text_bytes_in, paced))
 
 
 class ResultBudget:

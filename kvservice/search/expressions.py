@@ -21,7 +21,7 @@ import operator
 import re
 from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvservice.errors import RequestError, SearchError
 from kvservice.search.arguments import number_in, shown, unsupported
@@ -30,8 +30,21 @@ from kvservice.search.work import Work
 
 Value = float | bytes | None
 """None is JSON's null, or the value of a group whose members lack the property."""
-Properties = dict[bytes, Value]
-Expression = Callable[[Properties], Value]
+
+
+class Matches(NamedTuple):
+    """What a path gives in dialect 3."""
+
+    first: Value
+    """What steps compute with."""
+    text: bytes
+    """What a reply shows: the JSON array of all matches."""
+
+
+Property = Value | Matches
+Properties = dict[bytes, Property]
+Expression = Callable[[Properties], Property]
+"""Only one that is just a property can return Matches."""
 
 DEPTH_MAX: Final = 128
 """Of operators whose operand is to their right. Each takes a frame of Python's stack."""
@@ -69,6 +82,11 @@ def parse_expression(text: bytes, work: Work) -> tuple[Expression, list[bytes]]:
     return parser.expression().evaluate, [*parser.names]
 
 
+def value_of(found: Property) -> Value:
+    """Return what steps compute with. Hot path."""
+    return found.first if isinstance(found, Matches) else found
+
+
 def as_number(value: Value) -> float | None:
     """Return the number that a value is or spells, if any."""
     return number_in(value) if isinstance(value, bytes) else value
@@ -93,19 +111,21 @@ class _Chain:
             if self._depth > DEPTH_MAX:
                 raise RequestError(f"an expression may be nested at most {DEPTH_MAX} levels deep")
 
-    def evaluate(self, properties: Properties) -> Value:
+    def evaluate(self, properties: Properties) -> Property:
         """Return the value for a result."""
-        result, work = self._first(properties), self._work
+        if not self._rest:
+            return self._first(properties)
+        result, work = value_of(self._first(properties)), self._work
         for sign, right in self._rest:
             work.spend(1)
             if right is None:
                 result = float(not result) if sign == b"!" else -_number(result)
             elif sign == b"||":
-                result = float(bool(result or right.evaluate(properties)))
+                result = float(bool(result or value_of(right.evaluate(properties))))
             elif sign == b"&&":
-                result = float(bool(result and right.evaluate(properties)))
+                result = float(bool(result and value_of(right.evaluate(properties))))
             else:
-                result = _combined(result, sign, right.evaluate(properties), work)
+                result = _combined(result, sign, value_of(right.evaluate(properties)), work)
         return result
 
 
@@ -189,7 +209,7 @@ def _unexpected(found: re.Match[bytes]) -> RequestError:
 
 
 def _property(name: bytes) -> Expression:
-    def evaluate(properties: Properties) -> Value:
+    def evaluate(properties: Properties) -> Property:
         if name not in properties:
             advice = f"consider using EXISTS if applicable for {shown(name)}"
             raise SearchError(f"Could not find the value for a parameter name, {advice}")

@@ -92,7 +92,8 @@ def order_of(index: Index, query: Query, name: bytes | None, work: Work) -> Orde
     if schema.fields[column].kind == NUMERIC:
         return Order(partial(values_at, index.postings[column].first))
     if column not in schema.sort_columns:
-        return Order(text=lambda number: schema.sort_text(column, index.value_of(number), work))
+        text_of = partial(schema.sort_text, column, work=work, opens_array=query.has_arrays)
+        return Order(text=lambda number: text_of(index.value_of(number)))
     sort_column = schema.sort_columns[column]
 
     def stored_text(number: int) -> bytes | None:

@@ -148,6 +148,8 @@ class Query:
         """By the function of their filter, which parentheses do not change, so that their attributes find them."""
         self.distances: dict[bytes, Target] = {}
         """By the name under which the results have them."""
+        self.has_arrays = dialect >= 3
+        """Whether the matches of a path are shown as an array, of which the first value is compared."""
         self.asks_for_ranking = False
         """Whether the query uses ``~`` or ``$weight``."""
         self.filter = self._filter()

@@ -48,6 +48,13 @@ def term_of(text: bytes, *, keeps_case: bool = False) -> bytes:
     return decoded.encode("utf-8", "surrogatepass")
 
 
+def folded(text: bytes) -> bytes:
+    """Return a SORTABLE text as Redis keeps it: in lower case, with ß as ss. Bytes that are not UTF-8 stay."""
+    if text.isascii():
+        return text.lower()
+    return text.decode("utf-8", "surrogateescape").casefold().encode("utf-8", "surrogateescape")
+
+
 def stem_of(word: bytes, language: str) -> bytes:
     """Return the stem of a term. Identifiers, which have digits or underscores, are left alone."""
     if len(word) > STEMMED_BYTES_MAX or (word.isascii() and not word.isalpha()):

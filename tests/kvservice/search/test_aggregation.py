@@ -97,6 +97,39 @@ def test_aggregation_equals_a_plain_computation_over_all_keys(seed, monkeypatch)
         assert node.say(line) == [len(rows), *page], line
 
 
+def column(node, steps, name):
+    return [result.get(name.encode()) for result in node.say(f"FT.AGGREGATE i * {steps}")[1:]]
+
+
+def test_sortable_field_of_a_hash_is_in_lower_case_until_it_is_loaded_under_its_name():
+    node = IndexedNode("FT.CREATE i SCHEMA t TAG SORTABLE name AS s TEXT SORTABLE", "HSET k t Maße name Ann")
+    assert column(node, "GROUPBY 1 @t", "t") == column(node, "LOAD 3 @t AS u SORTBY 1 @t", "t") == [b"masse"]
+    assert column(node, "LOAD * GROUPBY 1 @t", "t") == column(node, "SORTBY 1 @t LOAD *", "t") == ["Maße".encode()]
+    assert column(node, "LOAD * GROUPBY 1 @s", "s") == column(node, "SORTBY 1 @s LOAD *", "s") == [b"ann"]
+    assert column(node, "SORTBY 1 @t APPLY 1 AS t LOAD *", "t") == [b"1"]
+    node.say([b"HSET", b"k", b"name", b"\xfe" + "É".encode() * 20_000])
+    assert column(node, "GROUPBY 1 @s", "s") == [b"\xfe" + "é".encode() * 20_000]
+
+
+@pytest.mark.parametrize(
+    ("schema", "dialect"),
+    [("SCHEMA t TAG SORTABLE", 2), ("ON JSON SCHEMA $ AS t TAG SORTABLE", 2), ("ON JSON SCHEMA $ AS t TAG", 3)],
+)
+def test_both_commands_sort_by_the_folded_text_or_the_first_element(schema, dialect):
+    node = IndexedNode(f"FT.CREATE i {schema}")
+    in_order = ['"a"', '["b","z"]', '["b c"]', '"d"'] if "JSON" in schema else ["masr", "Maße", "mast", "MAT"]
+    for key, value in zip("dcba", in_order, strict=True):
+        node.say(f"JSON.SET {key} $ '{value}'" if "JSON" in schema else f"HSET {key} t {value}")
+    _total, *keys = node.say(f"FT.SEARCH i * SORTBY t NOCONTENT DIALECT {dialect}")
+    assert keys == column(node, f"SORTBY 1 @t LOAD 1 @__key DIALECT {dialect}", "__key") == [b"d", b"c", b"b", b"a"]
+
+
+def test_dialect_3_computes_with_the_first_of_several_matches_and_shows_them_all():
+    node = IndexedNode("FT.CREATE i ON JSON SCHEMA $.t AS t TAG", "JSON.SET a $ [9,1]", "JSON.SET b $ [9,2]")
+    steps = "LOAD 3 $[*] AS n GROUPBY 1 @n REDUCE SUM 1 @n AS sum DIALECT 3"
+    assert node.say(f"FT.AGGREGATE i * {steps}") == [1, {b"n": b"[9,1]", b"sum": b"18"}]
+
+
 def test_tag_values_are_those_of_the_keys_that_exist_now():
     node = IndexedNode(CREATE, "HSET k:1 t A,b", "HSET k:2 t b,old", [b"HSET", b"k:3", b"t", b"\xfe"], "PEXPIRE k:2 50")
     assert node.say("FT.TAGVALS i t") == [b"a", b"b", b"old", b"\xfe"]
