@@ -23,8 +23,9 @@ from kvservice.search.arguments import shown, unsupported
 from kvservice.search.budget import OBJECT_BYTES_MAX, ResultBudget, text_bytes_of
 from kvservice.search.content import View
 from kvservice.search.expressions import Expression, Properties, Property, Value, as_number, parse_expression, value_of
+from kvservice.search.first_page import SCORE, FirstPage
 from kvservice.search.loading import KEY, Loader
-from kvservice.search.matches import first_rows, matches, order_of
+from kvservice.search.matches import matches
 from kvservice.search.postings import Numbered
 from kvservice.search.query_parser import Query
 from kvservice.search.ranking import Scorer
@@ -32,7 +33,6 @@ from kvservice.search.rows import SORTED_BYTES
 from kvservice.search.steps import Apply, Group, Keep, Load, LoadAll, Page, SortKey, Step
 from kvservice.search.work import Work
 
-SCORE: Final = b"__score"
 COMPUTED_PIECE: Final = 2000
 """So many distances and scores are computed together."""
 PARSED_BYTES_PER_BYTE: Final = 400
@@ -121,17 +121,17 @@ class Aggregation:
 
     def run(self, steps: Sequence[Step]) -> Iterator[Properties]:
         """Yield the final results."""
+        view, query, work = self._view, self._query, self._work
+        first_page = FirstPage(view.index, query, steps, self._computed, work)
         numbers = array("I")
         results = self._results_of(numbers)
-        for step in steps:
+        for step in first_page.steps:
             results = self._chained(step, results)
-        # Only now, so that a wrong step fails at once. Inside the chain, a deep query could overflow the stack.
-        view, query, work = self._view, self._query, self._work
+        # Only now, so that a wrong step fails at once.
         bytes_max = min(self._budget.bytes_max, OBJECT_BYTES_MAX)
         rows = matches(view, query, work, bytes_max)
         self.total = len(rows)
-        order = order_of(view.index, query, None, work)
-        numbers.extend(first_rows(view.index, rows, len(rows), order, work, bytes_max))
+        numbers.extend(first_page.rows_of(rows, bytes_max))
         for result in results:
             yield result.properties
 
@@ -276,7 +276,7 @@ class Aggregation:
         end = page.offset + page.size
         if page.keys:
             results = self._first_in_order(page.keys, end, results)
-        # Those after the page are read too, because the total counts them.
+        # Those after the page are read too, because the total counts what an earlier FILTER leaves.
         for position, result in enumerate(results):
             if page.offset <= position < end:
                 yield result

@@ -25,7 +25,7 @@ from kvservice.search.arguments import shown
 from kvservice.search.content import Index, View, unpack
 from kvservice.search.definitions import NUMERIC
 from kvservice.search.filters import SEARCHED_BYTES_PER_UNIT
-from kvservice.search.postings import Numbered, pieces_of, values_at
+from kvservice.search.postings import Numbered, bitmap_of, pieces_of, values_at
 from kvservice.search.query_parser import Query
 from kvservice.search.work import Work
 
@@ -114,7 +114,7 @@ def first_rows(index: Index, rows: BitMap, count: int, order: Order, work: Work,
         return iter([place[-1] for place in places[:count]])
     runs = _Runs(count, order, work, bytes_max)
     try:
-        for numbers, values in _contenders(index, rows, count, order, work):
+        for numbers, values in _contenders(index, rows, count, order, order.text is None, work):
             for first in range(0, len(numbers), PIECE):
                 piece = slice(first, first + PIECE)
                 runs.add(_sorted_places(index, numbers[piece], values[piece], order, work))
@@ -125,6 +125,14 @@ def first_rows(index: Index, rows: BitMap, count: int, order: Order, work: Work,
         raise
     runs.free()
     return iter(each(in_order))
+
+
+def may_be_first(index: Index, rows: BitMap, count: int, order: Order, has_ties_by_key: bool, work: Work) -> BitMap:
+    """Return the first rows by the values of an order, and a few more. Unless keys break ties, all ties stay."""
+    found = BitMap()
+    for numbers, _values in _contenders(index, rows, count, order, has_ties_by_key, work):
+        found |= bitmap_of(numbers.tobytes())
+    return found
 
 
 def _sorted_places(index: Index, numbers: Numbered, values: Numbered, order: Order, work: Work) -> list[Place]:
@@ -144,7 +152,7 @@ def _sorted_places(index: Index, numbers: Numbered, values: Numbered, order: Ord
 
 
 def _contenders(
-    index: Index, rows: BitMap, count: int, order: Order, work: Work
+    index: Index, rows: BitMap, count: int, order: Order, has_ties_by_key: bool, work: Work
 ) -> Iterator[tuple[Numbered, Numbered]]:
     """Yield the rows that may be among the first, with their values."""
     sign = -1 if order.is_descending else 1
@@ -159,7 +167,7 @@ def _contenders(
             continue
         # An infinite value becomes the largest finite one, and then NaN becomes infinite.
         ranks = np.fmin(np.minimum(sign * values, float_info.max), inf).astype(complex)
-        if order.text is None:
+        if has_ties_by_key:
             ranks.imag = sign * values_at(index.key_places, numbers)
         kept = np.flatnonzero(ranks <= bound)
         best = np.concatenate([best, ranks[kept]])

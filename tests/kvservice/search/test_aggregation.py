@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from kvservice.commands.search.pipelines import STEPS_MAX
-from kvservice.search import aggregation, budget, query_parser
+from kvservice.search import aggregation, budget, matches, query_parser
 from kvservice.search.expressions import DEPTH_MAX
 from tests.kvservice.search.indexed_node import IndexedNode, plain
 
@@ -214,13 +214,48 @@ def test_groups_sorted_results_and_tags_count_towards_the_memory_of_a_reply(monk
     node = IndexedNode(CREATE, output_buffer_bytes_max=1 << 20, value_bytes_max=1 << 20)
     node.fill(60, lambda number: f"t {number:020000}")
     copies = " ".join(f"t AS t{number}" for number in range(60))
-    for line in [*KEEPING_ALL, f"FT.AGGREGATE i * LOAD 180 {copies} LIMIT 0 0"]:
+    for line in [*KEEPING_ALL, f"FT.AGGREGATE i * LOAD 180 {copies} FILTER 0"]:
         assert "too large" in node.say(line), line
     assert node.say("FT.AGGREGATE i * SORTBY 1 @t MAX 3")[0] == 60
     node.fill(60, lambda number: f"t {number}")
     monkeypatch.setattr(budget, "OBJECT_BYTES_MAX", 5000)
     for line in KEEPING_ALL:
         assert "too large" in node.say(line), line
+
+
+FIRST_PAGES = [
+    "LIMIT 0 0", "LOAD 1 @t LIMIT 0 10", "LOAD * APPLY @n*2 AS x LIMIT 5 5", "LIMIT 0 10 FILTER @n GROUPBY 1 @t",
+    "ADDSCORES LOAD 1 @t SORTBY 2 @__score DESC", "LOAD * SORTBY 2 @n DESC", "LOAD 1 @t SORTBY 2 @parity DESC",
+    "SORTBY 3 @n DESC @t", "SORTBY 2 @t DESC", "SORTBY 1 @__key", "SORTBY 1 @s LIMIT 0 0",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("steps", FIRST_PAGES)
+def test_first_page_neither_sorts_nor_loads_the_other_matches(steps, monkeypatch):
+    node = IndexedNode("FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC parity NUMERIC t TAG SORTABLE s TEXT")
+    node.fill(200, lambda number: f"n {number} parity {number % 2} t T{number} s x{',y' * (number % 7)}")
+    expected = node.say(f"FT.AGGREGATE i x FILTER 1 {steps}")
+    touched, sort = set(), matches._sorted_places
+    monkeypatch.setattr(matches, "_sorted_places", lambda *args: touched.update(args[1]) or sort(*args))
+    assert node.say(f"FT.AGGREGATE i x {steps}") == expected
+    # Only rows that were sorted enter the steps.
+    assert len(touched) <= 10
+
+
+@pytest.mark.parametrize(
+    "steps", ["LIMIT 1 2", "SORTBY 1 @n MAX 2", "SORTBY 2 @d DESC MAX 2", "LOAD * SORTBY 1 @d MAX 2"]
+)
+@pytest.mark.parametrize(
+    "query", ["*=>[KNN 5 @v $v AS d]", "@n:[1 1]|@v:[VECTOR_RANGE inf $v]=>{$YIELD_DISTANCE_AS:d}"]
+)
+def test_first_page_of_a_vector_query_is_that_of_all_its_matches(query, steps):
+    node = IndexedNode("FT.CREATE i SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2")
+    node.say(
+        "HSET none n 1 d -1", *(f"HSET {key} n 1 v {vector}" for key, vector in zip("abcdef", "987631", strict=True))
+    )
+    start = f"FT.AGGREGATE i '{query}' DIALECT 2 PARAMS 2 v 0 LOAD 1 @__key"
+    reply = node.say(f"{start} {steps}")
+    assert (len(reply), reply) == (3, node.say(f"{start} FILTER 1 {steps}"))
 
 
 def test_long_aggregation_lets_a_write_pass_without_seeing_it_and_ends_at_its_timeout():
