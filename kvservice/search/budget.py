@@ -7,7 +7,7 @@ from typing import Final
 
 from kvservice.keyspace.pausing import PIECE, each_of
 from kvservice.search.expressions import Matches, Property
-from kvservice.search.matches import too_many_results
+from kvservice.search.matches import TooManyResultsError
 from kvservice.search.work import Work
 
 RESULT_BYTES: Final = 700
@@ -42,7 +42,7 @@ class ResultBudget:
         """Raise RequestError unless some more fields would fit."""
         object_bytes = self._object_bytes + fields * FIELD_BYTES
         if object_bytes > OBJECT_BYTES_MAX or object_bytes + self._text_bytes + text_bytes > self.bytes_max:
-            raise too_many_results()
+            raise TooManyResultsError
 
     def add_fields(self, fields: int, text_bytes: int) -> None:
         """Count some fields of a result. Raise RequestError."""

@@ -56,9 +56,10 @@ class Order(NamedTuple):
     is_descending: bool = False
 
 
-def too_many_results() -> RequestError:
-    """Return the error of a query whose results do not fit into the memory for one reply."""
-    return RequestError("the results of this query are too large; ask for fewer with LIMIT or RETURN")
+class TooManyResultsError(RequestError):
+    """The results of a query do not fit into the memory for one reply."""
+
+    default_text = "the results of this query are too large"
 
 
 def matches(view: View, query: Query, work: Work, bytes_max: int) -> BitMap:
@@ -207,7 +208,7 @@ class _Runs:
 
     def _keep_first(self) -> None:
         if self._places <= self._count:
-            raise too_many_results()
+            raise TooManyResultsError
         run: list[Place] = []
         size_bytes = 0
         for places in self.merged():
@@ -216,7 +217,7 @@ class _Runs:
         self.free()
         self._runs, self._places, self._size_bytes = [run], len(run), size_bytes
         if size_bytes > self._bytes_max:
-            raise too_many_results()
+            raise TooManyResultsError
 
     def merged(self) -> Iterator[list[Place]]:
         """Yield the first places in order, in pieces."""

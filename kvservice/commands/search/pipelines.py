@@ -46,10 +46,7 @@ class Pipeline(QueryOptions):
             case "FILTER":
                 self._add(Keep(self._counted(arguments.word(option))))
             case "GROUPBY":
-                names, reducers = self._read_names(arguments, option), []
-                while arguments.keyword("REDUCE"):
-                    reducers.append(self._read_reducer(arguments))
-                self._add(Group(names, reducers))
+                self._add(self._read_group(arguments))
             case "SORTBY":
                 self._read_order(arguments)
             case "LIMIT":
@@ -86,6 +83,17 @@ class Pipeline(QueryOptions):
             return LoadAll()
         aliases = read_aliases([self._counted(word) for word in arguments.counted("LOAD")])
         return Load({name.removeprefix(b"@"): source.removeprefix(b"@") for name, source in aliases.items()})
+
+    def _read_group(self, arguments: Arguments) -> Group:
+        names, reducers = self._read_names(arguments, "GROUPBY"), []
+        taken = set(names)
+        while arguments.keyword("REDUCE"):
+            reducer = self._read_reducer(arguments)
+            if reducer.name in taken:
+                raise SearchError(f"Property `{shown(reducer.name)}` specified more than once")
+            taken.add(reducer.name)
+            reducers.append(reducer)
+        return Group(names, reducers)
 
     def _read_reducer(self, arguments: Arguments) -> Reducer:
         function = arguments.keyword(*REDUCERS)

@@ -2,13 +2,15 @@
 
 import json
 import operator
+import re
 from itertools import count
 from math import inf, nan
 from random import Random
 
 import pytest
 
-from kvservice.commands.search.pipelines import STEPS_MAX
+from kvservice.commands.search.options import Options
+from kvservice.commands.search.pipelines import STEPS_MAX, Pipeline
 from kvservice.search import aggregation, budget, matches, query_parser
 from kvservice.search.expressions import DEPTH_MAX
 from tests.kvservice.search.indexed_node import IndexedNode, plain
@@ -160,6 +162,15 @@ def test_what_ranking_and_aggregation_lack_is_refused_by_name_even_without_match
     assert "not support" in refusal
 
 
+@pytest.mark.parametrize("function", ["COUNT 0", *(f"{name} 1 @n" for name in REDUCERS)])
+def test_reducer_may_not_overwrite_another_property_of_its_group(function):
+    node = IndexedNode(CREATE, "HSET k:1 n 1 t a")
+    for steps in (f"COUNT 0 AS x REDUCE {function} AS x", f"{function} REDUCE {function}", f"{function} AS t"):
+        assert node.say(f"FT.AGGREGATE i * GROUPBY 1 @t REDUCE {steps}").endswith("` specified more than once")
+    steps = f"GROUPBY 3 @t @t @n GROUPBY 1 @t REDUCE {function} AS n"
+    assert node.say(f"FT.AGGREGATE i * {steps}") == [1, {b"t": b"a", b"n": b"1"}]
+
+
 def test_scorer_that_redis_py_sends_with_every_aggregation_is_ignored_without_scores():
     assert IndexedNode(CREATE, "HSET k:1 n 1").say("FT.AGGREGATE i * SCORER TFIDF") == [1, {}]
 
@@ -221,6 +232,16 @@ def test_groups_sorted_results_and_tags_count_towards_the_memory_of_a_reply(monk
     monkeypatch.setattr(budget, "OBJECT_BYTES_MAX", 5000)
     for line in KEEPING_ALL:
         assert "too large" in node.say(line), line
+
+
+def test_refusal_of_too_many_results_advises_only_options_of_its_command(monkeypatch):
+    node = IndexedNode(CREATE, "HSET k:1 t a")
+    monkeypatch.setattr(budget, "OBJECT_BYTES_MAX", 1)
+    options = {Options.command: Options.supported, Pipeline.command: Pipeline.supported, "FT.TAGVALS": ()}
+    for line in ["FT.SEARCH i *", *KEEPING_ALL]:
+        _error, found, advice = node.say(line).partition("too large")
+        advised, supported = set(re.findall("[A-Z]+", advice)), set(options[line.split()[0]])
+        assert (bool(found), bool(advised), advised - supported) == (True, bool(supported), set()), line
 
 
 FIRST_PAGES = [
