@@ -34,8 +34,8 @@ def test_index_keeps_up_with_a_load_of_texts_at_any_node(cluster, role):
             for number, text in enumerate(texts, first):
                 pipeline.hset(f"k:{number}", "body", text)
             pipeline.execute()
-        # Without the slowing, nine tenths of the texts would still be waiting.
-        assert call(cluster.leader(), "FT.INFO i", 3)[b"num_docs"] > 0.9 * TEXTS
+        # Without the slowing, nine tenths of the texts would still be waiting, which is more than FT.INFO waits for.
+        assert call(cluster.leader(), "FT.INFO i", 3)[b"num_docs"] == TEXTS
     assert [call(node, "FT.SEARCH i * LIMIT 0 0") for node in cluster.running()] == [[TEXTS]] * 3
 
 

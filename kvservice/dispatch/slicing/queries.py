@@ -6,6 +6,8 @@ A query comes here once its read is confirmed. It waits, and then sees a later s
     a script has its index       likewise. The script has queried it, written many keys of it, and is paused
     too many queries run         after WAIT_MS it gets an error that says so
 
+FT.INFO waits only for an index that has been built, and reports the progress instead of these errors.
+
 Of the queries that turn out to be long, only the oldest few go on. Once the results of the running queries fill their
 share of the memory, only the oldest large one does.
 
@@ -20,7 +22,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple, cast
 
-from kvservice.commands.search import reading
+from kvservice.commands.search import information, reading
 from kvservice.commands.search.reading import IndexBehindError, ViewJob
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.runner import Runner
@@ -93,8 +95,8 @@ class Queries:
         """Take over a query. Return False if it fails at once: the caller then runs it normally, to get the error."""
         name = without_scope(call.commands[0][1])[0]
         query = _Confirmed(call, self._machine.clock.now_ms, self._now() + reading.WAIT_MS / 1000)
-        # FT.INFO reports a backlog instead of waiting for it, and holds no results.
-        if call.specs[0].name != "ft.info" and (name in self._waiting or self._obstacle(name)):
+        may_wait = not _is_information(call) or self._is_built(name)
+        if may_wait and (name in self._waiting or self._obstacle(name)):
             self._let_wait(name, query)
             return True
         return self._start(query)
@@ -154,6 +156,10 @@ class Queries:
         definition = self._table.find(name)
         return None if definition is None else Indexes.of(self._db).updater(definition)
 
+    def _is_built(self, name: bytes) -> bool:
+        updater = self._updater(name)
+        return updater is not None and updater.is_built
+
     def _obstacle(self, name: bytes) -> RedanError | None:
         """Return why a query on an index cannot begin now."""
         updater, db = self._updater(name), self._db
@@ -211,12 +217,20 @@ class Queries:
                 self._release(queue.popleft())
             elif self._status.refusal or call.session.is_closed or due_s <= self._now():
                 queue.popleft()
-                self._runner.answer_long(call, ErrorReply(error), 0)
+                self._runner.answer_long(call, self._reply_without_view(call, error), 0)
             else:
                 break
             self._has_progressed = True
         if not queue:
             del self._waiting[name]
+
+    def _reply_without_view(self, call: Call, obstacle: RedanError) -> Reply:
+        if self._status.refusal or not _is_information(call):
+            return ErrorReply(obstacle)
+        try:
+            return information.progress(self._machine.select(call.db), call.commands[0])
+        except RequestError as error:
+            return ErrorReply(error)
 
     def _release(self, query: _Confirmed) -> None:
         call = query.call
@@ -228,6 +242,10 @@ class Queries:
         if not has_begun:
             call.session.remove_pending()
             self._finish_reads(call, self._runner.read_call(call))
+
+
+def _is_information(call: Call) -> bool:
+    return call.specs[0].name == "ft.info"
 
 
 def _answer(job: ViewJob) -> Reply:
