@@ -3,10 +3,14 @@
 import json
 from itertools import pairwise
 from math import inf, log
+from operator import attrgetter
 from random import Random
 
 import pytest
 
+from kvservice.commands.search.reading import ViewJob
+from kvservice.errors import RequestError
+from kvservice.node.commands.registry import TABLE
 from kvservice.search import ranking
 from kvservice.search.defaults import DIALECTS
 from kvservice.state_machine.tables.registry import FeatureLevel
@@ -181,6 +185,25 @@ def test_node_that_would_give_other_scores_does_not_diverge(call, monkeypatch):
         assert "0.25" in str(node.say(*form(call.encode().split())))
     node.say("MULTI", "SET x y", call, "EXEC")
     monkeypatch.setattr(ranking, "K1", 5)
+    for entry in node.driver.log:
+        other.replica.runner.apply(entry, None)
+    assert other.machine.is_equal(node.machine)
+
+
+@pytest.mark.parametrize(
+    "spec", [spec for spec in TABLE.specs if spec.uses_index and not spec.is_write], ids=attrgetter("name")
+)
+def test_node_that_would_refuse_a_query_does_not_diverge(spec, monkeypatch):
+    def refuse(*_arguments):
+        raise RequestError("another version refuses this")
+
+    node, other = IndexedNode(*TEXTS), IndexedNode()
+    node.client.is_trusted = True
+    call = [spec.name.encode(), b"i", b"t"][: spec.arity_min]
+    for form in FORMS.values():
+        node.say(*form(call))
+    assert isinstance(node.say("MULTI", call, "SET x y", "EXEC")[0], list | dict)
+    monkeypatch.setattr(ViewJob, "__init__", refuse)
     for entry in node.driver.log:
         other.replica.runner.apply(entry, None)
     assert other.machine.is_equal(node.machine)
