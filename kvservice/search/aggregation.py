@@ -1,6 +1,7 @@
 """Runs the steps of an aggregation as a chain of generators over the matches of a query.
 
 Only GROUPBY and SORTBY keep results. A field of the schema that a step uses without LOAD is loaded just before it.
+search/first_page leaves out the matches that cannot reach the reply.
 
 Guarantees: matches enter the chain in the order of their keys, or of their distances with KNN, and sorting is stable.
 So sums, groups and pages are alike on all nodes. Every loop pauses, and all that is kept counts towards one budget.
