@@ -2,7 +2,7 @@
 
 If no FILTER or GROUPBY comes before the first SORTBY or LIMIT, most matches need not pass any step. A page without
 SORTBY gets exactly its rows. One with SORTBY gets those that may be on it, if the index knows the order of its first
-property: a number, a distance, the score, the key, or a SORTABLE tag or text of a hash.
+property: a number, a distance, the score, the key, or a SORTABLE tag or text.
 
 Guarantees: the results and the total are those that all matches would give.
 """
@@ -14,10 +14,12 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+import numpy as np
 from pyroaring import BitMap
 
-from kvservice.search.content import Index
+from kvservice.search.content import Index, place_of
 from kvservice.search.definitions import NUMERIC
+from kvservice.search.filters import where
 from kvservice.search.loading import KEY
 from kvservice.search.matches import Order, first_rows, may_be_first, order_of
 from kvservice.search.postings import Numbered, values_at
@@ -26,6 +28,7 @@ from kvservice.search.steps import Apply, Group, Keep, Load, LoadAll, Page, Step
 from kvservice.search.work import Work
 
 SCORE: Final = b"__score"
+_PLACES_OF_BOOLEANS: Final = (float(place_of(b"0")), float(place_of(b"1")))
 Computed = Mapping[bytes, Callable[[Numbered], Numbered]]
 """The distances and the score, by their names."""
 
@@ -63,7 +66,12 @@ class FirstPage:
             return matches
         order = Order(lambda numbers: -values(numbers)) if is_descending else Order(values)
         has_ties_by_key = are_exact and len(page.keys) == 1 and self._query.nearest is None
-        return may_be_first(self._index, matches, page.offset + page.size, order, has_ties_by_key, self._work)
+        unsure = BitMap()
+        if self._index.schema.definition.is_on_json and not are_exact and name != KEY:
+            # Null and booleans come before all texts, but the index has them as missing, "0" and "1".
+            unsure = where(matches, lambda numbers: _may_be_no_text(values(numbers)), self._work)
+        count = page.offset + page.size
+        return unsure | may_be_first(self._index, matches - unsure, count, order, has_ties_by_key, self._work)
 
     def _values_of(self, name: bytes) -> tuple[Callable[[Numbered], Numbered] | None, bool]:
         """Return values that never sort a property the wrong way round, and whether only equal ones have the same."""
@@ -83,8 +91,13 @@ class FirstPage:
             return partial(values_at, index.key_places), False
         if column is not None and schema.fields[column].kind == NUMERIC:
             return partial(values_at, index.postings[column].first), True
-        if column is None or column not in schema.sort_columns or not is_on_hashes:
+        if column is None or column not in schema.sort_columns:
             return None, False
-        if schema.is_folded(column) and (sources or has_whole_hashes):
-            return None, False  # LOAD has restored its case.
+        if (sources or has_whole_hashes) and (schema.is_folded(column) or not is_on_hashes):
+            return None, False  # LOAD has restored its case, or the array around it.
         return partial(values_at, index.text_places[schema.sort_columns[column]]), False
+
+
+def _may_be_no_text(places: Numbered) -> Numbered:
+    found: Numbered = np.isnan(places) | np.isin(places, _PLACES_OF_BOOLEANS)
+    return found

@@ -251,16 +251,23 @@ FIRST_PAGES = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("steps", FIRST_PAGES)
-def test_first_page_neither_sorts_nor_loads_the_other_matches(steps, monkeypatch):
-    node = IndexedNode("FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC parity NUMERIC t TAG SORTABLE s TEXT")
-    node.fill(200, lambda number: f"n {number} parity {number % 2} t T{number} s x{',y' * (number % 7)}")
-    expected = node.say(f"FT.AGGREGATE i x FILTER 1 {steps}")
+@pytest.mark.parametrize("key_type", ["HASH", "JSON"])
+def test_first_page_neither_sorts_nor_loads_the_other_matches(key_type, monkeypatch):
+    kinds, root = {"n": "NUMERIC", "parity": "NUMERIC", "t": "TAG SORTABLE", "s": "TEXT"}, "$." * (key_type == "JSON")
+    schema = " ".join(f"{root}{name} AS {name} {kind}" for name, kind in kinds.items())
+    node = IndexedNode(f"FT.CREATE i ON {key_type} PREFIX 1 k: SCHEMA {schema}")
+    for n in range(100):
+        record = {"n": n, "parity": n % 2, "t": f"T{n}", "s": "x" + ",y" * (n % 7)}
+        fields = " ".join(f"{name} {value}" for name, value in record.items())
+        node.say(f"JSON.SET k:{n} $ '{json.dumps(record)}'" if root else f"HSET k:{n} {fields}")
+    # Only rows that were sorted enter the steps.
     touched, sort = set(), matches._sorted_places
     monkeypatch.setattr(matches, "_sorted_places", lambda *args: touched.update(args[1]) or sort(*args))
-    assert node.say(f"FT.AGGREGATE i x {steps}") == expected
-    # Only rows that were sorted enter the steps.
-    assert len(touched) <= 10
+    for steps in FIRST_PAGES:
+        expected = node.say(f"FT.AGGREGATE i x FILTER 1 {steps}")
+        touched.clear()
+        assert node.say(f"FT.AGGREGATE i x {steps}") == expected, steps
+        assert len(touched) <= 10, steps
 
 
 @pytest.mark.parametrize(

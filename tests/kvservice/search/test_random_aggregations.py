@@ -21,7 +21,7 @@ SCHEMA = {
 FOLDED = ["st", "ss"]
 NAMES = [*SCHEMA, "any"]
 NUMBERS = [-1, 0, 2.5, 9, 10, 100]
-TEXTS = ["Oslo", "oslo", "OSLO", "Maße", "masse", "ÅS", "a,B", "9", "10", "", "long prefix A", "Long prefix b"]
+TEXTS = ["Oslo", "oslo", "OSLO", "Maße", "masse", "ÅS", "a,B", "9", "10", "", "-1", "long prefix A", "Long prefix b"]
 ARRAYS_OF_TEXTS = [[], ["oslo", "a"], ["oslo", "b"], ["Oslo b"], [None, "z"]]
 OTHERS = [None, True, False, {"a": 1}, [10, 1], [9], [[1, 2], 3], [{"a": 1}]]
 REDUCED = {
@@ -60,6 +60,7 @@ def random_record(rng, is_json):
     if is_json:
         choices = {name: each if each is NUMBERS else [*each, *ARRAYS_OF_TEXTS, None] for name, each in choices.items()}
         choices["any"] += OTHERS
+        choices["st"] += True, False
     return {name: rng.choice(values) for name, values in choices.items() if name == "n" or rng.random() < 0.8}
 
 
