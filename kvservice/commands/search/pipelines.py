@@ -86,7 +86,7 @@ class Pipeline(QueryOptions):
 
     def _read_group(self, arguments: Arguments) -> Group:
         names, reducers = self._read_names(arguments, "GROUPBY"), []
-        taken = set(names)
+        taken: set[bytes] = set()
         while arguments.keyword("REDUCE"):
             reducer = self._read_reducer(arguments)
             if reducer.name in taken:

@@ -163,12 +163,13 @@ def test_what_ranking_and_aggregation_lack_is_refused_by_name_even_without_match
 
 
 @pytest.mark.parametrize("function", ["COUNT 0", *(f"{name} 1 @n" for name in REDUCERS)])
-def test_reducer_may_not_overwrite_another_property_of_its_group(function):
+def test_reducer_may_not_overwrite_another_one(function):
     node = IndexedNode(CREATE, "HSET k:1 n 1 t a")
-    for steps in (f"COUNT 0 AS x REDUCE {function} AS x", f"{function} REDUCE {function}", f"{function} AS t"):
+    for steps in (f"COUNT 0 AS x REDUCE {function} AS x", f"{function} REDUCE {function}"):
         assert node.say(f"FT.AGGREGATE i * GROUPBY 1 @t REDUCE {steps}").endswith("` specified more than once")
     steps = f"GROUPBY 3 @t @t @n GROUPBY 1 @t REDUCE {function} AS n"
     assert node.say(f"FT.AGGREGATE i * {steps}") == [1, {b"t": b"a", b"n": b"1"}]
+    assert node.say(f"FT.AGGREGATE i * GROUPBY 1 @t REDUCE {function} AS t") == [1, {b"t": b"1"}]
 
 
 def test_scorer_that_redis_py_sends_with_every_aggregation_is_ignored_without_scores():
