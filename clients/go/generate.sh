@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Generate kvv1 and clusterv1 from ../../proto: protoc of grpcio-tools, protoc-gen-go and protoc-gen-go-grpc of the versions
-# below, which are installed into ../../build/clients/bin.
+# Generate kvv1, clusterv1 and internal/shardv1 from ../../proto: protoc of grpcio-tools, protoc-gen-go and
+# protoc-gen-go-grpc of the versions below, which are installed into ../../build/clients/bin.
 #
 #   clients/go/generate.sh           write the files
 #   clients/go/generate.sh --check   succeed if the files there are, byte for byte, what would be written
@@ -34,19 +34,23 @@ options=()
 for kind in go go-grpc; do
   options+=("--${kind}_out=$out" "--${kind}_opt=module=$module")
   for area in kv cluster; do options+=("--${kind}_opt=Mredan/$area/v1/$area.proto=$module/${area}v1"); done
+  options+=("--${kind}_opt=Mredan/shard/v1/shard.proto=$module/internal/shardv1")
 done
 PATH="$tools:$PATH" "$python" -m grpc_tools.protoc --proto_path=. "${options[@]}" \
-  redan/kv/v1/kv.proto redan/cluster/v1/cluster.proto
+  redan/kv/v1/kv.proto redan/cluster/v1/cluster.proto redan/shard/v1/shard.proto
 # Which protoc it was says nothing of what is generated.
-sed -i '/^\/\/ \(- \)\?\tprotoc  *v/d; /^\/\/ - protoc  *v/d' "$out"/*/*.go
+sed -i '/^\/\/ \(- \)\?\tprotoc  *v/d; /^\/\/ - protoc  *v/d' "$out"/*/*.go "$out"/internal/*/*.go
 
+packages=(kvv1 clusterv1 internal/shardv1)
 case ${1:-} in
-  "") for area in kvv1 clusterv1; do mkdir -p "$here/$area" && cp "$out/$area"/* "$here/$area/"; done ;;
+  "") for area in "${packages[@]}"; do mkdir -p "$here/$area" && cp "$out/$area"/* "$here/$area/"; done ;;
   --check)
-    diff -r --brief "$out/kvv1" "$here/kvv1" >&2 && diff -r --brief "$out/clusterv1" "$here/clusterv1" >&2 || {
-      echo "clients/go: the stubs are not what clients/go/generate.sh makes" >&2
-      exit 1
-    }
+    for area in "${packages[@]}"; do
+      diff -r --brief "$out/$area" "$here/$area" >&2 || {
+        echo "clients/go: the stubs are not what clients/go/generate.sh makes" >&2
+        exit 1
+      }
+    done
     ;;
   *)
     echo "usage: generate.sh [--check]" >&2

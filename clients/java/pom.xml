@@ -70,6 +70,7 @@
           <includes>
             <include>redan/kv/v1/*.proto</include>
             <include>redan/cluster/v1/*.proto</include>
+            <include>redan/shard/v1/*.proto</include>
           </includes>
           <binaryMavenPlugins>
             <binaryMavenPlugin>

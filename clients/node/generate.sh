@@ -5,10 +5,11 @@ set -euo pipefail
 cd "$(dirname "$0")"
 from=${PROTO:-../../proto}
 rm -rf proto/redan src/generated
-for area in kv cluster; do
+for area in kv cluster shard; do
   mkdir -p "proto/redan/$area/v1"
   cp "$from/redan/$area/v1/$area.proto" "proto/redan/$area/v1/"
 done
-node_modules/.bin/proto-loader-gen-types redan/kv/v1/kv.proto redan/cluster/v1/cluster.proto details.proto \
+node_modules/.bin/proto-loader-gen-types redan/kv/v1/kv.proto redan/cluster/v1/cluster.proto \
+  redan/shard/v1/shard.proto details.proto \
   --includeDirs=proto --outDir=src/generated --grpcLib=@grpc/grpc-js --importFileExtension=.js \
   --longs=String --enums=String --defaults --oneofs --includeComments

@@ -15,7 +15,7 @@ if [ -x "$here/../../.venv/bin/python" ]; then python=$here/../../.venv/bin/pyth
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 cd "$here/../../proto"
-for area in kv cluster; do
+for area in kv cluster shard; do
   "$python" -m grpc_tools.protoc --proto_path=. --python_out="$out" --pyi_out="$out" --grpc_python_out="$out" \
     "redan/$area/v1/$area.proto"
   mv "$out/redan/$area/v1/"* "$out"

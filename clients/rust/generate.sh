@@ -16,12 +16,12 @@ if [ -x "$root/.venv/bin/python" ]; then python=$root/.venv/bin/python; fi
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 "$python" -m grpc_tools.protoc --proto_path="$root/proto" --include_imports --include_source_info \
-  --descriptor_set_out="$out/sources" redan/kv/v1/kv.proto redan/cluster/v1/cluster.proto
+  --descriptor_set_out="$out/sources" redan/kv/v1/kv.proto redan/cluster/v1/cluster.proto redan/shard/v1/shard.proto
 mkdir "$out/stubs"
 cd "$here"
 CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/build/clients/rust} \
   "${CARGO:-cargo}" run --quiet --locked --manifest-path generator/Cargo.toml -- "$out/sources" "$out/stubs"
-# prost expects a module for each part of a package's name. In src/stubs the two packages are siblings.
+# prost expects a module for each part of a package's name. In src/stubs the packages are siblings.
 sed -i 's/super::super::kv::v1::/super::kv::/' "$out/stubs/redan.cluster.v1.rs"
 
 case ${1:-} in

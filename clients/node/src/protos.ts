@@ -12,6 +12,7 @@ import type { ProtoGrpcType as DetailTypes } from './generated/details.js';
 import type { ProtoGrpcType as KvTypes } from './generated/kv.js';
 import type { ErrorInfo, ErrorInfo__Output } from './generated/redan/client/v1/ErrorInfo.js';
 import type { Status, Status__Output } from './generated/redan/client/v1/Status.js';
+import type { ProtoGrpcType as ShardTypes } from './generated/shard.js';
 
 /** Where the sources are: beside dist in the package. */
 function sources(): string {
@@ -22,18 +23,20 @@ function sources(): string {
   }
 }
 
-const loaded = loadSync(['redan/kv/v1/kv.proto', 'redan/cluster/v1/cluster.proto', 'details.proto'], {
+const files = ['redan/kv/v1/kv.proto', 'redan/cluster/v1/cluster.proto', 'redan/shard/v1/shard.proto', 'details.proto'];
+const loaded = loadSync(files, {
   includeDirs: [sources()],
   longs: String,
   enums: String,
   defaults: true,
   oneofs: true,
 });
-const types = loadPackageDefinition(loaded) as unknown as KvTypes & ClusterTypes & DetailTypes;
+const types = loadPackageDefinition(loaded) as unknown as KvTypes & ClusterTypes & ShardTypes & DetailTypes;
 
 /** The raw gRPC stubs. `new KVService(address, credentials)` has every method, but no leader discovery or retries. */
 export const { KVService } = types.redan.kv.v1 as KvTypes['redan']['kv']['v1'];
 export const { ClusterService } = types.redan.cluster.v1 as ClusterTypes['redan']['cluster']['v1'];
+export const { ShardService } = types.redan.shard.v1 as ShardTypes['redan']['shard']['v1'];
 
 type Message<Given, Read> = MessageTypeDefinition<Given, Read>;
 export const statusType = loaded['redan.client.v1.Status'] as Message<Status, Status__Output>;

@@ -13,3 +13,9 @@ pub mod kv;
 #[rustfmt::skip]
 #[path = "redan.cluster.v1.rs"]
 pub mod cluster;
+
+/// `redan.shard.v1`, of which the client uses only `ListShards`.
+#[rustfmt::skip]
+#[allow(dead_code)]
+#[path = "redan.shard.v1.rs"]
+pub(crate) mod shard;
