@@ -214,12 +214,14 @@ def _sources(connection: Connection, timeout: float) -> ShardSources:
     return ShardSources(connection.endpoints, connection.aio_channel, connection.metadata, timeout)
 
 
-def _target(connection: Connection, timeout: float, endpoints: Sequence[str]) -> Target:
+def _target(connection: Connection, timeout: float, endpoints: Sequence[str], cluster_id: str | None = None) -> Target:
     from kvservice.migration.target import Target
     from redan_client import Settings
 
     settings = Settings(timeout=timeout, attempt_timeout=ATTEMPT_SECONDS)
-    return Target(endpoints, user=connection.user, password=connection.password, tls=connection.tls, settings=settings)
+    return Target(
+        endpoints, cluster_id, user=connection.user, password=connection.password, tls=connection.tls, settings=settings
+    )
 
 
 @contextmanager

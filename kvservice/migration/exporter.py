@@ -50,7 +50,7 @@ NO_INDEXES: Final = "the definitions of indexes are not in the file; create them
 
 def export(
     open_sources: Callable[[], ShardSources],
-    open_target: Callable[[Sequence[str]], Target],
+    open_target: Callable[[Sequence[str], str], Target],
     path: Path,
     chosen: Format,
     display: Display,
@@ -70,7 +70,7 @@ def export(
 
 def write_file(
     open_sources: Callable[[], ShardSources],
-    open_target: Callable[[Sequence[str]], Target],
+    open_target: Callable[[Sequence[str], str], Target],
     path: Path,
     chosen: Format,
     display: Display,
@@ -82,7 +82,7 @@ def write_file(
         with TemporaryFile(dir=path.parent) as commands, open(name, "r+b") as file, ExitStack() as hold:
 
             def hold_plan(layout: Layout) -> None:
-                hold.enter_context(holding(hold.enter_context(open_target(layout.endpoints[HOME])), layout.plan))
+                hold.enter_context(holding(hold.enter_context(open_target(*layout.nodes[HOME])), layout.plan))
 
             begin = partial(RdbWriter, chosen=chosen, append=commands.write, report=report)
             writer = asyncio.run(_write(open_sources(), hold_plan, name, begin, display))
@@ -133,7 +133,7 @@ async def _nodes(sources: ShardSources, hold_plan: Callable[[Layout], None]) -> 
     if (layout := await layout_of(sources)) is None:
         raise MigrationError(MOVING)
     await asyncio.to_thread(hold_plan, layout)
-    nodes = [sources.source_at(endpoints[0]) for _number, endpoints in sorted(layout.endpoints.items())]
+    nodes = [sources.source_at(shard.endpoints[0]) for _number, shard in sorted(layout.nodes.items())]
     for source in nodes:
         await source.refresh()
         if source.status.cluster_id not in [shard.cluster_id for shard in layout.plan.shards]:

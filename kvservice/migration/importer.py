@@ -112,7 +112,7 @@ class Importer:
     replaces: bool
     flushes: bool
     read_layout: Callable[[], Layout | None]
-    open_target: Callable[[Sequence[str]], Target]
+    open_target: Callable[[Sequence[str], str], Target]
 
     def from_files(self, paths: Sequence[Path]) -> int:
         """Import RDB files, append-only files or manifests. Raise OSError too."""
@@ -383,7 +383,7 @@ class Importer:
         """Keep the slots where they are until ``stack`` closes; return a client for each shard."""
         if layout is None:
             return {HOME: self.target}
-        targets = {number: stack.enter_context(self.open_target(nodes)) for number, nodes in layout.endpoints.items()}
+        targets = {number: stack.enter_context(self.open_target(*nodes)) for number, nodes in layout.nodes.items()}
         stack.enter_context(holding(targets[HOME], layout.plan))
         return targets
 

@@ -35,17 +35,25 @@ COPY_POLLS_MAX, COPY_POLL_SECONDS = 100, 0.1
 """A shard normally copies the plan within milliseconds."""
 
 
+class ShardNodes(NamedTuple):
+    """The nodes of one shard that answer."""
+
+    endpoints: list[str]
+    cluster_id: str
+    """Other nodes have named the endpoints, so each new connection to one has to be checked against this."""
+
+
 class Layout(NamedTuple):
     """A plan that is done, and where its shards are."""
 
     plan: Plan
-    endpoints: dict[int, list[str]]
-    """The nodes that answer, for each active shard."""
+    nodes: dict[int, ShardNodes]
+    """For each active shard."""
 
     @property
     def has_several(self) -> bool:
         """Whether a shard besides shard 0 is active."""
-        return len(self.endpoints) > 1
+        return len(self.nodes) > 1
 
 
 async def layout_of(sources: ShardSources) -> Layout | None:
@@ -59,12 +67,14 @@ async def layout_of(sources: ShardSources) -> Layout | None:
         sources.learn(shards)
         if (plan := plan_of(shards)) is None or not plan.is_done:
             raise MigrationError(MOVING)
-        found = {it.number: await sources.of(it.cluster_id).find(with_members=True) for it in plan.shards if it.may_own}
-        for nodes in found.values():
-            await _until_done(max(nodes, key=lambda source: source.is_leader), plan)
+        layout = Layout(plan, {})
+        for shard in (it for it in plan.shards if it.may_own):
+            found = await sources.of(shard.cluster_id).find(with_members=True)
+            await _until_done(max(found, key=lambda source: source.is_leader), plan)
+            layout.nodes[shard.number] = ShardNodes([source.endpoint for source in found], shard.cluster_id)
     except BackupError as error:
         raise MigrationError(str(error)) from None
-    return Layout(plan, {number: [source.endpoint for source in nodes] for number, nodes in found.items()})
+    return layout
 
 
 async def _until_done(source: Source, plan: Plan) -> None:

@@ -6,6 +6,7 @@ Leaves to the caller: setting a request id on each write that must not be applie
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import count
 from time import monotonic
 from typing import Any, Final
@@ -16,7 +17,8 @@ from google.protobuf.message import Message
 from redan.migration.v1.migration_pb2_grpc import MigrationServiceStub
 from redan_client import Client
 from redan_client.calls import Call
-from redan_client.errors import RequestError, error_of_failure
+from redan_client.errors import RedanError, RequestError, error_of_failure
+from redan_client.routes import Routes
 from redan_client.stubs import kv_pb2
 
 FIRST_ANSWER_SECONDS: Final = 5.0
@@ -28,18 +30,22 @@ BYTES_PER_SECOND_MIN: Final = 1_000_000
 class Target(Client):
     """A client for all databases of a cluster."""
 
-    _has_answered = False
+    def __init__(self, endpoints: Sequence[str], cluster_id: str | None = None, **options: Any) -> None:
+        # cluster_id: if the operator did not give the endpoints, the cluster that has to answer at them.
+        super().__init__(endpoints, **options)
+        self._routes = Routes(endpoints, cluster_id)
+        self._has_answered = False
 
     def call(self, method: str, request: Message) -> Any:
         """Return the response of a method of MigrationService. Raise RedanError."""
         attempts, started_s = self._attempts(waits=request.ByteSize() / BYTES_PER_SECOND_MIN), monotonic()
         while True:
             address = self._find(attempts)
-            channel: Any = self._channel(address)  # the stubs are typed for asyncio only
-            send = getattr(MigrationServiceStub(channel), method)
             try:
-                response = send(request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
-            except grpc.RpcError as failure:
+                with self._connections.checkout(address) as checkout:
+                    send = getattr(MigrationServiceStub(self._channel(checkout, attempts)), method)
+                    response = send(request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
+            except (grpc.RpcError, RedanError) as failure:
                 error = error_of_failure(failure)
                 if not (self._has_answered or error.reason) and monotonic() - started_s > FIRST_ANSWER_SECONDS:
                     raise error from None

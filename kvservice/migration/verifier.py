@@ -58,7 +58,7 @@ def verify(
     source: Source | Sequence[Path],
     target: Target,
     open_sources: Callable[[], ShardSources],
-    open_target: Callable[[Sequence[str]], Target],
+    open_target: Callable[[Sequence[str], str], Target],
     display: Display,
 ) -> int:
     """Compare, and return how many items were listed. Raise MigrationError, RedanError, OSError."""

@@ -1,9 +1,9 @@
 """The client for asyncio.
 
-Guarantees: one gRPC channel per node, opened on first use; only lease renewal runs in the
-background. A write that is cancelled may still be applied.
+Guarantees: an address that the caller did not give gets only Status, until the right cluster has answered on that
+connection. Only lease renewal runs in the background. A write that is cancelled may still be applied.
 Leaves to the caller: closing, or a with statement.
-Reference: redan_client.requests (what calls mean), policy (what is repeated), routes (who is asked).
+Reference: redan_client.requests (what calls mean), policy (what is repeated), routes (who is asked), connections.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ import grpc.aio
 from redan_client.calls import Argument, Call, ReadMode, Seconds, Text, encoded, expiry, to_seconds
 from redan_client.channels import credentials_of, open_channel
 from redan_client.collections_aio import AsyncCollections
+from redan_client.connections import Checkout, Connections, of_other_cluster
 from redan_client.coordination_requests import LeaseInfo, LockInfo
-from redan_client.errors import RedanError, RequestError, error_of_failure
+from redan_client.errors import NotAppliedError, RedanError, RequestError, error_of_failure
 from redan_client.leases_aio import AsyncLease, AsyncLock
 from redan_client.policy import Attempts, Settings, is_node_at_fault
 from redan_client.range_requests import PAGE_KEYS_MAX, Position, RangeEntry, Swap, keys_between
@@ -32,7 +33,7 @@ from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition
 from redan_client.routes import Routes
 from redan_client.scans_aio import streamed
 from redan_client.sending_aio import AsyncPipeline, AsyncTransaction
-from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, kv_pb2_grpc
+from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, kv_pb2_grpc, shard_pb2, shard_pb2_grpc
 from redan_client.tls import Tls
 from redan_client.watches_aio import AsyncWatch
 
@@ -68,8 +69,7 @@ class AsyncClient(AsyncCollections):
         self._requests = Requests(database, request_ids=request_ids)
         self._settings = settings
         self._metadata = credentials_of(password, user)
-        self._tls = tls
-        self._channels: dict[str, grpc.aio.Channel] = {}
+        self._connections = Connections(lambda address: open_channel(grpc.aio, address, tls))
         self._opened: set[AsyncLease | AsyncWatch] = set()
         """What is closed with the client."""
 
@@ -86,8 +86,7 @@ class AsyncClient(AsyncCollections):
         for opened in list(self._opened):
             with suppress(RedanError):
                 await opened.close()
-        channels, self._channels = self._channels, {}
-        for channel in channels.values():
+        for channel in self._connections.take_channels():
             await channel.close()
 
     async def get(self, key: Text, *, read_mode: ReadMode | None = None) -> bytes | None:
@@ -341,12 +340,13 @@ class AsyncClient(AsyncCollections):
         while True:
             for address in self._routes.candidates(monotonic()):
                 try:
-                    return await self._ask_status(address, attempts.seconds(monotonic()))
-                except grpc.RpcError as failure:
-                    error = error_of_failure(failure)
-                    if isinstance(error, RequestError):
-                        raise error from None
-                    self._routes.failed(address, monotonic())
+                    with self._connections.checkout(address) as checkout:
+                        return await self._ask_status(checkout, attempts.seconds(monotonic()))
+                except RequestError:
+                    raise
+                except RedanError as failure:
+                    error = failure
+                    self._failed(address)
             await asyncio.sleep(attempts.pause_after(error, monotonic(), runs_once=True))
 
     async def _run(self, call: Call[T], settings: Settings | None = None) -> T:
@@ -354,10 +354,12 @@ class AsyncClient(AsyncCollections):
         attempts = self._attempts(settings, only_reads=call.only_reads, waits=call.waits)
         while True:
             address = await self._find(attempts)
-            method = getattr(kv_pb2_grpc.KVServiceStub(await self._channel(address)), call.method)
             try:
-                response = await method(call.request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
-            except grpc.RpcError as failure:
+                with self._connections.checkout(address, may_wait=call.may_block or call.waits > 0) as checkout:
+                    send = getattr(kv_pb2_grpc.KVServiceStub(await self._channel(checkout, attempts)), call.method)
+                    response = await send(call.request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
+                    checkout.check(response.header)
+            except (grpc.RpcError, RedanError) as failure:
                 await self._pause(attempts, address, error_of_failure(failure), runs_once=call.runs_once)
             else:
                 self._routes.answered(response.header)
@@ -369,8 +371,12 @@ class AsyncClient(AsyncCollections):
     async def _pause(self, attempts: Attempts, address: str, error: RedanError, *, runs_once: bool) -> None:
         """Wait until the next attempt. Raise the error if there is none."""
         if is_node_at_fault(error):
-            self._routes.failed(address, monotonic())
+            self._failed(address)
         await asyncio.sleep(attempts.pause_after(error, monotonic(), runs_once=runs_once))
+
+    def _failed(self, address: str) -> None:
+        self._routes.failed(address, monotonic())
+        self._connections.forget_ids(address)
 
     async def _find(self, attempts: Attempts) -> str:
         """Return the node to ask: the leader, if any reachable node knows it."""
@@ -379,16 +385,15 @@ class AsyncClient(AsyncCollections):
         candidates = self._routes.candidates(monotonic())
         leaderless: tuple[str, cluster_pb2.StatusResponse] | None = None
         for address in candidates:
-            seconds = attempts.probe_seconds(monotonic())
             try:
-                status = await self._ask_status(address, seconds)
-            except grpc.RpcError as failure:
-                error = error_of_failure(failure)
-                if isinstance(error, RequestError):
-                    # A user may lack the right to Status. Any node passes calls on to the leader.
-                    self._routes.use(address)
-                    return address
-                self._routes.failed(address, monotonic())
+                with self._connections.checkout(address) as checkout:
+                    status = await self._ask_status(checkout, attempts.probe_seconds(monotonic()))
+            except RequestError:
+                # A user may lack the right to Status. Any node passes calls on to the leader.
+                self._routes.use(address)
+                return address
+            except RedanError:
+                self._failed(address)
             else:
                 if status.leader:
                     return self._routes.learned(address, status, monotonic())
@@ -396,18 +401,41 @@ class AsyncClient(AsyncCollections):
                 leaderless = leaderless or (address, status)
         return self._routes.learned(*leaderless, monotonic()) if leaderless else candidates[0]
 
-    async def _ask_status(self, address: str, seconds: float) -> cluster_pb2.StatusResponse:
-        stub: Any = cluster_pb2_grpc.ClusterServiceStub(await self._channel(address))
-        response: cluster_pb2.StatusResponse = await stub.Status(
-            cluster_pb2.StatusRequest(), timeout=seconds, metadata=self._metadata
-        )
-        return response
+    async def _channel(self, checkout: Checkout, attempts: Attempts) -> Any:
+        """Return the channel for any call but Status. Raise NotAppliedError unless it leads to the right cluster."""
+        if checkout.address not in self._routes.given:
+            checkout.connection.forget_id_if_broken()
+            cluster_id = checkout.connection.cluster_id
+            if not self._routes.is_own(cluster_id):
+                cluster_id = (await self._ask_status(checkout, attempts.probe_seconds(monotonic()))).cluster_id
+            checkout.cluster_id = cluster_id
+        return checkout.connection.channel
 
-    async def _channel(self, address: str) -> grpc.aio.Channel:
-        channel = self._channels.get(address)
-        if channel is None:
-            made = open_channel(grpc.aio, address, self._tls)
-            channel = self._channels.setdefault(address, made)
-            if channel is not made:
-                await made.close()  # another thread was first
-        return channel
+    async def _ask_status(self, checkout: Checkout, seconds: float) -> cluster_pb2.StatusResponse:
+        """Return the status of a node of this cluster. Raise RedanError; a RequestError only for a given address."""
+        address, connection = checkout.address, checkout.connection
+        connection.forget_id_if_broken()  # afterwards it may have reconnected, and look intact
+        stub: Any = cluster_pb2_grpc.ClusterServiceStub(connection.channel)
+        try:
+            status: cluster_pb2.StatusResponse = await stub.Status(
+                cluster_pb2.StatusRequest(), timeout=seconds, metadata=self._metadata
+            )
+        except grpc.RpcError as failure:
+            error = error_of_failure(failure)
+            if address in self._routes.given:
+                raise error from None
+            raise NotAppliedError(f"{address} did not name its cluster: {error}", code="UNAVAILABLE") from None
+        connection.cluster_id = status.cluster_id
+        self._routes.identified(address, status.cluster_id)
+        if address not in self._routes.given and not self._routes.is_own(status.cluster_id):
+            raise NotAppliedError(of_other_cluster(address, status.cluster_id), code="UNAVAILABLE")
+        return status
+
+    async def _learn_shards(self, address: str, attempts: Attempts) -> None:
+        """Ask a node for the cluster ids of all shards. Without them, other shards are used only at given addresses."""
+        with suppress(grpc.RpcError, RedanError), self._connections.checkout(address) as checkout:
+            stub: Any = shard_pb2_grpc.ShardServiceStub(await self._channel(checkout, attempts))
+            listed = await stub.ListShards(
+                shard_pb2.ListShardsRequest(), timeout=attempts.probe_seconds(monotonic()), metadata=self._metadata
+            )
+            self._routes.learned_shards(shard.cluster_id for shard in listed.shards)

@@ -73,6 +73,8 @@ class Call(Generic[T]):
     only_reads: bool = False
     waits: float = 0.0
     """Seconds that the server may wait before it answers."""
+    may_block: bool = False
+    """Whether it is a command that may wait, for a time that only its arguments say."""
 
     def reading(self, mode: ReadMode | None) -> Self:
         """Return this call, which reads, with a read mode; None is that of the node."""

@@ -45,6 +45,7 @@ def channel_options(connect_ms: int = CONNECT_MS) -> list[tuple[str, int]]:
     """Return the options of a channel."""
     return [
         ("grpc.enable_http_proxy", 0),
+        ("grpc.use_local_subchannel_pool", 1),  # or all channels of the process to one address share a connection
         ("grpc.initial_reconnect_backoff_ms", 50),
         ("grpc.min_reconnect_backoff_ms", connect_ms),  # despite its name, the time limit of an attempt to connect
         ("grpc.max_reconnect_backoff_ms", 1000),

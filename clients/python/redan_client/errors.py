@@ -96,7 +96,9 @@ _BY_REASON: Final[dict[str, type[RedanError]]] = {"COMPACTED": CompactedError, "
 
 
 def error_of_failure(failure: Any) -> RedanError:
-    """Return the error that a call of grpcio failed with."""
+    """Return the error that a call of grpcio failed with. A RedanError is returned as it is."""
+    if isinstance(failure, RedanError):
+        return failure
     trailers = failure.trailing_metadata() or ()
     return error_of_call(failure.code().name, failure.details() or "", [(key, value) for key, value in trailers])
 

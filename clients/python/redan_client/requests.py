@@ -274,11 +274,22 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
         request = kv_pb2.ExecuteRequest(
             database=self.database, args=command, request_id=self.new_id() if runs_once else ""
         )
-        return Call("Execute", request, lambda response: python_value(response.value), runs_once, only_reads(command))
+        return Call(
+            "Execute",
+            request,
+            lambda response: python_value(response.value),
+            runs_once,
+            only_reads(command),
+            may_block=not _is_data_command(command),
+        )
 
     def runs_once(self, command: list[bytes]) -> bool:
         """Return whether a command is one that a request id makes run once, and gets one; or reads."""
-        return self._request_ids and bool(command) and command[0].decode("latin-1").upper() in DATA_COMMANDS
+        return self._request_ids and _is_data_command(command)
+
+
+def _is_data_command(command: list[bytes]) -> bool:
+    return bool(command) and command[0].decode("latin-1").upper() in DATA_COMMANDS
 
 
 def only_reads(command: list[bytes]) -> bool:

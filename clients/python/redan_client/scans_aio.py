@@ -26,10 +26,12 @@ async def streamed(client: AsyncClient, request: kv_pb2.ScanStreamRequest) -> As
     attempts = None
     while True:
         address = await client._find(attempts or client._attempts())
-        stub: Any = kv_pb2_grpc.KVServiceStub(await client._channel(address))
-        call = stub.ScanStream(request, metadata=client._metadata)
+        checkout, call = client._connections.checkout(address, may_wait=True), None
         try:
+            stub: Any = kv_pb2_grpc.KVServiceStub(await client._channel(checkout, attempts or client._attempts()))
+            call = stub.ScanStream(request, metadata=client._metadata)
             async for response in call:
+                checkout.check(response.header)
                 attempts = None
                 for found in response.entries:
                     yield entry_of(found)
@@ -37,9 +39,11 @@ async def streamed(client: AsyncClient, request: kv_pb2.ScanStreamRequest) -> As
                     return
                 request.page_token = response.next_page_token
             error: RedanError = OutcomeUnknownError("the stream of keys ended early", code="UNAVAILABLE")
-        except grpc.RpcError as failure:
+        except (grpc.RpcError, RedanError) as failure:
             error = error_of_failure(failure)
         finally:
-            call.cancel()
+            if call is not None:
+                call.cancel()
+            checkout.release()
         attempts = attempts or client._attempts(only_reads=True)
         await client._pause(attempts, address, error, runs_once=True)

@@ -27,10 +27,12 @@ def streamed(client: Client, request: kv_pb2.ScanStreamRequest) -> Iterator[Entr
     attempts = None
     while True:
         address = client._find(attempts or client._attempts())
-        stub: Any = kv_pb2_grpc.KVServiceStub(client._channel(address))
-        call = stub.ScanStream(request, metadata=client._metadata)
+        checkout, call = client._connections.checkout(address, may_wait=True), None
         try:
+            stub: Any = kv_pb2_grpc.KVServiceStub(client._channel(checkout, attempts or client._attempts()))
+            call = stub.ScanStream(request, metadata=client._metadata)
             for response in call:
+                checkout.check(response.header)
                 attempts = None
                 for found in response.entries:
                     yield entry_of(found)
@@ -38,9 +40,11 @@ def streamed(client: Client, request: kv_pb2.ScanStreamRequest) -> Iterator[Entr
                     return
                 request.page_token = response.next_page_token
             error: RedanError = OutcomeUnknownError("the stream of keys ended early", code="UNAVAILABLE")
-        except grpc.RpcError as failure:
+        except (grpc.RpcError, RedanError) as failure:
             error = error_of_failure(failure)
         finally:
-            call.cancel()
+            if call is not None:
+                call.cancel()
+            checkout.release()
         attempts = attempts or client._attempts(only_reads=True)
         client._pause(attempts, address, error, runs_once=True)

@@ -13,7 +13,9 @@ import grpc
 
 from redan_client.batches import Batches, Commands
 from redan_client.calls import READ_MODES, ReadMode
+from redan_client.connections import Checkout
 from redan_client.errors import RedanError, error_of_failure, unless_failed
+from redan_client.policy import Attempts
 from redan_client.stubs import kv_pb2_grpc
 from redan_client.transactions import Expectations, TransactionResult
 
@@ -38,7 +40,8 @@ class Pipeline(Commands):
         attempts = client._attempts()
         while left := batches.left:
             address = client._find(attempts)
-            error = self._send(address, batches, attempts.seconds(monotonic()))
+            with client._connections.checkout(address, may_wait=True) as checkout:
+                error = self._send(checkout, batches, attempts)
             if batches.left < left:
                 attempts = client._attempts()  # the time limit is one for going on
             if error is not None:
@@ -50,16 +53,20 @@ class Pipeline(Commands):
         results = batches.results()
         return unless_failed(results) if raise_errors else results
 
-    def _send(self, address: str, batches: Batches, seconds: float) -> RedanError | None:
+    def _send(self, checkout: Checkout, batches: Batches, attempts: Attempts) -> RedanError | None:
         """Send a part of what is left; return why some of it has to be sent again, None if nothing has."""
-        stub: Any = kv_pb2_grpc.KVServiceStub(self._client._channel(address))
-        call = stub.Pipeline(batches.begin(), timeout=seconds, metadata=self._client._metadata)
+        try:
+            stub: Any = kv_pb2_grpc.KVServiceStub(self._client._channel(checkout, attempts))
+        except RedanError as unsent:
+            return unsent
+        call = stub.Pipeline(batches.begin(), timeout=attempts.seconds(monotonic()), metadata=self._client._metadata)
         try:
             for response in call:
+                checkout.check(response.header)
                 batches.answered(response)
             batches.ended()
         except (grpc.RpcError, RedanError) as failure:
-            error = failure if isinstance(failure, RedanError) else error_of_failure(failure)
+            error = error_of_failure(failure)
             batches.broke(error)
             return error
         finally:

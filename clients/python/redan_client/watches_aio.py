@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 import grpc
 
 from redan_client.alongside_aio import next_response
+from redan_client.connections import Checkout
 from redan_client.errors import (
     CompactedError,
     NotAppliedError,
@@ -41,7 +42,8 @@ class AsyncWatch:
         """The request to resume with; each response updates its start."""
         self._changes: deque[Change] = deque()
         """The received changes that were not returned yet."""
-        self._address = ""
+        self._checkout: Checkout | None = None
+        """The connection of the last stream."""
         self._call: Any = None
         self._responses: Any = None
         """The stream of the call; None while there is none."""
@@ -50,7 +52,7 @@ class AsyncWatch:
         self._asked: set[str] = set()
         """Who was asked for it since then."""
         self._owners: list[str] = []
-        """The nodes of the shard that owns the keys, which a node of another shard has named."""
+        """The nodes of the shard that owns the keys, which a node of another shard has named; then the given ones."""
         self._is_closed = False
 
     async def __aenter__(self) -> Self:
@@ -81,8 +83,7 @@ class AsyncWatch:
         """Close the watch, which also ends any loop over it."""
         self._is_closed = True
         self._client._opened.discard(self)
-        if self._call is not None:
-            self._call.cancel()
+        self._end_stream()
 
     @property
     def position(self) -> Position:
@@ -95,28 +96,38 @@ class AsyncWatch:
         """Take the next response, from any node."""
         attempts = None
         while not self._is_closed:
-            address = self._address
+            checkout = self._checkout
+            if checkout is None or self._responses is None:
+                attempts = attempts or self._client._attempts(only_reads=True)
+                address = await self._choose(attempts)
+                checkout = self._checkout = self._client._connections.checkout(address, may_wait=True)
             try:
-                if self._responses is None:
-                    attempts = attempts or self._client._attempts(only_reads=True)
-                    address = await self._choose(attempts)
-                    await self._open(address, attempts.probe_seconds(monotonic()))
+                if attempts is not None:
+                    await self._open(checkout, attempts)
                 # Whoever cancels this wait ends the stream.
                 responses, self._responses = self._responses, None
                 if (response := await next_response(responses)) is not None:
+                    checkout.check(response.header)
                     if attempts is None and not response.changes and response.next == self._request.start:
-                        await self._check(address, self._client._attempts().probe_seconds(monotonic()))
+                        await self._check(checkout, self._client._attempts())
                     self._responses = responses
                     self._take(response)
                     return
                 error: RedanError = OutcomeUnknownError("the stream of changes ended", code="UNAVAILABLE")
-            except grpc.RpcError as failure:
+            except (grpc.RpcError, RedanError) as failure:
                 error = error_of_failure(failure)
-            except NotAppliedError as failure:
-                error = failure
+            finally:
+                if self._responses is None:
+                    self._end_stream()
             if not self._is_closed:
                 attempts = attempts or self._client._attempts(only_reads=True)
-                await self._failed(attempts, address, error)
+                await self._failed(attempts, checkout.address, error)
+
+    def _end_stream(self) -> None:
+        if self._call is not None:
+            self._call.cancel()
+        if self._checkout is not None:
+            self._checkout.release()
 
     def _take(self, response: kv_pb2.WatchResponse) -> None:
         self._changes.extend(map(change_of, response.changes))
@@ -135,33 +146,32 @@ class AsyncWatch:
             raise self._compacted
         return await self._client._find(attempts)
 
-    async def _open(self, address: str, seconds: float) -> None:
-        """Begin a stream at a node. Raise NotAppliedError if it is cut off, RpcError if it does not answer in time."""
-        await self._check(address, seconds)
-        stub: Any = kv_pb2_grpc.KVServiceStub(await self._client._channel(address))
+    async def _open(self, checkout: Checkout, attempts: Attempts) -> None:
+        """Begin a stream at a node. Raise RedanError if it is cut off, or does not answer in time."""
+        await self._check(checkout, attempts)
+        stub: Any = kv_pb2_grpc.KVServiceStub(await self._client._channel(checkout, attempts))
         self._call = stub.Watch(self._request, metadata=self._client._metadata)
         self._responses = aiter(self._call)
-        self._address = address
         self._client._opened.add(self)
 
-    async def _check(self, address: str, seconds: float) -> None:
+    async def _check(self, checkout: Checkout, attempts: Attempts) -> None:
         """Verify that a silent node still receives changes."""
         try:
-            status = await self._client._ask_status(address, seconds)
-        except grpc.RpcError as failure:
-            if isinstance(error_of_failure(failure), RequestError):
-                return  # a user who has no right to ask may still watch
-            raise
+            status = await self._client._ask_status(checkout, attempts.probe_seconds(monotonic()))
+        except RequestError:
+            return  # a user who has no right to ask may still watch
         if not status.leader:
-            raise NotAppliedError(f"{address} knows no leader", code="UNAVAILABLE", reason="NO_LEADER")
+            raise NotAppliedError(f"{checkout.address} knows no leader", code="UNAVAILABLE", reason="NO_LEADER")
 
     async def _failed(self, attempts: Attempts, address: str, error: RedanError) -> None:
         """Wait until another node is asked. Raise the error if there is no use in it."""
         if isinstance(error, CompactedError):
             self._compacted = error
         if self._compacted is None:
-            if error.reason == "WRONG_SHARD" and "nodes" in error.metadata:
-                self._owners = error.metadata["nodes"].split(",")
+            if error.reason == "WRONG_SHARD" and "nodes" in error.metadata and not self._owners:
+                await self._client._learn_shards(address, attempts)
+                given = [other for other in self._client._routes.given if other != address]
+                self._owners = list(dict.fromkeys([*error.metadata["nodes"].split(","), *given]))
             await self._client._pause(attempts, address, error, runs_once=True)
         else:
             self._asked.add(address)

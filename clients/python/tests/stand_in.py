@@ -12,10 +12,14 @@ from typing import Any
 import grpc
 from google.rpc import error_details_pb2, status_pb2  # type: ignore[import-untyped]
 
-from redan_client.stubs import cluster_pb2, kv_pb2
+from redan_client.stubs import cluster_pb2, kv_pb2, shard_pb2
 
 KV = kv_pb2.DESCRIPTOR.services_by_name["KVService"]
 CLUSTER = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"]
+SHARDS = shard_pb2.DESCRIPTOR.services_by_name["ShardService"]
+MODULES = {KV: kv_pb2, CLUSTER: cluster_pb2, SHARDS: shard_pb2}
+STREAMS_MAX = 4
+"""On one connection. A real node allows 1,000."""
 
 
 class Refusal(Exception):  # noqa: N818 - what a call is answered with
@@ -63,9 +67,14 @@ class Node:
         stays. Of a Watch or a ScanStream each is a list of them; without an end in it the stream stays open."""
         self.status: Callable[[], cluster_pb2.StatusResponse] = lambda: leading("n1", n1=self.address)
         self.status_calls = 0
+        self.shard_ids: list[str] = []
+        """The cluster ids that ListShards returns."""
+        self.peers: list[str] = []
+        """The client's end of the connection, for every call of KVService."""
 
     def answer(self, method: str, request: Any, context: grpc.ServicerContext) -> Any:
         """Answer one call."""
+        self.peers.append(context.peer())
         self.asked.append((method, request))
         self.metadata.append(dict(context.invocation_metadata()))
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
@@ -75,37 +84,42 @@ class Node:
             answer.end(context)
         return answer
 
+    def answer_unary(self, method: str, request: Any, context: grpc.ServicerContext) -> Any:
+        """Answer one call of any service."""
+        if method == "Status":
+            self.status_calls += 1
+            try:
+                return self.status()
+            except Refusal as refusal:
+                refusal.end(context)
+        if method == "ListShards":
+            return shard_pb2.ListShardsResponse(shards=[shard_pb2.Shard(cluster_id=it) for it in self.shard_ids])
+        return self.answer(method, request, context)
+
     def requests(self) -> list[Any]:
         """Return the requests of KVService so far."""
         return [request for _, request in self.asked]
 
 
-def leading(leader: str, **addresses: str) -> cluster_pb2.StatusResponse:
+def leading(leader: str, cluster_id: str = "ours", **addresses: str) -> cluster_pb2.StatusResponse:
     """Return what the first of some nodes says of a cluster that one of them leads."""
     members = [
         cluster_pb2.Member(name=name, voter=True, grpc_address=address, leader=name == leader)
         for name, address in addresses.items()
     ]
-    return cluster_pb2.StatusResponse(node=next(iter(addresses)), leader=leader, term=1, members=members)
+    return cluster_pb2.StatusResponse(
+        cluster_id=cluster_id, node=next(iter(addresses)), leader=leader, term=1, members=members
+    )
 
 
 @contextmanager
-def stand_in() -> Iterator[Node]:
-    """Serve a node on a port of 127.0.0.1 that the kernel chooses."""
+def stand_in(address: str = "127.0.0.1:0") -> Iterator[Node]:
+    """Serve a node on a port of 127.0.0.1, by default one that the kernel chooses."""
     node = Node()
 
     def unary(method: Any) -> Any:
-        def handle(request: Any, context: grpc.ServicerContext) -> Any:
-            if method.name == "Status":
-                node.status_calls += 1
-                try:
-                    return node.status()
-                except Refusal as refusal:
-                    refusal.end(context)
-            return node.answer(method.name, request, context)
-
-        module = cluster_pb2 if method.containing_service is CLUSTER else kv_pb2
-        parse = getattr(module, method.input_type.name).FromString
+        parse = getattr(MODULES[method.containing_service], method.input_type.name).FromString
+        handle = partial(node.answer_unary, method.name)
         return grpc.unary_unary_rpc_method_handler(handle, parse, lambda response: response.SerializeToString())
 
     def pipeline(requests: Iterator[kv_pb2.PipelineRequest], context: grpc.ServicerContext) -> Iterator[Any]:
@@ -126,8 +140,9 @@ def stand_in() -> Iterator[Node]:
         context.add_callback(ended.set)
         ended.wait()
 
-    server = grpc.server(ThreadPoolExecutor(8), options=[("grpc.so_reuseport", 0)])
-    for service in (KV, CLUSTER):
+    options = [("grpc.so_reuseport", 0), ("grpc.max_concurrent_streams", STREAMS_MAX)]
+    server = grpc.server(ThreadPoolExecutor(16), options=options)
+    for service in MODULES:
         handlers = {method.name: unary(method) for method in service.methods}
         if service is KV:
             handlers["Pipeline"] = grpc.stream_stream_rpc_method_handler(
@@ -140,7 +155,7 @@ def stand_in() -> Iterator[Node]:
                 for name, request in (("Watch", kv_pb2.WatchRequest), ("ScanStream", kv_pb2.ScanStreamRequest))
             }
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, handlers),))
-    node.address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    node.address = f"127.0.0.1:{server.add_insecure_port(address)}"
     server.start()
     try:
         yield node

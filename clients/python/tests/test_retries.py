@@ -293,29 +293,6 @@ async def test_async_client_retries_transient_errors_with_same_idempotency_key(n
     assert len(node.asked) == 4
 
 
-def test_client_closes_duplicate_channel_when_two_threads_connect_to_one_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    client = Client("127.0.0.1:1")
-    made: list[Any] = []
-    closed: list[Any] = []
-
-    class Channel:
-        def close(self) -> None:
-            closed.append(self)
-
-    def make(address: str, options: object) -> Channel:
-        channel = Channel()
-        made.append(channel)
-        if len(made) == 1:
-            client._channel(address)  # Simulate another thread that connects at the same time.
-        return channel
-
-    monkeypatch.setattr(grpc, "insecure_channel", make)
-    assert client._channel("127.0.0.1:1") is made[1]
-    assert closed == [made[0]]
-    client.close()
-    assert closed == made
-
-
 @pytest.mark.parametrize("addresses", ["", "nowhere:0", "a:b", "::1", []])
 def test_client_rejects_invalid_address(addresses: Any) -> None:
     with pytest.raises(ValueError, match="address"):
