@@ -54,6 +54,7 @@ async def adopt(sources: ShardSources, endpoints: Sequence[str], *, is_confirmed
     states: dict[int, backup_pb2.ReadShardsResponse] = {}
     for endpoint in endpoints:
         source = sources.source_at(endpoint)
+        await source.refresh()
         state = await _state_of(source)
         if state.shard in new:
             raise UsageError(f"{endpoint} is another node of shard {state.shard}; name one node of each new shard")
@@ -86,7 +87,6 @@ async def adopt(sources: ShardSources, endpoints: Sequence[str], *, is_confirmed
 
 
 async def _state_of(source: Source) -> backup_pb2.ReadShardsResponse:
-    await source.refresh()
     if not (await source.shards()).plan:
         raise UsageError(f"{source.endpoint} is not a shard: its data has no slot plan")
     await source.adopt(0, b"")

@@ -1,7 +1,7 @@
 """The gRPC client of `redan backup`: finds the cluster's nodes and calls their BackupService.
 
-Guarantees: all nodes used in a run belong to one cluster. Every piece is verified against the node's checksum. No call
-waits longer than the timeout for its next response.
+Guarantees: all nodes used in a run belong to one cluster, also after a connection was made again. Every piece is
+verified against the node's checksum. No call waits longer than the timeout for its next response.
 Leaves to the caller: retrying after a NodeError.
 """
 
@@ -52,6 +52,8 @@ class Source:
         self.status = cluster_pb2.StatusResponse()
         """As of the last ``refresh``."""
         self.failures = 0
+        self._has_reconnected = False
+        """Whether the connection may be another one than that on which ``status`` was returned."""
         self._backup: Any = backup_pb2_grpc.BackupServiceStub(channel)
         self._cluster: Any = cluster_pb2_grpc.ClusterServiceStub(channel)
         self._metadata = metadata
@@ -67,11 +69,8 @@ class Source:
 
     async def refresh(self) -> None:
         """Ask for the node's status."""
-        seconds = min(STATUS_SECONDS, self._timeout_seconds)
-        with self._mapping_errors():
-            self.status = await self._cluster.Status(
-                cluster_pb2.StatusRequest(), metadata=self._metadata, timeout=seconds
-            )
+        self.status = await self._ask_status()
+        self._has_reconnected = False
 
     async def begin(self) -> int:
         """Wait until the node has every acknowledged write; return the index of an entry after them."""
@@ -80,6 +79,7 @@ class Source:
     async def shards(self, *, with_slots: bool = False) -> backup_pb2.ReadShardsResponse:
         """Return what the node knows of shards; nothing if its version has none."""
         request = backup_pb2.ReadShardsRequest(with_slots=with_slots)
+        await self._require_same_cluster()
         with self._mapping_errors():
             try:
                 response: backup_pb2.ReadShardsResponse = await self._backup.ReadShards(
@@ -129,11 +129,32 @@ class Source:
                         yield Entry(entry.term, index, entry.kind, entry.stamp_ms, b"".join(pieces))
                         index, pieces = index + 1, []
 
+    async def _ask_status(self) -> cluster_pb2.StatusResponse:
+        seconds = min(STATUS_SECONDS, self._timeout_seconds)
+        with self._mapping_errors():
+            status: cluster_pb2.StatusResponse = await self._cluster.Status(
+                cluster_pb2.StatusRequest(), metadata=self._metadata, timeout=seconds
+            )
+        return status
+
+    async def _require_same_cluster(self) -> None:
+        """Ask again who answers if the connection broke: gRPC reconnects to whatever is at the address then."""
+        self._has_reconnected |= self.channel.get_state() is not grpc.ChannelConnectivity.READY
+        if self._has_reconnected and self.status.cluster_id:
+            self._require_cluster((await self._ask_status()).cluster_id)
+            self._has_reconnected = False
+
+    def _require_cluster(self, cluster_id: str) -> None:
+        if cluster_id != self.status.cluster_id:
+            raise NodeError(f"{self.endpoint}: the address now belongs to a node of another cluster")
+
     async def _call(self, method: Any, request: Message) -> Any:
+        await self._require_same_cluster()
         with self._mapping_errors():
             return await method(request, metadata=self._metadata, timeout=self._timeout_seconds)
 
     async def _stream(self, method: Any, request: Message) -> AsyncGenerator[Any, None]:
+        await self._require_same_cluster()
         call = method(request, metadata=self._metadata)
         try:
             while True:
@@ -142,8 +163,7 @@ class Source:
                         response = await shielded(call.read())
                 if not isinstance(response, backup_pb2.ReadSnapshotResponse | backup_pb2.ReadLogResponse):
                     return
-                if response.header.cluster_id != self.status.cluster_id:
-                    raise NodeError(f"{self.endpoint}: the address now belongs to a node of another cluster")
+                self._require_cluster(response.header.cluster_id)
                 yield response
         finally:
             call.cancel()

@@ -3,7 +3,7 @@
 Guarantees: silent or cut-off endpoints are skipped and redirects are followed, all in one timeout. Without a leader, a
 call waits up to LEADER_SECONDS for an election. Every call is safe to retry: add, promote and transfer are idempotent,
 and a second remove reports that the member is gone. An error claims that nothing was changed, without a caveat, only if
-that is true of every attempt.
+that is true of every attempt. A redirect is followed only to a node of the cluster that sent it.
 Leaves to the caller: printing, and exit codes (cli/ctl).
 """
 
@@ -76,15 +76,32 @@ class ClusterClient:
 
     def ask(self, endpoint: str, method: str, request: Message, timeout_seconds: float) -> Any:
         """Call one endpoint. Raises grpc.RpcError."""
-        described = _METHODS[method]
-        response = GetMessageClass(described.output_type)
         with self._open_channel(endpoint) as channel:
-            call = channel.unary_unary(
-                f"/{described.containing_service.full_name}/{method}",
-                request_serializer=type(request).SerializeToString,
-                response_deserializer=response.FromString,
-            )
-            return call(request, timeout=timeout_seconds, metadata=self._metadata)
+            return self._send(channel, method, request, timeout_seconds)
+
+    def _send(self, channel: grpc.Channel, method: str, request: Message, timeout_seconds: float) -> Any:
+        described = _METHODS[method]
+        call = channel.unary_unary(
+            f"/{described.containing_service.full_name}/{method}",
+            request_serializer=type(request).SerializeToString,
+            response_deserializer=GetMessageClass(described.output_type).FromString,
+        )
+        return call(request, timeout=timeout_seconds, metadata=self._metadata)
+
+    def _ask_leader(self, leader: str, named_by: str, method: str, request: Message, timeout_seconds: float) -> Any:
+        """Call the address that a redirect has named. Raises CallFailed if nothing was sent, else grpc.RpcError."""
+        deadline = monotonic() + timeout_seconds
+        with self._open_channel(leader) as channel:
+            asked = named_by
+            try:
+                own = self.ask(named_by, "Status", cluster_pb2.StatusRequest(), deadline - monotonic())
+                asked = leader
+                found = self._send(channel, "Status", cluster_pb2.StatusRequest(), deadline - monotonic())
+            except grpc.RpcError as error:
+                raise CallFailed(f"the leader's cluster cannot be checked: {explained(asked, error)[0]}") from None
+            if found.cluster_id != own.cluster_id:
+                raise CallFailed(f"the leader's address {leader} leads to another cluster, {found.cluster_id}")
+            return self._send(channel, method, request, deadline - monotonic())
 
     def best_endpoint(self, method: str) -> str:
         """Return the first endpoint that is ready, or else that knows a leader, or else that answers."""
@@ -127,15 +144,24 @@ class ClusterClient:
         problem = CallFailed("no endpoint")
         is_open = False
         leaderless_s: float | None = None
+        given = ""  # the last of the endpoints that was asked, to whose cluster a redirect must lead
+        unfollowed: CallFailed | None = None
         while (left := deadline - monotonic()) > 0:
             if not waiting:
                 sleep(min(PAUSE_SECONDS, left))
                 waiting.extend(self._endpoints)
                 continue
             endpoint = waiting.popleft()
+            # An endpoint may silently drop packets, so only the last one in the queue gets the full timeout.
+            seconds = left if not waiting else min(left, PROBE_SECONDS)
             try:
-                # An endpoint may silently drop packets, so only the last one in the queue gets the full timeout.
-                return self.ask(endpoint, method, request, left if not waiting else min(left, PROBE_SECONDS))
+                if endpoint not in self._endpoints:
+                    return self._ask_leader(endpoint, given, method, request, seconds)
+                given = endpoint
+                return self.ask(endpoint, method, request, seconds)
+            except CallFailed as failure:
+                # Go on, because the address may be right once DNS has caught up.
+                unfollowed = unfollowed or failure
             except grpc.RpcError as error:
                 problem, elsewhere = explained(endpoint, error)
                 is_open = is_open or _may_have_happened(error, problem)
@@ -147,7 +173,11 @@ class ClusterClient:
                 elif problem.reason == NOT_LEADER:
                     leaderless_s = leaderless_s or monotonic()
                     if monotonic() >= leaderless_s + LEADER_SECONDS:
+                        unfollowed = None
                         break
+        if unfollowed is not None:
+            doubt = "; an attempt got no reply, so check the member list" if is_open else ""
+            raise CallFailed(f"{unfollowed}; give --endpoint an address that reaches the leader{doubt}")
         if problem.reason == NOT_LEADER and is_open:
             raise CallFailed(f"{problem}; but an earlier attempt got no reply; check the member list", problem.reason)
         raise problem

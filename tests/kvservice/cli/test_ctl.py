@@ -166,6 +166,14 @@ def refusal(reason: str, **metadata: str) -> status_pb2.Status:
     return status
 
 
+def status_in(cluster_id: str) -> Callable[[Any], Any]:
+    return lambda _: cluster_pb2.StatusResponse(cluster_id=cluster_id)
+
+
+def redirect_to(leader: str) -> Callable[[Any], Any]:
+    return lambda _: refusal("NOT_LEADER", leader="n1", leader_grpc_address=leader)
+
+
 async def test_cli_follows_redirect_from_follower_to_leader(capsys: pytest.CaptureFixture[str]) -> None:
     asked: list[tuple[str, str]] = []
 
@@ -174,12 +182,42 @@ async def test_cli_follows_redirect_from_follower_to_leader(capsys: pytest.Captu
         return cluster_pb2.AddMemberResponse(members=[cluster_pb2.Member(name="n4", peer_address="h:1")])
 
     async with (
-        stand_in(AddMember=added) as leader,
-        stand_in(AddMember=lambda _: refusal("NOT_LEADER", leader="n1", leader_grpc_address=leader)) as follower,
+        stand_in(AddMember=added, Status=status_in("ours")) as leader,
+        stand_in(AddMember=redirect_to(leader), Status=status_in("ours")) as follower,
     ):
         assert await ctl("add", "n4", "h:1", "--endpoint", CLOSED, "--endpoint", follower) == 0
     assert asked == [("n4", "h:1")]
     assert capsys.readouterr().out.split()[5:8] == ["n4", "learner", "h:1"]
+
+
+@pytest.mark.parametrize(
+    ("status", "said"),
+    [
+        (status_in("theirs"), "leads to another cluster, theirs"),
+        (lambda _: status_pb2.Status(code=grpc.StatusCode.UNAUTHENTICATED.value[0]), "cannot be checked"),
+    ],
+    ids=["another cluster", "another password"],
+)
+@pytest.mark.parametrize("command", [("transfer",), ("remove", "n3"), ("add", "n4", "h:1"), ("promote", "n3")])
+async def test_cli_does_not_follow_redirect_into_another_cluster(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    command: tuple[str, ...],
+    status: Callable[[Any], Any],
+    said: str,
+) -> None:
+    # The time runs out in the pause after the first round.
+    pauses: list[float] = []
+    monkeypatch.setattr(client, "sleep", pauses.append)
+    monkeypatch.setattr(client, "monotonic", lambda: 1e6 * len(pauses))
+    methods, asked = ("TransferLeadership", "RemoveMember", "AddMember", "PromoteMember"), []
+    async with (
+        stand_in(Status=status, **dict.fromkeys(methods, asked.append)) as other,
+        stand_in(Status=status_in("ours"), **dict.fromkeys(methods, redirect_to(other))) as follower,
+    ):
+        assert await ctl(*command, "--endpoint", follower, "--timeout", "60") == 1
+    assert asked == []
+    assert said in capsys.readouterr().err
 
 
 async def test_cli_reports_endpoint_that_is_not_a_redan_node(capsys: pytest.CaptureFixture[str]) -> None:
