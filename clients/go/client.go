@@ -18,21 +18,16 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/redan-kv/redan/clients/go/clusterv1"
+	"github.com/redan-kv/redan/clients/go/internal/shardv1"
 	"github.com/redan-kv/redan/clients/go/kvv1"
-)
-
-const (
-	// messageBytesMax is above the largest value that a server can be set to take. The server enforces its own limit.
-	messageBytesMax = 1 << 30
 )
 
 type options struct {
@@ -90,12 +85,11 @@ type Client struct {
 
 // nodes are what clients share that were made of one another.
 type nodes struct {
-	routes *routes
+	routes      *routes
+	connections *connections
 
-	mutex       sync.Mutex
-	connections map[string]*grpc.ClientConn
-	opened      map[any]func() // how each lease and watch ends that is open
-	isClosed    bool
+	mutex  sync.Mutex
+	opened map[any]func() // how each lease and watch ends that is open
 }
 
 // opens notes a lease or a watch, which ends with the client.
@@ -127,12 +121,13 @@ func New(addresses []string, given ...Option) (*Client, error) {
 			firstPause:     20 * time.Millisecond,
 			longestPause:   500 * time.Millisecond,
 		},
-		nodes: &nodes{routes: routes, connections: map[string]*grpc.ClientConn{}, opened: map[any]func(){}},
+		nodes: &nodes{routes: routes, opened: map[any]func(){}},
 	}
 	for _, option := range given {
 		option(&client.options)
 	}
 	o := &client.options
+	client.connections = &connections{transport: o.transport, given: routes.given, pools: map[pool][]*connection{}}
 	for _, char := range []byte(o.password) {
 		if o.user == "" && (char < ' ' || char > '~') {
 			return nil, errors.New("redan: the password has characters that gRPC cannot carry: it takes printable ASCII")
@@ -174,15 +169,7 @@ func (c *Client) Close() error {
 		ending.Go(end)
 	}
 	ending.Wait()
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	c.isClosed = true
-	var found error
-	for _, connection := range c.connections {
-		found = errors.Join(found, connection.Close())
-	}
-	clear(c.connections)
-	return found
+	return c.connections.close()
 }
 
 // Status returns the status of the cluster, as one of its nodes sees it.
@@ -191,7 +178,7 @@ func (c *Client) Status(ctx context.Context) (*clusterv1.StatusResponse, error) 
 	for {
 		var last *Error
 		for _, address := range c.routes.candidates(time.Now()) {
-			status, err := c.askStatus(ctx, address, attempts.limit(time.Now()))
+			status, err := c.statusAt(ctx, address, attempts.limit(time.Now()))
 			if err == nil {
 				return status, nil
 			}
@@ -284,9 +271,11 @@ func write[Q any, R answer](ctx context.Context, c *Client, call method[Q, R], r
 	return invoke(ctx, c, c.options.requestIDs, call, request)
 }
 
-// invokeOnce makes a call that must not be repeated when its outcome is unknown.
+// invokeOnce runs a command that may block, and that must not be repeated when its outcome is unknown.
 func invokeOnce[Q any, R answer](ctx context.Context, c *Client, call method[Q, R], request Q) (R, error) {
-	return invoke(ctx, c, false, call, request)
+	attempts := newAttempts(&c.options, time.Now())
+	attempts.mayWait = true
+	return invokeWithin(ctx, c, attempts, false, call, request)
 }
 
 // invoke makes a call and retries it while that is safe; runsOnce means that it is idempotent.
@@ -299,7 +288,7 @@ func await[Q any, R answer](
 	ctx context.Context, c *Client, wait time.Duration, runsOnce bool, call method[Q, R], request Q,
 ) (R, error) {
 	attempts := newAttempts(&c.options, time.Now())
-	attempts.waits, attempts.ends = wait, attempts.ends.Add(wait)
+	attempts.waits, attempts.mayWait, attempts.ends = wait, wait > 0, attempts.ends.Add(wait)
 	return invokeWithin(ctx, c, attempts, runsOnce, call, request)
 }
 
@@ -307,19 +296,19 @@ func invokeWithin[Q any, R answer](
 	ctx context.Context, c *Client, attempts *attempts, runsOnce bool, call method[Q, R], request Q,
 ) (R, error) {
 	for {
-		var failure *Error
 		address := c.find(ctx, attempts)
-		if connection, err := c.connection(address); err != nil {
-			failure = err
-		} else {
+		connection, failure := c.connect(ctx, address, attempts.mayWait, attempts.probe(time.Now()))
+		if failure == nil {
 			limited, cancel := context.WithTimeout(c.authorized(ctx), attempts.limit(time.Now()))
 			response, err := call(kvv1.NewKVServiceClient(connection), limited, request)
 			cancel()
-			if err == nil {
+			connection.release()
+			if err != nil {
+				failure = errorOfCall(err)
+			} else if failure = connection.check(response.GetHeader()); failure == nil {
 				c.routes.answered(response.GetHeader())
 				return response, nil
 			}
-			failure = errorOfCall(err)
 		}
 		if err := c.pause(ctx, attempts, address, failure, runsOnce); err != nil {
 			var none R
@@ -362,7 +351,7 @@ func (c *Client) find(ctx context.Context, attempts *attempts) string {
 	fallback := candidates[0]
 	var leaderless *clusterv1.StatusResponse
 	for _, address := range candidates {
-		status, err := c.askStatus(ctx, address, attempts.probe(time.Now()))
+		status, err := c.statusAt(ctx, address, attempts.probe(time.Now()))
 		if err == nil {
 			if status.GetLeader() != "" {
 				return c.routes.learned(address, status, time.Now())
@@ -391,20 +380,68 @@ func (c *Client) find(ctx context.Context, attempts *attempts) string {
 	return fallback
 }
 
-func (c *Client) askStatus(
-	ctx context.Context, address string, limit time.Duration,
-) (*clusterv1.StatusResponse, *Error) {
-	connection, failure := c.connection(address)
+// connect returns the connection for any call but Status, which has to release it. At an address that the caller did
+// not give, the right cluster has answered on it.
+func (c *Client) connect(ctx context.Context, address string, mayWait bool, limit time.Duration) (*connection, *Error) {
+	connection, failure := c.connections.checkout(address, mayWait)
+	if failure != nil || connection.isGiven {
+		return connection, failure
+	}
+	if known := connection.clusterID.Load(); known == nil || !c.routes.isOwn(*known) {
+		if _, failure := c.askStatus(ctx, connection, limit); failure != nil {
+			connection.release()
+			return nil, failure
+		}
+	}
+	return connection, nil
+}
+
+func (c *Client) statusAt(ctx context.Context, address string, limit time.Duration) (*clusterv1.StatusResponse, *Error) {
+	connection, failure := c.connections.checkout(address, false)
 	if failure != nil {
 		return nil, failure
 	}
+	defer connection.release()
+	return c.askStatus(ctx, connection, limit)
+}
+
+// askStatus returns the status of a node of this cluster. Only a given address can fail with ErrRejected.
+func (c *Client) askStatus(
+	ctx context.Context, connection *connection, limit time.Duration,
+) (*clusterv1.StatusResponse, *Error) {
 	limited, cancel := context.WithTimeout(c.authorized(ctx), limit)
 	defer cancel()
 	status, err := clusterv1.NewClusterServiceClient(connection).Status(limited, &clusterv1.StatusRequest{})
 	if err != nil {
-		return nil, errorOfCall(err)
+		failure := errorOfCall(err)
+		if connection.isGiven {
+			return nil, failure
+		}
+		text := connection.address + " did not name its cluster: " + failure.Message
+		return nil, &Error{Code: codes.Unavailable, Message: text, outcome: ErrNotApplied}
+	}
+	clusterID := status.GetClusterId()
+	connection.clusterID.Store(&clusterID)
+	if connection.isGiven {
+		c.routes.adopt(clusterID)
+	} else if !c.routes.isOwn(clusterID) {
+		return nil, otherCluster(connection.address, clusterID, ErrNotApplied)
 	}
 	return status, nil
+}
+
+// learnShards asks a node for the cluster ids of all shards. Without them, other shards are used only at given
+// addresses.
+func (c *Client) learnShards(ctx context.Context, address string, limit time.Duration) {
+	connection, failure := c.connect(ctx, address, false, limit)
+	if failure != nil {
+		return
+	}
+	defer connection.release()
+	limited, cancel := context.WithTimeout(c.authorized(ctx), limit)
+	defer cancel()
+	listed, _ := shardv1.NewShardServiceClient(connection).ListShards(limited, &shardv1.ListShardsRequest{})
+	c.routes.learnedShards(listed.GetShards())
 }
 
 func (c *Client) authorized(ctx context.Context) context.Context {
@@ -416,40 +453,4 @@ func (c *Client) authorized(ctx context.Context) context.Context {
 		return ctx
 	}
 	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.options.password)
-}
-
-// The flow-control windows are fixed, because gRPC sizes dynamic ones by sending a PING after nearly every response.
-const (
-	streamWindowBytes     = 4 << 20
-	connectionWindowBytes = 16 << 20
-)
-
-func (c *Client) connection(address string) (*grpc.ClientConn, *Error) {
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	if c.isClosed {
-		return nil, &Error{Message: "the client is closed", outcome: ErrRejected}
-	}
-	if found := c.connections[address]; found != nil {
-		return found, nil
-	}
-	// Proxy environment variables are ignored, and a restarted node is reached within a second.
-	made, err := grpc.NewClient(
-		"passthrough:///"+address,
-		grpc.WithTransportCredentials(c.options.transport),
-		grpc.WithNoProxy(),
-		grpc.WithStaticStreamWindowSize(streamWindowBytes),
-		grpc.WithStaticConnWindowSize(connectionWindowBytes),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: time.Second,
-		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax), grpc.MaxCallSendMsgSize(messageBytesMax)),
-	)
-	if err != nil {
-		return nil, &Error{Message: err.Error(), outcome: ErrRejected, cause: err}
-	}
-	c.connections[address] = made
-	return made, nil
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 
 	redan "github.com/redan-kv/redan/clients/go"
 	"github.com/redan-kv/redan/clients/go/clusterv1"
+	"github.com/redan-kv/redan/clients/go/internal/shardv1"
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
@@ -25,7 +27,9 @@ import (
 type node struct {
 	kvv1.UnimplementedKVServiceServer
 	clusterv1.UnimplementedClusterServiceServer
+	shardv1.UnimplementedShardServiceServer
 	address string
+	stop    func()
 
 	mutex    sync.Mutex
 	ids      []string // request ids of the writes that came
@@ -39,6 +43,13 @@ type node struct {
 	scans    []scanned            // what one call of ScanStream after the other tells
 	watches  []*kvv1.WatchRequest // what came, in order
 	watched  func(*kvv1.WatchRequest, grpc.ServerStreamingServer[kvv1.WatchResponse]) error
+
+	statusFailure error
+	statusCalls   atomic.Int32
+	shardIDs      []string
+	clusterID     string       // in the header of Increment
+	received      atomic.Int32 // calls of KVService
+	held          atomic.Int32 // how many more of them are never answered
 }
 
 func (n *node) next(ctx context.Context, id string) error {
@@ -61,7 +72,7 @@ func (n *node) Increment(ctx context.Context, request *kvv1.IncrementRequest) (*
 	if err := n.next(ctx, request.GetRequestId()); err != nil {
 		return nil, err
 	}
-	return &kvv1.IncrementResponse{Header: &kvv1.ResponseHeader{Term: n.term}, Value: 7}, nil
+	return &kvv1.IncrementResponse{Header: &kvv1.ResponseHeader{Term: n.term, ClusterId: n.clusterID}, Value: 7}, nil
 }
 
 func (n *node) Get(ctx context.Context, _ *kvv1.GetRequest) (*kvv1.GetResponse, error) {
@@ -79,7 +90,29 @@ func (n *node) Execute(ctx context.Context, request *kvv1.ExecuteRequest) (*kvv1
 }
 
 func (n *node) Status(context.Context, *clusterv1.StatusRequest) (*clusterv1.StatusResponse, error) {
-	return n.status(), nil
+	n.statusCalls.Add(1)
+	return n.status(), n.statusFailure
+}
+
+func (n *node) ListShards(context.Context, *shardv1.ListShardsRequest) (*shardv1.ListShardsResponse, error) {
+	response := &shardv1.ListShardsResponse{}
+	for _, id := range n.shardIDs {
+		response.Shards = append(response.Shards, &shardv1.Shard{ClusterId: id})
+	}
+	return response, nil
+}
+
+// arrived counts a call, and holds it until it ends if the test wants that.
+func (n *node) arrived(ctx context.Context, method string) error {
+	if !strings.Contains(method, "KVService") {
+		return nil
+	}
+	isHeld := n.held.Add(-1) >= 0
+	n.received.Add(1)
+	if isHeld {
+		<-ctx.Done()
+	}
+	return ctx.Err()
 }
 
 func (n *node) Pipeline(stream grpc.BidiStreamingServer[kvv1.PipelineRequest, kvv1.PipelineResponse]) error {
@@ -120,13 +153,36 @@ func (n *node) Pipeline(stream grpc.BidiStreamingServer[kvv1.PipelineRequest, kv
 // serve starts a stand-in on a port that the kernel chooses.
 func serve(t *testing.T) *node {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	return serveAt(t, "127.0.0.1:0")
+}
+
+// streamsMax is what a real node allows on one connection.
+const streamsMax = 1000
+
+func serveAt(t *testing.T, address string) *node {
+	t.Helper()
+	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	one := &node{address: listener.Addr().String()}
 	one.status = func() *clusterv1.StatusResponse { return leading(one, one) }
-	server := grpc.NewServer()
+	unary := func(ctx context.Context, request any, call *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		if err := one.arrived(ctx, call.FullMethod); err != nil {
+			return nil, err
+		}
+		return next(ctx, request)
+	}
+	streaming := func(service any, stream grpc.ServerStream, call *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+		if err := one.arrived(stream.Context(), call.FullMethod); err != nil {
+			return err
+		}
+		return next(service, stream)
+	}
+	server := grpc.NewServer(
+		grpc.MaxConcurrentStreams(streamsMax), grpc.UnaryInterceptor(unary), grpc.StreamInterceptor(streaming))
+	one.stop = server.Stop
+	shardv1.RegisterShardServiceServer(server, one)
 	kvv1.RegisterKVServiceServer(server, one)
 	clusterv1.RegisterClusterServiceServer(server, one)
 	go func() { _ = server.Serve(listener) }()
@@ -140,7 +196,8 @@ func leading(said, leader *node) *clusterv1.StatusResponse {
 		return &clusterv1.Member{Name: n.address, GrpcAddress: n.address, Leader: n == leader}
 	}
 	return &clusterv1.StatusResponse{
-		Node: said.address, Leader: leader.address, Term: 1, Members: []*clusterv1.Member{member(said), member(leader)},
+		ClusterId: "ours", Node: said.address, Leader: leader.address, Term: 1,
+		Members: []*clusterv1.Member{member(said), member(leader)},
 	}
 }
 

@@ -40,9 +40,9 @@ var byReason = map[string]error{
 
 const domain = "redan"
 
-// handshakeFailed is how gRPC begins the text of a call that was never sent because a handshake failed.
-var handshakeFailed = regexp.MustCompile(
-	`^connection error: desc = "(transport: authentication handshake failed|error reading server preface)`)
+// neverSent is how gRPC begins the text of a call that found no connection to leave by.
+var neverSent = regexp.MustCompile(
+	`^connection error: desc = "(transport: (Error while dialing|authentication handshake failed)|error reading server preface)`)
 
 // notGRPC is how gRPC describes a server that responds in another protocol.
 var notGRPC = regexp.MustCompile(`error reading server preface: .*frame too large|missing selected ALPN property`)
@@ -109,7 +109,7 @@ func errorOfCall(err error) *Error {
 	case codes.Unauthenticated:
 		found.outcome = ErrRejected
 	case codes.Unavailable:
-		if handshakeFailed.MatchString(found.Message) {
+		if neverSent.MatchString(found.Message) {
 			found.outcome = ErrNotApplied
 			if notGRPC.MatchString(found.Message) {
 				found.Message = wrongPort

@@ -135,7 +135,7 @@ func (p *Pipeline) Execute(ctx context.Context) ([]Result, error) {
 	for len(sending.waiting) > 0 {
 		before := len(sending.waiting)
 		address := c.find(ctx, attempts)
-		failure := c.send(ctx, address, sending, attempts.limit(time.Now()))
+		failure := c.send(ctx, address, sending, attempts)
 		if len(sending.waiting) < before {
 			attempts = newAttempts(&c.options, time.Now()) // the time limit is one for going on
 		}
@@ -211,12 +211,13 @@ func (b *batches) answered(positions []int, response *kvv1.PipelineResponse) (ag
 }
 
 // send sends a part of what waits over one stream; it returns why some of it has to be sent again, nil if nothing has.
-func (c *Client) send(ctx context.Context, address string, b *batches, limit time.Duration) *Error {
-	connection, failure := c.connection(address)
+func (c *Client) send(ctx context.Context, address string, b *batches, attempts *attempts) *Error {
+	connection, failure := c.connect(ctx, address, true, attempts.probe(time.Now()))
 	if failure != nil {
 		return failure // nothing was sent
 	}
-	limited, cancel := context.WithTimeout(c.authorized(ctx), limit)
+	defer connection.release()
+	limited, cancel := context.WithTimeout(c.authorized(ctx), attempts.limit(time.Now()))
 	defer cancel()
 	messages := b.messages()
 	stream, err := kvv1.NewKVServiceClient(connection).Pipeline(limited)
@@ -245,9 +246,13 @@ func (c *Client) send(ctx context.Context, address string, b *batches, limit tim
 		if err == nil && len(response.GetValues()) != len(positions) {
 			err = io.ErrUnexpectedEOF
 		}
+		failure := connection.check(response.GetHeader())
 		if err != nil {
+			failure = errorOfCall(err)
+		}
+		if failure != nil {
 			b.waiting = append(again, b.waiting[sent:]...)
-			return b.broke(errorOfCall(err), messages[at:])
+			return b.broke(failure, messages[at:])
 		}
 		repeated, reason := b.answered(positions, response)
 		again = append(again, repeated...)

@@ -100,9 +100,11 @@ type attempts struct {
 	options *options
 	ends    time.Time
 	// waits is how long a node may wait before it answers.
-	waits  time.Duration
-	failed int
-	chance func() float64
+	waits time.Duration
+	// mayWait means that the call may take long, so that short calls must not queue behind it.
+	mayWait bool
+	failed  int
+	chance  func() float64
 	// onlyReads means that it changes nothing, whatever the outcome of the call.
 	onlyReads bool
 	// unknown is what the last attempt of unknown outcome failed with.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/redan-kv/redan/clients/go/clusterv1"
+	"github.com/redan-kv/redan/clients/go/internal/shardv1"
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
@@ -20,6 +21,7 @@ const (
 
 // routes choose the node for a call: the leader if it is known, because any other node would forward to it. The
 // addresses that the caller gave are never forgotten: those that the cluster advertises may be unreachable from here.
+// They also define the cluster: any other address is trusted only with a cluster id that was learned through them.
 type routes struct {
 	mutex   sync.Mutex
 	given   []string
@@ -27,6 +29,8 @@ type routes struct {
 	avoided map[string]time.Time
 	target  string
 	term    uint64
+	// clusterIDs are the id of the cluster, or those of its shards.
+	clusterIDs []string
 }
 
 func newRoutes(addresses []string) (*routes, error) {
@@ -96,6 +100,35 @@ func (r *routes) failed(address string, now time.Time) {
 	r.avoided[address] = now.Add(avoidFor)
 	if r.target == address {
 		r.target = ""
+	}
+}
+
+// isOwn reports whether a node with this cluster id may be used.
+func (r *routes) isOwn(clusterID string) bool {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return slices.Contains(r.clusterIDs, clusterID)
+}
+
+// adopt records the cluster id at a given address. A new one, as after a restore, replaces the old.
+func (r *routes) adopt(clusterID string) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if !slices.Contains(r.clusterIDs, clusterID) {
+		r.clusterIDs = []string{clusterID}
+	}
+}
+
+// learnedShards records the ids of all shards, as a node of the cluster has listed them.
+func (r *routes) learnedShards(shards []*shardv1.Shard) {
+	if len(shards) == 0 {
+		return
+	}
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	r.clusterIDs = nil
+	for _, shard := range shards {
+		r.clusterIDs = append(r.clusterIDs, shard.GetClusterId())
 	}
 }
 

@@ -48,10 +48,11 @@ func (c *Client) ScanStream(ctx context.Context, what ScanOptions) iter.Seq2[Ent
 func (c *Client) scanAt(
 	ctx context.Context, address string, request *kvv1.ScanStreamRequest, yield func(Entry, error) bool,
 ) *Error {
-	connection, failure := c.connection(address)
+	connection, failure := c.connect(ctx, address, true, c.options.attemptTimeout/3)
 	if failure != nil {
 		return failure
 	}
+	defer connection.release()
 	ctx, cancel := context.WithCancel(c.authorized(ctx))
 	defer cancel()
 	stream, err := kvv1.NewKVServiceClient(connection).ScanStream(ctx, request)
@@ -65,6 +66,9 @@ func (c *Client) scanAt(
 		}
 		if err != nil {
 			return errorOfCall(err)
+		}
+		if failure := connection.check(response.GetHeader()); failure != nil {
+			return failure
 		}
 		for _, found := range response.GetEntries() {
 			if !yield(Entry{string(found.GetKey()), found.Value, found.GetValueOmitted()}, nil) {

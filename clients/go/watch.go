@@ -3,6 +3,7 @@ package redan
 import (
 	"context"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -71,13 +72,15 @@ type Watch struct {
 	request *kvv1.WatchRequest // its start moves on with the responses
 	changes []*kvv1.KeyChange  // those that came and were not told yet
 
-	stream    grpc.ServerStreamingClient[kvv1.WatchResponse] // nil while there is none
-	endStream context.CancelFunc
-	address   string
+	stream     grpc.ServerStreamingClient[kvv1.WatchResponse] // nil while there is none
+	endStream  context.CancelFunc
+	connection *connection
+	address    string
 
 	compacted *Error          // what a node said that does not keep the next change; another one may
 	asked     map[string]bool // who was asked for it since then
-	owners    []string        // the nodes of the shard that owns the keys, which a node of another shard has named
+	// owners are the nodes of the shard that owns the keys, which a node of another shard has named; then the given ones.
+	owners []string
 }
 
 // Watch subscribes to changes of keys. To keep a local copy of the keys, read them after Watch returns, then apply the
@@ -180,8 +183,14 @@ func (w *Watch) receive() error {
 			w.asked[w.address] = true
 			continue
 		}
-		if nodes := failure.Metadata["nodes"]; failure.Reason == "WRONG_SHARD" && nodes != "" {
+		if nodes := failure.Metadata["nodes"]; failure.Reason == "WRONG_SHARD" && nodes != "" && len(w.owners) == 0 {
+			w.client.learnShards(w.ctx, w.address, w.client.options.attemptTimeout/3)
 			w.owners = strings.Split(nodes, ",")
+			for _, given := range w.client.routes.given {
+				if given != w.address && !slices.Contains(w.owners, given) {
+					w.owners = append(w.owners, given)
+				}
+			}
 		}
 		if attempts == nil {
 			attempts = readAttempts(&w.client.options, time.Now())
@@ -197,15 +206,16 @@ func (w *Watch) receive() error {
 func (w *Watch) next(wasOpen bool) *Error {
 	limit := w.client.options.attemptTimeout / 3
 	if !wasOpen {
-		if failure := w.check(limit); failure != nil {
-			return failure
-		}
-		connection, failure := w.client.connection(w.address)
+		connection, failure := w.client.connect(w.ctx, w.address, true, limit)
 		if failure != nil {
 			return failure
 		}
 		ctx, end := context.WithCancel(w.client.authorized(w.ctx))
-		w.endStream = end
+		context.AfterFunc(ctx, connection.release)
+		w.connection, w.endStream = connection, end
+		if failure := w.check(limit); failure != nil {
+			return failure
+		}
 		stream, err := kvv1.NewKVServiceClient(connection).Watch(ctx, w.request)
 		if err != nil {
 			return errorOfCall(err)
@@ -215,6 +225,9 @@ func (w *Watch) next(wasOpen bool) *Error {
 	response, err := w.stream.Recv()
 	if err != nil {
 		return errorOfCall(err)
+	}
+	if failure := w.connection.check(response.GetHeader()); failure != nil {
+		return failure
 	}
 	if wasOpen && len(response.GetChanges()) == 0 && proto.Equal(response.GetNext(), w.request.GetStart()) {
 		if failure := w.check(limit); failure != nil {
@@ -248,7 +261,7 @@ func (w *Watch) choose(attempts *attempts) (string, error) {
 
 // check verifies that a silent node still receives changes: a partitioned one knows no leader.
 func (w *Watch) check(limit time.Duration) *Error {
-	status, failure := w.client.askStatus(w.ctx, w.address, limit)
+	status, failure := w.client.askStatus(w.ctx, w.connection, limit)
 	if failure != nil && failure.Code == codes.PermissionDenied {
 		return nil // a user who has no right to ask may still watch
 	}
