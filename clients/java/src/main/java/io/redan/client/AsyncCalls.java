@@ -25,7 +25,8 @@ abstract class AsyncCalls<V> {
   /** Makes a call that changes nothing. */
   final <Q extends Message, R extends Message, T> CompletableFuture<T> read(
       MethodDescriptor<Q, R> method, Message.Builder request, Function<R, T> read) {
-    return caller.run(new Call<>(method, filled(request, false), read, true, true, Duration.ZERO));
+    return caller.run(
+        new Call<>(method, filled(request, false), read, true, true, Duration.ZERO, false));
   }
 
   /** Makes a call that has a request id, if writes get one. */
@@ -33,20 +34,21 @@ abstract class AsyncCalls<V> {
       MethodDescriptor<Q, R> method, Message.Builder request, Function<R, T> read) {
     var runsOnce = caller.settings.requestIds();
     return caller.run(
-        new Call<>(method, filled(request, true), read, runsOnce, false, Duration.ZERO));
+        new Call<>(method, filled(request, true), read, runsOnce, false, Duration.ZERO, false));
   }
 
-  /** Makes a call that cannot have a request id. */
+  /** Runs a command that cannot have a request id, and may block. */
   final <Q extends Message, R extends Message, T> CompletableFuture<T> once(
       MethodDescriptor<Q, R> method, Message.Builder request, Function<R, T> read) {
     return caller.run(
-        new Call<>(method, filled(request, false), read, false, false, Duration.ZERO));
+        new Call<>(method, filled(request, false), read, false, false, Duration.ZERO, true));
   }
 
   /** Makes a write that does not need a request id, for doing it twice is the same as once. */
   final <Q extends Message, R extends Message, T> CompletableFuture<T> repeatable(
       MethodDescriptor<Q, R> method, Message.Builder request, Function<R, T> read) {
-    return caller.run(new Call<>(method, filled(request, false), read, true, false, Duration.ZERO));
+    return caller.run(
+        new Call<>(method, filled(request, false), read, true, false, Duration.ZERO, false));
   }
 
   /** Makes a write that may block for some time; it cannot have a request id. */
@@ -59,7 +61,8 @@ abstract class AsyncCalls<V> {
     if (!wait.isZero()) {
       Fields.set(request, "wait", Times.duration(wait));
     }
-    return caller.run(new Call<>(method, filled(request, false), read, runsOnce, false, wait));
+    return caller.run(
+        new Call<>(method, filled(request, false), read, runsOnce, false, wait, !wait.isZero()));
   }
 
   /** Sets the fields that many requests have in common, as far as this one has them. */

@@ -12,6 +12,7 @@ import java.util.function.Function;
  *     id
  * @param onlyReads whether it changes nothing, whatever its outcome
  * @param patience how long the node may wait before it answers
+ * @param mayWait whether it may take long, so that short calls must not queue behind it
  */
 record Call<Q extends Message, R extends Message, T>(
     MethodDescriptor<Q, R> method,
@@ -19,4 +20,5 @@ record Call<Q extends Message, R extends Message, T>(
     Function<R, T> read,
     boolean runsOnce,
     boolean onlyReads,
-    Duration patience) {}
+    Duration patience,
+    boolean mayWait) {}

@@ -4,6 +4,7 @@ import com.google.protobuf.Message;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientCall;
+import io.grpc.Context;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.stub.ClientCalls;
@@ -12,19 +13,28 @@ import io.redan.cluster.v1.ClusterServiceGrpc;
 import io.redan.cluster.v1.StatusRequest;
 import io.redan.cluster.v1.StatusResponse;
 import io.redan.kv.v1.ResponseHeader;
+import io.redan.shard.v1.ListShardsRequest;
+import io.redan.shard.v1.ListShardsResponse;
+import io.redan.shard.v1.Shard;
+import io.redan.shard.v1.ShardServiceGrpc;
 import java.time.Duration;
 import java.util.Iterator;
+import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Function;
 
 /**
  * Sends calls to the leader, and retries them while that is safe.
  *
  * <p>No thread waits for an answer, and none is kept between calls. Whoever cancels a call may have
  * it applied nevertheless.
+ *
+ * <p>An address that the caller did not give gets only Status, until the right cluster has answered
+ * on that connection.
  */
 final class Caller implements AutoCloseable {
   final Settings settings;
@@ -147,7 +157,7 @@ final class Caller implements AutoCloseable {
       search = made = new CompletableFuture<>();
     }
     var candidates = routes.candidates(System.nanoTime());
-    firstWithLeader(candidates.iterator(), settings.attemptTimeout().toNanos() / 3)
+    firstWithLeader(candidates.iterator(), probeNanos())
         .whenComplete(
             (found, failure) -> {
               synchronized (this) {
@@ -185,7 +195,7 @@ final class Caller implements AutoCloseable {
   /** Asks one node after the other for Status; returns the first answer, or the last error. */
   private CompletableFuture<Found> firstStatus(Iterator<String> addresses, long nanos) {
     var address = addresses.next();
-    return statusOf(address, nanos)
+    return using(address, false, connection -> statusOf(connection, nanos))
         .handle(
             (status, failure) -> {
               if (failure == null) {
@@ -205,36 +215,92 @@ final class Caller implements AutoCloseable {
         .thenCompose(next -> next);
   }
 
-  /** Asks one node for Status. */
-  CompletableFuture<StatusResponse> statusOf(String address, long nanos) {
-    var answer = new CompletableFuture<StatusResponse>();
+  /** Returns the timeout for asking a node about itself. */
+  long probeNanos() {
+    return settings.attemptTimeout().toNanos() / 3;
+  }
+
+  /** Does some work with a connection to a node, and releases that when the work is complete. */
+  <T> CompletableFuture<T> using(
+      String address, boolean mayWait, Function<Connection, CompletableFuture<T>> work) {
+    Connection connection;
     try {
-      start(
-          address,
-          ClusterServiceGrpc.getStatusMethod(),
-          StatusRequest.getDefaultInstance(),
-          nanos,
-          answer);
+      connection = connections.checkout(address, mayWait);
     } catch (RedanException closed) {
-      answer.completeExceptionally(closed);
+      return CompletableFuture.failedFuture(closed);
     }
+    return work.apply(connection).whenComplete((done, failure) -> connection.release());
+  }
+
+  /** Returns a connection for a stream, which is released when its context is cancelled. */
+  Connection connectionFor(Context stream, String address) {
+    var connection = connections.checkout(address, true);
+    stream.addListener(ended -> connection.release(), Runnable::run);
+    return connection;
+  }
+
+  /** Returns the channel for any call but Status, once it is known to lead to the right cluster. */
+  CompletableFuture<Channel> channelOf(Connection connection) {
+    if (connection.isGiven || routes.isOwn(connection.clusterId)) {
+      return CompletableFuture.completedFuture(connection.channel);
+    }
+    return statusOf(connection, probeNanos()).thenApply(status -> connection.channel);
+  }
+
+  /** Returns the status of a node of this cluster. Only a given address can reject the call. */
+  CompletableFuture<StatusResponse> statusOf(Connection connection, long nanos) {
+    var answer = new CompletableFuture<StatusResponse>();
+    var request = StatusRequest.getDefaultInstance();
+    start(connection.channel, ClusterServiceGrpc.getStatusMethod(), request, nanos, answer);
+    return answer.handle(
+        (status, failure) -> {
+          if (failure != null) {
+            var error = errorOf(failure);
+            throw connection.isGiven
+                ? error
+                : unusable(connection.address + " did not name its cluster: " + error.getMessage());
+          }
+          connection.clusterId = status.getClusterId();
+          if (connection.isGiven) {
+            routes.adopt(status.getClusterId());
+          } else if (!routes.isOwn(status.getClusterId())) {
+            throw unusable(connection.ofOtherCluster(status.getClusterId()));
+          }
+          return status;
+        });
+  }
+
+  private static RedanException unusable(String text) {
+    return new NotAppliedException(text, Status.Code.UNAVAILABLE, "", Map.of(), null);
+  }
+
+  /**
+   * Asks a node for the cluster ids of all shards. Without them, other shards are used only at
+   * given addresses.
+   */
+  CompletableFuture<Void> learnShards(String address) {
+    return using(address, false, connection -> channelOf(connection).thenCompose(this::shardsAt))
+        .thenApply(listed -> listed.getShardsList().stream().map(Shard::getClusterId).toList())
+        .thenAccept(routes::learnedShards)
+        .exceptionally(failure -> null);
+  }
+
+  private CompletableFuture<ListShardsResponse> shardsAt(Channel channel) {
+    var answer = new CompletableFuture<ListShardsResponse>();
+    var request = ListShardsRequest.getDefaultInstance();
+    start(channel, ShardServiceGrpc.getListShardsMethod(), request, probeNanos(), answer);
     return answer;
   }
 
-  /** Returns the connection to a node. */
-  Channel channel(String address) {
-    return connections.to(address);
-  }
-
   /** Makes one attempt at one node. */
-  private <Q, R> ClientCall<Q, R> start(
-      String address,
+  private static <Q, R> ClientCall<Q, R> start(
+      Channel channel,
       MethodDescriptor<Q, R> method,
       Q request,
       long nanos,
       CompletableFuture<R> answer) {
     var options = CallOptions.DEFAULT.withDeadlineAfter(nanos, TimeUnit.NANOSECONDS);
-    var call = channel(address).newCall(method, options);
+    var call = channel.newCall(method, options);
     ClientCalls.asyncUnaryCall(call, request, new Answer<>(answer));
     return call;
   }
@@ -292,21 +358,31 @@ final class Caller implements AutoCloseable {
     }
 
     private void ask(String address) {
+      using(address, call.mayWait(), this::sendOn)
+          .whenComplete((response, failure) -> answered(address, response, failure));
+    }
+
+    private CompletableFuture<R> sendOn(Connection connection) {
+      return channelOf(connection)
+          .thenCompose(this::send)
+          .thenApply(
+              response -> {
+                connection.check(headerOf(response));
+                return response;
+              });
+    }
+
+    private CompletableFuture<R> send(Channel channel) {
       var answer = new CompletableFuture<R>();
-      answer.whenComplete((response, failure) -> answered(address, response, failure));
-      try {
-        var started =
-            start(
-                address, call.method(), call.request(), attempts.nanos(System.nanoTime()), answer);
-        result.whenComplete(
-            (value, failure) -> {
-              if (result.isCancelled()) {
-                started.cancel("the caller has cancelled the call", null);
-              }
-            });
-      } catch (RedanException closed) {
-        answer.completeExceptionally(closed);
-      }
+      var started =
+          start(channel, call.method(), call.request(), attempts.nanos(System.nanoTime()), answer);
+      result.whenComplete(
+          (value, failure) -> {
+            if (result.isCancelled()) {
+              started.cancel("the caller has cancelled the call", null);
+            }
+          });
+      return answer;
     }
 
     private void answered(String address, R response, Throwable failure) {

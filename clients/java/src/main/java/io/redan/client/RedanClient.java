@@ -184,8 +184,9 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
 
     /** Returns the client, which connects on the first call. */
     public RedanClient<String> build() {
-      var connections = new Connections(transport, user, password);
-      var caller = new Caller(settings, new Routes(addresses), connections);
+      var routes = new Routes(addresses);
+      var connections = new Connections(routes.given, transport, user, password);
+      var caller = new Caller(settings, routes, connections);
       var view = new View<>(database, ReadMode.DEFAULT, Codec.TEXT);
       return new RedanClient<>(new AsyncRedanClient<>(caller, view));
     }

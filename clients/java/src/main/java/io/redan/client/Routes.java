@@ -18,7 +18,8 @@ import java.util.regex.Pattern;
  *
  * <p>A node that failed is asked again only when no other is left, or after {@link #AVOID_NANOS}.
  * The addresses that the caller gave are never forgotten, because those that the cluster
- * advertises may be unreachable from here.
+ * advertises may be unreachable from here. They also define the cluster: any other address is
+ * trusted only with a cluster id that was learned through them.
  *
  * <p>Leaves to the caller: asking for Status, and the time.
  */
@@ -30,7 +31,11 @@ final class Routes {
   private static final Pattern ADDRESS =
       Pattern.compile("(\\[[^\\[\\]]+]|[^:\\[\\]\\s]+)(?::(\\d{1,5}))?");
 
-  private final Set<String> given = new LinkedHashSet<>();
+  final Set<String> given = new LinkedHashSet<>();
+
+  /** The id of the cluster, or those of its shards. */
+  private List<String> clusterIds = List.of();
+
   private List<String> members = List.of();
 
   /** Until when each address that failed is asked last. */
@@ -82,6 +87,25 @@ final class Routes {
     avoided.put(address, now + AVOID_NANOS);
     if (target.equals(address)) {
       target = "";
+    }
+  }
+
+  /** Returns whether a node with this cluster id may be used. */
+  synchronized boolean isOwn(String clusterId) {
+    return clusterId != null && clusterIds.contains(clusterId);
+  }
+
+  /** Records the cluster id at a given address. A new one, as after a restore, replaces the old. */
+  synchronized void adopt(String clusterId) {
+    if (!isOwn(clusterId)) {
+      clusterIds = List.of(clusterId);
+    }
+  }
+
+  /** Records the ids of all shards, as a node of the cluster has listed them. */
+  synchronized void learnedShards(List<String> ids) {
+    if (!ids.isEmpty()) {
+      clusterIds = ids;
     }
   }
 

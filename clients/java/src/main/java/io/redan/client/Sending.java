@@ -1,6 +1,7 @@
 package io.redan.client;
 
 import io.grpc.CallOptions;
+import io.grpc.Channel;
 import io.grpc.stub.ClientCallStreamObserver;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.ClientResponseObserver;
@@ -35,28 +36,54 @@ final class Sending {
   }
 
   private void send(String address) {
-    var stream = new Stream(address);
+    caller
+        .using(
+            address,
+            true,
+            connection ->
+                caller.channelOf(connection).thenCompose(channel -> send(connection, channel)))
+        .whenComplete(
+            (error, unsent) -> goOn(address, unsent == null ? error : Caller.errorOf(unsent)));
+  }
+
+  /** Makes one attempt. Returns why something has to be sent again, null if nothing has. */
+  private CompletableFuture<RedanException> send(Connection connection, Channel channel) {
+    var stream = new Stream(connection);
+    var nanos = attempts.nanos(System.nanoTime());
+    var options = CallOptions.DEFAULT.withDeadlineAfter(nanos, TimeUnit.NANOSECONDS);
+    var call = channel.newCall(KVServiceGrpc.getPipelineMethod(), options);
+    ClientCalls.asyncBidiStreamingCall(call, stream);
+    return stream.outcome;
+  }
+
+  /** Goes on with what is left, after an error if there is one. */
+  private void goOn(String address, RedanException error) {
+    if (error == null) {
+      attempt();
+      return;
+    }
+    if (Attempts.isNodeAtFault(error)) {
+      caller.routes.failed(address, System.nanoTime());
+    }
     try {
-      var nanos = attempts.nanos(System.nanoTime());
-      var options = CallOptions.DEFAULT.withDeadlineAfter(nanos, TimeUnit.NANOSECONDS);
-      var call = caller.channel(address).newCall(KVServiceGrpc.getPipelineMethod(), options);
-      ClientCalls.asyncBidiStreamingCall(call, stream);
-    } catch (RedanException closed) {
-      stream.ended(closed);
+      Later.run(attempts.pauseNanos(error, System.nanoTime(), batches.runsOnce()), this::attempt);
+    } catch (RedanException last) {
+      batches.gaveUp(error);
+      result.complete(batches.replies());
     }
   }
 
   /** One attempt. gRPC calls its methods one after the other. */
   private final class Stream implements ClientResponseObserver<PipelineRequest, PipelineResponse> {
-    private final String address;
+    final CompletableFuture<RedanException> outcome = new CompletableFuture<>();
+    private final Connection connection;
     private final int before = batches.left();
     private final Iterator<PipelineRequest> messages = batches.begin().iterator();
     private ClientCallStreamObserver<PipelineRequest> requests;
     private boolean isSent;
-    private boolean hasEnded;
 
-    Stream(String address) {
-      this.address = address;
+    Stream(Connection connection) {
+      this.connection = connection;
     }
 
     @Override
@@ -84,6 +111,7 @@ final class Sending {
     @Override
     public void onNext(PipelineResponse response) {
       try {
+        connection.check(response.getHeader());
         batches.answered(response);
         caller.routes.answered(response.getHeader());
       } catch (RedanException wrong) {
@@ -107,34 +135,17 @@ final class Sending {
       }
     }
 
-    /** Goes on with what is left, after an error if there is one. */
-    void ended(RedanException broken) {
-      if (hasEnded) {
+    private void ended(RedanException broken) {
+      if (outcome.isDone()) {
         return;
       }
-      hasEnded = true;
       if (broken != null) {
         batches.broke(broken);
       }
       if (batches.left() < before) {
         attempts = caller.attempts(false, Duration.ZERO); // the time limit is one for going on
       }
-      var error = broken != null ? broken : batches.lastError();
-      if (error == null) {
-        attempt();
-        return;
-      }
-      if (Attempts.isNodeAtFault(error)) {
-        caller.routes.failed(address, System.nanoTime());
-      }
-      try {
-        Later.run(
-            attempts.pauseNanos(error, System.nanoTime(), batches.runsOnce()),
-            Sending.this::attempt);
-      } catch (RedanException last) {
-        batches.gaveUp(error);
-        result.complete(batches.replies());
-      }
+      outcome.complete(broken != null ? broken : batches.lastError());
     }
   }
 }

@@ -35,6 +35,8 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
   private Iterator<ScanStreamResponse> responses;
 
   private Iterator<ScanEntry> entries = List.<ScanEntry>of().iterator();
+  private Context.CancellableContext stream = life.withCancellation();
+  private Connection connection;
   private String address = "";
 
   private StreamedKeys(Caller caller, ScanStreamRequest request) {
@@ -71,6 +73,7 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
       }
       try {
         var response = next();
+        connection.check(response.getHeader());
         entries = response.getEntriesList().iterator();
         request.setPageToken(response.getNextPageToken());
         if (response.getNextPageToken().isEmpty()) {
@@ -78,6 +81,7 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
         }
         return;
       } catch (RuntimeException failure) {
+        stream.cancel(null);
         responses = null;
         if (life.isCancelled()) {
           return;
@@ -91,16 +95,16 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
   /** Returns the next response of the node that was chosen, of a new stream unless there is one. */
   private ScanStreamResponse next() {
     if (responses == null) {
-      var before = life.attach();
+      stream = life.withCancellation();
+      connection = caller.connectionFor(stream, address);
+      var channel = Waiting.on(caller.channelOf(connection));
+      var before = stream.attach();
       try {
         responses =
             ClientCalls.blockingServerStreamingCall(
-                caller.channel(address),
-                KVServiceGrpc.getScanStreamMethod(),
-                CallOptions.DEFAULT,
-                request.build());
+                channel, KVServiceGrpc.getScanStreamMethod(), CallOptions.DEFAULT, request.build());
       } finally {
-        life.detach(before);
+        stream.detach(before);
       }
     }
     if (!responses.hasNext()) {

@@ -14,6 +14,7 @@ import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.HashSet;
 import java.util.Iterator;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.NoSuchElementException;
@@ -46,6 +47,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   private Iterator<WatchResponse> responses;
 
   private Context.CancellableContext stream = life.withCancellation();
+  private Connection connection;
   private String address = "";
 
   /** The error of a node that no longer has the next change; another node may still have it. */
@@ -54,7 +56,10 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   /** Who was asked for it since then. */
   private final Set<String> asked = new HashSet<>();
 
-  /** The nodes of the shard that owns the keys, which a node of another shard has named. */
+  /**
+   * The nodes of the shard that owns the keys, which a node of another shard has named; then the
+   * given ones.
+   */
   private Queue<String> owners = new ArrayDeque<>();
 
   Watch(AsyncCalls<V> calls, WatchRequest.Builder request) {
@@ -150,8 +155,12 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
           asked.add(address);
           continue;
         }
-        if (error.reason().equals("WRONG_SHARD") && error.metadata().containsKey("nodes")) {
-          owners = new ArrayDeque<>(List.of(error.metadata().get("nodes").split(",")));
+        var nodes = error.metadata().get("nodes");
+        if (error.reason().equals("WRONG_SHARD") && nodes != null && owners.isEmpty()) {
+          Waiting.on(caller.learnShards(address));
+          var found = new LinkedHashSet<>(List.of(nodes.split(",")));
+          caller.routes.given.stream().filter(one -> !one.equals(address)).forEach(found::add);
+          owners = new ArrayDeque<>(found);
         }
         attempts = attempts != null ? attempts : caller.attempts(true, Duration.ZERO);
         caller.pause(attempts, address, error);
@@ -178,16 +187,15 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   /** Returns the next response of the node that was chosen, of a new stream unless there is one. */
   private WatchResponse next(boolean wasOpen) {
     if (!wasOpen) {
-      check();
       stream = life.withCancellation();
+      connection = caller.connectionFor(stream, address);
+      check();
+      var channel = Waiting.on(caller.channelOf(connection));
       var before = stream.attach();
       try {
         responses =
             ClientCalls.blockingServerStreamingCall(
-                caller.channel(address),
-                KVServiceGrpc.getWatchMethod(),
-                CallOptions.DEFAULT,
-                request.build());
+                channel, KVServiceGrpc.getWatchMethod(), CallOptions.DEFAULT, request.build());
       } finally {
         stream.detach(before);
       }
@@ -199,6 +207,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   }
 
   private void take(WatchResponse response, boolean wasOpen) {
+    connection.check(response.getHeader());
     if (wasOpen
         && response.getChangesCount() == 0
         && response.getNext().equals(request.getStart())) {
@@ -217,7 +226,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   private void check() {
     StatusResponse status;
     try {
-      status = Waiting.on(caller.statusOf(address, caller.settings.attemptTimeout().toNanos() / 3));
+      status = Waiting.on(caller.statusOf(connection, caller.probeNanos()));
     } catch (RuntimeException failure) {
       if (Caller.errorOf(failure).code() == Status.Code.PERMISSION_DENIED) {
         return; // a user who has no right to ask may still watch

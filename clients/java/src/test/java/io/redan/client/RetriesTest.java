@@ -15,6 +15,7 @@ import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
@@ -143,8 +144,8 @@ class RetriesTest {
 
   @Test
   void connectionFailureIsReportedAsNotApplied() {
-    try (var connections = new Connections(Transport.PLAIN, "", "")) {
-      var stub = KVServiceGrpc.newBlockingStub(connections.to("127.0.0.1:1"));
+    try (var connections = new Connections(Set.of(), Transport.PLAIN, "", "")) {
+      var stub = KVServiceGrpc.newBlockingStub(connections.checkout("127.0.0.1:1", false).channel);
       var refused =
           assertThrows(
               StatusRuntimeException.class, () -> stub.get(GetRequest.getDefaultInstance()));

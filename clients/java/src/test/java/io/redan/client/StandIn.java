@@ -43,6 +43,10 @@ import io.redan.kv.v1.ScanStreamResponse;
 import io.redan.kv.v1.Value;
 import io.redan.kv.v1.WatchRequest;
 import io.redan.kv.v1.WatchResponse;
+import io.redan.shard.v1.ListShardsRequest;
+import io.redan.shard.v1.ListShardsResponse;
+import io.redan.shard.v1.Shard;
+import io.redan.shard.v1.ShardServiceGrpc;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
@@ -53,11 +57,15 @@ import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 
 /** A stand-in for a node: it answers as a test tells it, on a port that the kernel chooses. */
 final class StandIn implements AutoCloseable {
   static final Value OK = Value.newBuilder().setStatus("OK").build();
+
+  /** On one connection. A real node allows 1,000; fewer make the tests cheaper. */
+  static final int STREAMS_MAX = 501;
 
   /** The answers to the first calls that are no success. */
   final Queue<StatusRuntimeException> failures = new ConcurrentLinkedQueue<>();
@@ -97,15 +105,37 @@ final class StandIn implements AutoCloseable {
   volatile String token = "";
   volatile long term = 1;
   volatile Supplier<StatusResponse> status = () -> leading(this);
-  private final Server server;
+  volatile StatusRuntimeException statusFailure;
+  volatile String clusterId = "ours";
+
+  /** The cluster id in the header of Increment. */
+  volatile String answersAs = "";
+
+  volatile List<String> shardIds = List.of();
+  final AtomicInteger statusCalls = new AtomicInteger();
+
+  /** Counts the calls of KVService. */
+  final AtomicInteger received = new AtomicInteger();
+
+  /** How many more of them are never answered. */
+  final AtomicInteger held = new AtomicInteger();
+
+  final Server server;
 
   StandIn() {
+    this(0);
+  }
+
+  StandIn(int port) {
     try {
       server =
-          NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+          NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", port))
+              .maxConcurrentCallsPerConnection(STREAMS_MAX)
               .addService(new Keys())
               .addService(new Cluster())
+              .addService(new Shards())
               .intercept(new Tokens())
+              .intercept(new Arrivals())
               .build()
               .start();
     } catch (IOException failure) {
@@ -123,6 +153,7 @@ final class StandIn implements AutoCloseable {
   StatusResponse leading(StandIn leader) {
     var response =
         StatusResponse.newBuilder().setNode(address).setLeader(leader.address).setTerm(1);
+    response.setClusterId(clusterId);
     for (var node : List.of(this, leader)) {
       response.addMembers(
           Member.newBuilder()
@@ -179,7 +210,7 @@ final class StandIn implements AutoCloseable {
 
     @Override
     public void increment(IncrementRequest request, StreamObserver<IncrementResponse> to) {
-      var header = ResponseHeader.newBuilder().setTerm(term);
+      var header = ResponseHeader.newBuilder().setTerm(term).setClusterId(answersAs);
       answer(
           to,
           request.getRequestId(),
@@ -292,8 +323,38 @@ final class StandIn implements AutoCloseable {
   private final class Cluster extends ClusterServiceGrpc.ClusterServiceImplBase {
     @Override
     public void status(StatusRequest request, StreamObserver<StatusResponse> to) {
+      statusCalls.incrementAndGet();
+      if (statusFailure != null) {
+        to.onError(statusFailure);
+        return;
+      }
       to.onNext(status.get());
       to.onCompleted();
+    }
+  }
+
+  private final class Shards extends ShardServiceGrpc.ShardServiceImplBase {
+    @Override
+    public void listShards(ListShardsRequest request, StreamObserver<ListShardsResponse> to) {
+      var response = ListShardsResponse.newBuilder();
+      shardIds.forEach(id -> response.addShards(Shard.newBuilder().setClusterId(id)));
+      to.onNext(response.build());
+      to.onCompleted();
+    }
+  }
+
+  private final class Arrivals implements ServerInterceptor {
+    @Override
+    public <Q, R> ServerCall.Listener<Q> interceptCall(
+        ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+      if (KVServiceGrpc.SERVICE_NAME.equals(call.getMethodDescriptor().getServiceName())) {
+        var isHeld = held.getAndDecrement() > 0;
+        received.incrementAndGet();
+        if (isHeld) {
+          return new ServerCall.Listener<>() {};
+        }
+      }
+      return next.startCall(call, headers);
     }
   }
 
