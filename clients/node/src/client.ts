@@ -438,7 +438,8 @@ export class Client extends Collections {
     const runsOnce = this.#requestIds && isDataCommand(words);
     const request = { ...this.#scope, args: words, requestId: runsOnce ? this.newId() : '' };
     const call: Unary<ExecuteResponse__Output> = (kv, ...rest) => kv.execute(request, ...rest);
-    const how = { ...this.#how, runsOnce: onlyReads(words) ? ('read' as const) : runsOnce };
+    const mayBlock = !isDataCommand(words);
+    const how = { ...this.#how, runsOnce: onlyReads(words) ? ('read' as const) : runsOnce, mayBlock };
     return replyOf((await this.#connections.invoke(call, how)).value);
   }
 

@@ -1,31 +1,18 @@
-// Connections to the nodes of a cluster, one each, made when it is first asked; and what is repeated, at which of them.
+// Which node of a cluster a call goes to, and what is repeated. An address that the caller did not give gets only Status,
+// until the right cluster has answered on that connection.
 
 import type { CallOptions, ClientUnaryCall, requestCallback } from '@grpc/grpc-js';
 import { Metadata } from '@grpc/grpc-js';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Answer, Unary } from './collections.js';
-import { errorOfCall, RedanError, RequestError } from './errors.js';
-import type { ClusterServiceClient } from './generated/redan/cluster/v1/ClusterService.js';
+import { errorOfCall, NotAppliedError, RedanError, RequestError } from './errors.js';
 import type { StatusResponse__Output } from './generated/redan/cluster/v1/StatusResponse.js';
-import type { KVServiceClient } from './generated/redan/kv/v1/KVService.js';
+import type { ListShardsResponse__Output } from './generated/redan/shard/v1/ListShardsResponse.js';
 import { Attempts, isNodeAtFault, type Limits } from './policy.js';
-import { ClusterService, KVService } from './protos.js';
+import { type Connection, ofOtherCluster, Pool } from './pool.js';
 import { Routes } from './routes.js';
 import type { Transport } from './tls.js';
-
-/** Above the largest value that a server can be set to take. The server enforces its own limit. */
-const MESSAGE_BYTES_MAX = 1024 * 1024 * 1024;
-/** Proxy environment variables are ignored; a restarted node is reached within a second. */
-const CHANNEL_OPTIONS = {
-  'grpc.enable_http_proxy': 0,
-  'grpc.initial_reconnect_backoff_ms': 50,
-  'grpc.max_reconnect_backoff_ms': 1000,
-  'grpc.keepalive_time_ms': 10_000,
-  'grpc.keepalive_timeout_ms': 5_000,
-  'grpc.max_receive_message_length': MESSAGE_BYTES_MAX,
-  'grpc.max_send_message_length': MESSAGE_BYTES_MAX,
-};
 
 /** How a call is made, beside what it asks. */
 export interface Call {
@@ -33,6 +20,8 @@ export interface Call {
   runsOnce: boolean | 'read';
   /** How many ms the server may wait before it answers. */
   waits?: number | undefined;
+  /** Whether it is a command that may wait, for a time that only its arguments say. */
+  mayBlock?: boolean;
   /** Ends the call. Its write may still be applied. */
   signal?: AbortSignal | undefined;
   limits?: Limits | undefined;
@@ -52,9 +41,7 @@ export class Connections {
   /** What is closed with the client. */
   readonly opened = new Set<{ close(): Promise<void> }>();
   readonly #routes: Routes;
-  readonly #transport: Transport;
-  readonly #nodes = new Map<string, { kv: KVServiceClient; cluster: ClusterServiceClient }>();
-  #isClosed = false;
+  readonly #pool: Pool;
 
   constructor(
     addresses: string | readonly string[],
@@ -63,8 +50,8 @@ export class Connections {
     user: string | undefined,
     password = '',
   ) {
-    this.#transport = transport;
     this.#routes = new Routes(addresses);
+    this.#pool = new Pool(this.#routes.given, transport);
     this.limits = limits;
     for (const [name, limit] of Object.entries(limits)) {
       if (!(limit > 0)) throw new RangeError(`${name} is ${limit}, and has to be greater than 0 ms`);
@@ -81,9 +68,7 @@ export class Connections {
   /** End all open leases and watches, and close all connections. */
   async close(): Promise<void> {
     if (this.opened.size > 0) await Promise.allSettled([...this.opened].map((one) => one.close()));
-    this.#isClosed = true;
-    for (const node of this.#nodes.values()) node.kv.close();
-    this.#nodes.clear();
+    this.#pool.close();
   }
 
   /** Return the attempts of a call that begins now. */
@@ -103,7 +88,7 @@ export class Connections {
       let last = new RedanError('nobody was asked');
       for (const address of this.#routes.candidates(Date.now())) {
         try {
-          return await this.askStatus(address, attempts.limit(Date.now()), bounds.signal);
+          return await this.#statusAt(address, attempts.limit(Date.now()), bounds.signal);
         } catch (failure) {
           bounds.signal?.throwIfAborted();
           last = failure as RedanError;
@@ -122,12 +107,14 @@ export class Connections {
     for (;;) {
       const address = await this.find(attempts);
       try {
-        const kv = this.kv(address);
+        const connection = await this.connect(address, Boolean(how.mayBlock || how.waits), attempts);
         const response = await this.#once<Response>(
           attempts.limit(Date.now()),
-          (options, callback) => call(kv, this.metadata, options, callback),
+          (options, callback) => call(connection.stubs.kv, this.metadata, options, callback),
           signal,
-        );
+        ).finally(() => connection.release());
+        const misrouted = connection.check(response.header);
+        if (misrouted) throw misrouted;
         this.#routes.answered(response.header);
         return response;
       } catch (failure) {
@@ -168,7 +155,7 @@ export class Connections {
     let leaderless: [string, StatusResponse__Output] | undefined;
     for (const address of candidates) {
       try {
-        const said = await this.askStatus(address, attempts.probe(Date.now()), attempts.signal);
+        const said = await this.#statusAt(address, attempts.probe(Date.now()), attempts.signal);
         if (said.leader) return this.#routes.learned(address, said, Date.now());
         // It may be cut off, and would answer stale reads with old values for as long as that lasts.
         leaderless ??= [address, said];
@@ -188,27 +175,58 @@ export class Connections {
     return leaderless ? this.#routes.learned(...leaderless, Date.now()) : (candidates[0] as string);
   }
 
-  /** Return the status of the cluster, as one node sees it. */
-  askStatus(address: string, limit: number, signal?: AbortSignal): Promise<StatusResponse__Output> {
-    const { cluster } = this.#node(address);
-    return this.#once(limit, (options, callback) => cluster.status({}, this.metadata, options, callback), signal);
-  }
-
-  /** Return the stub of a node. */
-  kv(address: string): KVServiceClient {
-    return this.#node(address).kv;
-  }
-
-  #node(address: string): { kv: KVServiceClient; cluster: ClusterServiceClient } {
-    if (this.#isClosed) throw new RequestError('the client is closed', 'CANCELLED');
-    let node = this.#nodes.get(address);
-    if (node === undefined) {
-      const { credentials, options } = this.#transport(address);
-      const kv = new KVService(address, credentials, { ...CHANNEL_OPTIONS, ...options });
-      const cluster = new ClusterService(address, credentials, { channelOverride: kv.getChannel() });
-      node = { kv, cluster };
-      this.#nodes.set(address, node);
+  /**
+   * Return the connection for any call but Status, which has to release it. At an address that the caller did not give,
+   * the right cluster has answered on it.
+   */
+  async connect(address: string, mayWait: boolean, attempts: Attempts): Promise<Connection> {
+    const connection = this.#pool.checkout(address, mayWait);
+    if (connection.isGiven || this.#routes.isOwn(connection.clusterId)) return connection;
+    try {
+      await this.askStatus(connection, attempts.probe(Date.now()), attempts.signal);
+    } catch (failure) {
+      connection.release();
+      throw failure;
     }
-    return node;
+    return connection;
+  }
+
+  async #statusAt(address: string, limit: number, signal?: AbortSignal): Promise<StatusResponse__Output> {
+    const connection = this.#pool.checkout(address, false);
+    return this.askStatus(connection, limit, signal).finally(() => connection.release());
+  }
+
+  /** Return the status of a node of this cluster. Only a given address can fail with a RequestError. */
+  async askStatus(connection: Connection, limit: number, signal?: AbortSignal): Promise<StatusResponse__Output> {
+    const { address, isGiven } = connection;
+    const said = await this.#once<StatusResponse__Output>(
+      limit,
+      (options, callback) => connection.stubs.cluster.status({}, this.metadata, options, callback),
+      signal,
+    ).catch((failure: unknown) => {
+      if (isGiven || !(failure instanceof RedanError)) throw failure;
+      throw new NotAppliedError(`${address} did not name its cluster: ${failure.message}`, 'UNAVAILABLE');
+    });
+    connection.clusterId = said.clusterId;
+    if (isGiven) this.#routes.adopt(said.clusterId);
+    if (this.#routes.isOwn(said.clusterId)) return said;
+    throw new NotAppliedError(ofOtherCluster(address, said.clusterId), 'UNAVAILABLE');
+  }
+
+  /**
+   * Return where to look for a shard after a node has named its addresses: there, and then at the given ones. Other
+   * shards have cluster ids of their own, so the node is asked for those.
+   */
+  async owners(address: string, named: string[], attempts: Attempts): Promise<string[]> {
+    try {
+      const connection = await this.connect(address, false, attempts);
+      const { shards } = await this.#once<ListShardsResponse__Output>(attempts.probe(Date.now()), (options, callback) =>
+        connection.stubs.shards.listShards({}, this.metadata, options, callback),
+      ).finally(() => connection.release());
+      this.#routes.learnedShards(shards.map((shard) => shard.clusterId));
+    } catch (failure) {
+      if (!(failure instanceof RedanError)) throw failure;
+    }
+    return [...new Set([...named, ...this.#routes.given.filter((other) => other !== address)])];
   }
 }

@@ -10,7 +10,7 @@ const DOMAIN = 'redan';
 /** Status codes which mean, even without details, that a call was not applied and a retry would fail too. */
 const REFUSED_BY_GRPC = new Set(['INVALID_ARGUMENT', 'UNIMPLEMENTED', 'PERMISSION_DENIED', 'NOT_FOUND']);
 /** The messages of gRPC for a call that was never sent, because there was no connection. */
-const NEVER_SENT = /^No connection established|Waiting for LB pick$/;
+const NEVER_SENT = /^No connection established|^Channel closed before call started|Waiting for LB pick$/;
 /** How gRPC describes a server that responds in another protocol. */
 const NOT_GRPC = /^No connection established\. Last error: Protocol error/;
 const WRONG_PORT = 'this is not the gRPC port of a node (7400 by default); it may be its Redis port or its admin port';

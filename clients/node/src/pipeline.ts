@@ -5,10 +5,10 @@ import { type Metadata, type ServiceError, status } from '@grpc/grpc-js';
 
 import type { Bounds, Connections } from './connections.js';
 import { errorOfCall, OutcomeUnknownError, RedanError } from './errors.js';
-import type { KVServiceClient } from './generated/redan/kv/v1/KVService.js';
 import type { PipelineResponse__Output } from './generated/redan/kv/v1/PipelineResponse.js';
 import type { ReadMode } from './generated/redan/kv/v1/ReadMode.js';
-import { afterUnknown, isSafe, ofRead } from './policy.js';
+import { afterUnknown, type Attempts, isSafe, ofRead } from './policy.js';
+import type { Connection } from './pool.js';
 import { type Argument, duration, encoded, isDataCommand, newId, onlyReads, type Reply, replyOf, type Text } from './values.js';
 
 /** Where the server's own cost of a message no longer shows; it takes 10,000. */
@@ -122,10 +122,9 @@ export class Pipeline extends Commands {
     while (batches.waiting.length > 0) {
       const before = batches.waiting.length;
       const address = await client.find(attempts);
-      signal?.throwIfAborted();
       let error: RedanError | null = null;
       try {
-        error = await batches.send(client.kv(address), client.metadata, attempts.limit(Date.now()), signal);
+        error = await this.#send(address, batches, attempts);
         // The timeout limits the time without progress, because a pipeline may have any length.
         if (batches.waiting.length < before) attempts = client.attempts(false, 0, this.#bounds);
         if (error !== null) await client.pause(attempts, address, error, batches.runsOnce());
@@ -140,6 +139,21 @@ export class Pipeline extends Commands {
     const failed = batches.results.find((result) => result instanceof RedanError);
     if (failed !== undefined && options.throwErrors !== false) throw failed;
     return batches.results;
+  }
+
+  /** Make one attempt; return why something has to be sent again, null if nothing has. */
+  async #send(address: string, batches: Batches, attempts: Attempts): Promise<RedanError | null> {
+    let connection: Connection | undefined;
+    try {
+      connection = await this.#connections.connect(address, true, attempts);
+      attempts.signal?.throwIfAborted();
+      return await batches.send(connection, this.#connections.metadata, attempts.limit(Date.now()), attempts.signal);
+    } catch (unsent) {
+      if (unsent instanceof RedanError) return unsent;
+      throw unsent;
+    } finally {
+      connection?.release();
+    }
   }
 }
 
@@ -178,14 +192,14 @@ class Batches {
   }
 
   /** Send a part of what waits over one stream; return why some of it has to be sent again, null if nothing has. */
-  send(kv: KVServiceClient, metadata: Metadata, limit: number, signal?: AbortSignal): Promise<RedanError | null> {
+  send(connection: Connection, metadata: Metadata, limit: number, signal?: AbortSignal): Promise<RedanError | null> {
     const messages = this.#messages();
     const again: number[] = [];
     let answered = 0;
     let sent = 0;
     let why: RedanError | null = null;
     return new Promise((resolve) => {
-      const stream = kv.pipeline(metadata, { deadline: Date.now() + limit });
+      const stream = connection.stubs.kv.pipeline(metadata, { deadline: Date.now() + limit });
       const cancel = (): void => stream.cancel();
       signal?.addEventListener('abort', cancel);
       let isOver = false;
@@ -199,6 +213,8 @@ class Batches {
         resolve(failure ?? why);
       };
       stream.on('data', (response: PipelineResponse__Output) => {
+        const misrouted = connection.check(response.header);
+        if (misrouted) end(misrouted);
         const positions = messages[answered];
         if (isOver || positions === undefined || response.values.length !== positions.length) {
           stream.cancel();

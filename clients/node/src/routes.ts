@@ -1,7 +1,7 @@
 // Which node to ask: the leader if it is known, because any other node would forward to it; else any reachable one.
 //
 // The addresses that the caller gave are never forgotten: those that the cluster advertises may be unreachable from
-// here.
+// here. They also define the cluster: any other address is trusted only with a cluster id that was learned through them.
 
 import type { StatusResponse__Output } from './generated/redan/cluster/v1/StatusResponse.js';
 import type { ResponseHeader__Output } from './generated/redan/kv/v1/ResponseHeader.js';
@@ -21,7 +21,9 @@ export function withPort(address: string): string {
 }
 
 export class Routes {
-  readonly #given: string[];
+  readonly given: readonly string[];
+  /** The id of the cluster, or those of its shards. */
+  #clusterIds: string[] = [];
   #members: string[] = [];
   readonly #avoided = new Map<string, number>();
   /** The node to ask; empty if it has to be found out first. */
@@ -30,8 +32,8 @@ export class Routes {
 
   constructor(addresses: string | readonly string[]) {
     const given = typeof addresses === 'string' ? addresses.split(',') : addresses;
-    this.#given = [...new Set(given.map((address) => withPort(address.trim())))];
-    if (this.#given.length === 0) throw new RangeError('at least one address is needed');
+    this.given = [...new Set(given.map((address) => withPort(address.trim())))];
+    if (this.given.length === 0) throw new RangeError('at least one address is needed');
   }
 
   /** Return the nodes to ask for the leader, with those that failed recently last. */
@@ -40,13 +42,28 @@ export class Routes {
       const end = this.#avoided.get(address) ?? 0;
       return end > now ? end : 0;
     };
-    return [...new Set([...this.#given, ...this.#members])].sort((a, b) => until(a) - until(b));
+    return [...new Set([...this.given, ...this.#members])].sort((a, b) => until(a) - until(b));
   }
 
   /** Note that a node should not be asked next. */
   failed(address: string, now: number): void {
     this.#avoided.set(address, now + AVOID_MS);
     if (this.target === address) this.target = '';
+  }
+
+  /** Return whether a node with this cluster id may be used. */
+  isOwn(clusterId: string | undefined): boolean {
+    return clusterId !== undefined && this.#clusterIds.includes(clusterId);
+  }
+
+  /** Record the cluster id at a given address. A new one, as after a restore, replaces the old. */
+  adopt(clusterId: string): void {
+    if (!this.isOwn(clusterId)) this.#clusterIds = [clusterId];
+  }
+
+  /** Record the ids of all shards, as a node of the cluster has listed them. */
+  learnedShards(clusterIds: string[]): void {
+    if (clusterIds.length > 0) this.#clusterIds = clusterIds;
   }
 
   /** Record the cluster status that the node at an address returned; return the node to ask. */

@@ -2,14 +2,15 @@
 // call counts from such a break. The stream has no deadline: a node may be silent for long where few keys match, and
 // the connection notices a dead one.
 
-import type { ServiceError } from '@grpc/grpc-js';
+import type { ClientReadableStream, ServiceError } from '@grpc/grpc-js';
 
 import type { Bounds, Connections } from './connections.js';
-import { errorOfCall, OutcomeUnknownError, type RedanError } from './errors.js';
+import { errorOfCall, OutcomeUnknownError, RedanError } from './errors.js';
 import type { ScanEntry__Output } from './generated/redan/kv/v1/ScanEntry.js';
 import type { ScanStreamRequest } from './generated/redan/kv/v1/ScanStreamRequest.js';
 import type { ScanStreamResponse__Output } from './generated/redan/kv/v1/ScanStreamResponse.js';
 import type { Attempts } from './policy.js';
+import type { Connection } from './pool.js';
 
 /** Yield what a request finds. */
 export async function* streamed(
@@ -22,24 +23,31 @@ export async function* streamed(
   let pageToken = '';
   for (;;) {
     const address = await connections.find(attempts ?? connections.attempts(true, 0, bounds));
-    signal?.throwIfAborted();
-    const stream = connections.kv(address).scanStream({ ...request, pageToken }, connections.metadata);
-    stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
-    const cancel = (): void => stream.cancel();
+    let connection: Connection | undefined;
+    let stream: ClientReadableStream<ScanStreamResponse__Output> | undefined;
+    const cancel = (): void => stream?.cancel();
     signal?.addEventListener('abort', cancel);
     let error: RedanError = new OutcomeUnknownError('the stream of keys ended early', 'UNAVAILABLE');
     try {
+      connection = await connections.connect(address, true, attempts ?? connections.attempts(true, 0, bounds));
+      signal?.throwIfAborted();
+      stream = connection.stubs.kv.scanStream({ ...request, pageToken }, connections.metadata);
+      stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
       for await (const response of stream as AsyncIterable<ScanStreamResponse__Output>) {
+        const misrouted = connection.check(response.header);
+        if (misrouted) throw misrouted;
         attempts = undefined;
         yield* response.entries;
         pageToken = response.nextPageToken;
         if (pageToken === '') return;
       }
     } catch (failure) {
-      error = errorOfCall(failure as ServiceError);
+      signal?.throwIfAborted();
+      error = failure instanceof RedanError ? failure : errorOfCall(failure as ServiceError);
     } finally {
       signal?.removeEventListener('abort', cancel);
       cancel();
+      connection?.release();
     }
     signal?.throwIfAborted();
     attempts ??= connections.attempts(true, 0, bounds);

@@ -8,6 +8,7 @@ import { CompactedError, errorOfCall, NotAppliedError, OutcomeUnknownError, Reda
 import type { KeyChange__Output } from './generated/redan/kv/v1/KeyChange.js';
 import type { WatchResponse__Output } from './generated/redan/kv/v1/WatchResponse.js';
 import type { Attempts } from './policy.js';
+import type { Connection } from './pool.js';
 import { type Keys, keysOf } from './ranges.js';
 import { encoded, type Text } from './values.js';
 
@@ -64,12 +65,12 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
   #changes: Change[] = [];
   #stream: ClientReadableStream<WatchResponse__Output> | undefined;
   #responses: AsyncIterator<WatchResponse__Output> | undefined;
-  #address = '';
+  #connection: Connection | undefined;
   /** The error of a node that no longer has the next change; another node may still have it. */
   #compacted: CompactedError | undefined;
   /** Who was asked for it since then. */
   readonly #asked = new Set<string>();
-  /** The nodes of the shard that owns the keys, which a node of another shard has named. */
+  /** The nodes of the shard that owns the keys, which a node of another shard has named; then the given ones. */
   #owners: string[] = [];
   #begun: Promise<void> | undefined;
   /** Settles when all earlier requests for a change have; they run one at a time. */
@@ -132,7 +133,7 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#connections.opened.delete(this);
-    this.#stream?.cancel();
+    this.#endStream();
   }
 
   [Symbol.asyncIterator](): this {
@@ -147,25 +148,28 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
   async #receive(): Promise<void> {
     let attempts: Attempts | undefined;
     while (!this.#isClosed) {
-      let address = this.#address;
+      let address = this.#connection?.address ?? '';
       try {
         if (this.#responses === undefined) {
           attempts ??= this.#connections.attempts(true);
           address = await this.#choose(attempts);
-          await this.#open(address, attempts.probe(Date.now()));
+          await this.#open(address, attempts);
         }
+        const connection = this.#connection as Connection;
         const { done, value } = await (this.#responses as AsyncIterator<WatchResponse__Output>).next();
         if (done) throw new OutcomeUnknownError('the stream of changes ended', 'UNAVAILABLE');
+        const misrouted = connection.check(value.header);
+        if (misrouted) throw misrouted;
         const next = { index: BigInt(value.next?.index ?? 0), place: value.next?.place ?? 0 };
         const isQuiet = value.changes.length === 0 && next.index === this.#start?.index;
-        if (isQuiet && attempts === undefined) await this.#check(address, this.#connections.attempts().probe(Date.now()));
+        if (isQuiet && attempts === undefined) await this.#check(connection, this.#connections.attempts());
         this.#changes.push(...value.changes.map(changeOf));
         this.#start = next;
         this.#compacted = undefined;
         this.#asked.clear();
         return;
       } catch (failure) {
-        this.#stream?.cancel();
+        this.#endStream();
         this.#responses = undefined;
         if (this.#isClosed) return;
         const error = failure instanceof RedanError ? failure : errorOfCall(failure as ServiceError);
@@ -173,10 +177,11 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
           if (error === this.#compacted) throw error;
           this.#compacted = error;
         }
-        if (error.reason === 'WRONG_SHARD' && this.#compacted === undefined) {
-          this.#owners = error.metadata['nodes']?.split(',') ?? [];
-        }
         attempts ??= this.#connections.attempts(true);
+        const nodes = error.reason === 'WRONG_SHARD' ? error.metadata['nodes'] : undefined;
+        if (nodes !== undefined && this.#compacted === undefined && this.#owners.length === 0) {
+          this.#owners = await this.#connections.owners(address, nodes.split(','), attempts);
+        }
         if (this.#compacted === undefined) await this.#connections.pause(attempts, address, error, true);
         else this.#asked.add(address);
       }
@@ -193,23 +198,33 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     return other;
   }
 
-  async #open(address: string, limit: number): Promise<void> {
-    await this.#check(address, limit);
+  async #open(address: string, attempts: Attempts): Promise<void> {
+    const connection = await this.#connections.connect(address, true, attempts);
+    this.#connection = connection;
+    await this.#check(connection, attempts);
+    if (this.#isClosed) throw new RequestError('the watch is closed', 'CANCELLED');
     const start = this.#start && { index: String(this.#start.index), place: this.#start.place };
-    this.#stream = this.#connections.kv(address).watch({ ...this.#request, start }, this.#connections.metadata);
+    this.#stream = connection.stubs.kv.watch({ ...this.#request, start }, this.#connections.metadata);
     this.#stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
     this.#responses = this.#stream[Symbol.asyncIterator]();
-    this.#address = address;
     this.#connections.opened.add(this);
   }
 
+  #endStream(): void {
+    this.#stream?.cancel();
+    this.#connection?.release();
+    this.#connection = undefined;
+  }
+
   /** Verify that a silent node still receives changes. */
-  async #check(address: string, limit: number): Promise<void> {
-    const said = await this.#connections.askStatus(address, limit).catch((error: unknown) => {
+  async #check(connection: Connection, attempts: Attempts): Promise<void> {
+    const said = await this.#connections.askStatus(connection, attempts.probe(Date.now())).catch((error: unknown) => {
       if (error instanceof RequestError) return undefined; // a user who has no right to ask may still watch
       throw error;
     });
-    if (said?.leader === '') throw new NotAppliedError(`${address} knows no leader`, 'UNAVAILABLE', 'NO_LEADER');
+    if (said?.leader === '') {
+      throw new NotAppliedError(`${connection.address} knows no leader`, 'UNAVAILABLE', 'NO_LEADER');
+    }
   }
 }
 

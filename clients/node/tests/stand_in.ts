@@ -4,7 +4,7 @@ import { Metadata, Server, ServerCredentials, status } from '@grpc/grpc-js';
 import { after } from 'node:test';
 
 import { ClusterService, KVService } from '../src/index.js';
-import { errorInfoType, statusType } from '../src/protos.js';
+import { errorInfoType, ShardService, statusType } from '../src/protos.js';
 
 /** What ends a call. */
 export interface Refusal {
@@ -43,6 +43,9 @@ export class Node {
    * without an end in it the stream stays open. */
   answers: any[] = [];
   statusCalls = 0;
+  /** The cluster ids that ListShards returns. */
+  shardIds: string[] = [];
+  stop = (): void => undefined;
   status: () => object = () => leading([this], this);
 
   answer(request: any, metadata: Metadata): any {
@@ -54,15 +57,18 @@ export class Node {
 }
 
 /** Return what the first of some nodes says of a cluster that one of them leads. */
-export function leading(nodes: Node[], leader: Node): object {
+export function leading(nodes: Node[], leader: Node, clusterId = 'ours'): object {
   const members = nodes.map((node) => ({ name: node.address, grpcAddress: node.address, leader: node === leader }));
-  return { node: nodes[0]?.address, leader: leader.address, term: '1', members };
+  return { clusterId, node: nodes[0]?.address, leader: leader.address, term: '1', members };
 }
 
-/** Serve a stand-in on a port that the kernel chooses, until the tests of the file are over. */
-export async function serve(): Promise<Node> {
+/** On one connection. A real node allows 1,000; fewer make the tests cheaper. */
+export const STREAMS_MAX = 501;
+
+/** Serve a stand-in, by default on a port that the kernel chooses, until the tests of the file are over. */
+export async function serve(address = '127.0.0.1:0'): Promise<Node> {
   const node = new Node();
-  const server = new Server();
+  const server = new Server({ 'grpc.max_concurrent_streams': STREAMS_MAX });
   const unary = (call: any, callback: any): void => {
     const answer = node.answer(call.request, call.metadata);
     if (answer === silence) return;
@@ -109,16 +115,21 @@ export async function serve(): Promise<Node> {
     Status: (_call: any, callback: any) => {
       node.statusCalls += 1;
       const answer = node.status();
-      if (answer !== silence) callback(null, answer);
+      if ('details' in answer) callback(answer);
+      else if (answer !== silence) callback(null, answer);
     },
   } as never);
+  server.addService(ShardService.service, {
+    ListShards: (_call: any, callback: any) => callback(null, { shards: node.shardIds.map((clusterId) => ({ clusterId })) }),
+  } as never);
   await new Promise<void>((resolve, reject) => {
-    server.bindAsync('127.0.0.1:0', ServerCredentials.createInsecure(), (error, port) => {
+    server.bindAsync(address, ServerCredentials.createInsecure(), (error, port) => {
       node.address = `127.0.0.1:${port}`;
       if (error) reject(error);
       else resolve();
     });
   });
-  after(() => server.forceShutdown());
+  node.stop = () => server.forceShutdown();
+  after(node.stop);
   return node;
 }
