@@ -1,7 +1,6 @@
-//! The client: connections, and the way of a call from one node to the next.
+//! The client, and the way of a call from one node to the next.
 
 use std::{
-    collections::HashMap,
     future::{Future, IntoFuture},
     pin::Pin,
     sync::{
@@ -14,25 +13,22 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use tokio::time::{Instant, timeout};
 use tonic::{
-    Code, Request,
+    Code, Request, Response, Status,
     metadata::{Ascii, MetadataValue},
-    transport::Channel,
 };
 
 use crate::{
     calls::{Call, Method},
-    error::{Error, Failure},
+    connections::{Connection, Connections},
+    error::{CONNECTION_ENDED, Error},
     policy::{Attempts, Repetition, Settings, is_node_at_fault, random},
     routes::Routes,
     stubs::{
         cluster::{StatusRequest, StatusResponse, cluster_service_client::ClusterServiceClient},
-        kv::kv_service_client::KvServiceClient,
+        shard::{ListShardsRequest, shard_service_client::ShardServiceClient},
     },
     transport::Transport,
 };
-
-/// Above the largest value that a server can be set to take. The server enforces its own limit.
-const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 /// Reads and writes keys of a cluster.
 ///
@@ -51,9 +47,8 @@ struct Shared {
     /// What the ids of this client's writes begin with; empty if writes get none.
     id_prefix: String,
     ids: AtomicU64,
-    transport: Transport,
     routes: Mutex<Routes>,
-    channels: Mutex<HashMap<String, Channel>>,
+    connections: Connections,
 }
 
 /// The options of a client; created by [`Client::connect`].
@@ -140,13 +135,13 @@ impl Connect {
         let mut authorization = MetadataValue::try_from(authorization).expect("ASCII is a value of metadata");
         authorization.set_sensitive(true);
         let id_prefix = if self.request_ids { format!("{:016x}{:016x}-", random(), random()) } else { String::new() };
+        let routes = self.routes?;
         let shared = Shared {
             authorization,
             id_prefix,
             ids: AtomicU64::new(1),
-            transport: self.transport,
-            routes: Mutex::new(self.routes?),
-            channels: Mutex::default(),
+            connections: Connections::new(routes.given.clone(), self.transport),
+            routes: Mutex::new(routes),
         };
         Ok(Client { shared: Arc::new(shared), database: self.database, settings: self.settings })
     }
@@ -211,7 +206,7 @@ impl Client {
             let mut last = Error::invalid("no address is known");
             let candidates = self.routes().candidates(Instant::now());
             for address in candidates {
-                match self.ask_status(&address, attempts.limit()).await {
+                match self.status_at(&address, attempts.limit()).await {
                     Ok(status) => {
                         self.routes().learned(&address, &status, Instant::now());
                         return Ok(status);
@@ -242,23 +237,25 @@ impl Client {
             *place = self.new_id();
             runs_once = !place.is_empty();
         }
+        // The commands that may be done twice include all that block.
+        let may_wait = !waits.is_zero() || repetition == Repetition::Doubles;
         let mut attempts = self.attempts(repetition == Repetition::Reads, waits);
         loop {
             let address = self.find(&attempts).await;
-            let limit = attempts.limit();
-            let sent = self.request(request.clone(), Some(limit));
-            let answered = async {
-                let answered = Q::send(self.kv(&address)?, sent).await;
-                answered.map_err(|status| Error::of_call(&address, &status))
+            let attempt = async {
+                let connection = self.connection(&address, may_wait, self.probe(&attempts)).await?;
+                let limit = attempts.limit();
+                let sent = Q::send(connection.kv(), self.request(request.clone(), Some(limit)));
+                let response = within(&address, limit, sent).await?;
+                connection.check(Q::header(&response))?;
+                Ok(response)
             };
-            let error = match timeout(limit, answered).await {
-                Ok(Ok(response)) => {
-                    let response = response.into_inner();
+            let error = match attempt.await {
+                Ok(response) => {
                     Q::header(&response).inspect(|header| self.routes().answered(header));
                     return Ok(response);
                 }
-                Ok(Err(error)) => error,
-                Err(_) => Error::lost(Code::DeadlineExceeded, format!("{address} did not answer in time")),
+                Err(error) => error,
             };
             self.pause(&mut attempts, &address, error, runs_once).await?;
         }
@@ -290,7 +287,7 @@ impl Client {
         let mut candidates = self.routes().candidates(Instant::now());
         let mut leaderless = None;
         for address in &candidates {
-            match self.ask_status(address, attempts.limit().min(self.settings.attempt_timeout / 3)).await {
+            match self.status_at(address, self.probe(attempts)).await {
                 // It may be cut off, and would answer stale reads with old values for as long as that lasts.
                 Ok(status) if status.leader.is_empty() => leaderless = leaderless.or(Some((address, status))),
                 Ok(status) => return self.routes().learned(address, &status, Instant::now()),
@@ -305,12 +302,57 @@ impl Client {
         }
     }
 
-    pub(crate) async fn ask_status(&self, address: &str, limit: Duration) -> Result<StatusResponse, Error> {
-        let mut stub = ClusterServiceClient::new(self.channel(address)?);
-        match timeout(limit, stub.status(self.request(StatusRequest {}, Some(limit)))).await {
-            Ok(Ok(answered)) => Ok(answered.into_inner()),
-            Ok(Err(status)) => Err(Error::of_call(address, &status)),
-            Err(_) => Err(Error::lost(Code::DeadlineExceeded, format!("{address} did not answer in time"))),
+    /// Returns the timeout for asking a node about itself.
+    pub(crate) fn probe(&self, attempts: &Attempts) -> Duration {
+        attempts.limit().min(self.settings.attempt_timeout / 3)
+    }
+
+    /// Returns the connection for any call but Status. At an address that the caller did not give, the right cluster
+    /// has answered on it.
+    pub(crate) async fn connection(
+        &self,
+        address: &str,
+        may_wait: bool,
+        limit: Duration,
+    ) -> Result<Arc<Connection>, Error> {
+        let connection = self.shared.connections.checkout(address, may_wait)?;
+        if !connection.is_given && !connection.cluster_id().as_deref().is_some_and(|id| self.routes().is_own(id)) {
+            self.ask_status(&connection, limit).await?;
+        }
+        Ok(connection)
+    }
+
+    async fn status_at(&self, address: &str, limit: Duration) -> Result<StatusResponse, Error> {
+        let connection = self.shared.connections.checkout(address, false)?;
+        self.ask_status(&connection, limit).await
+    }
+
+    /// Returns the status of a node of this cluster. Only a given address can reject the call.
+    pub(crate) async fn ask_status(&self, connection: &Connection, limit: Duration) -> Result<StatusResponse, Error> {
+        let address = &connection.address;
+        let mut stub = ClusterServiceClient::new(connection.channel.clone());
+        let status = match within(address, limit, stub.status(self.request(StatusRequest {}, Some(limit)))).await {
+            Err(error) if !connection.is_given && error.reason() != CONNECTION_ENDED => {
+                return Err(Error::unsent(format!("{address} did not name its cluster: {error}")));
+            }
+            answered => answered?,
+        };
+        *connection.cluster_id() = Some(status.cluster_id.clone());
+        if connection.is_given {
+            self.routes().adopt(&status.cluster_id);
+        } else if !self.routes().is_own(&status.cluster_id) {
+            return Err(Error::unsent(connection.of_other_cluster(&status.cluster_id)));
+        }
+        Ok(status)
+    }
+
+    /// Asks a node for the cluster ids of all shards. Without them, other shards are used only at given addresses.
+    pub(crate) async fn learn_shards(&self, address: &str, limit: Duration) {
+        let Ok(connection) = self.connection(address, false, limit).await else { return };
+        let mut stub = ShardServiceClient::new(connection.channel.clone());
+        let request = self.request(ListShardsRequest {}, Some(limit));
+        if let Ok(listed) = within(address, limit, stub.list_shards(request)).await {
+            self.routes().learned_shards(listed.shards.into_iter().map(|shard| shard.cluster_id).collect());
         }
     }
 
@@ -334,34 +376,19 @@ impl Client {
         request
     }
 
-    /// Returns the stub for a node.
-    pub(crate) fn kv(&self, address: &str) -> Result<KvServiceClient<Channel>, Error> {
-        Ok(KvServiceClient::new(self.channel(address)?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
-    }
-
-    /// Returns the connection to a node, which is made by the first call, and again after it broke.
-    fn channel(&self, address: &str) -> Result<Channel, Error> {
-        let mut channels = self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(found) = channels.get(address) {
-            return Ok(found.clone());
-        }
-        let endpoint = self.shared.transport.endpoint(address).map_err(|error| {
-            let failure = Failure::new(Code::Unavailable, format!("invalid address {address:?}: {error}"));
-            Error::NotApplied(Box::new(failure))
-        })?;
-        // A connection that is silently gone is noticed within 15 seconds, and a call before that by its own time limit.
-        let made = endpoint
-            .connect_timeout(Duration::from_secs(1))
-            .http2_keep_alive_interval(Duration::from_secs(10))
-            .keep_alive_timeout(Duration::from_secs(5))
-            .connect_lazy();
-        channels.insert(address.to_owned(), made.clone());
-        Ok(made)
-    }
-
     pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
         self.shared.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the response of a unary call, unless its time limit passes first.
+async fn within<R>(
+    address: &str,
+    limit: Duration,
+    call: impl Future<Output = Result<Response<R>, Status>>,
+) -> Result<R, Error> {
+    match timeout(limit, call).await {
+        Ok(answered) => answered.map(Response::into_inner).map_err(|status| Error::of_call(address, &status)),
+        Err(_) => Err(Error::lost(Code::DeadlineExceeded, format!("{address} did not answer in time"))),
     }
 }

@@ -24,6 +24,7 @@ mod calls;
 mod client;
 mod collections;
 mod commands;
+mod connections;
 mod error;
 mod hash_expiry;
 mod leases;

@@ -19,7 +19,7 @@ use crate::{
     client::Client,
     commands::{Command, Value},
     error::Error,
-    policy::{Repetition, after_unknown, is_safe, of_read},
+    policy::{Attempts, Repetition, after_unknown, is_safe, of_read},
     stubs::kv::{self, PipelineRequest, PipelineResponse, ReadMode},
 };
 
@@ -114,7 +114,7 @@ impl Pipeline {
         while !batches.waiting.is_empty() {
             let before = batches.waiting.len();
             let address = client.find(&attempts).await;
-            let failure = client.send(&address, &mut batches, attempts.limit()).await;
+            let failure = client.send(&address, &mut batches, &attempts).await;
             if batches.waiting.len() < before {
                 attempts = client.attempts(false, Duration::ZERO); // the time limit is one for going on
             }
@@ -151,19 +151,25 @@ impl IntoFuture for Pipeline {
 
 impl Client {
     /// Sends a part of what waits over one stream. Returns why some of it has to be sent again, if some has.
-    async fn send(&self, address: &str, batches: &mut Batches, limit: Duration) -> Option<Error> {
+    async fn send(&self, address: &str, batches: &mut Batches, attempts: &Attempts) -> Option<Error> {
+        let connection = match self.connection(address, true, self.probe(attempts)).await {
+            Ok(connection) => connection,
+            Err(unsent) => return Some(unsent),
+        };
+        let limit = attempts.limit();
         let messages = batches.messages();
         let requests: Vec<_> = messages.iter().map(|positions| batches.request(positions)).collect();
         let mut answered = 0;
         let of_call = |status| Error::of_call(address, &status);
         let exchange = async {
-            let mut stub = self.kv(address)?;
+            let mut stub = connection.kv();
             let mut responses =
                 stub.pipeline(self.request(stream::iter(requests), Some(limit))).await.map_err(of_call)?.into_inner();
             let mut why = None;
             for positions in &messages {
-                let response = responses.message().await.map_err(of_call)?;
-                why = batches.answered(positions, response.unwrap_or_default())?.or(why);
+                let response = responses.message().await.map_err(of_call)?.unwrap_or_default();
+                connection.check(response.header.as_ref())?;
+                why = batches.answered(positions, response)?.or(why);
                 answered += 1;
             }
             Ok(why)

@@ -1,7 +1,8 @@
 //! Which node to ask: the leader if it is known, because any other node would forward to it; else any reachable one.
 //!
 //! A node that failed is asked again only when no other is left, or after a while. The addresses that the caller gave
-//! are never forgotten, because those that the cluster advertises may be unreachable from here.
+//! are never forgotten, because those that the cluster advertises may be unreachable from here. They also
+//! define the cluster: any other address is trusted only with a cluster id that was learned through them.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -20,7 +21,9 @@ const DEFAULT_PORT: &str = "7400";
 /// The nodes as one client knows them.
 #[derive(Debug)]
 pub(crate) struct Routes {
-    given: Vec<String>,
+    pub given: Vec<String>,
+    /// The id of the cluster, or those of its shards.
+    cluster_ids: Vec<String>,
     members: Vec<String>,
     avoided: HashMap<String, Instant>,
     target: Option<String>,
@@ -41,7 +44,7 @@ impl Routes {
         if given.is_empty() {
             return Err(Error::invalid("at least one address is needed"));
         }
-        Ok(Self { given, members: Vec::new(), avoided: HashMap::new(), target: None, term: 0 })
+        Ok(Self { given, cluster_ids: Vec::new(), members: Vec::new(), avoided: HashMap::new(), target: None, term: 0 })
     }
 
     /// Returns the node to ask, if that need not be found out first.
@@ -62,6 +65,25 @@ impl Routes {
         self.avoided.insert(address.to_owned(), now + AVOID);
         if self.target.as_deref() == Some(address) {
             self.target = None;
+        }
+    }
+
+    /// Returns whether a node with this cluster id may be used.
+    pub fn is_own(&self, cluster_id: &str) -> bool {
+        self.cluster_ids.iter().any(|own| own == cluster_id)
+    }
+
+    /// Records the cluster id at a given address. A new one, as after a restore, replaces the old.
+    pub fn adopt(&mut self, cluster_id: &str) {
+        if !self.is_own(cluster_id) {
+            self.cluster_ids = vec![cluster_id.to_owned()];
+        }
+    }
+
+    /// Records the ids of all shards, as a node of the cluster has listed them.
+    pub fn learned_shards(&mut self, cluster_ids: Vec<String>) {
+        if !cluster_ids.is_empty() {
+            self.cluster_ids = cluster_ids;
         }
     }
 

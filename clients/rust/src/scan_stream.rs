@@ -3,6 +3,7 @@
 use std::{
     fmt,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -16,6 +17,7 @@ use tonic::{Code, Streaming};
 use crate::{
     client::Client,
     commands::encoded,
+    connections::Connection,
     error::Error,
     stubs::kv::{ReadMode, ScanEntry, ScanStreamRequest, ScanStreamResponse},
 };
@@ -102,7 +104,7 @@ struct Receiver {
     /// The request to resume with; each response updates its token.
     request: ScanStreamRequest,
     address: String,
-    responses: Option<Streaming<ScanStreamResponse>>,
+    responses: Option<(Arc<Connection>, Streaming<ScanStreamResponse>)>,
 }
 
 impl Receiver {
@@ -128,16 +130,20 @@ impl Receiver {
     /// There is no time limit: a node may be silent for long where few keys match, and the connection notices a dead one.
     async fn next(&mut self) -> Result<ScanStreamResponse, Error> {
         let of_call = |status| Error::of_call(&self.address, &status);
-        let mut responses = match self.responses.take() {
+        let (connection, mut responses) = match self.responses.take() {
             Some(responses) => responses,
             None => {
                 let request = self.client.request(self.request.clone(), None);
-                self.client.kv(&self.address)?.scan_stream(request).await.map_err(of_call)?.into_inner()
+                let limit = self.client.settings.attempt_timeout / 3;
+                let connection = self.client.connection(&self.address, true, limit).await?;
+                let responses = connection.kv().scan_stream(request).await.map_err(of_call)?.into_inner();
+                (connection, responses)
             }
         };
         let response = responses.message().await.map_err(of_call)?;
         let response = response.ok_or_else(|| Error::lost(Code::Unavailable, "the stream of keys ended early"))?;
-        self.responses = Some(responses);
+        connection.check(response.header.as_ref())?;
+        self.responses = Some((connection, responses));
         Ok(response)
     }
 }

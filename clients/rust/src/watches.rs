@@ -7,6 +7,7 @@ use std::{
     fmt,
     future::{Future, IntoFuture},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -20,6 +21,7 @@ use tonic::{Code, Streaming};
 
 use crate::{
     client::Client,
+    connections::Connection,
     error::{Error, Failure},
     policy::Attempts,
     ranges::Keys,
@@ -163,12 +165,12 @@ struct Receiver {
     /// The request to resume with; each response updates its start.
     request: WatchRequest,
     address: String,
-    responses: Option<Streaming<WatchResponse>>,
+    responses: Option<(Arc<Connection>, Streaming<WatchResponse>)>,
     /// The error of a node that no longer has the next change; another node may still have it.
     compacted: Option<Error>,
     /// Who was asked for it since then.
     asked: HashSet<String>,
-    /// The nodes of the shard that owns the keys, which a node of another shard has named.
+    /// The nodes of the shard that owns the keys, which a node of another shard has named; then the given ones.
     owners: VecDeque<String>,
 }
 
@@ -183,7 +185,7 @@ impl Receiver {
         let mut attempts = None;
         loop {
             let told = match self.responses.take() {
-                Some(responses) => self.follow(responses).await,
+                Some((connection, responses)) => self.follow(connection, responses).await,
                 None => {
                     let attempts = attempts.get_or_insert_with(|| self.client.attempts(true, Duration::ZERO));
                     self.address = self.choose(attempts).await?;
@@ -206,7 +208,11 @@ impl Receiver {
     }
 
     /// Takes a response of a stream that is open.
-    async fn follow(&mut self, mut responses: Streaming<WatchResponse>) -> Result<WatchResponse, Error> {
+    async fn follow(
+        &mut self,
+        connection: Arc<Connection>,
+        mut responses: Streaming<WatchResponse>,
+    ) -> Result<WatchResponse, Error> {
         let limit = PROGRESS + self.client.settings.attempt_timeout;
         let response = match timeout(limit, responses.message()).await {
             Ok(message) => message
@@ -214,18 +220,20 @@ impl Receiver {
                 .ok_or_else(|| Error::lost(Code::Unavailable, "the stream of changes ended"))?,
             Err(_) => return Err(Error::lost(Code::DeadlineExceeded, format!("{} is silent", self.address))),
         };
+        connection.check(response.header.as_ref())?;
         if response.changes.is_empty() && response.next == self.request.start {
-            self.check(self.client.settings.attempt_timeout).await?;
+            self.check(&connection, self.client.settings.attempt_timeout).await?;
         }
-        self.responses = Some(responses);
+        self.responses = Some((connection, responses));
         Ok(response)
     }
 
     /// Begins a stream and takes its first response.
     async fn open(&mut self, limit: Duration) -> Result<WatchResponse, Error> {
-        self.check(limit).await?;
+        let connection = self.client.connection(&self.address, true, limit).await?;
+        self.check(&connection, limit).await?;
         let request = self.client.request(self.request.clone(), None);
-        let mut stub = self.client.kv(&self.address)?;
+        let mut stub = connection.kv();
         let of_call = |status| Error::of_call(&self.address, &status);
         let first = async {
             let mut responses = stub.watch(request).await.map_err(of_call)?.into_inner();
@@ -234,7 +242,8 @@ impl Receiver {
         };
         match timeout(limit, first).await {
             Ok(Ok((responses, response))) => {
-                self.responses = Some(responses);
+                connection.check(response.header.as_ref())?;
+                self.responses = Some((connection, responses));
                 Ok(response)
             }
             Ok(Err(error)) => Err(error),
@@ -243,8 +252,8 @@ impl Receiver {
     }
 
     /// Verifies that a silent node still receives changes.
-    async fn check(&self, limit: Duration) -> Result<(), Error> {
-        let status = match self.client.ask_status(&self.address, limit).await {
+    async fn check(&self, connection: &Connection, limit: Duration) -> Result<(), Error> {
+        let status = match self.client.ask_status(connection, limit).await {
             // A user who has no right to ask may still watch.
             Err(error) if error.code() == Code::PermissionDenied => return Ok(()),
             answered => answered?,
@@ -272,8 +281,14 @@ impl Receiver {
         if matches!(error, Error::Compacted(_)) {
             self.compacted = Some(error);
         } else if self.compacted.is_none() {
-            if let ("WRONG_SHARD", Some(nodes)) = (error.reason(), error.failure().metadata.get("nodes")) {
+            if let ("WRONG_SHARD", Some(nodes)) = (error.reason(), error.failure().metadata.get("nodes"))
+                && self.owners.is_empty()
+            {
+                self.client.learn_shards(&self.address, self.client.probe(attempts)).await;
                 self.owners = nodes.split(',').map(str::to_owned).collect();
+                let mut given = self.client.routes().given.clone();
+                given.retain(|other| *other != self.address && !self.owners.contains(other));
+                self.owners.extend(given);
             }
             return self.client.pause(attempts, &self.address, error, true).await;
         }

@@ -1,5 +1,6 @@
 //! What the client does when nodes fail, against stand-ins that answer as a test tells them.
 
+mod connections;
 mod pipelines;
 mod retries;
 mod scan_streams;

@@ -9,6 +9,7 @@ use std::{
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use prost_types::Any;
+use tokio::{sync::Notify, task::JoinHandle};
 use tonic::{
     Code, Request, Response, Status,
     codegen::BoxStream,
@@ -26,13 +27,21 @@ use crate::{
         kv::{
             ExecuteRequest, ExecuteResponse, GetRequest, GetResponse, IncrementRequest, IncrementResponse,
             LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
-            LeaseRevokeResponse, PipelineRequest, PipelineResponse, ResponseHeader, ScanRequest, ScanResponse,
-            ScanStreamRequest, ScanStreamResponse, SetRequest, SetResponse, Value, WatchRequest, WatchResponse,
+            LeaseRevokeResponse, ListPopRequest, ListPopResponse, PipelineRequest, PipelineResponse, ResponseHeader,
+            ScanRequest, ScanResponse, ScanStreamRequest, ScanStreamResponse, SetRequest, SetResponse, Value,
+            WatchRequest, WatchResponse,
             kv_service_server::{KvService, KvServiceServer},
             value::Kind,
         },
+        shard::{
+            ListShardsRequest, ListShardsResponse, Shard,
+            shard_service_server::{ShardService, ShardServiceServer},
+        },
     },
 };
+
+/// On one connection. A real node allows 1,000; fewer make the tests cheaper.
+pub const STREAMS_MAX: usize = 501;
 
 type Answers<T> = Mutex<VecDeque<Result<T, Status>>>;
 type Piped = dyn FnMut(PipelineRequest) -> Result<PipelineResponse, Status> + Send;
@@ -60,12 +69,26 @@ pub struct Node {
     pub changes: Mutex<VecDeque<Vec<Result<WatchResponse, Status>>>>,
     pub status: Mutex<StatusResponse>,
     pub status_calls: Mutex<u32>,
+    pub status_failure: Mutex<Option<Status>>,
+    pub shard_ids: Mutex<Vec<&'static str>>,
+    /// The cluster id in the header of answers.
+    pub answers_as: Mutex<&'static str>,
+    /// Counts the calls of `KVService`.
+    pub received: Mutex<usize>,
+    /// How many of the first of them are never answered.
+    pub held: Mutex<usize>,
+    stopping: Notify,
+    serving: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Node {
     /// Serves a node at a port of 127.0.0.1 that the kernel chooses, until the test ends.
     pub fn serve() -> Arc<Self> {
-        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        Self::serve_at("127.0.0.1:0")
+    }
+
+    pub fn serve_at(address: &str) -> Arc<Self> {
+        let incoming = TcpIncoming::bind(address.parse().unwrap()).unwrap().with_nodelay(Some(true));
         let address = incoming.local_addr().unwrap().to_string();
         let node = Arc::new(Self {
             asked: Mutex::default(),
@@ -80,13 +103,44 @@ impl Node {
             changes: Mutex::default(),
             status: Mutex::new(leading("n1", &[("n1", &address)])),
             status_calls: Mutex::default(),
+            status_failure: Mutex::default(),
+            shard_ids: Mutex::default(),
+            answers_as: Mutex::default(),
+            received: Mutex::default(),
+            held: Mutex::default(),
+            stopping: Notify::new(),
+            serving: Mutex::default(),
             address,
         });
         let services = Server::builder()
+            .max_concurrent_streams(u32::try_from(STREAMS_MAX).ok())
+            .add_service(ShardServiceServer::from_arc(node.clone()))
             .add_service(KvServiceServer::from_arc(node.clone()))
             .add_service(ClusterServiceServer::from_arc(node.clone()));
-        tokio::spawn(services.serve_with_incoming(incoming));
+        let served = node.clone();
+        let serving =
+            async move { services.serve_with_incoming_shutdown(incoming, served.stopping.notified()).await.unwrap() };
+        *node.serving.lock().unwrap() = Some(tokio::spawn(serving));
         node
+    }
+
+    /// Closes the port and all connections.
+    pub async fn stop(&self) {
+        self.stopping.notify_one();
+        let serving = self.serving.lock().unwrap().take();
+        serving.unwrap().await.unwrap();
+    }
+
+    pub fn received(&self) -> usize {
+        *self.received.lock().unwrap()
+    }
+
+    /// Counts a call, and never returns if the test holds it.
+    async fn arrive(&self) {
+        *self.received.lock().unwrap() += 1;
+        if self.received() <= *self.held.lock().unwrap() {
+            std::future::pending::<()>().await;
+        }
     }
 
     pub fn will_answer(&self, answers: impl IntoIterator<Item = Result<i64, Status>>) {
@@ -109,7 +163,8 @@ impl Node {
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader { term: *self.term.lock().unwrap(), ..Default::default() })
+        let cluster_id = (*self.answers_as.lock().unwrap()).to_owned();
+        Some(ResponseHeader { cluster_id, term: *self.term.lock().unwrap(), ..Default::default() })
     }
 }
 
@@ -138,6 +193,7 @@ pub fn leading(leader: &str, nodes: &[(&str, &str)]) -> StatusResponse {
         ..Default::default()
     };
     StatusResponse {
+        cluster_id: "ours".to_owned(),
         node: nodes[0].0.to_owned(),
         leader: leader.to_owned(),
         term: 1,
@@ -184,7 +240,17 @@ fn seconds(seconds: i64) -> Option<prost_types::Duration> {
 impl ClusterService for Node {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         *self.status_calls.lock().unwrap() += 1;
+        self.status_failure.lock().unwrap().clone().map_or(Ok(()), Err)?;
         Ok(Response::new(self.status.lock().unwrap().clone()))
+    }
+}
+
+#[tonic::async_trait]
+impl ShardService for Node {
+    async fn list_shards(&self, _: Request<ListShardsRequest>) -> Result<Response<ListShardsResponse>, Status> {
+        let ids = self.shard_ids.lock().unwrap();
+        let shards = ids.iter().map(|id| Shard { cluster_id: (*id).to_owned(), ..Default::default() }).collect();
+        Ok(Response::new(ListShardsResponse { shards, ..Default::default() }))
     }
 }
 
@@ -201,6 +267,7 @@ impl KvService for Node {
     }
 
     async fn increment(&self, request: Request<IncrementRequest>) -> Result<Response<IncrementResponse>, Status> {
+        self.arrive().await;
         let value = self.answer("increment", &request.get_ref().request_id, &request)?;
         if *self.hangs.lock().unwrap() {
             std::future::pending::<()>().await;
@@ -209,8 +276,14 @@ impl KvService for Node {
     }
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
+        self.arrive().await;
         let value = self.answer("execute", &request.get_ref().request_id, &request)?;
         Ok(Response::new(ExecuteResponse { header: self.header(), value: Some(integer(value)) }))
+    }
+
+    async fn list_pop(&self, _: Request<ListPopRequest>) -> Result<Response<ListPopResponse>, Status> {
+        self.arrive().await;
+        Ok(Response::new(ListPopResponse::default()))
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<ScanResponse>, Status> {
@@ -222,6 +295,7 @@ impl KvService for Node {
         &self,
         request: Request<ScanStreamRequest>,
     ) -> Result<Response<BoxStream<ScanStreamResponse>>, Status> {
+        self.arrive().await;
         self.asked.lock().unwrap().push(("scan_stream", request.into_inner().page_token));
         let told = self.scans.lock().unwrap().pop_front().unwrap_or_default();
         Ok(Response::new(stream::iter(told).boxed()))
@@ -252,6 +326,7 @@ impl KvService for Node {
         &self,
         request: Request<tonic::Streaming<PipelineRequest>>,
     ) -> Result<Response<BoxStream<PipelineResponse>>, Status> {
+        self.arrive().await;
         let mut requests = request.into_inner();
         let mut responses = Vec::new();
         while let Some(message) = requests.message().await? {
@@ -267,6 +342,7 @@ impl KvService for Node {
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<BoxStream<WatchResponse>>, Status> {
+        self.arrive().await;
         self.watched.lock().unwrap().push(request.into_inner());
         let told = self.changes.lock().unwrap().pop_front().unwrap_or_default();
         Ok(Response::new(stream::iter(told).chain(stream::pending()).boxed()))
