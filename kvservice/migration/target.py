@@ -43,7 +43,7 @@ class Target(Client):
             address = self._find(attempts)
             try:
                 with self._connections.checkout(address) as checkout:
-                    send = getattr(MigrationServiceStub(self._channel(checkout, attempts)), method)
+                    send = getattr(MigrationServiceStub(self._verified(checkout, attempts).channel), method)
                     response = send(request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
             except (grpc.RpcError, RedanError) as failure:
                 error = error_of_failure(failure)

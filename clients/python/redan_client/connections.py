@@ -5,13 +5,15 @@ behind all others once its connection has no free stream.
 
 Guarantees: the cluster id of a connection is forgotten when the connection is found broken, because gRPC reconnects by
 itself, to whatever is at the address then. Threads may share the connections.
+Limit: grpcio cannot be kept from reconnecting. A call that starts just as its connection breaks can leave by the next
+one unchecked, and is then noticed only by the header of its response.
 Leaves to the caller: asking for Status, and closing the channels.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from threading import Lock
 from typing import Any, Final, Self
 
@@ -19,20 +21,22 @@ import grpc
 import grpc.aio
 
 from redan_client.errors import OutcomeUnknownError
-from redan_client.stubs import kv_pb2
+from redan_client.stubs import kv_pb2, kv_pb2_grpc
 
 WAITING_CALLS_MAX: Final = 500
 """On one connection. A node allows 1,000 streams, and each of these calls may need a second one for Status."""
 
 
-@dataclass(eq=False, slots=True)
 class Connection:
     """One connection to a node."""
 
-    channel: Any
-    cluster_id: str | None = None
-    """What Status returned on it; None before that, and after it broke."""
-    checkouts: set[Checkout] = field(default_factory=set)
+    def __init__(self, channel: Any) -> None:
+        self.channel = channel
+        self.kv: Any = kv_pb2_grpc.KVServiceStub(channel)
+        """Made once, so that little time passes between the look at the connection and the call."""
+        self.cluster_id: str | None = None
+        """What Status returned on it; None before that, and after it broke."""
+        self.checkouts: set[Checkout] = set()
 
     def forget_id_if_broken(self) -> None:
         """Forget the cluster id if the next call would have to connect."""

@@ -10,13 +10,13 @@ Reference: proto/redan/kv/v1/kv.proto (ScanStream).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import grpc
 
 from redan_client.errors import OutcomeUnknownError, RedanError, error_of_failure
 from redan_client.requests import Entry, entry_of
-from redan_client.stubs import kv_pb2, kv_pb2_grpc
+from redan_client.stubs import kv_pb2
 
 if TYPE_CHECKING:
     from redan_client.sync import Client
@@ -29,7 +29,7 @@ def streamed(client: Client, request: kv_pb2.ScanStreamRequest) -> Iterator[Entr
         address = client._find(attempts or client._attempts())
         checkout, call = client._connections.checkout(address, may_wait=True), None
         try:
-            stub: Any = kv_pb2_grpc.KVServiceStub(client._channel(checkout, attempts or client._attempts()))
+            stub = (client._verified(checkout, attempts or client._attempts())).kv
             call = stub.ScanStream(request, metadata=client._metadata)
             for response in call:
                 checkout.check(response.header)

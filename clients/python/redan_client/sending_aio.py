@@ -15,7 +15,6 @@ from redan_client.calls import READ_MODES, ReadMode
 from redan_client.connections import Checkout
 from redan_client.errors import RedanError, error_of_failure, unless_failed
 from redan_client.policy import Attempts
-from redan_client.stubs import kv_pb2_grpc
 from redan_client.transactions import Expectations, TransactionResult
 
 if TYPE_CHECKING:
@@ -55,7 +54,7 @@ class AsyncPipeline(Commands):
     async def _send(self, checkout: Checkout, batches: Batches, attempts: Attempts) -> RedanError | None:
         """Send a part of what is left; return why some of it has to be sent again, None if nothing has."""
         try:
-            stub: Any = kv_pb2_grpc.KVServiceStub(await self._client._channel(checkout, attempts))
+            stub = (await self._client._verified(checkout, attempts)).kv
         except RedanError as unsent:
             return unsent
         call = stub.Pipeline(batches.begin(), timeout=attempts.seconds(monotonic()), metadata=self._client._metadata)

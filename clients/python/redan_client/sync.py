@@ -23,7 +23,7 @@ import grpc
 from redan_client.calls import Argument, Call, ReadMode, Seconds, Text, encoded, expiry, to_seconds
 from redan_client.channels import credentials_of, open_channel
 from redan_client.collections_sync import Collections
-from redan_client.connections import Checkout, Connections, of_other_cluster
+from redan_client.connections import Checkout, Connection, Connections, of_other_cluster
 from redan_client.coordination_requests import LeaseInfo, LockInfo
 from redan_client.errors import NotAppliedError, RedanError, RequestError, error_of_failure
 from redan_client.leases_sync import Lease, Lock
@@ -33,7 +33,7 @@ from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition
 from redan_client.routes import Routes
 from redan_client.scans_sync import streamed
 from redan_client.sending_sync import Pipeline, Transaction
-from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, kv_pb2_grpc, shard_pb2, shard_pb2_grpc
+from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, shard_pb2, shard_pb2_grpc
 from redan_client.tls import Tls
 from redan_client.watches_sync import Watch
 
@@ -353,7 +353,7 @@ class Client(Collections):
             address = self._find(attempts)
             try:
                 with self._connections.checkout(address, may_wait=call.may_block or call.waits > 0) as checkout:
-                    send = getattr(kv_pb2_grpc.KVServiceStub(self._channel(checkout, attempts)), call.method)
+                    send = getattr((self._verified(checkout, attempts)).kv, call.method)
                     response = send(call.request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
                     checkout.check(response.header)
             except (grpc.RpcError, RedanError) as failure:
@@ -398,15 +398,15 @@ class Client(Collections):
                 leaderless = leaderless or (address, status)
         return self._routes.learned(*leaderless, monotonic()) if leaderless else candidates[0]
 
-    def _channel(self, checkout: Checkout, attempts: Attempts) -> Any:
-        """Return the channel for any call but Status. Raise NotAppliedError unless it leads to the right cluster."""
+    def _verified(self, checkout: Checkout, attempts: Attempts) -> Connection:
+        """Return the connection for any call but Status. Raise NotAppliedError unless the right cluster is there."""
         if checkout.address not in self._routes.given:
             checkout.connection.forget_id_if_broken()
             cluster_id = checkout.connection.cluster_id
             if not self._routes.is_own(cluster_id):
                 cluster_id = (self._ask_status(checkout, attempts.probe_seconds(monotonic()))).cluster_id
             checkout.cluster_id = cluster_id
-        return checkout.connection.channel
+        return checkout.connection
 
     def _ask_status(self, checkout: Checkout, seconds: float) -> cluster_pb2.StatusResponse:
         """Return the status of a node of this cluster. Raise RedanError; a RequestError only for a given address."""
@@ -431,7 +431,7 @@ class Client(Collections):
     def _learn_shards(self, address: str, attempts: Attempts) -> None:
         """Ask a node for the cluster ids of all shards. Without them, other shards are used only at given addresses."""
         with suppress(grpc.RpcError, RedanError), self._connections.checkout(address) as checkout:
-            stub: Any = shard_pb2_grpc.ShardServiceStub(self._channel(checkout, attempts))
+            stub: Any = shard_pb2_grpc.ShardServiceStub((self._verified(checkout, attempts)).channel)
             listed = stub.ListShards(
                 shard_pb2.ListShardsRequest(), timeout=attempts.probe_seconds(monotonic()), metadata=self._metadata
             )

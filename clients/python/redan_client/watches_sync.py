@@ -28,7 +28,7 @@ from redan_client.errors import (
 )
 from redan_client.policy import Attempts
 from redan_client.range_requests import Change, Position, change_of
-from redan_client.stubs import kv_pb2, kv_pb2_grpc
+from redan_client.stubs import kv_pb2
 
 if TYPE_CHECKING:
     from redan_client.sync import Client
@@ -150,7 +150,7 @@ class Watch:
     def _open(self, checkout: Checkout, attempts: Attempts) -> None:
         """Begin a stream at a node. Raise RedanError if it is cut off, or does not answer in time."""
         self._check(checkout, attempts)
-        stub: Any = kv_pb2_grpc.KVServiceStub(self._client._channel(checkout, attempts))
+        stub = (self._client._verified(checkout, attempts)).kv
         self._call = stub.Watch(self._request, metadata=self._client._metadata)
         self._responses = iter(self._call)
         self._client._opened.add(self)

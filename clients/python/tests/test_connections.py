@@ -14,6 +14,7 @@ import pytest
 from stand_in import STREAMS_MAX, Node, Refusal, leading, not_applied, stand_in
 
 from redan_client import AsyncClient, Client, CompactedError, NotAppliedError, OutcomeUnknownError, Settings
+from redan_client.connections import _is_connected
 from redan_client.stubs import kv_pb2
 
 QUICK = Settings(timeout=90.0, attempt_timeout=30.0, first_pause=0.001, longest_pause=0.01)
@@ -139,9 +140,7 @@ async def test_client_checks_the_cluster_again_after_its_connection_broke(
 
     def is_broken() -> bool:
         with client._connections.checkout(leader.address) as checkout:
-            probe = type(checkout.connection)(checkout.connection.channel, "ours")
-        probe.forget_id_if_broken()
-        return probe.cluster_id is None
+            return not _is_connected(checkout.connection.channel)
 
     client = kind(node.address, settings=QUICK)
     with stand_in() as leader:
