@@ -74,7 +74,8 @@ func TestClientDoesNotFailOverToAMembersAddressThatLeadsElsewhere(t *testing.T) 
 		status, err := client.Status(t.Context())
 		check(t, err)
 		_, err = client.Watch(t.Context(), redan.Key("k"), redan.WatchOptions{})
-		same(t, []any{status.GetClusterId(), errors.Is(err, redan.ErrCompacted), other.received.Load()}, []any{"ours", true, int32(0)})
+		same(t, []any{status.GetClusterId(), errors.Is(err, redan.ErrCompacted)}, []any{"ours", true})
+		same(t, other.received.Load(), int32(0))
 	}
 }
 
@@ -87,7 +88,8 @@ func TestWatchGoesOnlyToAShardOfItsOwnCluster(t *testing.T) {
 			given, named = append(given, owner.address), other.address
 		}
 		one.shardIDs = []string{"ours", "shard 1"}
-		one.watched = telling(refusalWith(codes.FailedPrecondition, "WRONG_SHARD", map[string]string{"outcome": "not_applied", "nodes": named}))
+		metadata := map[string]string{"outcome": "not_applied", "nodes": named}
+		one.watched = telling(refusalWith(codes.FailedPrecondition, "WRONG_SHARD", metadata))
 		calls["watch"](t.Context(), clientOf(t, given))
 		same(t, []int32{owner.received.Load(), other.received.Load()}, []int32{1, 0})
 	}
@@ -101,7 +103,8 @@ func TestDiscoveredLeaderIsAskedForItsClusterOnceOnEachConnection(t *testing.T) 
 		calls["short call"](t.Context(), client)
 		calls["blocking command"](t.Context(), client)
 	}
-	same(t, []int32{one.statusCalls.Load(), leader.statusCalls.Load(), leader.received.Load()}, []int32{1, 2, 2 * streamsMax})
+	same(t, []int32{one.statusCalls.Load(), leader.statusCalls.Load()}, []int32{1, 2})
+	same(t, leader.received.Load(), int32(2*streamsMax))
 }
 
 func TestClusterIsCheckedAgainAfterTheConnectionBroke(t *testing.T) {

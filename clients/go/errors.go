@@ -41,8 +41,8 @@ var byReason = map[string]error{
 const domain = "redan"
 
 // neverSent is how gRPC begins the text of a call that found no connection to leave by.
-var neverSent = regexp.MustCompile(
-	`^connection error: desc = "(transport: (Error while dialing|authentication handshake failed)|error reading server preface)`)
+var neverSent = regexp.MustCompile(`^connection error: desc = "` +
+	`(transport: (Error while dialing|authentication handshake failed)|error reading server preface)`)
 
 // notGRPC is how gRPC describes a server that responds in another protocol.
 var notGRPC = regexp.MustCompile(`error reading server preface: .*frame too large|missing selected ALPN property`)

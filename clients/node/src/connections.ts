@@ -1,5 +1,5 @@
-// Which node of a cluster a call goes to, and what is repeated. An address that the caller did not give gets only Status,
-// until the right cluster has answered on that connection.
+// Which node of a cluster a call goes to, and what is repeated. An address that the caller did not give gets only
+// Status, until the right cluster has answered on that connection.
 
 import type { CallOptions, ClientUnaryCall, requestCallback } from '@grpc/grpc-js';
 import { Metadata } from '@grpc/grpc-js';

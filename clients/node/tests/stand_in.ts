@@ -120,7 +120,9 @@ export async function serve(address = '127.0.0.1:0'): Promise<Node> {
     },
   } as never);
   server.addService(ShardService.service, {
-    ListShards: (_call: any, callback: any) => callback(null, { shards: node.shardIds.map((clusterId) => ({ clusterId })) }),
+    ListShards: (_call: any, callback: any) => {
+      callback(null, { shards: node.shardIds.map((clusterId) => ({ clusterId })) });
+    },
   } as never);
   await new Promise<void>((resolve, reject) => {
     server.bindAsync(address, ServerCredentials.createInsecure(), (error, port) => {
