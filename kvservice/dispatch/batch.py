@@ -240,7 +240,7 @@ class Batch(Struct, eq=False):
     """Database that the payload has selected so far."""
     done: list[list[Reply]] | None = None
     """The replies of each call in a batch of scripts, which has run before it is proposed (dispatch/scripts)."""
-    ran_at_index: int = 0
+    read_at_index: int = 0
     """The index of the applied entry when they ran."""
     draft: DraftEntry | None = None
     """What those calls wrote; None if nothing."""

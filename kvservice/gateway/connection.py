@@ -39,7 +39,7 @@ from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.lanes import NO_LANE
 from kvservice.protocol.limits import UNAUTHENTICATED_BULK_BYTES_MAX, Limits
 from kvservice.protocol.parser import Parsed
-from kvservice.protocol.reply import PushReply, Reply, Several
+from kvservice.protocol.reply import ErrorReply, PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import CONNECTION, Routing
 from kvservice.security.protected_mode import DENIED, denies
@@ -71,6 +71,7 @@ Checks are counted instead of seconds because a client cannot read while this no
 """
 CLOSING_SECONDS: Final = 5.0
 """How long a closing connection may send nothing, beyond the time that commands may wait for a leader and a commit."""
+ABANDONED: Final = "the client closed its sending side during this blocking command, so the later commands were not run"
 
 log = Log("gateway")
 
@@ -268,6 +269,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
         As in Redis, a client that is blocked on a key, or in WAIT without a timeout, is treated as disconnected.
         """
+        self.has_input_ended = True
         self._enter(Phase.INPUT_ENDED)
         self._end_after_eof()
         return not self.is_closed
@@ -277,7 +279,11 @@ class Connection(BufferedSession, asyncio.Protocol):
         waits_for_copies = awaited is not None and awaited.give_up is not None and not awaited.is_timed
         if self.is_closed:
             return
-        if waits_for_copies or self._connections.replica.blocked.ends_with_input(self):
+        blocked = self._connections.replica.blocked
+        is_blocked = blocked.has_found_no_data(self)
+        if is_blocked or waits_for_copies or blocked.may_lose_element(self):
+            if self.backlog and not is_blocked:
+                self.deliver([ErrorReply(RequestError(ABANDONED))])
             self.backlog.clear()
             self._end()
         else:

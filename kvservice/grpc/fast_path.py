@@ -89,7 +89,7 @@ class CallBatch(IndexedSession[None]):
 
     def __init__(self, fast_path: FastPath, method: MethodDescriptor, batch: Any, started_ns: int) -> None:
         super().__init__(fast_path.backend.connections, address_in(batch.calls[0].peer), fast_path.loop.time())
-        self._submitted_index = fast_path.backend.replica.machine.index
+        self._submitted_index = fast_path.backend.replica.machine.finished_index
         self._fast_path = fast_path
         self._method = method
         self._is_read = method is GET

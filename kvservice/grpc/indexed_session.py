@@ -3,7 +3,8 @@
 The node may have applied further entries by the time that a response is built, above all while a long read pauses. A
 Watch that began at such a later index would miss their changes.
 
-Guarantees: the index of a read is never higher than that of the state that it has read.
+Guarantees: the index of a read is never higher than that of the state that it has read. That of a call which may
+write is the applied index when it is answered.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ class IndexedSession(CollectingSession[Submission]):
     def deliver(self, replies: list[Reply]) -> None:
         """Note the index of a submission's first replies. Hot path."""
         if not self.collected:
-            self._first_index = self.ran_at_index
-        self.ran_at_index = 0
+            self._first_index = self.read_at_index
+        self.read_at_index = 0
         super().deliver(replies)
 
     def index_of_completed(self, commands: list[Args], submitted_index: int) -> int:
         """Return the index for the submission that is completing. ``submitted_index`` was applied when it was made."""
         if self._first_index:
             return max(self._first_index, submitted_index)
-        # The commands have waited for something, or have run on another node or through the relay between shards.
+        # The commands have run within an entry, on another node or through the relay between shards, or have waited.
         replica = self._connections.replica
         return replica.machine.index if any(map(replica.table.may_write, commands)) else submitted_index

@@ -85,7 +85,7 @@ class KeyValueService:
             found = await read_version(session, request.key)
         self._backend.check_size(found.content)
         response = kv_pb2.GetResponse(
-            header=self._backend.header_for(context), version=found.version, type=found.type_name.decode()
+            header=self._backend.header(found.log_index), version=found.version, type=found.type_name.decode()
         )
         if isinstance(found.content, bytes):
             response.value = found.content

@@ -167,7 +167,7 @@ class ApiSession(IndexedSession[Submitted]):
 
     def submit(self, commands: list[Args]) -> Submitted:
         """Like ``run``, for a caller that has several batches outstanding and needs the index of each."""
-        submitted = Submitted(commands, self._connections.replica.machine.index, self._loop.create_future())
+        submitted = Submitted(commands, self._connections.replica.machine.finished_index, self._loop.create_future())
         if self.is_closed:
             submitted.replies.cancel()
             return submitted

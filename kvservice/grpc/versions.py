@@ -38,23 +38,27 @@ class Versioned(NamedTuple):
     version: int
     type_name: bytes
     content: Reply
+    log_index: int
+    """Where the first look at the key ran. A later step may write a version, and so run in the middle of an entry."""
 
 
 async def read_version(session: ApiSession, key: bytes) -> Versioned:
     """Return the version and the type of a key, without its content."""
     version, type_name = await _run(session, [LOOK, key])
+    log_index = session.answered_index
     if version is None:
         version, type_name = await _run(session, [GIVE, key])
-    return Versioned(version, type_name, None)
+    return Versioned(version, type_name, None, log_index)
 
 
 async def read_with_version(session: ApiSession, table: CommandTable, key: bytes) -> Versioned:
     """Return a key of any type with its version. Raise Overloaded if its type changes all the time."""
     version, type_name = await _run(session, [LOOK, key])
+    log_index = session.answered_index
     ask = LOOK
     for _ in range(TRIES_MAX):
         if version == NO_KEY:
-            return Versioned(version, type_name, None)
+            return Versioned(version, type_name, None, log_index)
         ask = GIVE if version is None else ask
         read_as = type_name
         name, *rest = READS[read_as]
@@ -62,7 +66,7 @@ async def read_with_version(session: ApiSession, table: CommandTable, key: bytes
         _has_held, (found, content) = await _run(session, composed([], [*map(table.spec_for, commands)], commands, []))
         version, type_name = list_of(found)
         if version is not None and type_name == read_as:
-            return Versioned(version, type_name, succeeded(content))
+            return Versioned(version, type_name, succeeded(content), log_index)
     raise Overloaded("the type of the key changed during every attempt to read it")
 
 

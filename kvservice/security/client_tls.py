@@ -104,6 +104,8 @@ class ClientTls:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
+        # Many clients end their input without close_notify. A command that is cut short never runs anyway.
+        context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
         context.load_cert_chain(self._cert, self._key, password="")
         if self._authority is not None:
             context.load_verify_locations(self._authority)

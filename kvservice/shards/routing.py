@@ -136,8 +136,7 @@ class ShardRouting:
                 connections.node_commands.await_reply(session, start())
             elif self._serve(session, command):
                 continue
-            if rest := commands[position + 1 :]:
-                session.backlog.appendleft(rest)
+            session.keep_while_held(commands[position + 1 :])
             return
         if collected:
             self._run(session, collected)

@@ -131,6 +131,11 @@ class Machine:
         """Changes of keys so far, as Redis counts them."""
         return sum(database.changes for database in self.databases)
 
+    @property
+    def finished_index(self) -> int:
+        """The index of the last entry that has been applied to its end."""
+        return self.index - (self.context.applying or self.is_paused)
+
     def begin_entry(self, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
         """Advance the clock and the log position to an entry that is about to be applied."""
         clock = self.clock

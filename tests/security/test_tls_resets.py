@@ -3,10 +3,12 @@
 import _ssl
 import ctypes
 import socket
+import ssl
 import struct
 
 import pytest
 
+from kvservice.gateway.gate import is_built
 from tests.harness.oracle import Connection
 from tests.harness.process import NodeProcess
 from tests.harness.waiting import until
@@ -75,3 +77,16 @@ def test_tls_client_receives_large_reply_after_another_client_resets_connection(
         until(lambda: plain.info("stats")["keyspace_hits"] > hits)
         let_the_node_run()
         assert client.receive().count(0) == len(VALUE)
+
+
+if is_built() and hasattr(
+    ssl, "OP_IGNORE_UNEXPECTED_EOF"
+):  # Otherwise the end of a TLS client's input ends its session.
+
+    def test_pipeline_is_answered_after_its_client_has_ended_its_input_without_close_notify(node, files):
+        with context_of(files.ours).wrap_socket(node.connect("resp_tls"), server_hostname="127.0.0.1") as peer:
+            peer.sendall(b"INCR n\r\nKEYS none\r\n" * 3)
+            # The method of the TLS socket would stop decrypting.
+            socket.socket.shutdown(peer, socket.SHUT_WR)
+            with peer.makefile("rb") as replies:
+                assert replies.read() == b":1\r\n*0\r\n:2\r\n*0\r\n:3\r\n*0\r\n"

@@ -624,8 +624,9 @@ type ResponseHeader struct {
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// Raft term of that node.
 	Term uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
-	// Index of the log entry whose state the response reflects. A read contains every write up to this index, so a Watch
-	// that begins after it misses no change. A read that ran on another node, or in several steps, may be more recent.
+	// Index of a log entry. A call that only reads reflects every write up to this index, and perhaps later ones, so a
+	// Watch that begins after it misses no change. For a call that may write, such as EVAL or a batch with a write, it
+	// is the entry that the node had reached when it answered, which may have later writes too.
 	Index         uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

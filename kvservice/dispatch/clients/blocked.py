@@ -82,7 +82,8 @@ class BlockedClient:
     """One client and its blocking command."""
 
     __slots__ = (
-        "args", "args_as_sent", "has_left", "is_in_log", "name", "pending", "session", "since_s", "snapshots", "spec"
+        "args", "args_as_sent", "follows_end_of_input", "has_left", "is_in_log", "name", "pending", "session",
+        "since_s", "snapshots", "spec",
     )  # fmt: skip
 
     def __init__(self, session: Session, spec: CommandSpec, args: Args, since_s: float) -> None:
@@ -95,6 +96,7 @@ class BlockedClient:
         self.is_in_log = False
         """Whether the wait is known to have begun."""
         self.has_left = False
+        self.follows_end_of_input = session.has_input_ended
         self.snapshots = 0
         """How many snapshots this node has installed since the command was sent under this name."""
 
@@ -188,17 +190,20 @@ class BlockedClients:
         """Return whether a session is blocked."""
         return session in self._by_session
 
-    def ends_with_input(self, session: Session) -> bool:
-        """Return whether a session that has closed its sending side is to be treated as disconnected.
+    def has_found_no_data(self, session: Session) -> bool:
+        """Return whether a session's blocking command is known to wait for data."""
+        return (client := self._by_session.get(session)) is not None and client.is_in_log
 
-        As in Redis, it is once its command has found no data. So is a session whose last command is a pop under way:
-        that client has more likely gone than not, and the element would be lost.
+    def may_lose_element(self, session: Session) -> bool:
+        """Return whether a session whose input has ended has a pop under way, and has more likely gone than not.
+
+        A node cannot tell a closed socket from a half-closed one until it has written to it. So a pop goes on only in
+        the middle of a pipeline, of which earlier commands were answered after the end of the input.
         """
         client = self._by_session.get(session)
-        if client is None:
+        if client is None or client.spec.blocking is None or client.spec.blocking.give_back is None:
             return False
-        blocking = client.spec.blocking
-        return client.is_in_log or (blocking is not None and blocking.give_back is not None and not session.backlog)
+        return not (client.follows_end_of_input and session.backlog)
 
     def key_counts(self) -> tuple[int, int]:
         """Return how many keys this node's clients are blocked on, and how many of those XREADGROUP needs to exist."""
@@ -352,6 +357,8 @@ class BlockedClients:
         client.is_in_log = True
         blocking = client.spec.blocking
         client.pending.is_timed = blocking is not None and blocking.timeout_ms(client.args) > 0
+        # As in Redis, a client that is blocked after the end of its input has gone. Its connection notices that later.
+        client.has_left |= client.session.has_input_ended
         if client.has_left:
             self._end(client.name, b"TIMEOUT")
 

@@ -107,7 +107,7 @@ class Queries:
             [job] = cast("list[Job]", machine.call(machine.select(call.db), call.specs[0], call.commands, WALK))
         except RedanError:
             return False
-        call.session.ran_at_index = machine.index
+        call.session.read_at_index = machine.finished_index
         if not isinstance(job, ViewJob):
             self._runner.answer_long(call, job(bool), 0)
             return True

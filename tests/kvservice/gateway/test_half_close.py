@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from kvservice.gateway.connection import ABANDONED
 from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from tests.kvservice.gateway.paired_nodes import SteppedNode
@@ -82,12 +83,35 @@ def test_commands_before_a_protocol_error_are_all_answered():
 
 
 @pytest.mark.parametrize("has_front", FRONTS)
-@pytest.mark.parametrize("lines", [["BLPOP queue 0"], ["BLPOP empty 0", "DEL queue"]])
-def test_client_that_leaves_during_its_last_pop_or_while_blocked_takes_nothing(has_front, lines):
+@pytest.mark.parametrize(
+    ("lines", "replies"),
+    [
+        (["BLPOP queue 0"], b""),
+        (["BLPOP queue 0", "QUIT"], f"-ERR {ABANDONED}\r\n".encode()),
+        (["BLPOP empty 0", "BLPOP empty 0"], f"-ERR {ABANDONED}\r\n".encode()),
+        (["INCR n", "BLPOP empty 0"], b":1\r\n"),
+        (["INCR n", "BLPOP empty 0", "DEL queue"], b":1\r\n"),
+    ],
+)
+def test_client_that_leaves_during_a_pop_or_blocks_afterwards_takes_no_element(has_front, lines, replies):
     with prepared(has_front) as node:
-        client = node.connect()
+        client, other = node.connect(), node.connect()
         client.send(commands_of(*lines))
         client.leave()
+        node.settle()
+        # No timer has fired yet.
+        node.ask(other, "RPUSH empty c")
         finish(node)
-        assert (client.taken(), client.connection.is_closed) == (b"", True)
-        assert node.ask(node.connect(), "LRANGE queue 0 -1") == b"*2\r\n$1\r\na\r\n$1\r\nb\r\n"
+        assert (client.taken(), client.connection.is_closed) == (replies, True)
+        assert node.ask(other, "LLEN queue", "LLEN empty") == b":2\r\n:1\r\n"
+
+
+def test_commands_after_quit_do_not_run_while_earlier_replies_are_unsent():
+    with prepared(False) as node:
+        client = node.connect()
+        client.connection.pause_writing()
+        client.send(commands_of("INCR n", "QUIT", "INCR n"))
+        node.settle()
+        client.connection.resume_writing()
+        node.settle()
+        assert (client.taken(), client.connection.is_closed) == (b":1\r\n+OK\r\n", True)

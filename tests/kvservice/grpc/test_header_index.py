@@ -60,18 +60,36 @@ async def test_index_of_a_read_includes_exactly_the_writes_that_it_has_seen(name
     assert count_in(submitted.replies.result()[0]) == counts[submitted.index]
 
 
+@pytest.mark.parametrize("read", ["MGET brief n", "KEYS *", "FT.SEARCH i *"])
+async def test_index_of_a_read_that_runs_within_an_entry_leaves_that_entry_out(read):
+    node = IndexedNode(
+        "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC", "SET brief v PX 1", "HSET k:brief n 1", "PEXPIRE k:brief 1"
+    )
+    node.driver.now_ms += 2
+    index = node.machine.index
+    submitted = session_on(node).submit([read.encode().split()])
+    assert not submitted.replies.done(), "it has met a key that is due, and waits for an entry"
+    node.submit("SET n 1", peer=node.peer())
+    node.until(submitted.replies.done)
+    assert (submitted.index, node.machine.index) == (index, index + 1)
+
+
 async def test_each_batch_of_a_pipeline_has_its_own_index():
     node = IndexedNode()
     node.say([b"RPUSH", b"list", *[b"x"] * COUNT])
     node.replica.runner.scheduler.budget_ns, session = 0, session_on(node)
-    first = node.machine.index + 1
-    long = session.submit([[b"RPUSH", b"list", b"x"], [b"LRANGE", b"list", b"0", b"-1"]])
+    node.driver.reads_at_once, first = False, node.machine.index
+    long = session.submit([[b"LRANGE", b"list", b"0", b"-1"]])
     node.turn()
-    node.replica.router.flush()
-    short = session.submit([[b"RPUSH", b"list", b"x"]])
-    node.replica.router.flush()
+    short = session.submit([[b"LLEN", b"list"]])
+    node.end_round()
+    node.submit("RPUSH list x", peer=node.peer())
+    node.turn()
+    node.commit()
+    node.end_round()
+    assert not long.replies.done()
     node.until(short.replies.done)
-    assert (long.index, short.index) == (first, first + 1)
+    assert (long.index, short.index, short.replies.result()) == (first, first + 1, [COUNT + 1])
 
 
 async def test_index_of_a_forwarded_read_leaves_out_what_the_follower_has_applied_since():

@@ -11,8 +11,9 @@ pub struct ResponseHeader {
     /// Raft term of that node.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// Index of the log entry whose state the response reflects. A read contains every write up to this index, so a Watch
-    /// that begins after it misses no change. A read that ran on another node, or in several steps, may be more recent.
+    /// Index of a log entry. A call that only reads reflects every write up to this index, and perhaps later ones, so a
+    /// Watch that begins after it misses no change. For a call that may write, such as EVAL or a batch with a write, it
+    /// is the entry that the node had reached when it answered, which may have later writes too.
     #[prost(uint64, tag = "4")]
     pub index: u64,
 }
