@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import typer.main
-from hypothesis import given, settings, strategies
+from hypothesis import HealthCheck, given, settings, strategies
 
 from tests.harness.sizes import examples
 
@@ -30,8 +30,12 @@ os.environ["PATH"] = f"{Path(__file__).resolve().parents[1] / 'build/test-tools/
 # Typer builds the parsers again at each call. Tests run many commands in one process.
 typer.main.get_command = functools.cache(typer.main.get_command)
 
-settings.register_profile("new-examples", deadline=None, max_examples=examples(100))
-settings.register_profile("same-examples", deadline=None, max_examples=examples(100), derandomize=True)
+# These depend on the machine's load, and on luck: examples use constants of the modules that a worker has imported.
+UNSTEADY_CHECKS = [HealthCheck.too_slow, HealthCheck.data_too_large]
+settings.register_profile(
+    "new-examples", deadline=None, max_examples=examples(100), suppress_health_check=UNSTEADY_CHECKS
+)
+settings.register_profile("same-examples", settings.get_profile("new-examples"), derandomize=True)
 settings.load_profile("same-examples")
 
 

@@ -194,6 +194,17 @@ class ClusterProcesses:
 
         until(condition, with_logs, ignoring=(*REDIS_ERRORS, grpc.RpcError), progress=progress)
 
+    def until_seen_down(self, node: ClusterNode) -> None:
+        """Wait until the leader counts a killed node as down, which takes up to two election timeouts.
+
+        Until then it keeps all of the log that the node lacks.
+        """
+
+        def is_down() -> bool:
+            return [peer.active for peer in self.leader().status().peers if peer.name == node.name] == [False]
+
+        self.until(is_down, f"the leader to miss {node.name}")
+
     def until_all_applied(self) -> None:
         """Wait until every running node has applied all entries that the leader's log holds at the time of the call."""
         leader = self.leader()

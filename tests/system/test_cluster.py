@@ -178,6 +178,7 @@ def test_follower_far_behind_catches_up_by_snapshot(tmp_path: Path) -> None:
         client = leader.client()
         for _ in range(9):
             assert client.set("large", os.urandom(LARGE_BYTES))
+        cluster.until_seen_down(behind)
         for _ in range(2):
             client.incr("count")
             cluster.until_all_applied()

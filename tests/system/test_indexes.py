@@ -91,6 +91,7 @@ def test_documents_indexes_and_aliases_survive_crashes_snapshots_a_reload_and_a_
             for _ in range(9):
                 client.set("large", os.urandom(8 << 20))
             client.delete("large")
+        cluster.until_seen_down(behind)
         for step in (2, 3):
             change(step)
             take_snapshots()

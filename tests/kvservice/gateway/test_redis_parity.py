@@ -102,7 +102,10 @@ def test_malformed_resp_input_is_parsed_as_in_redis(oracle: Oracle, stream: byte
 
 
 @pytest.mark.slow
-@settings(max_examples=examples(300), suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=examples(300),
+    suppress_health_check=[*settings().suppress_health_check, HealthCheck.function_scoped_fixture],
+)
 @given(stream=STREAMS)
 def test_random_resp_input_is_parsed_as_in_redis(oracle: Oracle, stream: bytes) -> None:
     assume(is_read_alike(stream))

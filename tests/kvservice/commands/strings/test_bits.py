@@ -112,7 +112,7 @@ def test_bitcount_and_bitpos_on_long_strings_match_redis(oracle: Oracle, ours: I
     assert ours.send(commands) == oracle.send([[b"FLUSHALL"], *commands])[1:]
 
 
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(suppress_health_check=[*settings().suppress_health_check, HealthCheck.function_scoped_fixture])
 @given(st.lists(st.tuples(st.integers(0, 300), st.integers(0, 1)), max_size=40))
 def test_getbit_returns_bits_written_by_setbit(ours: InProcess, changes: list[tuple[int, int]]) -> None:
     ours.flush()
