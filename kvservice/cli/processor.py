@@ -34,4 +34,5 @@ def _can_import_numpy() -> bool:
     # Earlier versions and the builds of distributions need less, so the version does not decide it.
     import subprocess
 
-    return subprocess.run([sys.executable, "-c", "import numpy"], capture_output=True, check=False).returncode == 0
+    command = [sys.executable, "-P", "-c", "import numpy"]
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0
