@@ -12,14 +12,16 @@ from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
 # The process stops itself where the import of a module begins, and lets somebody send it a signal there.
 HALTED = """
-import sys
+import select, sys
 from importlib.abc import MetaPathFinder
 
 class Halt(MetaPathFinder):
     def find_spec(self, name, path=None, target=None):
         if name == {module!r}:
             print("halted", flush=True)
-            sys.stdin.readline()
+            # A signal that comes just before a blocking call does not interrupt it, and Python's handler would not run.
+            while not select.select([sys.stdin], [], [], 0.01)[0]:
+                pass
 
 sys.meta_path.insert(0, Halt())
 sys.argv[:] = {arguments!r}
