@@ -321,6 +321,9 @@ class Fitness:
         round_trip_ms = max([*nearest, round_trips.to(raft.leader or "")])
         sync_ticks = {name: (its.sync_ms or 0) // TICK_MS for name, its in voters.items() if not its.is_disk_hung}
         raft.set_delays(round_trip_ms // TICK_MS, sync_ticks)
+        # Syncs are timed in ticks, so one may take almost a tick longer than reported.
+        sync_ms = self._of_fastest_majority({name: its.sync_ms or 0 for name, its in voters.items()}) + TICK_MS
+        self._replica.pipeline_parts.set_delays(round_trip_ms, sync_ms)
 
     def _hand_over(self, voters: dict[str, Condition]) -> None:
         raft, own, now_ms = self._raft, self._own, self._now_ms()

@@ -44,6 +44,7 @@ class CommandMeter:
         session, arrived_ns, started_ns = timing
         ended_ns = perf_counter_ns()
         spent_ns, latency_us = ended_ns - started_ns, (ended_ns - arrived_ns) // 1000
+        session.work_ns += spent_ns
         if isinstance(specs, list):
             first, share_ns = specs[0], spent_ns // len(commands)
             for spec in specs[:count]:

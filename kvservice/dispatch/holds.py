@@ -2,10 +2,12 @@
 
 A session can be held for several reasons at once, and its backlog runs when the last one has ended. Whoever adds a
 reason ends it, and cannot end another. ``Hold.CALLS`` is the exception: it ends by itself once the session has no
-pending call, so the code that answers a call need not know about holds.
+pending call, so the code that answers a call need not know about holds. ``hold_until_answered`` lets ``Hold.PIPELINE``
+end in the same way.
 
 Guarantees: ``Hold.CALLS`` ends in a callback of its own, so a backlog never runs in the middle of a log entry or a
-ReadIndex round. Sessions that wait for the same reason are released in the order in which they were held.
+ReadIndex round. Sessions that wait for the same reason are released in the order in which they were held. The time of
+every hold is counted.
 Leaves to the caller: calling ``forget`` for a session that has ended.
 """
 
@@ -19,11 +21,19 @@ from kvservice.protocol.session import Hold, Session
 class Holds:
     """The held sessions of one node."""
 
-    def __init__(self, on_released: Callable[[Session], None], soon: Callable[[Callable[[], None]], object]) -> None:
+    def __init__(
+        self,
+        on_released: Callable[[Session], None],
+        soon: Callable[[Callable[[], None]], object],
+        now: Callable[[], float],
+    ) -> None:
         # on_released: is called whenever a reason has ended, even if the session has others left.
         self._on_released = on_released
         self._soon = soon
-        self._sessions: dict[Hold, dict[Session, None]] = {reason: {} for reason in Hold}
+        self._now = now
+        self._sessions: dict[Hold, dict[Session, float]] = {reason: {} for reason in Hold}
+        """For each reason the held sessions, and since when."""
+        self._ended_seconds = dict.fromkeys(Hold, 0.0)
         self._answered: list[Session] = []
         """The held sessions whose last pending call has ended in this turn of the event loop."""
 
@@ -31,16 +41,30 @@ class Holds:
         """Return a live view of the sessions that are held for a reason, oldest first."""
         return self._sessions[reason].keys()
 
+    def seconds(self, reason: Hold) -> float:
+        """Return for how long all sessions together have been held for a reason, including those that still are."""
+        now_s = self._now()
+        return self._ended_seconds[reason] + sum([now_s - since_s for since_s in self._sessions[reason].values()])
+
     def hold(self, session: Session, reason: Hold) -> None:
         """Keep a session's further commands in its backlog until ``reason`` has ended."""
         if reason in session.holds or session.is_closed:
             return
         session.holds += (reason,)
-        self._sessions[reason][session] = None
+        self._sessions[reason][session] = self._now()
         if reason is Hold.CALLS:
-            session.on_calls_answered = self._calls_answered
-            if not session.pending:
-                self._calls_answered(session)
+            self._release_when_answered(session)
+
+    def hold_until_answered(self, session: Session) -> None:
+        """Hold a session whose part of a pipeline is full, until it has no pending call."""
+        if not session.is_closed:
+            self.hold(session, Hold.PIPELINE)
+            self._release_when_answered(session)
+
+    def _release_when_answered(self, session: Session) -> None:
+        session.on_calls_answered = self._calls_answered
+        if not session.pending:
+            self._calls_answered(session)
 
     def release(self, session: Session, reason: Hold) -> None:
         """End a reason, if the session has it. The backlog may run before this returns."""
@@ -68,8 +92,8 @@ class Holds:
     def _remove(self, session: Session, reason: Hold) -> None:
         at = session.holds.index(reason)
         session.holds = session.holds[:at] + session.holds[at + 1 :]
-        del self._sessions[reason][session]
-        if reason is Hold.CALLS:
+        self._ended_seconds[reason] += self._now() - self._sessions[reason].pop(session)
+        if Hold.CALLS not in session.holds and Hold.PIPELINE not in session.holds:
             session.on_calls_answered = None
 
     def _calls_answered(self, session: Session) -> None:
@@ -81,12 +105,21 @@ class Holds:
         answered, self._answered = self._answered, []
         for session in answered:
             # A call that ended only to be retried is pending again.
-            if not session.pending:
-                self.release(session, Hold.CALLS)
+            if session.pending:
+                continue
+            if reasons := [reason for reason in session.holds if reason in (Hold.CALLS, Hold.PIPELINE)]:
+                # Both end before the backlog runs, which may hold the session for either again.
+                for reason in reasons:
+                    self._remove(session, reason)
+                self._on_released(session)
 
     def check_invariants(self) -> None:
         """Assert that no session waits for calls or for a reply that it does not have."""
         for session in self._sessions[Hold.CALLS]:
             assert session.pending or session in self._answered, "a session is held for calls that are answered"
+        for session in self._sessions[Hold.PIPELINE]:
+            # The compiled front ends its own holds, and checks that itself.
+            is_due = session.pending or session in self._answered or session.on_calls_answered is None
+            assert is_due, "a session is held for a part that is answered"
         for session in self._sessions[Hold.REPLY]:
             assert session.awaited is not None, "a session is held for a reply that nothing will give"

@@ -12,7 +12,8 @@ Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
 be buffered. Parsing, and with it reading, also pauses for lack of memory (gateway/buffered_session). Until a client has
 authenticated, slices are shorter, a command that waits pauses reading, and a full write buffer closes the connection.
-A client whose writes are slowed is not read until it has their replies.
+A client whose writes are slowed, or whose long pipeline runs in parts, is not read until it has the replies.
+Commands that only wait for their turn when the socket breaks still run, as they would have on Redis.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from typing import Final, cast
 from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import RedanError, RequestError
+from kvservice.gateway.broken_transport import BrokenTransport
 from kvservice.gateway.buffered_session import NO_INPUT, BufferedSession
 from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
@@ -38,10 +40,10 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.lanes import NO_LANE
 from kvservice.protocol.limits import UNAUTHENTICATED_BULK_BYTES_MAX, Limits
-from kvservice.protocol.parser import Parsed
+from kvservice.protocol.parser import Parsed, Parser
 from kvservice.protocol.reply import ErrorReply, PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
-from kvservice.protocol.session import CONNECTION, Routing
+from kvservice.protocol.session import CONNECTION, Hold, Routing
 from kvservice.security.protected_mode import DENIED, denies
 from persistence.portable import set_keepalive
 
@@ -96,6 +98,7 @@ class Connection(BufferedSession, asyncio.Protocol):
     """The session and asyncio protocol of one Redis client."""
 
     may_subscribe = True
+    sends_pipelines = True
     kind = CONNECTION
     routing = Routing.RELAYED
 
@@ -164,7 +167,12 @@ class Connection(BufferedSession, asyncio.Protocol):
         transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Unregister the session and release its buffers."""
+        """Unregister the session and release its buffers, unless it has commands left to run."""
+        take_held_input = getattr(self._transport, "take_held_input", None)
+        held = b"" if take_held_input is None else take_held_input()
+        if (held or self.backlog) and self._waits_only_for_its_turn:
+            self._run_without_socket(held)
+            return
         self._enter(Phase.CLOSED)
         self._transport = None
         self._track_login()
@@ -177,6 +185,29 @@ class Connection(BufferedSession, asyncio.Protocol):
         self._drop_buffers()
         if self._connections.this_node.sessions.pop(self.id, None) is not None:
             log.debug(Event.CLIENT_DISCONNECTED, client=self.id, address=self.address)
+
+    @property
+    def _waits_only_for_its_turn(self) -> bool:
+        """Whether the client's next commands wait for nothing that may take long, such as a pause or an element."""
+        short = [Hold.CALLS, Hold.PIPELINE, Hold.TURN]
+        if not self._connections.replica.pauses.is_client_pause:
+            short.append(Hold.PAUSE)
+        is_served = self._phase in (OPEN, Phase.INPUT_ENDED) and self.authenticated
+        return is_served and all(reason in short for reason in self.holds)
+
+    def _run_without_socket(self, held: bytes) -> None:
+        """Treat a broken socket like a half-close. A client that closes without reading breaks it at the first reply."""
+        self._transport = BrokenTransport(self, self._loop)
+        self.fd = -1
+        self._unsent.clear()
+        self._is_write_paused = False
+        # An entry may be being applied, so the input only joins the backlog now.
+        self._connections.replica.holds.hold_until_answered(self)
+        if self._phase is OPEN:
+            rest, self._unread = bytes(self._unread) + held, NO_INPUT
+            if rest:
+                self._submit(self._parser.feed(rest), len(rest))
+            self.eof_received()
 
     def data_received(self, data: bytes) -> None:
         """Parse a chunk of input and submit its commands. Hot path."""
@@ -262,6 +293,9 @@ class Connection(BufferedSession, asyncio.Protocol):
             if not slices or parsed.commands or not self._unread or self._phase is not OPEN:
                 break
         self._track_login()
+        if not self._unread and Hold.PIPELINE in self.holds:
+            # The compiled front can take a client back only when all its commands are answered.
+            self.is_slowed = True
         self._resume_reading()
 
     def eof_received(self) -> bool:
@@ -642,12 +676,25 @@ class Connection(BufferedSession, asyncio.Protocol):
         if self._is_read_paused and self._transport is not None and self._may_read:
             self.is_slowed = False
             if not self._unread:
+                self._return_incomplete_command()
                 self._is_read_paused = False
                 self._transport.resume_reading()
             elif not self._is_slice_due:
                 # Buffered input is parsed before the socket is read again.
                 self._is_slice_due = True
                 self._loop.call_soon(self._guarded(self._read_slice))
+
+    def _return_incomplete_command(self) -> None:
+        """Let the compiled front see the next command from its start. Reads of a long pipeline end in the middle."""
+        take_back = getattr(self._transport, "take_back", None)
+        is_idle = not self._owes_replies and self.takes_fast_path_but_for_permissions
+        if take_back is None or not is_idle or not 0 < self._parser.partial_bytes <= READ_SLICE_BYTES:
+            return
+        if take_back(incomplete := self._parser.incomplete_command()):
+            self._parser = Parser(self._limits)
+            # These bytes are counted when they come again.
+            self._connections.stats.net_input_bytes -= len(incomplete)
+            self._count_input(Parsed([], None), 0)
 
 
 def keep_alive(sock: socket.socket, seconds: int) -> None:

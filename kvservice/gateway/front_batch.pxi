@@ -117,6 +117,7 @@ cdef class CommandBatch:
         cdef Py_ssize_t at = self._ends[self._next - 1] if self._next else 0, end, stopped
         cdef list rest = [], counted = []
         cdef Buffer* out
+        cdef long long started_ns = 0
         front._databases = databases
         if calls is not None:
             calls.until_ns = until_ns
@@ -137,6 +138,8 @@ cdef class CommandBatch:
                     front._turn_to(transport)
                     # The writes of a disconnected client are in the log and must still run; discard the replies.
                     out = &front._discarded if transport._phase == CLOSED else &transport._out
+                    if transport._part is not None:
+                        started_ns = clock_ns()
                     try:
                         stopped = front._run(self._commands.content, at, end, out, transport._protocol, None)
                     except MemoryError as error:
@@ -144,6 +147,8 @@ cdef class CommandBatch:
                             raise  # it is unknown which writes were applied, so this state must not be used
                         transport._session.reply_failed(error)
                         stopped = end
+                    if transport._part is not None:
+                        transport._part.work_ns += clock_ns() - started_ns
                     front._discarded.size = 0
                     front._answered(transport)
                 if stopped < end:

@@ -12,13 +12,16 @@ cdef enum:
 cdef int script_kind(const char* at, const char* end) noexcept:
     """Return the position in SCRIPT_NAMES of the first command of some input, or NO_SCRIPT."""
     cdef const char* name = <const char*>memchr(at, c"\n", min(end - at, 6))
-    if name == NULL or end - name < 14:
+    if name == NULL:
         return NO_SCRIPT
-    if not strncasecmp(name + 1, "$7\r\nevalsha\r\n", 13):
+    name += 1
+    if end - name >= 13 and not strncasecmp(name, "$7\r\nevalsha\r\n", 13):
         return 0
-    if not strncasecmp(name + 1, "$4\r\neval\r\n", 10):
+    if end - name >= 10 and not strncasecmp(name, "$4\r\neval\r\n", 10):
         return 1
-    return NO_SCRIPT if strncasecmp(name + 1, "$5\r\nfcall\r\n", 11) else 2
+    if end - name >= 11 and not strncasecmp(name, "$5\r\nfcall\r\n", 11):
+        return 2
+    return NO_SCRIPT
 
 
 cdef Py_ssize_t small_number(const char* digits, Py_ssize_t size) noexcept:
@@ -119,8 +122,12 @@ cdef class ScriptGroup:
         cdef list left = [], counted = []
         if self._is_open or not 0 <= start <= len(self._transports) - len(replies):
             raise AssertionError("the replies do not match the group")
+        cdef long long each_ns = <long long>self._shared.work_ns // max(1, len(replies))
+        self._shared.work_ns = 0
         for at in range(start, start + len(replies)):
             transport, reply = self._transports[at], replies[at - start]
+            if transport._part is not None:
+                transport._part.work_ns += each_ns
             if transport._server == CONNECTION or not may_write or type(reply) is ErrorReply:
                 # Once the Connection produces one reply it must produce all later ones, to keep their order.
                 transport._server = CONNECTION

@@ -77,7 +77,7 @@ class Pipeline:
         await send_headers(self._context)
         sessions = self._backend.replica.this_node.sessions
         session = self._backend.session(self._context)
-        session.is_pipeline = True
+        session.sends_pipelines = True
         # CLIENT LIST shows a pipeline like a connection.
         sessions[session.id] = session
         reader: Task[None] = self._loop.create_task(self._read(session))

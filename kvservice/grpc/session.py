@@ -89,7 +89,6 @@ class ApiSession(IndexedSession[Submitted]):
         """Whether it was closed from outside: by CLIENT KILL, a change of its user, a shutdown or a disk failure."""
         self.is_evicted = False
         """Whether the session was closed because of the node's client memory limit."""
-        self.is_pipeline = False
         self.kept_bytes = 0
         """Memory of the replies that have been delivered and not yet released."""
         self._kept: dict[Future[list[Reply]], int] = {}
@@ -153,7 +152,7 @@ class ApiSession(IndexedSession[Submitted]):
         """Set the database for later commands. No command may be pending. Raise NoPermission."""
         # As in Redis, any other database than 0 needs SELECT. Each batch of a pipeline names its own.
         if database:
-            (self.check if self.is_pipeline else self.require_command)(b"SELECT", b"%d" % database)
+            (self.check if self.sends_pipelines else self.require_command)(b"SELECT", b"%d" % database)
         self.db = database
 
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
@@ -171,7 +170,7 @@ class ApiSession(IndexedSession[Submitted]):
         if self.is_closed:
             submitted.replies.cancel()
             return submitted
-        if self._kept and not self.is_pipeline:
+        if self._kept and not self.sends_pipelines:
             self.release(next(iter(self._kept)))
         self.waiting.append((len(commands), submitted))
         self._connections.submit(self, commands, None)
@@ -223,7 +222,7 @@ class ApiSession(IndexedSession[Submitted]):
 
     def revoke(self, error: RedanError, /) -> None:
         """End the call because its user has lost access, unless the call is the change that has caused that."""
-        if self.is_closed or (self.last_command.startswith("acl|") and not self.is_pipeline):
+        if self.is_closed or (self.last_command.startswith("acl|") and not self.sends_pipelines):
             return
         text = "outcome: the user has lost access during the call, and what it asked for may still be applied"
         self.error_when_closed = error if self.only_reads else SessionEnded(text)

@@ -113,6 +113,10 @@ class Parser:
         """Bytes still missing from the current argument; 0 if its length has not been read."""
         return 0 if self._strict is None else self._strict.missing_bytes
 
+    def incomplete_command(self) -> bytes:
+        """Return input that would bring a new parser into the same state."""
+        return b"" if self._strict is None else self._strict.incomplete_command()
+
     def feed(self, chunk: bytes, authenticated: bool = True) -> Parsed:
         """Parse a chunk of received bytes. Hot path."""
         # Unauthenticated clients have tighter limits, which only the strict parser enforces.

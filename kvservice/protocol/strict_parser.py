@@ -119,6 +119,14 @@ class StrictParser:
         """Whether nothing is held: the next byte starts a command."""
         return not self._missing and self._at == len(self._buffer)
 
+    def incomplete_command(self) -> bytes:
+        """Return input that would bring a new parser into the same state."""
+        pieces = [b"*%d\r\n" % (len(self._args) + self._missing)] if self._missing else []
+        pieces += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in self._args]
+        if self._bulk_bytes >= 0:
+            pieces.append(b"$%d\r\n" % self._bulk_bytes)
+        return b"".join([*pieces, self._buffer[self._at :]])
+
     def feed(self, chunk: bytes | memoryview, authenticated: bool = True) -> None:
         """Buffer received bytes.
 

@@ -20,6 +20,7 @@ from kvservice.commands.internal.request_ids import without_owner
 from kvservice.commands.internal.transactions import WATCH
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.internal_client import OnReplies
+from kvservice.dispatch.pipeline_parts import assumed_work_ns
 from kvservice.dispatch.read_modes import may_use_lease
 from kvservice.errors import (
     DeadlinePassed,
@@ -66,6 +67,7 @@ class Routed(NamedTuple):
 class _Sent(NamedTuple):
     """A request on a link."""
 
+    session: Session
     commands: Sequence[Routed]
     answered: OnReplies
 
@@ -85,6 +87,8 @@ class Round:
         self._unsent = [*range(len(commands))]
         """The positions of the commands for the next attempt."""
         self._parts_away = 0
+        self.local_session: Session | None = None
+        """The session of the latest part for this shard."""
         self._sent_at_s = self._paused_at_s = 0.0
         self._renew_patience()
         self.blocks = False
@@ -119,6 +123,8 @@ class Round:
             self._relay.send(self, shard, commands, partial(self._part_answered, positions))
 
     def _part_answered(self, positions: list[int], replies: list[Reply]) -> None:
+        if self.local_session is not None:
+            self.session.work_ns += self.local_session.take_work_ns()
         passed: set[int] = set()
         for at, reply in zip(reversed(positions), reversed(replies), strict=True):
             self._replies[at], slot = reply, self._commands[at].slot
@@ -242,7 +248,7 @@ class Relay:
         if link not in self._sent:
             self._sent[link] = {}
             link.on_closed.append(partial(self._link_closed, link))
-        self._sent[link][request.number] = _Sent(commands, answered)
+        self._sent[link][request.number] = _Sent(sender.session, commands, answered)
         if sender.blocks:
             sender.control = partial(self._control, link, request.number)
         if (report := self.map.report_of(shard)) is None or report.level < LEVEL_5:
@@ -268,15 +274,18 @@ class Relay:
             session.due_s - self.replica.timers.now(),
             self.replica.this_node.permissions.revision,
             self.replica.timers.now() - sender.since_s if sender.blocks else 0.0,
+            asks_for_work=True,
         )
 
     def _reply_received(self, link: Link, payload: bytes) -> None:
-        number, encoded = messages.decode_reply(payload)
-        replies, sent = decode_replies(encoded), self._sent.get(link, {})
-        if number in sent:
-            if len(replies) != len(sent[number].commands):
-                raise ValueError(f"{len(replies)} replies do not match request {number}")
-            sent.pop(number).answered(replies)
+        response = messages.decode_reply(payload)
+        replies, sent = decode_replies(response.replies), self._sent.get(link, {})
+        if response.number in sent:
+            if len(replies) != len(sent[response.number].commands):
+                raise ValueError(f"{len(replies)} replies do not match request {response.number}")
+            session, commands, answered = sent.pop(response.number)
+            session.work_ns += response.work_ns or assumed_work_ns(each.spec for each in commands)
+            answered(replies)
 
     def _offer_received(self, link: Link, payload: bytes) -> None:
         self._control(link, messages.decode_offer(payload), Action.ACCEPT)
@@ -288,7 +297,7 @@ class Relay:
         text = f"the link to shard {link.shard} has ended"
         unknown = ErrorReply(OutcomeUnknownError(f"outcome: {text}, and the write may have been applied"))
         not_read = ErrorReply(ShardUnreachable(text))
-        for commands, answered in self._sent.pop(link).values():
+        for _session, commands, answered in self._sent.pop(link).values():
             answered([not_read if _is_repeatable(each) else unknown for each in commands])
 
     # -- watches ------------------------------------------------------------------------------------------------------
@@ -321,5 +330,6 @@ def _is_repeatable(command: Routed) -> bool:
 
 
 def _note_session(sender: Round, session: RelayedSession) -> None:
+    sender.local_session = session
     if sender.blocks:
         sender.control = lambda action: session.unblock() if action is Action.UNBLOCK else session.leave()

@@ -48,6 +48,18 @@ class Request(msgspec.Struct, array_like=True):
     """The revision of the users by which the client was authenticated, and found to be unrestricted or not."""
     waited_s: float
     """How long a blocking command has waited already."""
+    asks_for_work: bool = False
+    """Whether the response is to have ``work_ns``. Nodes of 0.5.0 neither know this field nor could decode that one."""
+
+
+class Response(msgspec.Struct, array_like=True):
+    """The answer to a request."""
+
+    number: int
+    replies: bytes
+    """Encoded."""
+    work_ns: int = 0
+    """How long the commands have run (dispatch/pipeline_parts); 0 if that is not reported."""
 
 
 class Action(IntEnum):
@@ -71,7 +83,7 @@ class Control(msgspec.Struct, array_like=True):
 
 encode: Final = msgspec.msgpack.Encoder().encode
 decode_request: Final = msgspec.msgpack.Decoder(Request).decode
-decode_reply: Final = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
+decode_reply: Final = msgspec.msgpack.Decoder(Response).decode
 decode_offer: Final = msgspec.msgpack.Decoder(int).decode
 decode_control: Final = msgspec.msgpack.Decoder(Control).decode
 

@@ -191,7 +191,7 @@ class Relayed:
             link.on_closed.append(partial(self._link_closed, link))
         error = self._refusal_of_request(link, request)
         if error is not None:
-            self._answer(link, request.number, {}, [ErrorReply(error)] * len(request.commands))
+            self._answer(link, request, {}, [ErrorReply(error)] * len(request.commands))
             return
         taken: dict[int, bytes] = {}
         for at, args in enumerate(request.commands):
@@ -230,21 +230,23 @@ class Relayed:
             room_bytes = min(self._replica.this_node.budget.client_bytes_max, REPLY_BYTES_MAX) - link.queued_bytes
             if size_of(replies) > room_bytes:
                 replies = within(replies, room_bytes, room_bytes, TOO_LONG)
-            self._answer(link, request.number, taken, replies)
+            self._answer(link, request, taken, replies)
             return
         caller = self._callers[link]
         caller.offered[request.number] = request, replies[0], caller.sessions.pop(request.number).offer
         link.send(messages.OFFER, messages.encode(request.number))
 
-    def _answer(self, link: Link, number: int, taken: dict[int, bytes], replies: list[Reply]) -> None:
+    def _answer(self, link: Link, request: Request, taken: dict[int, bytes], replies: list[Reply]) -> None:
         """Send replies. ``taken`` has the watches of the request's EXECs, by position."""
-        if link in self._callers:
-            self._callers[link].sessions.pop(number, None)
+        session = self._callers[link].sessions.pop(request.number, None) if link in self._callers else None
         for at, name in taken.items():
             if isinstance(replies[at], ErrorReply):
                 # Not at once, because an entry may be being applied.
                 self._replica.timers.soon(partial(self._connections.watches.forget, name))
-        messages.send(link, messages.REPLY, messages.encode((number, encode_for_peer(replies, link.name))))
+        response: tuple[object, ...] = request.number, encode_for_peer(replies, link.name)
+        if request.asks_for_work and session is not None:
+            response += (self._replica.pipeline_parts.measured_ns(session, session.work_ns),)
+        messages.send(link, messages.REPLY, messages.encode(response))
 
     def _control_received(self, link: Link, payload: bytes) -> None:
         control, caller = messages.decode_control(payload), self._callers.get(link)
@@ -263,11 +265,11 @@ class Relayed:
     def _offer_decided(self, link: Link, request: Request, reply: Reply, is_sent: bool) -> None:
         if not is_sent:
             # This node was taken for dead, and another client may have the elements. The caller asks again.
-            self._answer(link, request.number, {}, [ErrorReply(ShardUnreachable("the owner of the slot was cut off"))])
+            self._answer(link, request, {}, [ErrorReply(ShardUnreachable("the owner of the slot was cut off"))])
         elif link.is_closed:
             self._undelivered.put_back(request.db, request.commands[0], reply)
         else:
-            self._answer(link, request.number, {}, [reply])
+            self._answer(link, request, {}, [reply])
 
     def _link_closed(self, link: Link) -> None:
         caller = self._callers.pop(link)

@@ -85,6 +85,7 @@ class ClientSession(Session):
     """The server side of a connection. ``sent`` has the unanswered operations in order, None for unchecked ones."""
 
     may_subscribe = True
+    sends_pipelines = True
     kind = CONNECTION
 
     def __init__(self, session_id: int, client: Client, incarnation: int) -> None:

@@ -94,6 +94,7 @@ class SimulatedFront:
         self._limits, self._outbox = Limits(), Outbox(timers.soon)
         self._gate = Gate(state.connections, self._limits, cast("Any", self))
         self._gate.poll_ns_max = ENDLESS_NS
+        self._gate.report_every_part()
         self._gate.config_changed()
         self.check_invariants = self._gate.check_invariants
         state.replica.runner.on_answered.append(self._flush)

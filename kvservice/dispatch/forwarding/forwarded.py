@@ -198,7 +198,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         for arrived_ns in submission.parts:
             del self._received[arrived_ns]
         if not submission.returned:
-            self._stream.answered(submission.id, replies)
+            self._stream.answered(submission.id, replies, self.take_work_ns())
         elif any(part.may_change_data for part in submission.parts.values()):
             self._stream.answered(submission.id, replies + [ErrorReply(NoLeader())] * submission.returned)
         else:
@@ -289,8 +289,8 @@ class ForwardedStream:
         """One that has run only scripts, which leave nothing in a session, and is kept for the next shared call."""
         self._has_ended = False
         self._takes_pieces = False
-        self._outgoing: deque[tuple[int, list[Reply] | memoryview | None]] = deque()
-        """(call id, replies) not yet taken; None = not applied. Replies refer to the keyspace's own values.
+        self._outgoing: deque[tuple[int, list[Reply] | memoryview | None, int]] = deque()
+        """(call id, replies, work in ns) not yet taken; None = not applied. Replies refer to the keyspace's own values.
 
         The first may be the unsent part of the encoding of a reply that is sent in pieces.
         """
@@ -371,14 +371,14 @@ class ForwardedStream:
         parts: list[bytes | memoryview] = [] if of_batches is None else [encode_response(of_batches)]
         length = 0
         while outgoing and length < RESPONSE_BYTES_MAX:
-            call_id, replies = outgoing.popleft()
+            call_id, replies, work_ns = outgoing.popleft()
             if replies is None:
                 parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id, not_applied=True), b"")
                 continue
             if isinstance(replies, memoryview):
                 piece, rest = replies[:RESPONSE_BYTES_MAX], replies[RESPONSE_BYTES_MAX:]
                 if rest:
-                    outgoing.appendleft((call_id, rest))
+                    outgoing.appendleft((call_id, rest, 0))
                 length += len(piece)
                 parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id, continues=bool(rest)), piece)
                 continue
@@ -386,11 +386,11 @@ class ForwardedStream:
                 replies = self._next_part(call_id, replies)
             encoded = encode_for_peer(replies, self.peer)
             if len(encoded) > RESPONSE_BYTES_MAX and len(replies) == 1 and self._takes_pieces:
-                outgoing.appendleft((call_id, memoryview(encoded)))
+                outgoing.appendleft((call_id, memoryview(encoded), 0))
                 continue
             del replies  # before the response makes a third copy
             length += len(encoded)
-            parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id), encoded)
+            parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id, work_ns=work_ns), encoded)
         response = raft_pb2.ForwardResponse(term=self.replica.status.node.term, refused=self.is_refusing)
         if self.replica.machine.shards.lacks_slots:
             response.lacks_slots = True
@@ -417,7 +417,7 @@ class ForwardedStream:
         part = replies[:count]
         del replies[:count]
         if replies:
-            self._outgoing.appendleft((call_id, replies))
+            self._outgoing.appendleft((call_id, replies, 0))
         else:
             self.replica.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
         return part
@@ -438,14 +438,15 @@ class ForwardedStream:
 
     # -- for its sessions ---------------------------------------------------------------------------------------------
 
-    def answered(self, call_id: int, replies: list[Reply]) -> None:
-        """Send the replies of a call."""
+    def answered(self, call_id: int, replies: list[Reply], work_ns: int = 0) -> None:
+        """Send the replies of a call, and how long its commands have run (dispatch/pipeline_parts)."""
         if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
             reply_bytes_max = min(REPLY_BYTES_MAX, self.replica.config.output_buffer_bytes_max + HEAD_BYTES)
             replies = within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
             answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
             self.replica.this_node.buffers.hold(answer, memory_of(replies))
-        self._put(call_id, replies)
+        # 0 would mean that the time is not reported.
+        self._put(call_id, replies, work_ns or 1)
 
     def report(self, remote_id: int, reads: ScriptReads) -> None:
         """Send the keys that a session's scripts have read."""
@@ -456,7 +457,7 @@ class ForwardedStream:
 
     def returned(self, call_id: int) -> None:
         """Report that a call was not applied."""
-        self._put(call_id, None)
+        self._put(call_id, None, 0)
 
     def forget(self, session: RemoteSession) -> None:
         """Drop a session that has no pending call."""
@@ -465,12 +466,12 @@ class ForwardedStream:
         if session.is_shared and not (is_busy or session.on_script_reads or self._has_ended):
             self._spare = session
 
-    def _put(self, call_id: int, replies: list[Reply] | None) -> None:
+    def _put(self, call_id: int, replies: list[Reply] | None, work_ns: int) -> None:
         if self._has_ended:
             return
         if not self._outgoing:
             self._wake()
-        self._outgoing.append((call_id, replies))
+        self._outgoing.append((call_id, replies, work_ns))
 
 
 def _no_such_database(call: raft_pb2.ForwardCall) -> list[Reply]:

@@ -70,7 +70,7 @@ class PendingCall:
 
     __slots__ = (
         "arriving", "bytes", "call", "commands", "due_s", "is_in_doubt", "is_tracked", "lacks_report", "link",
-        "may_have_run", "parts", "replies", "since_ns",
+        "may_have_run", "parts", "replies", "since_ns", "work_ns",
     )  # fmt: skip
 
     def __init__(self, call: Call, commands: bytes, due_s: float) -> None:
@@ -95,6 +95,8 @@ class PendingCall:
         """Whether client tracking needs the keys that its scripts read (dispatch/forwarding/script_reads)."""
         self.lacks_report = False
         """Whether ``replies`` have come without a report of these keys."""
+        self.work_ns = 0
+        """How long its commands have run on the leader; 0 if that has not reported it."""
         self.due_s = due_s
         """When it stops waiting for a leader."""
 

@@ -59,6 +59,7 @@ class CallInParts(Session):
     def _pass_on(self, replies: list[Reply]) -> None:
         replica, call, count = self._replica, self._unanswered, len(replies)
         caller = call.session
+        caller.work_ns += self.take_work_ns()
         if any(type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError) for reply in replies):
             caller.is_in_doubt = True
         if count == len(call.commands):

@@ -51,6 +51,7 @@ class ScriptGroup(Protocol):
     ) -> tuple[list[tuple[Session, int]], list[Session]]:
         """Take the replies from position ``start`` on, and write them to their sockets if ``may_write``.
 
+        Their connections share the work that the group's session has counted since the last replies.
         Return the connection and position of each reply that is left, and a connection for each submission that has
         ended and was counted as pending.
         """
@@ -86,6 +87,9 @@ class _ConnectionGroup:
         self, start: int, replies: list[Reply], _may_write: bool, /
     ) -> tuple[list[tuple[Session, int]], list[Session]]:
         left = [(self._sessions[at], at) for at in range(start, start + len(replies))]
+        each_ns = self.shared.take_work_ns() // len(replies)
+        for session, _at in left:
+            session.work_ns += each_ns
         return left, [session for session, at in left if at in self._last_positions]
 
 

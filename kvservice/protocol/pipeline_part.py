@@ -1,0 +1,24 @@
+"""What a session knows of the part of its pipeline that is in flight. dispatch/pipeline_parts has the rule."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from msgspec import Struct
+
+from kvservice.protocol.table import CommandSpec
+
+
+class PipelinePart(Struct):
+    """The state of a session that has sent a command without waiting for the previous reply."""
+
+    shares: dict[CommandSpec, float] = {}
+    """The fraction of a part that one command takes, for the commands that were measured."""
+    submitted: list[float] = []
+    """The fractions of the latest submissions, oldest first. The last ``Session.pending`` of them are in flight."""
+    counts: Counter[CommandSpec] | None = None
+    """The commands since the session last had all its replies; None if there are none."""
+    work_before_ns: int = 0
+    """``Session.work_ns`` before these commands."""
+    is_full: bool = False
+    """Whether further commands have had to wait for them."""
