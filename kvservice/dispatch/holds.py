@@ -7,7 +7,8 @@ end in the same way.
 
 Guarantees: ``Hold.CALLS`` ends in a callback of its own, so a backlog never runs in the middle of a log entry or a
 ReadIndex round. Sessions that wait for the same reason are released in the order in which they were held. The time of
-every hold is counted.
+every client's hold is counted.
+Reference: Valkey's blocked.c counts its clients by reason too.
 Leaves to the caller: calling ``forget`` for a session that has ended.
 """
 
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, KeysView
 
-from kvservice.protocol.session import Hold, Session
+from kvservice.protocol.session import Hold, Kind, Session
 
 
 class Holds:
@@ -41,10 +42,13 @@ class Holds:
         """Return a live view of the sessions that are held for a reason, oldest first."""
         return self._sessions[reason].keys()
 
-    def seconds(self, reason: Hold) -> float:
-        """Return for how long all sessions together have been held for a reason, including those that still are."""
-        now_s = self._now()
-        return self._ended_seconds[reason] + sum([now_s - since_s for since_s in self._sessions[reason].values()])
+    def statistics(self) -> dict[str, dict[str, float]]:
+        """Return for each reason how many clients are held, and for how long all together have been so far."""
+        now_s, found = self._now(), {}
+        for reason, sessions in self._sessions.items():
+            waits = [now_s - since_s for session, since_s in sessions.items() if session.kind is not Kind.OWN]
+            found[reason.label] = {"clients": len(waits), "seconds": self._ended_seconds[reason] + sum(waits)}
+        return found
 
     def hold(self, session: Session, reason: Hold) -> None:
         """Keep a session's further commands in its backlog until ``reason`` has ended."""
@@ -92,7 +96,9 @@ class Holds:
     def _remove(self, session: Session, reason: Hold) -> None:
         at = session.holds.index(reason)
         session.holds = session.holds[:at] + session.holds[at + 1 :]
-        self._ended_seconds[reason] += self._now() - self._sessions[reason].pop(session)
+        since_s = self._sessions[reason].pop(session)
+        if session.kind is not Kind.OWN:
+            self._ended_seconds[reason] += self._now() - since_s
         if Hold.CALLS not in session.holds and Hold.PIPELINE not in session.holds:
             session.on_calls_answered = None
 

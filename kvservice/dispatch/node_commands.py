@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns
+from time import perf_counter_ns, time_ns
 
 from kvservice.commands.internal.blocked_clients import COMMAND_AT
 from kvservice.dispatch.admission import ANSWERED, answered
@@ -70,7 +70,8 @@ class NodeCommands:
         # The members of ServicePort that another object implements as they are.
         self.ask = replica.client.ask
         self.catch_up = replica.catch_up
-        self.pause, self.unpause = replica.pauses.pause, replica.pauses.unpause
+        self.earlier_writes = replica.earlier_writes
+        self.unpause = replica.pauses.unpause
         self.digest = replica.dataset_walks.digest
         self.wait_for_lock = replica.lock_calls.wait
         self.subscribe, self.unsubscribe = pubsub.subscribe, pubsub.unsubscribe
@@ -190,6 +191,17 @@ class NodeCommands:
     def after(self, seconds: float, act: Callable[[], None]) -> None:
         """Call ``act`` on the event loop after a delay."""
         self._replica.timers.after(seconds, act)
+
+    def pause(self, timeout_ms: int, writes_only: bool) -> None:
+        """Pause all commands, or only writes. The timeout counts from when the earlier writes are answered."""
+        pauses = self._replica.pauses
+
+        def count_from_now() -> None:
+            pauses.pause(time_ns() // 1_000_000 + timeout_ms, writes_only)
+
+        count_from_now()
+        self.earlier_writes.await_all()
+        self.earlier_writes.then(lambda _have_ended: count_from_now() if pauses.is_client_pause else None)
 
     def monitor(self, session: Session) -> None:
         """Show a session all commands, for as long as its user may run MONITOR."""

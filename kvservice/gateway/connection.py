@@ -73,6 +73,8 @@ Checks are counted instead of seconds because a client cannot read while this no
 """
 CLOSING_SECONDS: Final = 5.0
 """How long a closing connection may send nothing, beyond the time that commands may wait for a leader and a commit."""
+TURN_TAKING: Final = frozenset({Hold.CALLS, Hold.PIPELINE, Hold.TURN, Hold.LONG_ENTRY})
+"""The holds that end as soon as the node has done the work before them."""
 ABANDONED: Final = "the client closed its sending side during this blocking command, so the later commands were not run"
 
 log = Log("gateway")
@@ -189,14 +191,11 @@ class Connection(BufferedSession, asyncio.Protocol):
     @property
     def _waits_only_for_its_turn(self) -> bool:
         """Whether the client's next commands wait for nothing that may take long, such as a pause or an element."""
-        short = [Hold.CALLS, Hold.PIPELINE, Hold.TURN]
-        if not self._connections.replica.pauses.is_client_pause:
-            short.append(Hold.PAUSE)
         is_served = self._phase in (OPEN, Phase.INPUT_ENDED) and self.authenticated
-        return is_served and all(reason in short for reason in self.holds)
+        return is_served and TURN_TAKING.issuperset(self.holds)
 
     def _run_without_socket(self, held: bytes) -> None:
-        """Treat a broken socket like a half-close. A client that closes without reading breaks it at the first reply."""
+        """Treat a broken socket like a half-close. It breaks at the first reply if a client closes without reading."""
         self._transport = BrokenTransport(self, self._loop)
         self.fd = -1
         self._unsent.clear()

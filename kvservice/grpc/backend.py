@@ -169,5 +169,7 @@ class Backend:
 
     def end_all(self) -> None:
         """End the streams and the calls that wait for a command. Others, such as RemoveMember, may finish."""
-        for session in [each for each in self._open.values() if each.waiting or each.sends_pipelines or each.only_reads]:
+        for session in [
+            each for each in self._open.values() if each.waiting or each.sends_pipelines or each.only_reads
+        ]:
             session.close()

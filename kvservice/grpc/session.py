@@ -23,7 +23,7 @@ from kvservice.grpc.request_ids import once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
-from kvservice.protocol.session import Hold, Kind, Routing, Session
+from kvservice.protocol.session import Kind, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from redan.kv.v1 import kv_pb2
 
@@ -174,17 +174,13 @@ class ApiSession(IndexedSession[Submitted]):
             self.release(next(iter(self._kept)))
         self.waiting.append((len(commands), submitted))
         self._connections.submit(self, commands, None)
-        if self.due_s < inf and self.holds and self._is_held_back:
+        if self.due_s < inf and self.holds and not self.has_begun:
             self._loop.call_later(self.due_s - self._connections.replica.timers.now(), self._end_hold)
         return submitted
 
-    @property
-    def _is_held_back(self) -> bool:
-        return Hold.PAUSE in self.holds or Hold.THROTTLE in self.holds
-
     def _end_hold(self) -> None:
-        """Fail a call that was held back until its deadline."""
-        if self._is_held_back and len(self.waiting) == 1 and not self.has_begun:
+        """Fail a call that was held back until its deadline, for whatever reason. Nothing of it has been applied."""
+        if self.holds and len(self.waiting) == 1 and not self.has_begun:
             self.backlog.clear()
             self.waiting.popleft()[1].replies.set_exception(DeadlinePassed())
 

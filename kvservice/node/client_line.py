@@ -6,7 +6,7 @@ Reference: redis/src/networking.c, catClientInfoString.
 from __future__ import annotations
 
 from kvservice.protocol.encoding import encode_commands
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.state_machine.tables.subscriptions import PATTERN
 
@@ -34,7 +34,7 @@ def describe(session: Session, now_s: float, table: CommandTable, running: Args,
         ("B", session.tracking is not None and session.tracking.is_broadcast),
         ("P", bool(session.subscribed_names)),
         ("x", transaction is not None),
-        ("b", bool(session.holds)),
+        ("b", any(reason is not Hold.PIPELINE for reason in session.holds)),
         ("d", is_watch_broken),
         ("U", session.is_unix),
         ("e", session.no_evict),
@@ -59,6 +59,14 @@ def describe(session: Session, now_s: float, table: CommandTable, running: Args,
         f"redir={-1 if session.tracking is None else session.tracking.redirect} resp={session.protocol} "
         f"lib-name={shown(session.lib_name)} lib-ver={shown(session.lib_version)}"
     )
+
+
+def held_field(session: Session) -> str:
+    """Return the field that CLIENT LIST adds to the line of a held client; empty for any other.
+
+    CLIENT INFO and ACL LOG never have it, because go-redis refuses a field there that it does not know.
+    """
+    return " held=" + ",".join(reason.label for reason in session.holds) if session.holds else ""
 
 
 def _subscriptions(session: Session) -> str:

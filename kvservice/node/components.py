@@ -209,9 +209,11 @@ class GroupPort(Protocol):
 class OtherMembers(NamedTuple):
     """What a node asks and knows of the other members of its shard."""
 
-    await_users: Callable[[int, Callable[[], None]], None]
-    await_users_in_shard: Callable[[int, Callable[[], None]], None]
-    """These call back when all nodes, or those of this shard, have a revision of the users (cluster/user_sync)."""
+    await_nodes: Callable[[int, Callable[[bool], None]], None]
+    """Calls back with True when all nodes have a revision of the users, and the clients that they have stopped have no
+    writes under way. False means that it has given up waiting for those writes (cluster/user_sync)."""
+    check_members: Callable[[int, Callable[[bool], None]], None]
+    """The same for the members of this shard, but it waits only a short time. False asks the caller to call again."""
     ask: Callable[[Args, bool, OnReplies], None]
     """Runs a CLIENT command on the other members, and with True on this node too (cluster/client_requests)."""
     settings: Callable[[], list[tuple[str, int]]]
@@ -221,8 +223,8 @@ class OtherMembers(NamedTuple):
 
 
 NO_OTHER_MEMBERS: Final = OtherMembers(
-    await_users=lambda _revision, then: then(),
-    await_users_in_shard=lambda _revision, then: then(),
+    await_nodes=lambda _revision, then: then(True),
+    check_members=lambda _revision, then: then(True),
     ask=lambda _args, _includes_self, answered: answered([]),
     settings=list,
     is_any_serving=lambda: False,

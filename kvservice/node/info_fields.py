@@ -134,6 +134,12 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("client_recent_max_input_buffer", lambda r: max((received for received, _ in r.buffers), default=0)),
         Figure("client_recent_max_output_buffer", lambda r: max((unsent for _, unsent in r.buffers), default=0)),
         Figure("blocked_clients", lambda r: r.node.blocked_clients),
+        LabeledFigure("", "reason", lambda r: r.node.hold_statistics(), {
+            "clients": ("redan_held_clients", "Clients whose next commands wait, by the reason."),
+            "seconds": ("redan_held_seconds_total", "For how long the commands of all clients together have waited."),
+        }),
+        Figure("", lambda r: r.node.index_lag_ms() / 1000,
+               "redan_index_lag_seconds", "Estimated work that the index which is furthest behind has left."),
         Figure("tracking_clients", lambda r: sum(each.tracking is not None for each in r.node.sessions.values())),
         Figure("clients_in_timeout_table", lambda r: r.node.timed_clients),
         Figure("total_blocking_keys", lambda r: r.node.count_blocking_keys()[0]),

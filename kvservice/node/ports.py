@@ -10,7 +10,7 @@ Leaves to the caller:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from kvservice.node.this_node import ThisNode
@@ -20,11 +20,30 @@ from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import TrackingMode
 
 
+class EarlierWritesPort(Protocol):
+    """The wait for the writes of clients that have been stopped (dispatch/earlier_writes)."""
+
+    is_pending: bool
+
+    def await_sessions(self, sessions: Iterable[Session]) -> None:
+        """Begin to wait for some sessions that were just closed or restricted, if they may have writes under way."""
+
+    def then(self, callback: Callable[[bool], None]) -> None:
+        """Call back with True once no wait is under way, which may be now, or with False if the wait is given up."""
+
+
 class ServicePort(Protocol):
     """What node commands need from the dispatch of commands."""
 
-    def pause(self, until_ms: int, writes_only: bool) -> None:
-        """Pause all commands, or only writes, of all sessions until a wall-clock time in ms. Never shorten a pause."""
+    @property
+    def earlier_writes(self) -> EarlierWritesPort:
+        """The wait for the writes of clients that have been stopped."""
+
+    def pause(self, timeout_ms: int, writes_only: bool) -> None:
+        """Pause all commands, or only writes, and begin to wait for the earlier writes. Never shorten a pause.
+
+        The timeout counts from the end of that wait.
+        """
 
     def unpause(self) -> None:
         """End the pause."""

@@ -197,7 +197,7 @@ class Server:
             config, node.budget, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation
         )
         view = GroupView(replica, members, peers.liveness)
-        users = UserSync(node, members, peers)
+        users = UserSync(replica, members, peers)
         requests = ClientRequests(members, peers, self.connections.node_commands.run_for_peer)
         self.vitals = vitals = Vitals(replica, self, members, peers, self.lag, directory.snapshots, disk, self._repairs)
         self.planes = Planes(self.connections, self, members, self.lag, vitals)
@@ -220,7 +220,7 @@ class Server:
         peers.shard_streams.accept = self.shards.links.accept
         roster = vitals.roster
         others = OtherMembers(
-            users.await_users, users.await_users_in_shard, requests.ask, roster.settings, roster.has_serving_member
+            users.await_nodes, users.check_members, requests.ask, roster.settings, roster.has_serving_member
         )
         parts.join(group=view, members=others, shards=self.shards.others)
         self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready(), platform.on_failed_duty)

@@ -148,7 +148,7 @@ class UserFiles:
 
     async def _until_everywhere(self) -> None:
         is_everywhere = asyncio.Event()
-        self._replica.this_node.members.await_users(self._permissions.revision, is_everywhere.set)
+        self._replica.this_node.members.await_nodes(self._permissions.revision, lambda _ended: is_everywhere.set())
         await is_everywhere.wait()
 
     # -- redan reset-admin ---------------------------------------------------------------------------------------------

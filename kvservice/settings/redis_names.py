@@ -86,6 +86,8 @@ _PARAMETERS: Final = (
     _plain("client-query-buffer-limit", "query_buffer_bytes_max"),
     RedisSetting(_OUTPUT_LIMITS, "output_buffer_bytes_max", _write_output_limit),
     RedisSetting("cluster-enabled", "cluster_enabled", lambda config: format_switch(config.cluster_enabled == "yes")),
+    # Redis has no such setting.
+    RedisSetting("flow-control", "flow_control", lambda config: format_switch(config.flow_control)),
     RedisSetting("latency-tracking", "latency_tracking", lambda config: format_switch(config.latency_tracking)),
     RedisSetting("protected-mode", "protected_mode", lambda config: format_switch(config.protected_mode)),
     RedisSetting("loglevel", "log_level", lambda config: _LEVELS_PRINTED[config.log_level]),

@@ -16,20 +16,21 @@ Leaves to the caller: evicting and refusing by the memory in use (dispatch/leade
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from kvservice.commands.internal import request_ids
 from kvservice.dispatch.batch import COMMAND_BYTES, Batch
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.dispatch.write_limits import Growth, Place, Write
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_BYTES_MAX, cost_of
 from kvservice.node.memory_budget import data_bytes_within
 from kvservice.protocol.payload import logged_database
-from kvservice.protocol.session import Hold, Session
+from kvservice.protocol.session import REMOTE, Hold
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
@@ -41,24 +42,6 @@ ROOM_SHARE: Final = 16
 LARGE_BYTES: Final = 64 * 1024
 """A write that adds less is no more dangerous than a SET."""
 NO_LIMIT: Final = 1 << 62
-
-Place = tuple[int, bytes]
-"""Database and key."""
-
-
-class Growth(NamedTuple):
-    """The estimated effect of a command, including the commands that it wraps, on the sizes of keys."""
-
-    sizes: dict[Place, int]
-    added_bytes: int
-    largest_bytes: int
-    """The most that a single wrapped command adds."""
-    copies: int
-    """How many of the commands store data that they read from other keys."""
-    string_bytes: int = 0
-    """The most that a single command adds to a string."""
-
-
 NO_GROWTH: Final = Growth({}, 0, 0, 0)
 
 
@@ -82,7 +65,10 @@ class AdmittedWrites:
         status: ReplicaStatus,
         timers: Timers,
         holds: Holds,
+        batch_to_propose: Callable[[], Batch | None],
     ) -> None:
+        # batch_to_propose: opens and returns the batch that the next write joins; None unless this node can propose.
+        self._batch_to_propose = batch_to_propose
         self._config = config
         self._machine = machine
         self._status = status
@@ -213,12 +199,30 @@ class AdmittedWrites:
         if growth.sizes:
             reserved.sizes.update(growth.sizes)
 
-    def makes_wait(self, session: Session, spec: CommandSpec, growth: Growth) -> bool:
-        """Return whether a write must wait for room. If so, its session is held until there is some."""
-        if not spec.deny_oom or not (self._status.maxmemory or growth.added_bytes or growth.copies) or not self.is_full:
+    def needs_room(self, spec: CommandSpec, growth: Growth) -> bool:
+        """Return whether a write may add enough to be accounted for."""
+        return bool(growth.sizes) or (spec.deny_oom and self._status.is_room_limited)
+
+    def reserve_command(self, spec: CommandSpec, args: Args, growth: Growth) -> None:
+        """Reserve memory for one write that is about to join the open batch, if this node is the leader."""
+        if self.needs_room(spec, growth) and (batch := self._batch_to_propose()) is not None:
+            self.reserve(batch, bytes_of([args]), growth)
+
+    def must_wait(self, write: Write) -> bool:
+        """Return whether a write must wait for room."""
+        # A forwarded call is not split for lack of memory: if this node lost its leadership between the parts, the
+        # forwarding node could not retry the rest.
+        if not write.spec.deny_oom or (write.position and write.session.kind is REMOTE):
             return False
-        self._holds.hold(session, Hold.MEMORY)
-        return True
+        return bool(self._status.maxmemory or write.growth.added_bytes or write.growth.copies) and self.is_full
+
+    def hold(self, write: Write) -> None:
+        """Hold the session of a write until there is room."""
+        self._holds.hold(write.session, Hold.MEMORY)
+
+    def charge(self, write: Write) -> None:
+        """Reserve memory for a write that goes on."""
+        self.reserve_command(write.spec, write.args, write.growth)
 
     def ended(self, batch: Batch) -> None:
         """Free the reservation of a batch that was applied or refused. Hot path."""

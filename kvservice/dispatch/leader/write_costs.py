@@ -13,7 +13,7 @@ Leaves to the caller: timing the calls, which is done only while writes are slow
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from math import exp, inf
 from typing import Final, TypeVar
 
@@ -75,14 +75,20 @@ class WriteCosts:
         script = bytes(args[1][:SCRIPT_PREFIX_BYTES]) if spec.is_script and not is_internal else b""
         return spec, script, (sum(map(len, args)) // SHORT_BYTES).bit_length()
 
-    def estimate(self, session: Session, kind: Hashable) -> float:
-        """Return how long one write is expected to take."""
+    def estimate(self, session: Session, kind: Hashable, *, is_first: bool) -> float:
+        """Return how long one write is expected to take. ``is_first``: no earlier one of its part has its kind."""
         if seconds := self.timed_seconds(session, kind):
             return seconds
-        if self.now() - self._trials.get(kind, -inf) < FIRST_WRITES_SECONDS:
-            return UNTIMED_SECONDS
-        _keep(self._trials, kind, self.now())
-        return TRIAL_SECONDS
+        return TRIAL_SECONDS if is_first and not self._is_on_trial(kind) else UNTIMED_SECONDS
+
+    def _is_on_trial(self, kind: Hashable) -> bool:
+        return self.now() - self._trials.get(kind, -inf) < FIRST_WRITES_SECONDS
+
+    def begin_trials(self, session: Session, kinds: Iterable[Hashable]) -> None:
+        """Note that the estimates for some writes were used, so that no further untimed one is taken to be cheap."""
+        for kind in kinds:
+            if not (self.timed_seconds(session, kind) or self._is_on_trial(kind)):
+                _keep(self._trials, kind, self.now())
 
     def timed_seconds(self, session: Session, kind: Hashable) -> float:
         """Return how long comparable writes have taken; 0 if none has been timed."""

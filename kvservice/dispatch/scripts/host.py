@@ -13,12 +13,13 @@ from msgspec.structs import replace
 
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, Growth
+from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES
 from kvservice.dispatch.leader_query import HERE, LeaderQuery
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.scripts.commands import NOT_ALLOWED
 from kvservice.dispatch.scripts.parts import CallInParts
 from kvservice.dispatch.scripts.scheduler import NotBusy
+from kvservice.dispatch.write_limits import Growth
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError, TransactionAborted
 from kvservice.node.acl.prefixes import PrefixesBySpec, prefixes_of
 from kvservice.node.cluster_shape import is_clustered

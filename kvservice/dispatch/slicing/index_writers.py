@@ -9,7 +9,7 @@ of indexing time, which fills ever more slowly as the lag nears STOP_MS. So a pi
 clients' writes never queue behind a whole one.
 
 Guarantees: no write is refused, and none waits much longer than WAIT_SECONDS_MAX. Nothing here runs for a command
-unless an index is slowed.
+unless an index is slowed, and none is while the setting ``flow_control`` is off.
 Leaves to the caller: keeping writes off the fast paths while ``ReplicaStatus.slows_indexed_writes``.
 """
 
@@ -24,10 +24,12 @@ from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.slicing import indexing
 from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.dispatch.write_limits import Write
 from kvservice.protocol.session import LEADER_ONLY, Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.search.indexes import Indexes
 from kvservice.search.updates import Updater
+from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
 
 TICK_SECONDS: Final = 0.004
@@ -66,12 +68,19 @@ class IndexWriters:
     """The slowed indexes of one node, and the sessions that wait for them."""
 
     def __init__(
-        self, machine: Machine, work: indexing.Indexing, status: ReplicaStatus, timers: Timers, holds: Holds
+        self,
+        config: Config,
+        machine: Machine,
+        work: indexing.Indexing,
+        status: ReplicaStatus,
+        timers: Timers,
+        holds: Holds,
     ) -> None:
         self.deciding_lags: Callable[[], Mapping[int, int]] = self.own_lags
         """Returns the lags that decide, in the same form. cluster/fitness sets it; a single node has only its own."""
         self._machine, self._db, self._indexing = machine, machine.databases[0], work
         self._status, self._timers, self._holds = status, timers, holds
+        self._config = config
         self._buckets: dict[int, _Bucket] = {}
         self._waiting: dict[Session, _Wait] = {}
         """The oldest first."""
@@ -94,29 +103,43 @@ class IndexWriters:
                 lags[index_id] = lag_ms
         return lags
 
+    def largest_lag_ms(self) -> int:
+        """Return the lag of the index that is furthest behind on this node. It waits for all work of the others."""
+        return sum(updater.lag_ms for updater in self._indexing.busy() if updater.is_built)
+
     def check(self) -> None:
         """Begin to slow writers if an index needs that. From then on, a timer follows the lags."""
         if not self._is_tick_due:
             self._fill()
 
-    def makes_wait(self, session: Session, spec: CommandSpec, args: Args) -> bool:
-        """Return whether a command must wait. If so, its session is held until its turn."""
-        if not spec.is_write or session.kind in LEADER_ONLY or session.db or self._db.indexes is None:
+    def must_wait(self, write: Write) -> bool:
+        """Return whether a write must wait for an index."""
+        if not self._buckets or write.session is self._released:
             return False
-        slowed = [updater for updater in self._indexes_of(spec, args) if updater.id in self._buckets]
-        if session is self._released:
+        return any(self._buckets[updater.id].tokens_ms <= 0 for updater in self._slowed_indexes_of(write))
+
+    def hold(self, write: Write) -> None:
+        """Hold the session of a write until its turn."""
+        session, slowed = write.session, self._slowed_indexes_of(write)
+        index_id = min(slowed, key=lambda updater: self._buckets[updater.id].tokens_ms).id
+        self._waiting[session] = _Wait(self._timers.now(), index_id, sum(each.key_ms for each in slowed) / 1000)
+        self._holds.hold(session, Hold.INDEX)
+        session.is_slowed = True
+
+    def charge(self, write: Write) -> None:
+        """Take the tokens for a write that goes on."""
+        if not self._buckets or not write.spec.is_write:
+            return
+        if write.session is self._released:
             self._released = None
-        else:
-            for updater in slowed:
-                if self._buckets[updater.id].tokens_ms <= 0:
-                    seconds = sum(each.key_ms for each in slowed) / 1000
-                    self._waiting[session] = _Wait(self._timers.now(), updater.id, seconds)
-                    self._holds.hold(session, Hold.INDEX)
-                    session.is_slowed = True
-                    return True
-        for updater in slowed:
+        for updater in self._slowed_indexes_of(write):
             self._buckets[updater.id].tokens_ms -= updater.key_ms
-        return False
+
+    def _slowed_indexes_of(self, write: Write) -> list[Updater]:
+        session = write.session
+        if not write.spec.is_write or session.kind in LEADER_ONLY or session.db or self._db.indexes is None:
+            return []
+        return [updater for updater in self._indexes_of(write.spec, write.args) if updater.id in self._buckets]
 
     def _indexes_of(self, spec: CommandSpec, args: Args) -> Iterator[Updater]:
         """Yield an index for each of its keys that a write changes, unless that key is waiting for it already."""
@@ -130,12 +153,15 @@ class IndexWriters:
                         yield updater
 
     def _fill(self) -> None:
-        lags, now_s = self.deciding_lags(), self._timers.now()
+        lags = self.deciding_lags() if self._config.flow_control else {}
+        now_s = self._timers.now()
         elapsed_s, self._filled_s = now_s - self._filled_s, now_s
         for index_id in [*lags, *[wait.index_id for wait in self._waiting.values()]]:
             self._buckets.setdefault(index_id, _Bucket(now_s)).needed_s = now_s
         self._buckets = {
-            each: bucket for each, bucket in self._buckets.items() if now_s < bucket.needed_s + CALM_SECONDS
+            each: bucket
+            for each, bucket in self._buckets.items()
+            if self._config.flow_control and now_s < bucket.needed_s + CALM_SECONDS
         }
         for index_id, bucket in self._buckets.items():
             lag_ms = lags.get(index_id, 0)
@@ -153,7 +179,8 @@ class IndexWriters:
         for session, (since_s, index_id, indexing_seconds) in [*self._waiting.items()]:
             wait_seconds = max(CHEAP_WAIT_SECONDS, len(self._waiting) * indexing_seconds / OVERDUE_RATE)
             is_overdue = self._filled_s - since_s >= min(wait_seconds, WAIT_SECONDS_MAX)
-            if is_overdue or self._status.refusal is not None or self._buckets[index_id].tokens_ms > 0:
+            has_ended = self._status.refusal is not None or not self._config.flow_control
+            if is_overdue or has_ended or self._buckets[index_id].tokens_ms > 0:
                 self._released = session
                 self._holds.release(session, Hold.INDEX)
         self._released = None

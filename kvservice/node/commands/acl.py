@@ -22,7 +22,7 @@ from kvservice.errors import Overloaded, RedanError, RequestError
 from kvservice.node.acl.checks import denial
 from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
 from kvservice.node.acl.users import DEFAULT
-from kvservice.node.commands.other_nodes import has_other_nodes
+from kvservice.node.commands.other_nodes import WRITES_REMAIN, has_other_nodes
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
 from kvservice.protocol.table import Args, Plane, leaf
@@ -63,6 +63,8 @@ WHOAMI
 """
 
 AWAIT_USERS: Final = b"REDAN.USERS.AWAIT"
+ASK_AGAIN: Final = b"ask again"
+"""The answer of a node or shard whose stopped clients still have writes under way. 0.5.0 takes it for a yes."""
 
 command = CommandGroup("server", plane=Plane.SERVER)
 
@@ -125,7 +127,9 @@ class Change:
             # Nobody loses access, and a node catches up before it refuses a password.
             self._end(int(self._change is not None))
         else:
-            self._call.node.members.await_users(self._permissions.revision, lambda: self._end(1))
+            self._call.node.members.await_nodes(
+                self._permissions.revision, lambda have_ended: self._end(1 if have_ended else WRITES_REMAIN)
+            )
 
     def _wait_for(self, is_so: Callable[[], bool], act: Callable[[], None]) -> None:
         if is_so():
@@ -170,7 +174,7 @@ def _without_password(rule: bytes) -> bytes:
 def await_users(call: ServerCall, args: Args) -> Pending:
     """Wait until the members of this shard have a revision of the users, for a node of another shard."""
     pending = Pending()
-    call.node.members.await_users_in_shard(integer(args[1]), lambda: pending.resolve(OK))
+    call.node.members.check_members(integer(args[1]), lambda is_done: pending.resolve(OK if is_done else ASK_AGAIN))
     return pending
 
 

@@ -1,23 +1,30 @@
 """The CLIENT commands: describe and configure the own connection, and list, pause or unblock others.
 
-Guarantees: CLIENT LIST has the fields of Redis 7.2 in the same order. A field about something that Redan lacks has the
-value that Redis shows when it is unused. node/commands/other_nodes says which commands reach other nodes.
+Guarantees: CLIENT LIST has the fields of Redis 7.2 in the same order, and then ``held`` for a client that waits. A
+field about something that Redan lacks has the value that Redis shows when it is unused. node/commands/other_nodes says
+which commands reach other nodes.
 Reference: the Redis command pages of CLIENT; texts of redis-server 7.
 """
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
-from kvservice.node.client_line import shown
+from kvservice.node.client_line import held_field, shown
 from kvservice.node.commands.client_kill import client_type, kill, kind_of
 from kvservice.node.commands.connection import checked_name, is_printable
-from kvservice.node.commands.other_nodes import ask_others, covers_cluster, first_error, has_other_nodes, total
+from kvservice.node.commands.other_nodes import (
+    after_earlier_writes,
+    ask_others,
+    covers_cluster,
+    first_error,
+    has_other_nodes,
+    total,
+)
 from kvservice.node.commands.tracking import caching, getredir, tracking, trackinginfo
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
@@ -76,8 +83,9 @@ command = CommandGroup("connection", plane=Plane.SERVER)
 
 
 def _lines(call: ServerCall, args: Args, sessions: Iterable[Session]) -> Verbatim:
-    lines = [call.node.describe(session, args if session is call.session else []) + "\n" for session in sessions]
-    return Verbatim("".join(lines).encode("utf-8", "surrogateescape"))
+    describe = call.node.describe
+    lines = [describe(each, args) if each is call.session else describe(each) + held_field(each) for each in sessions]
+    return Verbatim("".join(line + "\n" for line in lines).encode("utf-8", "surrogateescape"))
 
 
 command.container("client", "Commands about connections.", HELP, since="2.4.0")
@@ -196,8 +204,8 @@ def pause(call: ServerCall, args: Args) -> Reply | Pending:
     mode = args[3].upper() if len(args) == 4 else b"ALL"
     if mode not in (b"WRITE", b"ALL"):
         raise RequestError("CLIENT PAUSE mode must be WRITE or ALL")
-    call.service.pause(int(time.time() * 1000) + timeout_ms, mode == b"WRITE")
-    return _on_all_nodes(call, args)
+    call.service.pause(timeout_ms, mode == b"WRITE")
+    return after_earlier_writes(call, _on_all_nodes(call, args), has_asked_others=covers_cluster(call))
 
 
 @command("client|reply on_off_skip<ON | OFF | SKIP>", _OPEN, since="3.2.0")

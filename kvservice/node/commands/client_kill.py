@@ -1,6 +1,7 @@
 """CLIENT KILL in its two forms: one address, or filters that must all match.
 
-Guarantees: the caller's own connection is closed after its reply, never before.
+Guarantees: the caller's own connection is closed after its reply, never before. The reply waits for the writes that
+the closed connections have under way.
 Reference: Redis `clientKillCommand`.
 """
 
@@ -12,7 +13,14 @@ from typing import Final
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import RequestError
 from kvservice.node.acl.users import Permissions
-from kvservice.node.commands.other_nodes import ask_others, covers_cluster, first_error, has_other_nodes, total
+from kvservice.node.commands.other_nodes import (
+    after_earlier_writes,
+    ask_others,
+    covers_cluster,
+    first_error,
+    has_other_nodes,
+    total,
+)
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
@@ -78,6 +86,7 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
             call.ends_session = True
         else:
             session.close(after_replies=False)
+    call.service.earlier_writes.await_sessions(session for session in doomed if session is not call.session)
     names_one = old_form or chosen.id is not None
     if chosen.id is None:
         is_asking = covers_cluster(call)
@@ -86,7 +95,8 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
     if not is_asking or (names_one and doomed):
         if old_form and not doomed:
             raise RequestError(NO_SUCH_CLIENT)
-        return OK if old_form else len(doomed)
+        reply = OK if old_form else len(doomed)
+        return after_earlier_writes(call, reply, has_asked_others=False) if doomed else reply
 
     def combine(replies: list[Reply]) -> Reply:
         count = len(doomed) + total(replies)
@@ -96,7 +106,8 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
             return OK if count else ErrorReply(RequestError(NO_SUCH_CLIENT))
         return count
 
-    return ask_others(call, [*args[:2], b"ADDR", args[2]] if old_form else args, combine)
+    asked = ask_others(call, [*args[:2], b"ADDR", args[2]] if old_form else args, combine)
+    return after_earlier_writes(call, asked, has_asked_others=True)
 
 
 def _read_options(chosen: KillFilter, args: Args, permissions: Permissions) -> None:

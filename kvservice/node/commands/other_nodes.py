@@ -4,8 +4,8 @@ A command that names a client by its id always looks for it in the whole cluster
 ``client_scope`` is ``cluster``. The caller's node has checked the permissions, and asks the other members of its shard
 (cluster/client_requests) and one node of each other shard, which asks its own members.
 
-Guarantees: the reply comes within ``WAIT_SECONDS``. Nodes that are known to be down, and those of version 0.2.0 and
-earlier, are left out.
+Guarantees: the replies of other nodes come within ``WAIT_SECONDS``. Nodes that are known to be down, and those of
+version 0.2.0 and earlier, are left out. A command that stops clients then waits for their earlier writes.
 """
 
 from __future__ import annotations
@@ -24,6 +24,11 @@ ASK_SHARD: Final = b"REDAN.CLIENTS"
 MEMBER_SECONDS: Final = 1.0
 """How long the members of a shard have to answer."""
 WAIT_SECONDS: Final = MEMBER_SECONDS + 0.5
+EARLIER_WRITES_SECONDS_MAX: Final = 60.0
+"""How long a command that stops clients waits for the writes that they have under way (dispatch/earlier_writes)."""
+WRITES_REMAIN: Final = ErrorReply(
+    OutcomeUnknownError("outcome: the command has taken effect, but earlier writes of its clients may still be applied")
+)
 
 command = CommandGroup("connection", plane=Plane.SERVER)
 
@@ -66,6 +71,30 @@ def ask_others(call: ServerCall, args: Args, combine: Callable[[list[Reply]], Re
     for number in _other_shards(call):
         call.node.shards.ask(number, 0, [[ASK_SHARD, *args]], lambda found, it=number: answered(it, found[0]))  # type: ignore[misc]
     call.node.members.ask(args, False, lambda found: answered(call.node.shard_map.number, found))
+    return pending
+
+
+def after_earlier_writes(call: ServerCall, reply: Reply | Pending, *, has_asked_others: bool) -> Reply | Pending:
+    """Delay the reply to a command that has stopped clients, until none of their earlier writes can be applied."""
+    earlier_writes = call.service.earlier_writes
+    # A node that has sent the command asks for these writes afterwards, with more patience.
+    if call.session.is_for_peer or not (has_asked_others or earlier_writes.is_pending):
+        return reply
+    pending = Pending()
+
+    def wait(found: Reply) -> None:
+        def finish(have_ended: bool) -> None:
+            pending.resolve(found if have_ended else WRITES_REMAIN)
+
+        if has_asked_others and not isinstance(found, ErrorReply):
+            call.node.members.await_nodes(0, finish)
+        else:
+            earlier_writes.then(finish)
+
+    if isinstance(reply, Pending):
+        reply.then(wait)
+    else:
+        wait(reply)
     return pending
 
 

@@ -1,0 +1,100 @@
+"""Waits for the writes that were admitted before their clients were paused, killed or had their user changed.
+
+Such a write is beyond the reach of its node. It may be in the log, or wait at the leader for seconds while writes are
+slowed. So the command that stops the clients is answered only once these writes have their replies. That needs no help
+from the leader, which may run an earlier release.
+
+Guarantees: every wait ends, after a minute at the latest, and its callback learns whether the writes have ended.
+Leaves to the caller: stopping the clients first, so that they add no writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from time import perf_counter_ns
+from typing import Final
+
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import Timers
+from kvservice.node.commands.other_nodes import EARLIER_WRITES_SECONDS_MAX
+from kvservice.protocol.session import Session
+
+POLL_SECONDS: Final = 0.002
+CLEAN_CHECKS: Final = 2
+"""A call can be between two queues for one turn of the event loop, so a single check could miss it."""
+
+
+class EarlierWrites:
+    """The wait of one node. Commands that come while it lasts extend it, and are answered together."""
+
+    def __init__(self, router: Router, timers: Timers) -> None:
+        self.is_pending = False
+        """Whether a wait is under way."""
+        self._router = router
+        self._timers = timers
+        self._closed: list[Session] = []
+        """Closed sessions that have unanswered commands, also on other shards."""
+        self._covers_all = False
+        """Whether the wait is also for the writes of all other sessions that arrived before ``_before_ns``."""
+        self._before_ns = 0
+        self._last_index = 0
+        """The end of the log when none of those writes was left to propose."""
+        self._clean_checks = 0
+        self._until_s = 0.0
+        self._callbacks: list[Callable[[bool], None]] = []
+
+    def await_all(self) -> None:
+        """Begin to wait for all writes that this node has admitted for its own shard."""
+        self._covers_all = True
+        # The first check takes the time, because the compiled front may still add to its batch in this turn.
+        self._before_ns = 0
+        self._begin()
+
+    def await_sessions(self, sessions: Iterable[Session]) -> None:
+        """Begin to wait for some sessions that were just closed or restricted, if they may have writes under way."""
+        for session in sessions:
+            if session.is_closed and session.pending:
+                self._closed.append(session)
+                self._begin()
+            elif not session.is_closed and session.forbids is not None:
+                # It may go on sending commands, so it need never be without pending ones.
+                self.await_all()
+
+    def then(self, callback: Callable[[bool], None]) -> None:
+        """Call back with True once no wait is under way, which may be now, or with False if the wait is given up."""
+        if self.is_pending:
+            self._callbacks.append(callback)
+        else:
+            callback(True)
+
+    def _begin(self) -> None:
+        self._clean_checks = 0
+        self._until_s = self._timers.now() + EARLIER_WRITES_SECONDS_MAX
+        if not self.is_pending:
+            self.is_pending = True
+            self._timers.after(0, self._check)
+
+    def _check(self) -> None:
+        node = self._router.node
+        self._closed = [session for session in self._closed if session.pending]
+        if self._covers_all and not self._before_ns:
+            self._before_ns = perf_counter_ns()
+        is_unproposed = self._covers_all and self._router.has_unproposed_writes(self._before_ns)
+        if self._covers_all and self._clean_checks < CLEAN_CHECKS:
+            self._last_index = node.last_index
+        is_in_log = node.proposals_pending > 0 and node.applied_index < self._last_index
+        self._clean_checks = 0 if self._closed or is_unproposed else self._clean_checks + 1
+        if self._clean_checks >= CLEAN_CHECKS and not is_in_log:
+            self._end(has_ended=True)
+        elif self._timers.now() >= self._until_s:
+            self._end(has_ended=False)
+        else:
+            self._timers.after(0 if self._clean_checks and not is_in_log else POLL_SECONDS, self._check)
+
+    def _end(self, *, has_ended: bool) -> None:
+        callbacks, self._callbacks = self._callbacks, []
+        self.is_pending = self._covers_all = False
+        self._closed = []
+        self._last_index = 0
+        for callback in callbacks:
+            callback(has_ended)
