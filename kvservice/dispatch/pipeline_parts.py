@@ -110,12 +110,10 @@ class PipelineParts:
 
     def count_fitting(self, session: Session, part: PipelinePart, specs: list[CommandSpec]) -> int:
         """Return how many of a session's next commands may be submitted now."""
-        shares = {spec: part.shares.get(spec) or first_share(spec) for spec in set(specs)}
+        shares = {spec: share_of(part, spec) for spec in set(specs)}
         in_flight = sum(part.submitted[-session.pending :]) if session.pending else 0.0
         count = bisect_right([*accumulate(map(shares.__getitem__, specs))], 1 - in_flight)
-        if count == len(specs):
-            return count
-        return _end_of_transaction(session, specs, count if session.pending else max(1, count))
+        return count if count == len(specs) else _between_transactions(session, specs, count)
 
     def note_submitted(self, session: Session, part: PipelinePart, specs: list[CommandSpec]) -> None:
         """Add commands to a part, after they have been submitted."""
@@ -168,14 +166,20 @@ def _name_inside(args: Args) -> bytes:
     return args[request_ids.COMMAND_AT] if len(args) > request_ids.COMMAND_AT else args[0]
 
 
-def _end_of_transaction(session: Session, specs: list[CommandSpec], count: int) -> int:
-    """Extend the first ``count`` commands to the end of the transaction that is open after them, if there is one."""
+def _between_transactions(session: Session, specs: list[CommandSpec], count: int) -> int:
+    """Return the end of a part that has room for ``count`` commands, but must not end inside a transaction.
+
+    A transaction that has begun is completed. A part with nothing else in it takes one command or transaction anyway.
+    """
     is_open = session.transaction is not None
+    end = 0 if session.pending and not is_open else None
     for position, spec in enumerate(specs):
-        if position >= count and not is_open:
-            return position
+        if position >= count and end is not None:
+            return end
         if spec.name == "multi":
             is_open = True
         elif spec.name in ("exec", "discard", "reset"):
             is_open = False
-    return len(specs)
+        if not is_open:
+            end = position + 1
+    return len(specs) if end is None else end

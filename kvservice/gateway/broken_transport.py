@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 
 class BrokenTransport(asyncio.Transport):
@@ -35,6 +36,6 @@ class BrokenTransport(asyncio.Transport):
         """Tell the protocol, in the next turn, that the connection has ended."""
         if not self._is_closing:
             self._is_closing = True
-            self._loop.call_soon(self._protocol.connection_lost, None)
+            self._loop.call_soon(partial(self._protocol.connection_lost, None))
 
     abort = close

@@ -22,9 +22,10 @@ cdef class Part:
 
     cdef double share_of_command(self, const Command* command, const Specs* specs) noexcept:
         cdef Command inner
-        cdef double share = 0
+        cdef double share = self.share_of(command.spec)
         if command.kind != TRANSACTION:
-            return self.share_of(command.spec)
+            return share
+        share += self.share_of(MULTI_SPEC)
         inner.end = command.text
         for _ in range(command.text_size):
             cut_again(inner.end, command.end, specs, &inner)
@@ -33,9 +34,10 @@ cdef class Part:
 
     cdef void count(self, const Command* command, const Specs* specs) noexcept:
         cdef Command inner
+        self.counts[command.spec] += 1
         if command.kind != TRANSACTION:
-            self.counts[command.spec] += 1
             return
+        self.counts[MULTI_SPEC] += 1
         inner.end = command.text
         for _ in range(command.text_size):
             cut_again(inner.end, command.end, specs, &inner)

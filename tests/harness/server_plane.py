@@ -204,13 +204,14 @@ class FakeService:
         self.machine = node.machine
         self.waits: list[tuple[int, Callable[[int, bool], Reply], Callable[[Reply], bool]]] = []
         self.paused: tuple[int, bool] | None = None
+        self.earlier_writes = SimpleNamespace(is_pending=False, await_sessions=list, then=lambda then: then(True))
         self.asked: list[list[Args]] = []
         node.shards = no_other_shards(lambda *call: self.ask(*call))
         self.timers: list[tuple[float, Callable[[], None]]] = []
 
-    def pause(self, until_ms: int, writes_only: bool) -> None:
+    def pause(self, timeout_ms: int, writes_only: bool) -> None:
         """Record the call."""
-        self.paused = (until_ms, writes_only)
+        self.paused = (timeout_ms, writes_only)
 
     def unpause(self) -> None:
         """Clear the recorded pause."""

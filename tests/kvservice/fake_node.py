@@ -178,6 +178,9 @@ class FakeNode(LoneParts):
         self.replica.router.scripts.is_slice_over = lambda: False
         # On a busy machine any entry could outlast a real slice, and tests apply the next entry without waiting for it.
         self.replica.runner.long_entries.first_slice_ns = self.replica.runner.turn.budget_ns = 1 << 60
+        self.replica.pipeline_parts.measured_ns = lambda _session, _work_ns: self.part_work_ns
+        self.part_work_ns = 1
+        """How long the commands of each part of a pipeline seem to run."""
         self.now_s = 0.0
         self.ends_long_entries = True
         """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""

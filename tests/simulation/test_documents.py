@@ -34,21 +34,19 @@ def test_queries_that_wait_and_pause_are_linearizable_and_a_seed_repeats_them() 
 
 def test_simulated_writes_overtake_queries_and_wait_for_their_index(monkeypatch: pytest.MonkeyPatch) -> None:
     counts: Counter[str] = Counter()
-    store, makes_wait = Index.store, IndexWriters.makes_wait
+    store, hold = Index.store, IndexWriters.hold
 
     def counting_store(index, *arguments):
         if index.open_views:
             counts["rows stored during a query"] += 1
         return store(index, *arguments)
 
-    def counting_makes_wait(*arguments):
-        is_held = makes_wait(*arguments)
-        if is_held:
-            counts["held writes"] += 1
-        return is_held
+    def counting_hold(*arguments):
+        counts["held writes"] += 1
+        hold(*arguments)
 
     monkeypatch.setattr(Index, "store", counting_store)
-    monkeypatch.setattr(IndexWriters, "makes_wait", counting_makes_wait)
+    monkeypatch.setattr(IndexWriters, "hold", counting_hold)
     # Any change of the product changes what a seed does, so further seeds make up for an uneventful one.
     for seed in range(10):
         ledger_after_run(World(seed, SLOW_QUERIES))

@@ -8,6 +8,7 @@ import pytest
 from kvservice.cluster import flow_control
 from kvservice.cluster.flow_control import FlowControl
 from kvservice.dispatch.lag import NO_LAG, REPORT_MS, LagReport
+from kvservice.protocol.reply import OK
 from replication.core.membership import Configuration
 from tests.kvservice.fake_node import FakeNode
 
@@ -133,25 +134,22 @@ def test_followers_that_keep_up_for_a_moment_do_not_get_the_full_load_at_once():
 
 
 @pytest.mark.parametrize("speed", [3, None], ids=["followers keep up", "followers are silent"])
-def test_waiting_writes_are_not_released_all_at_once_when_the_slowing_ends(speed):
+def test_rate_rises_gradually_before_the_slowing_ends(speed):
+    leader = Leader(0.1, 0.1)
+    leader.run(30)
+    leader.speeds = dict.fromkeys(leader.speeds, speed)
+    shares = [leader.run(1) for _ in range(10)]
+    assert shares == sorted(shares)
+    assert (shares[0] < 0.5, shares[-1], leader.throttle.rate) == (True, 1, 0)
+
+
+def test_setting_turns_slowing_off_and_on_while_the_node_runs():
     leader = Leader(0.4, 0.4)
     leader.run(5)
-    leader.speeds = dict.fromkeys(leader.speeds, speed)
-    for _ in range(10):
-        leader.throttle.last_wait_s = leader.fake.now_s
-        share = leader.run(1)
-        assert leader.throttle.rate
-    assert (share, leader.throttle.slowed_for) == (1, "")
-    leader.run(2)
-    assert not leader.throttle.rate
-
-
-def test_writes_after_a_long_entry_are_divided_but_not_reported_as_slowed(log):
-    leader = Leader(1, 1)
+    operator = leader.fake.peer()
+    assert leader.fake.run(operator, "CONFIG SET flow-control no") == [OK]
     leader.run(1)
-    leader.fake.replica.runner.long_entries.is_running = True
-    leader.control.applying_seconds = lambda: 3
-    leader.control.note_work()
-    assert (leader.run(3), leader.throttle.rate) == (1, flow_control.FULL_RATE)
+    assert (leader.run(3), leader.throttle.rate) == (1, 0)
+    leader.fake.run(operator, "CONFIG SET flow-control yes")
     leader.run(2)
-    assert (leader.throttle.rate, leader.throttle.slowed_seconds, log.warning.call_count) == (0, 0, 0)
+    assert leader.run(3) < 0.4

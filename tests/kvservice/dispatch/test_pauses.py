@@ -21,8 +21,8 @@ class Clockwork:
         self.timers: list[tuple[int, Callable[[], None]]] = []
         self.released: list[int] = []
         monkeypatch.setattr("kvservice.dispatch.pauses.time_ns", lambda: self.now_ms * 1_000_000)
-        self.holds = Holds(self._release, lambda act: self._call_later(0, act))
-        self.pauses = Pauses(self.holds, lambda _session, _row: True, lambda _session: False, self._call_later)
+        self.holds = Holds(self._release, lambda act: self._call_later(0, act), float)
+        self.pauses = Pauses(self.holds, lambda _session, _row: True, lambda _session: False, bool, self._call_later)
 
     def _release(self, session: Session) -> None:
         self.released.append(session.id)
@@ -52,7 +52,7 @@ def clockwork(monkeypatch: pytest.MonkeyPatch) -> Clockwork:
 def held(holds: Pauses) -> set[str]:
     """Return which of three typical commands are held."""
     specs = [TABLE.by_name[name] for name in (b"GET", b"SET", b"CLIENT")]
-    return {spec.name for spec in specs if holds.holds(Peer(1), spec, may_write=spec.is_write)}
+    return {spec.name for spec in specs if holds.reason_to_wait(Peer(1), spec, may_write=spec.is_write)}
 
 
 def test_client_pause_expires_and_releases_clients_in_order(clockwork: Clockwork) -> None:

@@ -35,7 +35,7 @@ def test_gracefully_closed_connection_stays_open_while_it_still_waits_for_anythi
         holds.hold(connection, second)
         connection.close(after_replies=True)
         holds.release(connection, first)
-        if second is not Hold.CALLS:  # That one ends by itself.
+        if second is not Hold.CALLS and {first, second} != {Hold.CALLS, Hold.PIPELINE}:  # These end by themselves.
             node.node.turn()
         assert not connection.is_closed
         holds.release(connection, second)

@@ -85,6 +85,8 @@ def some_input(rng, pops):
 def run_story(member, seed):
     """Yield, after each step of random traffic, all that can be seen of a node."""
     rng, node, walk = Random(seed), member.node, None
+    # The two servers measure parts separately, so only first parts end at the same command.
+    node.replica.pipeline_parts.learn = lambda *_arguments, **_options: None
     operator, subscriber, *clients = [member.connect() for _ in range(10)]
     member.ask(operator, "APPEND grown a", "APPEND grown b", "RPUSH long" + " e" * 1100)
     member.ask(subscriber, "PSUBSCRIBE __key*")

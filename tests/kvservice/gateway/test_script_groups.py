@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from kvservice.dispatch.pipeline_parts import FIRST_OTHERS
 from kvservice.dispatch.scripts import runs
 from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
@@ -200,8 +201,9 @@ def test_client_sending_scripts_faster_than_they_commit_is_throttled(new_node):
     for _ in range(100):
         client.send([script(COUNT)])
     [shared] = node.node.replica.this_node.calls.values()
-    assert len(shared.clients()) == 64
-    for _ in range(3):
+    # A command that is sent alone does not count.
+    assert len(shared.clients()) == 1 + FIRST_OTHERS
+    for _ in range(4):
         node.gate._poll()
         finish(node)
     assert client.taken() == b"".join(b":%d\r\n" % number for number in range(1, 101))

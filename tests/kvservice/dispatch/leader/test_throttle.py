@@ -193,7 +193,7 @@ def test_only_a_few_writes_of_an_unknown_cost_are_admitted_together(clients, dep
     node.load("huge", clients, depth)
     node.tick()
     assert 1 <= node.machine.databases[0].peek(b"huge") <= 5
-    assert node.replica.throttle.last_wait_s == node.now_s
+    assert node.replica.holds.sessions(Hold.THROTTLE)
 
 
 def test_many_new_clients_go_on_as_soon_as_their_writes_turn_out_to_be_cheap():
@@ -208,7 +208,7 @@ def test_writes_do_not_pile_up_behind_a_long_entry():
     node = SlowedNode()
     node.run(node.peer(), "INCR huge")
     node.machine.set_paused(True)
-    node.replica.pauses.begin_entry()
+    node.replica.runner.long_entries.on_paused()
     node.load("huge", 20)
     node.tick(1000)
     node.machine.set_paused(False)

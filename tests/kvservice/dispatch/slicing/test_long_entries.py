@@ -227,7 +227,7 @@ def test_client_that_sent_blpop_during_a_long_write_stays_blocked_when_that_writ
     begun(node, f"DEL {NAMES}")
     node.send(peer, "BLPOP queue 0", "PING")
     node.lead("n2", 2)
-    node.replica.holds.release(peer, Hold.PAUSE)
+    node.replica.holds.release(peer, Hold.LONG_ENTRY)
     while node.machine.is_paused:
         next_slices(node)
     assert (peer.holds, [*peer.backlog]) == ((Hold.REPLY,), [[[b"PING"]]])

@@ -170,14 +170,10 @@ def test_client_reply_mode_transitions_match_redis() -> None:
         assert caller.session.reply_mode == mode
 
 
-def test_client_pause_sets_deadline_and_mode_and_unpause_clears_them() -> None:
+def test_client_pause_sets_timeout_and_mode_and_unpause_clears_them() -> None:
     caller = Caller()
-    before_ms = int(time.time() * 1000)
     caller.say("CLIENT PAUSE 5000 write")
-    assert caller.service.paused is not None
-    until_ms, writes_only = caller.service.paused
-    assert before_ms + 5000 <= until_ms <= int(time.time() * 1000) + 5000
-    assert writes_only
+    assert caller.service.paused == (5000, True)
     caller.say("CLIENT PAUSE 1000")
     assert caller.service.paused[1] is False
     caller.say("CLIENT UNPAUSE")
