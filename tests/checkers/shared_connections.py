@@ -1,6 +1,7 @@
 """Several callers share a connection, as in ioredis: they send without waiting for replies, and never time out.
 
 They mix scripts in several spellings, transactions, refused commands, and long replies around commands that pause.
+Some send pipelines that are deep enough to be divided into parts.
 Each connection must be closed by its node, or get all its replies in order. Each write appends a unique element to its
 caller's list, so the lists show at the end how often it was applied.
 """
@@ -26,6 +27,8 @@ CALLERS = 4
 UNANSWERED_MAX = 250
 PAUSE_S = 0.1
 WEIGHTS = {"script": 30, "write": 10, "transaction": 10, "read": 20, "echo": 10, "refused": 15, "long replies": 1}
+DEEP_SHARE = 0.05
+DEPTHS = {"script": (20, 120), "write": (300, 600), "transaction": (100,)}
 # A node produces a reply of 2,000 elements or more in slices.
 LONG = [b"%d" % number for number in range(2500)]
 # A command on so many elements takes longer than a slice.
@@ -157,12 +160,19 @@ class Client:
         if self.checker.stopping.is_set() or len(self.unanswered) >= UNANSWERED_MAX:
             return
         random, requests = self.random, []
-        for caller in random.choices(self.callers, k=random.choice([1, 2, 8])):
+        is_deep = random.random() < DEEP_SHARE
+        for caller in random.choices(self.callers, k=random.choice([0, 2] if is_deep else [1, 2, 8])):
             requests += draw_requests(caller, random, has_shards=self.checker.plan.shards > 1)
+        spellings = [str.upper, str.lower, str.capitalize]
+        if is_deep:
+            kind, seed = random.choice([*DEPTHS]), random.random()
+            # The same kind of script and one spelling throughout, as the compiled path needs them.
+            requests += [write(self.callers[0], kind, Random(seed)) for _ in range(random.choice(DEPTHS[kind]))]
+            spellings = [random.choice(spellings)]
+            self.checker.count("deep pipeline")
         self.unanswered += requests
         self.sent += len(requests)
         commands = [command for request in requests for command in request.commands]
-        spellings = [str.upper, str.lower, str.capitalize]
         # If the node has closed the connection, its last replies are still to be read.
         with suppress(ConnectionError):
             self.connection.send([[random.choice(spellings)(name), *words] for name, *words in commands])
@@ -180,7 +190,9 @@ class Client:
 
 
 class SharedConnections(Checker):
-    OPERATIONS_PER_SECOND_MIN = {"script": 2, "write": 0.5, "read": 1, "refused": 1, "long reply": 0, "pausing": 0}
+    OPERATIONS_PER_SECOND_MIN = {
+        "script": 2, "write": 0.5, "read": 1, "refused": 1, "long reply": 0, "pausing": 0, "deep pipeline": 0
+    }  # fmt: skip
     REQUIRED_FAULTS = ("outage", "transfer")
 
     def start(self) -> None:

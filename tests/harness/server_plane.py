@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from types import SimpleNamespace
 
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database

@@ -1,9 +1,11 @@
 """Real followers that get too little processor time for the leader's load."""
 
+import socket
 from contextlib import ExitStack
 from urllib.request import urlopen
 
 import pytest
+import redis
 
 from kvservice.cli.program import run_command
 from tests.degraded.faults import repeating, throttled
@@ -66,3 +68,46 @@ def test_transfer_to_a_follower_that_is_behind_is_obeyed_and_it_is_ready_once_it
         cluster.until(lambda: readyz(slow)[0] == 200, "the new leader to be ready")
         assert slow.status().applied_index >= committed
         assert cluster.leader() is slow
+
+
+@pytest.mark.parametrize(
+    ("stop", "scope"),
+    [
+        ("CLIENT PAUSE 200000 WRITE", "node"),
+        ("CLIENT PAUSE 200000 WRITE", "cluster"),
+        ("CLIENT KILL USER loader", "node"),
+        ("CLIENT KILL USER loader", "cluster"),
+        ("ACL DELUSER loader", "cluster"),
+    ],
+)
+def test_no_slowed_write_is_applied_after_the_command_that_stops_its_client(tmp_path, stop, scope):
+    options = ("--client-scope", scope, "--cluster-enabled", "never")
+    with ClusterProcesses(tmp_path, 3, *options) as cluster, ExitStack() as stack:
+        leader, followers = cluster.leader(), cluster.followers()
+        reader = leader.client()
+        reader.execute_command("ACL SETUSER loader on >password ~* &* +@all")
+        reader.execute_command("JSON.SET", "other", "$", DOCUMENT)
+        loaders = [stack.enter_context(socket.create_connection(followers[0].addresses["resp"])) for _ in range(16)]
+        for loader in loaders:
+            loader.sendall(b"AUTH loader password\r\n")
+            assert loader.recv(5) == b"+OK\r\n"
+
+        def count():
+            return reader.execute_command("JSON.GET", "other", "$.lines[5].count")
+
+        with overload(stack, leader, followers):
+            cluster.until(lambda: leader.has_said("writes_slowed"), "slowed writes")
+            at_first = count()
+            for loader in loaders:
+                loader.sendall(b"JSON.NUMINCRBY other $.lines[5].count 1\r\n" * 1000)
+            cluster.until(lambda: count() != at_first, "the first of the follower's writes")
+        with redis.Redis(*(followers[0] if scope == "node" else leader).addresses["resp"], socket_timeout=120) as admin:
+            assert admin.execute_command(*stop.split())
+        at_reply = count()
+        cluster.until(lambda: not held_by_throttle(leader), "the end of all slowed writes")
+        assert count() == at_reply
+
+
+def held_by_throttle(node):
+    with urlopen("http://{}:{}/metrics".format(*node.addresses["admin"])) as response:
+        return 'redan_held_clients{reason="throttle"} 0.0' not in response.read().decode()

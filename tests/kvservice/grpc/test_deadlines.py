@@ -145,6 +145,24 @@ async def test_grpc_write_that_times_out_during_client_pause_is_not_applied_late
         assert (await client.execute(b"DBSIZE")).integer == 0
 
 
+async def test_grpc_write_that_any_hold_keeps_until_its_deadline_fails_as_not_applied() -> None:
+    async with serving() as (node, client):
+        submit = node.connections.submit
+        # These two end by themselves, because a new call has nothing pending.
+        reasons = [reason for reason in Hold if reason not in (Hold.CALLS, Hold.PIPELINE)]
+        calls = [client.kv.Increment(kv_pb2.IncrementRequest(key=b"n"), timeout=4) for _ in reasons]
+
+        def hold_and_submit(session, *arguments):
+            node.replica.holds.hold(session, reasons.pop())
+            submit(session, *arguments)
+
+        node.connections.submit = hold_and_submit
+        for failure in await asyncio.gather(*map(failure_of, calls)):
+            assert (failure.reason, failure.outcome) == ("DEADLINE_PASSED", "not_applied")
+        node.connections.submit = submit
+        assert (await client.execute(b"DBSIZE")).integer == 0
+
+
 async def test_slowed_grpc_write_that_times_out_is_not_applied_later(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(throttle, "WAIT_SECONDS_MAX", PATIENCE_MS)
     async with serving() as (node, client):

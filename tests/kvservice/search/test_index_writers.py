@@ -115,6 +115,35 @@ def test_query_behind_few_long_texts_holds_nobody_and_is_not_told_to_narrow_itse
     assert node.say("FT.SEARCH i @n:[7,7] NOCONTENT") == [1, b"k:7"]
 
 
+def test_setting_ends_the_slowing_and_releases_the_writers():
+    node, _lags = behind_elsewhere(HASHES)
+    assert is_held(node, "HSET k:1 n 1")
+    node.say("CONFIG SET flow-control no", peer=node.peer())
+    node.until(lambda: not node.replica.holds.sessions(Hold.INDEX))
+    node.replica.index_writers.check()
+    assert not node.replica.status.slows_indexed_writes
+    assert not is_held(node, "HSET k:2 n 1")
+
+
+def test_write_that_a_pause_holds_is_not_charged_to_its_index():
+    node, _lags = behind_elsewhere(HASHES)
+    bucket = node.replica.index_writers._buckets[node.updater().id]
+    bucket.tokens_ms = 1
+    node.replica.pauses.pause(2**62, writes_only=True)
+    node.send(writer := node.peer(), "HSET k:1 n 1")
+    assert (writer.holds, bucket.tokens_ms) == ((Hold.PAUSE,), 1)
+    node.replica.pauses.unpause()
+    assert bucket.tokens_ms < 1
+
+
+def test_lag_of_an_index_is_reported():
+    node = IndexedNode(HASHES, COUNT)
+    node.replica.runner.scheduler.budget_ns = 0
+    assert node.replica.this_node.index_lag_ms() == 0
+    node.fill(250, lambda _number: f"s {TEXT}")
+    node.until(lambda: node.replica.this_node.index_lag_ms() == node.updater().lag_ms > 0)
+
+
 def test_first_build_slows_nobody():
     node = IndexedNode()
     node.fill(250, lambda _number: f"s {TEXT}")
