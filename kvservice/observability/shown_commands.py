@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
+from operator import attrgetter
 from typing import Final
 
 from kvservice.errors import RequestError
@@ -33,6 +34,8 @@ SECRET_FROM: Final = {b"ACL SETUSER": 2, b"SENTINEL SET": 4}
 """The commands in which any argument from some position on may be a secret."""
 NAME_BYTES_MAX: Final = 32
 """Longer than any name above, so that large values need not be copied to be compared."""
+SLOW_LOG_ARGUMENTS: Final = 32
+"""How many arguments the slow log keeps of a command, as in Redis."""
 LOGGED_KEYS: Final = 5
 LOGGED_KEY_BYTES: Final = 100
 
@@ -41,7 +44,11 @@ def client_commands(table: CommandTable, args: Args) -> Iterator[Args]:
     """Yield the commands of a client that a valid public or internal command stands for."""
     spec = table.find_any(args[0])
     if spec is not None and spec.shown_as is not None:
-        for command in spec.shown_as(args):
+        commands = spec.shown_as(args)
+        if not table.may_have(commands, attrgetter("uses_index")):
+            yield from commands
+            return
+        for command in commands:
             yield from client_commands(table, command)
     elif spec is not None and spec.uses_index and len(args) > 1:
         yield [args[0], without_scope(args[1])[0], *args[2:]]
@@ -50,9 +57,16 @@ def client_commands(table: CommandTable, args: Args) -> Iterator[Args]:
 
 
 def as_one_command(table: CommandTable, args: Args) -> Args:
-    """Return a command for the slow log, where a transaction is one EXEC with the arguments of all its commands."""
+    """Return a command for the slow log, where a transaction is one EXEC with the arguments of all its commands.
+
+    Of its later commands the slow log shows only the number of arguments, so these are all redacted unseen.
+    """
     commands = [*client_commands(table, args)] or [[args[0]]]
-    return commands[0] if len(commands) == 1 else [b"EXEC", *chain.from_iterable(map(redacted, commands[1:-1]))]
+    if len(commands) == 1:
+        return commands[0]
+    inside = commands[1:-1]
+    shown = chain.from_iterable(map(redacted, inside[:SLOW_LOG_ARGUMENTS]))
+    return [b"EXEC", *shown, *[REDACTED] * sum(map(len, inside[SLOW_LOG_ARGUMENTS:]))]
 
 
 def logged_keys(keys: Iterable[bytes]) -> str:

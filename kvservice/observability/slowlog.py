@@ -13,12 +13,12 @@ from collections import deque
 from itertools import islice
 from typing import Final, NamedTuple
 
-from kvservice.observability.shown_commands import redacted
+from kvservice.observability.shown_commands import SLOW_LOG_ARGUMENTS, redacted
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 from kvservice.settings.config import Config
 
-ARGUMENTS_MAX: Final = 32
+ARGUMENTS_MAX: Final = SLOW_LOG_ARGUMENTS
 ARGUMENT_BYTES_MAX: Final = 128
 
 

@@ -425,6 +425,17 @@ class CommandTable:
             raise unknown_command(args)
         return leaf(spec, args)
 
+    def may_have(self, commands: Sequence[Args], is_wanted: Callable[[CommandSpec], object]) -> bool:
+        """Return False only if none of many commands is wanted, a wrapper, or invalid by its name.
+
+        It looks once at each name, so that a pass over a large transaction can be skipped at a tenth of its cost.
+        """
+        for name in set(map(NAME_OF, commands)):
+            spec = self.find(name)
+            if spec is None or is_wanted(spec) or (spec.subcommands and any(map(is_wanted, spec.subcommands.values()))):
+                return True
+        return False
+
     def changed_keys(self, commands: Iterable[Args]) -> list[bytes] | None:
         """Return the keys that logged commands may change, with repetitions; None for every key. Hot path."""
         keys: list[bytes] = []

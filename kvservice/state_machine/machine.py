@@ -8,7 +8,8 @@ Reference: Raft thesis, section 3.8 (state machines).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import repeat
 from typing import Any, Final
@@ -18,7 +19,7 @@ from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
 from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
-from kvservice.keyspace.pausing import each, paced, pause
+from kvservice.keyspace.pausing import each, paced, pause, pieces
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of, logged_database
@@ -50,6 +51,8 @@ fast_path: Final = load("kvservice.state_machine.fast_path")
 """None if the compiled modules are not built."""
 UNCHECKED: Final = (Mode.NODE, Mode.DELEGATED)
 """The modes in which the caller has checked the slot, or the command uses no key. So it is with DRAFT."""
+FEW_COMMANDS: Final = 10
+"""For more commands of a transaction, it pays to add up those of one name before they enter the statistics."""
 
 
 class Machine:
@@ -487,21 +490,48 @@ class Machine:
         db = first.index
         replies: list[Reply] = []
         self.context.expect(len(commands))
-        for args in each(commands):
-            spec = leaf(self._spec_of(args), args)
-            if spec.name == "select":
-                db = self._selected_by(args)
+        for specs, group in self._groups_of(commands):
+            if specs[0].name == "select":
+                db = self._selected_by(group[0])
                 replies.append(OK)
                 continue
-            has_time = spec.is_quick or self.context.applying or self.may_read_on()
-            answered = self.execute(db, spec, [args]) if has_time else []
-            if not answered:
+            has_time = specs[0].is_quick or self.context.applying or self.may_read_on()
+            answered = self.execute(db, specs, group) if has_time else []
+            if len(answered) < len(group):
                 # Only a read-only transaction outside the log gets here. It runs again, whole, with an entry.
                 raise TimestampNeeded
             replies += answered
-            self.called.append((spec, 1))
+            self.called += Counter(specs).items() if len(specs) > FEW_COMMANDS else zip(specs, repeat(1))
         self.context.db = first
         return replies
+
+    def _groups_of(self, commands: list[Args]) -> Iterator[tuple[list[CommandSpec], list[Args]]]:
+        """Yield the commands of a transaction with their specs, in groups that can run in one ``call``.
+
+        Any command that is invalid, may select a database, or must first ask for time, is a group of its own. So an
+        invalid one raises its error only after those before it have run.
+        """
+        find, is_in_entry = self.table.by_name.get, self.context.applying
+        for piece in pieces(commands):
+            specs: list[CommandSpec] = []
+            group: list[Args] = []
+            for args in piece:
+                spec = find(args[0])
+                if (
+                    spec is not None
+                    and spec.takes_fast_path
+                    and spec.arity_min <= len(args) <= spec.arity_max
+                    and (is_in_entry or spec.is_quick)
+                ):
+                    specs.append(spec)
+                    group.append(args)
+                    continue
+                if group:
+                    yield specs, group
+                    specs, group = [], []
+                yield [leaf(self._spec_of(args), args)], [args]
+            if group:
+                yield specs, group
 
     def new_context(self) -> Context:
         """Return a second context on this machine's clock and databases, for drafts (state_machine/draft)."""

@@ -12,12 +12,11 @@ Guarantees: the limit on the length of a value holds for the wrapped commands to
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 
 from kvservice.errors import NotWithShards, RequestError
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, ChangeFinder, CommandSpec, CommandTable, Handler, flags
+from kvservice.protocol.table import ONE_KEY, Args, ChangeFinder, CommandSpec, CommandTable, Handler, flags
 from kvservice.state_machine.context import Context
 from replication.feature_level import OLDEST_LEVEL
 
@@ -76,8 +75,12 @@ class Inside:
     def keys_of(self, args: Args) -> Sequence[bytes]:
         """Return the keys of all commands inside, and the keys that the wrapper only compares."""
         commands = self._cut(args)
-        keys = [spec.keys_of(command) for spec, command in zip(self._specs_for(commands), commands, strict=True)]
-        return [*self._other_keys(args), *chain.from_iterable(keys)]
+        specs = self._specs_for(commands)
+        keys = [*self._other_keys(args)]
+        with_one_key = {spec for spec in set(specs) if spec.find_keys is None and spec.keys == ONE_KEY}
+        for spec, command in zip(specs, commands, strict=True):
+            keys += command[1:2] if spec in with_one_key else spec.keys_of(command)
+        return keys
 
     def slot_keys_of(self, args: Args) -> Sequence[bytes]:
         """Like ``keys_of``, for the keys that decide the shard. Raise NotWithShards."""

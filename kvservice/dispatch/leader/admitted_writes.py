@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final
 
 from kvservice.commands.internal import request_ids
@@ -42,6 +43,7 @@ ROOM_SHARE: Final = 16
 LARGE_BYTES: Final = 64 * 1024
 """A write that adds less is no more dangerous than a SET."""
 NO_LIMIT: Final = 1 << 62
+_SIZES_AFTER: Final = attrgetter("sizes_after")
 NO_GROWTH: Final = Growth({}, 0, 0, 0)
 
 
@@ -139,6 +141,8 @@ class AdmittedWrites:
     def growth_of(self, db: int, spec: CommandSpec, args: Args) -> Growth:
         """Estimate the growth that a command causes when it runs after the writes already admitted."""
         if spec.sizes_after is None and spec.take_apart is None:
+            return NO_GROWTH
+        if spec.inside is not None and not self._machine.table.may_have(spec.inside(args), _SIZES_AFTER):
             return NO_GROWTH
         commands = [*self._commands_in(spec, args)]
         if all(its_spec.sizes_after is None for its_spec, _command in commands):

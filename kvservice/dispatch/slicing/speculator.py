@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from operator import attrgetter
 from time import perf_counter_ns
 from typing import Final
 
@@ -28,6 +29,7 @@ from kvservice.state_machine.speculation import Speculation
 
 KEPT_SECONDS: Final = 60.0
 """A result whose entry has not been applied by then is dropped: the command must have been refused."""
+_MAKES_COLLECTION: Final = attrgetter("makes_collection")
 
 
 class Speculator:
@@ -59,8 +61,14 @@ class Speculator:
             if spec.makes_collection or len(args) >= MANY_ARGUMENTS:
                 yield spec, args
             return
-        for command in [args[request_ids.COMMAND_AT :]] if spec.inside is None else spec.inside(args):
-            inner_spec = self._machine.table.spec_for(command)
+        table = self._machine.table
+        commands = [args[request_ids.COMMAND_AT :]] if spec.inside is None else spec.inside(args)
+        if spec.inside is not None and not (
+            max(map(len, commands), default=0) >= MANY_ARGUMENTS or table.may_have(commands, _MAKES_COLLECTION)
+        ):
+            return
+        for command in commands:
+            inner_spec = table.spec_for(command)
             # A speculation runs in the client's current database, which the commands after a SELECT may not use.
             if inner_spec.name == "select":
                 return

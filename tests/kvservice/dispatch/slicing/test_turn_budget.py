@@ -19,13 +19,14 @@ from tests.kvservice.fake_node import FakeNode, resp
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 CLIENTS, DEPTH = 6, 3
+ELEMENTS = CLIENTS * DEPTH + 1
 FRONTS = [False, pytest.param(True, marks=pytest.mark.skipif(not is_built(), reason="needs the compiled modules"))]
 PIPELINES = {
     "reads": ["LPOS list none"] * DEPTH,
-    "writes": ["LREM list 1 none"] * DEPTH,
+    "writes": ["LREM same 1 x"] * DEPTH,
     "reads behind a write": ["SET key value", *["LPOS list none"] * DEPTH],
     "a transaction of reads": ["MULTI", *["LPOS list none"] * DEPTH, "EXEC"],
-    "a transaction of writes": ["MULTI", *["LREM list 1 none"] * DEPTH, "EXEC"],
+    "a transaction of writes": ["MULTI", *["LREM same 1 x"] * DEPTH, "EXEC"],
     "node commands": ["SLOWLOG GET"] * DEPTH,
 }
 
@@ -39,9 +40,8 @@ def use_up_at_once(node):
 
 def searches_of(node):
     """Return how many of the commands above have run."""
-    specs = [node.machine.table.spec_for(line.encode().split()) for line in ("LPOS a b", "LREM a 1 b", "SLOWLOG GET")]
-    called = sum(count for spec, count in node.machine.called if spec in specs)
-    return called + sum(node.stats.of(spec).calls for spec in specs)
+    removed = ELEMENTS - len(node.machine.databases[0].peek(b"same"))
+    return node.machine.context.hits + removed + node.stats.of(node.machine.table.named(b"slowlog|get")).calls
 
 
 def turns_of(node, count):
@@ -65,7 +65,7 @@ def replies_to(pipeline, has_front, reads_at_once, *, has_time):
     node = stepped.node
     node.driver.reads_at_once = reads_at_once
     clients = [stepped.connect() for _ in range(CLIENTS)]
-    stepped.ask(clients[0], "RPUSH list a b c")
+    stepped.ask(clients[0], "RPUSH list a b c", "RPUSH same" + " x" * ELEMENTS)
     if not has_time:
         use_up_at_once(node)
     for client in clients:
