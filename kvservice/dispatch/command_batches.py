@@ -22,6 +22,7 @@ from kvservice.dispatch.unfolding import unfolded
 from kvservice.keyspace.pausing import pause
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
+from kvservice.protocol.long_reply import LongReply, Unrolled
 from kvservice.protocol.reply import Encoded, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -103,20 +104,21 @@ class CommandBatchRunner:
             mode = TOP_LEVEL if spec.start is None else SLICED
             return machine.call(machine.select(session.db), spec, [args], mode, self._meter, timing)
 
+        begun_specs: list[CommandSpec] = []
+        begun: list[Args] = []
         if batch.begun_reply:
-            # It has the header of EXEC's reply, so the remaining elements follow without one.
             count = [args[0].upper() for args in commands].index(b"EXEC")
             whole = Whole(EXEC.writing, b"", commands[:count])
-            replies = [Encoded(batch.begun_reply), *cast("list[Reply]", run(machine.table.spec_for(whole), whole)[0])]
+            replies = [Encoded(batch.begun_reply)]
+            begun_specs, begun = [ANSWERED, machine.table.spec_for(whole)], [answered(replies[0]), whole]
+            replies.append(_without_header(run(begun_specs[1], whole)[0]))
             del commands[: count + 1]
         specs, commands = unfolded(machine.table, commands)
-        begun = len(replies)
         for spec, args in zip(specs, commands, strict=True):
             replies += run(spec, args)
         if self._long_entries.is_long:
             encode_ahead(session, replies)
-        commands = [*map(answered, replies[:begun]), *commands]
-        self._deliver(session, session.db, [ANSWERED] * begun + specs, commands, replies)
+        self._deliver(session, session.db, begun_specs + specs, begun + commands, replies)
 
     def read(self, batch: CommandBatch) -> None:
         """Run a batch of reads after its ReadIndex round. Hot path."""
@@ -143,6 +145,14 @@ class CommandBatchRunner:
             together += count
         for number, count in counts:
             self._stats.ran(self.specs[number], count, spent_ns * count // together, latency_us)
+
+
+def _without_header(reply: Reply) -> Reply:
+    """Return the remaining elements of an EXEC's reply, whose header and first elements compiled code has encoded."""
+    if type(reply) is not LongReply:
+        return Unrolled(cast("list[Reply]", reply))
+    reply.kind = Unrolled
+    return reply
 
 
 def _end_for(counted: list[Session]) -> None:

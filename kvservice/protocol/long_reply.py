@@ -1,7 +1,7 @@
 """Replies with very many elements, which are built incrementally.
 
 A read of a large collection returns a ``LongReply`` immediately. Its pieces come from a copy of the collection, so they
-can be produced while later commands run.
+can be produced while later commands run. The reply of a transaction with such reads is one too (``of_transaction``).
 
 Guarantees: producing a piece takes at most about a millisecond, unless ``is_job``. ``whole`` returns the same reply in
 one step.
@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Final, Protocol, cast
+from typing import Final, NamedTuple, Protocol, cast
 
 from kvservice.protocol.reply import DeferredReply, PairsReply, Reply, SetReply
+from kvservice.protocol.table import CommandSpec
 
 Pieces = Iterator[list[Reply]]
 """The elements, in several lists. An empty list means that work was done without output. Pairs are never split."""
@@ -33,19 +34,38 @@ class Freed(Protocol):
         """Free some blocks; return whether any remain."""
 
 
+class RepliesInside(NamedTuple):
+    """The replies of the commands of a transaction, of which some are long."""
+
+    replies: list[Reply]
+    long_reads: dict[int, CommandSpec]
+    """The commands whose reply is a ``LongReply``, by position."""
+    bytes_left: int
+    """What the other replies have left of the client's budget (state_machine/reply_budget)."""
+
+
 class LongReply(DeferredReply):
     """A reply that is built lazily. Its pieces can be consumed once, and may raise RequestError."""
 
-    __slots__ = ("copies", "cursor", "is_from_peer", "is_heavy", "is_job", "kind", "pieces", "size")
+    __slots__ = (
+        "copied_bytes", "copies", "cursor", "inside", "is_from_peer", "is_heavy", "is_job", "kind", "made_bytes",
+        "pieces", "size",
+    )  # fmt: skip
 
-    def __init__(self, kind: type, pieces: Pieces, cursor: bytes | None = None) -> None:
+    def __init__(self, kind: type, pieces: Pieces, cursor: bytes | int | None = None) -> None:
         self.kind = kind
-        """One of KINDS, or ``bytes`` for a reply that is the only element."""
+        """One of KINDS; ``bytes`` for a reply that is the only element; ``Unrolled`` for the rest of a transaction."""
         self.pieces = pieces
         self.cursor = cursor
-        """If set, the reply is [cursor, elements], as for SCAN."""
+        """If set, the reply is [cursor, elements], as for SCAN, and for a Txn, which has its outcome there."""
         self.copies: list[Freed] = []
         """The copied collections that the pieces are read from."""
+        self.copied_bytes = 0
+        """The memory that the copies keep alive at most, which they do once the originals are replaced."""
+        self.made_bytes = 0
+        """The memory of the pieces that have been produced for a client."""
+        self.inside: RepliesInside | None = None
+        """Set for a transaction, whose long replies are each produced as they are outside one."""
         self.size = 0
         """An upper bound on the number of elements to be visited."""
         self.is_heavy = False
@@ -71,6 +91,13 @@ class LongReply(DeferredReply):
             return dict(zip(in_turn, in_turn, strict=True))
         array = cast("Reply", self.kind(elements))
         return array if self.cursor is None else [self.cursor, array]
+
+
+def of_transaction(inside: RepliesInside) -> LongReply:
+    """Return the reply of a transaction that has long reads."""
+    reply = LongReply(list, ([each.whole() if type(each) is LongReply else each] for each in inside.replies))
+    reply.inside = inside
+    return reply
 
 
 class PackedPieces(list[Reply]):

@@ -28,15 +28,18 @@ def takes_resp(session: Session) -> bool:
     return session.fd >= 0
 
 
-def made_for(session: Session, reply: LongReply) -> Making:
-    """Return a generator that builds the reply for a session, one piece per step."""
+def made_for(session: Session, reply: LongReply, *, is_nested: bool = False) -> Making:
+    """Return a generator that builds the reply for a session, one piece per step.
+
+    ``is_nested``: it becomes an element of another reply, where no node expects packed pieces.
+    """
     if reply.kind is int:
         return _counted(reply)
     if reply.kind is bytes:
         return _values(reply)
     if takes_resp(session):
         return _encoded(reply, session.protocol)
-    return _packed(reply) if session.kind is REMOTE and not reply.is_heavy else _values(reply)
+    return _packed(reply) if session.kind is REMOTE and not (reply.is_heavy or is_nested) else _values(reply)
 
 
 def _counted(reply: LongReply) -> Making:

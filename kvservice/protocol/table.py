@@ -193,7 +193,7 @@ class CommandSpec:
     begins_from: int = 0
     """``begin`` is tried only from this many arguments on, counting the name."""
     start: Handler | None = None
-    """Like ``run``, but returns a ``LongReply`` if the reply has very many elements."""
+    """Like ``run``, but returns a ``LongReply`` if the reply, or that of a read inside, has very many elements."""
     inside: Callable[[Args], list[Args]] | None = None
     """Returns the commands inside a transaction. Its reply includes replies of reads, which may differ between nodes
     (DBSIZE), so the state digest covers the reply of each write inside instead."""

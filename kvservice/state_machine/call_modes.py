@@ -25,7 +25,7 @@ class Mode(Enum):
     """A command of a client or of the log. Its reply is charged to the reply budget and, for a write, added to the
     digest. Blocked clients are served after it."""
     SLICED = auto()
-    """A top-level read that runs ``spec.start``, and so may return a ``LongReply``."""
+    """A top-level read or transaction that runs ``spec.start``, and so may return a ``LongReply``."""
     NESTED = auto()
     """A command inside another one. An error is counted and becomes the reply, which the outer command accounts for."""
     DRAFT = auto()

@@ -20,7 +20,7 @@ from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFew
 from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.pausing import each, paced, pause, pieces
-from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.long_reply import LongReply, RepliesInside, of_transaction
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of, logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
@@ -68,6 +68,7 @@ class Machine:
         self.context.call = self._call_nested
         self.context.delegate = partial(self.delegate, self.context)
         self.context.call_all = self._call_all
+        self.context.start_all = self._start_all
         self.context.call_alike = partial(self.call, self.context, mode=NESTED)
         self.request_ids = self.context.request_ids
         self.replies = self.context.replies
@@ -386,7 +387,7 @@ class Machine:
                 elif mode is TOP_LEVEL or type(reply) is not LongReply:
                     reply = self._within_budget(spec, args, reply)
             replies.append(reply)
-            if waits.ready and mode is TOP_LEVEL:
+            if waits.ready and (mode is TOP_LEVEL or (mode is SLICED and spec.is_write)):
                 self.ready_keys.serve()
         if written:
             self.digests.answered(written)
@@ -477,26 +478,45 @@ class Machine:
             return ErrorReply(error)
         return self.call(self.context, spec, [args], NESTED)[0]
 
-    def _call_all(self, commands: list[Args]) -> list[Reply]:
-        """Implement ``Context.call_all``. Blocked clients are not served until the outer command has ended."""
+    def _start_all(self, commands: list[Args]) -> Reply:
+        """Implement ``Context.start_all``."""
+        long_reads: dict[int, CommandSpec] = {}
+        replies = self._call_all(commands, long_reads)
+        return of_transaction(RepliesInside(replies, long_reads, self.replies.left)) if long_reads else replies
+
+    def _call_all(self, commands: list[Args], long_reads: dict[int, CommandSpec] | None = None) -> list[Reply]:
+        """Implement ``Context.call_all``. Blocked clients are not served until the outer command has ended.
+
+        With ``long_reads``, reads may return a ``LongReply``, and are then noted there by position.
+        """
         self.ready_keys.depth += 1
         try:
-            return self._run_inside(commands)
+            return self._run_inside(commands, long_reads)
         finally:
             self.ready_keys.depth -= 1
 
-    def _run_inside(self, commands: list[Args]) -> list[Reply]:
+    def _run_inside(self, commands: list[Args], long_reads: dict[int, CommandSpec] | None) -> list[Reply]:
         first = self.context.db
         db = first.index
         replies: list[Reply] = []
+        copied_bytes = 0
         self.context.expect(len(commands))
         for specs, group in self._groups_of(commands):
-            if specs[0].name == "select":
+            spec = specs[0]
+            if spec.name == "select":
                 db = self._selected_by(group[0])
                 replies.append(OK)
                 continue
-            has_time = specs[0].is_quick or self.context.applying or self.may_read_on()
-            answered = self.execute(db, specs, group) if has_time else []
+            if not (spec.is_quick or self.context.applying or self.may_read_on()):
+                answered = []
+            elif long_reads is None or spec.start is None or copied_bytes > self.replies.bytes_max:
+                answered = self.execute(db, specs, group)
+            else:
+                # A copy keeps alive what later writes replace, so the copies are bounded like the replies.
+                answered = self.call(self.select(db), spec, group, SLICED)
+                if answered and type(reply := answered[0]) is LongReply:
+                    long_reads[len(replies)] = spec
+                    copied_bytes += reply.copied_bytes
             if len(answered) < len(group):
                 # Only a read-only transaction outside the log gets here. It runs again, whole, with an entry.
                 raise TimestampNeeded
@@ -508,8 +528,8 @@ class Machine:
     def _groups_of(self, commands: list[Args]) -> Iterator[tuple[list[CommandSpec], list[Args]]]:
         """Yield the commands of a transaction with their specs, in groups that can run in one ``call``.
 
-        Any command that is invalid, may select a database, or must first ask for time, is a group of its own. So an
-        invalid one raises its error only after those before it have run.
+        A command is a group of its own if it may select a database or return a ``LongReply``, or must first ask for
+        time. So is an invalid one, which raises its error only after those before it have run.
         """
         find, is_in_entry = self.table.by_name.get, self.context.applying
         for piece in pieces(commands):
@@ -520,6 +540,7 @@ class Machine:
                 if (
                     spec is not None
                     and spec.takes_fast_path
+                    and spec.start is None
                     and spec.arity_min <= len(args) <= spec.arity_max
                     and (is_in_entry or spec.is_quick)
                 ):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any
 from unittest.mock import patch
 
 from kvservice.keyspace.database import Database
@@ -25,10 +26,10 @@ def applies_a_transaction_in_part() -> Planted:
     """The last command of one entry in five is answered and not run, on every node alike."""
     call_all = Machine._call_all
 
-    def in_part(machine: Machine, commands: list[Args]) -> list[Reply]:
+    def in_part(machine: Machine, commands: list[Args], *more: Any) -> list[Reply]:
         if machine.index % 5 or not commands or commands[-1][0] != b"SET":
-            return call_all(machine, commands)
-        return [*call_all(machine, commands[:-1]), OK]
+            return call_all(machine, commands, *more)
+        return [*call_all(machine, commands[:-1], *more), OK]
 
     with patch.object(Machine, "_call_all", in_part):
         yield

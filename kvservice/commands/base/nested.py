@@ -150,14 +150,16 @@ class Variants:
         return name
 
     def specs(
-        self, run: Handler, take_apart: Callable[[Context, Args], Several], arity: int, **fields: Any
-    ) -> dict[bytes, CommandSpec]:
+        self, run: Handler, take_apart: Callable[[Context, Args], Several], arity: int, start: Handler | None = None,
+        **fields: Any,
+    ) -> dict[bytes, CommandSpec]:  # fmt: skip
         """Return the spec of each name. The scripted variant runs nothing itself: it returns its commands."""
         words = {self.writing: "write", self.growing: "write denyoom", self.reading: "readonly", self.scripted: ""}
         return {
             name: CommandSpec(
                 name.decode().lower(), cast(Handler, take_apart) if name == self.scripted else run, arity,
-                flags(words[name]), quick=False, is_script=name == self.scripted, take_apart=take_apart, **fields,
+                flags(words[name]), quick=False, is_script=name == self.scripted, take_apart=take_apart,
+                start=None if name == self.scripted else start, **fields,
             )
             for name in words
         }  # fmt: skip

@@ -95,6 +95,7 @@ def later_of_all(
     copies = {place: cast("Copied", value.copy()) for place, value in distinct.items()}
     reply = LongReply(kind, pieces_of([copies[id(value)] for value in values]))
     reply.copies += copies.values()
+    reply.copied_bytes = sum(value.cost for value in distinct.values())
     reply.size = sum(map(len, values))
     reply.is_heavy = any(value.cost > HEAVY_BYTES * (len(value) + 1) for value in distinct.values())
     return reply

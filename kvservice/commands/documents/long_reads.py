@@ -3,7 +3,7 @@
 A document is immutable. So a read looks its documents up in its place among the commands, and can do the rest later.
 
 Guarantees: the reply is the same either way. Such reads keep a bounded amount of text alive, which writes may have
-replaced meanwhile. Beyond that bound a read runs with a log entry, as it does in a transaction.
+replaced meanwhile. Beyond that bound a read runs with a log entry.
 """
 
 from __future__ import annotations
@@ -56,6 +56,7 @@ def later(ctx: Context, source: object, size_bytes: int, answer: Answer) -> Long
     # Compiled code may drop the reply unread, and run the command again on the general path.
     weakref.finalize(pieces, ctx.replies.release, source, size_bytes)
     reply = LongReply(bytes, pieces)
+    reply.copied_bytes = size_bytes
     reply.is_job = True
     reply.size = LONG_ELEMENTS
     return reply

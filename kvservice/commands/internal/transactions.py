@@ -89,6 +89,13 @@ def run(context: Context, args: Args) -> Reply:
     return context.call_all(commands_in(args))
 
 
+def start(context: Context, args: Args) -> Reply:
+    """Like ``run``, but long reads only copy their collections."""
+    if args[1] and not context.tables.of(WatchTable).end(args[1], context.databases):
+        return NULL_ARRAY
+    return context.start_all(commands_in(args))
+
+
 def run_scripted(context: Context, args: Args) -> Several:
     """Return the commands to run one by one, because one of them runs Lua."""
     replies: list[Reply] = []
@@ -162,4 +169,4 @@ def encoded(args: Whole, raw: bytes) -> bytes:
 @command.derived
 def _specs(table: CommandTable) -> Iterable[CommandSpec]:
     fields = transaction_fields(table, commands_in) | {"changes": lambda args: table.changed_keys(commands_in(args))}
-    return EXEC.specs(run, run_scripted, -2, group="transactions", **fields).values()
+    return EXEC.specs(run, run_scripted, -2, start, group="transactions", **fields).values()

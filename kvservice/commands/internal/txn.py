@@ -22,6 +22,7 @@ from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
 from kvservice.commands.internal.versions import has_version
 from kvservice.keyspace.values import STRING_TYPES
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
@@ -130,6 +131,16 @@ def run(context: Context, args: Args) -> Reply:
     return [int(is_so), context.call_all(commands)]
 
 
+def start(context: Context, args: Args) -> Reply:
+    """Like ``run``, but long reads only copy their collections."""
+    is_so, commands = _chosen(context, args)
+    reply = context.start_all(commands)
+    if type(reply) is not LongReply:
+        return [int(is_so), reply]
+    reply.cursor = int(is_so)
+    return reply
+
+
 def run_scripted(context: Context, args: Args) -> Several:
     """Return the commands to run one by one, because one of them runs Lua."""
     is_so, commands = _chosen(context, args)
@@ -174,4 +185,4 @@ def _specs(table: CommandTable) -> Iterable[CommandSpec]:
         keys: Sequence[bytes] = keys_of(args)
         return with_home(keys) if HELD in args[COMPARISONS_AT : _commands_at(args) : 3] else keys
 
-    return TXN.specs(run, run_scripted, -2, slot_keys=slot_keys, **fields).values()
+    return TXN.specs(run, run_scripted, -2, start, slot_keys=slot_keys, **fields).values()

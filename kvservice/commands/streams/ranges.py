@@ -77,6 +77,7 @@ def _later(stream: Stream, first: int, last: int, count: int, backwards: bool) -
     copy = stream.entries.copy()
     reply = LongReply(list, _pieces(copy, first, last, count, backwards))
     reply.copies.append(copy)
+    reply.copied_bytes = stream.cost
     reply.size = min(count, len(copy))
     return reply
 

@@ -135,9 +135,7 @@ def test_restore_command_yields_to_event_loop_for_every_collection_type(node: Fa
     assert len(node.machine.databases[0].get(b"to")) == len(model().databases[0].get(key.encode()))
 
 
-@pytest.mark.parametrize(
-    "line", ["KEYS m*", "SCAN 0 COUNT 99999", "HGETALL hash", "DUMP zset", f"MGET {NAMES}"], ids=short
-)
+@pytest.mark.parametrize("line", ["KEYS m*", "SCAN 0 COUNT 99999", "DUMP zset", f"MGET {NAMES}"], ids=short)
 def test_long_read_only_transaction_yields_to_event_loop(node: FakeNode, line: str) -> None:
     peer = node.peer()
     node.send(peer, "MULTI", line, "EXEC")

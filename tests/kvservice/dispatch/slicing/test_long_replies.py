@@ -107,10 +107,6 @@ def test_error_while_building_large_reply_is_returned_and_counted(node: FakeNode
     assert (counted.calls, counted.failed) == (1, 1)
 
 
-def test_transaction_returns_large_reply_in_one_step(node: FakeNode) -> None:
-    assert node.run(node.peer(), "MULTI", ALL, "EXEC")[-1] == [TEXTS]
-
-
 def without_times(described):
     return [{name: value for name, value in each.items() if name not in (b"idle", b"inactive")} for each in described]
 
@@ -126,7 +122,7 @@ def test_xinfo_of_many_consumers_or_groups_ignores_concurrent_changes(node, at_o
     names = [f"n{number}" for number in range(3000)]
     node.run(other, "XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g g COUNT 1 STREAMS s >")
     node.run(other, *map(creation.format, names))
-    [expected] = node.run(other, "MULTI", question, "EXEC")[-1]
+    [expected] = node.machine.execute(0, node.machine.table.spec_for(args := question.encode().split()), [args])
     assert [each[b"name"].decode() for each in expected] == sorted(["g", *names])
     assert [each[b"pending"] for each in expected] == [1] + [0] * 3000
     node.driver.reads_at_once = at_once
