@@ -316,6 +316,12 @@ EXPECTED: Final = {
     "loses a command of an unfolded transaction": Expected(
         "AssertionError: one answer a command", TRANSACTIONS._replace(fronts=True), seed=1
     ),
+    "lets later input overtake the rest of a divided pipeline": Expected(
+        ("applied once", "linearizability", "invalid command", "AssertionError"),
+        SHARED._replace(
+            thresholds=(("dispatch.pipeline_parts.FIRST_OTHERS", 1), ("dispatch.connections.JOINED_BYTES_MAX", 0))
+        ),
+    ),
     "drops a pop at its handover": Expected("queue", QUEUES._replace(fronts=True)),
     "expires keys inside a paused entry": Expected("AssertionError: slot", DIFFERING._replace(entry_pause_us=15_000)),
     "remembers what each node has read": Expected("a retry gets the first reply", DIFFERING),

@@ -10,6 +10,7 @@ from unittest.mock import patch
 from kvservice.dispatch import unfolding
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.router import Router
 from kvservice.protocol.table import CommandTable
@@ -59,4 +60,13 @@ def loses_a_command_of_an_unfolded_transaction() -> Iterator[None]:
 def drops_a_pop_at_its_handover() -> Iterator[None]:
     """A pop of the front that has to block is not among the clients that get what their waits are served."""
     with edited(BlockedClients, "adopt", "self._clients[client.name] = client", "client"):
+        yield
+
+
+@contextmanager
+def lets_later_input_overtake_the_rest_of_a_divided_pipeline() -> Iterator[None]:
+    """What does not fit into a part waits behind the commands that have arrived since."""
+    with edited(
+        Connections, "_submit_part", "backlog.appendleft(commands[count:])", "backlog.append(commands[count:])"
+    ):
         yield

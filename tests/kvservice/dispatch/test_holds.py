@@ -10,9 +10,10 @@ from kvservice.protocol.session import Hold
 from tests.kvservice.fake_node import FakeNode
 
 DOCS = Path(__file__).parents[3] / "docs"
-LABELS = (
-    "calls pipeline reply pause long_entry turn memory throttle eviction index speculation slot rerouting"
-).split()  # fmt: skip
+LABELS = [
+    "calls", "pipeline", "reply", "pause", "long_entry", "turn", "memory", "throttle", "eviction", "index",
+    "speculation", "slot", "rerouting",
+]  # fmt: skip
 """Dashboards and alerts depend on these."""
 
 
