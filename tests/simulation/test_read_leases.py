@@ -61,11 +61,15 @@ def test_reads_are_local_while_simulated_slots_move() -> None:
 
 
 def test_simulated_upgrade_uses_read_leases_only_once_every_member_knows_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    report = simulate(1, 1.0, UPGRADED)
-    assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+    # In some seeds no read is local after the upgrade, and any change of the product changes which they are.
+    for seed in range(10):
+        report = simulate(seed, 1.0, UPGRADED)
+        assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+        if report.local_reads:
+            break
     assert report.local_reads > 0
     monkeypatch.setattr(LocalReads, "_should_hold_lease", lambda _reads: True)
-    assert simulate(1, 1.0, UPGRADED).failure.reason.startswith("nobody gets what it cannot read")
+    assert simulate(seed, 1.0, UPGRADED).failure.reason.startswith("nobody gets what it cannot read")
 
 
 @pytest.mark.nightly

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvservice.node.metrics import figures
-from kvservice.protocol.session import Hold
+from kvservice.protocol.session import CONNECTION, Hold
 from tests.kvservice.fake_node import FakeNode
 
 DOCS = Path(__file__).parents[3] / "docs"
@@ -33,6 +33,7 @@ def test_every_reason_keeps_its_label_and_is_in_the_manual():
 def test_held_clients_and_their_time_are_in_the_metrics_and_in_client_list(reason):
     node = FakeNode()
     first, second, operator = node.peer(), node.peer(), node.peer()
+    first.kind = second.kind = CONNECTION
     node.replica.holds.hold(first, reason)
     node.now_s += 1
     node.replica.holds.hold(second, reason)

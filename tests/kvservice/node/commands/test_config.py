@@ -133,7 +133,7 @@ def test_config_get_returns_same_setting_names_as_redis(oracle: Oracle) -> None:
     ours = {name.decode() for name in Caller().map("CONFIG GET *") if isinstance(name, bytes)}
     assert set(answered) - ours == set()
     newer = {"set-max-listpack-entries", "set-max-listpack-value", "stream-idmp-duration", "stream-idmp-maxsize"}
-    assert ours - set(answered) <= {"close-on-oom", *newer, *SEARCH_DEFAULTS}
+    assert ours - set(answered) <= {"close-on-oom", "flow-control", *newer, *SEARCH_DEFAULTS}
 
 
 def test_config_get_returns_union_of_several_glob_patterns() -> None:
