@@ -404,6 +404,10 @@ bench-redis: debian-bench bench-tools ## Benchmarks: Compare more commands and s
 bench-features: debian-bench bench-tools ## Benchmarks: Benchmark large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.features $(BENCH_ARGS)
 
+.PHONY: bench-waits
+bench-waits: bench-tools ## Benchmarks: Compare with Redis how long clients wait beside heavy jobs; BENCH_ARGS="--help"
+	$(BIN)/python -m bench.waits $(BENCH_ARGS)
+
 .PHONY: bench-decisions
 bench-decisions: debian-bench bench-tools ## Benchmarks: Repeat the measurements behind docs/internals/decisions.md; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)

@@ -1,7 +1,7 @@
-"""The release that some measurements are compared with: 0.4.0, the last one without flow control and views of indexes.
+"""Earlier commits to compare with. The usual one is 0.4.0, the last release without flow control and views of indexes.
 
-Guarantees: it runs with the same interpreter and packages as this checkout, except for its own stemmer, and both have
-all compiled modules.
+Guarantees: a commit runs with the same interpreter and packages as this checkout, except for the stemmer of 0.4.0, and
+both have all compiled modules.
 """
 
 from __future__ import annotations
@@ -22,19 +22,33 @@ COMMIT: Final = "4df262d"
 
 def built_baseline(checkout: Path | None) -> Path:
     """Return a built checkout of the release: the given one, or one that is made at the first call."""
-    checkout = checkout.resolve() if checkout else _build(ROOT / "build" / f"baseline-{COMMIT}")
+    return _checked(checkout.resolve() if checkout else _build(COMMIT))
+
+
+def built_commit(revision: str) -> Path:
+    """Return a built checkout of a commit, which is made at the first call."""
+    # The folder is named after the hash, because a name such as HEAD~1 means another commit later.
+    command = ["git", "rev-parse", "--verify", f"{revision}^{{commit}}"]
+    return _checked(_build(subprocess.check_output(command, cwd=ROOT, text=True)[: len(COMMIT)]))
+
+
+def _checked(checkout: Path) -> Path:
     for folder in (ROOT, checkout):
         for check in ("require", "load"):
             subprocess.run([sys.executable, "compiled_modules.py", check], cwd=folder, check=True)
     # Now, because the caller may later enter a network namespace.
-    stemmer()
+    _own_packages(checkout)
     return checkout
 
 
 def running_from(checkout: Path) -> list[str]:
     """Return the beginning of a command line that makes Python import Redan from a checkout."""
-    folders = [checkout, checkout / "proto", checkout / "clients" / "python", stemmer()]
+    folders = [checkout, checkout / "proto", checkout / "clients" / "python", *_own_packages(checkout)]
     return ["env", f"--chdir={checkout}", f"PYTHONPATH={os.pathsep.join(map(str, folders))}"]
+
+
+def _own_packages(checkout: Path) -> list[Path]:
+    return [stemmer()] if '"snowballstemmer' in (checkout / "pyproject.toml").read_text() else []
 
 
 def stemmer() -> Path:
@@ -46,13 +60,14 @@ def stemmer() -> Path:
     return folder
 
 
-def _build(folder: Path) -> Path:
+def _build(commit: str) -> Path:
+    folder = ROOT / "build" / f"baseline-{commit}"
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / "complete").exists():
-            progress(f"building {COMMIT} with its output in {folder / 'log'}")
-            sources = subprocess.check_output(["git", "archive", COMMIT], cwd=ROOT)
+            progress(f"building {commit} with its output in {folder / 'log'}")
+            sources = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
             subprocess.run(["tar", "-x"], cwd=folder, input=sources, check=True)
             environment = {**os.environ, "PYTHONPATH": str(ROOT / "build" / "builder"), "REDAN_COMPILED": "yes"}
             command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]

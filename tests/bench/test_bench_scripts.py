@@ -22,6 +22,9 @@ from bench.features.__main__ import SUITE as FEATURES
 from bench.lib.report import ROOT
 from bench.published import PARTS, read
 from bench.render import tables_of
+from bench.waits.jobs import JOBS
+from bench.waits.servers import SlowRedis, started
+from bench.waits.trial import Trial
 
 SUITES = {name: suite for suite in (DECISIONS, FEATURES) for name in suite.scripts}
 SCRIPT_SECONDS_MAX = 240
@@ -106,6 +109,26 @@ def test_every_application_benchmark_runs_on_redis_valkey_and_redan_and_yields_a
     incomplete = [row for row in tables.all_tables(content).splitlines() if "–" in row]
     # Redis has no ratio to itself.
     assert [row for row in incomplete if "one client" not in row and "Redis, clients at" not in row] == []
+
+
+def test_benchmark_of_waits_has_figures_for_every_job_on_redis_and_redan(tmp_path: Path) -> None:
+    skip_without_bench_tools()
+    command = [sys.executable, "-m", "bench.waits", "--nodes", "3", "--rounds", "1", "--scale", "0.01"]
+    [table] = ran(command, tmp_path)["tables"]
+    assert [row[0] for row in table["rows"]] == list(JOBS)
+    assert table["head"] == ["Job", "Longest wait: Redis", "Longest wait: Redan", "Job: Redis", "Job: Redan"]
+    assert all(figure > 0 for row in table["rows"] for figure in row[1:])
+
+
+@pytest.mark.parametrize("name", ["pipe-geoadd", "multi", "json-burst"])
+def test_job_of_the_benchmark_of_waits_fails_if_its_writes_are_refused(name: str) -> None:
+    skip_without_bench_tools()
+    _, job = JOBS[name]
+    with started(SlowRedis(sync_us=0)) as redis:
+        trial = Trial(redis.server(), scale=0.01)
+        trial.call("ACL", "SETUSER", "default", "-geoadd", "-hincrby", "-zadd")
+        with pytest.raises(RuntimeError, match=r"NOPERM|errors: 200"):
+            job(trial)
 
 
 def test_benchmark_comparing_two_git_checkouts_reports_a_result_for_each(tmp_path: Path) -> None:

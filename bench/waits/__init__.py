@@ -1,0 +1,1 @@
+"""How long other clients wait beside a heavy job, on Redis and on Redan."""
