@@ -8,7 +8,7 @@ from bench.lib.suite import Suite
 SUITE: Final = Suite(
     "bench.features",
     {
-        "long_commands": "--elements 3000",
+        "field_expiry": "--fields 3000",
         "large_queue": "--completed 1000 --rounds 1",
         "size_sweep": "--dimensions consumers",
         "backup": "--keys 1000 --rounds 1",

@@ -22,7 +22,6 @@ from bench.lib.report import REDIS_SERVER, write
 from bench.lib.servers import allow_many_connections
 from bench.redis.default_set import measure_default_set
 from bench.redis.feeds import measure_feeds
-from bench.redis.flood import measure_flood
 from bench.redis.grpc_servers import measure_servers
 from bench.redis.million import MillionPlan, measure_stalls, measure_starts
 from bench.redis.throughput import Plan, measure_connections, measure_limits
@@ -35,7 +34,6 @@ SECTIONS: Final = {
     "commands": "50 clients, values of 3 bytes",
     "wakeups": "A client that waits for a list, durable",
     "feeds": "Messages and streams, 50 clients",
-    "flood": "PING of one client while another sends 1,000 commands at a time",
     "connections": "Many connections",
     "stall": "Snapshot under a probe",
     "start": "Start",
@@ -76,8 +74,6 @@ def measure(section: str, options: argparse.Namespace, say: Callable[[str], None
             measure_wakeups(rounds, seconds, figures, say)
         case "feeds":
             measure_feeds(rounds, seconds, figures, say)
-        case "flood":
-            measure_flood(rounds, seconds, figures, say)
         case "connections":
             plan = Plan(rounds, seconds, connections=(100,), keys=2000) if quick else Plan(rounds, seconds)
             measure_connections(plan, figures, say)

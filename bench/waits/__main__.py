@@ -24,7 +24,7 @@ from bench.lib.baseline import built_commit
 from bench.lib.experiment import Cell, Table, print_and_save, progress
 from bench.lib.report import median
 from bench.lib.servers import allow_many_connections
-from bench.waits.jobs import JOBS
+from bench.waits.jobs import DEFAULT_JOBS, JOBS
 from bench.waits.servers import Side, SlowCluster, SlowRedis, started
 from bench.waits.trial import Figures, run_once
 
@@ -34,13 +34,14 @@ SYNC_MS_MAX: Final = 999
 
 def parse(arguments: list[str]) -> argparse.Namespace:
     """Return the options; exits with 2 if they make no sense."""
+    jobs = [f" {'*' if name in DEFAULT_JOBS else ' '} {name:18}{what}" for name, (what, _) in JOBS.items()]
     parser = argparse.ArgumentParser(
         prog="python -m bench.waits",
         description="Compare with Redis how long other clients wait beside a heavy job.",
-        epilog="jobs:\n" + "\n".join(f"  {name:18}{description}" for name, (description, _) in JOBS.items()),
+        epilog="\n".join(["jobs; those with * run by default:", *jobs]),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--only", nargs="+", choices=JOBS, default=list(JOBS), metavar="JOB", help="the jobs to run")
+    parser.add_argument("--only", nargs="+", choices=JOBS, default=DEFAULT_JOBS, metavar="JOB", help="the jobs to run")
     parser.add_argument("--nodes", nargs="+", type=int, choices=(1, 3), default=[1, 3], help="default: both")
     parser.add_argument("--against", metavar="COMMIT", help="also measure this commit, which is built once")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")

@@ -44,6 +44,16 @@ def store_sets(trial: Trial, count: int) -> None:
         _store(trial, f"SADD {key}", range(first, first + count), lambda number: (f"user:{number}",))
 
 
+def store_sorted_set(trial: Trial, count: int) -> None:
+    """Store ``zset``."""
+    _store(trial, "ZADD zset", range(count), lambda number: (scattered(number), f"user:{number}"))
+
+
+def store_list(trial: Trial, count: int) -> None:
+    """Store ``list``."""
+    _store(trial, "RPUSH list", range(count), lambda number: (scattered(number),))
+
+
 def _click(number: int) -> Sequence[Word]:
     return ("XADD", "stream", f"{number + 1}-0", "type", "click", "user", number)
 
@@ -51,3 +61,9 @@ def _click(number: int) -> Sequence[Word]:
 def store_stream(trial: Trial, count: int) -> None:
     """Store ``stream``."""
     trial.send(*numbered(count, _click))
+
+
+def store_stream_with_group(trial: Trial, count: int) -> None:
+    """Store ``stream`` with the consumer group ``group``, which has read nothing."""
+    store_stream(trial, count)
+    trial.call("XGROUP", "CREATE", "stream", "group", 0)

@@ -10,7 +10,8 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
-from bench.waits.data import numbered, scattered, store_hash, store_keys, store_sets, store_stream
+from bench.waits.commands import COMMANDS
+from bench.waits.data import numbered, scattered, store_hash, store_keys, store_stream
 from bench.waits.sending import Word, command, grpc_connection, grpc_pipeline, redis_cli_pipe, require_no_error
 from bench.waits.trial import Job, Trial, expect
 
@@ -169,15 +170,6 @@ def script_writes(trial: Trial) -> None:
     expect("the last counter", int(trial.call("GET", f"key:{count - 1}")), count)
 
 
-def large_command(store: Callable[[Trial, int], None], line: str, size_of: Callable[[int], int], trial: Trial) -> None:
-    """Run a command on 200,000 elements. ``size_of`` gives the reply, or its length, for the number of elements."""
-    count = trial.sized(200_000)
-    store(trial, count)
-    with trial.measured():
-        reply = trial.call(*line.split())
-    expect("the size of the reply", reply if isinstance(reply, int) else len(reply), size_of(count))
-
-
 # -- connections -------------------------------------------------------------------------------------------------------
 
 
@@ -206,14 +198,12 @@ JOBS: Final[dict[str, tuple[str, Job]]] = {
     "json-burst": ("4 pipelines of 250 updates of a 90 KB document (Redis: HINCRBY)", json_burst),
     "grpc-burst": ("the same on 4 Pipeline streams of gRPC (Redis: as json-burst)", grpc_burst),
     "multi": ("10,000 mixed writes in MULTI", multi),
-    "hgetall": ("HGETALL of 200,000 fields", partial(large_command, store_hash, "HGETALL hash", lambda n: 2 * n)),
-    "hgetall-multi": ("the same in MULTI", hgetall_multi),
-    "sunionstore": (
-        "SUNIONSTORE of two sets of 200,000",
-        partial(large_command, store_sets, "SUNIONSTORE out set set2", lambda n: n + n // 2),
-    ),
+    "hgetall-multi": ("HGETALL of 200,000 fields in MULTI", hgetall_multi),
     "restore-stream": ("RESTORE of a stream of 100,000 entries", restore_stream),
     "script-writes": ("a script that increments 100,000 keys", script_writes),
     "connect": ("2,000 clients connect, greet and send GET", connect),
+    **COMMANDS,
 }
 """The description and the function of each job."""
+DEFAULT_JOBS: Final = (*[name for name in JOBS if name not in COMMANDS], "hgetall", "sunionstore")
+"""Two of the single commands stand for all, so that a default run takes minutes."""

@@ -114,7 +114,7 @@ def test_every_application_benchmark_runs_on_redis_valkey_and_redan_and_yields_a
 def test_benchmark_of_waits_has_figures_for_every_job_on_redis_and_redan(tmp_path: Path) -> None:
     skip_without_bench_tools()
     command = [sys.executable, "-m", "bench.waits", "--nodes", "3", "--rounds", "1", "--scale", "0.01"]
-    [table] = ran(command, tmp_path)["tables"]
+    [table] = ran([*command, "--only", *JOBS], tmp_path)["tables"]
     assert [row[0] for row in table["rows"]] == list(JOBS)
     assert table["head"] == ["Job", "Longest wait: Redis", "Longest wait: Redan", "Job: Redis", "Job: Redan"]
     assert all(figure > 0 for row in table["rows"] for figure in row[1:])
