@@ -1,6 +1,6 @@
-"""The compiled loops of rdb/strings.py, file.py and listpack.py, which have the Python fallbacks.
+"""The compiled loops of rdb/strings.py, file.py, listpack.py and streams.py, which have the Python fallbacks.
 
-collections.pxi and storing.pxi are included at the end. Readers raise ValueError where the fallbacks raise BadPayload.
+The .pxi files of this folder are included at the end. Readers raise ValueError where the fallbacks raise BadPayload.
 """
 
 cimport cython
@@ -14,6 +14,7 @@ from libc.string cimport memcmp, memcpy
 from kvservice.keyspace.database_compiled cimport (
     Found, Pending, commit, look_up, nothing_pending, set_expiry, slot_at, store, string_cost,
 )
+from kvservice.structures.entries_compiled cimport Id, id_of, number_of, packed as packed_entry
 
 from kvservice import structures
 from kvservice.rdb.lzf import compress, expanded
@@ -475,42 +476,74 @@ cpdef list texts_of_listpack(bytes packed):
     return _texts_of_listpack(_reader_of(packed, 0))
 
 
+cdef struct _Element:
+    const uint8_t* text  # NULL for an integer
+    Py_ssize_t size
+    int64_t number
+
+
 cdef list _texts_of_listpack(_Reader reader):
+    cdef Py_ssize_t count = _open_listpack(reader)
+    cdef _Element element
+    cdef list texts = []
+    while reader.at < reader.end:
+        _take_element(reader, &element)
+        texts.append(_text_of(&element))
+    _check_element_count(count, len(texts))
+    return texts
+
+
+cdef Py_ssize_t _open_listpack(_Reader reader) except -1:
+    """Limit a reader of a listpack to its elements, and return the count in its header."""
     cdef const uint8_t* head = reader.take(HEADER_BYTES + 1)
     cdef uint32_t size = head[0] | head[1] << 8 | head[2] << 16 | <uint32_t>head[3] << 24
-    cdef Py_ssize_t count = head[4] | head[5] << 8, start
-    cdef uint8_t[5] backlen
-    cdef int width
-    cdef list texts = []
     reader.at = HEADER_BYTES
     reader.end -= 1
     if size != <uint64_t>reader.end + 1 or reader.start[reader.end] != END:
         raise ValueError("invalid listpack size or terminator")
-    while reader.at < reader.end:
-        start = reader.at
-        texts.append(_element(reader))
-        width = _backlen_width(reader.at - start)
-        _write_backlen(backlen, reader.at - start, width)
-        if memcmp(reader.take(width), backlen, width):
-            raise ValueError("the length after a listpack element does not match its size")
-    if count != len(texts) and count != 0xFFFF:
+    return head[4] | head[5] << 8
+
+
+cdef int _check_element_count(Py_ssize_t in_header, Py_ssize_t found) except -1:
+    if in_header != found and in_header != 0xFFFF:
         raise ValueError("the listpack's element count does not match its header")
-    return texts
+    return 0
 
 
-cdef bytes _element(_Reader reader):
+cdef inline bytes _text_of(const _Element* element):
+    if element.text == NULL:
+        return _shown(element.number)
+    return PyBytes_FromStringAndSize(<const char*>element.text, element.size)
+
+
+cdef int _take_element(_Reader reader, _Element* element) except -1:
+    """Read an element and its backlen."""
+    cdef Py_ssize_t start = reader.at
+    cdef uint8_t[5] backlen
+    _take_content(reader, element)
+    cdef int width = _backlen_width(reader.at - start)
+    _write_backlen(backlen, reader.at - start, width)
+    if memcmp(reader.take(width), backlen, width):
+        raise ValueError("the length after a listpack element does not match its size")
+    return 0
+
+
+cdef inline int _take_content(_Reader reader, _Element* element) except -1:
     cdef uint8_t first = reader.take(1)[0]
     cdef const uint8_t* source
     cdef uint64_t size
     cdef int64_t number
     cdef int width
+    element.text = NULL
     if first < 0x80:
-        return _shown(first)
+        element.number = first
+        return 0
     if first < 0xC0:
         size = first & 0x3F
     elif first < 0xE0:
         number = (first & 0x1F) << 8 | reader.take(1)[0]
-        return _shown(number - 8192 if number >= 4096 else number)
+        element.number = number - 8192 if number >= 4096 else number
+        return 0
     elif first < 0xF0:
         size = (first & 0x0F) << 8 | reader.take(1)[0]
     elif first == 0xF0:
@@ -519,14 +552,16 @@ cdef bytes _element(_Reader reader):
     elif first <= 0xF4:
         width = 8 if first == 0xF4 else first - 0xF1 + 2
         source = reader.take(width)
-        number = -1 if source[width - 1] & 0x80 else 0
-        memcpy(&number, source, width)
-        return _shown(number)
+        element.number = -1 if source[width - 1] & 0x80 else 0
+        memcpy(&element.number, source, width)
+        return 0
     else:
         raise ValueError("invalid listpack element encoding")
-    source = reader.take(size)
-    return PyBytes_FromStringAndSize(<const char*>source, <Py_ssize_t>size)
+    element.text = reader.take(size)
+    element.size = <Py_ssize_t>size
+    return 0
 
 
 include "collections.pxi"
 include "storing.pxi"
+include "streams.pxi"

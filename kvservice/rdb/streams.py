@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Final
+from typing import Any, Final
 
 from kvservice.keyspace.pausing import each, paced
 from kvservice.rdb.listpack import listpack_of, texts_of_listpack
@@ -49,6 +49,7 @@ from kvservice.structures.streams import (
     parts_of_id,
     texts_in,
 )
+from persistence.compiled import load
 from replication.feature_level import LEVEL_3
 
 STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8 = 15, 19, 21, 26, 27
@@ -62,6 +63,8 @@ UNKNOWN: Final = (1 << 64) - 1
 """A group's ``entries-read`` when it is unknown."""
 COUNTER_MAX: Final = 1 << 63
 PIECE: Final = 500
+
+_compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------
@@ -243,7 +246,7 @@ def extend_stream(stream: Stream, body: bytes, *, is_last: bool, level: int) -> 
         first = reader.text()
         if len(first) != ID_BYTES:
             raise BadPayload
-        node = _node_of(int.from_bytes(first, "big"), texts_of_listpack(reader.text()), is_strict=reader.is_strict)
+        node = node_of(int.from_bytes(first, "big"), reader.text(), is_strict=reader.is_strict)
         if not node.ids:
             continue  # XTRIM MINID leaves such a node if the node's last entry was deleted before.
         if node.ids[0] <= (stream.entries.last or 0):
@@ -282,8 +285,19 @@ def _read_idempotence(reader: _Reader, stream: Stream) -> None:
         stream.idempotence = idempotence
 
 
-def _node_of(first_id: int, texts: list[bytes], *, is_strict: bool) -> Node:
-    """Return the node whose listpack has these elements."""
+def node_of(first_id: int, listpack: bytes, *, is_strict: bool) -> Node:
+    """Return the node that a listpack holds. Raise BadPayload."""
+    parts = _compiled.stream_node(first_id, listpack) if _compiled else None
+    if parts is None:
+        return node_in_python(first_id, listpack, is_strict=is_strict)
+    ids, bodies, fields, last_id, deleted, listpack_bytes = parts
+    size = _kept_size(listpack_bytes, len(ids), deleted)
+    return Node(ids, bodies, Kept(first_id, fields, last_id, len(ids) + deleted, size))
+
+
+def node_in_python(first_id: int, listpack: bytes, *, is_strict: bool) -> Node:
+    """Like ``node_of``. It also reads the unusual and damaged nodes that the compiled code leaves out."""
+    texts = texts_of_listpack(listpack)
     try:
         count, deleted, field_count = map(int, texts[:3])
         if field_count < 1:
@@ -317,8 +331,13 @@ def _node_of(first_id: int, texts: list[bytes], *, is_strict: bool) -> Node:
         raise BadPayload
     if any(one >= next_id for one, next_id in pairwise(ids)):
         raise BadPayload
-    size = len(listpack_of(texts)) - number_bytes(count) - number_bytes(deleted) + 4
+    size = _kept_size(len(listpack_of(texts)), count, deleted)
     return Node(ids, bodies, Kept(first_id, fields, last_id, had, size))
+
+
+def _kept_size(listpack_bytes: int, count: int, deleted: int) -> int:
+    """Return ``Kept.size``, in which each of the two counts takes two bytes."""
+    return listpack_bytes - number_bytes(count) - number_bytes(deleted) + 4
 
 
 def _id_at(first_id: int, milliseconds: int, sequence: int) -> int:
