@@ -322,6 +322,10 @@ def node_in_python(first_id: int, listpack: bytes, *, is_strict: bool) -> Node:
             at += 1
             last_id = _id_at(first_id, milliseconds, sequence)
             had += 1
+            if had > 2 * len(texts):
+                # A negative number of fields leads backwards. There are only so many positions, the negative ones
+                # included, so one has come up twice and the loop would never end.
+                raise BadPayload
             if not flags & DELETED:
                 ids.append(last_id)
                 bodies.append(body_of(entry))

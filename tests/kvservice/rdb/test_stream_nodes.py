@@ -110,3 +110,10 @@ def test_stream_restored_by_compiled_code_has_the_same_nodes_and_memory(monkeypa
     assert compiled.items() == plain.items()
     assert [node.kept for node in compiled.entries.nodes()] == [node.kept for node in plain.entries.nodes()]
     assert compiled.entries.heap == plain.entries.heap
+
+
+def test_stream_node_whose_entry_leads_back_to_its_start_is_rejected() -> None:
+    # The entry with -5 fields ends in front of the node's header, which also reads as an entry.
+    listpack = listpack_of(b"2 0 1 f 4 0 0 0 -5 a b -6".split())
+    with pytest.raises(BadPayload):
+        node_of(1 << 64, listpack, is_strict=False)
