@@ -18,6 +18,7 @@ import time
 from contextlib import suppress
 from errno import ENOTSUP
 from functools import cache
+from struct import Struct
 from typing import Final
 
 DSYNC_FLAG: Final[int] = getattr(os, "RWF_DSYNC", 0)
@@ -34,6 +35,8 @@ _BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _KEEPALIVE_IDLE: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
 # Linux has this option under the same number on every processor, but the Python of conda-forge lacks its name.
 _TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+_LISTEN_QUEUE: Final = Struct("24xII")
+"""In the TCP_INFO of a listening socket, ``tcpi_unacked`` and ``tcpi_sacked`` are its queue's length and limit."""
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 _PROC_PID_RUSAGE: Final = getattr(ctypes.CDLL(None), "proc_pid_rusage", None)
 _RUSAGE_INFO_V0: Final = 0
@@ -89,6 +92,16 @@ def limit_unsent_bytes(sock: socket.socket, size: int) -> None:
     """Limit the unsent data that the kernel queues on a TCP socket. If the system refuses, its default applies."""
     with suppress(OSError):
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
+
+
+def listen_queue_share(listener: socket.socket) -> float | None:
+    """Return how full the queue of a listening TCP socket is, from 0 to about 1; None if the system does not tell."""
+    if sys.platform == "linux" and hasattr(socket, "TCP_INFO"):
+        with suppress(OSError):
+            info = listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LISTEN_QUEUE.size)
+            queued, queued_max = _LISTEN_QUEUE.unpack(info)
+            return queued / queued_max if queued_max else None
+    return None
 
 
 def raise_open_files_limit() -> int:

@@ -15,6 +15,7 @@ from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
 from typing import Any, Final
 
 from kvservice.settings.values import HostPort
+from kvservice.sockets.accept_limit import AcceptLimit
 
 ANY_FAMILY: Final = "::"
 ANY_IPV4: Final = "0.0.0.0"
@@ -22,8 +23,6 @@ NOT_HERE: Final = frozenset({EADDRNOTAVAIL, EAFNOSUPPORT})
 """The errors for an address or an address family that the machine does not have."""
 FREE_PORT_ATTEMPTS: Final = 10
 """With port 0, the port that the system chooses for the first address may be in use on another."""
-ACCEPTS_MAX: Final = 100
-"""Connections accepted per event-loop iteration; each takes about 50 us."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 
 
@@ -64,9 +63,10 @@ def accept_clients(
 ) -> None:
     """Call ``serve`` with each new connection and its address. To stop, remove the listener's reader and close it."""
     loop = asyncio.get_running_loop()
+    limit = AcceptLimit(listener)
 
     def accept_pending() -> None:
-        for _ in range(ACCEPTS_MAX):
+        for _ in range(limit.begin_turn()):
             try:
                 connected, address = listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
@@ -86,6 +86,7 @@ def accept_clients(
                 with suppress(OSError):
                     connected.shutdown(socket.SHUT_RDWR)
                 raise
+        limit.note_reached()
 
     if listener.fileno() >= 0:
         loop.add_reader(listener, accept_pending)
