@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 
 from bench.waits.data import (
     store_hash,
@@ -22,7 +23,8 @@ ALL_KEYS: Final = "KEY..."
 """As the last word of a command, it stands for the names of all keys."""
 
 
-class LargeCommand(NamedTuple):
+@dataclass(frozen=True)
+class LargeCommand:
     """A job of one command."""
 
     line: str

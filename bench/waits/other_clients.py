@@ -77,7 +77,7 @@ def _wait_ns(connection: socket.socket, request: bytes, expected: bytes) -> int:
         # The kernel begins to stamp packets a moment after the first socket has asked for it.
         return time_ns() - sent_ns
     seconds, nanoseconds = TIMESPEC.unpack(stamps[0][2])
-    return seconds * 10**9 + nanoseconds - sent_ns
+    return int(seconds * 10**9 + nanoseconds) - sent_ns
 
 
 def _longest_wait_ns(connection: socket.socket, request: bytes, expected: bytes, stopped: Event) -> int:

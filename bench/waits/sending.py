@@ -60,6 +60,7 @@ def redis_cli_pipe(server: Server, commands: IO[bytes], count: int) -> None:
 @contextmanager
 def grpc_connection(server: Server) -> Iterator[grpc.Channel]:
     """Yield a channel that is connected to the leader."""
+    assert server.grpc_endpoint is not None
     # Without this option, the channels of a process would share one connection.
     with grpc.insecure_channel(server.grpc_endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
         grpc.channel_ready_future(channel).result(TIMEOUT_SECONDS)
