@@ -65,7 +65,8 @@ class SlowRedis(Redis):
     """Redis on a simulated disk."""
 
     def __init__(self, sync_us: int) -> None:
-        super().__init__("always", program=PEERS["redis"])
+        # The listen queue of Redan. With Redis's default of 511, `connect` would wait a second for a retransmission.
+        super().__init__("always", ["--tcp-backlog", "4096"], program=PEERS["redis"])
         self._sync_us = sync_us
 
     def command(self) -> list[str]:
