@@ -6,8 +6,9 @@ writes that the user's clients have under way (dispatch/earlier_writes), as CLIE
 
 Each question to a member is answered within MEMBER_SECONDS. It is repeated while the answer says that writes remain.
 
-Guarantees: a member that is down, or too old to know the question, delays nothing. One that does not answer delays the
-reply by about a second, and keeps its old users until it has caught up. Members of 0.5.0 do not wait for their writes.
+Guarantees: a member that is down, or too old to know the question, delays nothing. One that does not answer delays a
+change of a user by about a second, and keeps its old users until it has caught up. But it is asked again if it is known
+to have stopped clients, or while writes are slowed. Members of 0.5.0 do not wait for their writes.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.dispatch.replica import Replica
 from kvservice.node.commands.acl import ASK_AGAIN, AWAIT_USERS
 from kvservice.node.commands.other_nodes import EARLIER_WRITES_SECONDS_MAX, MEMBER_SECONDS
-from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply import ErrorReply, Reply
 from replication.feature_level import LEVEL_5
 
 TOPIC: Final = "users"
@@ -32,6 +33,9 @@ HOP_SECONDS: Final = 0.25
 """A node waits this much longer than the one that it asks, whose answer may be that it needs more time."""
 ANSWER_SECONDS: Final = MEMBER_SECONDS + HOP_SECONDS
 SHARD_SECONDS: Final = ANSWER_SECONDS + HOP_SECONDS
+WRITES_SECONDS: Final = 0.1
+"""How long a member waits for its writes before it answers. A node whose writes are slowed is often slow itself."""
+REPEAT_SECONDS: Final = 0.02
 
 
 class UserSync:
@@ -43,6 +47,8 @@ class UserSync:
         self._members = members
         self._peers = peers
         self._tasks: set[asyncio.Task[None]] = set()
+        self._with_writes: set[str | int] = set()
+        """The members and the other shards whose last answer was that they have writes left."""
         peers.servicer.topics[TOPIC] = self._asked
 
     def await_nodes(self, revision: int, then: Callable[[bool], None]) -> None:
@@ -76,14 +82,18 @@ class UserSync:
             asking = [self._check_other_shard(number, revision) for number in others]
             if all(await asyncio.gather(self._check_this_shard(revision), *asking)):
                 return True
+            await asyncio.sleep(REPEAT_SECONDS)
+        self._with_writes.clear()
         return False
 
     async def _check_other_shard(self, number: int, revision: int) -> bool:
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
         self._node.shards.ask(number, 0, [[AWAIT_USERS, b"%d" % revision]], answer.put_nowait)
         with suppress(TimeoutError):
-            return await asyncio.wait_for(answer.get(), SHARD_SECONDS) != [ASK_AGAIN]
-        return True
+            [reply] = await asyncio.wait_for(answer.get(), SHARD_SECONDS)
+            if not isinstance(reply, ErrorReply):
+                return self._take_answer(number, asks_again=reply == ASK_AGAIN)
+        return self._may_leave_out(number, revision)
 
     async def _check_this_shard(self, revision: int) -> bool:
         others = [name for name in self._members.configuration.members if name != self._members.name]
@@ -91,10 +101,26 @@ class UserSync:
         return all(await asyncio.gather(self._check_this_node(revision), *asking))
 
     async def _check_member(self, name: str, revision: int) -> bool:
-        with suppress(grpc.aio.AioRpcError, OSError):
+        try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                return await self._peers.peers.inspect(name, TOPIC, ANSWER_SECONDS, revision.to_bytes(8)) != ASK_AGAIN
-        return True
+                answer = await self._peers.peers.inspect(name, TOPIC, ANSWER_SECONDS, revision.to_bytes(8))
+        except (grpc.aio.AioRpcError, OSError) as error:
+            is_too_old = isinstance(error, grpc.aio.AioRpcError) and error.code() is grpc.StatusCode.UNIMPLEMENTED
+            return is_too_old or self._may_leave_out(name, revision)
+        return self._take_answer(name, asks_again=answer == ASK_AGAIN)
+
+    def _take_answer(self, who: str | int, *, asks_again: bool) -> bool:
+        """Remember whether a member or a shard has writes left; return whether it is done."""
+        if asks_again:
+            self._with_writes.add(who)
+        else:
+            self._with_writes.discard(who)
+        return not asks_again
+
+    def _may_leave_out(self, who: str | int, revision: int) -> bool:
+        """Return whether a silent member or shard is not waited for."""
+        # Without a revision, it has just answered a CLIENT command. While writes are slowed, it may only be slow.
+        return revision > 0 and who not in self._with_writes and not self._replica.status.slows_writes
 
     async def _asked(self, revision: bytes) -> bytes:
         return b"" if await self._check_this_node(int.from_bytes(revision[:8])) else ASK_AGAIN
@@ -102,16 +128,16 @@ class UserSync:
     async def _check_this_node(self, revision: int) -> bool:
         """Wait a short time for a revision and then for the earlier writes; return False if more time would help."""
         status, earlier_writes = self._replica.status, self._replica.earlier_writes
-        applied_index, have_ended = status.node.applied_index, asyncio.Event()
+        have_ended = asyncio.Event()
         with suppress(TimeoutError):
-            async with asyncio.timeout(MEMBER_SECONDS):
+            async with asyncio.timeout(WRITES_SECONDS if status.slows_writes else MEMBER_SECONDS):
                 await self._applied(revision)
                 earlier_writes.then(lambda _have_ended: have_ended.set())
-                await have_ended.wait()
+                await asyncio.wait_for(have_ended.wait(), WRITES_SECONDS)
         if self._node.permissions.revision >= revision:
             return not earlier_writes.is_pending
-        # While writes are slowed for a node, its backlog is short. Any other node may stay behind for a long time.
-        return not (status.slows_writes and status.node.applied_index > applied_index)
+        # While writes are slowed, a node that still serves clients has a short backlog. Any other may stay behind.
+        return not status.slows_writes or status.is_cut_off
 
     async def _applied(self, revision: int) -> None:
         permissions, changed = self._node.permissions, asyncio.Event()
