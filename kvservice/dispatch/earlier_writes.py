@@ -17,7 +17,7 @@ from typing import Final
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import Timers
 from kvservice.node.commands.other_nodes import EARLIER_WRITES_SECONDS_MAX
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Kind, Session
 
 POLL_SECONDS: Final = 0.002
 CLEAN_CHECKS: Final = 2
@@ -41,7 +41,8 @@ class EarlierWrites:
         """The end of the log when none of those writes was left to propose."""
         self._clean_checks = 0
         self._until_s = 0.0
-        self._callbacks: list[Callable[[bool], None]] = []
+        self._callbacks: list[tuple[float, Callable[[bool], None]]] = []
+        """Each with the time at which it is given up, although later commands may have extended the wait."""
 
     def await_all(self) -> None:
         """Begin to wait for all writes that this node has admitted for its own shard."""
@@ -50,20 +51,23 @@ class EarlierWrites:
         self._before_ns = 0
         self._begin()
 
-    def await_sessions(self, sessions: Iterable[Session]) -> None:
-        """Begin to wait for some sessions that were just closed or restricted, if they may have writes under way."""
+    def await_sessions(self, sessions: Iterable[Session]) -> bool:
+        """Begin to wait for some sessions that were just closed or restricted; return False if there is no need."""
+        is_needed = False
         for session in sessions:
             if session.is_closed and session.pending:
                 self._closed.append(session)
                 self._begin()
-            elif not session.is_closed and session.forbids is not None:
-                # It may go on sending commands, so it need never be without pending ones.
+                is_needed = True
+            if _may_have_other_writes(session):
                 self.await_all()
+                is_needed = True
+        return is_needed
 
     def then(self, callback: Callable[[bool], None]) -> None:
         """Call back with True once no wait is under way, which may be now, or with False if the wait is given up."""
         if self.is_pending:
-            self._callbacks.append(callback)
+            self._callbacks.append((self._timers.now() + EARLIER_WRITES_SECONDS_MAX, callback))
         else:
             callback(True)
 
@@ -90,11 +94,22 @@ class EarlierWrites:
             self._end(has_ended=False)
         else:
             self._timers.after(0 if self._clean_checks and not is_in_log else POLL_SECONDS, self._check)
+            while self._callbacks and self._callbacks[0][0] <= self._timers.now():
+                self._callbacks.pop(0)[1](False)
 
     def _end(self, *, has_ended: bool) -> None:
         callbacks, self._callbacks = self._callbacks, []
         self.is_pending = self._covers_all = False
         self._closed = []
         self._last_index = 0
-        for callback in callbacks:
+        for _until_s, callback in callbacks:
             callback(has_ended)
+
+
+def _may_have_other_writes(session: Session) -> bool:
+    """Return whether it is not enough to wait until a stopped session has no pending call."""
+    if not session.is_closed:
+        # It may go on sending commands, so it need never be without pending ones.
+        return session.forbids is not None
+    # Blocking commands, transactions with node commands and some gRPC calls write through sessions of their own.
+    return session.awaited is not None or session.has_batched_pop or session.kind is Kind.CALL

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns, time_ns
+from time import perf_counter_ns
 
 from kvservice.commands.internal.blocked_clients import COMMAND_AT
 from kvservice.dispatch.admission import ANSWERED, answered
@@ -194,14 +194,9 @@ class NodeCommands:
 
     def pause(self, timeout_ms: int, writes_only: bool) -> None:
         """Pause all commands, or only writes. The timeout counts from when the earlier writes are answered."""
-        pauses = self._replica.pauses
-
-        def count_from_now() -> None:
-            pauses.pause(time_ns() // 1_000_000 + timeout_ms, writes_only)
-
-        count_from_now()
+        begin_timeout = self._replica.pauses.pause_until_answered(timeout_ms, writes_only)
         self.earlier_writes.await_all()
-        self.earlier_writes.then(lambda _have_ended: count_from_now() if pauses.is_client_pause else None)
+        self.earlier_writes.then(lambda _have_ended: begin_timeout())
 
     def monitor(self, session: Session) -> None:
         """Show a session all commands, for as long as its user may run MONITOR."""

@@ -13,7 +13,7 @@ slices are queued. A slice is 16 KiB, or the rest of one argument. One more sock
 be buffered. Parsing, and with it reading, also pauses for lack of memory (gateway/buffered_session). Until a client has
 authenticated, slices are shorter, a command that waits pauses reading, and a full write buffer closes the connection.
 A client whose writes are slowed, or whose long pipeline runs in parts, is not read until it has the replies.
-Commands that only wait for their turn when the socket breaks still run, as they would have on Redis.
+Commands that only wait for their turn when the socket breaks still run, as on Redis, up to a blocking one.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
+from itertools import chain, takewhile
 from typing import Final, cast
 
 from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
@@ -172,7 +173,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         """Unregister the session and release its buffers, unless it has commands left to run."""
         take_held_input = getattr(self._transport, "take_held_input", None)
         held = b"" if take_held_input is None else take_held_input()
-        if (held or self.backlog) and self._waits_only_for_its_turn:
+        if (held or self._unread or self.backlog) and self._waits_only_for_its_turn:
             self._run_without_socket(held)
             return
         self._enter(Phase.CLOSED)
@@ -206,7 +207,18 @@ class Connection(BufferedSession, asyncio.Protocol):
             rest, self._unread = bytes(self._unread) + held, NO_INPUT
             if rest:
                 self._submit(self._parser.feed(rest), len(rest))
+        self._drop_from_first_blocking_command()
+        if not self.has_input_ended:
             self.eof_received()
+
+    def _drop_from_first_blocking_command(self) -> None:
+        """Shorten the backlog of a client that has gone. A blocking pop promises to take nothing for such a client."""
+        find = self._connections.table.find
+        commands = chain.from_iterable(self.backlog)
+        kept = [*takewhile(lambda args: (spec := find(args[0])) is None or spec.blocking is None, commands)]
+        self.backlog.clear()
+        if kept:
+            self.backlog.append(kept)
 
     def data_received(self, data: bytes) -> None:
         """Parse a chunk of input and submit its commands. Hot path."""
@@ -346,6 +358,11 @@ class Connection(BufferedSession, asyncio.Protocol):
     def is_backed_up(self) -> bool:
         """Whether the client's unread output exceeds ``output_buffer_bytes_max``."""
         return self.output_buffer_bytes > self._connections.config.output_buffer_bytes_max
+
+    @property
+    def has_batched_pop(self) -> bool:
+        """Whether the compiled front has a blocking pop of this client in a batch."""
+        return getattr(self._transport, "has_pop", False)
 
     def fast_path_protocol(self) -> int:
         """Return the RESP version in which the compiled front may serve this client on the fast path, or 0."""

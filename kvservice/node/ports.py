@@ -23,10 +23,8 @@ from kvservice.protocol.tracking_mode import TrackingMode
 class EarlierWritesPort(Protocol):
     """The wait for the writes of clients that have been stopped (dispatch/earlier_writes)."""
 
-    is_pending: bool
-
-    def await_sessions(self, sessions: Iterable[Session]) -> None:
-        """Begin to wait for some sessions that were just closed or restricted, if they may have writes under way."""
+    def await_sessions(self, sessions: Iterable[Session]) -> bool:
+        """Begin to wait for some sessions that were just closed or restricted; return False if there is no need."""
 
     def then(self, callback: Callable[[bool], None]) -> None:
         """Call back with True once no wait is under way, which may be now, or with False if the wait is given up."""

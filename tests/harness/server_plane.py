@@ -205,7 +205,7 @@ class FakeService:
         self.machine = node.machine
         self.waits: list[tuple[int, Callable[[int, bool], Reply], Callable[[Reply], bool]]] = []
         self.paused: tuple[int, bool] | None = None
-        self.earlier_writes = SimpleNamespace(is_pending=False, await_sessions=list, then=lambda then: then(True))
+        self.earlier_writes = SimpleNamespace(await_sessions=lambda _sessions: False, then=lambda then: then(True))
         self.asked: list[list[Args]] = []
         node.shards = no_other_shards(lambda *call: self.ask(*call))
         self.timers: list[tuple[float, Callable[[], None]]] = []

@@ -86,7 +86,7 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
             call.ends_session = True
         else:
             session.close(after_replies=False)
-    call.service.earlier_writes.await_sessions(session for session in doomed if session is not call.session)
+    has_writes = call.service.earlier_writes.await_sessions(each for each in doomed if each is not call.session)
     names_one = old_form or chosen.id is not None
     if chosen.id is None:
         is_asking = covers_cluster(call)
@@ -96,7 +96,7 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
         if old_form and not doomed:
             raise RequestError(NO_SUCH_CLIENT)
         reply = OK if old_form else len(doomed)
-        return after_earlier_writes(call, reply, has_asked_others=False) if doomed else reply
+        return after_earlier_writes(call, reply, has_asked_others=False) if has_writes else reply
 
     def combine(replies: list[Reply]) -> Reply:
         count = len(doomed) + total(replies)

@@ -76,9 +76,8 @@ def ask_others(call: ServerCall, args: Args, combine: Callable[[list[Reply]], Re
 
 def after_earlier_writes(call: ServerCall, reply: Reply | Pending, *, has_asked_others: bool) -> Reply | Pending:
     """Delay the reply to a command that has stopped clients, until none of their earlier writes can be applied."""
-    earlier_writes = call.service.earlier_writes
     # A node that has sent the command asks for these writes afterwards, with more patience.
-    if call.session.is_for_peer or not (has_asked_others or earlier_writes.is_pending):
+    if call.session.is_for_peer:
         return reply
     pending = Pending()
 
@@ -89,7 +88,7 @@ def after_earlier_writes(call: ServerCall, reply: Reply | Pending, *, has_asked_
         if has_asked_others and not isinstance(found, ErrorReply):
             call.node.members.await_nodes(0, finish)
         else:
-            earlier_writes.then(finish)
+            call.service.earlier_writes.then(finish)
 
     if isinstance(reply, Pending):
         reply.then(wait)

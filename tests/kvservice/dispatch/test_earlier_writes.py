@@ -61,10 +61,50 @@ def test_reply_waits_for_the_writes_in_the_own_log(server, stop, write):  # noqa
     assert (operator.taken(), counter(server.node)) == (b"+OK\r\n" if "PAUSE" in stop else b":1\r\n", 1)
 
 
+@pytest.mark.parametrize("lines", [["MULTI", "INCR k", "CONFIG GET port", "EXEC"], ["BLMOVE a b LEFT LEFT 0"]])
+def test_kill_waits_for_writes_that_run_in_a_session_of_the_node(lines):
+    node = FakeNode()
+    writer, operator = node.peer(), node.peer()
+    node.send(writer, *lines)
+    node.send(operator, f"CLIENT KILL ID {writer.id}")
+    for _ in range(5):
+        node.turn()
+        node.fire_timers()
+    assert (len(node.driver.queued), operator.replies) == (1, [])
+    for _ in range(5):
+        node.commit()
+        node.fire_timers()
+    assert operator.replies == [1]
+
+
+def test_kill_waits_for_a_blocking_command_that_is_under_way(server):  # noqa: F811
+    worker, operator = server.connect(), server.connect()
+    worker.send([b"BLMOVE a b LEFT LEFT 0".split()])
+    operator.send([[b"CLIENT", b"KILL", b"ID", b"%d" % worker.connection.id]])
+    for _ in range(5):
+        server.turn()
+        server.node.fire_timers()
+    assert operator.taken() == b""
+
+
+def test_pause_that_is_cancelled_while_its_reply_waits_does_not_come_back():
+    node = FakeNode()
+    writer, first, second = node.peer(), node.peer(), node.peer()
+    node.send(writer, "INCR k")
+    node.send(first, "CLIENT PAUSE 600000 ALL")
+    node.send(second, "CLIENT UNPAUSE", "CLIENT PAUSE 0 WRITE")
+    for _ in range(8):
+        node.turn()
+        node.commit()
+        node.fire_timers()
+    assert (first.replies, second.replies, node.replica.pauses.is_paused) == ([OK], [OK, OK], False)
+
+
 def test_kill_of_an_idle_client_does_not_wait_for_the_writes_of_others():
     node = FakeNode()
     writer, idle, operator = node.peer(), node.peer(), node.peer()
     node.send(writer, "INCR k")
+    node.send(node.peer(), f"CLIENT KILL ID {writer.id}")
     node.send(operator, f"CLIENT KILL ID {idle.id}")
     assert operator.taken() == [1]
 

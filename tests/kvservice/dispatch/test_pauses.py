@@ -22,7 +22,7 @@ class Clockwork:
         self.released: list[int] = []
         monkeypatch.setattr("kvservice.dispatch.pauses.time_ns", lambda: self.now_ms * 1_000_000)
         self.holds = Holds(self._release, lambda act: self._call_later(0, act), float)
-        self.pauses = Pauses(self.holds, lambda _session, _row: True, lambda _session: False, bool, self._call_later)
+        self.pauses = Pauses(self.holds, lambda _session, _row: True, lambda _session: False, self._call_later)
 
     def _release(self, session: Session) -> None:
         self.released.append(session.id)

@@ -168,6 +168,23 @@ def test_received_commands_run_if_the_socket_breaks_but_not_if_the_client_is_kil
     assert [*server.node.replica.this_node.sessions.values()] == [operator.connection]
 
 
+@pytest.mark.parametrize("pop", ["BLPOP q 0", "BLMOVE q other LEFT LEFT 0", "BLMPOP 0 1 q LEFT"])
+@pytest.mark.parametrize("before", [1, 300])
+def test_no_element_is_popped_for_a_client_whose_socket_has_broken(server, pop, before):
+    client, operator = server.connect(), server.connect()
+    server.ask(operator, "RPUSH q a b")
+    client.send([QUICK] * before + [pop.encode().split(), QUICK, pop.encode().split()])
+    if server.gate is None:
+        client.close()
+    else:
+        # Writing to a closed socket breaks it.
+        client.connection._transport.write(b"+unread\r\n")
+        client.socket.close()
+        server.gate._poll()
+    server.settle()
+    assert server.ask(operator, "LLEN q", "INCRBY k 0") == b":2\r\n:%d\r\n" % before
+
+
 def test_client_with_a_full_part_counts_as_held_but_not_as_blocked(server):
     loader, operator = server.connect(), server.connect()
     loader.send([OTHER] * 20)
