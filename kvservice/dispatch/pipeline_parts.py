@@ -39,7 +39,7 @@ their own anyway."""
 PART_NS_MAX: Final = 200_000_000
 GROWTH_MAX: Final = 4
 """From one part to the next, because a few commands say little about the following ones."""
-QUICK_NS_MIN: Final = 500
+QUICK_NS_MIN: Final = 2_000
 OTHER_NS_MIN: Final = 10_000
 """No command is expected to take less. This bounds the first part after a client's commands have become slow."""
 
