@@ -8,8 +8,8 @@ from bisect import bisect_right
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.object cimport PyObject
-from libc.stdint cimport int64_t, uint64_t
-from libc.string cimport memcmp, memcpy
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memcpy, memset
 
 cdef extern from *:
     """
@@ -36,6 +36,10 @@ cdef extern from *:
     int redan_id_at(object number, unsigned char *to) except -1
     object redan_number_at(const unsigned char *at)
     void PyObject_GC_UnTrack(void *container)
+
+cdef enum:
+    BILLION = 1000000000
+    ID_DIGITS_MAX = 39
 
 
 cdef Id id_of(object number) except *:
@@ -201,6 +205,35 @@ cdef bytes shown(Id entry):
     first[0] = c"-"
     first = put_before(first, entry.milliseconds)
     return PyBytes_FromStringAndSize(first, text + 48 - first)
+
+
+cdef char *put_id_before(char *end, Id entry) noexcept nogil:
+    """Write an id as one decimal number that ends at ``end``; return its start."""
+    cdef uint64_t upper, lower
+    cdef char *start
+    # Long division by 10^9, in 32-bit pieces, takes off nine digits at a time until the rest fits in 64 bits.
+    while entry.milliseconds:
+        upper = entry.milliseconds % BILLION << 32 | entry.sequence >> 32
+        lower = upper % BILLION << 32 | <uint32_t>entry.sequence
+        entry.milliseconds //= BILLION
+        entry.sequence = upper // BILLION << 32 | lower // BILLION
+        start = put_before(end, lower % BILLION)
+        end -= 9
+        memset(end, c"0", start - end)
+    return put_before(end, entry.sequence)
+
+
+def ids_repr(list ids):
+    """Return ``repr(ids).encode()``, which is slow for numbers of 128 bits."""
+    cdef bytes room = PyBytes_FromStringAndSize(NULL, (ID_DIGITS_MAX + 2) * len(ids))
+    cdef char *end = PyBytes_AS_STRING(room) + len(room)
+    cdef char *start = end
+    for number in reversed(ids):
+        if start != end:
+            start -= 2
+            memcpy(start, b", ", 2)
+        start = put_id_before(start, id_of(number))
+    return b"[" + start[:end - start] + b"]"
 
 
 cdef list answer_of(object number, object body):

@@ -94,7 +94,7 @@ class Node(Block[bytes]):
 
     def content_digest(self) -> int:
         """Return a checksum of the content."""
-        return int(google_crc32c.value(repr((self.kept, self.ids)).encode() + b"".join(self.values)))
+        return int(google_crc32c.value(b"(%a, %b)%b" % (self.kept, ids_repr(self.ids), b"".join(self.values))))
 
     def takes(self, texts_bytes: int, entries_max: int, bytes_max: int) -> bool:
         """Return whether the node has room for another entry."""
@@ -284,7 +284,13 @@ def entry_bytes_in_python(first_id: int, fields: list[bytes], entry_id: int, tex
     return size + number_bytes(count) + sum(map(text_bytes, texts)) + number_bytes(2 * count + 4)
 
 
+def ids_repr_in_python(ids: list[int]) -> bytes:
+    """Return the ids of a node as they enter its digest."""
+    return repr(ids).encode()
+
+
 _compiled: Final[Any] = load("kvservice.structures.entries_compiled")
 entry_bytes: Final[Callable[[int, list[bytes], int, Sequence[bytes]], int]] = (
     _compiled.entry_bytes if _compiled else entry_bytes_in_python
 )
+ids_repr: Final[Callable[[list[int]], bytes]] = _compiled.ids_repr if _compiled else ids_repr_in_python

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import google_crc32c
 import msgspec
 import pytest
 
@@ -169,3 +170,12 @@ def test_copies_of_a_stream_and_of_its_parts_have_every_attribute() -> None:
     for ours, theirs in ((copy, stream), (copy.entries, stream.entries), (node.owned_by(None), node)):
         names = {name for kind in type(theirs).__mro__ for name in getattr(kind, "__slots__", ())}
         assert {name for name in names if hasattr(ours, name)} == names
+
+
+def test_ids_of_any_size_enter_the_digest_of_a_node_as_python_prints_them() -> None:
+    rng = Random(0)
+    edges = [base**power + step for base in (2, 10) for power in range(129) for step in (-1, 0, 1)]
+    ids = [each for each in edges if each <= ID_MAX] + [rng.getrandbits(rng.randint(1, 128)) for _ in range(5000)]
+    for chosen in ([], [0], [ID_MAX], [ID_MAX] * 3, ids):
+        node = stream_nodes.Node(chosen, [b"body"], stream_nodes.Kept(1, [b"\xff'"], 2, 3, 4))
+        assert node.content_digest() == google_crc32c.value(repr((node.kept, chosen)).encode() + b"body")
