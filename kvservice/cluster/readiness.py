@@ -26,8 +26,10 @@ def reasons_of(node: Node | None, lag: Lag) -> list[str]:
     if node.leader_id is None:
         # Do not report lag: there is no leader to catch up with, and the last one's commit index is stale.
         reasons.append("no leader")
-    elif not node.is_restoring and lag.is_far_behind():
-        reasons.append(CATCHING_UP)
+    elif not node.is_restoring:
+        lag.measure()
+        if lag.is_far_behind():
+            reasons.append(CATCHING_UP)
     if node.raft.is_quarantined:
         reasons.append("quarantined")
     if node.is_restoring:

@@ -167,8 +167,7 @@ class Lag:
         return entries is not None and entries <= FORWARD_ENTRIES and self.lag_ms < FORWARD_MS and not self.is_disk_slow
 
     def is_far_behind(self) -> bool:
-        """Measure, and return whether clients should use another node."""
-        self.measure()
+        """Return whether clients should use another node."""
         node = self._status.node
         if node.is_leader:
             # It cannot forward, so all commands wait. But the entries of its own term are its clients' load, which
@@ -176,8 +175,8 @@ class Lag:
             return node.has_inherited_entries and self.lag_ms >= SLOW_WRITES_MS
         return node.lag_entries is None or self._is_catching_up or self.lag_ms >= NOT_READY_MS
 
-    def are_indexes_far_behind(self, find_others: Callable[[], NodesWithIndexes]) -> bool:
-        """Return whether clients should use another node for their queries."""
+    def judge_indexes(self, find_others: Callable[[], NodesWithIndexes]) -> bool:
+        """Note since when the indexes are behind; return whether clients should use another node for their queries."""
         others = find_others() if self._check_indexes() else NodesWithIndexes.NONE
         # All nodes build a new index together, and the first to finish must not take the others out of service.
         if others < (NodesWithIndexes.MAJORITY if self._had_indexes else NodesWithIndexes.SOME):
@@ -237,7 +236,7 @@ class Lag:
 
     def _advance_clocks(self, *, has_ended: bool) -> None:
         before_ms, self._measured_ms = self._measured_ms, round(1000 * self._now_s())
-        is_long = self._is_arriving() or self._long_entries.is_running
+        is_long = self._measure_arrival() or self._long_entries.is_running
         for clock in self._delay, self._backlog:
             clock.advance(self._measured_ms - before_ms, is_long=is_long, has_ended=has_ended)
         if has_ended:
@@ -262,8 +261,8 @@ class Lag:
             self._carried_ms = max(0, waited_ms - delay_ms) if samples else min(waited_ms, AFTER_SNAPSHOT_MS)
         self.delay_ms = delay_ms + self._carried_ms if samples else 0
 
-    def _is_arriving(self) -> bool:
-        """Return whether more of a long append has come. One that is sent again and again is no progress."""
+    def _measure_arrival(self) -> bool:
+        """Note how much of a long append has come; return whether it is more. One that is sent again is no progress."""
         offset = self._status.node.piece_offset
         if offset == self._piece_offset:
             return False

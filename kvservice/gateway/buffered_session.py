@@ -114,8 +114,8 @@ class BufferedSession(Session):
         """Go on after waiting for memory."""
         raise NotImplementedError
 
-    def _has_to_wait(self, size_bytes: int) -> bool:
-        """Return whether input may not be parsed before ``read_on``."""
+    def _wait_for_memory(self, size_bytes: int) -> bool:
+        """Reserve memory for some input, or begin to wait for it; return whether it is not parsed before ``read_on``."""
         if self._awaits_login:
             # Its commands are refused, except for AUTH. While that is unparsed, gateway/logins may close it.
             return False

@@ -233,7 +233,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         if self._unread:
             # The front had read this before reading was paused.
             self._unread = memoryview(bytes(self._unread) + data)
-        elif (self._incomplete_bytes or self._backpressure.is_full) and self._has_to_wait(size):
+        elif (self._incomplete_bytes or self._backpressure.is_full) and self._wait_for_memory(size):
             self._unread = memoryview(data)
             self._pause_reading()
             self._count_buffers()
@@ -275,7 +275,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _read_slice(self) -> None:
         self._is_slice_due = False
-        if self._phase is not OPEN or not self._has_to_wait(len(self._unread)):
+        if self._phase is not OPEN or not self._wait_for_memory(len(self._unread)):
             self._parse_slice()
 
     def read_on(self) -> None:
@@ -475,7 +475,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         # Pausing input does not slow down the publishers, so a slow subscriber has to be disconnected.
         if self._is_write_paused and not self.is_closed:
             unread = self._encoded_bytes + self._unsent.pushed_bytes
-            if self._output_limit.is_exceeded(unread, self._loop.time()):
+            if self._output_limit.check(unread, self._loop.time()):
                 log.warning(Event.SUBSCRIBER_TOO_SLOW, address=self.address, bytes=unread)
                 self._connections.stats.subscribers_closed += 1
                 self.close(after_replies=False)

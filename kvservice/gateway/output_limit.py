@@ -19,8 +19,8 @@ class OutputLimit:
         self._config = config
         self._above_since_s: float | None = None
 
-    def is_exceeded(self, unread_bytes: int, now_s: float) -> bool:
-        """Return whether a subscriber with this much unread output must be disconnected."""
+    def check(self, unread_bytes: int, now_s: float) -> bool:
+        """Note how much output a subscriber has not read; return whether it must be disconnected."""
         config = self._config
         if 0 < config.pubsub_buffer_bytes_max < unread_bytes:
             return True

@@ -120,7 +120,7 @@ class Machine:
         self.called: list[tuple[CommandSpec, int]] = []
         """Likewise the commands that ran inside EXEC or TXN, with the number of calls."""
         self.on_defect: Callable[[CommandSpec, BaseException], None] = unconnected()
-        self.may_read_on: Callable[[], bool] = unconnected(lambda: True)
+        self.claim_time_to_read: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether a read-only transaction outside the log has time for another command that may be slow."""
         self._replayer = None if fast_path is None else fast_path.Replayer(self, self._replay_mixed)
 
@@ -507,7 +507,7 @@ class Machine:
                 db = self._selected_by(group[0])
                 replies.append(OK)
                 continue
-            if not (spec.is_quick or self.context.applying or self.may_read_on()):
+            if not (spec.is_quick or self.context.applying or self.claim_time_to_read()):
                 answered = []
             elif long_reads is None or spec.start is None or copied_bytes > self.replies.bytes_max:
                 answered = self.execute(db, specs, group)

@@ -130,7 +130,10 @@ class Transactions:
         if shape is None:
             return False
         whole = Whole(shape.name, b"", inside)
-        if not self._may_use_fast_path(session, shape, len(raw) if raw is not None else sum(map(len, whole))):
+        size_bytes = len(raw) if raw is not None else sum(map(len, whole))
+        if not self._may_use_fast_path(session, shape, size_bytes):
+            return False
+        if replica.status.is_room_limited and shape.spec.deny_oom and not replica.reserve(size_bytes):
             return False
         replica.stats.ran(replica.table.by_name[b"MULTI"], 1, 0, 0)
         payload = b""
@@ -172,7 +175,7 @@ class Transactions:
         return shape
 
     def _may_use_fast_path(self, session: Session, shape: Shape, size_bytes: int) -> bool:
-        """Return whether admission cannot refuse or hold the transaction. If so, its memory is reserved."""
+        """Return whether admission cannot refuse or hold the transaction, except for lack of room."""
         replica, status = self._replica, self._replica.status
         return (
             not self._needs_admission()
@@ -180,7 +183,6 @@ class Transactions:
             and (not session.pending or replica.router.may_write(session))
             and not status.checks_each_write()
             and size_bytes <= replica.config.key_bytes_max
-            and (not status.is_room_limited or not shape.spec.deny_oom or replica.reserve(size_bytes))
         )
 
     def _keep_to_slot(self, session: Session, spec: CommandSpec, args: Args) -> CrossSlot | None:

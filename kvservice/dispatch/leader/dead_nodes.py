@@ -46,7 +46,7 @@ class DeadNodes:
                     dead.append((incarnation, self._applied_before_restart()))
             elif incarnation != own and self._status.node.is_leader:
                 last_index = self._status.node.applied_bound_if_silent(name.decode())
-                if self._is_dead(incarnation, last_index, gone_s):
+                if self._track_silence(incarnation, last_index, gone_s):
                     dead.append((incarnation, last_index or 0))
         return dead
 
@@ -72,8 +72,8 @@ class DeadNodes:
             return max(last_index, log.last_of_term_at_most(log.last_index, hard_state.term)[0])
         return last_index
 
-    def _is_dead(self, incarnation: bytes, last_index: int | None, gone_s: float) -> bool:
-        """Return whether a node has been unreachable long enough. ``last_index`` is None while it is reachable."""
+    def _track_silence(self, incarnation: bytes, last_index: int | None, gone_s: float) -> bool:
+        """Note whether a node is reachable, which ``last_index`` None means; return whether it now counts as dead."""
         now_s = self._timers.now()
         if last_index is None:
             self._missing_since_s.pop(incarnation, None)

@@ -85,7 +85,7 @@ class MemoryLimit:
         self.config_changed(POLICY_FIELDS)
         replica.make_room = self.make_room
         replica.note_written = self._note_written
-        replica.evicts_first = self._evicts_first
+        replica.evict_and_hold = self._evict_and_hold
         replica.this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
@@ -107,7 +107,7 @@ class MemoryLimit:
         if may_evict and replica.status.node.is_leader and replica.status.refusal is None:
             self.make_room()
 
-    def _evicts_first(self, session: Session) -> bool:
+    def _evict_and_hold(self, session: Session) -> bool:
         self._shrink()
         if self._leaving:
             self._replica.holds.hold(session, Hold.EVICTION)

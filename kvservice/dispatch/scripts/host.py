@@ -98,7 +98,7 @@ class ScriptHost:
 
     # -- for the scheduler and the commands ---------------------------------------------------------------------------
 
-    def is_short_of_memory(self) -> bool:
+    def evict_before_batch(self) -> bool:
         """Evict keys if memory is above the limit; return whether writes that add data must be refused."""
         refusal = self._replica.refusal_for_room()
         self.disk_refusal = refusal and self._replica.refusal_for_disk()
@@ -149,7 +149,7 @@ class ScriptHost:
         if self._monitors.readers:
             self._monitors.note_of_script(db, spec, args)
         if session.on_script_reads is not None:
-            self._replica.router.scripts.reads.note(session, spec, args)
+            self._replica.router.scripts.open_reads().note(session, spec, args)
 
     def run_node_command(self, db: int, spec: CommandSpec, args: Args) -> Reply:
         """Run a command about the node, such as INFO."""

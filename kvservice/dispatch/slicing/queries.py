@@ -114,7 +114,7 @@ class Queries:
         job.due_s = query.due_s
         self.running[job] = None
         self._runner.long_reads.start_job(
-            call, partial(_answer, job), partial(self._must_wait, job), partial(self._ended, job)
+            call, partial(_answer, job), partial(self._end_pause, job), partial(self._ended, job)
         )
         return True
 
@@ -125,8 +125,8 @@ class Queries:
 
     # -- running queries ----------------------------------------------------------------------------------------------
 
-    def _must_wait(self, job: ViewJob) -> bool:
-        """Return whether a query that has paused has to leave the memory or the processor to older ones."""
+    def _end_pause(self, job: ViewJob) -> bool:
+        """Leave a pause out of a query's time; return whether it must wait for older ones all the same."""
         job.discount_pause()
         return (self._lacks_memory(job) or self._lacks_turn(job)) and not job.reason_to_end()
 

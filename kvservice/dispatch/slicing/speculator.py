@@ -74,7 +74,7 @@ class Speculator:
                 return
             yield from self._candidates(inner_spec, command)
 
-    def holds(self, session: Session, spec: CommandSpec, args: Args) -> bool:
+    def run_ahead(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Start a speculation for a write; if it takes long, hold the client and return True."""
         if self._is_forwarding():
             return False

@@ -35,11 +35,11 @@ class TurnBudget:
 
     @property
     def is_used_up(self) -> bool:
-        """Whether the time is over. Unlike ``allows_more``, this does not start it."""
+        """Whether the time is over. Unlike ``claim_time``, this does not start it."""
         return 0 < self.until_ns <= perf_counter_ns()
 
-    def allows_more(self) -> bool:
-        """Return whether another command may begin in this turn. Hot path."""
+    def claim_time(self) -> bool:
+        """Start the turn's time unless it runs; return whether another command may begin in this turn. Hot path."""
         if self.until_ns:
             return perf_counter_ns() < self.until_ns
         self.until_ns = perf_counter_ns() + self.budget_ns
@@ -48,7 +48,7 @@ class TurnBudget:
 
     def use_up(self) -> None:
         """Note that compiled code, which keeps its own time, has taken the whole budget."""
-        self.allows_more()
+        self.claim_time()
         self.until_ns = 1
 
     def _renew(self) -> None:

@@ -106,7 +106,7 @@ def test_node_that_has_loaded_its_keys_is_not_ready_until_it_has_its_indexes(cau
     follower = LaggingNode()
     lag = follower.lag
     if cause != "start":
-        assert not lag.are_indexes_far_behind(lambda: NodesWithIndexes.SOME)
+        assert not lag.judge_indexes(lambda: NodesWithIndexes.SOME)
     if cause == "snapshot":
         follower.install_snapshot()
     elif cause == "repair":
@@ -114,8 +114,8 @@ def test_node_that_has_loaded_its_keys_is_not_ready_until_it_has_its_indexes(cau
         lag.report()
         follower.node.is_restoring = False
     lag.lacks_indexes = lambda: True
-    assert lag.are_indexes_far_behind(lambda: NodesWithIndexes.SOME)
-    assert not lag.are_indexes_far_behind(lambda: NodesWithIndexes.NONE), "no other node has them either"
+    assert lag.judge_indexes(lambda: NodesWithIndexes.SOME)
+    assert not lag.judge_indexes(lambda: NodesWithIndexes.NONE), "no other node has them either"
     assert lag.report() == LagReport(lacks_indexes=True)
 
 
@@ -124,8 +124,8 @@ def test_node_with_a_new_index_stays_ready_until_a_majority_has_had_it_for_secon
     follower.lag.report()
     follower.lag.lacks_indexes = lambda: True
     for others in (NodesWithIndexes.SOME, NodesWithIndexes.SOME, NodesWithIndexes.MAJORITY):
-        assert not follower.run(10_000).are_indexes_far_behind(lambda others=others: others)
-    assert follower.run(NOT_READY_MS).are_indexes_far_behind(lambda: NodesWithIndexes.MAJORITY)
+        assert not follower.run(10_000).judge_indexes(lambda others=others: others)
+    assert follower.run(NOT_READY_MS).judge_indexes(lambda: NodesWithIndexes.MAJORITY)
 
 
 def test_some_voter_is_never_behind_another():

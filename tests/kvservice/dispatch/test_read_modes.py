@@ -56,7 +56,7 @@ def test_compiled_front_skips_the_round_when_a_connection_does(mode):
     for node in with_leases(mode, 3).nodes.values():
         peer = node.peer()
         peer.kind = Kind.CONNECTION
-        at_once, _in_rounds, _may_write = node.connections.may_use_fast_path()
+        at_once, _in_rounds, _may_write = node.connections.prepare_fast_path()
         assert at_once == node.replica.read_modes.skips_round(peer)
 
 

@@ -194,10 +194,10 @@ def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster:
         link.carry()
         cluster.turn()
         cluster.end_rounds()
-    assert (peer.taken(), n2.replica.router.sends_batches()) == ([b"new"], False)
+    assert (peer.taken(), n2.replica.router.update_batching()) == ([b"new"], False)
     cluster.learn("n2")
     n2.driver.applied_index, n2.driver.lag_entries = n2.driver.applied_index + 1, 0
-    assert (peer.taken(), n2.replica.router.sends_batches()) == ([], True)
+    assert (peer.taken(), n2.replica.router.update_batching()) == ([], True)
 
 
 def test_follower_forwards_commands_without_batching_in_cluster_with_older_nodes(cluster: FakeCluster) -> None:

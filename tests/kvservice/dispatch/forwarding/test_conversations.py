@@ -200,7 +200,7 @@ def test_mixed_batched_and_forwarded_commands_apply_in_order_and_at_most_once(fi
     "bug",
     [
         (ReceivedBatches, "received", "batch.refusals == self._refusals and ", ""),
-        (router.Router, "_may_batch_on_follower", "not session.forwarded_calls and ", ""),
+        (router.Router, "_try_batching", "not session.forwarded_calls and ", ""),
     ],
     ids=["a batch is taken after a refusal", "a batch overtakes forwarded calls"],
 )

@@ -145,7 +145,7 @@ def test_slowed_write_waits_on_every_route_while_reads_go_on_and_then_runs_once(
     cluster.settle()
     leader, node = cluster.nodes["n1"], cluster.nodes[name]
     use_up_tokens(leader.replica)
-    assert leader.connections.may_use_fast_path()[1:] == (True, False)
+    assert leader.connections.prepare_fast_path()[1:] == (True, False)
     node.send(writer := node.peer(), *lines)
     node.send(reader := node.peer(), "GET k")
     for _ in range(10):

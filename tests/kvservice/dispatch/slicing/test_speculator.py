@@ -66,7 +66,7 @@ def test_precomputing_a_long_write_does_not_block_other_clients_or_change_its_re
     assert_a_follower_agrees(node)
 
     usual = pausing_node()
-    usual.replica.speculator.holds = lambda *_: False
+    usual.replica.speculator.run_ahead = lambda *_: False
     usual_peer, usual_listener = usual.peer(), usual.peer()
     at_once(usual, "CONFIG SET notify-keyspace-events KA")
     usual.send(usual_listener, "PSUBSCRIBE __keyspace@0__:[^o]*")

@@ -145,7 +145,7 @@ def test_reads_run_at_once_if_no_entry_can_be_committed(state):
 def test_postponed_read_is_not_overtaken_by_next_one_after_change_of_leader(is_proposed):
     node = FakeNode()
     node.run(node.peer(), "RPUSH list a b")
-    node.driver.reads_at_once, node.replica.runner.turn.allows_more = False, lambda: False
+    node.driver.reads_at_once, node.replica.runner.turn.claim_time = False, lambda: False
     reader = node.peer()
     for element in "ab":
         node.send(reader, f"LPOS list {element}")
