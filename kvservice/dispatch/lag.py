@@ -130,7 +130,7 @@ class Lag:
         """The lag that decides about slowing writes."""
         self.is_disk_slow = False
         """Whether this node's disk is so slow that the leader will soon stop sending it entries."""
-        self.lacks_indexes: Callable[[], bool] = unconnected(bool)
+        self.lacks_indexes: Callable[[], bool] = unconnected(lambda: False)
         """Returns whether a query would have to wait for its index (slicing/indexing)."""
         self._machine, self._long_entries = runner.machine, runner.long_entries
         self._status, self._now_s = status, now_s
@@ -205,7 +205,8 @@ class Lag:
             self._had_indexes = False
             return False
         lacks_indexes = self.lacks_indexes()
-        self._had_indexes |= not (lacks_indexes or self._is_catching_up)
+        if not (lacks_indexes or self._is_catching_up):
+            self._had_indexes = True
         return lacks_indexes
 
     # -- measuring ----------------------------------------------------------------------------------------------------

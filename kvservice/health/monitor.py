@@ -145,7 +145,9 @@ class Vitals:
     def reasons_not_ready(self, of_raft: list[str]) -> list[str]:
         """Add the reasons that follow from a comparison with other nodes to those that follow from the Raft state."""
         lacks_indexes = self._lag.judge_indexes(self._others_with_indexes)
-        return (of_raft or ["building indexes"] * lacks_indexes) + self._reasons_to_avoid
+        if lacks_indexes and not of_raft:
+            return ["building indexes", *self._reasons_to_avoid]
+        return of_raft + self._reasons_to_avoid
 
     def _others_with_indexes(self) -> NodesWithIndexes:
         configuration = self._members.configuration

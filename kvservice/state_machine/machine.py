@@ -223,7 +223,9 @@ class Machine:
     def follow(self, watcher: KeyWatches[Database], *, is_on: bool) -> None:
         """Add or remove a node-local listener for key changes."""
         if is_on != (watcher in self._followers):
-            self._followers = [each for each in self._followers if each is not watcher] + [watcher] * is_on
+            self._followers = [each for each in self._followers if each is not watcher]
+            if is_on:
+                self._followers.append(watcher)
             self._join_savers()
 
     def add_reader(self, reader: SlotSaver) -> None:

@@ -109,7 +109,7 @@ class Queries:
             return False
         call.session.read_at_index = machine.finished_index
         if not isinstance(job, ViewJob):
-            self._runner.answer_long(call, job(bool), 0)
+            self._runner.answer_long(call, job(_ignore_progress), 0)
             return True
         job.due_s = query.due_s
         self.running[job] = None
@@ -244,12 +244,16 @@ class Queries:
             self._finish_reads(call, self._runner.read_call(call))
 
 
+def _ignore_progress(_units: int) -> None:
+    """Stand for the function that a job tells how much it has done."""
+
+
 def _is_information(call: Call) -> bool:
     return call.specs[0].name == "ft.info"
 
 
 def _answer(job: ViewJob) -> Reply:
     try:
-        return job(bool)
+        return job(_ignore_progress)
     except IndexBehindError:
         raise Loading(reading.BUILDING) from None
