@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from msgspec import DecodeError, Struct, msgpack
+from msgspec import DecodeError, Struct, field, msgpack
 from msgspec.structs import replace
 
 from kvservice.cluster.flow_control import FlowControl
@@ -74,8 +74,8 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     lag: LagReport = NO_LAG
     reports_lag: bool = False
     slows_writes: bool = False
-    index_lags_ms: dict[int, int] = {}
-    """See dispatch/slicing/index_writers."""
+    index_backlogs_ms: dict[int, int] = field(default_factory=dict, name="index_lags_ms")
+    """See dispatch/slicing/index_writers. The name in messages is that of 0.5.0."""
     sent_ms: int = 0
     echoes_ms: dict[str, int] = {}
     """See cluster/round_trips."""
@@ -151,7 +151,7 @@ class Fitness:
         self._last_leader = ""
         self._lag_due_ms = 0
         self.flow_control = FlowControl(replica, node)
-        replica.index_writers.deciding_lags = self._deciding_index_lags
+        replica.index_writers.deciding_backlogs_ms = self._deciding_index_backlogs_ms
 
     @property
     def has_handed_over(self) -> bool:
@@ -182,7 +182,7 @@ class Fitness:
         self._peers[peer] = self._checks, condition
         self._round_trips.received(peer, condition.sent_ms, condition.echoes_ms.get(self._raft.name), self._now_ms())
         self._compare_lags()
-        if condition.index_lags_ms:
+        if condition.index_backlogs_ms:
             self._replica.index_writers.check()
 
     def tick(self) -> bool:
@@ -197,10 +197,10 @@ class Fitness:
             return False
         self._lag_due_ms = now_ms + MEASURE_MS
         lag, slows_writes = self._replica.lag.report(), self._replica.throttle.rate > 0
-        index_lags_ms = self._replica.index_writers.own_lags()
-        has_changed = (lag, slows_writes, index_lags_ms) != (own.lag, own.slows_writes, own.index_lags_ms)
+        index_backlogs_ms = self._replica.index_writers.own_backlogs_ms()
+        has_changed = (lag, slows_writes, index_backlogs_ms) != (own.lag, own.slows_writes, own.index_backlogs_ms)
         if has_changed or slows_writes:
-            self._own = replace(own, lag=lag, slows_writes=slows_writes, index_lags_ms=index_lags_ms)
+            self._own = replace(own, lag=lag, slows_writes=slows_writes, index_backlogs_ms=index_backlogs_ms)
             self._compare_lags()
         # Without a leader, entries cannot arrive, and the lag could grow and be reported for ever.
         return has_changed and (node.leader_id is not None or lag.applied_index != own.lag.applied_index)
@@ -213,24 +213,24 @@ class Fitness:
         # A follower's fast paths join the writes of many clients, which the leader could then not tell apart.
         self._replica.status.set_slows_writes(self._replica.throttle.rate > 0 or self._of_leader().slows_writes)
 
-    def _deciding_index_lags(self) -> dict[int, int]:
-        """Return for each index its lag on the leader or on the fastest majority, whichever is larger."""
-        reports = {name: its.index_lags_ms for name, its in self._responding_voters().items()}
-        reports[self._raft.name] = self._replica.index_writers.own_lags()
+    def _deciding_index_backlogs_ms(self) -> dict[int, int]:
+        """Return for each index its backlog on the leader or on the fastest majority, whichever is larger."""
+        reports = {name: its.index_backlogs_ms for name, its in self._responding_voters().items()}
+        reports[self._raft.name] = self._replica.index_writers.own_backlogs_ms()
         deciding = {}
         for index_id in sorted({index_id for report in reports.values() for index_id in report}):
-            lags_ms = {name: report.get(index_id, 0) for name, report in reports.items()}
-            lag_ms = max(lags_ms.get(self._raft.leader or "", 0), self._of_fastest_majority(lags_ms))
-            if lag_ms:
-                deciding[index_id] = lag_ms
+            backlogs_ms = {name: report.get(index_id, 0) for name, report in reports.items()}
+            backlog_ms = max(backlogs_ms.get(self._raft.leader or "", 0), self._of_fastest_majority(backlogs_ms))
+            if backlog_ms:
+                deciding[index_id] = backlog_ms
         return deciding
 
-    def _of_fastest_majority(self, lags_ms: dict[str, int]) -> int:
+    def _of_fastest_majority(self, times_ms: dict[str, int]) -> int:
         names = set()
-        for name in sorted(lags_ms, key=lags_ms.__getitem__):
+        for name in sorted(times_ms, key=times_ms.__getitem__):
             names.add(name)
             if self._is_majority(names):
-                return lags_ms[name]
+                return times_ms[name]
         return 0
 
     def _candidates(self, voters: dict[str, Condition]) -> dict[str, Condition]:

@@ -283,7 +283,7 @@ def raft_settings(config: Config, budget: MemoryBudget) -> Settings:
         heartbeat_ticks=max(1, config.heartbeat_interval_ms // TICK_MS),
         election_ticks_min=election_ticks,
         election_ticks_max=election_ticks * 3 // 2,
-        read_lease=config.read_mode == "lease",
+        leader_lease=config.read_mode == "lease",
         inflight_bytes_max=min(usual.inflight_bytes_max, budget.queued_bytes_max),
         uncommitted_bytes_max=budget.log_bytes_max,
         memory_bytes_max=min(usual.memory_bytes_max, budget.queued_bytes_max),

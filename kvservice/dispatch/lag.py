@@ -19,8 +19,8 @@ backlog of its predecessor.
 One long entry is no backlog: neither fewer writes nor another node would help its clients. So it counts only in part
 towards slowing writes and sending clients away. The same holds for a time in which the process stood still.
 
-Indexes that cannot answer queries affect readiness and the choice of a leader. They have a lag of their own, which
-slows only their writers (slicing/indexing).
+Indexes that cannot answer queries affect readiness and the choice of a leader. They have a backlog of their own,
+which slows only their writers (slicing/indexing).
 
 Guarantees: nothing is done per entry. The lag is too low by at most the time between two measurements.
 Leaves to the caller: calling ``measure`` once a second, and every MEASURE_MS while ``is_waiting``.

@@ -115,7 +115,7 @@ class BufferedSession(Session):
         raise NotImplementedError
 
     def _wait_for_memory(self, size_bytes: int) -> bool:
-        """Reserve memory for some input, or begin to wait for it; return whether it is not parsed before ``read_on``."""
+        """Reserve memory for some input, or begin to wait for it; return whether parsing waits for ``read_on``."""
         if self._awaits_login:
             # Its commands are refused, except for AUTH. While that is unparsed, gateway/logins may close it.
             return False

@@ -138,7 +138,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
             "clients": ("redan_held_clients", "Clients whose next commands wait, by the reason."),
             "seconds": ("redan_held_seconds_total", "For how long the commands of all clients together have waited."),
         }),
-        Figure("", lambda r: r.node.index_lag_ms() / 1000,
+        Figure("", lambda r: r.node.index_backlog_ms() / 1000,
                "redan_index_lag_seconds", "Estimated work that the index which is furthest behind has left."),
         Figure("tracking_clients", lambda r: sum(each.tracking is not None for each in r.node.sessions.values())),
         Figure("clients_in_timeout_table", lambda r: r.node.timed_clients),

@@ -100,7 +100,7 @@ class ThisNode:
         """Returns how many keys this node's clients are blocked on, and how many of those must go on existing."""
         self.hold_statistics: Callable[[], dict[str, dict[str, float]]] = unconnected(dict)
         """Returns for each reason how many clients are held, and for how long they have been (dispatch/holds)."""
-        self.index_lag_ms: Callable[[], int] = unconnected(lambda: 0)
+        self.index_backlog_ms: Callable[[], int] = unconnected(lambda: 0)
         """Returns the estimated work that the index which is furthest behind has left."""
         self.lua_bytes: Callable[[], int] = unconnected(lambda: 0)
         """Returns the memory of the Lua state."""

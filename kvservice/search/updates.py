@@ -117,7 +117,7 @@ class Updater:
         return max(UNITS_PER_KEY_MIN, units) / UNITS_PER_MS
 
     @property
-    def lag_ms(self) -> int:
+    def backlog_ms(self) -> int:
         """An estimate of the time for the waiting keys."""
         return int(self.waiting_keys * self.key_ms)
 

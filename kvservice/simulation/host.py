@@ -137,7 +137,7 @@ class Host(Generic[P]):
     @property
     def settings(self) -> Settings:
         """The Raft settings of this host's processes."""
-        settings = self.world.settings._replace(read_lease=self.read_modes[-1] == "lease")
+        settings = self.world.settings._replace(leader_lease=self.read_modes[-1] == "lease")
         if self.name not in self.world.patient:
             return settings
         return settings._replace(
@@ -190,7 +190,7 @@ class Host(Generic[P]):
         known = [mode for mode in modes if mode != "follower-lease" or self.feature_level >= LEVEL_7]
         if wanted and known:
             return self.random.choice(known)
-        return "lease" if self.world.settings.read_lease else "linearizable"
+        return "lease" if self.world.settings.leader_lease else "linearizable"
 
     def start_later(self, delay_us: int) -> None:
         """Start a process after a while, unless one was started or ended meanwhile."""
@@ -266,7 +266,7 @@ class Host(Generic[P]):
         self._inbox.clear()
         self.crash_point = None
         if process is not None:
-            if self.settings.read_lease:
+            if self.settings.leader_lease:
                 timeout_us = int(self.settings.election_ticks_min * self.world.tick_us * self.drift)
                 self._promised_until_us = self.world.clock.now_us + timeout_us
             self.world.network.detach(self.name, resets=resets)

@@ -86,7 +86,7 @@ def peers_to_ask(raft: RaftState, reached: list[str]) -> list[str]:
 def send_heartbeats(raft: RaftState) -> None:
     """Send a heartbeat to every peer, and arm the check for lost appends (``Progress.is_empty_append_due``)."""
     reads = raft.reads
-    if raft.settings.read_lease:
+    if raft.settings.leader_lease:
         reads.start_timed(raft.ticks)
     reads.asked = reads.dedicated = reads.round
     for peer, progress in raft.progress.items():

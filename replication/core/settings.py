@@ -59,5 +59,5 @@ class Settings(NamedTuple):
     pre_vote: bool = True
     check_quorum: bool = True
     """A leader that hears from no majority steps down, and a node that hears from a leader grants no votes."""
-    read_lease: bool = False
+    leader_lease: bool = False
     """The leader may serve reads under a lease (``Raft.has_lease``), so no follower may forget its leader early."""

@@ -102,7 +102,7 @@ class Member:
         members = snapshot.configuration if snapshot else self.initial
         raft = Raft(name, self.settings, end.hard_state, members, log, cluster.rng.randrange)
         self.machine = KeyValues(self, snapshot)
-        self.node = (FollowerLeaseNode if self.lease_ms else LeasedNode if self.settings.read_lease else Node)(
+        self.node = (FollowerLeaseNode if self.lease_ms else LeasedNode if self.settings.leader_lease else Node)(
             raft,
             self.storage,
             self.machine,
@@ -190,7 +190,7 @@ class Switchboard:
         if isinstance(to.node, LeasedNode):
             # Stand in for the handshake of a real connection. It tells the receiver for how long the sender refuses to
             # vote after hearing from a leader, which the leader's read lease relies on.
-            to.node.promised(name, settings.election_ticks_min * TICK_MS if settings.read_lease else 0)
+            to.node.promised(name, settings.election_ticks_min * TICK_MS if settings.leader_lease else 0)
         to.node.receive(name, self._incarnation, messages)
 
     def send_snapshot(self, peer: str, snapshot: InstallSnapshot) -> None:
@@ -317,7 +317,7 @@ class Cluster:
 
     def elect(self, name: str = "n1") -> Member:
         """Have a member win the first election."""
-        if self.settings.read_lease:
+        if self.settings.leader_lease:
             # With leases, a node that has just started grants no vote until its minimum election timeout has passed.
             self.tick(self.settings.election_ticks_min - 1)
         self.members[name].node.raft.campaign()

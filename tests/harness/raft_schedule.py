@@ -317,7 +317,7 @@ class Schedule:
             one, other = self.rng.sample(self.up(), k=2)
             one.raft.peer_unreachable(other.name)
             # A node that forgets its leader grants votes at once, so elections meet more states.
-            if self.rng.random() < 0.3 and one.raft.role is Role.FOLLOWER and not one.raft.settings.read_lease:
+            if self.rng.random() < 0.3 and one.raft.role is Role.FOLLOWER and not one.raft.settings.leader_lease:
                 one.raft.leader = None
             one.advance()
 

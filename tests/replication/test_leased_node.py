@@ -8,14 +8,14 @@ from replication.core.raft import Settings
 from replication.leased_node import LeasedNode
 from tests.harness.cluster import Cluster
 
-LEASED = Settings(read_lease=True)
+LEASED = Settings(leader_lease=True)
 LEASE_MS = 341
 """7/8 of 39 ticks. A follower votes after 40 ticks, but the first of them may come immediately."""
 
 
 def led() -> Cluster:
     """Return three members in lease mode whose leader n1 has a lease."""
-    cluster = Cluster(settings=Settings(read_lease=True))
+    cluster = Cluster(settings=Settings(leader_lease=True))
     cluster.elect("n1")
     cluster.tick(20)
     assert has_lease(cluster)
@@ -27,7 +27,7 @@ def has_lease(cluster: Cluster, name: str = "n1") -> bool:
 
 
 def test_leader_has_no_lease_until_majority_has_answered_its_heartbeat() -> None:
-    cluster = Cluster(settings=Settings(read_lease=True))
+    cluster = Cluster(settings=Settings(leader_lease=True))
     cluster.elect("n1")
     assert not has_lease(cluster)
     cluster.until(lambda: has_lease(cluster))
@@ -44,7 +44,7 @@ def test_leader_keeps_lease_while_majority_replies() -> None:
 
 def test_leader_lease_expires_before_another_node_can_be_elected() -> None:
     for seed in range(20):
-        cluster = Cluster(seed=seed, settings=Settings(read_lease=True))
+        cluster = Cluster(seed=seed, settings=Settings(leader_lease=True))
         old = cluster.await_leader().name
         cluster.tick(20 + seed)
         assert has_lease(cluster, old)
@@ -63,7 +63,7 @@ def test_leader_lease_expires_before_another_node_can_be_elected() -> None:
 @pytest.mark.parametrize("timeout_ms", [50, 80, 400])
 def test_leader_lease_lasts_seven_eighths_of_election_timeout_minus_one_tick(timeout_ms: int) -> None:
     ticks = timeout_ms // 10
-    settings = Settings(heartbeat_ticks=2, election_ticks_min=ticks, election_ticks_max=2 * ticks, read_lease=True)
+    settings = Settings(heartbeat_ticks=2, election_ticks_min=ticks, election_ticks_max=2 * ticks, leader_lease=True)
     cluster = Cluster(settings=settings)
     cluster.elect("n1")
     longest_ms = 0
@@ -135,7 +135,7 @@ def test_restarted_node_does_not_vote_while_leader_lease_may_be_valid() -> None:
 
 
 def test_leader_has_no_lease_until_every_voter_confirms_lease_support() -> None:
-    cluster = Cluster(settings=Settings(read_lease=True))
+    cluster = Cluster(settings=Settings(leader_lease=True))
     cluster.isolate("n3")
     cluster.elect("n1")
     cluster.tick(100)
@@ -148,7 +148,7 @@ def test_leader_has_no_lease_until_every_voter_confirms_lease_support() -> None:
     ("settings", "is_honoured"),
     [
         (LEASED, True),
-        (LEASED._replace(read_lease=False), False),
+        (LEASED._replace(leader_lease=False), False),
         (LEASED._replace(election_ticks_min=39), False),
         (LEASED._replace(election_ticks_min=45), True),
     ],
@@ -181,7 +181,7 @@ def test_leader_has_no_lease_when_voters_run_without_lease_mode() -> None:
         cluster = Cluster(seed=seed, settings=LEASED)
         for name in ("n2", "n3"):
             cluster.kill(name)
-            cluster[name].settings = LEASED._replace(read_lease=False)
+            cluster[name].settings = LEASED._replace(leader_lease=False)
             cluster.restart(name)
         cluster.elect("n1")
         cluster.tick(20 + seed)
@@ -216,7 +216,7 @@ def test_leader_keeps_lease_when_non_voter_lacks_lease_support() -> None:
 
 
 def test_single_voter_serves_reads_without_renewing_lease() -> None:
-    cluster = Cluster(1, settings=Settings(read_lease=True))
+    cluster = Cluster(1, settings=Settings(leader_lease=True))
     cluster.settle()
     cluster.now_ms += 100_000
     assert cluster["n1"].node.reads_at_once

@@ -233,7 +233,7 @@ def test_broken_connection_does_not_end_promise():
     assert cluster.ticks_until_done(cluster.write("k=1")) >= PROMISE_TICKS - 3
 
 
-@pytest.mark.parametrize("settings", [Settings(), Settings(read_lease=True)], ids=["linearizable", "lease"])
+@pytest.mark.parametrize("settings", [Settings(), Settings(leader_lease=True)], ids=["linearizable", "lease"])
 def test_nodes_in_other_read_modes_grant_and_honour_leases(settings):
     cluster = Readers(readers=["n2"], settings=settings, lease_ms=0)
     cluster.kill("n2")

@@ -213,7 +213,7 @@ def forgets_a_leader_that_has_a_lease() -> Planted:
 
     def forget(raft: Raft, peer: str) -> None:
         settings = raft.settings
-        raft.settings = settings._replace(read_lease=False)
+        raft.settings = settings._replace(leader_lease=False)
         peer_unreachable(raft, peer)
         raft.settings = settings
 

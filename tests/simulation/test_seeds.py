@@ -202,7 +202,7 @@ def test_event_loop_waits_for_disk_only_on_single_node_with_fast_disk(
 
 @pytest.mark.slow
 def test_simulator_seeds_cover_both_lease_reads_and_read_index() -> None:
-    assert {World(seed).settings.read_lease for seed in range(60)} == {True, False}
+    assert {World(seed).settings.leader_lease for seed in range(60)} == {True, False}
     world = World(1, LEASED._replace(fault_seconds=3))
     world.run(1)
     assert {type(host.process.node) for host in world.hosts.values() if host.process is not None} == {LeasedNode}

@@ -1,12 +1,13 @@
 """Slows the writers of an index that is behind, and nobody else. Writes can be ten times as fast as indexing them.
 
-Each node slows its own clients. What decides is the lag of the index (slicing/indexing) on the leader or on a majority,
-whichever is larger; the nodes report it with their condition (cluster/fitness). A minority's lag slows nobody.
+Each node slows its own clients. What decides is the backlog of the index (slicing/indexing) on the leader or on a
+majority, whichever is larger; the nodes report it with their condition (cluster/fitness). A minority's backlog slows
+nobody.
 
 A command waits if it writes a hash or a document of such an index, also inside a transaction. Reads, scripts and
 commands for any type, such as DEL, pass, because locks and queues consist of them. Each slowed index has a token bucket
-of indexing time, which fills ever more slowly as the lag nears STOP_MS. So a pipeline goes on in small parts, and other
-clients' writes never queue behind a whole one.
+of indexing time, which fills ever more slowly as the backlog nears STOP_MS. So a pipeline goes on in small parts, and
+other clients' writes never queue behind a whole one.
 
 Guarantees: no write is refused, and none waits much longer than WAIT_SECONDS_MAX. Nothing here runs for a command
 unless an index is slowed, and none is while the setting ``flow_control`` is off.
@@ -43,7 +44,7 @@ at most this much indexing per second. Otherwise a few clients with large transa
 RATE_MIN: Final = 0.02
 """In seconds of indexing per second. Scripts can keep an index behind for ever, which must not starve other writers."""
 CALM_SECONDS: Final = 0.5
-"""An index stays slowed for so long after its last lag or held writer, or each pipeline would be a new burst."""
+"""An index stays slowed for so long after its last backlog or held writer, or each pipeline would be a new burst."""
 DEBT_MS_MAX: Final = 1000
 IS_JSON_BY_GROUP: Final = {"hash": False, "json": True}
 
@@ -76,8 +77,8 @@ class IndexWriters:
         timers: Timers,
         holds: Holds,
     ) -> None:
-        self.deciding_lags: Callable[[], Mapping[int, int]] = self.own_lags
-        """Returns the lags that decide, in the same form. cluster/fitness sets it; a single node has only its own."""
+        self.deciding_backlogs_ms: Callable[[], Mapping[int, int]] = self.own_backlogs_ms
+        """Returns the backlogs that decide, in the same form. cluster/fitness replaces a single node's own."""
         self._machine, self._db, self._indexing = machine, machine.databases[0], work
         self._status, self._timers, self._holds = status, timers, holds
         self._config = config
@@ -87,28 +88,28 @@ class IndexWriters:
         self._released: Session | None = None
         self._filled_s = 0.0
         self._is_tick_due = False
-        work.on_lag = self.check
+        work.on_backlog = self.check
 
-    def own_lags(self) -> dict[int, int]:
-        """Return the lag in ms of each index that is behind on this node, by ``Updater.id``.
+    def own_backlogs_ms(self) -> dict[int, int]:
+        """Return the backlog in ms of each index that is behind on this node, by ``Updater.id``.
 
         The indexes share the node's time, so each also waits for as much work of every other one as it has itself.
         """
-        built = sorted([(updater.lag_ms, updater.id) for updater in self._indexing.busy() if updater.is_built])
-        lags, of_smaller_ms = {}, 0
+        built = sorted([(updater.backlog_ms, updater.id) for updater in self._indexing.busy() if updater.is_built])
+        backlogs_ms, of_smaller_ms = {}, 0
         for position, (work_ms, index_id) in enumerate(built):
-            lag_ms = of_smaller_ms + work_ms * (len(built) - position)
+            backlog_ms = of_smaller_ms + work_ms * (len(built) - position)
             of_smaller_ms += work_ms
-            if lag_ms > indexing.SLOW_MS:
-                lags[index_id] = lag_ms
-        return lags
+            if backlog_ms > indexing.SLOW_MS:
+                backlogs_ms[index_id] = backlog_ms
+        return backlogs_ms
 
-    def largest_lag_ms(self) -> int:
-        """Return the lag of the index that is furthest behind on this node. It waits for all work of the others."""
-        return sum(updater.lag_ms for updater in self._indexing.busy() if updater.is_built)
+    def largest_backlog_ms(self) -> int:
+        """Return the backlog of the index that is furthest behind on this node. It waits for all work of the others."""
+        return sum(updater.backlog_ms for updater in self._indexing.busy() if updater.is_built)
 
     def check(self) -> None:
-        """Begin to slow writers if an index needs that. From then on, a timer follows the lags."""
+        """Begin to slow writers if an index needs that. From then on, a timer follows the backlogs."""
         if not self._is_tick_due:
             self._fill()
 
@@ -153,10 +154,10 @@ class IndexWriters:
                         yield updater
 
     def _fill(self) -> None:
-        lags = self.deciding_lags() if self._config.flow_control else {}
+        backlogs_ms = self.deciding_backlogs_ms() if self._config.flow_control else {}
         now_s = self._timers.now()
         elapsed_s, self._filled_s = now_s - self._filled_s, now_s
-        for index_id in [*lags, *[wait.index_id for wait in self._waiting.values()]]:
+        for index_id in [*backlogs_ms, *[wait.index_id for wait in self._waiting.values()]]:
             self._buckets.setdefault(index_id, _Bucket(now_s)).needed_s = now_s
         self._buckets = {
             each: bucket
@@ -164,8 +165,8 @@ class IndexWriters:
             if self._config.flow_control and now_s < bucket.needed_s + CALM_SECONDS
         }
         for index_id, bucket in self._buckets.items():
-            lag_ms = lags.get(index_id, 0)
-            rate = max(RATE_MIN, (indexing.STOP_MS - lag_ms) / max(1, lag_ms))
+            backlog_ms = backlogs_ms.get(index_id, 0)
+            rate = max(RATE_MIN, (indexing.STOP_MS - backlog_ms) / max(1, backlog_ms))
             tokens_ms = max(-DEBT_MS_MAX, bucket.tokens_ms) + 1000 * elapsed_s * rate
             bucket.tokens_ms = min(tokens_ms, PART_MS)
         self._is_tick_due = bool(self._buckets)

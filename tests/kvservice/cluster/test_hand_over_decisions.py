@@ -72,7 +72,7 @@ class Member:
         )
         self.replica = Mock(throttle=Mock(rate=0))
         self.replica.lag.report = lambda: self.own.lag
-        self.replica.index_writers.own_lags = lambda: self.own.index_lags_ms
+        self.replica.index_writers.own_backlogs_ms = lambda: self.own.index_backlogs_ms
         self.fitness = Fitness(self.replica, self.node, self.contained.__contains__, lambda: 1000 * self.seconds)
         self.fitness.flow_control = Mock()
 
@@ -294,6 +294,6 @@ def test_core_is_told_the_round_trip_to_the_leader_and_the_syncs_of_working_disk
     ],
 )
 def test_lag_of_an_index_counts_on_the_leader_or_on_a_majority(leader, lags_ms, expected_ms):
-    member = Member(*(Condition(index_lags_ms={7: ms} if ms else {}) for ms in lags_ms), leader=leader)
+    member = Member(*(Condition(index_backlogs_ms={7: ms} if ms else {}) for ms in lags_ms), leader=leader)
     member.run()
-    assert member.replica.index_writers.deciding_lags().get(7, 0) == expected_ms
+    assert member.replica.index_writers.deciding_backlogs_ms().get(7, 0) == expected_ms

@@ -59,7 +59,7 @@ def test_peer_with_incompatible_lease_settings_is_logged_once_with_both_settings
     config = Config(read_mode="lease", election_timeout_ms=400)
     plane = PeerPlane(config, MemoryBudget(config), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 2)
     assert (plane.identity.read_mode, plane.identity.election_timeout_ms) == ("lease", 400)
-    cluster = Cluster(settings=Settings(read_lease=True))
+    cluster = Cluster(settings=Settings(leader_lease=True))
     plane._node = cluster["n1"].node
     plane.peers._is_stopped = True
     for mode, timeout_ms in [("lease", 400), ("stale", 400), ("stale", 400), ("lease", 300), ("lease", 500), ("", 0)]:

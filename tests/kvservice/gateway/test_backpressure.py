@@ -81,7 +81,7 @@ async def test_slowed_writers_leave_room_for_the_requests_of_others(node, cause)
     node.run(node.peer(), "FT.SEARCH i *")
     if cause == "index":
         [updater] = Indexes.of(node.machine.databases[0]).by_definition.values()
-        node.replica.index_writers.deciding_lags = lambda: {updater.id: 10_000}
+        node.replica.index_writers.deciding_backlogs_ms = lambda: {updater.id: 10_000}
         node.replica.index_writers.check()
     else:
         use_up_tokens(node.replica)
@@ -93,7 +93,7 @@ async def test_slowed_writers_leave_room_for_the_requests_of_others(node, cause)
     assert other.sent == b"$-1\r\n"
 
     slow_writes(node.replica, 0)
-    node.replica.index_writers.deciding_lags = dict
+    node.replica.index_writers.deciding_backlogs_ms = dict
     for _ in range(50):
         node.now_s += 1
         await run(node, writers, 2)

@@ -19,7 +19,7 @@ def behind_elsewhere(create):
     """Return a node whose index is far behind on a majority and has used up its tokens, and that lag."""
     node = IndexedNode(create, COUNT)
     lags = {node.updater().id: indexing.STOP_MS}
-    node.replica.index_writers.deciding_lags = lambda: lags
+    node.replica.index_writers.deciding_backlogs_ms = lambda: lags
     node.replica.index_writers.check()
     node.replica.index_writers._buckets[node.updater().id].tokens_ms = -index_writers.DEBT_MS_MAX
     return node, lags
@@ -96,7 +96,7 @@ def test_load_of_long_texts_is_admitted_in_parts_and_keeps_the_backlog_short():
     node.until(lambda: node.replica.status.slows_indexed_writes and len(node.updater().index.current) > 10)
     node.submit(*([b"HSET", b"k:new%d" % number, b"s", TEXT.encode()] for number in range(600)))
     lags_ms = []
-    node.until(lambda: lags_ms.append(node.updater().lag_ms) or len(node.client.replies) == 600)
+    node.until(lambda: lags_ms.append(node.updater().backlog_ms) or len(node.client.replies) == 600)
     assert indexing.SLOW_MS < max(lags_ms) < 1.2 * indexing.STOP_MS
     assert max(entry.payload.count(b"k:new") for entry in node.driver.log) < 50
     assert node.say(COUNT, peer=node.peer()) == [850]
@@ -139,9 +139,9 @@ def test_write_that_a_pause_holds_is_not_charged_to_its_index():
 def test_lag_of_an_index_is_reported():
     node = IndexedNode(HASHES, COUNT)
     node.replica.runner.scheduler.budget_ns = 0
-    assert node.replica.this_node.index_lag_ms() == 0
+    assert node.replica.this_node.index_backlog_ms() == 0
     node.fill(250, lambda _number: f"s {TEXT}")
-    node.until(lambda: node.replica.this_node.index_lag_ms() == node.updater().lag_ms > 0)
+    node.until(lambda: node.replica.this_node.index_backlog_ms() == node.updater().backlog_ms > 0)
 
 
 def test_first_build_slows_nobody():
@@ -152,7 +152,7 @@ def test_first_build_slows_nobody():
     for _ in range(20):
         node.replica.indexing.tick()
         next_slices(node)
-    assert node.updater().lag_ms > indexing.SLOW_MS
+    assert node.updater().backlog_ms > indexing.SLOW_MS
     assert not node.replica.status.slows_indexed_writes
 
 

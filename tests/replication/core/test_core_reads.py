@@ -179,7 +179,7 @@ def test_leader_that_steps_down_fails_its_pending_reads() -> None:
 
 def test_leader_lease_starts_at_heartbeat_send_and_ends_before_election_timeout() -> None:
     raft = established(node())
-    raft.settings = PLAIN._replace(read_lease=True)
+    raft.settings = PLAIN._replace(leader_lease=True)
     held = [raft.has_lease]
     for _ in range(10):
         raft.tick()
@@ -207,7 +207,7 @@ def test_leader_has_no_lease_before_first_commit_or_during_leadership_transfer()
 
 def test_follower_does_not_abandon_unreachable_leader_early_when_lease_reads_are_enabled() -> None:
     raft = node(term=1)
-    raft.settings = PLAIN._replace(read_lease=True)
+    raft.settings = PLAIN._replace(leader_lease=True)
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n2")
     assert raft.leader == "n2"

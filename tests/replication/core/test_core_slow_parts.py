@@ -105,7 +105,7 @@ def test_node_that_is_behind_does_not_leave_the_election_to_a_candidate_that_it_
 
 def test_partly_sent_large_append_prevents_elections_but_does_not_confirm_reads():
     follower = node("n2", term=1)
-    raft = established(node(settings=PLAIN._replace(check_quorum=True, read_lease=True)))
+    raft = established(node(settings=PLAIN._replace(check_quorum=True, leader_lease=True)))
     raft.read_index(1)
     for _ in range(20):
         follower.step("n1", AppendPiece(1, 0))
