@@ -65,6 +65,12 @@ to apply, the next entry begins with the earlier ``Lag.delay_ms``, but with no m
 SAMPLE_SHARE: Final = 0.01
 """Samples are this share of the lag apart, so that even a lag of days needs only some thousand."""
 
+assert MEASURE_MS <= FORWARD_MS < REPORT_MS < BEHIND_MS < SLOW_WRITES_MS < NOT_READY_MS
+# One long entry alone never slows writes, and a node that was sent a snapshot has time left to catch up.
+assert LONG_ENTRY_BACKLOG_MS < SLOW_WRITES_MS
+assert LONG_ENTRY_DELAY_MS + AFTER_SNAPSHOT_MS < NOT_READY_MS
+assert FORWARD_ENTRIES < MISSED_ENTRIES
+
 
 class LagReport(Struct, frozen=True, omit_defaults=True):
     """What a node tells the others. A node that keeps up sends the defaults, and so does an earlier version."""

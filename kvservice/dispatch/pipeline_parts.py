@@ -43,6 +43,10 @@ QUICK_NS_MIN: Final = 2_000
 OTHER_NS_MIN: Final = 10_000
 """No command is expected to take less. This bounds the first part after a client's commands have become slow."""
 
+# A first part is never larger than one of the cheapest commands.
+assert FIRST_QUICK * QUICK_NS_MIN < PART_NS < PART_NS_MAX
+assert FIRST_OTHERS * OTHER_NS_MIN < PART_NS
+
 
 def is_quick(spec: CommandSpec) -> bool:
     """Return whether a command never takes far longer than its size suggests. Node commands have their own limit."""

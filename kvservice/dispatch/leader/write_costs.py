@@ -41,6 +41,8 @@ FIRST_WRITES_SECONDS: Final = 2.0
 KEPT_MAX: Final = 20_000
 SCRIPT_PREFIX_BYTES: Final = 200
 
+assert 0 < SECONDS_MIN < TRIAL_SECONDS < UNTIMED_SECONDS
+
 Value = TypeVar("Value")
 
 

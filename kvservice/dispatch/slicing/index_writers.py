@@ -48,6 +48,12 @@ CALM_SECONDS: Final = 0.5
 DEBT_MS_MAX: Final = 1000
 IS_JSON_BY_GROUP: Final = {"hash": False, "json": True}
 
+# Writers are slowed, and then all but stopped, before queries give up on the index.
+assert PART_MS < indexing.SLOW_MS < indexing.STOP_MS < indexing.FAR_BEHIND_MS
+assert TICK_SECONDS < CALM_SECONDS < CHEAP_WAIT_SECONDS < WAIT_SECONDS_MAX
+# Overdue writes and the lowest rate together leave the index time to catch up.
+assert 0 < RATE_MIN + OVERDUE_RATE < 1
+
 
 class _Bucket(Struct, eq=False):
     """The tokens of one slowed index."""
