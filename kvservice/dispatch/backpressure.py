@@ -153,8 +153,10 @@ class Backpressure:
         self.release(reader)
 
     def _grant(self, reservation: _Reservation) -> bool:
-        budget, growth = self._budget, reservation.wanted_bytes - reservation.size_bytes
-        share, medium_share = budget.input_share(budget.arriving_bytes_max), budget.input_share(budget.medium_bytes_max)
+        budget = self._budget
+        growth = reservation.wanted_bytes - reservation.size_bytes
+        share = budget.input_share(budget.arriving_bytes_max)
+        medium_share = budget.input_share(budget.medium_bytes_max)
         fits = (
             not growth
             or self._reserved_bytes + growth <= share
@@ -171,7 +173,8 @@ class Backpressure:
             self._medium_bytes -= reservation.size_bytes
         if size_bytes <= MEDIUM_REQUEST_BYTES:
             self._medium_bytes += size_bytes
-        reservation.size_bytes, reservation.wanted_bytes = size_bytes, 0
+        reservation.size_bytes = size_bytes
+        reservation.wanted_bytes = 0
 
     # -- going on -----------------------------------------------------------------------------------------------------
 

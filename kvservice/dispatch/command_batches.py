@@ -137,7 +137,8 @@ class CommandBatchRunner:
     def count(self, counts: list[tuple[int, int]], started_ns: int, arrived_ns: int) -> None:
         """Count commands that have just run together, given as (position in ``specs``, count). Hot path."""
         now_ns = perf_counter_ns()
-        spent_ns, latency_us = now_ns - started_ns, (now_ns - arrived_ns) // 1000
+        spent_ns = now_ns - started_ns
+        latency_us = (now_ns - arrived_ns) // 1000
         if self._machine.failures:
             self._meter.count_failures()
         together = 0

@@ -28,7 +28,8 @@ class CommandMeter:
     """The ``Meter`` that ``Machine.call`` reports to."""
 
     def __init__(self, machine: Machine, stats: Stats) -> None:
-        self._machine, self._stats = machine, stats
+        self._machine = machine
+        self._stats = stats
         self.failed = stats.failed
         self.set_thresholds(10_000, 0)
 
@@ -43,10 +44,12 @@ class CommandMeter:
         """Record that the first ``count`` of the commands have just run. Hot path."""
         session, arrived_ns, started_ns = timing
         ended_ns = perf_counter_ns()
-        spent_ns, latency_us = ended_ns - started_ns, (ended_ns - arrived_ns) // 1000
+        spent_ns = ended_ns - started_ns
+        latency_us = (ended_ns - arrived_ns) // 1000
         session.work_ns += spent_ns
         if isinstance(specs, list):
-            first, share_ns = specs[0], spent_ns // len(commands)
+            first = specs[0]
+            share_ns = spent_ns // len(commands)
             for spec in specs[:count]:
                 self._stats.ran(spec, 1, share_ns, latency_us)
         else:

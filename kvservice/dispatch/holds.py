@@ -44,7 +44,8 @@ class Holds:
 
     def statistics(self) -> dict[str, dict[str, float]]:
         """Return for each reason how many clients are held, and for how long all together have been so far."""
-        now_s, found = self._now(), {}
+        now_s = self._now()
+        found = {}
         for reason, sessions in self._sessions.items():
             waits = [now_s - since_s for session, since_s in sessions.items() if session.kind is not Kind.OWN]
             found[reason.label] = {"clients": len(waits), "seconds": self._ended_seconds[reason] + sum(waits)}

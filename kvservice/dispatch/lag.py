@@ -138,11 +138,14 @@ class Lag:
         """Whether this node's disk is so slow that the leader will soon stop sending it entries."""
         self.lacks_indexes: Callable[[], bool] = unconnected(lambda: False)
         """Returns whether a query would have to wait for its index (slicing/indexing)."""
-        self._machine, self._long_entries = runner.machine, runner.long_entries
-        self._status, self._now_s = status, now_s
+        self._machine = runner.machine
+        self._long_entries = runner.long_entries
+        self._status = status
+        self._now_s = now_s
         self._samples: deque[_Sample] = deque()
         """The commit indexes that are not applied yet, oldest first."""
-        self._delay, self._backlog = _CappedClock(LONG_ENTRY_DELAY_MS), _CappedClock(LONG_ENTRY_BACKLOG_MS)
+        self._delay = _CappedClock(LONG_ENTRY_DELAY_MS)
+        self._backlog = _CappedClock(LONG_ENTRY_BACKLOG_MS)
         self._measured_ms = self._applied = self._committed = 0
         self._goal: int | None = None
         """The index up to which the node is catching up; None until a leader has named its commit index."""
@@ -224,7 +227,8 @@ class Lag:
 
     def measure(self) -> None:
         """Update the lag."""
-        node, samples = self._status.node, self._samples
+        node = self._status.node
+        samples = self._samples
         entries = node.lag_entries
         # The Raft node's index runs ahead while a snapshot is loaded.
         applied = self._machine.index if node.is_restoring else node.applied_index
@@ -234,12 +238,14 @@ class Lag:
         if samples or applied < committed:
             self._advance_clocks(has_ended=applied != self._applied or not samples)
             self._update_samples(applied, committed)
-        self._applied, self._committed = applied, max(committed, self._committed)
+        self._applied = applied
+        self._committed = max(committed, self._committed)
 
     def note_snapshot_bytes(self, total_bytes: int) -> None:
         """Take the count of the snapshot bytes that have arrived. A node that gets more has missed entries."""
         if total_bytes != self._snapshot_bytes:
-            self._snapshot_bytes, self._goal = total_bytes, None
+            self._snapshot_bytes = total_bytes
+            self._goal = None
 
     def _advance_clocks(self, *, has_ended: bool) -> None:
         before_ms, self._measured_ms = self._measured_ms, round(1000 * self._now_s())
@@ -250,7 +256,8 @@ class Lag:
             self._arrived_bytes = 0
 
     def _update_samples(self, applied: int, committed: int) -> None:
-        samples, now = self._samples, _Sample(committed, self._measured_ms, self._delay.now_ms, self._backlog.now_ms)
+        samples = self._samples
+        now = _Sample(committed, self._measured_ms, self._delay.now_ms, self._backlog.now_ms)
         while samples and samples[0].commit_index <= applied:
             samples.popleft()
         newest = samples[-1] if samples else None
@@ -278,4 +285,6 @@ class Lag:
         return self._arrived_bytes < inf
 
     def _snapshot_received(self, snapshot: InstallSnapshot) -> None:
-        self._snapshot_index, self._goal, self._had_indexes = snapshot.last_index, None, False
+        self._snapshot_index = snapshot.last_index
+        self._goal = None
+        self._had_indexes = False

@@ -74,9 +74,11 @@ class NodeCommands:
         self.unpause = replica.pauses.unpause
         self.digest = replica.dataset_walks.digest
         self.wait_for_lock = replica.lock_calls.wait
-        self.subscribe, self.unsubscribe = pubsub.subscribe, pubsub.unsubscribe
+        self.subscribe = pubsub.subscribe
+        self.unsubscribe = pubsub.unsubscribe
         self.track = tracking.track
-        self.kill_script, self.function_stats = self.scripts.kill, self.scripts.function_stats
+        self.kill_script = self.scripts.kill
+        self.function_stats = self.scripts.function_stats
 
     def serve(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> bool:
         """Run a node command or start a blocking command; return False if the session is now held or closed."""
@@ -108,7 +110,8 @@ class NodeCommands:
         ``is_first``: all earlier commands are answered. ``has_scripts``: the call may contain scripts.
         """
         replica = self._replica
-        router, status = replica.router, replica.status
+        router = replica.router
+        status = replica.status
         if not session.may_subscribe or session.is_monitor:
             return not is_first and self.is_independent(session, spec, args)
         if spec.name in SUBSCRIBING:
@@ -142,7 +145,8 @@ class NodeCommands:
 
     def run_for_peer(self, args: Args) -> Pending:
         """Run a CLIENT command that another node has admitted. That node counts it and shows it to monitors."""
-        replica, pending = self._replica, Pending()
+        replica = self._replica
+        pending = Pending()
         session = replica.client.new_session(0)
         session.is_for_peer = True
         try:

@@ -140,7 +140,8 @@ class PipelineParts:
         self.part_ns = min(PART_NS + COMMITS_PER_PART * commit_ns, PART_NS_MAX)
         part = session.part = session.part or PipelinePart(work_before_ns=session.work_ns)
         expected = {spec: count * share_of(part, spec) for spec, count in counts.items()}
-        factor, largest = work_ns / self.part_ns / sum(expected.values()), max(expected.values())
+        factor = work_ns / self.part_ns / sum(expected.values())
+        largest = max(expected.values())
         for spec, total in expected.items():
             share = share_of(part, spec)
             # The time of all says little about a command that was expected to take a small fraction of it.
@@ -153,10 +154,12 @@ class PipelineParts:
     def _recent_sync_ns(self) -> int:
         """Update and return the mean time of this node's latest syncs."""
         stats = self._wal_stats()
-        syncs, seconds = stats.syncs, stats.sync_seconds
+        syncs = stats.syncs
+        seconds = stats.sync_seconds
         if syncs > self._syncs_seen:
             self._mean_sync_ns = max(0, int(1e9 * (seconds - self._sync_seconds_seen) / (syncs - self._syncs_seen)))
-        self._syncs_seen, self._sync_seconds_seen = syncs, seconds
+        self._syncs_seen = syncs
+        self._sync_seconds_seen = seconds
         return self._mean_sync_ns
 
 

@@ -51,7 +51,8 @@ class ReadWindow:
         if answered + others == 1:
             return False
         self.enough = answered + others - int(answered * STRAGGLERS)
-        self._answered, self._others = answered, others
+        self._answered = answered
+        self._others = others
         self._number += 1
         number = self._number
         self._call_later(WINDOW_SECONDS, lambda: self._time_is_up(number))

@@ -43,7 +43,8 @@ class ReplicaStatus:
     def __init__(self) -> None:
         self.node: Node | StartingNode = StartingNode()
         """The Raft node, or a placeholder until the log is open."""
-        self.last_index_at_start, self.hard_state_at_start = self.node.last_index, self.node.hard_state
+        self.last_index_at_start = self.node.last_index
+        self.hard_state_at_start = self.node.hard_state
         """What the Raft node found on disk."""
         self.refusal: RedanError | None = Loading()
         """The error that data commands get now, as while the node loads or shuts down; None while it serves."""
@@ -72,11 +73,13 @@ class ReplicaStatus:
 
     def set_slows_writes(self, slows: bool) -> None:
         """Change ``slows_writes``."""
-        self.slows_writes, self._slows_any = slows, slows or self.slows_indexed_writes
+        self.slows_writes = slows
+        self._slows_any = slows or self.slows_indexed_writes
 
     def set_slows_indexed_writes(self, slows: bool) -> None:
         """Change ``slows_indexed_writes``."""
-        self.slows_indexed_writes, self._slows_any = slows, slows or self.slows_writes
+        self.slows_indexed_writes = slows
+        self._slows_any = slows or self.slows_writes
 
     def checks_each_write(self) -> bool:
         """Return whether writes are slowed or ``is_log_behind()``, so that no write may take a fast path. Hot path."""

@@ -80,7 +80,9 @@ class UnappliedKeys:
 
     def _with_woken(self, keys: set[bytes]) -> set[bytes] | None:
         """Add the keys of the blocked commands that a change of ``keys`` may wake, directly or through others."""
-        waits, added, woken = self._machine.ready_keys.waits, keys, 0
+        waits = self._machine.ready_keys.waits
+        added = keys
+        woken = 0
         while added and waits.key_count:
             if waits.key_count > WAITS_MAX:
                 return None

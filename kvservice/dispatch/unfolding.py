@@ -22,10 +22,13 @@ def unfolded(table: CommandTable, commands: list[Args]) -> tuple[list[CommandSpe
     for args in commands:
         spec = table.spec_for(args)
         if spec.name == "multi":
-            spec, args, first = ANSWERED, answered(OK), len(specs) + 1
+            spec = ANSWERED
+            args = answered(OK)
+            first = len(specs) + 1
         elif spec.name == "exec":
             args = composed(b"", specs[first:], result[first:])
-            spec, count = table.spec_for(args), len(specs) - first
+            spec = table.spec_for(args)
+            count = len(specs) - first
             specs[first:], result[first:] = [ANSWERED] * count, [answered(QUEUED)] * count
         specs.append(spec)
         result.append(args)

@@ -191,7 +191,9 @@ class BufferedSession(Session):
     def _drop_buffers(self) -> None:
         self._backpressure.forget(self)
         # Pending calls may keep this object for long.
-        self._unread, self._parser = NO_INPUT, Parser(self._limits)
+        self._unread = NO_INPUT
+        self._parser = Parser(self._limits)
         self._unsent.clear()
-        self._out, self._out_bytes = [], 0
+        self._out = []
+        self._out_bytes = 0
         self._count_buffers()

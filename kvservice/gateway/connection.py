@@ -291,7 +291,8 @@ class Connection(BufferedSession, asyncio.Protocol):
         # A long password that has arrived is checked now, or the input behind it would count in gateway/logins.
         slices = 1 if self._logins is None else LOGIN_SLICES_MAX
         while True:
-            parser, missing_bytes = self._parser, self._parser.missing_bytes
+            parser = self._parser
+            missing_bytes = self._parser.missing_bytes
             length = max(READ_SLICE_BYTES if self._logins is None else UNAUTHENTICATED_SLICE_BYTES, missing_bytes)
             # An empty view would keep the whole read in memory.
             data, self._unread = self._unread[:length], self._unread[length:] or NO_INPUT
@@ -568,7 +569,8 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _send_waiting(self) -> None:
         """Encode and write queued replies until the transport is full or this iteration's byte budget is spent."""
-        stats, left_bytes = self._connections.stats, ITERATION_BYTES
+        stats = self._connections.stats
+        left_bytes = ITERATION_BYTES
         while self._waiting and not (self._is_write_paused or self._is_sending_due):
             if left_bytes <= 0:
                 # Yield to other clients and continue in the next event-loop iteration.
@@ -624,7 +626,8 @@ class Connection(BufferedSession, asyncio.Protocol):
         """Move to a phase, unless the connection has reached or passed it; return whether it has moved."""
         if phase.value <= self._phase.value:
             return False
-        self._phase, self.is_closed = phase, phase is Phase.CLOSED
+        self._phase = phase
+        self.is_closed = phase is Phase.CLOSED
         return True
 
     def _close_after_replies(self) -> None:

@@ -177,7 +177,8 @@ class BlockedClients:
         """Take over a REDAN.WAIT that is on its way. Return the client's reply, and the session for the wait's."""
         args = wait[COMMAND_AT:]
         client = BlockedClient(session, self._machine.table.spec_for(args), args, self._timers.now())
-        client.name, client.snapshots = wait[1], self._snapshots - snapshots
+        client.name = wait[1]
+        client.snapshots = self._snapshots - snapshots
         self._by_session[session] = self._clients[client.name] = client
         session.add_recheck(self._recheck)
         # Its ACL rules may have changed since the front admitted the command.
@@ -304,7 +305,8 @@ class BlockedClients:
             client.name = client.session.offer = self._ids.new_name() + OFFERED
         else:
             client.name = self._new_name()
-        client.is_in_log, client.snapshots = False, 0
+        client.is_in_log = False
+        client.snapshots = 0
         self._clients[client.name] = client
         waited_ms = int((self._timers.now() - client.since_s) * 1000)
         command = [PREFIX + client.spec.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
@@ -339,7 +341,8 @@ class BlockedClients:
 
     def _may_encode_ahead(self, client: BlockedClient) -> bool:
         """Return whether a long entry is running the client's own command, and the reply will never be put back."""
-        running, blocking = self._runner.running, client.spec.blocking
+        running = self._runner.running
+        blocking = client.spec.blocking
         if running is None or not (self._runner.long_entries.is_long and self._machine.context.applying):
             return False
         asked_by = running.session.logged_as if isinstance(running.session, InternalSession) else None
@@ -416,13 +419,15 @@ class BlockedClients:
         lag = None if node.is_restoring else node.lag_entries
         late: dict[bytes, Reply] = {}
         if lag is None:
-            names, index = (), 0
+            names = ()
+            index = 0
         elif not lag:
             late, self._late = self._late, {}
         elif node.applied_index >= index:
             # Under load a follower may never catch up, so a reply waits only for the entries that are committed now.
             late = {name: self._late.pop(name) for name in names}
-            names, index = [*self._late], node.applied_index + lag
+            names = [*self._late]
+            index = node.applied_index + lag
         if self._late:
             self._timers.after(LATE_SECONDS, partial(self._answer_late, names, index))
         for name, reply in late.items():

@@ -51,7 +51,8 @@ class Confirmations:
         """Confirm the replies up to the first that is still open."""
         if self._is_in_flight:
             return
-        life, now_s = self._ids.incarnation, self._timers.now()
+        life = self._ids.incarnation
+        now_s = self._timers.now()
         own = [given for given in self._table.kept if given.wait.name.startswith(life)]
         index = min([given.entry - 1 for given in own if self._is_open(given.wait.name)], default=self._machine.index)
         count = len(self.ahead_of_log) + sum([self._confirmed_index < given.entry <= index for given in own])
@@ -60,7 +61,8 @@ class Confirmations:
         if count < MANY_REPLIES and now_s < self._due_s:
             return
         names, self.ahead_of_log = self.ahead_of_log, []
-        self._is_in_flight, self._due_s = True, now_s + INTERVAL_SECONDS
+        self._is_in_flight = True
+        self._due_s = now_s + INTERVAL_SECONDS
 
         def answered(replies: list[Reply]) -> None:
             self._is_in_flight = False

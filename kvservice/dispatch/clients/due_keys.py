@@ -32,7 +32,8 @@ class DueKeys:
         self._internal = internal
         self._of_session: dict[Session, tuple[Sequence[bytes], Callable[[object, int], bool]]] = {}
         self._in_flight = 0
-        self._stamp_ms, self._stamp_seen_s = 0, 0.0
+        self._stamp_ms = 0
+        self._stamp_seen_s = 0.0
         """The log's time at the last check, and when a check first saw it."""
 
     def add(self, session: Session, keys: Sequence[bytes], is_due: Callable[[object, int], bool]) -> None:
@@ -50,7 +51,8 @@ class DueKeys:
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
         if stamp_ms != self._stamp_ms:
-            self._stamp_ms, self._stamp_seen_s = stamp_ms, now_s
+            self._stamp_ms = stamp_ms
+            self._stamp_seen_s = now_s
         now_ms = stamp_ms + int(1000 * (now_s - self._stamp_seen_s))
         waits = machine.tables.of(BlockedClientTable)
         due: dict[int, dict[bytes, None]] = {}

@@ -183,5 +183,6 @@ class LockCalls:
         for name, call in self._calls.items():
             call.is_outdated = True
             if call.is_in_log and not call.has_left and not self._table.locks.is_waiting(name):
-                call.is_in_log, call.is_doubtful = False, True
+                call.is_in_log = False
+                call.is_doubtful = True
                 self._timers.after(0, partial(self._retry, call))

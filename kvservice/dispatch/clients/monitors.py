@@ -86,7 +86,8 @@ class Monitors:
         if not self.sessions or not session.address or answer is QUEUED or isinstance(answer, ErrorReply):
             return
         queued = transaction.commands if transaction is not None and args[0].upper() == b"EXEC" else []
-        db, address = session.db, f"{'unix:' if session.is_unix else ''}{session.address}"
+        db = session.db
+        address = f"{'unix:' if session.is_unix else ''}{session.address}"
         for each in [shown for command in (*queued, args) for shown in client_commands(self._table, command)]:
             # Redis shows a command when it has run: SELECT in the database that it chose.
             if each[0].upper() == b"SELECT":

@@ -176,7 +176,8 @@ class Transactions:
 
     def _may_use_fast_path(self, session: Session, shape: Shape, size_bytes: int) -> bool:
         """Return whether admission cannot refuse or hold the transaction, except for lack of room."""
-        replica, status = self._replica, self._replica.status
+        replica = self._replica
+        status = self._replica.status
         return (
             not self._needs_admission()
             and shape.level <= replica.machine.level
@@ -335,7 +336,8 @@ class MixedTransaction:
         if watch or any(spec.is_data for spec in specs):
             caller = self._internal.new_session(session.db)
             # The commands that a script calls are checked as it runs, against the ACL rules of the client.
-            caller.user, caller.forbids = session.user, session.forbids
+            caller.user = session.user
+            caller.forbids = session.forbids
             caller.routing = session.routing
             caller.on_script_reads = session.on_script_reads
             caller.logged_as = session, [b"EXEC", *chain.from_iterable(commands)]
@@ -388,7 +390,8 @@ class MixedTransaction:
 
     def _refusal(self, spec: CommandSpec, args: Args) -> ErrorReply | None:
         """Check a node command again, because those before it may have taken long, or have changed the user."""
-        node, session = self._call.node, self._call.session
+        node = self._call.node
+        session = self._call.session
         if session.is_closed:
             # Changes of its user no longer reach it.
             node.permissions.represent(session, session.user)

@@ -150,7 +150,8 @@ class Tracking:
     def remember_transaction(self, session: Session) -> None:
         """Record the keys that the queued commands read, for an EXEC with node commands. Some may be CLIENT CACHING."""
         self.expect_scripts(session)
-        mode, transaction = session.tracking, session.transaction
+        mode = session.tracking
+        transaction = session.transaction
         assert transaction is not None
         if mode is None:
             return
@@ -183,7 +184,8 @@ class Tracking:
 
     def _evict(self) -> None:
         """Invalidate the oldest keys."""
-        before, wanted = len(self._readers), self._keys_max - self._keys_max // EVICTED_SHARE
+        before = len(self._readers)
+        wanted = self._keys_max - self._keys_max // EVICTED_SHARE
         # A key stays in the table while its reader has replies outstanding, so a loop until there is room may not end.
         for key in [*islice(self._readers, min(max(0, before - wanted), EVICTED_KEYS_MAX))]:
             self._invalidate_readers(key)

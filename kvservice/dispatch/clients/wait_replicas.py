@@ -85,7 +85,8 @@ class ReplicaWait:
 
     def _known(self) -> Reply:
         """Return the reply that this node can give for certain."""
-        group, is_leader = self._replica.this_node.group, self._replica.node.is_leader
+        group = self._replica.this_node.group
+        is_leader = self._replica.node.is_leader
         counted = sum(peer.is_active and peer.match_index >= self._index for peer in group.peers())
         voters = sum(member.is_voter for member in group.members())
         return self._answer(max(counted, voters // 2), is_leader and group.durable_index >= self._index)

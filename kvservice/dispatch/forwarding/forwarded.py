@@ -164,7 +164,8 @@ class RemoteSession(CollectingSession[ReceivedCall]):
 
     def sent_as_of(self, call: RoutedCall, /) -> tuple[bytes, int] | None:
         """Return the origin and id of the forwarded call to which a part belongs."""
-        origin, received = self._stream.origin, self._received.get(call.arrived_ns)
+        origin = self._stream.origin
+        received = self._received.get(call.arrived_ns)
         return (origin, received.id) if origin and received is not None else None
 
     def run(self, call: raft_pb2.ForwardCall) -> None:
@@ -246,7 +247,8 @@ class RemoteSession(CollectingSession[ReceivedCall]):
     def _return(self, received: ReceivedCall, count: int) -> None:
         """Expect no replies to the last ``count`` open commands of a call, and answer it if no others are open."""
         at = next(at for at, (_count, each) in enumerate(self.waiting) if each is received)
-        expected, replies = self.waiting[at][0] - count, [] if at else self.collected[:]
+        expected = self.waiting[at][0] - count
+        replies = [] if at else self.collected[:]
         assert expected >= len(replies), "a command that was answered is given back"
         received.returned += count
         if expected > len(replies):
@@ -346,7 +348,8 @@ class ForwardedStream:
         if self._spare is None or call.flags != IS_SHARED:
             return RemoteSession(self, call.session_id)
         session, self._spare = self._spare, None
-        session.id, session.remote_id = self.replica.ids.next_session_id(), call.session_id
+        session.id = self.replica.ids.next_session_id()
+        session.remote_id = call.session_id
         return session
 
     def refuse_from_now_on(self) -> None:
@@ -397,7 +400,8 @@ class ForwardedStream:
         if self.reports_reads:
             response.reports_reads = True
             response.reads.extend(self._reports)
-            self._reports, self._reports_bytes = [], 0
+            self._reports = []
+            self._reports_bytes = 0
         parts.append(response.SerializeToString())
         return b"".join(parts)
 
@@ -411,7 +415,8 @@ class ForwardedStream:
 
     def _next_part(self, call_id: int, replies: list[Reply]) -> list[Reply]:
         """Take the replies that go into one response out of a long answer; the rest stays first in line."""
-        count, length = 1, size_of(replies[0])
+        count = 1
+        length = size_of(replies[0])
         while count < len(replies) and (length := length + size_of(replies[count])) <= RESPONSE_BYTES_MAX:
             count += 1
         part = replies[:count]

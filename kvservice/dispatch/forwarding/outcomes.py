@@ -48,13 +48,15 @@ class SentCalls:
 
     def apply(self, entry: Entry) -> None:
         """Apply an entry that has begun and that this node did not propose, and answer its clients. Hot path."""
-        machine, forwarder = self._machine, self._forwarder
+        machine = self._machine
+        forwarder = self._forwarder
         if entry.term != self._term:
             self._term = entry.term
             forwarder.log_begins(entry.term)
         if not forwarder.adds_origin_headers:
             self.look_at_level()
-        payload, batches = entry.payload, forwarder.batches
+        payload = entry.payload
+        batches = forwarder.batches
         is_waiting = entry.kind == COMMANDS and (forwarder.waiting or batches.writes)
         start = end_of_origin_header(payload) if is_waiting else 0
         places: list[Any] = places_of(forwarder.origin, payload) if start else []

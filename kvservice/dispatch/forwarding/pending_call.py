@@ -141,7 +141,8 @@ class PendingCall:
 
     def message(self, call_id: int) -> raft_pb2.ForwardCall:
         """Return the call as the leader gets it, but without its commands. Hot path."""
-        call, session = self.call, self.call.session
+        call = self.call
+        session = self.call.session
         flags = (NO_TOUCH if session.no_touch else 0) | (SKIPS_SLOW_LOG if session.skips_slow_log else 0)
         if self.is_tracked:
             flags |= TRACKS_SCRIPTS

@@ -79,7 +79,8 @@ class ForwardedReads:
         if session is None or session.on_script_reads is None:
             return
         reads = ScriptReads(report.index, is_complete=report.is_complete and report.index >= self._known_after)
-        reads.changed, reads.overwritten = dict.fromkeys(report.changed), dict.fromkeys(report.overwritten)
+        reads.changed = dict.fromkeys(report.changed)
+        reads.overwritten = dict.fromkeys(report.overwritten)
         for key in report.current:
             changed_at = self._newer.get(key) or self._older.get(key, 0)
             (reads.changed if changed_at > report.index else reads.current)[key] = None
@@ -89,8 +90,10 @@ class ForwardedReads:
         """Record the change of a key, whichever database it is in."""
         self._newer[key] = self._machine.index
         if len(self._newer) >= CHANGES_MAX:
-            self._older, self._known_after = self._newer, self._newer_after
-            self._newer, self._newer_after = {}, self._machine.index
+            self._older = self._newer
+            self._known_after = self._newer_after
+            self._newer = {}
+            self._newer_after = self._machine.index
 
     def expired_removed(self, index: int, key: bytes) -> None:
         """Record that a key has expired."""

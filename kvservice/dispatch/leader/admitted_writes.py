@@ -162,7 +162,8 @@ class AdmittedWrites:
                     after = its_spec.sizes_after(command, size_of)
                     more = max(0, sum([size - size_of(key) for key, size in after.items()]))
                     sizes.update(((db, key), size) for key, size in after.items())
-                    added, largest = added + more, max(largest, more)
+                    added = added + more
+                    largest = max(largest, more)
                     to_string = max(to_string, more if its_spec.check_growth is not None else 0)
                     copies += its_spec.deny_oom and len(its_spec.keys_of(command)) > 1
             elif its_spec.deny_oom:
@@ -182,7 +183,8 @@ class AdmittedWrites:
             if place in reserved.sizes:
                 return reserved.sizes[place]
         index, key = place
-        db, slot = self._machine.databases[index], slot_of(key)
+        db = self._machine.databases[index]
+        slot = slot_of(key)
         value = db.values[slot].get(key)
         is_expired = db.expiry_times(slot).get(key, NO_LIMIT) <= db.clock.expired_ms
         return 0 if value is None or is_expired else cost_of(value)

@@ -62,7 +62,8 @@ class DeadNodes:
         What later entries popped for its clients is pushed back. When in doubt, the index is too high, because a client
         may have received its element.
         """
-        last_index, hard_state = self._status.last_index_at_start, self._status.hard_state_at_start
+        last_index = self._status.last_index_at_start
+        hard_state = self._status.hard_state_at_start
         if hard_state.quarantined:
             # The node has lost entries, so its disk does not show how far it had come.
             return self._status.node.last_index

@@ -99,7 +99,8 @@ class FieldExpiry:
         self._rests_until_ms = 0 if is_full else now_ms + PAUSE_MS
         if not is_full and not any(self._is_behind(db, now_ms) for db in self._databases if db is not database):
             self._factor.reset()
-        self._is_in_flight, self._last_db = True, database.index
+        self._is_in_flight = True
+        self._last_db = database.index
         self._internal.ask(database.index, [[EXPIRE_FIELDS, b"%d" % limit, *keys]], self._answered)
 
     @staticmethod

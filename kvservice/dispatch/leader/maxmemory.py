@@ -114,7 +114,8 @@ class MemoryLimit:
         return bool(self._leaving)
 
     def _count_time_above(self) -> None:
-        stats, limit = self._replica.stats, self._replica.config.maxmemory
+        stats = self._replica.stats
+        limit = self._replica.config.maxmemory
         if limit and self._replica.machine.memory.used_bytes > limit:
             now_s = perf_counter()
             if self._over_since_s is None:
@@ -169,7 +170,8 @@ class MemoryLimit:
 
     def _has_room_beside(self, projected_bytes: int) -> bool:
         """Return whether writes leave room for the indexes that are being built. No key is evicted for a projection."""
-        machine, config = self._replica.machine, self._replica.config
+        machine = self._replica.machine
+        config = self._replica.config
         if machine.memory.used_bytes + projected_bytes <= config.maxmemory:
             return True
         # Eviction can make the room once the rows exist.
@@ -195,7 +197,8 @@ class MemoryLimit:
 
         So memory above the limit shrinks however fast clients write, and a small write waits for few evictions.
         """
-        evictor, now_ms = self._evictor, self._now_ms()
+        evictor = self._evictor
+        now_ms = self._now_ms()
         before = evictor.leaving_bytes
         victims = [] if self._leaving else evictor.victims(excess, now_ms, SLICE_VICTIMS)
         wanted = min(excess, EVICTION_FACTOR * write_bytes) - (evictor.leaving_bytes - before)
@@ -239,7 +242,8 @@ class MemoryLimit:
         keys = sum([database.key_count for database in machine.databases])
         if keys < min(SPARSE_KEYS, MEASURE_SHARE * self._evicted_since_measured):
             machine.memory.refresh()
-            self._overhead_bytes, self._evicted_since_measured = machine.memory.overhead_bytes, 0
+            self._overhead_bytes = machine.memory.overhead_bytes
+            self._evicted_since_measured = 0
 
     def _touch(self, call: Call) -> None:
         if not call.session.no_touch:

@@ -153,11 +153,13 @@ class ScriptCommands:
 
     def begin_script(self, session: Session, work: Work, slot: int | None = None) -> None:
         """Take the calls of a script from now on. Hot path. ``slot``: with shards, the only one that it may use."""
-        self._session, self._work = session, work
+        self._session = session
+        self._work = work
         self._observer = self._host.observer_for(session)
         self._slot = slot
         self._prefixes = None if session.forbids is None else self._host.prefixes_for(session)
-        self.has_written, self.last_error = False, None
+        self.has_written = False
+        self.last_error = None
         is_restricted = self._prefixes is not None or self._slot is not None
         self._checks_each = self.is_short_of_memory or is_restricted or self._observer is not None
         if self._plain_calls is not None:
@@ -166,7 +168,8 @@ class ScriptCommands:
     def _call(self, args: list[bytes], _protocol: int) -> Reply:
         usage = self._plain_by_name.get(args[0])
         if usage is not None and not self._checks_each:
-            spec, size_bytes = usage.spec, sum(map(len, args))
+            spec = usage.spec
+            size_bytes = sum(map(len, args))
             is_allowed = not (spec.is_write and self._work.read_only)
             if is_allowed and spec.arity_min <= len(args) <= spec.arity_max and size_bytes <= self._short_bytes:
                 return self._run(usage, args, size_bytes)
@@ -234,7 +237,8 @@ class ScriptCommands:
             return NotWithShards(f"with shards, {spec.name.upper()} would reach only one of them; send it by itself")
         try:
             # A write will be logged, and must then pass the check of the log's level too.
-            slot, level = slot_of_command(spec, args), self._draft.context.tables.level
+            slot = slot_of_command(spec, args)
+            level = self._draft.context.tables.level
             if slot in (NO_SLOT, self._slot) and (level >= LEVEL_4 or slot_of_command(spec, args, level) == slot):
                 return None
         except CrossSlot:
@@ -244,7 +248,8 @@ class ScriptCommands:
         return NotWithShards(NO_KEYS_DECLARED if self._slot == NO_SLOT else OTHER_SLOT)
 
     def _refusal_of_size(self, spec: CommandSpec, args: Args) -> RedanError | None:
-        config, db = self._host.config, self._draft.context.db
+        config = self._host.config
+        db = self._draft.context.db
         try:
             if sum(map(len, args)) > self._short_bytes:
                 if (longest := max(map(len, spec.keys_of(args)), default=0)) > config.key_bytes_max:
@@ -276,7 +281,8 @@ class ScriptCommands:
         return self._run(self._usage_of(spec), args)
 
     def _run(self, usage: _Usage, args: Args, size_bytes: int = 0) -> Reply:
-        spec, draft = usage.spec, self._draft
+        spec = usage.spec
+        draft = self._draft
         started_ns = perf_counter_ns()
         if spec.is_write:
             if spec.sizes_after is not None and spec.deny_oom:
@@ -330,7 +336,8 @@ class ScriptCommands:
 
     def _count_growth(self, spec: CommandSpec, args: Args) -> None:
         """Count the memory that a write is about to add, here and then on every node. Raise NoRoom."""
-        db, sizes_after = self._draft.context.db, spec.sizes_after
+        db = self._draft.context.db
+        sizes_after = spec.sizes_after
         assert sizes_after is not None
 
         def size_at(key: bytes) -> int:
@@ -342,13 +349,15 @@ class ScriptCommands:
         with suppress(RequestError):
             more_bytes = sum([size - size_at(key) for key, size in sizes_after(args, size_at).items()])
         if more_bytes > 0:
-            added_bytes, largest_bytes = self.added_bytes + more_bytes, max(self._largest_bytes, more_bytes)
+            added_bytes = self.added_bytes + more_bytes
+            largest_bytes = max(self._largest_bytes, more_bytes)
             stored_bytes = self._draft.journal.added_bytes
             string_bytes = 0 if spec.check_growth is None else more_bytes
             refusal = self._host.refusal_of_growth(added_bytes, largest_bytes, string_bytes, stored_bytes)
             if refusal is not None:
                 raise NoRoom(refusal)
-            self.added_bytes, self._largest_bytes = added_bytes, largest_bytes
+            self.added_bytes = added_bytes
+            self._largest_bytes = largest_bytes
 
     def _usage_of(self, spec: CommandSpec) -> _Usage:
         if spec not in self._usages:

@@ -32,8 +32,11 @@ class CallInParts(Session):
         # later: the calls that the same session has queued after this one.
         caller = self.caller = call.session
         super().__init__(caller.id, caller.address, caller.local_address, caller.created_s)
-        self.user, self.forbids, self.protocol = caller.user, caller.forbids, caller.protocol
-        self.due_s, self.on_script_reads = caller.due_s, caller.on_script_reads
+        self.user = caller.user
+        self.forbids = caller.forbids
+        self.protocol = caller.protocol
+        self.due_s = caller.due_s
+        self.on_script_reads = caller.on_script_reads
         self.add_pending()
         self._replica = replica
         self._term = replica.status.node.term
@@ -57,7 +60,9 @@ class CallInParts(Session):
         self._replica.timers.after(0, self._hand_over)
 
     def _pass_on(self, replies: list[Reply]) -> None:
-        replica, call, count = self._replica, self._unanswered, len(replies)
+        replica = self._replica
+        call = self._unanswered
+        count = len(replies)
         caller = call.session
         caller.work_ns += self.take_work_ns()
         if any(type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError) for reply in replies):
@@ -85,7 +90,8 @@ class CallInParts(Session):
 
     def _pass_on_later(self) -> None:
         """Queue the session's later calls again. Forwarded ones may run only in the term that they were meant for."""
-        caller, replica = self.caller, self._replica
+        caller = self.caller
+        replica = self._replica
         for call in self._later:
             if caller.kind in LEADER_ONLY and self._has_lost_leadership:
                 replica.runner.answer(call, call.refused(NoLeader()).with_refusals([]))

@@ -32,7 +32,8 @@ class BatchReads:
     """The reads of one batch, and a watcher of the draft's changes. It is created by the first tracked script."""
 
     def __init__(self, draft: Draft, index: int, running_session: Callable[[], Session]) -> None:
-        self._draft, self._journal = draft, draft.journal
+        self._draft = draft
+        self._journal = draft.journal
         self._index = index
         self._running_session = running_session
         self._reads: dict[Session, ScriptReads] = {}

@@ -115,7 +115,8 @@ class SharedSession(Session):
     def deliver(self, replies: list[Reply]) -> None:
         """Give each connection its replies. Hot path."""
         while replies and not self.is_closed:
-            group, start = self.groups[0], self._answered
+            group = self.groups[0]
+            start = self._answered
             missing = len(group.commands) - start
             own, replies = (replies, []) if len(replies) <= missing else (replies[:missing], replies[missing:])
             self._answered += len(own)
@@ -191,7 +192,9 @@ class SharedCalls:
 
     def submit(self, call: Call, raw: bytes | None) -> bool:
         """Take an admitted pipeline of one script command; return False if it could overtake a pending call."""
-        session, spec, router = call.session, call.specs[0], self.router
+        session = call.session
+        spec = call.specs[0]
+        router = self.router
         may_share = router.is_forwarding and _may_share_call(session, spec)
         group = self._newest.get(session.lane) if session.pending else self._first.get((spec, call.db, session.user))
         if not may_share or (session.pending and group is None):
@@ -218,7 +221,8 @@ class SharedCalls:
         if shared is None or shared.user != user or self._spare_version != self._node.permissions.version:
             shared = SharedSession(self, 0)
             self._node.permissions.represent(shared, user)
-        shared.id, shared.db = self._ids.next_session_id(), db
+        shared.id = self._ids.next_session_id()
+        shared.db = db
         self._node.calls[shared.id] = shared
         return shared
 
@@ -244,7 +248,8 @@ class SharedCalls:
             if shared.client_lane is not None:
                 self._newest.pop(shared.client_lane, None)
             elif not (shared.is_closed or shared.pending or shared.holds or shared.is_in_doubt or shared.forbids):
-                self._spare, self._spare_version = shared, self._node.permissions.version
+                self._spare = shared
+                self._spare_version = self._node.permissions.version
 
     def _flush_soon(self) -> None:
         if not self._is_flush_due:

@@ -41,7 +41,8 @@ class DatasetWalks:
                 yield POLL_SECONDS
                 continue
             served, self._waiting = self._waiting, []
-            walk, digest = machine.begin_digest(), DatasetDigest(machine.clock.expired_ms)
+            walk = machine.begin_digest()
+            digest = DatasetDigest(machine.clock.expired_ms)
             # The walk stops early if all its clients have disconnected.
             while not all(each.is_resolved for each in served) and (chunk := walk.next_slice(SLICE_KEYS)) is not None:
                 digest.add(chunk)
@@ -50,4 +51,5 @@ class DatasetWalks:
             text = Status(shown(digest.total()))
             for pending in served:
                 pending.resolve(text)
-        self._waiting, self._is_walking = [], False
+        self._waiting = []
+        self._is_walking = False

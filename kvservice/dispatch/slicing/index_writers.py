@@ -85,8 +85,12 @@ class IndexWriters:
     ) -> None:
         self.deciding_backlogs_ms: Callable[[], Mapping[int, int]] = self.own_backlogs_ms
         """Returns the backlogs that decide, in the same form. cluster/fitness replaces a single node's own."""
-        self._machine, self._db, self._indexing = machine, machine.databases[0], work
-        self._status, self._timers, self._holds = status, timers, holds
+        self._machine = machine
+        self._db = machine.databases[0]
+        self._indexing = work
+        self._status = status
+        self._timers = timers
+        self._holds = holds
         self._config = config
         self._buckets: dict[int, _Bucket] = {}
         self._waiting: dict[Session, _Wait] = {}
@@ -102,7 +106,8 @@ class IndexWriters:
         The indexes share the node's time, so each also waits for as much work of every other one as it has itself.
         """
         built = sorted([(updater.backlog_ms, updater.id) for updater in self._indexing.busy() if updater.is_built])
-        backlogs_ms, of_smaller_ms = {}, 0
+        backlogs_ms = {}
+        of_smaller_ms = 0
         for position, (work_ms, index_id) in enumerate(built):
             backlog_ms = of_smaller_ms + work_ms * (len(built) - position)
             of_smaller_ms += work_ms
@@ -127,7 +132,8 @@ class IndexWriters:
 
     def hold(self, write: Write) -> None:
         """Hold the session of a write until its turn."""
-        session, slowed = write.session, self._slowed_indexes_of(write)
+        session = write.session
+        slowed = self._slowed_indexes_of(write)
         index_id = min(slowed, key=lambda updater: self._buckets[updater.id].tokens_ms).id
         self._waiting[session] = _Wait(self._timers.now(), index_id, sum(each.key_ms for each in slowed) / 1000)
         self._holds.hold(session, Hold.INDEX)

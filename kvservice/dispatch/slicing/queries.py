@@ -79,10 +79,15 @@ class Queries:
         budget: MemoryBudget,
         finish_reads: Callable[[Call, list[Reply]], None],
     ) -> None:
-        self._runner, self._indexing, self._status, self._budget = runner, indexing, status, budget
-        self._now, self._finish_reads = timers.now, finish_reads
+        self._runner = runner
+        self._indexing = indexing
+        self._status = status
+        self._budget = budget
+        self._now = timers.now
+        self._finish_reads = finish_reads
         self._machine = machine = runner.machine
-        self._db, self._table = machine.databases[0], machine.tables.of(IndexTable)
+        self._db = machine.databases[0]
+        self._table = machine.tables.of(IndexTable)
         self.running: dict[ViewJob, None] = {}
         """The oldest first."""
         self._waiting: dict[bytes, deque[_Confirmed]] = {}
@@ -102,7 +107,8 @@ class Queries:
         return self._start(query)
 
     def _start(self, query: _Confirmed) -> bool:
-        machine, call = self._machine, query.call
+        machine = self._machine
+        call = query.call
         try:
             [job] = cast("list[Job]", machine.call(machine.select(call.db), call.specs[0], call.commands, WALK))
         except RedanError:
@@ -162,7 +168,8 @@ class Queries:
 
     def _obstacle(self, name: bytes) -> RedanError | None:
         """Return why a query on an index cannot begin now."""
-        updater, db = self._updater(name), self._db
+        updater = self._updater(name)
+        db = self._db
         if updater is None:
             return None
         if (

@@ -79,7 +79,8 @@ class SliceScheduler:
             self.until_ns = self._now_ns() + (0 if self._is_turn_used_up() else self.budget_ns)
 
     def _turn(self) -> None:
-        self.until_ns, self._factor = self._now_ns() + self.budget_ns, 1
+        self.until_ns = self._now_ns() + self.budget_ns
+        self._factor = 1
         try:
             # The count is fixed first: tasks that keep adding tasks must not keep the turn from ending.
             for _ in range(sum(map(len, self._queues.values()))):

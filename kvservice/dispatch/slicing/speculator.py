@@ -100,7 +100,8 @@ class Speculator:
 
     def _run_slice(self, session: Session, run: Callable[[], bool]) -> bool:
         costs = self._runner.write_costs
-        started_ns, started_s = perf_counter_ns(), 0.0 if costs is None else costs.now()
+        started_ns = perf_counter_ns()
+        started_s = 0.0 if costs is None else costs.now()
         is_paused = run()
         self._machine.write_ns += perf_counter_ns() - started_ns
         if costs is not None:
