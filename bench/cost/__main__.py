@@ -5,7 +5,7 @@
     python -m bench.cost --nodes 1 --case limiter:1 --trace  every Python call of one job
     python -m bench.cost --instructions --checkout ../old --save old.json
     python -m bench.cost --instructions --against old.json --top 20
-    python -m bench.cost --read-leases                       writes with and without read leases, beside 0.4.0
+    python -m bench.cost --read-mode follower-lease --gap 1  three nodes that hold and renew read leases
 
 Compare only runs with the same cases in the same order, the same version of Python and the same compiler.
 """
@@ -26,18 +26,12 @@ from bench.cost.counters import Bytecodes, Counts, Instructions, Meter
 from bench.cost.loads import BULLMQ_SCRIPTS, LOADS
 from bench.cost.lockstep import HERE, Order, started
 from bench.lib import read_leases
-from bench.lib.baseline import COMMIT, built_baseline
 from bench.lib.report import ROOT
 
 BASELINE: Final = HERE / "baseline.json"
 PYTHON: Final = "{}.{}".format(*sys.version_info)
 GROWTH_MAX: Final = 0.02
 NODES: Final = (1, 3)
-LEASE_CASES: Final = ("set:1", "set:50", "set:1:f")
-LEASE_GAP_MS: Final = 1
-"""Renewals cost the same in every second, so their share depends on the rate. This is about that of a lone client."""
-GROWTH_WITHOUT_LEASES_MAX: Final = 0.01
-GROWTH_WITH_LEASES_MAX: Final = 0.07
 
 Rows = dict[str, dict[str, float]]
 """The counts for one job of all servers together, by row and unit."""
@@ -58,16 +52,15 @@ def parse(arguments: list[str] | None = None) -> argparse.Namespace:
     add("--save", type=Path, metavar="FILE")
     add("--against", type=Path, metavar="FILE", help=f"fail if a case costs over {GROWTH_MAX * 100:.0f} %% more")
     add("--store", action="store_true", help="replace the baseline")
-    add("--read-leases", action="store_true", help=f"compare three nodes that hold read leases with {COMMIT}")
+    add("--read-mode", choices=[read_leases.FOLLOWER_LEASE], help="count three nodes that all hold read leases")
     options = parser.parse_args(arguments)
-    if options.read_leases:
-        if options.redis or options.save or options.against:
-            parser.error("--read-leases makes its own comparison")
-        options.nodes, options.gap = [3], options.gap or LEASE_GAP_MS
-        options.case = options.case or [*map(case_of, LEASE_CASES)]
+    if options.read_mode:
+        if options.redis:
+            parser.error("--read-mode is a setting of Redan")
+        options.nodes = [3]
     if options.redis:
         options.instructions, options.nodes = True, [1]
-    is_usual = not (options.case or options.instructions or options.gap)
+    is_usual = not (options.case or options.instructions or options.gap or options.read_mode)
     if options.store and not (is_usual and tuple(options.nodes) == NODES):
         parser.error("--store takes no options that change what is counted")
     if 1 in options.nodes and any(case.is_at_follower for case in options.case or ()):
@@ -90,9 +83,9 @@ def missing_tools(options: argparse.Namespace) -> list[str]:
     return [name for name in is_missing if is_missing[name]]
 
 
-def grown(rows: Rows, before: Rows, unit: str, growth_max: float = GROWTH_MAX) -> list[str]:
+def grown(rows: Rows, before: Rows, unit: str) -> list[str]:
     """Return the rows that cost more than before, beyond the tolerance."""
-    return [name for name in rows if name in before and rows[name][unit] > before[name][unit] * (1 + growth_max)]
+    return [name for name in rows if name in before and rows[name][unit] > before[name][unit] * (1 + GROWTH_MAX)]
 
 
 def _cells(totals: Mapping[str, float], before: Mapping[str, float]) -> Iterator[str]:
@@ -116,9 +109,10 @@ def _print_details(role: str, counts: Counts, case: Case, waves: int, options: a
         print(f"    {' ' * depth}{name} {bytecodes}")
 
 
-def _count(meter: Meter, options: argparse.Namespace, before: Rows, *, with_leases: bool = False) -> Rows:
+def _count(meter: Meter, options: argparse.Namespace, before: Rows) -> Rows:
     """Count all cases, and print each as it is done."""
     rows: Rows = {}
+    with_leases = options.read_mode is not None
     flags = read_leases.OPTIONS if with_leases else ()
     for nodes in options.nodes:
         with started(None if options.redis else options.checkout.resolve(), nodes, meter.prefix, flags) as servers:
@@ -134,34 +128,10 @@ def _count(meter: Meter, options: argparse.Namespace, before: Rows, *, with_leas
     return rows
 
 
-def _compare_read_leases(meter: Meter, options: argparse.Namespace) -> str | None:
-    """Count the release, and this checkout without and with read leases; return the targets that are missed."""
-    print(f"{COMMIT}:")
-    release = _count(meter, argparse.Namespace(**vars(options) | {"checkout": built_baseline(None)}), {})
-    print(f"\nThe default mode, and its ratio to {COMMIT}:")
-    default = _count(meter, options, release)
-    print(f"\nAll leases held, and the ratio to {COMMIT}:")
-    leased = _count(meter, options, release, with_leases=True)
-    print("\nAll leases held, and the ratio to the default mode:")
-    for name, row in leased.items():
-        print(f"{name:28}", *_cells(row, default[name]))
-    missed = [
-        f"{name} costs over {growth_max:.0%} more than in {COMMIT} {how} leases"
-        for how, rows, growth_max in (
-            ("without", default, GROWTH_WITHOUT_LEASES_MAX),
-            ("with", leased, GROWTH_WITH_LEASES_MAX),
-        )
-        for name in grown(rows, release, meter.unit, growth_max)
-    ]
-    return "\n".join(missed) or None
-
-
 def main(arguments: list[str] | None = None) -> str | None:
     """Run the meter; return why it fails, if it does."""
     options = parse(arguments)
     meter: Meter = Instructions() if options.instructions else Bytecodes()
-    if options.read_leases:
-        return _compare_read_leases(meter, options)
     stored: Any = json.loads(options.against.read_text()) if options.against else {"python": PYTHON, "rows": {}}
     before: Rows = stored["rows"] if stored["python"] == PYTHON else {}
     rows = _count(meter, options, before)

@@ -16,7 +16,7 @@ SUITE: Final = Suite(
         "shard_move": "--keys 1000",
         "shard_costs": "--rounds 1 --scale 0.01",
         "key_order": "--keys 20000",
-        "indexes": "--documents 1000 --seconds 0.2 --no-baseline",
+        "indexes": "--documents 1000 --seconds 0.2",
         "local_reads": "--rounds 1 --seconds 0.2",
         "watchers": "--watchers 10 --changes 100 --seconds 1",
         "idle": "1",

@@ -1,13 +1,12 @@
-"""What indexes cost, beside release 0.4.0, and how long they hold up others: ``python -m bench.features.indexes``.
+"""What indexes cost, and how long they hold up others: ``python -m bench.features.indexes``.
 
-    documents     build, queries and writes of an index on documents of 1 KB, beside the release
-    texts         build and queries of a tenth as many hashes with 150 words each, beside the release
-    one-node      another client's SET beside a build, a query and a bulk load, in this checkout
+    documents     build, queries and writes of an index on documents of 1 KB
+    texts         build and queries of a tenth as many hashes with 150 words each
+    one-node      another client's SET beside a build, a query and a bulk load
     three-nodes   the same, with each of the two clients at the leader and at a follower
 
-Queries are medians at one client, which asks both sides in turn. Bulk writes are pipelines of 500, and are timed until
-the index has them. The release builds postings of words only after the first query for a word, which is not part of
-its build time here. No node takes snapshots, so that none falls into the run of one side only.
+Queries are medians at one client. Bulk writes are pipelines of 500, and are timed until the index has them. No node
+takes snapshots.
 
 With ``--read-mode``, the three nodes have that mode, and a client at each of them reads 50 times a second. "Local
 reads" has the share at the leader and at each follower, in which queries count too.
@@ -22,14 +21,12 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import accumulate
-from pathlib import Path
 from random import Random
 from statistics import median
 from time import perf_counter, sleep
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.features.documents import CREATE, FIRST_PLACED, document, milliseconds
-from bench.lib.baseline import COMMIT, built_baseline
 from bench.lib.clusters import RedanCluster
 from bench.lib.experiment import Cell, Table, print_and_save, progress
 from bench.lib.read_leases import FOLLOWER_LEASE, local_shares, on_loopback, reading_at, reads_at, wait_for_leases
@@ -102,9 +99,9 @@ class Node:
 
 
 @contextmanager
-def started(size: int, fsync: str, checkout: Path | None = None, flags: Sequence[str] = ()) -> Iterator[list[Node]]:
+def started(size: int, fsync: str, flags: Sequence[str]) -> Iterator[list[Node]]:
     """Start an empty cluster, and return its nodes with the leader first."""
-    with RedanCluster(size, [*NO_SNAPSHOTS, "--fsync", fsync, *flags], checkout) as cluster, ExitStack() as clients:
+    with RedanCluster(size, [*NO_SNAPSHOTS, "--fsync", fsync, *flags]) as cluster, ExitStack() as clients:
         cluster.start()
         leader = cluster.leader()
         numbers = sorted(cluster.numbers, key=lambda number: number != leader)
@@ -126,52 +123,30 @@ def build(nodes: Sequence[Node], create: bytes, count: int) -> None:
         node.wait_for_index(words[1], count)
 
 
-# -- beside the release -----------------------------------------------------------------------------------------------
+# -- the cost of an index ---------------------------------------------------------------------------------------------
 
 
-def compared(measure: str, results: Sequence[float]) -> Row:
-    """Return a row for the result of this checkout and, if there is one, that of the release."""
-    if len(results) == 1:
-        return [measure, results[0], None, None]
-    ours, theirs = results
-    return [measure, ours, theirs, ours / theirs if theirs else None]
+def build_rows(node: Node, create: bytes, count: int) -> Iterator[Row]:
+    """Build an index, and yield its time and memory."""
+    before = node.memory_at_rest()
+    yield [f"Build of {count:,}, s", milliseconds(partial(build, [node], create, count)) / 1000]
+    yield ["Growth of the process for each, bytes", (node.memory_at_rest() - before) / count]
 
 
-def build_rows(sides: Sequence[Node], create: bytes, count: int, word: str) -> Iterator[Row]:
-    """Build an index on each side. A query for a word then makes the release add its postings of words."""
-    times, sizes = [], []
-    for side in sides:
-        before = side.memory_at_rest()
-        times.append(milliseconds(partial(build, [side], create, count)) / 1000)
-        side.search(create.split()[1], word)
-        sizes.append((side.memory_at_rest() - before) / count)
-    yield compared(f"Build of {count:,}, s", times)
-    yield compared("Growth of the process for each, bytes", sizes)
+def query_ms(node: Node, index: bytes, queries: Sequence[str], options: str = "") -> float:
+    """Return the median time of some queries."""
+    return median(milliseconds(partial(node.search, index, query, options)) for query in queries)
 
 
-def query_times(sides: Sequence[Node], index: bytes, queries: Sequence[str], options: str = "") -> list[float]:
-    """Return each side's median time for some queries, in ms. All sides must find equally many keys."""
-    times: dict[Node, list[float]] = {side: [] for side in sides}
-    for query in queries:
-        totals = set()
-        for side in sides:
-            began = perf_counter()
-            totals.add(side.search(index, query, options))
-            times[side].append((perf_counter() - began) * 1000)
-        if len(totals) > 1:
-            raise RuntimeError(f"the sides disagree on the matches of {query}: {totals}")
-    return [median(each) for each in times.values()]
-
-
-def write_rate(side: Node, commands: Sequence[bytes], count_after: int) -> float:
+def write_rate(node: Node, commands: Sequence[bytes], count_after: int) -> float:
     """Return how many writes of documents a node applies and indexes in a second."""
     began = perf_counter()
-    side.write(commands)
-    side.wait_for_index(b"orders", count_after)
+    node.write(commands)
+    node.wait_for_index(b"orders", count_after)
     return len(commands) / (perf_counter() - began)
 
 
-def documents(sides: Sequence[Node], count: int) -> Iterator[Row]:
+def documents(node: Node, count: int) -> Iterator[Row]:
     """Measure an index with two tags, two numbers and a short text."""
     random = Random(0)
 
@@ -179,9 +154,8 @@ def documents(sides: Sequence[Node], count: int) -> Iterator[Row]:
         starts = [FIRST_PLACED + random.randrange(count - size) for _ in range(repeats)]
         return [f"@placed:[{start} ({start + size}]" for start in starts]
 
-    for side in sides:
-        side.fill(count)
-    yield from build_rows(sides, CREATE, count, "7")
+    node.fill(count)
+    yield from build_rows(node, CREATE, count)
     narrow = [f"@customer:{{c{random.randrange(count // 10)}}} @state:{{open|paid}}" for _ in range(1000)]
     for name, queries, options in (
         ("10 matches, sorted", narrow, "SORTBY total"),
@@ -191,12 +165,12 @@ def documents(sides: Sequence[Node], count: int) -> Iterator[Row]:
         ("Half, sorted", ["@state:{open}"] * 15, "SORTBY total DESC"),
         ("Phrase in all", ['"spare parts"'] * 5, ""),
     ):
-        yield compared(f"{name}, ms", query_times(sides, b"orders", queries, options))
+        yield [f"{name}, ms", query_ms(node, b"orders", queries, options)]
     more = min(count // 4, WRITES_MAX)
     inserts = [insertion(count + number) for number in range(more)]
-    yield compared("Inserts per s", [write_rate(side, inserts, count + more) for side in sides])
+    yield ["Inserts per s", write_rate(node, inserts, count + more)]
     deletes = [encode(b"DEL", b"order:%d" % number) for number in range(more)]
-    yield compared("Deletes per s", [write_rate(side, deletes, count) for side in sides])
+    yield ["Deletes per s", write_rate(node, deletes, count)]
 
 
 def vocabulary(random: Random) -> list[str]:
@@ -206,7 +180,7 @@ def vocabulary(random: Random) -> list[str]:
     return [stem + ending for ending in ("", "s", "ing") for stem in stems][:VOCABULARY]
 
 
-def texts(sides: Sequence[Node], count: int) -> Iterator[Row]:
+def texts(node: Node, count: int) -> Iterator[Row]:
     """Measure an index on long texts, whose words have the frequencies of Zipf's law."""
     random = Random(0)
     words = vocabulary(random)
@@ -215,16 +189,15 @@ def texts(sides: Sequence[Node], count: int) -> Iterator[Row]:
     for number in range(count):
         body = " ".join(random.choices(words, cum_weights=weights, k=WORDS_PER_TEXT))
         commands.append(encode(b"HSET", b"text:%d" % number, b"body", body.encode(), b"user", b"%d" % (number % 100)))
-    for side in sides:
-        side.write(commands)
-    yield from build_rows(sides, CREATE_TEXTS, count, words[9000])
+    node.write(commands)
+    yield from build_rows(node, CREATE_TEXTS, count)
     for name, query in (
         ("Rare word", words[9000]),
         ("Frequent word", words[5]),
         ("Phrase of frequent words", f'"{words[3]} {words[8]}"'),
         ("Prefix", f"{words[700][:5]}*"),
     ):
-        yield compared(f"{name}, ms", query_times(sides, b"texts", [query] * 15))
+        yield [f"{name}, ms", query_ms(node, b"texts", [query] * 15)]
 
 
 # -- another client's SET ---------------------------------------------------------------------------------------------
@@ -316,7 +289,7 @@ def measure(part: str, options: argparse.Namespace) -> Table:
     count = options.documents
     with ExitStack() as stack:
         flags = ["--read-mode", options.read_mode] if options.read_mode and part == "three-nodes" else []
-        nodes = stack.enter_context(started(3 if part == "three-nodes" else 1, options.fsync, flags=flags))
+        nodes = stack.enter_context(started(3 if part == "three-nodes" else 1, options.fsync, flags))
         if flags:
             stack.enter_context(reading_at(on_loopback([node.port for node in nodes])))
         if part in ("one-node", "three-nodes"):
@@ -333,10 +306,8 @@ def measure(part: str, options: argparse.Namespace) -> Table:
             ]
             rows = waits(nodes, count, options.seconds, pool)
             return Table(f"{part}, 99th percentile of another client's SET in ms", head, list(rows))
-        if not options.no_baseline:
-            nodes += stack.enter_context(started(1, options.fsync, built_baseline(options.baseline)))
-        rows = documents(nodes, count) if part == "documents" else texts(nodes, count // 10)
-        return Table(part, ["Measure", "This checkout", COMMIT, "Ratio"], list(rows))
+        rows = documents(nodes[0], count) if part == "documents" else texts(nodes[0], count // 10)
+        return Table(part, ["Measure", "Result"], list(rows))
 
 
 def main() -> None:
@@ -344,8 +315,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--documents", type=int, default=100_000)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
-    parser.add_argument("--baseline", type=Path, help=f"a built checkout of {COMMIT}; by default one is made in build/")
-    parser.add_argument("--no-baseline", action="store_true", help="measure only this checkout")
     parser.add_argument("--fsync", choices=("always", "os"), default="always")
     parser.add_argument("--read-mode", choices=("linearizable", FOLLOWER_LEASE), help="for three-nodes")
     parser.add_argument("--seconds", type=float, default=4, help="for which SETs are timed alone and beside a query")

@@ -24,7 +24,7 @@ from itertools import pairwise
 from random import Random, uniform
 from statistics import median
 from time import monotonic, sleep
-from typing import Final, NamedTuple
+from typing import Final
 
 from bench.apps.delays import on_slow_disk
 from bench.apps.deployments import Deployment, deployed
@@ -57,25 +57,14 @@ AFTER_KILL_SECONDS: Final = 0.3
 """Writes are watched until one is acknowledged this long after the kill, because one may be under way at that time."""
 PAUSE_SECONDS_MAX: Final = 30.0
 
-
-class Row(NamedTuple):
-    """What is measured, and the target for the mode."""
-
-    title: str
-    target: float
-    is_rate: bool = False
-    compared_with: str | None = REDIS
-    """The side to which the target is a ratio."""
-
-
-ROWS: Final = {
-    "get": Row("GET's median without writes, ms", 2),
-    "mixed-get": Row("GET's median with 5 % writes, ms", 2.5),
-    "mixed-rate": Row("Commands per s with 5 % writes", 0.9, is_rate=True),
-    "sessions": Row("Sessions per s", 0.9, is_rate=True),
-    "kill-leader": Row("Pause of writes after kill -9 of the leader, ms", 150, compared_with=None),
-    "kill-follower": Row("Pause of writes after kill -9 of a follower, ms", 150, compared_with=None),
-    "slow-disk": Row("SET's median with a follower's syncs of 10 ms, ms", 1.5, compared_with=DEFAULT),
+TITLES: Final = {
+    "get": "GET's median without writes, ms",
+    "mixed-get": "GET's median with 5 % writes, ms",
+    "mixed-rate": "Commands per s with 5 % writes",
+    "sessions": "Sessions per s",
+    "kill-leader": "Pause of writes after kill -9 of the leader, ms",
+    "kill-follower": "Pause of writes after kill -9 of a follower, ms",
+    "slow-disk": "SET's median with a follower's syncs of 10 ms, ms",
 }
 BESIDE_REDIS: Final[dict[str, tuple[Load, int]]] = {
     "get": (LOADS["get-1"], 6600),
@@ -84,8 +73,7 @@ BESIDE_REDIS: Final[dict[str, tuple[Load, int]]] = {
     "sessions": (LOADS["sessions"], 0),
 }
 """The load of a row and its arrivals per second, or 0 for clients that never pause."""
-HEAD: Final = ("Measure", REDIS, *MODES, "Judged: default", f"Judged: {FOLLOWER_LEASE}", "Target", "Met", "Local reads")
-MEASURED: Final = ("Measure", REDIS, *MODES, "Local reads")
+HEAD: Final = ("Measure", REDIS, *MODES, "Local reads")
 
 Turn = Callable[[int], tuple[float, Sequence[Reads]]]
 """Takes the number of a round; returns one side's figure, and the reads at its nodes."""
@@ -93,7 +81,7 @@ Turn = Callable[[int], tuple[float, Sequence[Reads]]]
 
 def compare(name: str, turns: Mapping[str, Turn], rounds: int) -> list[Cell]:
     """Let the sides take their turns, and return the row."""
-    row, random = ROWS[name], Random(name)
+    random = Random(name)
     figures: dict[str, list[float]] = {side: [] for side in turns}
     reads = []
     for number in range(rounds):
@@ -104,12 +92,8 @@ def compare(name: str, turns: Mapping[str, Turn], rounds: int) -> list[Cell]:
     for side, values in figures.items():
         progress(f"{name}, {side}: {' '.join(f'{value:.5g}' for value in values)}")
     medians = {side: median(values) for side, values in figures.items()}
-    default, ours = (medians[side] / (medians[row.compared_with] if row.compared_with else 1) for side in MODES)
-    unit = f"of {row.compared_with}" if row.compared_with else "ms"
-    target = f"{'at least' if row.is_rate else 'at most'} {row.target} {unit}"
-    is_met = ours >= row.target if row.is_rate else ours <= row.target
     shares = local_shares([Reads(*map(sum, zip(*node, strict=True))) for node in zip(*reads, strict=True)])
-    return [row.title, *map(medians.get, (REDIS, *MODES)), default, ours, target, "yes" if is_met else "NO", shares]
+    return [TITLES[name], *map(medians.get, (REDIS, *MODES)), shares]
 
 
 def turn_of_load(
@@ -238,10 +222,9 @@ def _turn_with_slow_disk(
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", nargs="+", choices=ROWS, default=list(ROWS))
+    parser.add_argument("--only", nargs="+", choices=TITLES, default=list(TITLES))
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seconds", type=float, default=1, help="of a turn; twice as many with the slow disk")
-    parser.add_argument("--no-targets", action="store_true", help="show only what was measured")
     options = parser.parse_args()
     rows: list[list[Cell]] = []
     for part, its_rows in (
@@ -251,8 +234,7 @@ def main() -> None:
     ):
         if names := [name for name in its_rows if name in options.only]:
             rows += part(names, options)
-    head = MEASURED if options.no_targets else HEAD
-    print_and_save("local_reads", Table("", head, [[row[HEAD.index(name)] for name in head] for row in rows]))
+    print_and_save("local_reads", Table("", HEAD, rows))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Earlier commits to compare with. The usual one is 0.4.0, the last release without flow control and views of indexes.
+"""Earlier commits to compare with. The usual one is the latest release.
 
 Guarantees: a commit runs with the same interpreter and packages as this checkout, except for the stemmer of 0.4.0, and
 both have all compiled modules.
@@ -17,7 +17,7 @@ from bench.lib.experiment import progress
 from bench.lib.on_demand import folder_on_demand
 from bench.lib.report import ROOT
 
-COMMIT: Final = "4df262d"
+COMMIT: Final = "5e4013e"
 
 
 def built_baseline(checkout: Path | None) -> Path:
@@ -52,10 +52,10 @@ def _own_packages(checkout: Path) -> list[Path]:
 
 
 def stemmer() -> Path:
-    """Return a folder with the release's stemmer, which would use this checkout's PyStemmer if it could import that."""
+    """Return a folder with the stemmer of 0.4.0, which would use this checkout's PyStemmer if it could import that."""
     folder = folder_on_demand("snowballstemmer")
     if not folder.exists():
-        raise RuntimeError(f"{COMMIT} needs snowballstemmer, which pip could not install")
+        raise RuntimeError("0.4.0 needs snowballstemmer, which pip could not install")
     (folder / "Stemmer.py").write_text("raise ImportError\n")
     return folder
 

@@ -14,7 +14,7 @@ from time import monotonic
 import pytest
 import redis
 
-from bench.lib.baseline import COMMIT, built_baseline
+from bench.lib.baseline import built_commit
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S
@@ -23,6 +23,7 @@ from tests.released.programs import TODAY, Program, released_program
 from tests.released.releases import level_of
 from tests.released.test_upgrade_under_load import check_log
 
+COMMIT = "4df262d"
 KEYS = 2000
 FREE_SHARE = 0.01
 MEASURING_SECONDS = 15
@@ -46,7 +47,7 @@ def release() -> Program:
     program, compiled = released_program(COMMIT), TODAY.environment["REDAN_COMPILED"]
     if compiled == "no":
         return program
-    return program._replace(code=built_baseline(None), environment={**program.environment, "REDAN_COMPILED": compiled})
+    return program._replace(code=built_commit(COMMIT), environment={**program.environment, "REDAN_COMPILED": compiled})
 
 
 def client_of(node: ClusterNode) -> redis.Redis:
