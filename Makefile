@@ -207,7 +207,7 @@ proto-check: install ## Generated files: Lint the protobufs, and check that they
 	$(BIN)/python clients/python/unasync.py --check
 
 .PHONY: config-files
-config-files: install ## Generated files: Generate .env.example, redan.toml and the chart's list of settings
+config-files: install ## Generated files: Generate .env.example, redan.toml, and the chart's VALUES.md and schema
 	$(BIN)/redan config example --format env >.env.example
 	$(BIN)/redan config example --format toml >redan.toml
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
@@ -216,10 +216,6 @@ config-files: install ## Generated files: Generate .env.example, redan.toml and 
 config-check: install ## Generated files: Check that .env.example and redan.toml are up to date
 	$(BIN)/redan config example --format env | diff -u .env.example -
 	$(BIN)/redan config example --format toml | diff -u redan.toml -
-
-.PHONY: helm-docs
-helm-docs: install ## Generated files: Generate the table of helm/redan/VALUES.md and the schema of its settings
-	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
 .PHONY: helm-check
 helm-check: install ## Generated files: Check that the chart's table and schema are up to date

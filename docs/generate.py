@@ -3,7 +3,7 @@
 Some pages are generated whole. In the others, each generated part stands between two HTML comments that name it.
 
 Guarantees: the text depends only on the source, so a test can check that the committed pages are current.
-Leaves to the caller: the chart's values (``make helm-docs``) and the figures of benchmarks (``make bench-docs``).
+Leaves to the caller: the chart's values (``make config-files``) and the figures of benchmarks (``make bench-docs``).
 """
 
 from __future__ import annotations

@@ -21,7 +21,6 @@ from typing import Final, get_args
 
 from bench.apps.deployments import PEERS, Deployment, Route, deployed
 from bench.apps.drivers import BULLMQ, Driver, driving
-from bench.apps.first_script import measure_first_scripts
 from bench.apps.loads import LIMITED_USER, LOADS, READS
 from bench.apps.tables import SIZES, Result, Series, all_tables
 from bench.lib import interpreter
@@ -39,8 +38,7 @@ SETTLE_SECONDS: Final = 0.03
 """After its last reply a load leaves work to followers and replicas, which belongs to its processor time."""
 FLUSH: Final = b"FLUSHDB SYNC"
 """FLUSHALL would restart the timer of Redis's next snapshot."""
-FIRST_SCRIPT: Final = "first-script"
-DEFAULT_LOADS: Final = ("bullmq", "limiter", "lock", "get-1", "set-1", "set-16", FIRST_SCRIPT)
+DEFAULT_LOADS: Final = ("bullmq", "limiter", "lock", "get-1", "set-1", "set-16")
 MICROSECONDS: Final = 1_000_000
 
 
@@ -134,11 +132,11 @@ class Contestant:
 def parse(arguments: list[str]) -> argparse.Namespace:
     """Return the options; exits with 2 if they make no sense."""
     parser = argparse.ArgumentParser(prog="python -m bench.apps", description="Run the loads of applications.")
-    names, products = [*LOADS, FIRST_SCRIPT], [*PEERS, "redan", FOLLOWER_LEASE]
+    products = [*PEERS, "redan", FOLLOWER_LEASE]
     with_steps = [name for name, load in LOADS.items() if load.steps]
     parser.add_argument("--rounds", type=int, help=f"alternating rounds (default {ROUNDS})")
     parser.add_argument("--seconds", type=float, help=f"length of each side's turn in a round (default {SECONDS})")
-    parser.add_argument("--load", nargs="+", choices=names, default=list(DEFAULT_LOADS), dest="loads")
+    parser.add_argument("--load", nargs="+", choices=LOADS, default=list(DEFAULT_LOADS), dest="loads")
     parser.add_argument("--product", nargs="+", choices=products, default=["redis", "redan"], dest="products")
     parser.add_argument(
         "--latency",
@@ -248,9 +246,9 @@ def measure_load(name: str, deployments: Sequence[Deployment], options: argparse
 
 def measure(options: argparse.Namespace, say: Say) -> Result:
     """Run the chosen loads. One that fails does not stop the others."""
-    result: Result = {"series": [], "first_scripts": {}, "failures": []}
+    result: Result = {"series": [], "failures": []}
     names = [name for name in LOADS if name in options.loads]
-    for nodes in options.sizes if names else ():
+    for nodes in options.sizes:
         compares_reads = nodes > 1 and READS in names and "redan" in options.products and not options.routes
         with ExitStack() as stack:
             deployments = [
@@ -266,11 +264,6 @@ def measure(options: argparse.Namespace, say: Say) -> Result:
                 except (RuntimeError, OSError) as error:
                     result["failures"].append(f"{name}: {error}")
                     say(f"FAILED {name}: {error}")
-    if FIRST_SCRIPT in options.loads and "redan" in options.products:
-        try:
-            result["first_scripts"] = measure_first_scripts(options.rounds, options.sizes, options.redan_options)
-        except (RuntimeError, OSError, ValueError) as error:
-            result["failures"].append(f"{FIRST_SCRIPT}: {error}")
     return result
 
 

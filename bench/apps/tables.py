@@ -113,15 +113,6 @@ def follower_beside_leader(result: Result) -> str:
     return _table(["Load", "Per second: leader / follower", "Ratio", "Processor, µs"], rows)
 
 
-def first_scripts(result: Result) -> str:
-    """Return the times of first scripts."""
-    rows: list[list[Cell]] = [
-        [occasion, median(times["first"]), max(times["first"]), median(times["later"])]
-        for occasion, times in result["first_scripts"].items()
-    ]
-    return _table(["After", "First script, ms", "Slowest round, ms", "A later script, ms"], rows)
-
-
 def headlines(result: Result) -> str:
     """Return the rates that the README shows."""
     rows: list[list[Cell]] = []
@@ -153,7 +144,6 @@ def all_tables(result: Result) -> str:
     parts["Latency with random arrivals"] = latencies(result)
     parts["Reads on three nodes"] = read_modes(result)
     parts["A limited user"] = limited_user(result)
-    parts["The first script"] = first_scripts(result)
     return "\n\n".join(f"{title}:\n\n{text}" for title, text in parts.items() if text)
 
 

@@ -159,7 +159,7 @@ def main() -> None:
         else:
             file.write_text(text, encoding="utf-8")
     if arguments.check and is_stale:
-        sys.exit("stale: run make helm-docs")
+        sys.exit("stale: run make config-files")
 
 
 if __name__ == "__main__":

@@ -100,12 +100,11 @@ def test_redis_comparison_benchmark_records_one_value_per_server_and_round(secti
 
 def test_every_application_benchmark_runs_on_redis_valkey_and_redan_and_yields_a_table(tmp_path: Path) -> None:
     skip_without_bench_tools()
-    command = [sys.executable, "-m", "bench.apps", "--quick", "--load", *LOADS, "first-script"]
+    command = [sys.executable, "-m", "bench.apps", "--quick", "--load", *LOADS]
     content = ran([*command, "--product", "redis", "valkey", "redan"], tmp_path)
     measured = [(each["load"], each["product"], each["nodes"]) for each in content["series"] if each["route"] == "all"]
     left_out = {("set-alone", "redis", 3), ("set-alone", "valkey", 3)}
     assert set(measured) == set(product(LOADS, ("redis", "valkey", "redan"), (1, 3))) - left_out
-    assert len(content["first_scripts"]) == 3
     incomplete = [row for row in tables.all_tables(content).splitlines() if "–" in row]
     # Redis has no ratio to itself.
     assert [row for row in incomplete if "one client" not in row and "Redis, clients at" not in row] == []
