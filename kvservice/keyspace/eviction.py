@@ -1,12 +1,11 @@
 """Chooses the keys to evict when the keyspace exceeds ``maxmemory``.
 
 As in Redis, a few keys are sampled at random, a pool keeps the 16 best candidates of this and earlier samples, and the
-best of the pool is evicted. Hit rates (bench/decisions/eviction.py: Zipf reads, room for a tenth of the keys): exact
-LRU 73.2 %, 5 samples 72.8 %, 10 samples 72.9 %, random 69.7 %, the theoretical optimum 83.3 %. Exact LRU needs 88 bytes
-per key and work on every read; sampling needs 26 bytes, and does its work when keys are evicted.
+best of the pool is evicted. That gets nearly the hit rate of exact LRU, with less memory and less work for a read
+(docs/internals/decisions.md).
 
 To evict many keys at once, whole slots are sampled, since hashing makes a slot a random sample of all keys. The best
-one in ``samples`` of their keys is evicted, which takes 12 microseconds per victim instead of 36.
+one in ``samples`` of their keys is evicted, which takes about a third of the time for each victim.
 
 Guarantees: a key is not chosen again until it is ``settled``. One call chooses at most ``VICTIMS_MAX`` victims.
 Leaves to the caller: deleting the victims through the log, so that all nodes delete the same keys; calling ``settled``

@@ -79,10 +79,12 @@ def _allowed(conditions: frozenset[bytes], current_ms: int | None, expiry_ms: in
     return not (b"LT" in conditions and current_ms is not None and expiry_ms >= current_ms)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 command.add(
     expirer("expire", 1000, True), "expire key:0 seconds:integer [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
     keys="RW update", since="1.0.0", level=1, keeps_values=True, summary="Sets the TTL of a key in seconds.",
 )  # fmt: skip
+# Compiled code runs the common cases (commands/fast_cases).
 command.add(
     expirer("pexpire", 1, True), "pexpire key:0 milliseconds:integer [condition<NX | XX | GT | LT>@7.0.0]",
     "write fast", keys="RW update", since="2.6.0", level=1,

@@ -48,6 +48,7 @@ STRING: Final = Status(b"string")
 command = CommandGroup("generic")
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "del key:0+", "write", keys="RM delete", since="1.0.0", level=1, keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum",
@@ -62,6 +63,7 @@ def delete(ctx: Context, args: Args) -> Reply:
     return sum([_delete_some(ctx, keys) for keys in pieces(args[1:])])
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 command.add(
     delete, "unlink key:0+", "write fast", keys="RM delete", since="4.0.0", level=1,
     keeps_values=True, complexity=OF_KEYS,
@@ -87,6 +89,7 @@ def _delete_and_notify(ctx: Context, keys: Args, on_event: Callable[[bytes, byte
     return found
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "exists key:0+", "readonly fast", keys="RO", since="1.0.0", level=1, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum", begin=ManyKeys, begins_from=MANY_ARGUMENTS,

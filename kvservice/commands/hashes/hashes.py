@@ -59,6 +59,7 @@ def store(ctx: Context, fields: AnyHash, args: Args, event: bytes = b"hset", kee
     return added
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "hset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
     complexity=OF_NAMED,
@@ -70,6 +71,7 @@ def hset(ctx: Context, args: Args) -> Reply:
     return store(ctx, opened_hash(ctx, args[1]), args)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "hmset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
     complexity=OF_NAMED,
@@ -89,6 +91,7 @@ def hsetnx(ctx: Context, args: Args) -> Reply:
     return 0 if visible(ctx, fields).get(args[2]) is not None else store(ctx, fields, args)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("hincrby key:0 field increment:integer", "write denyoom fast", keys="RW access update", since="2.0.0", level=2)
 def hincrby(ctx: Context, args: Args) -> Reply:
     """Adds a number to the integer in a field of a hash."""
@@ -138,6 +141,7 @@ def hdel(ctx: Context, args: Args) -> Reply:
     return removed
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("hget key:0 field", "readonly fast", keys="RO access", since="2.0.0", level=2)
 def hget(ctx: Context, args: Args) -> Reply:
     """Returns the value of a field of a hash."""
@@ -145,6 +149,7 @@ def hget(ctx: Context, args: Args) -> Reply:
     return None if fields is None else fields.get(args[2])
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "hmget key:0 field+", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=OF_NAMED, sliced=True
 )
@@ -161,6 +166,7 @@ def _values_of(fields: Hash, names: Args) -> list[bytes | None]:
     return values if len(distinct) == len(names) else [*map(dict(zip(distinct, values, strict=True)).get, names)]
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("hexists key:0 field", "readonly fast", keys="RO", since="2.0.0", level=2)
 def hexists(ctx: Context, args: Args) -> Reply:
     """Returns whether a hash has a field."""
@@ -182,6 +188,7 @@ def hlen(ctx: Context, args: Args) -> Reply:
     return 0 if fields is None else count_live(fields)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "hgetall key:0", "readonly", keys="RO access", since="2.0.0", level=2, complexity=_OF_ALL,
     tips="nondeterministic_output_order", sliced=True,

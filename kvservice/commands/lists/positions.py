@@ -154,6 +154,7 @@ def linsert(ctx: Context, args: Args) -> Reply:
     return len(items)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("lrem key:0 count:integer element", "write", keys="RW delete", since="1.0.0", level=2, complexity=_OF_LIST)
 def lrem(ctx: Context, args: Args) -> Reply:
     """Removes the elements of a list that equal a value."""

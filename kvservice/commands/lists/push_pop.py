@@ -103,12 +103,14 @@ def _put(ctx: Context, key: bytes, text: bytes, left: bool) -> None:
     closed(ctx, key, items, cost, 0)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("lpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
 def lpush(ctx: Context, args: Args) -> Reply:
     """Adds elements at the head of a list."""
     return pushed(ctx, args[1], args[2:], left=True)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("rpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
 def rpush(ctx: Context, args: Args) -> Reply:
     """Adds elements at the tail of a list."""
@@ -138,6 +140,7 @@ def _pop(ctx: Context, args: Args, command: str, left: bool) -> Reply:
     return cast("Reply", popped(ctx, args[1], left, count) if count else [])
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "lpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
     complexity=_OF_POPPED,
@@ -147,6 +150,7 @@ def lpop(ctx: Context, args: Args) -> Reply:
     return _pop(ctx, args, "lpop", left=True)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "rpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
     complexity=_OF_POPPED,
@@ -206,6 +210,7 @@ def lmove(ctx: Context, args: Args) -> Reply:
     return moved(ctx, args[1], args[2], is_left(args[3]), is_left(args[4]))
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "rpoplpush source:0 destination:1", "write denyoom", keys="RW access delete, RW insert", since="1.2.0", level=2
 )
@@ -214,6 +219,7 @@ def rpoplpush(ctx: Context, args: Args) -> Reply:
     return moved(ctx, args[1], args[2], from_left=False, to_left=True)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("llen key:0", "readonly fast", keys="RO", since="1.0.0", level=2)
 def llen(ctx: Context, args: Args) -> Reply:
     """Counts the elements of a list."""

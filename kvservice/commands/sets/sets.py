@@ -33,6 +33,7 @@ _OF_ANSWERED: Final = "O(N) where N is the number of members returned"
 command = CommandGroup("set")
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("sadd key:0 member+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_NAMED)
 def sadd(ctx: Context, args: Args) -> Reply:
     """Adds members to a set."""
@@ -45,6 +46,7 @@ def sadd(ctx: Context, args: Args) -> Reply:
     return added
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("srem key:0 member+", "write fast", keys="RW delete", since="1.0.0", level=2, complexity=_OF_NAMED)
 def srem(ctx: Context, args: Args) -> Reply:
     """Removes members of a set."""
@@ -100,6 +102,7 @@ def smove(ctx: Context, args: Args) -> Reply:
     return 1
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "spop key:0 [count:integer@3.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
     complexity=_OF_ANSWERED, tips="nondeterministic_output",
@@ -163,6 +166,7 @@ def srandmember(ctx: Context, args: Args) -> Reply:
     )
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("scard key:0", "readonly fast", keys="RO", since="1.0.0", level=2)
 def scard(ctx: Context, args: Args) -> Reply:
     """Counts the members of a set."""

@@ -31,6 +31,7 @@ _EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N tha
 command = CommandGroup("sorted-set")
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "zadd key:0 [condition<NX | XX>@3.0.2] [comparison<GT | LT>@6.2.0] [CH=change:token@3.0.2] "
     "[INCR=increment:token@3.0.2] score_member(score:double member)+", "write denyoom fast", keys="RW update",
@@ -163,6 +164,7 @@ def _increased(ctx: Context, key: bytes, member: bytes, amount: float, words: fr
     return score
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "zincrby key:0 increment:integer member", "write denyoom fast", keys="RW access update", since="1.2.0", level=2,
     complexity=_LOG,
@@ -172,6 +174,7 @@ def zincrby(ctx: Context, args: Args) -> Reply:
     return _increased(ctx, args[1], args[3], score_of(args[2]), NO_WORDS)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("zrem key:0 member+", "write fast", keys="RW delete", since="1.2.0", level=2, complexity=_EACH_LOG)
 def zrem(ctx: Context, args: Args) -> Reply:
     """Removes members of a sorted set."""
@@ -187,6 +190,7 @@ def zrem(ctx: Context, args: Args) -> Reply:
     return removed
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("zcard key:0", "readonly fast", keys="RO", since="1.2.0", level=2)
 def zcard(ctx: Context, args: Args) -> Reply:
     """Counts the members of a sorted set."""
@@ -194,6 +198,7 @@ def zcard(ctx: Context, args: Args) -> Reply:
     return 0 if members is None else len(members)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("zscore key:0 member", "readonly fast", keys="RO access", since="1.2.0", level=2)
 def zscore(ctx: Context, args: Args) -> Reply:
     """Returns the score of a member."""
@@ -232,12 +237,14 @@ def _ranked(ctx: Context, args: Args, command: str, from_highest: bool) -> Reply
     return [rank, score] if with_score else rank
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("zrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG)
 def zrank(ctx: Context, args: Args) -> Reply:
     """Returns the rank of a member, counted from the lowest score."""
     return _ranked(ctx, args, "zrank", from_highest=False)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "zrevrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG
 )

@@ -64,6 +64,7 @@ def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
     return reply
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "zpopmin key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0", level=2,
     complexity=_OF_POPPED,
@@ -73,6 +74,7 @@ def zpopmin(ctx: Context, args: Args) -> Reply:
     return _pop(ctx, args, highest=False)
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "zpopmax key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0", level=2,
     complexity=_OF_POPPED,

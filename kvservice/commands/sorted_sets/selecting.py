@@ -49,6 +49,7 @@ def _ranging(span_of: SpanOf | None = None, from_highest: bool | None = None) ->
 _zrange_with_options: Final = _ranging()
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "zrange key:0 start stop [sortby<BYSCORE | BYLEX>@6.2.0] [REV@6.2.0] [LIMIT=offset_count(offset:integer "
     "count:integer)@6.2.0] [WITHSCORES]", "readonly", keys="RO access", since="1.2.0", level=2, complexity=_PART,
@@ -72,10 +73,12 @@ def zrange(ctx: Context, args: Args) -> Reply:
     return cast("Reply", members.names(begin, count)) if count > 0 else []
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _ranging(by_rank, True), "zrevrange key:0 start:integer stop:integer [WITHSCORES]", "readonly", keys="RO access",
     since="1.2.0", level=2, complexity=_PART, sliced=True, summary="Returns members by rank, highest score first.",
 )  # fmt: skip
+# Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _ranging(by_score, False),
     "zrangebyscore key:0 min:double max:double [WITHSCORES@2.0.0] [LIMIT=offset_count(offset:integer count:integer)]",
@@ -159,10 +162,12 @@ command.add(
     _counting(by_text), "zlexcount key:0 min max", "readonly fast", keys="RO access", since="2.8.9", level=2,
     complexity=_LOG, summary="Counts the members within a lexicographic range.",
 )  # fmt: skip
+# Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _removing(by_rank, b"zremrangebyrank"), "zremrangebyrank key:0 start:integer stop:integer", "write",
     keys="RW delete", since="2.0.0", level=2, complexity=_PART, summary="Removes the members within a range of ranks.",
 )  # fmt: skip
+# Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _removing(by_score, b"zremrangebyscore"), "zremrangebyscore key:0 min:double max:double", "write", keys="RW delete",
     since="1.2.0", level=2, complexity=_PART, summary="Removes the members within a range of scores.",

@@ -56,6 +56,7 @@ _BAD_NUMKEYS: Final = "invalid numkeys value"
 command = CommandGroup("string")
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command("get key:0", "readonly fast", keys="RO access", since="1.0.0", level=1)
 def get(ctx: Context, args: Args) -> Reply:
     """Returns the string at a key."""
@@ -86,6 +87,7 @@ def _set_key_access(args: Args) -> str:
     return flags
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "set key:0 value [condition<NX | XX | IFEQ=ifeq-value@8.4.0 | IFNE=ifne-value@8.4.0 | "
     "IFDEQ=ifdeq-digest:integer@8.4.0 | IFDNE=ifdne-digest:integer@8.4.0>@2.6.12] [GET@6.2.0] "
@@ -164,6 +166,7 @@ def setnx(ctx: Context, args: Args) -> Reply:
     return 1
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "setex key:0 seconds:integer value", "write denyoom", keys="OW update", since="2.0.0", level=1,
     keeps_values=True, quick=True,
@@ -174,6 +177,7 @@ def setex(ctx: Context, args: Args) -> Reply:
     return OK
 
 
+# Compiled code runs the common cases (commands/fast_cases).
 @command(
     "psetex key:0 milliseconds:integer value", "write denyoom", keys="OW update", since="2.6.0", level=1,
     keeps_values=True, quick=True,

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import random
+import re
+from pathlib import Path
 
 import pytest
 
+from kvservice.commands import fast_cases
 from kvservice.commands.base.sliced_reads import LONG_FROM
 from kvservice.keyspace.expiry_times import NEVER_MS
 from kvservice.keyspace.listeners import Interest
@@ -227,3 +230,10 @@ def test_common_commands_run_in_c_extension_without_falling_back_to_python() -> 
     ):  # fmt: skip
         run = usual.COMMANDS[line.split()[0]](lambda _context, args: pytest.fail(f"the fallback ran {args}"))
         run(world.context, line.encode().split())
+
+
+def test_declarations_say_which_commands_have_compiled_cases():
+    # Otherwise a change of the Python function would seem to have no effect.
+    note = re.escape("# Compiled code runs the common cases (commands/fast_cases).")
+    sources = "".join(path.read_text(encoding="utf-8") for path in Path(fast_cases.__file__).parent.rglob("*.py"))
+    assert sorted(re.findall(note + r'\n[^"]*"(\w+)', sources)) == sorted(usual.COMMANDS)
