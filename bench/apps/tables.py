@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import Any, Final
 
-from bench.apps.loads import COMMANDS, LOADS, READS
+from bench.apps.loads import LOADS, READS
 from bench.lib.experiment import Cell, Table, cell_text, side_by_side
 from bench.lib.read_leases import FOLLOWER_LEASE
 from bench.lib.report import table
@@ -114,16 +114,15 @@ def follower_beside_leader(result: Result) -> str:
 
 
 def headlines(result: Result) -> str:
-    """Return the rates that the README shows."""
+    """Return the ratios of the default mode's rates to those of Redis, for the README."""
     rows: list[list[Cell]] = []
     for name in dict.fromkeys(series["load"] for series in result["series"]):
-        row: list[Cell] = [f"{LOADS[name].title}, {'commands' if name in COMMANDS else 'jobs'}/s"]
+        row: list[Cell] = [LOADS[name].title]
         for nodes in SIZES:
-            ours = _find(result, name, "redan", nodes)
-            row += [_medians([ours], "rates"), _ratio(ours, _find(result, name, "redis", nodes))]
-        rows.append([*row, _ratio(_find(result, name, FOLLOWER_LEASE, 3), _find(result, name, "redis", 3))])
-    head = [word for size in SIZES.values() for word in (size, "Ratio to Redis")]
-    return _table(["Load", *head, "Ratio with `follower-lease`"], rows)
+            ours, theirs = _find(result, name, "redan", nodes), _find(result, name, "redis", nodes)
+            row.append(f"{median(_ratios(ours, theirs)):.2f}" if ours and theirs else None)
+        rows.append(row)
+    return _table(["Ratio to Redis", *SIZES.values()], rows)
 
 
 def headline_latencies(result: Result) -> str:
@@ -164,10 +163,14 @@ def _medians(sides: Iterable[Series | None], what: str) -> str:
     return side_by_side(median(series[what]) if series else None for series in sides)
 
 
+def _ratios(series: Series, base: Series, what: str = "rates") -> list[float]:
+    return [value / other for value, other in zip(series[what], base[what], strict=True)]
+
+
 def _ratio(series: Series | None, base: Series | None, what: str = "rates") -> str | None:
     if not series or not base:
         return None
-    ratios = [value / other for value, other in zip(series[what], base[what], strict=True)]
+    ratios = _ratios(series, base, what)
     return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
