@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import cache
 
 import grpc
 
@@ -28,7 +29,8 @@ class ShardSources:
         timeout_seconds: float,
     ) -> None:
         self._endpoints = list(dict.fromkeys(endpoints))
-        self._connecting = open_channel, metadata, timeout_seconds
+        # One channel for each address, because a second one to a load balancer could lead to another shard.
+        self._connecting = cache(open_channel), metadata, timeout_seconds
         self._by_id: dict[str, Sources] = {}
         self.given = Sources(self._endpoints, *self._connecting)
         """The endpoints as one cluster, which they are unless there are shards."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +22,7 @@ from redan.migration.v1 import migration_pb2
 from redan_client import NotAppliedError, Settings
 from tests.harness.async_waiting import until
 from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.peer_nodes import Proxy
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.sizes import first_in_ci
@@ -105,6 +109,26 @@ def test_commands_that_need_every_shard_fail_if_its_address_leads_to_another_clu
         ):
             code, said = NodeProcess.redan(*command, *options)
             assert (code, other.calls) == (1, []), said
+
+
+class Balancer(Proxy):
+    """Leads each connection to the next of some nodes."""
+
+    def __init__(self, nodes: list[NodeProcess]) -> None:
+        super().__init__(nodes[0].grpc_endpoint)
+        self._addresses = cycle(node.addresses["grpc"] for node in nodes)
+
+    async def _connect(self, connected: socket.socket) -> None:
+        self.host, self._port = next(self._addresses)
+        await super()._connect(connected)
+
+
+async def test_backup_and_export_accept_an_address_that_balances_between_shards(tmp_path: Path) -> None:
+    with ShardProcesses(tmp_path, 2) as cluster:
+        async with Balancer(cluster.nodes()) as balancer:
+            for command in (("backup", str(tmp_path / "backups")), ("export", "--rdb", str(tmp_path / "dump.rdb"))):
+                code, said = await asyncio.to_thread(NodeProcess.redan, *command, "--endpoint", balancer.address)
+                assert code == 0, said
 
 
 def test_import_checks_its_own_connection_to_a_shard_that_another_node_has_named() -> None:
