@@ -10,7 +10,7 @@ Leaves to the caller: stopping the clients first, so that they add no writes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from time import perf_counter_ns
 from typing import Final
 
@@ -20,6 +20,8 @@ from kvservice.node.commands.other_nodes import EARLIER_WRITES_SECONDS_MAX
 from kvservice.protocol.session import Kind, Session
 
 POLL_SECONDS: Final = 0.002
+WITHDRAW_SECONDS: Final = 0.05
+"""How often relayed commands are withdrawn. Once is not enough, because a pause may begin while they run."""
 CLEAN_CHECKS: Final = 2
 """A call can be between two queues for one turn of the event loop, so a single check could miss it."""
 
@@ -30,6 +32,10 @@ class EarlierWrites:
     def __init__(self, router: Router, timers: Timers) -> None:
         self.is_pending = False
         """Whether a wait is under way."""
+        self.withdraw_relayed: Callable[[Collection[Session]], None] = lambda _sessions: None
+        """With shards, drops the commands of closed sessions that a pause holds on the owner of their slot. They would
+        otherwise wait for that pause, whose timeout may in turn wait for them."""
+        self._withdrawal_due_s = 0.0
         self._router = router
         self._timers = timers
         self._closed: list[Session] = []
@@ -81,6 +87,9 @@ class EarlierWrites:
     def _check(self) -> None:
         node = self._router.node
         self._closed = [session for session in self._closed if session.pending]
+        if self._closed and self._timers.now() >= self._withdrawal_due_s:
+            self._withdrawal_due_s = self._timers.now() + WITHDRAW_SECONDS
+            self.withdraw_relayed(set(self._closed))
         if self._covers_all and not self._before_ns:
             self._before_ns = perf_counter_ns()
         is_unproposed = self._covers_all and self._router.has_unproposed_writes(self._before_ns)

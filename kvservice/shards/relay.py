@@ -12,7 +12,7 @@ Leaves to the caller: admission, and starting a session's next round only after 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -35,7 +35,7 @@ from kvservice.errors import (
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.shards import relay_messages as messages
 from kvservice.shards.link import Link
@@ -198,6 +198,7 @@ class Relay:
         links.is_in_use = lambda link: bool(self._sent.get(link))
         self.map.on_change.append(self._map_changed)
         self._watches.forget_elsewhere = self._forget_elsewhere
+        self.replica.earlier_writes.withdraw_relayed = self._withdraw
 
     def routed(self, spec: CommandSpec, args: Args) -> Routed:
         """Return an admitted command with its slot. An EXEC without keys has that of its watch."""
@@ -293,6 +294,15 @@ class Relay:
     def _control(self, link: Link, number: int, action: Action) -> None:
         link.send(messages.CONTROL, messages.encode(Control(action, number)))
 
+    def _withdraw(self, sessions: Collection[Session]) -> None:
+        """Ask the owners to drop the commands that they hold for closed sessions. The requests are still answered."""
+        for held in [*self.replica.holds.sessions(Hold.PAUSE)]:
+            if isinstance(held, RelayedSession) and held.caller in sessions:
+                held.unblock()
+        for link, requests in [*self._sent.items()]:
+            for number in [number for number, sent in requests.items() if sent.session in sessions]:
+                self._control(link, number, Action.UNBLOCK)
+
     def _link_closed(self, link: Link) -> None:
         text = f"the link to shard {link.shard} has ended"
         unknown = ErrorReply(OutcomeUnknownError(f"outcome: {text}, and the write may have been applied"))
@@ -331,5 +341,6 @@ def _is_repeatable(command: Routed) -> bool:
 
 def _note_session(sender: Round, session: RelayedSession) -> None:
     sender.local_session = session
+    session.caller = sender.session
     if sender.blocks:
         sender.control = lambda action: session.unblock() if action is Action.UNBLOCK else session.leave()

@@ -3,7 +3,7 @@
     REQUEST   commands, with everything of their session that can change what they do
     REPLY     the number of a request, and one reply for each of its commands
     OFFER     the number of a request that has popped elements; its REPLY follows once the offer is accepted
-    CONTROL   ends a request that blocks, or a watch, or accepts an offer
+    CONTROL   ends a request that blocks or is held, or a watch, or accepts an offer
     PIECE     the beginning of the next message, which is too long to be sent whole
 
 Guarantees: no message on a link is longer than PIECE_BYTES.

@@ -40,7 +40,7 @@ from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
-from kvservice.protocol.session import Kind
+from kvservice.protocol.session import Hold, Kind, Session
 from kvservice.protocol.table import Args
 from kvservice.shards import relay_messages as messages
 from kvservice.shards.link import Link
@@ -69,6 +69,8 @@ class RelayedSession(CollectingSession[OnReplies]):
         replica = connections.replica
         super().__init__(connections.next_session_id(), request.address, "", 0.0)
         self._connections = connections
+        self.caller: Session | None = None
+        """The client's session, if that is on this node."""
         self.is_trusted = True
         self.db, self.protocol, self.is_stale = request.db, request.protocol, request.is_stale
         self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
@@ -85,13 +87,13 @@ class RelayedSession(CollectingSession[OnReplies]):
         submission(replies)
 
     def unblock(self) -> None:
-        """End the wait of a request that blocks. It is answered with Unblocked, unless it has been served."""
+        """End the wait of a request that blocks or is held. What has not been served is answered with Unblocked."""
         blocked = self._connections.replica.blocked
         if blocked.waits(self):
             blocked.unblock(self, by_error=True)
         elif self.awaited is not None and self.awaited.give_up is not None:
             self.awaited.give_up()
-        elif self.backlog and not self.has_begun:
+        elif self.backlog and (not self.has_begun or (Hold.PAUSE in self.holds and not self.pending)):
             self._end(ErrorReply(Unblocked()))
 
     def leave(self) -> None:

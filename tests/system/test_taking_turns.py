@@ -9,6 +9,7 @@ from kvservice.dispatch.pipeline_parts import FIRST_OTHERS, PART_NS_MAX
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.shard_processes import ShardProcesses
+from tests.harness.waiting import until
 
 SLOW_INCREMENT = "for n = 1, 50000 do redis.call('TYPE', KEYS[1]) end return redis.call('INCR', KEYS[1])"
 COUNT = 4 * FIRST_OTHERS
@@ -59,3 +60,20 @@ def test_parts_follow_the_time_of_commands_on_this_shard_and_on_another(tmp_path
     with ShardProcesses(tmp_path, shards=2, nodes=1) as cluster:
         for shard in range(2):
             check_parts(send, cluster[0].leader(), cluster[shard].leader(), cluster.key_on(shard))
+
+
+@pytest.mark.parametrize("owner", [0, 1])
+def test_kill_with_shards_drops_a_paused_write_instead_of_waiting_for_the_pause(tmp_path, owner):
+    with ShardProcesses(tmp_path, shards=2, nodes=1) as cluster:
+        here, there, key = cluster[0].leader(), cluster[owner].leader(), cluster.key_on(owner)
+        victim = here.client().connection_pool.get_connection()
+        victim.send_command("CLIENT", "ID")
+        victim_id = victim.read_response()
+        there.client().client_pause(3_600_000, all=False)
+        victim.send_command("INCR", key)
+        until(lambda: metric(there, "pause") > 0, "the write to be held")
+        assert here.client().client_kill_filter(_id=victim_id) == 1
+        # A further pause used to wait for that write too, and so kept the first from ending.
+        assert here.client().client_pause(1, all=False)
+        there.client().client_unpause()
+        assert here.client().incr(key) == 1
