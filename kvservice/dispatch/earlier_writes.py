@@ -82,7 +82,7 @@ class EarlierWrites:
         self._until_s = self._timers.now() + EARLIER_WRITES_SECONDS_MAX
         if not self.is_pending:
             self.is_pending = True
-            self._timers.after(0, self._check)
+            self._timers.soon(self._check)
 
     def _check(self) -> None:
         node = self._router.node
@@ -102,7 +102,10 @@ class EarlierWrites:
         elif self._timers.now() >= self._until_s:
             self._end(has_ended=False)
         else:
-            self._timers.after(0 if self._clean_checks and not is_in_log else POLL_SECONDS, self._check)
+            if self._clean_checks and not is_in_log:
+                self._timers.soon(self._check)
+            else:
+                self._timers.after(POLL_SECONDS, self._check)
             while self._callbacks and self._callbacks[0][0] <= self._timers.now():
                 self._callbacks.pop(0)[1](False)
 

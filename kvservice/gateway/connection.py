@@ -193,7 +193,7 @@ class Connection(BufferedSession, asyncio.Protocol):
     def _waits_only_for_its_turn(self) -> bool:
         """Whether the client's next commands wait for nothing that may take long, such as a pause or an element."""
         is_served = self._phase in (OPEN, Phase.INPUT_ENDED) and self.authenticated
-        return is_served and TURN_TAKING.issuperset(self.holds)
+        return is_served and not self.waits_for_memory and TURN_TAKING.issuperset(self.holds)
 
     def _run_without_socket(self, held: bytes) -> None:
         """Treat a broken socket like a half-close. It breaks at the first reply if a client closes without reading."""

@@ -199,8 +199,14 @@ def test_diverged_leader_stops_serving_and_leading_until_operator_repairs_it(tmp
         assert (alarm.node, odd.has_said("repair_started")) == (odd.name, False)
         complaint = f"{odd.name} has diverged from the leader: see docs/guides/trouble.md"
         cluster.until(lambda: complaint in ctl("status", "--endpoint", other.grpc_endpoint)[1], "the status to say so")
-        with urllib.request.urlopen("http://{}:{}/metrics".format(*odd.addresses["admin"]), timeout=TIMEOUT_S) as page:
-            assert f'redan_state_divergence{{peer="{survivor.name}"}} 1' in page.read().decode()
+
+        def metrics() -> str:
+            url = "http://{}:{}/metrics".format(*odd.addresses["admin"])
+            with urllib.request.urlopen(url, timeout=TIMEOUT_S) as page:
+                return page.read().decode()
+
+        # The alarm came from the other nodes. This one compares its digests with the new leader's by itself.
+        cluster.until(lambda: f'redan_state_divergence{{peer="{survivor.name}"}} 1' in metrics(), "the metric")
         assert survivor.has_said("state_diverged", peer=odd.name)
         show, choose = alarm.commands
         code, shown = ctl(*show.split()[2:])

@@ -94,7 +94,7 @@ class Permissions:
         self.file: UserFile | None = None
         self.on_revision: dict[Callable[[], None], None] = {}
         """Called after any change of ``rules``, also one that concerns no session, such as a new user."""
-        self.on_applied: Callable[[Sequence[Session]], object] = lambda _sessions: None
+        self.on_applied: Callable[[Sequence[Session]], object] = unconnected()
         """Called with the sessions to which changed rules have been applied (dispatch/earlier_writes)."""
         self.has_caught_up: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether the node has caught up with its leader at some time since it started."""

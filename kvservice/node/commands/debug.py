@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import time
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
@@ -110,7 +109,7 @@ def sleep(call: ServerCall, args: Args) -> Pending:
     seconds = min(_leading_number(args[2]), SLEEP_SECONDS_MAX)
     pending = Pending()
     if seconds > 0:
-        call.service.pause(int((time.time() + seconds) * 1000), writes_only=False)
+        call.service.pause(int(seconds * 1000), writes_only=False)
     call.service.after(seconds, lambda: pending.resolve(OK))
     return pending
 

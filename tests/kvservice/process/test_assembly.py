@@ -21,6 +21,8 @@ PLAIN_PLACEHOLDERS = {
     "is_obsolete", "control", "on_many_copied",
     # These are built once the log is open, and work without the callback.
     "for_repair", "awaiting_commits", "applying_seconds",
+    # Only the simulator replaces the first, and only a node with shards needs the second.
+    "measured_ns", "withdraw_relayed",
 }  # fmt: skip
 
 

@@ -33,7 +33,7 @@ ONLY_FOR = {
     long_reply.Unrolled: RESP,
     long_reply.PackedPieces: {"peer"},
     long_reply.LongReply: {*RESP, "peer"},
-    **dict.fromkeys([reply.DeferredReply, reply.Pending, tuple, set, str], ()),
+    **dict.fromkeys([reply.DeferredReply, reply.Pending, long_reply.RepliesInside, tuple, set, str], ()),
 }
 TYPES = [
     kind
@@ -46,6 +46,8 @@ TYPES = [
 def example_of(kind):
     if kind is long_reply.LongReply:
         return kind(int, iter([[b"a", b"b"]]))
+    if kind is long_reply.RepliesInside:
+        return kind([], {}, 0)
     if kind is reply.ByProtocol:
         return kind(b"a", [b"b"])
     if kind is reply.ErrorReply:

@@ -60,7 +60,7 @@ def test_every_command_that_slows_with_data_size_runs_in_steps_or_is_listed_as_e
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
     """A leader that does not run long writes speculatively."""
-    monkeypatch.setattr("kvservice.dispatch.slicing.speculator.Speculator.holds", lambda *_: False)
+    monkeypatch.setattr("kvservice.dispatch.slicing.speculator.Speculator.run_ahead", lambda *_: False)
     return pausing_node()
 
 
