@@ -124,10 +124,12 @@ def test_change_of_a_user_begins_a_wait_for_the_writes_of_its_clients(change):
     node.replica.earlier_writes.then(ends.append)
     for _ in range(3):
         node.fire_timers()
+        node.turn()
     assert not ends
     node.commit()
     for _ in range(3):
         node.fire_timers()
+        node.turn()
     assert ends == [True]
 
 
