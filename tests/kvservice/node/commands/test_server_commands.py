@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -134,12 +132,8 @@ def test_enable_debug_command_setting_controls_which_clients_may_use_debug(
 
 def test_debug_sleep_pauses_clients_and_replies_when_time_is_up() -> None:
     caller = debugging()
-    before_ms = int(time.time() * 1000)
     replies = replies_of(caller.say("DEBUG SLEEP 1.5"))
-    assert caller.service.paused is not None
-    until_ms, writes_only = caller.service.paused
-    assert before_ms + 1_499 <= until_ms <= int(time.time() * 1000) + 1_501, "but for rounding"
-    assert not writes_only
+    assert caller.service.paused == (1500, False)
     assert [seconds for seconds, _act in caller.service.timers] == [1.5]
     assert replies == []
     caller.service.run_timers()
