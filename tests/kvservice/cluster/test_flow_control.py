@@ -7,7 +7,7 @@ import pytest
 
 from kvservice.cluster import flow_control
 from kvservice.cluster.flow_control import FlowControl
-from kvservice.dispatch.lag import NO_LAG, REPORT_MS, LagReport
+from kvservice.dispatch.lag import LONG_ENTRY_BACKLOG_MS, NO_LAG, REPORT_MS, LagReport
 from kvservice.protocol.reply import OK
 from replication.core.membership import Configuration
 from tests.kvservice.fake_node import FakeNode
@@ -96,6 +96,16 @@ def test_long_entry_before_a_backlog_does_not_make_the_followers_seem_to_stand_s
     leader.run(10)
     leader.speeds = {"n2": 0.5, "n3": 0.5}
     assert all(leader.run(1) > 0.15 for _ in range(5))
+
+
+def test_backlog_that_grows_while_lagging_followers_work_on_a_long_entry_slows_writes():
+    leader = Leader(1, 1)
+    for step in range(1, 20):
+        leader.node.applied_index, leader.fake.now_s = 100 * step, step / 10
+        leader.control.note_work()
+        report = LagReport(REPORT_MS + 100 * step, LONG_ENTRY_BACKLOG_MS, min(100, 50 * step))
+        leader.control.update(dict.fromkeys(leader.speeds, report))
+    assert leader.throttle.rate
 
 
 def test_slowed_writes_go_on_if_the_followers_stop_applying():
