@@ -8,6 +8,9 @@ not get as many updates of a large document in flight.
 Only the time in which commands run counts (``Session.work_ns``). A leader or another shard reports it with the replies.
 The time until the replies would not do, because a slow link or disk would shrink every part to one command.
 
+If a part has waited in vain for a leader or a shard, the commands behind it are submitted together. Part by part, they
+would each wait as long again before they fail.
+
 Guarantees: a part has at least one command, and never ends inside a transaction. A client that waits for each reply
 costs nothing here. The compiled front counts its own parts (gateway/front_parts.pxi), and has them sized here.
 Leaves to the caller: keeping the rest of the pipeline until the part is answered.
@@ -61,6 +64,12 @@ def first_share(spec: CommandSpec) -> float:
 def assumed_work_ns(specs: Iterable[CommandSpec]) -> int:
     """Return what to count for commands that another node has run without reporting their time."""
     return int(PART_NS * sum(map(first_share, specs)))
+
+
+def note_timeout(session: Session) -> None:
+    """Stop dividing the commands in a session's backlog, because the part before them has waited in vain."""
+    if session.part is not None:
+        session.part.overdue_commands = sum(map(len, session.backlog))
 
 
 class PipelineParts:
@@ -117,11 +126,13 @@ class PipelineParts:
         shares = {spec: share_of(part, spec) for spec in set(specs)}
         in_flight = sum(part.submitted[-session.pending :]) if session.pending else 0.0
         count = bisect_right([*accumulate(map(shares.__getitem__, specs))], 1 - in_flight)
-        return count if count == len(specs) else _between_transactions(session, specs, count)
+        count = max(count, part.overdue_commands)
+        return len(specs) if count >= len(specs) else _between_transactions(session, specs, count)
 
     def note_submitted(self, session: Session, part: PipelinePart, specs: list[CommandSpec]) -> None:
         """Add commands to a part, after they have been submitted."""
         counts = Counter(specs)
+        part.overdue_commands = max(0, part.overdue_commands - len(specs)) if session.backlog else 0
         part.submitted.append(sum([count * share_of(part, spec) for spec, count in counts.items()]))
         del part.submitted[: -session.pending or len(part.submitted)]
         if part.counts is None:

@@ -22,3 +22,5 @@ class PipelinePart(Struct):
     """``Session.work_ns`` before these commands."""
     is_full: bool = False
     """Whether further commands have had to wait for them."""
+    overdue_commands: int = 0
+    """How many of the next commands have already waited behind a part that timed out. They are not divided."""

@@ -20,12 +20,13 @@ from kvservice.commands.internal.request_ids import without_owner
 from kvservice.commands.internal.transactions import WATCH
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.pipeline_parts import assumed_work_ns
+from kvservice.dispatch.pipeline_parts import assumed_work_ns, note_timeout
 from kvservice.dispatch.read_modes import may_use_lease
 from kvservice.errors import (
     DeadlinePassed,
     Loading,
     Moved,
+    NoLeader,
     NotAppliedError,
     OutcomeUnknownError,
     Overloaded,
@@ -169,6 +170,8 @@ class Round:
             self.send()
 
     def _finish(self) -> None:
+        if self._patience_s <= 0 or any(map(_is_without_leader, self._replies)):
+            note_timeout(self.session)
         for at, reply in enumerate(self._replies):
             if type(reply) is ErrorReply and isinstance(reply.cause, Moved):
                 self._replies[at] = ErrorReply(Overloaded(f"slot {reply.cause.slot} is moving to another shard"))
@@ -337,6 +340,10 @@ def _is_repeatable(command: Routed) -> bool:
     """Return whether a command changes nothing that outlasts its link."""
     spec = command.spec
     return command.args[0] == WATCH or (spec.is_data and not spec.is_write and not spec.is_script)
+
+
+def _is_without_leader(reply: Reply) -> bool:
+    return type(reply) is ErrorReply and isinstance(reply.cause, NoLeader)
 
 
 def _note_session(sender: Round, session: RelayedSession) -> None:

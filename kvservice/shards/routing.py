@@ -26,6 +26,7 @@ from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.clients.blocked import BlockedClient
 from kvservice.dispatch.clients.pubsub import SUBSCRIBING
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.pipeline_parts import note_timeout
 from kvservice.errors import Moved, OutcomeUnknownError, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
@@ -207,6 +208,8 @@ class ShardRouting:
                 self._is_check_due = True
                 self._replica.timers.after(HELD_CHECK_SECONDS, self._check_held)
         else:
+            if since_s < now_s:
+                note_timeout(session)
             self._connections.submit_each(session, commands)
         return True
 

@@ -18,10 +18,11 @@ from collections import deque
 from typing import Final, Protocol
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.pipeline_parts import note_timeout
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import Timers, UniqueIds
-from kvservice.errors import OutcomeUnknownError
+from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.lanes import Lane
@@ -128,6 +129,8 @@ class SharedSession(Session):
                 reply = own[at - start]
                 if type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
+                elif type(reply) is ErrorReply and isinstance(reply.cause, NoLeader):
+                    note_timeout(session)
                 self._calls.runner.deliver(session, self.db, [group.spec], [group.commands[at]], [reply])
             for session in counted:
                 session.remove_pending()

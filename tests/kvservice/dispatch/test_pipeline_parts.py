@@ -12,9 +12,9 @@ from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.session import Hold
-from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
+from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, link_from
 from tests.kvservice.dispatch.leader.test_throttle import slow_writes
-from tests.kvservice.fake_node import FakeNode, resp
+from tests.kvservice.fake_node import FakeNode, resp, texts
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 QUICK = [b"INCR", b"k"]
@@ -314,6 +314,21 @@ def test_divided_pipeline_runs_once_and_in_order_across_changes_of_leader(seed):
         if len(client.replies) == len(commands):
             break
     assert client.taken() == [*range(1, len(commands) + 1)]
+
+
+@pytest.mark.parametrize("command", [QUICK, OTHER, SCRIPT, [b"GET", b"k"]])
+def test_long_pipeline_waits_for_a_leader_only_twice_and_the_next_is_divided_again(command):
+    cluster = FakeCluster()
+    node = cluster.nodes["n2"]
+    node.lead(None, 1)
+    node.connections.submit(client := pipelining_peer(node), [command] * 2000, None)
+    for _ in range(5):
+        cluster.turn()
+        cluster.pass_time(1.0)
+    cluster.turn()
+    assert texts(client.taken()) == ["CLUSTERDOWN The cluster has no leader"] * 2000
+    node.connections.submit(client, [command] * 2000, None)
+    assert client.backlog
 
 
 def test_waiting_writes_are_not_released_all_at_once_when_slowing_ends():

@@ -104,6 +104,14 @@ def cluster() -> Cluster:
     return Cluster()
 
 
+def test_long_pipeline_waits_for_an_unreachable_shard_only_twice(cluster: Cluster) -> None:
+    client = cluster.client()
+    client.session.sends_pipelines = True
+    cluster.silent.add("b:1")
+    cluster.cut(1)
+    assert client(*["LTRIM b 0 9"] * 1000, seconds=6) == ["CLUSTERDOWN"] * 1000
+
+
 def test_pipeline_is_split_across_shards_and_answered_in_order(cluster: Cluster) -> None:
     lines = ["SET a 1", "SET b 2", "NOSUCH", "INCR b", "ECHO x", "SET c 5", "MGET a b", "SELECT 3", "INCR c", "GET b"]
     assert cluster.client(1)(*lines) == [OK, OK, "ERR", 3, b"x", OK, "CROSSSLOT", OK, 1, None]
