@@ -108,6 +108,18 @@ def test_backlog_that_grows_while_lagging_followers_work_on_a_long_entry_slows_w
     assert leader.throttle.rate
 
 
+def test_long_entry_that_lagging_followers_begin_is_no_backlog_by_itself():
+    leader = Leader(1, 1)
+    leader.control.applying_seconds = lambda: 0 if leader.node.applied_index < 3 else 2
+    for step in range(1, 20):
+        # The leader applies the long entry 3 and the short entry 4 between two ticks.
+        leader.node.applied_index, leader.fake.now_s = 2 if step == 1 else 4, step / 10
+        leader.control.note_work()
+        report = LagReport(REPORT_MS + 100 * step, LONG_ENTRY_BACKLOG_MS, min(2, step))
+        leader.control.update(dict.fromkeys(leader.speeds, report))
+        assert not leader.throttle.rate
+
+
 def test_slowed_writes_go_on_if_the_followers_stop_applying():
     leader = Leader(0.4, 0.4)
     leader.run(5)
