@@ -235,9 +235,13 @@ class Lag:
         committed = max(node.commit_index, node.applied_index + (entries or 0))
         if entries is not None and (self._goal is None or committed > max(applied, self._committed) + MISSED_ENTRIES):
             self._goal = committed
+        # A long append may arrive, and be lost, before it is committed. So it is followed even without a lag.
+        is_arriving = self._measure_arrival()
         if samples or applied < committed:
-            self._advance_clocks(has_ended=applied != self._applied or not samples)
+            self._advance_clocks(is_arriving=is_arriving, has_ended=applied != self._applied or not samples)
             self._update_samples(applied, committed)
+        if applied not in (self._applied, self._snapshot_index):
+            self._arrived_bytes = 0
         self._applied = applied
         self._committed = max(committed, self._committed)
 
@@ -247,13 +251,11 @@ class Lag:
             self._snapshot_bytes = total_bytes
             self._goal = None
 
-    def _advance_clocks(self, *, has_ended: bool) -> None:
+    def _advance_clocks(self, *, is_arriving: bool, has_ended: bool) -> None:
         before_ms, self._measured_ms = self._measured_ms, round(1000 * self._now_s())
-        is_long = self._measure_arrival() or self._long_entries.is_running
+        is_long = is_arriving or self._long_entries.is_running
         for clock in self._delay, self._backlog:
             clock.advance(self._measured_ms - before_ms, is_long=is_long, has_ended=has_ended)
-        if has_ended:
-            self._arrived_bytes = 0
 
     def _update_samples(self, applied: int, committed: int) -> None:
         samples = self._samples

@@ -111,6 +111,17 @@ def test_long_entry_that_arrives_again_and_again_is_no_progress():
     assert follower.run(1000, commits=1, pieces=100), "also if it has grown meanwhile"
 
 
+@pytest.mark.parametrize("gets_snapshot", [False, True])
+def test_long_entry_that_was_lost_before_its_commit_is_no_progress_when_it_arrives_again(gets_snapshot):
+    follower = Follower()
+    assert not follower.run(20_000, pieces=1)
+    follower.node.piece_offset = 0
+    follower.run(1000, commits=1, pieces=1)
+    if gets_snapshot:
+        follower.install_snapshot()
+    assert follower.run(6000, commits=1, pieces=1)
+
+
 def test_long_entry_counts_as_arriving_although_an_earlier_one_was_longer():
     follower = Follower()
     follower.committed = 1
