@@ -201,14 +201,15 @@ class ShardRouting:
         missing = [slot for slot in map(self._slot_of, commands) if not self._owns(slot)]
         if not missing:
             return False
-        if session.authenticated and now_s - since_s < max(map(self._hold_seconds, missing)):
+        hold_s = max(map(self._hold_seconds, missing))
+        if session.authenticated and now_s - since_s < hold_s:
             self._held[session] = since_s
             self._connections.hold(session, commands, Hold.SLOT)
             if not self._is_check_due:
                 self._is_check_due = True
                 self._replica.timers.after(HELD_CHECK_SECONDS, self._check_held)
         else:
-            if since_s < now_s:
+            if now_s - since_s >= hold_s > 0:
                 note_timeout(session)
             self._connections.submit_each(session, commands)
         return True
