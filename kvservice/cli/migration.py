@@ -73,7 +73,7 @@ def import_(
     release: Annotated[
         bool,
         typer.Option(
-            "--release-deadlines", help="Import nothing; only end an import that was killed, so that keys expire again."
+            "--release-deadlines", help="Import nothing; only end an unfinished import, so that keys expire again."
         ),
     ] = False,
     verify: Annotated[

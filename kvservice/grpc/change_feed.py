@@ -209,7 +209,10 @@ class ChangeFeedService:
         # The leader comes first, because a follower may not know yet that its shard has the slot.
         members = sorted(report.members, key=lambda member: member.name != report.leader) if report else []
         nodes = ",".join(filter(None, [it.grpc_tls_address if session.is_tls else it.grpc_address for it in members]))
-        error = Moved(f"{slot} is a slot of shard {owner}, and Watch is not relayed; ask {nodes or 'one of its nodes'}")
+        error = Moved(
+            f"{slot} is a slot of shard {owner}, and Watch is not relayed; ask {nodes or 'one of its nodes'}. "
+            "A client package needs permission for INFO to go to an address that it was not given"
+        )
         error.metadata = {"nodes": nodes} if nodes else {}
         raise error
 
