@@ -403,7 +403,7 @@ class BlockedClients:
         elif isinstance(reply, list) and self._may_encode_ahead(self._clients[name]):
             # The digest still needs the reply. ``_leader_replied`` gets it next, when the command has returned.
             return
-        if self._status.node.is_leader:
+        if self._status.node.is_leader or self._has_only_copy(self._clients[name], reply):
             self._answer(name, reply)
             return
         # A follower first catches up. If it was cut off, a later entry may say that it was declared dead, and that
@@ -412,6 +412,17 @@ class BlockedClients:
             age_ms = self._timers.wall_clock_ms() - self._machine.clock.stamp_ms
             self._timers.after(RETURNED_SECONDS if age_ms >= OLD_MS else 0, self._answer_late)
         self._late[name] = reply
+
+    def _has_only_copy(self, client: BlockedClient, reply: Reply) -> bool:
+        """Return whether a reply has elements that the log does not keep, as for a wait that was sent as the leader.
+
+        No later entry can give them to another client, and they would be lost if a snapshot replaced the reply.
+        """
+        return (
+            not client.name.endswith((KEPT, OFFERED))
+            and self.undelivered.has_popped(client.args, reply)
+            and self._table.given_to(client.name) is None
+        )
 
     def _answer_late(self, names: Sequence[bytes] = (), index: int = 0) -> None:
         """Deliver all kept replies if this node has caught up, and otherwise ``names`` once ``index`` is applied."""
