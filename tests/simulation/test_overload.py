@@ -45,7 +45,7 @@ BUGS = {
         "a slow minority slows",
     ),
     "all writers wait alike": (
-        lambda: patch.object(Throttle, "_pay_as_lightest", return_value=False),
+        lambda: patch.object(Throttle, "_is_lightest", return_value=False),
         "slow majority",
         "an occasional write waits",
     ),
