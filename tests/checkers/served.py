@@ -28,6 +28,8 @@ OWN_COMMANDS = frozenset({"unlink", "info", "client|list", "client|id", "acl|log
 """What only this module sends, and as often as each server needs. These are left out of the statistics."""
 ENTRIES_PER_COMMAND = 2
 """The most log entries that a command needs one after the other, such as a script and then the clients it serves."""
+STOPPING = re.compile(rb" cmd=(acl\|setuser|client\|kill|exec) .* held=\S*reply")
+"""A client whose command waits for the earlier writes of others. A timer ends that wait, and not the next write."""
 FIRST_ID = 200
 """Client ids are above all other numbers in replies, so that they can be replaced by names."""
 CLIENT_FIELDS = ("flags", "db", "sub", "psub", "ssub", "multi", "user", "redir", "resp")
@@ -114,6 +116,10 @@ class Served:
         peer.sendall(b"".join(map(encode_command, commands)))
         _until(lambda: not struct.unpack("i", fcntl.ioctl(peer, termios.TIOCOUTQ, bytes(4)))[0])
         self.settle(len(commands))
+        for command in step.commands:
+            if command[:2] in (["ACL", "SETUSER"], ["CLIENT", "KILL"], ["EXEC"]):
+                _until(lambda: not STOPPING.search(self.ask("CLIENT LIST")))
+                self.settle(len(commands))
         if has_expired:
             self.ask("DEBUG SET-ACTIVE-EXPIRE 1")
             _until(lambda: self._count_expiring() < expiring)
