@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from persistence.disk import RealDisk
+from persistence.segment import list_segments
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import readyz
 from tests.harness.tls_nodes import Certificates, tls_options
@@ -22,6 +24,8 @@ POD = (
 )
 NEVER_BUSY = ("--busy-reply-threshold", "0")
 LOAD_SECONDS = 10
+ENTRIES_IN_FLIGHT = 2
+"""So many large entries can be on their way to a paused follower."""
 
 
 def full_cluster(folder, *options):
@@ -52,6 +56,11 @@ def take_peak_mb(node):
     peak_kb = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.pid}/status").read_text())[1]
     Path(f"/proc/{node.pid}/clear_refs").write_text("5")
     return int(peak_kb) // 1024
+
+
+def first_index_of(node):
+    segments, _prepared = list_segments(node.data_dir / "wal", RealDisk())
+    return segments[0].first_index
 
 
 def check_service(node):
@@ -94,11 +103,17 @@ async def test_lagging_follower_loading_snapshot_stays_below_pod_memory_limit(cl
 
     def fall_behind():
         follower.pause()
+        behind = leader.status().applied_index
         with leader.client() as client:
-            for _ in range(2):
+
+            def write_and_purge():
                 for _ in range(4):
                     client.set("large", noise())
                 cluster.until(client.save, "a snapshot")
+                return first_index_of(leader) > behind + ENTRIES_IN_FLIGHT + 1
+
+            # The leader keeps its log for a paused follower until their connection has timed out.
+            cluster.until(write_and_purge, "the log to be purged")
         follower.resume()
         follower.wait_for_events("snapshot_received")
 
