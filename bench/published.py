@@ -35,6 +35,7 @@ _THREE_NODES: Final = "bench.apps --nodes 3 --product redis redan follower-lease
 PARTS: Final = {
     "one-node": Part(f"bench.apps --nodes 1 {_LOADS}", "--quick"),
     "three-nodes": Part(f"{_THREE_NODES} {_LOADS}", "--quick"),
+    "waits": Part("bench.waits", "--rounds 1 --scale 0.01"),
     "delay": Part(
         f"{_THREE_NODES} --rounds 5 --delays --route all --load limiter lock get-1 set-1 --latency", "--quick"
     ),

@@ -16,9 +16,10 @@ from typing import Final
 from bench.apps import tables as apps
 from bench.apps.picture import picture
 from bench.lib.comparison import figure_table
-from bench.lib.experiment import progress, table_text
-from bench.lib.report import ROOT
+from bench.lib.experiment import progress, side_by_side, table_text
+from bench.lib.report import ROOT, table
 from bench.published import PARTS, PUBLISHED, QUICK, Results, problems, read
+from bench.waits.jobs import JOBS
 
 PAGES: Final = ("README.md", "docs/reference/performance.md")
 CHART: Final = "docs/reference/performance.svg"
@@ -51,7 +52,8 @@ def blocks(results: Results) -> dict[str, str]:
         "latency": apps.latencies(both),
         "read-modes": apps.read_modes(both),
         "limited-user": apps.limited_user(both),
-        **{name: tables_of(results[name]) for name in PARTS},
+        **{name: tables_of(results[name]) for name in PARTS if name != "waits"},
+        "waits": waits(results["waits"]),
     }
 
 
@@ -62,6 +64,19 @@ def tables_of(result: apps.Result) -> str:
     if "figures" in result:
         return figure_table(result["figures"])
     return "\n\n".join(map(table_text, result["tables"]))
+
+
+def waits(result: apps.Result) -> str:
+    """Return the tables of one node and of three as a single table. Redis's figures are those beside one node."""
+    one_node, three_nodes = (each["rows"] for each in result["tables"])
+    rows = []
+    for alone, cluster in zip(one_node, three_nodes, strict=True):
+        name, redis_wait, one_node_wait, redis_job, one_node_job = alone
+        _, _, three_nodes_wait, _, three_nodes_job = cluster
+        description, _ = JOBS[name]
+        longest_waits = side_by_side([redis_wait, one_node_wait, three_nodes_wait])
+        rows.append([description, longest_waits, side_by_side([redis_job, one_node_job, three_nodes_job])])
+    return table(["Job", "Longest wait, ms: Redis / one node / three nodes", "The job's own time, ms"], rows)
 
 
 def origin(results: Results) -> str:

@@ -34,6 +34,7 @@ def results() -> Results:
                 ("get-1", "set-1"), (("redis", nodes), ("redan", 2 * nodes), ("follower-lease", 4))
             )
         ]
+    made["waits"]["tables"] = [{"rows": [["multi", 1, 2, 10, 20]]}, {"rows": [["multi", 3, 4, 30, 40]]}]
     return made
 
 
@@ -92,6 +93,12 @@ def test_readme_shows_latency_of_three_nodes_under_each_servers_name(results: Re
     lines = render.blocks(results)["headline-latencies"].splitlines()
     head, _rule, get, _set = ([cell.strip() for cell in line.split("|")[2:-1]] for line in lines)
     assert (head, get) == (["Redis", "Redan", "`follower-lease`"], ["3 / 30", "6 / 60", "4 / 40"])
+
+
+def test_table_of_waits_shows_redis_one_node_and_three_nodes_in_that_order(results: Results) -> None:
+    _head, _rule, row = render.blocks(results)["waits"].splitlines()
+    cells = [cell.strip() for cell in row.split("|")[1:-1]]
+    assert cells == ["10,000 mixed writes in MULTI", "1 / 2 / 4", "10 / 20 / 40"]
 
 
 def test_benchmark_chart_draws_slower_server_with_shorter_bar_and_later_dot(results: Results) -> None:
