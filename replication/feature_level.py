@@ -22,11 +22,12 @@ from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
-NEWEST_LEVEL: Final = 7
+NEWEST_LEVEL: Final = 8
 """What this version can read."""
 LEVEL_3: Final = 3
 LEVEL_4: Final = 4
 LEVEL_5: Final = 5
 LEVEL_6: Final = 6
 LEVEL_7: Final = 7
+LEVEL_8: Final = 8
 """An entry is applied with the corrections of a level only if the log had reached that level before it."""

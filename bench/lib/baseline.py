@@ -17,7 +17,7 @@ from bench.lib.experiment import progress
 from bench.lib.on_demand import folder_on_demand
 from bench.lib.report import ROOT
 
-COMMIT: Final = "5e4013e"
+COMMIT: Final = "9250549"
 
 
 def built_baseline(checkout: Path | None) -> Path:

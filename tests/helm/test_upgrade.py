@@ -13,7 +13,7 @@ from helm.redan.files import prepare
 from helm.redan.files.prepare import Release, rollout_refusal, shrink_refusal
 from tests.helm.charts import CHART, HELMS, RELEASE, manifests, one, ran, tool
 from tests.helm.pods import PodSet, ctl, program_path
-from tests.released.releases import RELEASES, label, older_nightly
+from tests.released.releases import HERE, LATEST
 
 
 def nodes(states: str) -> list[prepare.Node]:
@@ -216,10 +216,7 @@ def test_helm_upgrade_of_node_settings_changes_nothing_outside_pod_template() ->
 
 
 @pytest.mark.parametrize("helm", HELMS)
-@pytest.mark.parametrize("release", older_nightly(RELEASES), ids=label)
-def test_helm_upgrade_with_default_values_of_older_release_retains_volumes(
-    helm: str, release: Path, tmp_path: Path
-) -> None:
+def test_helm_upgrade_with_default_values_of_latest_release_retains_volumes(helm: str, tmp_path: Path) -> None:
     def when_scaled(chart: Path, *options: str) -> str:
         code, text = ran(tool(helm), "template", RELEASE, str(chart), "-s", "templates/statefulset.yaml", *options)
         assert code == 0, text
@@ -227,8 +224,8 @@ def test_helm_upgrade_with_default_values_of_older_release_retains_volumes(
 
     # --reuse-values puts the old defaults in place of the chart's own.
     reused = shutil.copytree(CHART, tmp_path / "redan")
-    shutil.copyfile(release / "chart-values.yaml", reused / "values.yaml")
+    shutil.copyfile(HERE / LATEST / "chart-values.yaml", reused / "values.yaml")
     assert when_scaled(reused) == "Retain"
-    assert when_scaled(CHART, "--values", str(release / "chart-values.yaml")) == "Retain"
+    assert when_scaled(CHART, "--values", str(HERE / LATEST / "chart-values.yaml")) == "Retain"
     meant = "persistence.retention.whenScaled=Delete,persistence.retention.confirmDeleteWhenScaled=true"
     assert when_scaled(reused, "--set", meant) == "Delete"

@@ -14,7 +14,7 @@ import yaml
 from helm.redan import generate
 from kvservice.settings.sources import load_config
 from tests.helm.charts import CHART, CI_FILES, HELMS, NAMESPACE, RELEASE, ci_options, node_files, ran, rendered, tool
-from tests.released.releases import RELEASES, label, older_nightly
+from tests.released.releases import HERE, LATEST
 
 BOUNDS = ("script_memory_max", "query_buffer_bytes_max", "output_buffer_bytes_max")
 
@@ -80,12 +80,9 @@ def test_helm_chart_rejects_enabling_both_service_monitor_and_pod_monitor(helm: 
 
 
 @pytest.mark.parametrize("helm", HELMS)
-@pytest.mark.parametrize("release", older_nightly(RELEASES), ids=label)
-def test_helm_chart_renders_identically_with_reused_values_of_older_release(
-    helm: str, release: Path, tmp_path: Path
-) -> None:
+def test_helm_chart_renders_identically_with_reused_values_of_latest_release(helm: str, tmp_path: Path) -> None:
     chart = shutil.copytree(CHART, tmp_path / "redan")
-    shutil.copyfile(release / "chart-values.yaml", chart / "values.yaml")
+    shutil.copyfile(HERE / LATEST / "chart-values.yaml", chart / "values.yaml")
     for options in ((), ci_options("tls-only-values.yaml")):
         again = ran(tool(helm), "template", RELEASE, str(chart), "--namespace", NAMESPACE, *options)
         assert again == (0, rendered(helm, *options))

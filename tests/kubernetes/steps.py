@@ -11,7 +11,7 @@ from tests.kubernetes.drill import Drill
 from tests.kubernetes.namespace import ROOT, SECONDS_MAX, expect, wait_until
 from tests.kubernetes.release import NODES, QUICK, Release, documented, image_values, is_ready
 
-RELEASED = "5e4013e"
+RELEASED = "9250549"
 STEPS = {}
 
 # Read on import, so that test_drill.py notices when a section gets more or fewer code blocks.

@@ -27,7 +27,16 @@ from tests.harness.sizes import nightly
 
 HERE: Final = Path(__file__).resolve().parent
 RELEASES: Final = tuple(sorted(path.parent for path in HERE.glob("*/expected.json")))
-LEVELS: Final = {"7aa5e95": 1, "b11048f": 2, "1d930c6": 3, "9c89d4b": 4, "510fe46": 5, "4df262d": 6, "5e4013e": 7}
+LEVELS: Final = {
+    "7aa5e95": 1,
+    "b11048f": 2,
+    "1d930c6": 3,
+    "9c89d4b": 4,
+    "510fe46": 5,
+    "4df262d": 6,
+    "5e4013e": 7,
+    "9250549": 7,
+}
 """The feature level of each release, oldest first."""
 LATEST: Final = [*LEVELS][-1]
 BEFORE_NEWEST_LEVEL: Final = [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL][-1]

@@ -1,4 +1,7 @@
-"""Every name that users of a release may have in their scripts, settings and dashboards still exists."""
+"""Every name that users of the latest release may have in their scripts, settings and dashboards still exists.
+
+The exceptions are the names that the changelog lists, as code, under "Removed" of the version under development.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,14 @@ from kvservice.cli.program import run_command
 from tests.harness.backups import endpoint_of
 from tests.harness.process import ROOT, NodeProcess
 from tests.harness.waiting import until
-from tests.released.releases import RELEASES, having, label
+from tests.released.releases import HERE, LATEST
 
+RELEASE = HERE / LATEST
 CHART = ROOT / "helm" / "redan"
 # The example files show each default commented out, as `#name = value` or `#REDAN_NAME=value`. A remark may follow.
 SHOWN_DEFAULT = re.compile(r"^#([A-Za-z_]+)( = |=)(.*?)(?:  # .*)?$", re.MULTILINE)
 PROSE = {"description", "summary", "title", "example", "examples", "tags"}
 
-each_release = pytest.mark.parametrize("release", RELEASES, ids=label)
 # A secret is given either directly or in a file, never both ways at once.
 secrets_each_way = pytest.mark.parametrize("secrets_in", ["settings", "files"])
 
@@ -40,8 +43,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield node
 
 
-def lines(release: Path, name: str) -> list[str]:
-    return (release / name).read_text().splitlines()
+def lines(name: str) -> list[str]:
+    return (RELEASE / name).read_text().splitlines()
 
 
 def fetched(node: NodeProcess, path: str) -> str:
@@ -49,8 +52,30 @@ def fetched(node: NodeProcess, path: str) -> str:
         return response.read().decode()
 
 
-def gone(offered: Iterable[str], today: Iterable[str]) -> list[str]:
-    return sorted(set(offered) - set(today))
+def removed_names(changelog: str) -> set[str]:
+    """Return the names that the unreleased version of a changelog removes."""
+    unreleased = re.search(r"^## [^\n]*Unreleased$(.*?)(?=^## |\Z)", changelog, re.MULTILINE | re.DOTALL)
+    removed = unreleased and re.search(r"^### Removed$(.*?)(?=^### |\Z)", unreleased[1], re.MULTILINE | re.DOTALL)
+    return set(re.findall(r"`([^`]+)`", removed[1])) if removed else set()
+
+
+REMOVED = removed_names((ROOT / "CHANGELOG.md").read_text())
+
+
+def gone(offered: Iterable[str], today: Iterable[str], removed: Iterable[str] = REMOVED) -> list[str]:
+    """Return the lines that are missing today, except those that are a removed name, or begin with one."""
+    beginnings = tuple(name + separator for name in removed for separator in " :./")
+    return sorted(line for line in set(offered) - set(today) if not f"{line} ".startswith(beginnings))
+
+
+def test_name_may_be_missing_only_if_the_unreleased_version_lists_it_as_removed() -> None:
+    changelog = (
+        "## [2.0.0] - Unreleased\n### Removed\n- `old` and `redan ctl --old`\n### Fixed\n- `fixed`\n"
+        "## [1.0.0]\n### Removed\n- `ancient`\n"
+    )
+    offered = ["old", "old gauge", "old.inner: str", "older", "redan ctl --old", "fixed", "ancient", "kept"]
+    assert gone(offered, ["kept"], removed_names(changelog)) == ["ancient", "fixed", "older"]
+    assert removed_names(changelog.replace(" - Unreleased", "")) == set()
 
 
 def settings_shown(example: Path, secrets_in: str, folder: Path) -> list[str]:
@@ -65,7 +90,7 @@ def settings_shown(example: Path, secrets_in: str, folder: Path) -> list[str]:
         quote = shown[name][1][:1]
         shown[name] = (shown[name][0], f"{quote}{secret}{quote}")
         del shown[name[: -len("_file")]]
-    return [f"{name}{between}{value}" for name, (between, value) in shown.items()]
+    return [f"{name}{between}{value}" for name, (between, value) in shown.items() if name not in REMOVED]
 
 
 def help_of(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:
@@ -75,47 +100,40 @@ def help_of(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:
     return set(re.findall(r"(?<![\w-])--[a-z][a-z-]*", capsys.readouterr().out))
 
 
-@each_release
-def test_every_command_of_earlier_release_still_exists(release: Path, node: NodeProcess) -> None:
-    names = lines(release, "commands.txt")
+def test_every_command_of_latest_release_still_exists(node: NodeProcess) -> None:
+    names = lines("commands.txt")
     with node.client() as client:
         answers = client.execute_command("COMMAND INFO", *names)
     assert gone(names, (answer[0].decode() for answer in answers if answer)) == []
 
 
-@each_release
-def test_every_info_field_of_earlier_release_still_exists(release: Path, node: NodeProcess) -> None:
+def test_every_info_field_of_latest_release_still_exists(node: NodeProcess) -> None:
     with node.client() as client:
         # The parser of redis-py renames the field `module`.
         client.set_response_callback("INFO", lambda text, **_: re.findall(r"^([^:\n]+):", text.decode(), re.MULTILINE))
-        assert gone(lines(release, "info-fields.txt"), client.info("everything")) == []
+        assert gone(lines("info-fields.txt"), client.info("everything")) == []
 
 
-@each_release
-def test_every_metric_of_earlier_release_still_exists_with_same_type(release: Path, node: NodeProcess) -> None:
+def test_every_metric_of_latest_release_still_exists_with_same_type(node: NodeProcess) -> None:
     def lacking() -> list[str]:
         today = re.findall(r"^# TYPE (.+)$", fetched(node, "/metrics"), re.MULTILINE)
-        return gone(lines(release, "metrics.txt"), today)
+        return gone(lines("metrics.txt"), today)
 
     # The disk metrics appear only after the node has first checked its disk.
     until(lambda: not lacking(), lambda: f"missing: {lacking()}")
 
 
-@pytest.mark.parametrize("names", having("config-names.txt"), ids=label)
-def test_config_get_returns_every_setting_of_earlier_release(names: Path, node: NodeProcess) -> None:
+def test_config_get_returns_every_setting_of_latest_release(node: NodeProcess) -> None:
     with node.client() as client:
-        assert gone(names.read_text().splitlines(), client.config_get("*")) == []
+        assert gone(lines("config-names.txt"), client.config_get("*")) == []
 
 
-@pytest.mark.parametrize("document", having("openapi.json"), ids=label)
-def test_http_api_is_backward_compatible_with_openapi_document_of_earlier_release(
-    document: Path, node: NodeProcess
-) -> None:
-    assert breaks(json.loads(document.read_text()), json.loads(fetched(node, "/openapi.json"))) == []
+def test_http_api_is_backward_compatible_with_openapi_document_of_latest_release(node: NodeProcess) -> None:
+    assert breaks(json.loads((RELEASE / "openapi.json").read_text()), json.loads(fetched(node, "/openapi.json"))) == []
 
 
 def test_openapi_compatibility_check_detects_breaking_changes() -> None:
-    text = having("openapi.json")[0].read_text()
+    text = (RELEASE / "openapi.json").read_text()
     for before, after in (
         ('"/v1/keys"', '"/v2/keys"'),
         ('"name": "prefix"', '"name": "start"'),
@@ -159,46 +177,39 @@ def facts(document: dict[str, Any]) -> Iterator[str]:
     return walk(document["paths"], "", frozenset())
 
 
-@each_release
 @pytest.mark.parametrize("command", [("serve",), ("config", "print")], ids=" ".join)
-def test_serve_and_config_print_keep_every_flag_of_earlier_release(
-    release: Path, command: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+def test_serve_and_config_print_keep_every_flag_of_latest_release(
+    command: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert gone(lines(release, "serve-flags.txt"), help_of(capsys, *command)) == []
+    assert gone(lines("serve-flags.txt"), help_of(capsys, *command)) == []
 
 
-@each_release
-def test_cli_subcommands_keep_every_flag_of_earlier_release(release: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    offered = [line.split() for line in lines(release, "cli-flags.txt")]
+def test_cli_subcommands_keep_every_flag_of_latest_release(capsys: pytest.CaptureFixture[str]) -> None:
+    offered = [line.split() for line in lines("cli-flags.txt")]
     commands = {tuple(words[1:-1]) for words in offered}
     today = {" ".join(("redan", *command, flag)) for command in commands for flag in help_of(capsys, *command)}
     assert gone(map(" ".join, offered), today) == []
 
 
-@each_release
 @secrets_each_way
-def test_node_accepts_every_toml_setting_of_earlier_release(release: Path, secrets_in: str, tmp_path: Path) -> None:
+def test_node_accepts_every_toml_setting_of_latest_release(secrets_in: str, tmp_path: Path) -> None:
     file = tmp_path / "redan.toml"
-    file.write_text("\n".join(settings_shown(release / "redan.toml", secrets_in, tmp_path)))
+    file.write_text("\n".join(settings_shown(RELEASE / "redan.toml", secrets_in, tmp_path)))
     with NodeProcess(tmp_path, "--config", str(file)) as node:
         assert node.is_running
 
 
-@each_release
 @secrets_each_way
-def test_node_accepts_every_environment_variable_of_earlier_release(
-    release: Path, secrets_in: str, tmp_path: Path
-) -> None:
+def test_node_accepts_every_environment_variable_of_latest_release(secrets_in: str, tmp_path: Path) -> None:
     node = NodeProcess(tmp_path)
-    shown = settings_shown(release / "env.example", secrets_in, tmp_path)
+    shown = settings_shown(RELEASE / "env.example", secrets_in, tmp_path)
     node.environment = dict(line.split("=", 1) for line in shown)
     with node:
         assert node.is_running
 
 
-@each_release
-def test_helm_chart_keeps_every_value_of_earlier_release_with_same_type(release: Path) -> None:
-    offered = yaml.safe_load((release / "chart-values.yaml").read_text())
+def test_helm_chart_keeps_every_value_of_latest_release_with_same_type() -> None:
+    offered = yaml.safe_load((RELEASE / "chart-values.yaml").read_text())
     today = yaml.safe_load((CHART / "values.yaml").read_text())
     assert gone(paths(offered), paths(today)) == []
 

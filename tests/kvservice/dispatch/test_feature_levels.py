@@ -16,7 +16,7 @@ from kvservice.state_machine.tables.registry import FeatureLevel
 from tests.kvservice.dispatch.scripts.test_scripts_in_use import run
 from tests.kvservice.fake_node import FakeNode, texts
 
-RELEASED = (Path(__file__).parents[2] / "released" / "b11048f" / "commands.txt").read_text().split()
+RELEASED = Path(__file__).with_name("commands_of_level_2.txt").read_text().split()
 TOO_NEW = "needs every member of the cluster to run a newer version"
 
 

@@ -114,10 +114,11 @@ def test_every_command_flagged_as_quick_has_constant_complexity() -> None:
     assert {spec.name for spec in specs if spec.complexity != "O(1)"} == set()
 
 
+@pytest.mark.usefixtures("slow_bitcount")
 def test_slowlog_records_slow_command_pipelined_among_quick_ones() -> None:
     node = FakeNode(slowlog_log_slower_than=1000)
     peer = node.peer()
-    node.run(peer, f"SETRANGE k {16 * 1024 * 1024 - 1} x")
+    node.run(peer, "SET k x")
     node.run(peer, "SLOWLOG RESET")
     node.run(peer, "GET a", "BITCOUNT k", "GET b", "GET c")
     [entries] = node.run(peer, "SLOWLOG GET")

@@ -191,13 +191,13 @@ async def test_client_still_sending_oversized_value_can_read_protocol_error(node
     await writer.wait_closed()
 
 
+@pytest.mark.usefixtures("slow_bitcount")
 async def test_slowlog_records_slow_command_pipelined_between_two_gets(tmp_path: Path) -> None:
     node = LocalServer(tmp_path, slowlog_log_slower_than=1000)
     reader, writer = await node.connect()
-    last = 16 * 1024 * 1024 - 1
-    commands = [[b"SETRANGE", b"k", b"%d" % last, b"x"], [b"GET", b"a"], [b"BITCOUNT", b"k"], [b"GET", b"b"]]
+    commands = [[b"SET", b"k", b"x"], [b"GET", b"a"], [b"BITCOUNT", b"k"], [b"GET", b"b"]]
     writer.write(encode_command(commands[0]))
-    assert await reader.readline() == b":%d\r\n" % (last + 1)
+    assert await reader.readline() == b"+OK\r\n"
     writer.write(b"".join(map(encode_command, commands[1:])))
     assert await reader.readexactly(14) == b"$-1\r\n:4\r\n$-1\r\n"
     writer.write(encode_command([b"SLOWLOG", b"GET"]))
