@@ -24,6 +24,7 @@ from persistence.snapshot import (
     remove_temporaries,
     snapshot_path,
 )
+from persistence.snapshot_format import FORMAT_VERSION
 from tests.harness.disk import FaultyDisk, keep_all
 from tests.harness.sizes import examples
 
@@ -244,9 +245,9 @@ def test_snapshot_with_wrong_file_name_or_unknown_version_is_rejected() -> None:
     with pytest.raises(Damaged, match="the name does not"):
         load(FaultyDisk({renamed: disk.content(path)}), renamed)
     disk = FaultyDisk()
-    save(disk, META._replace(format_version=9))
+    save(disk, META._replace(format_version=FORMAT_VERSION + 1))
     path = snapshot_path(DIRECTORY, META.last_index, META.last_term)
-    with pytest.raises(DataDirIncompatible, match="version 9"):
+    with pytest.raises(DataDirIncompatible, match=f"version {FORMAT_VERSION + 1}"):
         load(disk, path)
 
 
