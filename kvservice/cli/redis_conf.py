@@ -27,10 +27,7 @@ MISSPELT_SIMILARITY_MIN: Final = 0.75
 MISSPELT_LETTERS_MAX: Final = 4
 """The largest length difference that counts as a misspelling, as in `requirepassword`."""
 _OUTPUT_LIMITS: Final = "client-output-buffer-limit"
-_WORDS: Final[Mapping[str, Mapping[str, str]]] = {
-    "loglevel": REDIS_WORDS["log_level"],
-    "appendfsync": REDIS_WORDS["fsync"],
-}
+_WORDS: Final[Mapping[str, Mapping[str, str]]] = {"loglevel": REDIS_WORDS["log_level"]}
 _VALKEY_NAMES: Final[Mapping[str, str]] = {
     "commandlog-execution-slower-than": "slowlog-log-slower-than",
     "commandlog-slow-execution-max-len": "slowlog-max-len",
@@ -53,6 +50,7 @@ REFUSED: Final[Mapping[str, str]] = {
 _PEER_TLS: Final = "nodes talk TLS to each other only with --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
 _MAJORITY: Final = "a write is answered when a majority of the members has it, so one node alone answers too"
 _OF_CLUSTER: Final = "set it once with CONFIG SET; the cluster keeps it"
+_OWN_FSYNC: Final = "only --fsync changes when the log is synced; by default, before each write is acknowledged"
 _BUILT_IN_MODULES: Final = ("json", "search")
 """Parts of file names, as in rejson.so, redisearch.so and Valkey's libjson.so."""
 WARNINGS: Final[Mapping[str, str]] = {
@@ -110,8 +108,6 @@ class _Translation:
         for field, given in self.settings.items():
             if loaded.places[field] != given.where:
                 yield f"{given.where}: overridden by {loaded.places[field]}"
-        if config.fsync != "always":
-            yield f"{loaded.places['fsync']}: a power failure can lose acknowledged writes; 'always' loses none"
         for name, default in (("dbfilename", "dump.rdb"), ("appenddirname", "appendonlydir")):
             stored = self._conf.directory / self._text(name, default)
             if os.path.exists(stored):
@@ -132,6 +128,9 @@ class _Translation:
             _refuse_misspelt(directive)
         if self._is_switched_off(name):
             self._unused.append(name)
+        elif name == "appendfsync":
+            # The stock file has everysec, so the line does not show that somebody chose to risk acknowledged writes.
+            self._notes.append(f"{directive.where}: not taken: {_OWN_FSYNC}")
         elif name in ("port", "tls-port"):
             self._take_port(directive)
         elif name == _OUTPUT_LIMITS:  # one line for each class of clients
@@ -152,8 +151,6 @@ class _Translation:
 
     def _is_switched_off(self, name: str) -> bool:
         """Return whether Redis would ignore this directive because of another one."""
-        if name == "appendfsync":
-            return self._text("appendonly", "no").lower() != "yes"
         return name.startswith("tls-") and name not in WARNINGS and self._text("tls-port", "0") == "0"
 
     def _take(self, field: str, directive: Directive) -> None:

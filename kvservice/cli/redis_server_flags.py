@@ -14,6 +14,7 @@ _ADVICE: Final = {
     "--port --bind -p --host": "use --resp-addr HOST:PORT",
     "--tls-port": "use --resp-tls-addr HOST:PORT",
     "--save --appendonly": "leave it out; every write is logged, and --snapshot-every-seconds sets snapshots",
+    "--appendfsync": "leave it out; every write is synced before it is acknowledged, unless --fsync says otherwise",
     "--dbfilename --appendfilename --appenddirname": "use --data-dir DIR; `redan import` loads the files of Redis",
     "--masterauth --masteruser": "nodes authenticate each other with --cluster-secret",
     "--replicaof --slaveof": "use --join to add a node to a cluster, or `redan import redis://…` to follow a Redis",

@@ -55,7 +55,7 @@ def test_node_and_redis_server_read_same_values_from_same_redis_conf(tmp_path: P
     FILE.write_text(
         f'dir "{tmp_path}"\nport 0\nunixsocket sock\nmaxmemory 1\ninclude conf.d/*.conf\ntimeout 900\n'
         'requirepass "a \\"b\\" #\\x41"\nmaxmemory-policy ALLKEYS-lru\nproto-max-bulk-len 512mb\n'
-        "appendonly yes\nappendfsync everysec\nloglevel notice\ndatabases 4\n"
+        "appendonly yes\nappendfsync always\nloglevel notice\ndatabases 4\n"
     )
     names = ("maxmemory", "maxmemory-policy", "timeout", "lua-time-limit", "proto-max-bulk-len", "appendfsync")
 
@@ -222,14 +222,22 @@ def test_redis_conf_port_0_is_rejected_even_with_address_in_environment() -> Non
         load_redis_conf(FILE, {}, {"REDAN_RESP_ADDR": "[::]:6379"})
 
 
-def test_loading_redis_conf_warns_of_directives_that_are_ignored_overridden_or_reduce_durability() -> None:
+def test_loading_redis_conf_warns_of_directives_that_are_ignored_or_overridden() -> None:
     text = "masterauth hunter2\nnewer-thing 1\nbind 127.0.0.1\nappendonly yes\nappendfsync no\nloadmodule x.so"
     _, notes = load(text, resp_addr="127.0.0.2:1")
     assert "not taken: masterauth, newer-thing, appendonly\n" in notes
     assert "port and bind: overridden by --resp-addr" in notes
-    assert "redis.conf:5: appendfsync: a power failure can lose" in notes
+    assert "redis.conf:5: appendfsync: not taken: only --fsync changes" in notes
     assert "there are no modules" in notes
     assert "hunter2" not in notes
+
+
+@pytest.mark.parametrize("appendonly", ["yes", "no"])
+@pytest.mark.parametrize("appendfsync", ["everysec", "no", "always", "interval", "os"])
+def test_only_the_setting_fsync_weakens_durability(appendonly: str, appendfsync: str) -> None:
+    text = f"appendonly {appendonly}\nappendfsync {appendfsync}\nno-appendfsync-on-rewrite yes\n"
+    assert load(text)[0].fsync == "always"
+    assert load(text, fsync="interval")[0].fsync == "interval"
 
 
 def test_redis_conf_notes_each_module_and_how_to_keep_the_default_dialect() -> None:
