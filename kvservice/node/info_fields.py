@@ -159,7 +159,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("allocator_allocated", lambda r: r.needed_bytes),
         Figure("allocator_active", lambda r: r.resident_bytes),
         Figure("allocator_resident", lambda r: r.resident_bytes),
-        *_sized("total_system_memory", lambda _: os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")),
+        *_sized("total_system_memory", lambda r: r.node.budget.machine_bytes),
         *_sized("used_memory_lua", lambda r: r.node.lua_bytes()),
         Figure("used_memory_vm_eval", lambda r: r.node.lua_bytes()),
         Figure("used_memory_scripts_eval", lambda r: r.scripts.bytes_used),

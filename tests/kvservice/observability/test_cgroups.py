@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvservice.observability import cgroups
+from kvservice.observability import cgroups, process_memory
 from kvservice.observability.process_memory import process_memory_bytes
 
 NO_LIMIT = "9223372036854771712"
@@ -54,6 +54,21 @@ def test_lowest_cgroup_cpu_limit_is_detected_for_v1_and_v2(tmp_path, monkeypatch
 def test_lowest_cgroup_memory_limit_is_detected_for_v1_and_v2(tmp_path, monkeypatch, own, files):
     use_cgroups(monkeypatch, tmp_path, own, files)
     assert process_memory_bytes() == 1000
+
+
+@pytest.mark.parametrize(
+    ("meminfo", "limit"),
+    [
+        ("MemTotal:       4 kB\nMemFree:  1 kB\n", 4096),
+        ("MemTotal: 16 kB\n", 8192),
+        ("MemTotal: 0 kB\n", 8192),
+        ("", 8192),
+    ],
+)
+def test_smaller_of_meminfo_and_cgroup_is_the_memory_limit(tmp_path, monkeypatch, meminfo, limit):
+    use_cgroups(monkeypatch, tmp_path, "0::/", {"memory.max": "8192", "meminfo": meminfo})
+    monkeypatch.setattr(process_memory, "MEMINFO", tmp_path / "meminfo")
+    assert process_memory_bytes() == limit
 
 
 @pytest.mark.parametrize("name", ["own", "memory.max"])
