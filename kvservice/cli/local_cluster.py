@@ -24,6 +24,8 @@ from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
 
+from persistence.portable import reuse_address
+
 HOST: Final = "127.0.0.1"
 LISTENERS: Final = ("resp", "grpc", "peer", "admin")
 WITH_SHARDS: Final = (*LISTENERS, "cluster")
@@ -263,7 +265,7 @@ def _reserve(ports: Iterable[int], reserved: ExitStack) -> bool:
             try:
                 locks.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, port))
                 with socket.socket() as probe:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    reuse_address(probe)
                     probe.bind((HOST, port))
             except OSError:
                 return False

@@ -19,6 +19,7 @@ from time import monotonic
 from typing import Final
 
 from kvservice.sockets.tls_errors import clear_tls_errors
+from persistence.portable import set_no_delay
 from replication.unauthenticated import Unauthenticated
 
 HANDSHAKE_SECONDS: Final = 20.0
@@ -139,7 +140,7 @@ class Handshakes:
         is_taken = False
         try:
             connected.setblocking(False)
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            set_no_delay(connected)
             async with asyncio.timeout(HANDSHAKE_SECONDS):
                 await _ready(connected)
                 if not connected.recv(1, socket.MSG_PEEK):

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from kvservice.settings.values import HostPort
 from kvservice.sockets.accept_limit import AcceptLimit
+from persistence.portable import reuse_address, set_no_delay
 
 ANY_FAMILY: Final = "::"
 ANY_IPV4: Final = "0.0.0.0"
@@ -79,7 +80,7 @@ def accept_clients(
                 return
             connected.setblocking(False)
             if connected.family != socket.AF_UNIX:
-                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                set_no_delay(connected)
             try:
                 serve(connected, address)
             except Exception:
@@ -106,7 +107,7 @@ async def _bind(host: str, port: int, sockets: list[socket.socket]) -> None:
         try:
             one = socket.socket(family, kind, number)
             sockets.append(one)
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reuse_address(one)
             if family == socket.AF_INET6:
                 one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             one.bind((place[0], port or _port_of(sockets), *place[2:]))

@@ -19,7 +19,7 @@ from errno import EINPROGRESS
 from threading import Thread
 from typing import Any, Final
 
-from persistence.portable import limit_unsent_bytes
+from persistence.portable import limit_unsent_bytes, set_no_delay
 
 HEAD_START_SECONDS: Final = 0.25
 """How long one IP address is tried alone, as RFC 8305 recommends."""
@@ -73,7 +73,7 @@ async def _connect_to(place: _Place) -> socket.socket:
     made = socket.socket(family, kind, protocol)
     try:
         made.setblocking(False)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        set_no_delay(made)
         # By default the kernel queues megabytes, which a heartbeat cannot overtake.
         limit_unsent_bytes(made, 256 * 1024)
         # Not `loop.sock_connect`: uvloop's resolves the address again in libuv's thread pool, where the request waits

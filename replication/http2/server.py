@@ -24,6 +24,7 @@ from urllib.parse import quote
 
 import grpc
 
+from persistence.portable import set_no_delay
 from replication.http2.calls import (
     CONTENT_TYPE,
     CallSide,
@@ -167,7 +168,7 @@ class Server:
     def _serve(self, connected: socket.socket, address: tuple[str, int], tls: object | None) -> None:
         with connected, suppress(OSError):
             connected.setblocking(False)
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            set_no_delay(connected)
             connection = compiled.Connection(connected, tls, None, self._limits)
             connection.on_call = partial(self._begin, connection, _peer_of(address))
             connection.on_closed = partial(self._closed, connection)

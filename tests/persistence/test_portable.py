@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from errno import EIO, ENOTSUP
+from types import SimpleNamespace
 
 import pytest
 
@@ -97,3 +98,8 @@ print(round((during - before) / (64 << 20)), round((resident_bytes() - before) /
 """
     environment = os.environ | environment_without_linux(tmp_path / "site")
     assert subprocess.check_output([sys.executable, "-c", code], text=True, env=environment) == "1 0\n"
+
+
+def test_listen_queue_is_unknown_if_tcp_info_is_short_as_under_qemu():
+    listener = SimpleNamespace(getsockopt=lambda *_: bytes(4))
+    assert portable.listen_queue_share(listener) is None
