@@ -11,11 +11,13 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import filterfalse
 from pathlib import Path
 
 from persistence.data_dir import LOCK, META, RESTORING, take_lock
 from persistence.disk import Disk
 from persistence.errors import StorageError
+from persistence.volume import belongs_to_volume
 
 _FOLDERS = ("wal", "snapshots")
 _FILES = (META, f"{META}.tmp")
@@ -27,7 +29,7 @@ class NotEmpty(StorageError):  # noqa: N818 - named as the rest of the tree
 
 def occupants(path: Path, disk: Disk) -> list[str]:
     """Return the names in a directory that prevent a restore. Raises `DiskFailed`."""
-    names = set(disk.listdir(path)) - {LOCK, "lost+found"} if path.is_dir() else set()
+    names = set(filterfalse(belongs_to_volume, disk.listdir(path))) - {LOCK} if path.is_dir() else set()
     return sorted(names - {RESTORING, *_FOLDERS, *_FILES} if RESTORING in names else names)
 
 

@@ -28,6 +28,7 @@ from google_crc32c import value
 from persistence.disk import Disk
 from persistence.errors import DiskFailed, StorageError
 from persistence.snapshot import SnapshotReader, snapshot_path
+from persistence.volume import belongs_to_volume
 from redan.raft.v1 import raft_pb2
 from replication.core import membership
 from replication.core.membership import Configuration
@@ -54,7 +55,7 @@ def remove_partial_snapshots(directory: Path, disk: Disk) -> int:
     """Remove what transfers of earlier runs left behind; return how many files. Blocks; raise DiskFailed."""
     incoming = directory / INCOMING
     disk.make_dirs(incoming)
-    names = disk.listdir(incoming)
+    names = [name for name in disk.listdir(incoming) if not belongs_to_volume(name)]
     for name in names:
         disk.unlink(incoming / name)
     return len(names)

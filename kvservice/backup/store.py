@@ -22,6 +22,7 @@ import aiofiles.os
 from kvservice.backup.errors import StoreError, UsageError
 from kvservice.settings.written_text import bare
 from persistence.portable import sync_file
+from persistence.volume import belongs_to_volume
 
 INCOMING: Final = ".incoming"
 """Files are written here and then renamed."""
@@ -72,9 +73,9 @@ class DirectoryStore:
         self._root = root
 
     async def is_empty(self) -> bool:
-        """Return whether the directory is empty, apart from hidden files and lost+found."""
+        """Return whether the directory is empty, apart from what belongs to its volume."""
         with self._mapping_errors(), suppress(FileNotFoundError):
-            return all(name == "lost+found" or name[0] == "." for name in await aiofiles.os.listdir(self._root))
+            return all(map(belongs_to_volume, await aiofiles.os.listdir(self._root)))
         return True
 
     async def sizes(self, folder: str) -> dict[str, int]:
@@ -119,6 +120,8 @@ class DirectoryStore:
         found: dict[str, int] = {}
         with suppress(FileNotFoundError), os.scandir(self._root / folder) as files:
             for file in files:
+                if belongs_to_volume(file.name):
+                    continue
                 name = f"{folder}/{file.name}"
                 # Another run may prune meanwhile.
                 with suppress(FileNotFoundError):
@@ -131,7 +134,7 @@ class DirectoryStore:
         _make_folder(folder)
         for file in (self._root / INCOMING).iterdir():
             with suppress(FileNotFoundError):
-                if file.stat().st_mtime < time.time() - ABANDONED_SECONDS:
+                if not belongs_to_volume(file.name) and file.stat().st_mtime < time.time() - ABANDONED_SECONDS:
                     file.unlink()
 
     @contextmanager

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from helm.redan.files import start
+from persistence.volume import VOLUME_NAMES
 from tests.helm.charts import node_files
 from tests.helm.pods import READY_SECONDS_MAX, PodSet, ctl
 
@@ -69,6 +70,14 @@ def test_helm_pod_keeps_earlier_copy_when_recovery_moves_its_data_aside_a_second
         start.move_aside(tmp_path, OLD)
     assert {path.name for path in tmp_path.iterdir()} == {"lost+found", f"before-recovery-{OLD}"}
     assert sorted(path.read_text() for path in tmp_path.rglob("segment")) == ["first", "second"]
+
+
+@pytest.mark.parametrize("name", [".snapshot", ".zfs", *sorted(VOLUME_NAMES)])
+def test_helm_pod_leaves_folder_of_its_volume_in_place_when_it_moves_its_data_aside(name, tmp_path):
+    (tmp_path / name).mkdir()
+    (tmp_path / "META").touch()
+    start.move_aside(tmp_path, OLD)
+    assert {path.name for path in tmp_path.iterdir()} == {name, f"before-recovery-{OLD}"}
 
 
 def status_at(pods, pod):

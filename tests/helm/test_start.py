@@ -50,9 +50,9 @@ def test_helm_pod_lists_initial_members_in_numeric_order() -> None:
 def test_helm_pod_considers_data_directory_initialized_only_if_it_has_a_wal_segment(tmp_path: Path) -> None:
     assert not start.has_log(tmp_path)
     (tmp_path / "lost+found").mkdir()
-    (tmp_path / "wal").mkdir()
+    (tmp_path / "wal" / ".snapshot").mkdir(parents=True)
     assert not start.has_log(tmp_path)
-    (tmp_path / "wal" / "segment").touch()
+    (tmp_path / "wal" / "0000000000000001-0000000000000001.wal").touch()
     assert start.has_log(tmp_path)
 
 

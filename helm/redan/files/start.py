@@ -45,6 +45,16 @@ ASK_SECONDS = 3
 ASK_SECONDS_MAX = 60  # with a resolver that does not answer
 EMPTY_SECONDS_MAX = 120  # how long an empty pod waits for a recovery: the value may be left over in a new release
 ASIDE = "before-recovery-"
+# A copy from persistence/volume.py, which the image of an earlier version lacks. Hidden names are the volume's too.
+VOLUME_NAMES = {
+    "lost+found",
+    "~snapshot",
+    "#snapshot",
+    "#recycle",
+    "@eaDir",
+    "$RECYCLE.BIN",
+    "System Volume Information",
+}
 
 
 def others_of(name: str, replicas: int) -> list[str]:
@@ -86,8 +96,7 @@ def cluster_addresses(environment: Mapping[str, str]) -> dict[str, str]:
 
 def has_log(directory: Path) -> bool:
     """Tell whether the directory belongs to a member. Every member writes a log as soon as it enters a cluster."""
-    wal = directory / "wal"
-    return wal.is_dir() and any(wal.iterdir())
+    return any(directory.glob("wal/*.wal"))
 
 
 def say(text: str) -> None:
@@ -134,7 +143,8 @@ def move_aside(directory: Path, cluster: str) -> None:
     """Move a node's data into a folder of its volume. META goes last, so that the next start completes a move."""
     target = directory / f"{ASIDE}{cluster}"
     target.mkdir(exist_ok=True)
-    data = [path for path in directory.iterdir() if not path.name.startswith((ASIDE, "lost+found", "META"))]
+    names = set(os.listdir(directory)) - VOLUME_NAMES
+    data = [directory / name for name in names if not name.startswith((ASIDE, ".", "META"))]
     for paths in (data, list(directory.glob("META*"))):
         for path in paths:
             # A node that ran after an interrupted move may have created the same name again.
