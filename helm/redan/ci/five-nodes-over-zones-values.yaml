@@ -20,7 +20,6 @@ settings:
 resources:
   requests:
     cpu: "1"
-    memory: 4Gi
   limits:
     memory: 5Gi
 persistence:

@@ -66,7 +66,7 @@ pod that lost its volume would restore the backup and start a second cluster ins
     {{- trim . | nindent 4 }}
   {{- end }}
   resources:
-    {{- toYaml .Values.resources | nindent 4 }}
+    {{- include "redan.nodeResources" . | nindent 4 }}
   volumeMounts:
     - name: data
       mountPath: /data

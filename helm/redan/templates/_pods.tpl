@@ -129,9 +129,31 @@ Both templates take the result of redan.podValues. */ -}}
 {{- define "redan.shortResources" -}}
 requests:
   cpu: 50m
-  memory: 64Mi
+  memory: 256Mi
   ephemeral-storage: 16Mi
 limits:
   memory: 256Mi
   ephemeral-storage: 64Mi
+{{- end -}}
+
+{{- /* Takes (list CONTEXT RESOURCES FORMER WITHOUT_LIMIT), and returns RESOURCES with a memory request that defaults to
+the limit, because Kubernetes first evicts pods that use more than they request. FORMER is the default request of the
+charts that had no defaultsVersion: --reuse-values passes it on although no user has chosen it. */ -}}
+{{- define "redan.resources" -}}
+{{- $resources := index . 1 | default dict | deepCopy -}}
+{{- $requests := $resources.requests | default dict -}}
+{{- if and (not (first .).Values.defaultsVersion) (eq (toString $requests.memory) (index . 2)) -}}
+{{- $_ := unset $requests "memory" -}}
+{{- end -}}
+{{- $default := ($resources.limits).memory | default (index . 3) -}}
+{{- if and $resources $default (kindIs "invalid" $requests.memory) -}}
+{{- $_ := set $resources "requests" (set $requests "memory" $default) -}}
+{{- end -}}
+{{- toYaml $resources -}}
+{{- end -}}
+
+{{- /* Resources for a node, and for the restore before its first start. */ -}}
+{{- define "redan.nodeResources" -}}
+{{- $needed := include "redan.bytes" ((.Values.settings).maxmemory | default 0) | mul 2 -}}
+{{- include "redan.resources" (list . .Values.resources "512Mi" (and $needed (toString $needed))) -}}
 {{- end -}}

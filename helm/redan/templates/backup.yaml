@@ -83,7 +83,7 @@ spec:
         {{- trim . | nindent 8 }}
       {{- end }}
       resources:
-        {{- toYaml $backup.resources | nindent 8 }}
+        {{- include "redan.resources" (list . $backup.resources "128Mi" "128Mi") | nindent 8 }}
       volumeMounts:
         {{- with include "redan.callerMounts" . }}{{ trim . | nindent 8 }}{{ end }}
         {{- if not $backup.s3.url }}

@@ -221,7 +221,7 @@ spec:
           exec:
             command: [python, -c, "import time; time.sleep({{ .Values.shutdown.waitSeconds }})"]
       resources:
-        {{- toYaml .Values.resources | nindent 8 }}
+        {{- include "redan.nodeResources" . | nindent 8 }}
       volumeMounts:
         - name: data
           mountPath: /data
