@@ -1,18 +1,21 @@
 """Log time: the clock that timestamps entries, and against which expiry times are compared.
 
-1. Log time is the leader's wall clock, but never earlier than a previous timestamp.
-2. While the wall clock is behind log time, log time advances by the monotonic clock, 1% slower. So ``EX 2`` expires
-   after 2.02 s, and the wall clock catches up by an hour in four days. This holds across leader changes, since every
+1. Log time is the *agreed time*, but never earlier than a previous timestamp. The agreed time is this node's wall clock
+   if a majority of the voters agrees with it, and otherwise the majority's (replication/member_clocks).
+2. While the agreed time is behind log time, log time advances by the monotonic clock, 1% slower. So ``EX 2`` expires
+   after 2.02 s, and the clocks catch up by an hour in four days. This holds across leader changes, since every
    node knows the last timestamp and when it arrived.
-3. If the wall clock jumps ahead by more than AHEAD_MS while the node runs, the jump is accepted only after DOUBT_MS.
+3. If the agreed time jumps ahead by more than AHEAD_MS while the node runs, the jump is accepted only after DOUBT_MS.
    Until then the monotonic clock extrapolates the old time, so a brief jump has no effect.
+4. While no majority agrees, the monotonic clock extrapolates the last agreed time, or else the last timestamp.
+   An empty log begins at the earliest clock.
 
-A node cannot know whether its clock is right at startup, so it trusts it. If the wall clock is behind the log at
-startup, the node cannot know how long the cluster was down either, and keys expire that much later.
+A majority cannot know whether its clocks are right at startup, so it trusts them. If they are behind the log then, or
+do not agree, nothing tells how long the cluster was down, and keys expire that much later.
 
-Guarantees: timestamps never decrease, whatever the clocks do. Reading the time affects later reads only by rule 3.
+Guarantees: timestamps never decrease, whatever the clocks do. A minority of wrong clocks changes none of them.
 Leaves to the caller: a monotonic clock that keeps running during suspend, reading the time at least every few seconds,
-and reporting every timestamp that enters the log (``seen``).
+and reporting the peers' clocks (``heard``) and every timestamp that enters the log (``seen``).
 """
 
 from __future__ import annotations
@@ -20,11 +23,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from replication.core.membership import Configuration
+from replication.member_clocks import MemberClocks
+
 AHEAD_MS: Final = 1000
 """More than clock slewing or a leap second, and less than the TTL of a typical lock."""
 DOUBT_MS: Final = 10_000
 SLOWER: Final = 100
 """While the wall clock is behind, log time loses one part in this many (rule 2)."""
+OFF_MS: Final = 2000
+"""A clock that differs from the agreed time by more is wrong. That is twice what a delayed reading can explain."""
 COMPARE_MS: Final = 100
 """The wall clock is trusted without reading the monotonic clock for this long after both were compared."""
 
@@ -37,6 +45,7 @@ class LogTime:
     __slots__ = (
         "_ahead_since_ms",
         "_base",
+        "_clocks",
         "_compared",
         "_compared_ms",
         "_monotonic_ms",
@@ -46,7 +55,8 @@ class LogTime:
         "last_ms",
     )
 
-    def __init__(self, wall_clock_ms: Clock, monotonic_clock_ms: Clock, last_ms: int = 0) -> None:
+    def __init__(self, wall_clock_ms: Clock, monotonic_clock_ms: Clock, last_ms: int = 0, name: str = "") -> None:
+        self._clocks = MemberClocks(name)
         self._wall_ms = wall_clock_ms
         self._monotonic_ms = monotonic_clock_ms
         self.last_ms = last_ms
@@ -54,10 +64,10 @@ class LogTime:
         monotonic_ms = monotonic_clock_ms()
         self._base = last_ms, monotonic_ms
         """A pair of log time and monotonic time from around the last timestamp; the starting point of rule 2."""
-        self._offset_ms = wall_clock_ms() - monotonic_ms
-        """The accepted wall clock minus the monotonic clock."""
+        self._offset_ms: int | None = wall_clock_ms() - monotonic_ms
+        """The accepted time minus the monotonic clock; None until a majority of the current voters has agreed."""
         self._ahead_since_ms: int | None = None
-        """The monotonic time at which the wall clock jumped ahead."""
+        """The monotonic time at which the agreed time jumped ahead."""
         self._compared = self._base
         """Wall and monotonic time at the last comparison in which log time followed the wall clock."""
         self._compared_ms = self._trusted_until_ms = 0
@@ -82,22 +92,58 @@ class LogTime:
         return wall_ms
 
     def _accepted(self, wall_ms: int, monotonic_ms: int) -> int:
-        """Return the wall clock, or its extrapolation if it has recently jumped ahead (rule 3)."""
-        offset_ms = wall_ms - monotonic_ms
-        if offset_ms - self._offset_ms > AHEAD_MS:
+        """Return the agreed time, or its extrapolation (rules 3 and 4); 0 if only the log tells the time."""
+        own_ms = wall_ms - monotonic_ms
+        offset_ms = self._clocks.agreed_ms(own_ms, monotonic_ms)
+        if offset_ms is None:
+            self._ahead_since_ms = None
+            if self._offset_ms is not None:
+                return monotonic_ms + self._offset_ms
+            if self.last_ms:
+                return 0
+            return monotonic_ms + min(self._clocks.offsets_ms(own_ms, monotonic_ms).values(), default=own_ms)
+        if self._offset_ms is not None and offset_ms - self._offset_ms > AHEAD_MS:
             if self._ahead_since_ms is None:
                 self._ahead_since_ms = monotonic_ms
             if monotonic_ms - self._ahead_since_ms < DOUBT_MS:
                 return monotonic_ms + self._offset_ms
         self._ahead_since_ms = None
-        self._offset_ms = offset_ms
-        return wall_ms
+        # A rough agreement may only be waiting for the next voter's clock, which must not count as a jump.
+        if not self._clocks.is_rough or (self._offset_ms is not None and offset_ms > self._offset_ms):
+            self._offset_ms = offset_ms
+        return monotonic_ms + offset_ms
 
     def _slow(self, monotonic_ms: int) -> int:
         """Return log time according to rule 2."""
         base_ms, at_ms = self._base
         passed_ms = monotonic_ms - at_ms
         return base_ms + passed_ms - passed_ms // SLOWER
+
+    def follow(self, configuration: Configuration) -> None:
+        """Take the voters of a configuration. What other voters agreed on no longer counts."""
+        if self._clocks.follow(configuration):
+            self._offset_ms, self._trusted_until_ms = None, 0
+
+    def heard(self, peer: str, clock_ms: int) -> None:
+        """Take a reading of a peer's wall clock, or 0 if the peer reports none."""
+        self._clocks.heard(peer, clock_ms, self._monotonic_ms())
+        self._trusted_until_ms = 0
+
+    def reading_ms(self) -> int:
+        """Return this node's wall clock for its peers."""
+        return max(1, self._wall_ms())
+
+    def off_ms(self) -> int:
+        """Return how far this node's clock is ahead (or behind, if negative); 0 unless it is known to be wrong.
+
+        If the clocks of a majority are known and do not agree, it is compared with the log's time.
+        """
+        wall_ms, monotonic_ms = self._wall_ms(), self._monotonic_ms()
+        agreed_ms = self._clocks.agreed_ms(wall_ms - monotonic_ms, monotonic_ms)
+        if agreed_ms is None and not self._clocks.hears_majority(monotonic_ms):
+            return 0
+        off_ms = wall_ms - (self.now_ms() if agreed_ms is None else monotonic_ms + agreed_ms)
+        return off_ms if abs(off_ms) > OFF_MS else 0
 
     def seen(self, stamp_ms: int) -> None:
         """Record the timestamp of a log entry, from this node or another. Hot path."""

@@ -7,7 +7,7 @@ unfit node campaigns last, and is the last choice as a successor. An unfit leade
 The condition includes the node's lag (dispatch/lag), and a node that lags sends it ten times a second. A voter that is
 *behind* a fit one is a late choice too. If it is elected all the same, because only it had the
 whole log, it hands over at once. The same reports drive cluster/flow_control, and those on the indexes drive
-dispatch/slicing/index_writers.
+dispatch/slicing/index_writers. It also carries the node's wall clock to the others' log time (replication/log_time).
 
 Guarantees: Raft's safety never depends on this. A leader hands over only if a majority can store its votes. Slowness
 moves the leadership at most once in QUIET_MS, and lag never undoes a transfer. A member whose version sends no
@@ -31,6 +31,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from replication.core.leader import successor
 from replication.core.quorum import is_granted
+from replication.member_clocks import CLOSE_MS
 from replication.node import TICK_MS, Node
 from replication.sync_timer import HUNG_MS
 
@@ -41,6 +42,8 @@ SLOW_FOR_MS: Final = 10_000
 FULL_FOR_MS: Final = 5000
 """The same for a full disk. Equal disks fill at nearly the same time, and a snapshot may be about to make room."""
 QUIET_MS: Final = 300_000
+CLOCK_OFF_FOR_MS: Final = 2000
+"""The same for a wrong clock. When a time service sets all clocks, the peers' readings show that a second later."""
 RETRY_MS: Final = 5000
 """Between attempts to hand over, because writes wait during each."""
 REFUSE_WRITES_MS: Final = 30_000
@@ -79,6 +82,9 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     sent_ms: int = 0
     echoes_ms: dict[str, int] = {}
     """See cluster/round_trips."""
+    clock_ms: int = 0
+    """The wall clock when the condition was sent; 0 from a version that does not report it."""
+    is_clock_off: bool = False
 
     @property
     def may_be_hung(self) -> bool:
@@ -118,7 +124,10 @@ def is_far_better(one: Condition, other: Condition) -> bool:
     """Return whether ``one`` would be a far better leader than ``other``."""
     if one.disk_faults != other.disk_faults:
         return one.disk_faults < other.disk_faults
-    return _is_far_faster(one, other) and not _is_far_faster(other, one)
+    if (is_faster := _is_far_faster(one, other)) != _is_far_faster(other, one):
+        return is_faster
+    # A wrong clock counts least, because the leader stamps entries with the majority's time anyway.
+    return other.is_clock_off and not one.is_clock_off
 
 
 def _is_far_faster(one: Condition, other: Condition) -> bool:
@@ -170,7 +179,10 @@ class Fitness:
         """Return this node's condition, to be sent now."""
         now_ms = self._now_ms()
         echoes_ms = self._round_trips.echoes(now_ms)
-        return msgpack.encode(replace(self._own, is_stalled=self._node.is_stalled, sent_ms=now_ms, echoes_ms=echoes_ms))
+        is_stalled, clock_ms = self._node.is_stalled, self._node.log_time.reading_ms()
+        return msgpack.encode(
+            replace(self._own, is_stalled=is_stalled, sent_ms=now_ms, echoes_ms=echoes_ms, clock_ms=clock_ms)
+        )
 
     def received(self, peer: str, content: bytes) -> None:
         """Take a member's condition, which is empty from an earlier version."""
@@ -180,7 +192,11 @@ class Fitness:
             self._peers.pop(peer, None)
             return
         self._peers[peer] = self._checks, condition
-        self._round_trips.received(peer, condition.sent_ms, condition.echoes_ms.get(self._raft.name), self._now_ms())
+        now_ms, echo_ms = self._now_ms(), condition.echoes_ms.get(self._raft.name)
+        self._round_trips.received(peer, condition.sent_ms, echo_ms, now_ms)
+        # A reading that has waited in a queue would make the peer's clock seem behind, and this node's ahead.
+        if echo_ms is None or now_ms - echo_ms <= CLOSE_MS:
+            self._node.log_time.heard(peer, condition.clock_ms)
         self._compare_lags()
         if condition.index_backlogs_ms:
             self._replica.index_writers.check()
@@ -244,7 +260,7 @@ class Fitness:
         if node.is_stopped:
             return
         self._checks += 1
-        self._own = self._measure(resources)
+        self._own = replace(self._measure(resources), is_clock_off=node.log_time.off_ms() != 0)
         self._replica.lag.is_disk_slow = (self._own.sync_ms or 0) >= SLOW_SYNC_MS
         self._peers = {peer: known for peer, known in self._peers.items() if peer in raft.peers}
         voters = self._responding_voters()
@@ -343,6 +359,10 @@ class Fitness:
             if not own.is_disk_hung and not (has_room and now_ms - self._fit_at_ms >= FULL_FOR_MS):
                 return
             reason = "its disk hangs" if own.is_disk_hung else "its disk is full"
+        elif not _is_far_faster(voters[target], own):
+            if now_ms - self._fit_at_ms < CLOCK_OFF_FOR_MS:
+                return
+            reason = "its clock is wrong"
         else:
             # This node's own last attempt may have failed, and then it tries again.
             has_moved = any(its.has_handed_over for name, its in voters.items() if name != raft.name)

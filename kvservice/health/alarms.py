@@ -26,6 +26,7 @@ from kvservice.health.speed import ALWAYS_SLOW_MS, slowness_of
 from kvservice.node.info_sample import human_size
 from kvservice.node.memory_budget import maxmemory_within
 from kvservice.node.shard_summary import ShardsSummary
+from kvservice.observability.time_spans import span_text
 
 DAY_SECONDS: Final = 86_400
 CERTIFICATE_SECONDS: Final = 30 * DAY_SECONDS
@@ -65,6 +66,7 @@ KINDS: Final = {
     ),
     "disk_hung": Kind(0, "a-disk-hangs", "A member's disk has not finished a write of the log for 5 s."),
     "link_down": Kind(0, "a-link-is-down", "For 3 s, a member has not reached another one that is running."),
+    "clock_off": Kind(0, "a-clock-is-wrong", "A member's clock differs from the majority's by more than 2 s."),
     "blocked": Kind(
         3, "commands-are-blocked", "Commands wait for a script, a long command, a large write or CLIENT PAUSE."
     ),
@@ -230,6 +232,10 @@ def _of_progress(member: MemberFacts, facts: Facts) -> Iterator[Alarm]:
         text = "".join(f"{link.target} is running. Last error: {link.error}. " for link in links)
         text += "Check the network between their peer ports in both directions, their certificates and their secrets."
         yield _alarm("link_down", name, title, text)
+    if off_s := progress.clock_off_s:
+        title = f"The clock of {name} is {span_text(abs(off_s))} {'ahead' if off_s > 0 else 'behind'}"
+        text = f"Keys and leases do not follow it. Check the time service on {name}'s machine."
+        yield _alarm("clock_off", name, title, text)
     if progress.is_limiting_clients:
         text = "Their commands and replies use up its memory budget. That is expected during a bulk load. "
         text += "Otherwise reduce the load, or give the node more memory."
@@ -499,6 +505,4 @@ def _rotation(name: str, settings: list[str]) -> Alarm:
 
 
 def _span(seconds: float) -> str:
-    if seconds >= 2 * DAY_SECONDS:
-        return f"{int(seconds // DAY_SECONDS)} days"
-    return f"{int(seconds // 3600)} hours" if seconds >= 2 * 3600 else "less than 2 hours"
+    return span_text(seconds) if seconds >= 2 * 3600 else "less than 2 hours"

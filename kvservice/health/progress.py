@@ -1,4 +1,4 @@
-"""Measures whether this node makes progress: its disk, its commits, its lag and its links. Does no I/O.
+"""Measures whether this node makes progress: its disk, its commits, its lag, its links and its clock. Does no I/O.
 
 Guarantees: nothing is done per command or per entry.
 Leaves to the caller: calling ``ProgressMeter.measure`` once a second.
@@ -57,6 +57,7 @@ class ProgressMeter:
             lag_s=lag_s,
             writes_slowed_for=self._replica.throttle.slowed_for,
             blocked_by=LARGE_WRITE if is_sending else self._blocked_by(lag_s),
+            clock_off_s=round(node.log_time.off_ms() / 1000),
             link_errors={name: error for name in self._others() if (error := self._link_error(name))},
         )
 

@@ -37,6 +37,8 @@ class Progress(Struct, frozen=True, omit_defaults=True):
     """Set by the leader only: the member to whose speed it slows the writes."""
     blocked_by: str = ""
     """The command for which all others wait: CLIENT PAUSE, a script, a long command or a large write."""
+    clock_off_s: int = 0
+    """How far the node's clock is ahead of the other voters', or behind if negative; 0 unless it is wrong."""
     link_errors: dict[str, str] = {}
     """The last error of each link that does not work, by the member at its other end."""
 

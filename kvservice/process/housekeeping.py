@@ -156,7 +156,7 @@ class Housekeeping:
             self._ranges_due -= 1
 
     def _watch_clock(self) -> None:
-        """Log a step of the wall clock, which makes keys expire that much earlier or later."""
+        """Log a step of the wall clock."""
         offset_s = time() - self._loop.time()
         if abs(offset_s - self._clock_offset_s) > CLOCK_STEP_SECONDS:
             log.warning(Event.CLOCK_STEPPED, seconds=round(offset_s - self._clock_offset_s, 3))

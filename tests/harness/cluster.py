@@ -187,6 +187,7 @@ class Switchboard:
 
     def _hand_over(self, to: Member, messages: list[Message]) -> None:
         name, settings = self._member.name, self._member.node.raft.settings
+        to.node.log_time.heard(name, self._cluster.now_ms + self._member.clock_error_ms)
         if isinstance(to.node, LeasedNode):
             # Stand in for the handshake of a real connection. It tells the receiver for how long the sender refuses to
             # vote after hearing from a leader, which the leader's read lease relies on.

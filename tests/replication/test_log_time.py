@@ -127,14 +127,15 @@ def stamps(cluster: Cluster, leader: Member, ticks: int) -> list[int]:
     return written
 
 
-def test_timestamps_of_log_entries_keep_advancing_after_leader_whose_clock_is_ahead_is_replaced() -> None:
+def test_timestamps_of_log_entries_keep_advancing_after_clocks_that_were_ahead_are_corrected() -> None:
     cluster = Cluster()
     bad = cluster["n1"]
-    bad.clock_error_ms = HOUR_MS
+    bad.clock_error_ms = cluster["n3"].clock_error_ms = HOUR_MS
     cluster.elect("n1")
     cluster.tick(DOUBT_MS // 10 + 10)
     before = stamps(cluster, bad, 20)
     assert before[-1] > cluster.now_ms + HOUR_MS - 100
+    bad.clock_error_ms = cluster["n3"].clock_error_ms = 0
     bad.node.transfer("n2")
     cluster.until(lambda: cluster["n2"].node.is_leader)
     after = stamps(cluster, cluster["n2"], 200)

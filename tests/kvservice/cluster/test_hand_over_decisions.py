@@ -19,6 +19,7 @@ NEARLY_HUNG = Condition(sync_ms=HUNG_MS // 2)
 HUNG = Condition(is_disk_hung=True)
 FULL = Condition(is_disk_full=True)
 STARVED = Condition(is_starved=True, cores=0.125)
+CLOCK_OFF = Condition(is_clock_off=True)
 STALLED = Condition(is_stalled=True)
 BEHIND = Condition(sync_ms=0, lag=LagReport(2000), reports_lag=True)
 INDEXING = Condition(lag=LagReport(lacks_indexes=True), reports_lag=True)
@@ -57,6 +58,7 @@ class Member:
             raft=self.raft,
             is_leader=leader == "n1",
             is_stopped=False,
+            log_time=Mock(reading_ms=lambda: 1, off_ms=lambda: 3_600_000 * self.own.is_clock_off),
             is_stalled=False,
             leader_id=leader,
             configuration=self.raft.configuration,
@@ -101,6 +103,7 @@ class Member:
         (HUNG, [1, 6], "its disk hangs"),
         (FULL, [5, 10], "its disk is full"),
         (SLOW, [10, 20], "its disk is slow"),
+        (CLOCK_OFF, [2, 7], "its clock is wrong"),
         (STARVED, [11, 21], "it gets too little processor time"),
     ],
 )
