@@ -80,7 +80,7 @@ def _examples() -> Iterator[Facts]:
     ):
         yield _cluster(of_leader, well)
     for of_follower in (
-        Report(progress=Progress(sync_age_s=6, is_disk_hung=True)),
+        Report(progress=Progress(sync_age_s=6, is_disk_hung=True, clock_off_s=7200)),
         Report(progress=Progress(lag_s=9), not_ready=["catching up"]),
         Report(memory_bytes=GB, oversized_bytes=3 * GB, indexes_given_up=("boats",)),
         Report(write_defect_s=NOW, script_too_large_s=NOW, failed_duties=("snapshots",), snapshot_failed=True),

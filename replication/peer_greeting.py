@@ -53,6 +53,8 @@ class Introduction(NamedTuple):
     """Whether the peer takes long requests in pieces (replication/send_queue)."""
     feature_level_max: int = 0
     """The peer's ``feature_level_max``."""
+    clock_ms: int = 0
+    """The peer's wall clock when it greeted; 0 from a version that does not report it."""
 
 
 class NodeIdentity:
@@ -74,6 +76,7 @@ class NodeIdentity:
         "read_mode",
         "resp_address",
         "resp_tls_address",
+        "wall_clock_ms",
     )
 
     def __init__(
@@ -105,6 +108,7 @@ class NodeIdentity:
         self.feature_level_max = feature_level_max
         self.cluster_level: Callable[[], int] = unconnected(lambda: OLDEST_LEVEL)
         """Returns the cluster's feature level. Peers that do not support it are refused."""
+        self.wall_clock_ms: Callable[[], int] = unconnected(lambda: 0)
 
     def greeting(self, receiver: str, *, in_return: bool = False) -> raft_pb2.Greeting:
         """Return this node's greeting. ``in_return``: ``receiver`` is in no configuration known here."""
@@ -128,6 +132,7 @@ class NodeIdentity:
             databases=self.databases,
             takes_pieces=True,
             feature_level_max=self.feature_level_max,
+            clock_ms=max(1, self.wall_clock_ms()),
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -171,6 +176,7 @@ class NodeIdentity:
             greeting.databases,
             greeting.takes_pieces,
             greeting.feature_level_max,
+            clock_ms=greeting.clock_ms,
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:

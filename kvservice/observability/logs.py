@@ -248,7 +248,7 @@ class Event(StrEnum):
 
     CLOCK_STEPPED = (
         "clock_stepped",
-        "The wall clock jumped. If it stays ahead, keys expire early. Check time synchronization.",
+        "The wall clock jumped. Check time synchronization.",
     )
 
     CLIENTS_LIMITED = (

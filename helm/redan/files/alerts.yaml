@@ -303,6 +303,14 @@ groups:
           summary: Only some nodes of Redan in {{ $labels.namespace }} ask for a password
           description: The other nodes of {{ $labels.job }} serve all keys without one. `redan ctl status` names them.
           runbook: "#only-some-nodes-need-a-password"
+      - alert: RedanClockWrong
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="clock_off"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A clock of Redan in {{ $labels.namespace }} is wrong
+          description: The time of {{ $labels.job }} differs from a node's clock. `redan ctl status` names the cause.
+          runbook: "#a-clock-is-wrong"
       - alert: RedanBackupOld
         expr: max by (namespace, job, shard) (redan_alarms{alarm="backup_old"}) > 0
         for: 10m
