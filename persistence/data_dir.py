@@ -12,25 +12,28 @@ Leaves to the caller: interpreting the identity and the cluster metadata, random
 Layout:
 
     META         JSON: format, identity (hex), salt (hex), log_created, charter (the cluster metadata, hex),
-                 incarnation, crc32c over the others as compact JSON
+                 incarnation, skipped_generations, peer_generations, founding, crc32c over the others as compact JSON
     LOCK         flock; holds the pid of its holder as text
     LEASES       empty; there while read leases are in use (kvservice/cluster/lease_note)
     RESERVE      persistence.reserve
     wal/         persistence.segment
     snapshots/   persistence.snapshot_format
     damaged/     what `set_aside` has moved away
+    abandoned-ID/  the log and snapshots of a cluster that the node had founded by mistake
     RESTORING    there until a restore has finished (persistence.restoring)
 
 Format 1 has no cluster metadata. It is still read, and becomes format 2 when META is next written. Early directories
-of format 2 have no incarnation, which is read as 0.
+of format 2 have no incarnation, which is read as 0. Version 0.6.0 ignores the three fields after it, and drops them.
 """
 
 import fcntl
 import json
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple, Self
+from threading import Lock
+from types import MappingProxyType
+from typing import Any, NamedTuple, Self
 
 from google_crc32c import value
 
@@ -42,6 +45,8 @@ FORMAT_VERSION = 2
 FORMAT_VERSION_OLDEST = 1
 SALT_BYTES = 8
 META_BYTES_MAX = 64 * 1024
+SKIPPED_RANGES_MAX = 64
+"""A node that restarts more often than this without reaching a member no longer notices that it is an old copy."""
 
 DAMAGED = "damaged"
 RESTORING = "RESTORING"
@@ -49,6 +54,16 @@ RESTORING = "RESTORING"
 META = "META"
 LOCK = "LOCK"
 LEASES = "LEASES"
+
+
+class Founding(NamedTuple):
+    """The empty cluster that the node has founded alone, if any (kvservice/cluster/founding)."""
+
+    cluster_id: str = ""
+    claim: str = ""
+    """The evidence that this was a mistake."""
+    has_keys: bool = False
+    """Whether the cluster had keys when that came to light."""
 
 
 class Meta(NamedTuple):
@@ -63,7 +78,12 @@ class Meta(NamedTuple):
     cluster_meta: bytes = b""
     """The encoded cluster metadata (kvservice/cluster/cluster_meta); empty until it is written."""
     incarnation: int = 0
-    """The number of the last start (`count_start`)."""
+    """The number of the last start (`count_start`), or a later generation (kvservice/cluster/generations)."""
+    skipped_generations: tuple[tuple[int, int], ...] = ()
+    """The numbers before and after each of the last starts. The directory has had none in between."""
+    peer_generations: Mapping[str, int] = MappingProxyType({})
+    """The last generation of each other member, by its name."""
+    founding: Founding = Founding()
 
 
 class DataDir:
@@ -76,6 +96,7 @@ class DataDir:
         """Whether LEASES existed when the directory was opened."""
         self._disk = disk
         self._lock = lock
+        self._writing = Lock()
 
     @classmethod
     def open(
@@ -135,21 +156,52 @@ class DataDir:
     def mark_log_created(self) -> None:
         """Remember durably that the log exists; from now on an empty `wal` is damage. Raises `DiskFailed`."""
         if not self.log_created:
-            self._write(self.meta._replace(log_created=True))
+            self._write(log_created=True)
 
     def write_cluster_meta(self, cluster_meta: bytes, *, log_created: bool | None = None) -> None:
         """Replace the cluster metadata, and ``log_created`` unless that is None. Raises `DiskFailed`."""
         created = self.meta.log_created if log_created is None else log_created
-        self._write(self.meta._replace(cluster_meta=cluster_meta, log_created=created))
+        self._write(cluster_meta=cluster_meta, log_created=created)
 
     def count_start(self, least: int) -> int:
         """Persist and return a number above that of any earlier start, and at least ``least``. Raises `DiskFailed`.
 
         If ``least`` is the wall clock, the numbers keep increasing even after the directory is lost.
         """
-        incarnation = max(least, self.meta.incarnation + 1)
-        self._write(self.meta._replace(incarnation=incarnation))
+        last, skipped = self.meta.incarnation, self.meta.skipped_generations
+        incarnation = max(least, last + 1)
+        # A directory without a log has nothing to forget.
+        skipped = (*skipped, (last, incarnation))[-SKIPPED_RANGES_MAX:] if self.log_created else ()
+        self._write(incarnation=incarnation, skipped_generations=skipped)
         return incarnation
+
+    def renew_generation(self) -> None:
+        """Raise the generation by one. Raises `DiskFailed`."""
+        self._write(incarnation=self.meta.incarnation + 1)
+
+    def take_over_generations(self, last: int) -> None:
+        """Count all generations up to ``last``, and the skipped ones, as this directory's own. Raises `DiskFailed`."""
+        self._write(incarnation=max(last, self.meta.incarnation), skipped_generations=())
+
+    def write_peer_generations(self, generations: Mapping[str, int]) -> None:
+        """Replace the generations of the other members. Raises `DiskFailed`."""
+        self._write(peer_generations=generations)
+
+    def write_founding(self, founding: Founding) -> None:
+        """Replace the record of a founding. Raises `DiskFailed`."""
+        self._write(founding=founding)
+
+    def abandon_cluster(self, cluster_id: str) -> None:
+        """Move the log and the snapshots into a folder named after their cluster. Raises `DiskFailed`."""
+        target = self.path / f"abandoned-{cluster_id}"
+        self._disk.make_dirs(target)
+        for directory in (self.wal, self.snapshots):
+            # After a crash, one of them may be there already.
+            if directory.name not in self._disk.listdir(target):
+                self._disk.rename(directory, target / directory.name)
+            self._disk.make_dirs(directory)
+        self._disk.fsync_dir(target)
+        self._disk.fsync_dir(self.path)
 
     def set_lease_note(self, *, exists: bool) -> None:
         """Create or remove LEASES durably. Raises `DiskFailed`."""
@@ -170,9 +222,12 @@ class DataDir:
         self._disk.fsync_dir(self.path)
         return moved
 
-    def _write(self, meta: Meta) -> None:
-        write_meta(self.path, self._disk, meta)
-        self.meta = meta
+    def _write(self, **changes: Any) -> None:
+        # Several threads may change different fields at once.
+        with self._writing:
+            meta = self.meta._replace(**changes)
+            write_meta(self.path, self._disk, meta)
+            self.meta = meta
 
     def close(self) -> None:
         """Release the lock. The LOCK file stays: removing it would let two processes lock two different files."""
@@ -253,6 +308,9 @@ def _fields(meta: Meta) -> dict[str, object]:
         "log_created": meta.log_created,
         "charter": meta.cluster_meta.hex(),
         "incarnation": meta.incarnation,
+        "skipped_generations": meta.skipped_generations,
+        "peer_generations": dict(meta.peer_generations),
+        "founding": meta.founding,
     }
 
 
@@ -295,4 +353,7 @@ def read_meta(path: Path, disk: Disk) -> Meta | None:
         bool(fields["log_created"]),
         bytes.fromhex(fields.get("charter", "")),
         int(fields.get("incarnation", 0)),
+        tuple(map(tuple, fields.get("skipped_generations", ()))),
+        fields.get("peer_generations", {}),
+        Founding(*fields.get("founding", ())),
     )

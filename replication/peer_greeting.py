@@ -2,14 +2,14 @@
 
 Guarantees: a stream carries nothing before its greeting is accepted. The greeting is refused, with a text that names
 both sides, if the peer is of another cluster, has an unexpected name (its address was reassigned), has this node's own
-name, or runs a version too old for the cluster's log.
+name, runs a version too old for the cluster's log, or runs on an old copy of its data directory.
 Leaves to the caller: authenticating the name, which certificates do.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from redan.raft.v1 import raft_pb2
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
@@ -23,6 +23,30 @@ ADVICE_FOR_COPIES: Final = (
 
 class GreetingRefused(Exception):  # noqa: N818 -- it says what happened
     """The peer is not the expected node. The text is meant for the operator."""
+
+
+class Generations(NamedTuple):
+    """What a greeting says about the data directories of its two nodes (kvservice/cluster/generations)."""
+
+    own: int = 0
+    """0 from an earlier version."""
+    skipped: tuple[tuple[int, int], ...] = ()
+    """The sender's directory has had no generation between the two numbers of a pair."""
+    of_receiver: int = 0
+
+    def has_forgotten(self, generation: int) -> bool:
+        """Return whether the sender's directory never had a generation that a member remembers of it."""
+        return 0 < self.own < generation or any(before < generation < after for before, after in self.skipped)
+
+
+class GenerationPort(Protocol):
+    """Knows the generations of this node's data directory, and remembers those of the other members."""
+
+    def greeting(self, receiver: str) -> Generations:
+        """Return what to tell a member."""
+
+    def accept(self, sender: str, theirs: Generations) -> None:
+        """Take what a member tells. Raise GreetingRefused."""
 
 
 class Introduction(NamedTuple):
@@ -68,6 +92,7 @@ class NodeIdentity:
         "databases",
         "election_timeout_ms",
         "feature_level_max",
+        "generations",
         "grpc_address",
         "grpc_tls_address",
         "incarnation",
@@ -109,9 +134,12 @@ class NodeIdentity:
         self.cluster_level: Callable[[], int] = unconnected(lambda: OLDEST_LEVEL)
         """Returns the cluster's feature level. Peers that do not support it are refused."""
         self.wall_clock_ms: Callable[[], int] = unconnected(lambda: 0)
+        self.generations: GenerationPort | None = None
+        """Set before the first stream opens."""
 
     def greeting(self, receiver: str, *, in_return: bool = False) -> raft_pb2.Greeting:
         """Return this node's greeting. ``in_return``: ``receiver`` is in no configuration known here."""
+        generations = Generations() if self.generations is None else self.generations.greeting(receiver)
         return raft_pb2.Greeting(
             cluster_id=self.cluster_id,
             sender=self.name,
@@ -133,6 +161,9 @@ class NodeIdentity:
             takes_pieces=True,
             feature_level_max=self.feature_level_max,
             clock_ms=max(1, self.wall_clock_ms()),
+            generation=generations.own,
+            skipped_generations=[{"before": before, "after": after} for before, after in generations.skipped],
+            receiver_generation=generations.of_receiver,
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -158,6 +189,10 @@ class NodeIdentity:
                 f"{expected} was dialed, and {greeting.sender} answered: the address belongs to another node"
             )
         self._check_levels(greeting)
+        if self.generations is not None:
+            skipped = tuple((pair.before, pair.after) for pair in greeting.skipped_generations)
+            theirs = Generations(greeting.generation, skipped, greeting.receiver_generation)
+            self.generations.accept(greeting.sender, theirs)
         return Introduction(
             greeting.sender,
             greeting.incarnation,
@@ -178,6 +213,11 @@ class NodeIdentity:
             greeting.feature_level_max,
             clock_ms=greeting.clock_ms,
         )
+
+    def is_claimed_by(self, greeting: raft_pb2.Greeting) -> bool:
+        """Return whether a greeting takes this node for a member of a cluster that it is not in."""
+        is_for_member = greeting.receiver == self.name != greeting.sender and not greeting.in_return
+        return is_for_member and greeting.cluster_id not in ("", self.cluster_id)
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:
         """Raise GreetingRefused if either node could not read the other's log."""

@@ -122,12 +122,14 @@ class PeerServicer:
         on_stream_ended: Callable[[str], None] = lambda _sender: None,
         on_defect: Callable[[BaseException], None] | None = None,
         on_refused: Callable[[str, str, str], None] = lambda _name, _address, _text: None,
+        on_claimed: Callable[[raft_pb2.Greeting, str], None] = lambda _greeting, _address: None,
         secret: ClusterSecret | None = None,
     ) -> None:
         # find: returns the incarnation of each process that answers at a peer's known addresses, by address.
         # on_greeted: called when an Exchange stream begins. on_stream_ended: called when one ends without a successor.
         # on_defect: called with an unexpected exception of the listener; by default the event loop's handler gets it.
         # on_refused: called with a refused caller's claimed name, its address and the reason.
+        # on_claimed: called with a greeting that takes this node for a member of another cluster, and its address.
         self._identity = identity
         self._introduce = introduce
         self._join = join
@@ -136,6 +138,7 @@ class PeerServicer:
         self._on_stream_ended = on_stream_ended
         self._on_defect = on_defect or _report
         self._on_refused = on_refused
+        self._on_claimed = on_claimed
         self._secret = secret
         self._unauthenticated = Unauthenticated(_expire)
         self.bytes_received = self.messages_received = 0
@@ -212,8 +215,11 @@ class PeerServicer:
     # -- Exchange ------------------------------------------------------------------------------------------------------
 
     async def _exchange(self, raw: bytes, context: RawContext) -> None:
+        first = _parsed(raft_pb2.ExchangeRequest, raw)
+        if first is not None and self._identity.is_claimed_by(first.greeting):
+            self._on_claimed(first.greeting, context.peer())
         attached = await self._require_attached(context)
-        introduction = await self._accepted(context, _parsed(raft_pb2.ExchangeRequest, raw))
+        introduction = await self._accepted(context, first)
         sender, incarnation = introduction.name, introduction.incarnation
         task = asyncio.current_task()
         assert task is not None

@@ -6,7 +6,6 @@ Leaves to the caller: printing the warnings. Values are validated like those of 
 """
 
 import difflib
-import os
 import socket
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -14,6 +13,7 @@ from typing import Final
 
 from kvservice.cli.redis_conf_syntax import Directive, RedisConf
 from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
+from kvservice.node.redis_files import REDIS_FILES
 from kvservice.search.defaults import DEFAULT_DIALECT, SEARCH_DEFAULTS
 from kvservice.settings.config import SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
@@ -72,7 +72,7 @@ def load_redis_conf(path: Path, flags: Mapping[str, str], environ: Mapping[str, 
     """Return the settings, and warnings about where they differ from the file. Raises ConfigError."""
     translation = _Translation(path, has_resp_flag="resp_addr" in flags)
     loaded = load_sources(flags, environ, translation.settings.values(), translation.problems)
-    return loaded, list(translation.notes(loaded))
+    return loaded._replace(redis_paths=translation.redis_paths()), list(translation.notes(loaded))
 
 
 class _Translation:
@@ -108,14 +108,15 @@ class _Translation:
         for field, given in self.settings.items():
             if loaded.places[field] != given.where:
                 yield f"{given.where}: overridden by {loaded.places[field]}"
-        for name, default in (("dbfilename", "dump.rdb"), ("appenddirname", "appendonlydir")):
-            stored = self._conf.directory / self._text(name, default)
-            if os.path.exists(stored):
-                yield f"{stored} is not loaded; `redan import` brings its keys"
         yield (
             f"{self._path}: bind, port and tls-port are for Redis clients only. Also open: gRPC {config.grpc_addr} "
             f"and HTTP {config.admin_addr} without TLS, and {config.peer_addr} for other nodes"
         )
+
+    def redis_paths(self) -> tuple[Path, ...]:
+        """Return where Redis keeps its data with this file."""
+        names = (self._text(directive, default) for directive, default in REDIS_FILES.items())
+        return tuple(self._conf.directory / name for name in names if name)
 
     def _text(self, name: str, default: str) -> str:
         return " ".join(self._last[name].arguments) if name in self._last else default

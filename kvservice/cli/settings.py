@@ -38,7 +38,7 @@ def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     unblock_standard_error()
     from kvservice.process.server import run  # imported after validation, so that errors appear immediately
 
-    return run(loaded.config)
+    return run(loaded.config, loaded.redis_paths)
 
 
 def config_print_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:

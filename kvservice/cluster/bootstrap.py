@@ -223,6 +223,14 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
         await asyncio.sleep(POLL_SECONDS)
 
 
+async def come_back(newcomer: Newcomer, member: str, address: str, asker: Asker) -> ClusterMeta | None:
+    """Return to the cluster of a member that dials this node; None if it does not answer. Raises BootstrapRefused."""
+    _, answer = await _ask(asker, newcomer, member, address, {})
+    if answer is None or answer.is_fresh or member not in answer.configuration.members:
+        return None
+    return await bootstrap(newcomer._replace(may_found=False), answer.configuration, asker)
+
+
 async def _refuse_duplicate(asker: Asker, newcomer: Newcomer, *configurations: Configuration) -> None:
     """Raise BootstrapRefused if another node of this name answers at its address: one member would vote twice."""
     places = (configuration.addresses.get(newcomer.name, "") for configuration in configurations)

@@ -7,8 +7,7 @@ B. It has a log but no metadata: version 0.1 wrote it, and it is a single-node c
 C. It has only a snapshot: an operator put a backup there, and this node founds a single-node cluster from it.
 D. It is empty: cluster/bootstrap decides.
 
-A node founds no cluster that would lack the data in its ``damaged/`` or ``rescued-INDEX/``: a supervisor may have
-restarted it, and nobody may have read why it stopped. It may still return to a cluster that exists.
+In each case, cluster/founding may keep the node from serving as a cluster of its own.
 
 If ``open_group`` finds damage and the node knows other members that can restore its data, it moves the unreadable files
 aside and starts empty, in quarantine. If it knows no other member, it raises the error and guesses nothing. A damaged
@@ -24,14 +23,16 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Sequence
+from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
 from kvservice.cluster import cluster_meta as meta_format
-from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, join, last_incarnation
+from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, come_back, join, last_incarnation
 from kvservice.cluster.cluster_meta import ClusterMeta
+from kvservice.cluster.founding import CLAIM_SECONDS, Claims, refuse_beside_own_data, refuse_other_members, starts_alone
 from kvservice.cluster.intact_data import new_label, set_aside_data
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.rescued import list_rescues
@@ -41,7 +42,7 @@ from kvservice.settings.config import Config
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from kvservice.state_machine.machine import Machine
-from persistence.data_dir import DAMAGED, SALT_BYTES, DataDir, set_aside
+from persistence.data_dir import SALT_BYTES, DataDir, Founding, set_aside
 from persistence.disk import Disk
 from persistence.errors import Damaged
 from persistence.segment import list_segments
@@ -97,7 +98,7 @@ def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
     try:
         directory = _open(config, disk)
     except Damaged as damage:
-        if len(config.initial_cluster) < 2 and not config.join:
+        if starts_alone(config):
             _refuse_damage(damage, config, disk)
         # Without META it is unknown what this node has acknowledged, so treat the disk as lost.
         moved = set_aside(config.data_dir, disk, ["META", "wal", "snapshots"], new_label(config.data_dir, disk))
@@ -139,40 +140,50 @@ def stored_cluster_meta(directory: DataDir) -> ClusterMeta | None:
         raise Damaged(str(directory.path / "META"), 0, str(error)) from error
 
 
-async def cluster_meta_of(config: Config, directory: DataDir, disk: Disk, plane: PeerPlane) -> ClusterMeta:
+def has_data(directory: DataDir, disk: Disk) -> bool:
+    """Return whether a node has entered a cluster on this directory, or a snapshot was put there."""
+    return bool(directory.cluster_meta or directory.log_created or list_snapshots(directory.snapshots, disk))
+
+
+async def cluster_meta_of(
+    config: Config, directory: DataDir, disk: Disk, plane: PeerPlane, claims: Claims
+) -> ClusterMeta:
     """Return this node's cluster metadata, creating it durably if needed. Raises BootstrapRefused, StorageError."""
-    if (found := stored_cluster_meta(directory)) is not None:
+    found = stored_cluster_meta(directory)
+    if found is not None and not claims.is_abandoned(found):
+        refuse_other_members(config, found)
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
     newcomer = plane.newcomer()
     alone = Configuration((config.name,), addresses={config.name: newcomer.peer_address})
     directory_id = directory.salt.hex()
+    if found is not None:
+        await asyncio.to_thread(directory.abandon_cluster, found.cluster_id)
+        newcomer = newcomer._replace(may_found=False)
     snapshots = await asyncio.to_thread(list_snapshots, directory.snapshots, disk)
-    rescues = await asyncio.to_thread(list_rescues, directory.path, disk)
-    is_alone = len(config.initial_cluster) < 2 and not config.join
-    if directory.log_created or list_segments(directory.wal, disk)[0]:
+    if found is None and (directory.log_created or list_segments(directory.wal, disk)[0]):
         how, cluster_meta = "took over the data of version 0.1", ClusterMeta(directory_id, alone)
-    elif is_alone and rescues and not (snapshots and snapshots[0].last_index >= rescues[0].last_index):
-        raise BootstrapRefused(
-            f"the log of this node was deleted, and it founds no new cluster beside {rescues[0].folder}: start it with "
-            f"--join if its cluster still runs; {rescues[0].advice(config)}"
-        )
+        refuse_other_members(config, cluster_meta)
     elif snapshots:
-        if not is_alone:
-            raise BootstrapRefused(
-                f"{directory.snapshots} holds a snapshot: start this node alone on it, and let the others join it"
-            )
         how, cluster_meta = "founded it on a snapshot", ClusterMeta(directory_id, alone, snapshots[0].last_index)
+        refuse_other_members(config, cluster_meta)
+        rescues = await asyncio.to_thread(list_rescues, directory.path, disk)
+        refuse_beside_own_data(config, rescues, cluster_meta.index, has_damage=not plane.may_found)
     elif config.join:
         how, cluster_meta = "joins", await join(newcomer, [str(address) for address in config.join], plane.peers)
-    elif is_alone and not newcomer.may_found:
-        raise BootstrapRefused(
-            f"the data of this node is in {directory.path / DAMAGED}: start it with its usual --initial-cluster or "
-            f"--join, or run `redan restore {directory.path} --data-dir NEW`"
-        )
-    else:
+    elif not starts_alone(config):
         how, cluster_meta = "founded it", await bootstrap(newcomer, plane.first, plane.peers)
+    else:
+        seconds = inf if found is not None else 0 if plane.is_on_loopback else CLAIM_SECONDS
+        returned = await claims.answer(
+            lambda claim: come_back(newcomer, claim.sender, claim.peer_address, plane.peers), seconds
+        )
+        if returned is None:
+            rescues = await asyncio.to_thread(list_rescues, directory.path, disk)
+            refuse_beside_own_data(config, rescues, 0, has_damage=not plane.may_found)
+            await asyncio.to_thread(directory.write_founding, Founding(directory_id))
+        how, cluster_meta = "founded it", returned or await bootstrap(newcomer, plane.first, plane.peers)
     if cluster_meta.is_quarantined:
         # A new directory numbers its first start by the wall clock. If that is behind the lost directory's last start,
         # the members would refuse this process as an earlier one.
@@ -180,7 +191,10 @@ async def cluster_meta_of(config: Config, directory: DataDir, disk: Disk, plane:
         if last >= plane.identity.incarnation:
             plane.identity.incarnation = await asyncio.to_thread(directory.count_start, last + 1)
     cluster_meta = cluster_meta._replace(latest=cluster_meta.configuration)
-    await asyncio.to_thread(directory.write_cluster_meta, meta_format.encode(cluster_meta))
+    has_log = found is None and directory.log_created
+    await asyncio.to_thread(directory.write_cluster_meta, meta_format.encode(cluster_meta), log_created=has_log)
+    if found is not None:
+        await asyncio.to_thread(directory.write_founding, Founding())
     log.info(
         Event.CLUSTER_ENTERED,
         how="comes back without its data" if cluster_meta.is_quarantined and not config.join else how,

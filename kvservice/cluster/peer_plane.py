@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
 
 import grpc
 
@@ -22,6 +23,7 @@ from kvservice.cluster.admin import Administration
 from kvservice.cluster.bootstrap import ASK_SECONDS, Newcomer, answer_of
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.errors import NotTheLeader
+from kvservice.cluster.founding import Claim
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.errors import RedanError, RequestError
@@ -29,7 +31,7 @@ from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
 from kvservice.security.certificates import peer_tls
-from kvservice.security.protected_mode import is_loopback
+from kvservice.security.protected_mode import is_loopback, is_own_address
 from kvservice.settings.config import Config
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 from kvservice.sockets.listening import grpc_addresses
@@ -42,7 +44,7 @@ from replication.leased_node import LeasedNode
 from replication.peer_aliases import Aliases
 from replication.peer_channel import Dialer, PeerOptions
 from replication.peer_greeting import Introduction, NodeIdentity, too_old
-from replication.peer_secret import ClusterSecret
+from replication.peer_secret import ClusterSecret, printable_name
 from replication.peer_server import PeerServer
 from replication.peer_servicer import Attached, ForwardStream, PeerServicer, RpcRefused
 from replication.peers import PeerEvent, Peers
@@ -111,6 +113,9 @@ class PeerPlane:
         self._snapshots_sent = 0
         self.is_open = False
         """Whether the port listens beyond loopback with neither a cluster secret nor TLS."""
+        self.is_on_loopback = False
+        """Whether only this machine can reach the port."""
+        self.on_claimed: Callable[[Claim], None] = unconnected()
         self.first = Configuration(())
         """The initial configuration from the settings, which is sent to the other founders."""
         self.may_found = True
@@ -151,6 +156,9 @@ class PeerPlane:
             on_greeted=self._greeted,
             on_stream_ended=lambda sender: self.peers.stream_ended(sender),
             on_refused=self._log_refusal,
+            on_claimed=lambda greeting, caller: self.claimed(
+                Claim(greeting.cluster_id, printable_name(greeting.sender), greeting.peer_address), caller
+            ),
             secret=secret,
         )
         self.shard_streams = ShardStreams(self.dialer)
@@ -178,7 +186,8 @@ class PeerPlane:
         await self._server.start(addresses)
         self._advertise(ports)
         log.info(Event.LISTENING, plane="peer", address=self._server.address)
-        self.is_open = not (self._config.cluster_secret or peer_tls(self._config) or all(map(is_loopback, addresses)))
+        self.is_on_loopback = all(map(is_loopback, addresses))
+        self.is_open = not (self._config.cluster_secret or peer_tls(self._config) or self.is_on_loopback)
         if self.is_open:
             log.warning(Event.PEER_PORT_OPEN, address=self._server.address, text=OPEN_PORT_ADVICE)
 
@@ -258,6 +267,12 @@ class PeerPlane:
                 await receiver.stop()
 
     # -- requests from peers -------------------------------------------------------------------------------------------
+
+    def claimed(self, claim: Claim, caller: str) -> None:
+        """Pass on a claim, unless it may come from a stranger on another machine. ``caller`` is in gRPC's notation."""
+        address = unquote(caller.partition(":")[2])
+        if not self.is_open or self._config.cluster_secret_optional or is_own_address(address):
+            self.on_claimed(claim)
 
     def _introduce(self, request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
         identity, cluster_meta, node = self.identity, self._cluster_meta, self._node

@@ -20,6 +20,7 @@ from typing import Final, Protocol
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.containment import Containment
+from kvservice.cluster.generations import GenerationCheck
 from kvservice.cluster.lease_note import LeaseNoteFile
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
@@ -87,6 +88,7 @@ class StateLoader:
         self.lease_note = LeaseNoteFile(opening.directory, opening.scheduler, spawn, on_failed)
         self._last_run = Record()
         self.containment: Containment
+        self.generations: GenerationCheck
         self._cluster_meta: ClusterMeta
         self._snapshots: SnapshotTaker
 
@@ -130,6 +132,8 @@ class StateLoader:
         replica.runner.wall_clock_ms = node.log_time.now_ms
         replica.runner.on_configuration.append(self._configuration_changed)
         replica.runner.on_restore.append(self._restore)
+        opening = self._opening
+        self.generations = GenerationCheck(opening.directory, node, opening.scheduler, self._spawn, self._on_failed)
         self.containment = Containment(
             replica,
             node,

@@ -10,7 +10,8 @@ Leaves to the caller: replacing the placeholders with the real components (assem
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from secrets import token_hex
 from time import monotonic, time
 
@@ -115,6 +116,8 @@ class ThisNode:
         """Begins a graceful shutdown."""
         self.failed_duties: dict[str, float] = {}
         """When each periodic duty last raised an exception, on the monotonic clock."""
+        self.redis_files: Sequence[Path] = ()
+        """The data files of a Redis that this node found at its start (node/redis_files)."""
         self.must_save_at_shutdown = False
         """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
         self.send_rdb: Callable[[Session], Pending] = unconnected(_refuse_rdb)

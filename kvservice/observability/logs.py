@@ -164,6 +164,11 @@ class Event(StrEnum):
     )
     CLUSTER_ENTERED = "cluster_entered", "The node founded a cluster, joined one, or restarted as a member."
     CLUSTER_REFUSED = "cluster_refused", "The settings contradict what other members report. Exit code 2."
+    CLUSTER_MISTAKEN = (
+        "cluster_mistaken",
+        "This node has founded a cluster on an empty directory, but is a member of another. It stops serving.",
+    )
+    OLD_COPY_FOUND = "old_copy_found", "A member has seen a later state of this data directory. A quarantine begins."
     CUT_OFF = "cut_off", "This node has had no leader, or has been behind it, for seconds. It sends its clients away."
     REMOVED_FROM_CLUSTER = "removed_from_cluster", "This node was removed from the cluster. Stop it."
     QUARANTINE_BEGUN = (

@@ -21,7 +21,8 @@ import contextlib
 import os
 import random
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from time import monotonic, time_ns
 from typing import Final
 
@@ -31,8 +32,9 @@ from kvservice.assembly import OwnDuties, Parts, Platform
 from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.client_requests import ClientRequests
+from kvservice.cluster.founding import Claim, Claims, refuse_beside_redis_files
 from kvservice.cluster.group import RaftGroup, Repairs
-from kvservice.cluster.opening import open_directory
+from kvservice.cluster.opening import has_data, open_directory
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.user_sync import UserSync
 from kvservice.cluster.view import GroupView
@@ -43,6 +45,7 @@ from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.components import OtherMembers
+from kvservice.node.redis_files import find_redis_files
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
@@ -62,6 +65,7 @@ from kvservice.protocol.table import CommandSpec
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.shards.shards import Shards
+from kvservice.snapshots.scheduler import EVENT_LOOP
 from persistence.compiled import implementation, missing_modules
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, RealDisk
@@ -88,8 +92,12 @@ STOP_SECONDS: Final = 35.0
 log = Log("server")
 
 
-def run(config: Config) -> int:
-    """Serve until told to stop; return the exit code."""
+class ClusterMistaken(Exception):  # noqa: N818 - it says what happened
+    """The node has stopped serving a cluster that it should not have founded. Its next start decides what follows."""
+
+
+def run(config: Config, redis_paths: Sequence[Path] = ()) -> int:
+    """Serve until told to stop; return the exit code. ``redis_paths``: where a redis.conf has Redis keep its data."""
     allocator.fix_thresholds()
     configure(node=config.name, level=config.log_level, form=config.log_format)
     deadline = StopDeadline(
@@ -98,10 +106,13 @@ def run(config: Config) -> int:
 
     async def serve() -> int:
         with deadline.started_by_signals():
-            return await Server(config, deadline.start).serve()
+            return await Server(config, deadline.start, redis_paths).serve()
 
     try:
-        return uvloop.run(serve(), loop_factory=EventLoop)
+        try:
+            return uvloop.run(serve(), loop_factory=EventLoop)
+        except ClusterMistaken:
+            return uvloop.run(serve(), loop_factory=EventLoop)
     except StorageError as error:
         log.error(Event.DATA_DIRECTORY_REFUSED, error=str(error))
         return EXIT_STORAGE
@@ -124,8 +135,11 @@ def run(config: Config) -> int:
 class Server:
     """Owns the parts of a node, and starts and stops them."""
 
-    def __init__(self, config: Config, start_deadline: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, config: Config, start_deadline: Callable[[], None] = lambda: None, redis_paths: Sequence[Path] = ()
+    ) -> None:
         self.config = config
+        self._redis_files = find_redis_files(config.data_dir, redis_paths)
         self._start_deadline = start_deadline
         self.disk = RealDisk(SPARE_FILES)
         self.is_started = False
@@ -153,6 +167,8 @@ class Server:
         self._unconnected = placeholders_of(lambda: self._assemble(directory))
         self.peers.may_found = not is_unreadable
         try:
+            if not has_data(directory, self.disk):
+                refuse_beside_redis_files(self.config, self._redis_files)
             await self._bind()
             if await self._has_recovered():
                 group = self.group
@@ -162,6 +178,8 @@ class Server:
                     self._ready()
                     await self._stop.wait()
                     await self._drain()
+            if self.claims.late is not None and self._disk_failure is None:
+                raise ClusterMistaken
         finally:
             await self._close_planes()
             directory.close()
@@ -196,6 +214,11 @@ class Server:
         self.peers = peers = PeerPlane(
             config, node.budget, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation
         )
+        self.claims = claims = Claims(directory, EVENT_LOOP)
+        claims.is_only_member = lambda: members.configuration.members == (config.name,)
+        claims.stop_serving = self._stop_as_claimed
+        peers.on_claimed = claims.received
+        node.redis_files = self._redis_files
         view = GroupView(replica, members, peers.liveness)
         users = UserSync(replica, members, peers)
         requests = ClientRequests(members, peers, self.connections.node_commands.run_for_peer)
@@ -209,6 +232,7 @@ class Server:
             replica,
             members,
             peers,
+            claims,
             loop,
             wall_clock_ms=platform.wall_clock_ms,
             crash_point=crash_point,
@@ -218,6 +242,9 @@ class Server:
         )
         self.shards: Shards = Shards(replica, peers.shard_streams, crash_point, platform.on_failed_duty)
         peers.shard_streams.accept = self.shards.links.accept
+        self.shards.links.on_claimed = lambda cluster_id, sender, caller: peers.claimed(
+            Claim(cluster_id, sender, ""), caller
+        )
         roster = vitals.roster
         others = OtherMembers(
             users.await_nodes, users.check_members, requests.ask, roster.settings, roster.has_serving_member
@@ -304,6 +331,7 @@ class Server:
         self.housekeeping.start()
         self.shards.start()
         self.is_started = True
+        self.claims.watch(self.parts.members.cluster_id)
         # Some modules are loaded only when the ports and the log are opened.
         if missing := missing_modules():
             advice = (
@@ -387,11 +415,22 @@ class Server:
         self._exit_code = self._exit_code or EXIT_FAILURE
         self._end_at_once()
 
+    def _stop_as_claimed(self) -> None:
+        has_keys = any(database.key_count for database in self.machine.databases)
+        self._refuse_everything()
+        try:
+            self.claims.record_late(has_keys=has_keys)
+        except StorageError as error:
+            self._disk_failed(error)
+
     def _end_at_once(self) -> None:
-        self._has_failed = True
         # Saving the last copy of the keys may take longer.
         if not (self.is_started and suggests_deletion(self._disk_failure)):
             self._start_deadline()
+        self._refuse_everything()
+
+    def _refuse_everything(self) -> None:
+        self._has_failed = True
         self._failed.set()
         self.group.stop()
         for session in list(self.replica.this_node.sessions.values()):

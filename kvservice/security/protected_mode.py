@@ -11,6 +11,7 @@ Reference: Redis, networking.c: clientAcceptHandler; text of redis-server 7.0.15
 from __future__ import annotations
 
 import ipaddress
+import socket
 from functools import lru_cache
 from typing import Final
 
@@ -52,6 +53,19 @@ def denies(config: Config, address: str) -> bool:
 def is_loopback(address: str) -> bool:
     """Return whether host:port is on the loopback interface; False if it is not an IP address."""
     return _is_loopback(address.rpartition(":")[0].strip("[]"))
+
+
+def is_own_address(address: str) -> bool:
+    """Return whether the caller at host:port is on this machine: the route to such a host starts at that host."""
+    if is_loopback(address):
+        return True
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, 1))  # sends nothing
+            return bool(probe.getsockname()[0] == host)
+    except OSError:
+        return False
 
 
 @lru_cache(maxsize=1024)

@@ -75,6 +75,8 @@ class Loaded(NamedTuple):
     """Omits the fields that have their default value."""
     notes: tuple[str, ...]
     """Warnings about values that are used although they look like a mistake."""
+    redis_paths: tuple[Path, ...] = ()
+    """Where Redis keeps its data, if the settings come from a redis.conf."""
 
 
 def _names() -> Mapping[str, tuple[Setting, bool]]:

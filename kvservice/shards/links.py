@@ -87,6 +87,8 @@ class Links:
         self._waits_for_links = waits_for_links
         """Returns whether this node does not serve only because it has not reached the other shards yet."""
         self.on_opened: list[Callable[[Link], None]] = []
+        self.on_claimed: Callable[[str, str, str], None] = unconnected()
+        """Called if another shard takes this node for one of another shard 0, with that cluster, and who calls."""
         self._on_replaced = on_replaced
         """Called with the plan of a dialed shard, if that has another cluster in the place of this one."""
 
@@ -276,6 +278,9 @@ class Links:
         if plan is not None and link.knows_this_shard and plan.shard(link.shard) and not self._is_planned(link):
             # Also while this node does not serve: a dialer that starts takes any refusal for its answer.
             link.send(REPLACED, plan.encode())
+        is_for_home = greeting.expected_number == self._number == HOME
+        if is_for_home and greeting.expected_cluster_id and not link.knows_this_shard and plan is None:
+            self.on_claimed(greeting.expected_cluster_id, f"shard {greeting.number}", link.stream.caller)
         if problem := self._problem_with(greeting):
             link.send(REFUSAL, problem.encode())
         elif self._is_planned(link):

@@ -29,6 +29,7 @@ EIO: Final = 5
 ENOSPC: Final = 28
 
 Named = TypeVar("Named")
+DiskContent = tuple[frozenset[Path], dict[Path, bytes]]
 KeepSector = Callable[[], bool]
 """Whether a power cut keeps the next sector that was written but not synced."""
 
@@ -188,6 +189,18 @@ class SimulatedDisk:
         kept = self.is_full, self._changes, self.syncs, self._next_handle
         self.__init__()  # type: ignore[misc]
         self.is_full, self._changes, self.syncs, self._next_handle = kept
+
+    def copy(self) -> DiskContent:
+        """Return the directories and files as reads see them."""
+        return frozenset(self._directories), {path: self.content(path) for path in self._names}
+
+    def put_back(self, content: DiskContent) -> None:
+        """Replace everything by a copy, durably."""
+        self.wipe()
+        directories, files = content
+        self._directories = set(directories)
+        self._names = {path: SimulatedFile(written) for path, written in files.items()}
+        self._durable_names = dict(self._names)
 
     # ---- the Disk protocol
 

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvservice.simulation.disk import EIO, SECTOR_BYTES
 from kvservice.simulation.network import Weather
+from kvservice.simulation.old_copies import old_copy
 from kvservice.simulation.process import NodeHost
 from persistence.data_dir import DAMAGED
 from persistence.errors import StorageError
@@ -357,6 +358,17 @@ def wipe(world: Cluster) -> bool:
     return True
 
 
+def wipe_first_node(world: Cluster) -> bool:
+    """Replace the disk of the first node, which then starts with no flags about the other members."""
+    host = world.may_lose_bytes()
+    if host is None or host.name != world.founders[0]:
+        return False
+    host.lose_power()
+    host.wipe()
+    host.starts_alone = True
+    return True
+
+
 # ---- members
 
 
@@ -409,5 +421,7 @@ FAULTS: Final[dict[str, Fault]] = {
     "lost write": lose_write,
     "misdirected write": misdirect_write,
     "wipe": wipe,
+    "wiped first node": wipe_first_node,
+    "old copy": old_copy,
     "members": change_members,
 }

@@ -14,23 +14,34 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import Any, Generic, Protocol, TypeVar, get_args
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar, get_args
 
 from kvservice.settings.config import ReadMode
 from kvservice.simulation.clients import Client, ClientSession
-from kvservice.simulation.disk import PowerCut, SimulatedDisk
+from kvservice.simulation.disk import DiskContent, PowerCut, SimulatedDisk
 from kvservice.simulation.environment import Environment
 from kvservice.simulation.rules import DurableLog, RuleBroken
 from kvservice.simulation.timeline import EPOCH_MS
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.history import Change, Position
+from persistence.data_dir import DataDir
 from persistence.errors import Damaged, StorageError
+from replication.core.membership import Configuration
 from replication.core.settings import Settings
 from replication.feature_level import LEVEL_7, NEWEST_LEVEL
 
 
 class Killed(BaseException):
     """The process is killed at a crash point."""
+
+
+class DiskCopy(NamedTuple):
+    """A copy of a host's disk, and the circumstances in which it was taken."""
+
+    content: DiskContent
+    generation: int
+    configuration: Configuration
+    has_rotted: bool
 
 
 def _nothing() -> None:
@@ -108,6 +119,13 @@ class Host(Generic[P]):
         self.was_member = False
         self.is_wiped = False
         """Its disk was replaced by an empty one."""
+        self.starts_alone = False
+        """Its disk is empty, and its settings name no other member."""
+        self.data_dir: DataDir | None = None
+        """The directory as its last process has opened it."""
+        self.disk_copy: DiskCopy | None = None
+        self.is_old_copy = False
+        """Its disk was replaced by a copy, and it has not begun a quarantine yet."""
         self.is_retired = False
         """Removed from the cluster: it is not started again."""
         self.is_paused = False
@@ -281,7 +299,17 @@ class Host(Generic[P]):
         self.disk.wipe()
         self.has_log = self.has_rotted = False
         self.is_wiped = True
+        self.is_old_copy = False
+        self.data_dir = None
         self.durable.is_doubtful = True
+
+    def put_back(self, copy: DiskCopy) -> None:
+        """Replace the disk with a copy. No process may be running."""
+        self.wipe()
+        self.disk.put_back(copy.content)
+        self.has_log = self.is_old_copy = True
+        self.has_rotted, self.starts_alone = copy.has_rotted, False
+        self.durable.hard_state = self.disk_copy = None
 
     def retire(self) -> None:
         """Take the machine away for good."""

@@ -52,7 +52,7 @@ def test_helm_pod_changes_its_volume_in_disaster_recovery_only_if_request_is_not
         return file.unlink() if answer == "cleared" else answer
 
     monkeypatch.setattr(start, "warn_if_ahead", lambda *_: None)
-    monkeypatch.setattr(start, "cluster_of", lambda _directory: own)
+    monkeypatch.setattr(start, "cluster_of", lambda _directory: (own, ()))
     monkeypatch.setattr(start, "move_aside", lambda *_: done.append("move aside"))
     monkeypatch.setattr(start, "subprocess", SimpleNamespace(run=lambda command, check: done.append(command[1])))
     monkeypatch.setattr(start, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))

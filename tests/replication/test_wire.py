@@ -70,7 +70,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(LeaseRecall, NUMBERS),
     st.builds(LeaseRelease, NUMBERS, NUMBERS),
 )
-DIGESTS = st.none() | st.builds(StateDigest, NUMBERS, st.integers(0, 2**64 - 1))
+DIGESTS = st.none() | st.builds(StateDigest, NUMBERS, st.integers(0, 2**64 - 1), generation=NUMBERS)
 
 
 def entry(index: int, payload: bytes = b"*1\r\n$4\r\nPING\r\n", term: int = 3) -> Entry:

@@ -79,7 +79,7 @@ def test_data_loss_on_sole_voter_raises_alarm_and_cluster_is_recovered_from_lear
         (learner.data_dir / "META").write_bytes(meta)
         assert (recover(point), recover(point)) == (0, 2)
         assert learner.start().client().get("kept") == b"yes"
-        assert cluster_of(learner.data_dir) == learner.status().cluster_id != point.split(":")[1]
+        assert cluster_of(learner.data_dir)[0] == learner.status().cluster_id != point.split(":")[1]
 
 
 def _alarms(node: ClusterNode) -> str:

@@ -2,8 +2,9 @@
 
 The cases depend on the node's directory and on the other nodes, not on whether this is an install or an upgrade:
 
-A. There is a log: the node restarts. It gets the flags below anyway, in case its META is damaged. A node that was
-   removed stays out until the chart's hook adds it again, so a restart cannot undo a removal.
+A. There is a log: the node restarts. It gets the flags below anyway, in case its META is damaged, unless it is the only
+   member, as after a restore. A node that was removed stays out until the chart's hook adds it again, so a restart
+   cannot undo a removal.
 B. Another node is in a cluster that lacks this one: this one joins.
 C. The ordinal is beyond the number of replicas, as after `kubectl scale`: this one joins too.
 D. Otherwise the nodes found a cluster together, or this one is a member with an empty volume. `redan serve` decides.
@@ -125,8 +126,8 @@ def ask(what: str, pods: Sequence[str], domain: str, port: int) -> Any:
     return json.loads(answer.stdout)
 
 
-def cluster_of(directory: Path) -> str:
-    """Return the id of the cluster that a directory belongs to; "" if there is none, or META is unreadable."""
+def cluster_of(directory: Path) -> tuple[str, tuple[str, ...]]:
+    """Return the id and the members of a directory's cluster; both empty if there is none, or META is unreadable."""
     from kvservice.cluster.cluster_meta import decode
     from persistence.data_dir import read_meta
     from persistence.disk import RealDisk
@@ -134,9 +135,10 @@ def cluster_of(directory: Path) -> str:
 
     try:
         meta = read_meta(directory, RealDisk())
-        return decode(meta.cluster_meta).cluster_id if meta is not None else ""
+        cluster_meta = decode(meta.cluster_meta if meta is not None else b"")
     except (StorageError, ValueError):
-        return ""
+        return "", ()
+    return cluster_meta.cluster_id, cluster_meta.latest.members
 
 
 def move_aside(directory: Path, cluster: str) -> None:
@@ -187,7 +189,7 @@ def recover(point_file: Path, name: str, directory: Path, status_of: Callable[[s
     if source.rpartition("-")[0] != name.rpartition("-")[0]:
         say(f"recover.from is ignored: {source} is not a pod of this StatefulSet")
         return None
-    own = cluster_of(directory)
+    own, _ = cluster_of(directory)
     if own not in (cluster, "") or (name == source and not own):
         say(f"recover.from is ignored: this volume does not belong to the cluster {cluster}")
         return None
@@ -245,7 +247,9 @@ def main() -> None:
     if rows is None and not has_log(directory):
         rows = ask("members", others, arguments.domain, arguments.grpc_port)
     members = None if rows is None else {row["name"] for row in rows}
-    command = ["redan", "serve", *flags(name, replicas, arguments.domain, members)]
+    command = ["redan", "serve"]
+    if cluster_of(directory)[1] != (name,):
+        command += flags(name, replicas, arguments.domain, members)
     if is_current:
         command += ["--promote-learners", "yes"]
     command += shard_flags(name, arguments.shard, replicas, arguments.domain)

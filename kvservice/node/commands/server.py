@@ -17,9 +17,10 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoPermission, RequestError
 from kvservice.node.cluster_shape import replicas_of
 from kvservice.node.ports import ServerCall
+from kvservice.node.redis_files import last_written_s, refuse_backup_by_file
 from kvservice.protocol.modules import module_replies
 from kvservice.protocol.reply import OK, Pending, Reply, Status
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import CONNECTION, Session
 from kvservice.protocol.table import Args, KeysAfter, KeySpec, Plane
 
 SHUTDOWN_WORDS: Final = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
@@ -34,12 +35,19 @@ _NO_MODULES: Final = "there are no modules; write functions in Lua"
 command = CommandGroup("server", plane=Plane.SERVER)
 
 
+def _refuse_backup_job(call: ServerCall) -> None:
+    # The console and the HTTP API take their snapshots with these commands too.
+    if call.session.kind is CONNECTION:
+        refuse_backup_by_file(call.node.redis_files)
+
+
 @command("save", "admin noscript no_async_loading no_multi", since="1.0.0")
 def save(call: ServerCall, _args: Args) -> Pending:
     """Takes a snapshot and waits for it.
 
     Other commands keep running meanwhile.
     """
+    _refuse_backup_job(call)
     if call.node.snapshots.in_progress:
         raise RequestError("Background save already in progress")
     return call.node.save()
@@ -50,6 +58,7 @@ def bgsave(call: ServerCall, args: Args) -> Reply:
     """Starts a snapshot in the background."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
         raise RequestError(SYNTAX_ERROR)
+    _refuse_backup_job(call)
     # SCHEDULE waits for a rewrite of the AOF in Redis, never for another save; there is no such rewrite here.
     if call.node.snapshots.in_progress:
         raise RequestError("Background save already in progress")
@@ -60,6 +69,7 @@ def bgsave(call: ServerCall, args: Args) -> Reply:
 @command("bgrewriteaof", _SAVING, since="1.0.0")
 def bgrewriteaof(call: ServerCall, _args: Args) -> Reply:
     """Starts a snapshot, after which the log is compacted."""
+    _refuse_backup_job(call)
     if call.node.snapshots.in_progress:
         raise RequestError("Background append only file rewriting already in progress")
     call.node.save()
@@ -69,7 +79,7 @@ def bgrewriteaof(call: ServerCall, _args: Args) -> Reply:
 @command("lastsave", "loading stale fast", since="1.0.0", categories="admin dangerous", tips="nondeterministic_output")
 def lastsave(call: ServerCall, _args: Args) -> Reply:
     """Returns the time of the last save."""
-    return call.node.snapshots.last_saved_s
+    return last_written_s(call.node.redis_files) or call.node.snapshots.last_saved_s
 
 
 @command(

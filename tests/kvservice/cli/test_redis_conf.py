@@ -72,9 +72,10 @@ def test_node_and_redis_server_read_same_values_from_same_redis_conf(tmp_path: P
             expected = values()
         finally:
             server.terminate()
-    with NodeProcess(tmp_path, str(tmp_path / FILE)) as node:
+    for name in ("appendonlydir", "dump.rdb"):
+        Path(name).rename(f"moved-{name}")
+    with NodeProcess(tmp_path, str(tmp_path / FILE)):
         assert values() == expected
-        assert "appendonlydir is not loaded; `redan import`" in node.log_path.read_text()
 
 
 @pytest.mark.parametrize(

@@ -137,3 +137,20 @@ def test_leader_resets_match_index_when_peer_loses_disk_again_during_catch_up() 
     raft.progress["n2"].acknowledged(1)
     raft.step("n2", AppendReply(1, False, 1, 0, 0, 0))
     assert (raft.progress["n2"].match, raft.progress["n2"].next) == (0, 1)
+
+
+def test_follower_begins_quarantine_when_heartbeat_commits_more_than_its_log_has() -> None:
+    raft = Raft("n1", PLAIN, HardState(3, "n2"), MEMBERS, RaftLog(0, 0, 0), lambda _count: 0)
+    raft.step("n2", Heartbeat(3, 7, 1))
+    found = ready(raft)
+    assert found.hard_state == HardState(3, "n2", True)
+    assert found.messages == [("n2", AppendReply(3, False, 0, 0, 0, 1, lost=True))]
+    assert (raft.leader, raft.log.committed) == ("n2", 0)
+
+
+def test_leader_that_learns_of_its_own_loss_steps_down_and_does_not_campaign() -> None:
+    raft = established(node(size=3))
+    raft.begin_quarantine()
+    raft.campaign()
+    assert (raft.role, raft.leader) == (Role.FOLLOWER, None)
+    assert ready(raft).hard_state == HardState(raft.term, "n1", True)

@@ -185,8 +185,12 @@ def test_leader_ignores_append_reply_with_index_beyond_its_log() -> None:
 def test_heartbeat_does_not_commit_beyond_last_index_of_follower() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 9, 5))
+    assert (raft.is_quarantined, raft.log.committed) == (True, 0)
+    raft.step("n2", AppendEntries(1, 9, 1, 9, [], 6, lost_seen=True))
+    turn(raft)
+    raft.step("n2", Heartbeat(1, 9, 7))
     assert raft.log.committed == 2
-    assert ready(raft).messages == [("n2", HeartbeatReply(1, 5))]
+    assert ready(raft).messages == [("n2", HeartbeatReply(1, 7))]
 
 
 def test_heartbeat_commit_index_is_capped_at_match_index_of_peer() -> None:

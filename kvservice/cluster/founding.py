@@ -1,0 +1,164 @@
+"""Decides whether a node may serve as a cluster of its own.
+
+It may not while there is evidence that it belongs elsewhere:
+
+A. Its data directory is empty, and files of a Redis lie beside it. Clients would find an empty database.
+B. Its directory is a cluster of one, as after a restore, but its settings name other members, which it would ignore.
+C. It has saved or set aside data that a new cluster would lack: a supervisor may have restarted it, and nobody may have
+   read why it stopped.
+D. It starts alone on an empty directory, and a node of an existing cluster claims it as a member. It has lost its disk,
+   and returns in quarantine. It waits CLAIM_SECONDS for a claim before it founds a cluster.
+E. Such a claim arrives only after it has founded an empty cluster, of which it is still the only member. It stops
+   serving. If it holds no keys, it starts again as in D. Otherwise an operator has to choose between the two clusters.
+
+Guarantees: a claim of case E is durable, so a restart does not undo it. A cluster that was restored, recovered, or
+founded by an earlier version is never claimed: the members that it has replaced may still be running.
+Leaves to the caller: passing on only the claims of callers that are allowed to be members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvservice.cluster.bootstrap import POLL_SECONDS, REMIND_SECONDS, BootstrapRefused
+from kvservice.cluster.cluster_meta import ClusterMeta
+from kvservice.cluster.rescued import Rescue
+from kvservice.observability.logs import Event, Log
+from kvservice.settings.config import Config
+from kvservice.snapshots.scheduler import Scheduler
+from persistence.data_dir import DAMAGED, DataDir, Founding
+from replication.wiring import unconnected
+
+CLAIM_SECONDS: Final = 2.0
+"""Twice the longest pause between two attempts of a member to reach another."""
+
+log = Log("cluster")
+
+
+class Claim(NamedTuple):
+    """A node of another cluster has taken this one for a member of that cluster."""
+
+    cluster_id: str
+    sender: str
+    peer_address: str
+    """Where the sender tells who the members are; empty if it belongs to another shard."""
+
+    def __str__(self) -> str:
+        return f"{self.sender} takes this node for a member of the cluster {self.cluster_id}"
+
+
+def starts_alone(config: Config) -> bool:
+    """Return whether the settings name no other node to found a cluster with, or to join."""
+    return len(config.initial_cluster) < 2 and not config.join
+
+
+def refuse_beside_redis_files(config: Config, files: Sequence[Path]) -> None:
+    """Case A, for a directory without data. A node that joins gets the data of its cluster."""
+    if files and not config.join:
+        raise BootstrapRefused(
+            f"{files[0]} has data of Redis, and this node would serve an empty database in its place. Move "
+            f"{' and '.join(map(str, files))} to another folder, start the node with a port that no client uses "
+            f"(--resp-addr 127.0.0.1:0), run `redan import FOLDER/{files[0].name}`, and restart the node as usual"
+        )
+
+
+def refuse_other_members(config: Config, cluster_meta: ClusterMeta) -> None:
+    """Case B. A member that is the last one of a larger cluster keeps its settings."""
+    members = {*cluster_meta.configuration.members, *cluster_meta.latest.members}
+    if members == {config.name} and not starts_alone(config):
+        flag = "--join" if config.join else "--initial-cluster"
+        raise BootstrapRefused(
+            f"{config.data_dir} holds a cluster of its own, as after a restore, and cannot become part of the one in "
+            f"{flag}. Keep the data on one node only, start that node without {flag}, and start the others on empty "
+            "directories with --join"
+        )
+
+
+def refuse_beside_own_data(config: Config, rescues: Sequence[Rescue], snapshot_index: int, *, has_damage: bool) -> None:
+    """Case C, for a node that starts alone. ``snapshot_index`` is 0 unless it would found a cluster on a snapshot."""
+    if rescues and (not snapshot_index or snapshot_index < rescues[0].last_index):
+        raise BootstrapRefused(
+            f"the log of this node was deleted, and it founds no new cluster beside {rescues[0].folder}: start it with "
+            f"--join if its cluster still runs; {rescues[0].advice(config)}"
+        )
+    if has_damage and not snapshot_index:
+        raise BootstrapRefused(
+            f"the data of this node is in {config.data_dir / DAMAGED}: start it with its usual --initial-cluster or "
+            f"--join, or run `redan restore {config.data_dir} --data-dir NEW`"
+        )
+
+
+class Claims:
+    """Cases D and E."""
+
+    def __init__(self, directory: DataDir, scheduler: Scheduler) -> None:
+        self._directory = directory
+        self._scheduler = scheduler
+        self._latest: Claim | None = None
+        self._is_founded = False
+        self.late: Claim | None = None
+        """The claim that has stopped this node."""
+        self.is_only_member: Callable[[], bool] = unconnected()
+        self.stop_serving: Callable[[], None] = unconnected()
+
+    def received(self, claim: Claim) -> None:
+        """Take a claim."""
+        if claim.peer_address:
+            self._latest = claim
+        if self._is_founded and self.late is None and self.is_only_member():
+            log.error(Event.CLUSTER_MISTAKEN, text=f"{claim}, so this node has lost its disk; it stops serving")
+            self.late = claim
+            self.stop_serving()
+
+    def is_abandoned(self, cluster_meta: ClusterMeta) -> bool:
+        """Return whether the directory's cluster was claimed before. Raises BootstrapRefused if it has keys."""
+        founding, path = self._directory.meta.founding, self._directory.path
+        if founding.cluster_id != cluster_meta.cluster_id or not founding.claim:
+            return False
+        if founding.has_keys:
+            name = self._directory.identity.decode()
+            raise BootstrapRefused(
+                f"{founding.claim}, but this node has founded a cluster of its own on an empty directory, and has "
+                f"taken writes. To return to that cluster, move {path} away and start this node with --join. To keep "
+                f"it as a separate cluster, run `redan recover {path} --name {name} --yes`"
+            )
+        return True
+
+    def watch(self, cluster_id: str) -> None:
+        """Note that the node has read its log, and begins to serve this cluster."""
+        self._is_founded = self._directory.meta.founding.cluster_id == cluster_id
+        if self._latest is not None:
+            self.received(self._latest)
+
+    async def answer(
+        self, come_back: Callable[[Claim], Awaitable[ClusterMeta | None]], seconds: float
+    ) -> ClusterMeta | None:
+        """Return to the cluster of a member that claims this node within ``seconds``; return None if none does."""
+        while (claim := await self._next_claim(seconds)) is not None:
+            if (cluster_meta := await come_back(claim)) is not None:
+                return cluster_meta
+            # The cluster exists, even though that member does not answer now.
+            seconds = inf
+        return None
+
+    async def _next_claim(self, seconds: float) -> Claim | None:
+        scheduler = self._scheduler
+        began_s = reminded_s = scheduler.now()
+        while self._latest is None and scheduler.now() - began_s < seconds:
+            await scheduler.sleep(POLL_SECONDS / 2)
+            if scheduler.now() - reminded_s >= REMIND_SECONDS:
+                reminded_s = scheduler.now()
+                missing = (
+                    "the members of the cluster that takes this node for one of them; if none is left, restore a "
+                    "backup, or start on an empty directory to found a new cluster"
+                )
+                log.info(Event.CLUSTER_AWAITED, missing=missing, seconds=round(reminded_s - began_s))
+        claim, self._latest = self._latest, None
+        return claim
+
+    def record_late(self, *, has_keys: bool) -> None:
+        """Store the claim that has stopped this node, for its next start. Blocks; raises DiskFailed."""
+        self._directory.write_founding(Founding(self._directory.meta.founding.cluster_id, str(self.late), has_keys))

@@ -1,0 +1,129 @@
+"""A disk that is put back from an old copy loses no acknowledged write, and no other start is taken for one."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from persistence.data_dir import read_meta
+from persistence.disk import RealDisk
+from tests.harness.backups import redan
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
+from tests.released.programs import TODAY, released_program
+from tests.released.releases import LATEST, LEVELS
+
+pytestmark = pytest.mark.slow
+
+
+def copy_of(node: ClusterNode) -> Path:
+    return node.data_dir.with_name("copy")
+
+
+def take_copy(node: ClusterNode) -> None:
+    node.pause()
+    shutil.copytree(node.data_dir, copy_of(node))
+    node.resume()
+
+
+def put_back(node: ClusterNode) -> None:
+    shutil.rmtree(node.data_dir)
+    copy_of(node).rename(node.data_dir)
+
+
+def restart(cluster: ClusterProcesses, node: ClusterNode) -> None:
+    """Restart a node, and wait until the others have stored that."""
+    node.stop()
+    node.start()
+    generation = read_meta(node.data_dir, RealDisk()).incarnation
+
+    def is_stored(other: ClusterNode) -> bool:
+        return read_meta(other.data_dir, RealDisk()).peer_generations.get(node.name) == generation
+
+    cluster.until(lambda: all(is_stored(other) for other in cluster.running() if other is not node), "the others")
+
+
+def test_old_copy_does_not_elect_the_member_that_missed_a_write(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
+        n1, n2, n3 = cluster.nodes.values()
+        take_copy(n2)
+        restart(cluster, n2)
+        n3.stop()
+        cluster.until(lambda: n1.client().set("order", "paid"), "a write without n3")
+        cluster.kill_all()
+        put_back(n2)
+        # A start that reaches nobody must not make the copy look current.
+        n2.launch()
+        n2.wait_for_events("peer_unreachable")
+        n2.kill()
+        n2.launch()
+        n3.launch()
+        n2.wait_for_events("quarantine_begun")
+        n3.wait_for_events("cut_off")
+        n1.launch()
+        n2.wait_for_events("quarantine_ended")
+        cluster.wait_until_ready()
+        assert [node.client().get("order") for node in (n1, n2, n3)] == [b"paid"] * 3
+        restart(cluster, n2)
+        assert not n2.has_said("old_copy_found")
+
+
+def test_copy_from_the_same_run_catches_up_with_the_leader_that_counted_its_entries(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        leader, (follower, _) = cluster.leader(), cluster.followers()
+        take_copy(follower)
+        leader.client().set("order", "paid")
+        cluster.until_all_applied()
+        follower.stop()
+        put_back(follower)
+        assert follower.start().client().get("order") == b"paid"
+        cluster.until_all_applied()
+
+
+def test_copies_of_all_running_members_start_without_a_quarantine(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        cluster.leader().client().set("order", "paid")
+        for node in cluster.running():
+            take_copy(node)
+        for node in cluster.running():
+            restart(cluster, node)
+        cluster.kill_all()
+        for node in cluster.nodes.values():
+            put_back(node)
+            node.launch()
+        cluster.until_settled()
+        assert cluster.leader().client().get("order") == b"paid"
+        assert not any(node.has_said("quarantine_begun") for node in cluster.running())
+
+
+def test_majority_of_old_copies_names_recover_which_keeps_the_latest_data(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        n1, n2, n3 = cluster.nodes.values()
+        for node in (n1, n2):
+            take_copy(node)
+            restart(cluster, node)
+        cluster.until(lambda: n3.client().set("order", "paid"), "a write")
+        cluster.until_all_applied()
+        cluster.kill_all()
+        # Without the member that knows better, two old copies cannot be told from a cluster that has moved.
+        n3.launch()
+        for node in (n1, n2):
+            put_back(node)
+            node.launch()
+            assert "`redan recover`" in str(node.wait_for_events("old_copy_found")[0]["text"])
+        cluster.kill_all()
+        redan("recover", n3.data_dir, "--name", "n3", "--yes")
+        assert n3.start().client().get("order") == b"paid"
+
+
+def test_step_back_to_the_last_release_and_forward_again_is_no_old_copy(tmp_path: Path) -> None:
+    held = ("--feature-level-max", str(LEVELS[LATEST]))
+    with ClusterProcesses(tmp_path, 3, *held) as cluster:
+        node = cluster.followers()[0]
+        restart(cluster, node)
+        for program in (released_program(LATEST), TODAY):
+            program.is_run_by(node)
+            restart(cluster, node)
+        cluster.until_all_applied()
+        assert not node.has_said("quarantine_begun")
