@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 from msgspec.structs import replace
 
 from kvservice.simulation.host import Host
-from kvservice.snapshots.taking import meta_of
+from kvservice.snapshots.taking import REPLAY_SECONDS_MIN, meta_of
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import SnapshotWalk
 from persistence.errors import Damaged, DiskFailed, StorageError
@@ -47,6 +47,9 @@ class SnapshotOwner(Protocol):
     snapshots: Path
     snapshot_files: SimulatedSnapshots
 
+    def write_seconds(self) -> float:
+        """Return the virtual time that applying entries has taken."""
+
 
 class SimulatedSnapshots:
     """The snapshots of one incarnation."""
@@ -61,7 +64,12 @@ class SimulatedSnapshots:
         """Whether new snapshots are blocked because the keys are about to be replaced."""
         self._is_trim_due = False
         self.last_index = 0
-        """The last index of the newest snapshot that this process has started or found."""
+        """The last index of the newest snapshot that this process has written or found."""
+        self._started_index = 0
+        self._write_seconds_at_last = 0.0
+        self.last_ok = True
+        self.keeps_one = False
+        self.is_wanted_by_peer = False
 
     def let_go(self) -> None:
         """Free the memory of a snapshot in progress."""
@@ -70,7 +78,7 @@ class SimulatedSnapshots:
     def send(self, peer: str, snapshot: InstallSnapshot) -> None:
         """Stream the newest snapshot to a peer."""
         found = list_snapshots(self._directory, self._host.disk)
-        if not found:
+        if not found or found[0].last_index < snapshot.last_index:
             self.take()
             self._failed_later(100_000, peer)
             return
@@ -139,8 +147,11 @@ class SimulatedSnapshots:
         """Begin a snapshot if enough was applied since the last one, and delete what a loaded one supersedes."""
         if self._is_trim_due and not self.is_suspended:
             self._trim()
-        if self._process.machine.index - self.last_index >= self._world.snapshot_every_entries:
-            self.take()
+        by_entries = self._process.machine.index - self._started_index >= self._world.snapshot_every_entries
+        is_replay_too_long = self._process.write_seconds() - self._write_seconds_at_last >= REPLAY_SECONDS_MIN
+        if by_entries or is_replay_too_long or self.is_wanted_by_peer:
+            # Under load, most moments are in the middle of a costly entry.
+            self._process.machine.between_entries(self.take)
 
     @property
     def in_progress(self) -> bool:
@@ -154,8 +165,10 @@ class SimulatedSnapshots:
             return
         meta = meta_of(machine)
         path = snapshot_path(self._directory, meta.last_index, meta.last_term)
-        self.last_index = machine.index
+        self._started_index, self._write_seconds_at_last = machine.index, self._process.write_seconds()
+        self.is_wanted_by_peer = False
         if not again and path.name in self._host.disk.listdir(self._directory):
+            self.last_index = machine.index
             return
         self._walk = machine.begin_walk()
         writer = SnapshotWriter(self._directory, self._host.disk, meta, self._written, self._failed, threaded=False)
@@ -175,11 +188,12 @@ class SimulatedSnapshots:
 
     def _written(self, _path: Path) -> None:
         self._world.count("snapshots taken")
+        self.last_index, self.last_ok = max(self.last_index, self._started_index), True
         self._trim()
 
     def loaded(self, index: int) -> None:
         """Note that the state is that of a snapshot which this process has not taken."""
-        self.last_index = index
+        self.last_index = self._started_index = index
         self._is_trim_due = True
 
     def _trim(self) -> None:
@@ -193,5 +207,6 @@ class SimulatedSnapshots:
         node.purge(before_index, self._world.log_room_bytes)
 
     def _failed(self, error: DiskFailed) -> None:
+        self.last_ok = False
         self._world.trace("%s cannot write a snapshot: %s", self._host.name, error)
         remove_temporaries(self._directory, self._host.disk)

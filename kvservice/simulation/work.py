@@ -42,11 +42,6 @@ class SimulatedWork:
         machine = runner.machine
         self._end_entry, machine.end_entry = machine.end_entry, self._end_slowly  # type: ignore[method-assign]
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether an entry with a cost is being applied."""
-        return self._left_us > 0
-
     def _cost_us(self, payload: bytes) -> int:
         commands = payload.count(b"\r\n*") + bool(payload)
         return int(sum(map(int, _COST.findall(payload))) * self._host.slowness) + commands * self._host.command_us

@@ -128,6 +128,8 @@ class Snapshots:
         self.is_needed_for_space = False
         self.log_room_bytes = KEPT_BYTES
         """How much log the disk can hold for peers."""
+        self.is_wanted_by_peer = False
+        """Whether a new member waits for an early snapshot (snapshots/for_peers)."""
         self.on_damaged = on_damaged
         """Called if the snapshot that was to be the only one is damaged."""
         self._verified: Path | None = None
@@ -222,10 +224,12 @@ class Snapshots:
         for_space = self.is_needed_for_space and (self.last_ok or seconds >= RETRY_SECONDS)
         if by_bytes or by_time or for_space:
             self._start()
-        elif config.snapshot_every_bytes and self.changes_since_last and self._is_replay_too_long():
+        elif self.is_wanted_by_peer or self._is_replay_too_long():
             self._start(is_early=True)
 
     def _is_replay_too_long(self) -> bool:
+        if not self._config.snapshot_every_bytes or not self.changes_since_last:
+            return False
         size_bytes = self._config.snapshot_every_bytes + self._machine.memory.used_bytes
         seconds_max = max(REPLAY_SECONDS_MIN, size_bytes / REPLAY_BYTES_PER_SECOND)
         return (self._machine.write_ns - self._write_ns_at_last) / 1e9 >= seconds_max
@@ -288,6 +292,7 @@ class Snapshots:
     def _start(self, *, is_early: bool = False) -> None:
         machine = self._machine
         self._started = perf_counter()
+        self.is_wanted_by_peer = False
         self._write_ns_at_last = machine.write_ns
         if is_early:
             self._early |= {machine.index}

@@ -4,10 +4,10 @@ States::
 
     PROBE      where the logs agree is not known: one append at a time, then wait for its answer
     REPLICATE  they agree up to ``match``: appends follow each other, up to the window
-    SNAPSHOT   the entries that the peer needs are gone: nothing is sent until the snapshot has arrived or failed
+    SNAPSHOT   a snapshot replaces the entries that the peer needs: nothing is sent until it has arrived or failed
 
     PROBE ─ acknowledged ─► REPLICATE ─ refused, or unreachable ─► PROBE
-    either ─ entries gone ─► SNAPSHOT ─ sent, failed, or caught up past it ─► PROBE (or REPLICATE, when acknowledged)
+    either ─ snapshot due ─► SNAPSHOT ─ sent, failed, or caught up past it ─► PROBE (or REPLICATE, when acknowledged)
 
 Guarantees: ``match < next``; ``match`` never decreases, unless the peer reports that it has lost acknowledged
 entries (``lost``). The window counts messages and bytes; an append is let through while neither is used up, so the
@@ -46,6 +46,7 @@ class Progress:
         "_inflight_messages_max",
         "busy_ticks",
         "commit_sent",
+        "has_snapshot",
         "inflight",
         "is_awaited",
         "is_empty_append_due",
@@ -89,6 +90,8 @@ class Progress:
         """Ticks since the peer's last message during which it counted as active because it was known to be busy."""
         self.pending_snapshot = 0
         """In SNAPSHOT: the last index of the snapshot that is on its way; otherwise 0."""
+        self.has_snapshot = False
+        """In PROBE: a snapshot has just arrived, so the peer gets another one only if the entries after it are gone."""
         self.lost_seen = False
         """The peer reported a loss of entries in this term. Appends carry this flag to confirm that the leader knows.
         """
@@ -141,10 +144,9 @@ class Progress:
 
     def become_probe(self) -> None:
         """Go back to probing for the match index, starting after the snapshot if one was sent."""
-        next_index = self.match + 1
-        if self.state is SNAPSHOT:
-            next_index = max(next_index, self.pending_snapshot + 1)
-        self._become(PROBE, next_index)
+        has_snapshot = self.state is SNAPSHOT
+        self._become(PROBE, max(self.match, self.pending_snapshot) + 1)
+        self.has_snapshot = has_snapshot
 
     def become_replicate(self) -> None:
         """Stream from ``match`` on."""
@@ -231,6 +233,7 @@ class Progress:
         self.state = state
         self.next = next_index
         self.pending_snapshot = 0
+        self.has_snapshot = False
         self.is_awaited = False
         self.is_fetching = False
         self.is_window_full = False

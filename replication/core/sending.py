@@ -1,8 +1,10 @@
 """Composes the leader's messages once per Ready, so that the proposals of one event-loop turn share an append.
 
 Depending on its progress, a peer gets an append from memory, an append fetched from disk, or a snapshot if the entries
-were purged. Appends carry the newest ReadIndex round. If reads are waiting and no append is due, heartbeats are sent
-instead, and only to a majority, because each peer that is asked costs the leader as much as a dozen reads.
+were purged. A learner, or a peer with an empty log, also gets a snapshot if the driver offers one.
+
+Appends carry the newest ReadIndex round. If reads are waiting and no append is due, heartbeats are sent instead, and
+only to a majority, because each peer that is asked costs the leader as much as a dozen reads.
 
 The commit index travels with appends. If none follows, the next tick sends it in a heartbeat. Sending it immediately
 would cost every write a second message to every peer.
@@ -131,9 +133,24 @@ def send_appends(raft: RaftState, coalesce_bytes: int) -> list[str]:
             continue
         if progress.inflight and log.is_small(progress.next, coalesce_bytes):
             continue
+        if progress.state is PROBE and prefer_snapshot(raft, peer, progress):
+            continue
         if send_to(raft, peer, progress):
             reached.append(peer)
     return reached
+
+
+def prefer_snapshot(raft: RaftState, peer: str, progress: Progress) -> bool:
+    """Send a new member the snapshot that the driver offers; return whether the peer is to get no entries now."""
+    is_new = progress.is_learner or progress.next == 1
+    if not is_new or progress.next > raft.log.applied or progress.has_snapshot or raft.is_contained:
+        return False
+    index = raft.offer_snapshot(progress.next) if progress.recent_active else None
+    if index is None:
+        progress.is_awaited = True  # until the next heartbeat is answered
+    elif index:
+        send_snapshot(raft, peer, progress, max(index, raft.log.base_index))
+    return index != 0
 
 
 def has_more_to_send(raft: RaftState) -> bool:
@@ -157,7 +174,7 @@ def send_to(raft: RaftState, peer: str, progress: Progress) -> bool:
         previous_term = log.term_of(first - 1)
         # The entries that the peer needs were purged.
         if previous_term is None:
-            send_snapshot(raft, peer, progress)
+            send_snapshot(raft, peer, progress, log.base_index)
             return sent
         # No entries can be sent, but the reply to an empty append shows where the peer is, and frees the window.
         if first > log.last_index or progress.is_window_full:
@@ -199,16 +216,17 @@ def send_empty_append(raft: RaftState, peer: str, progress: Progress) -> None:
         send_append(raft, peer, progress, previous_term, NO_ENTRIES, 0)
 
 
-def send_snapshot(raft: RaftState, peer: str, progress: Progress) -> None:
-    """Ask the driver to send its newest snapshot, unless the peer is unresponsive.
+def send_snapshot(raft: RaftState, peer: str, progress: Progress, index: int) -> None:
+    """Ask the driver to send its newest snapshot, of ``index`` or later, unless the peer is unresponsive.
 
     A contained node sends none, because the peer would adopt a state that is known to have diverged.
     """
     if not progress.recent_active or raft.is_contained:
         return
-    log = raft.log
-    raft.send(peer, InstallSnapshot(raft.term, log.base_index, log.base_term, raft.configuration))
-    progress.become_snapshot(log.base_index)
+    term = raft.log.term_of(index)
+    assert term is not None
+    raft.send(peer, InstallSnapshot(raft.term, index, term, raft.configuration))
+    progress.become_snapshot(index)
 
 
 def fetched(raft: RaftState, peer: str, from_index: int, entries: list[Entry]) -> None:
@@ -220,7 +238,7 @@ def fetched(raft: RaftState, peer: str, from_index: int, entries: list[Entry]) -
     if progress.is_paused or progress.next != from_index:
         return
     if not entries:
-        send_snapshot(raft, peer, progress)
+        send_snapshot(raft, peer, progress, raft.log.base_index)
         return
     log = raft.log
     previous_term = log.term_of(from_index - 1)

@@ -459,6 +459,12 @@ async def test_snapshot_starts_whenever_writes_have_run_for_too_long() -> None:
     assert [await snapshot_follows_write(node, 20) for _ in range(4)] == [False, True, False, True]
 
 
+async def test_one_snapshot_is_taken_when_a_peer_wants_one() -> None:
+    node = FakeNode()
+    node.snapshots.is_wanted_by_peer = True
+    assert [await snapshot_follows_write(node, 0) for _ in range(2)] == [True, False]
+
+
 async def test_larger_dataset_allows_writes_to_run_longer_between_snapshots() -> None:
     node = FakeNode()
     node.write(*(f"SETRANGE k{number} {8 << 20} v" for number in range(16)))
