@@ -84,6 +84,7 @@ MODULES: Final[dict[str, tuple[Library, ...]]] = {
     "kvservice.dispatch.scripts.commands_compiled": (),
     "kvservice.gateway.front": (),
     "kvservice.grpc.changes_compiled": (),
+    "kvservice.grpc.field_counts_compiled": (),
     "kvservice.grpc.front": (NGHTTP2,),
     "kvservice.keyspace.database_compiled": (),
     "kvservice.keyspace.expiry_times_compiled": (),

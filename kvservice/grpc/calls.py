@@ -1,7 +1,7 @@
 """The wrapper around every gRPC method: admission, decoding, metrics, and mapping errors to a status.
 
-Order: admission (deadline, number of running calls, password or protected mode, request memory) → decoding → the method
-→ encoding → metrics.
+Order: admission (deadline, number of running calls, password or protected mode, request memory) → counting the fields →
+decoding → the method → encoding → metrics.
 Methods are registered with raw bytes in both directions, so that a malformed request gets a proper error instead of a
 stack trace in the log, and so that Pipeline can write its own wire format.
 
@@ -23,18 +23,21 @@ from time import perf_counter_ns
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 import grpc
-from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.descriptor import Descriptor, MethodDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
+from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_of, authorization_of, await_new_password, user_of
 from kvservice.grpc.convert import ReplyTooLarge
+from kvservice.grpc.decoded_memory import FIELD_BYTES
+from kvservice.grpc.field_counts import count_fields, layout_of
 from kvservice.grpc.front_context import FrontContext
 from kvservice.grpc.request_memory import RequestMemory
 from kvservice.grpc.session import ApiSession
-from kvservice.grpc.status import status_of
+from kvservice.grpc.status import InvalidField, status_of
 from kvservice.grpc.transport_errors import UnknownMethod
 from kvservice.grpc.unsent import SHORT_BYTES_MAX, UnsentAnswers
 from kvservice.node.acl.users import Permissions
@@ -225,18 +228,46 @@ async def _refuse_method(_requests: AsyncIterator[bytes], context: CallContext) 
     await end_with(context, UnknownMethod())
 
 
-def decoder(method: MethodDescriptor) -> Callable[[bytes], Message]:
-    """Return a decoder for a method's requests. The decoder raises NotAMessage."""
-    parse: Callable[[bytes], Message] = GetMessageClass(method.input_type).FromString
-    name = method.input_type.full_name
+class Decoder:
+    """Measures and decodes the requests of one type."""
 
-    def decode(raw: bytes) -> Message:
+    def __init__(self, kind: Descriptor) -> None:
+        self._kind = kind
+        self._layout = layout_of(kind)
+        self._parse = GetMessageClass(kind).FromString
+
+    def memory_of(self, raw: bytes, fields_max: int) -> int:
+        """Return how much a request will grow when it is decoded. Raise NotAMessage, InvalidField."""
         try:
-            return parse(raw)
-        except DecodeError:
-            raise NotAMessage(f"the request is not a {name}") from None
+            count, number = count_fields(raw, self._layout, fields_max)
+        except ValueError:
+            raise self._malformed() from None
+        if count > fields_max:
+            field = self._kind.fields_by_number.get(number)
+            raise InvalidField(
+                "request" if field is None else field.name,
+                f"has too many elements; a request may have {fields_max} in all, nested ones included "
+                "(query-buffer-bytes-max, process-memory-max)",
+            )
+        return count * FIELD_BYTES
 
-    return decode
+    def decode(self, raw: bytes) -> Any:
+        """Return the message. Raise NotAMessage."""
+        try:
+            return self._parse(raw)
+        except DecodeError:
+            raise self._malformed() from None
+
+    def _malformed(self) -> NotAMessage:
+        return NotAMessage(f"the request is not a {self._kind.full_name}")
+
+
+async def _take_decoded(gate: Gate, decoder: Decoder, raw: bytes) -> int:
+    """Reserve the memory for decoding a request, and return its size. Raise NotAMessage, InvalidField, Overloaded."""
+    decoded = gate.requests.decoded
+    size_bytes = decoder.memory_of(raw, decoded.fields_max)
+    await decoded.take(size_bytes)
+    return size_bytes
 
 
 def _encoded(gate: Gate, context: CallContext, response: Response) -> bytes:
@@ -251,18 +282,20 @@ def _encoded(gate: Gate, context: CallContext, response: Response) -> bytes:
 
 def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
     """Return the handler of a call with one request and one response."""
-    decode, stats = decoder(method), gate.stats_of(method)
+    decoder, stats = Decoder(method.input_type), gate.stats_of(method)
 
     async def handle(raw: bytes, context: CallContext) -> bytes:
         started_ns = perf_counter_ns()
-        taken = 0
+        taken = decoded_bytes = 0
         with counted(gate, stats) as outcome:
             try:
                 user = await gate.admit(context)
                 gate.requests.take(len(raw))
                 taken = len(raw)
                 with gate.open_call(context, user):
-                    running = call(decode(raw), context)
+                    if taken > SHORT_REQUEST_BYTES:
+                        decoded_bytes = await _take_decoded(gate, decoder, raw)
+                    running = call(decoder.decode(raw), context)
                     raw = b""  # the decoded message is a copy
                     response = await running
                 return _encoded(gate, context, response)
@@ -271,6 +304,8 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
                 outcome.code = error.grpc_status
             finally:
                 gate.requests.give_back(taken)
+                if decoded_bytes:
+                    gate.requests.decoded.give_back(decoded_bytes)
                 stats.lasted(perf_counter_ns() - started_ns)
         # grpc.aio keeps the frames of an aborted call until the next garbage collection.
         del raw
@@ -282,10 +317,10 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
 
 def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) -> Any:
     """Return the handler of a call with one request and a stream of responses. It must change no data."""
-    decode, stats = decoder(method), gate.stats_of(method)
+    decoder, stats = Decoder(method.input_type), gate.stats_of(method)
 
     async def handle(raw: bytes, context: CallContext) -> None:
-        taken = 0
+        taken = decoded_bytes = 0
         with counted(gate, stats) as outcome:
             try:
                 user = await gate.admit(context)
@@ -295,7 +330,9 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
                     taken = len(raw)
                 with gate.open_call(context, user) as session:
                     session.only_reads = True
-                    async with aclosing(call(decode(raw), context)) as responses:
+                    if len(raw) > SHORT_REQUEST_BYTES:
+                        decoded_bytes = await _take_decoded(gate, decoder, raw)
+                    async with aclosing(call(decoder.decode(raw), context)) as responses:
                         is_first = True
                         async for response in responses:
                             if is_first:
@@ -308,6 +345,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
                 outcome.code = error.grpc_status
             finally:
                 gate.requests.give_back(taken)
+                gate.requests.decoded.give_back(decoded_bytes)
         await end_with(context, error)
 
     return grpc.unary_stream_rpc_method_handler(handle)

@@ -47,5 +47,5 @@ class CallMetrics(Collector):
         yield running
         yield durations
         held = GaugeMetricFamily("redan_grpc_request_bytes", "Bytes of requests that have not been answered.")
-        held.add_metric([], self._gate.requests.size_bytes)
+        held.add_metric([], self._gate.requests.size_bytes + self._gate.requests.decoded.size_bytes)
         yield held

@@ -26,11 +26,12 @@ from kvservice.grpc import replayed_json
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal, succeeded
+from kvservice.grpc.decoded_memory import FIELD_BYTES, DecodedMemory
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.encoding import encode_commands
-from kvservice.protocol.payload import leading_commands
+from kvservice.protocol.payload import PIECE_BYTES, leading_commands
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import NAME_OF, QUOTED_BYTES_MAX, Args, CommandSpec
 from kvservice.rdb.file import CBOR_DOCUMENT, TEXT_DOCUMENT
@@ -50,7 +51,7 @@ MODULE_KEYS: Final = {b"TS.MADD": slice(1, None, 3)}
 
 def migration_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
     """Return a handler factory for each method."""
-    service = MigrationService(backend)
+    service = MigrationService(backend, gate.requests.decoded)
     calls: dict[str, UnaryCall] = {
         "ImportKeys": service.import_keys,
         "ImportPiece": service.import_piece,
@@ -88,11 +89,22 @@ class _Plan(NamedTuple):
         self.placed.append((database, args, originals))
 
 
-def _decoded(resp: bytes) -> list[Args]:
-    commands, end = leading_commands(resp, 0, len(resp))
-    if end < len(resp):
-        raise InvalidField("commands", f"have no valid command at byte {end}")
-    return [*commands]
+def _runs_of(request: pb.ApplyCommandsRequest) -> list[tuple[int, list[Args]]]:
+    """Decode the commands of each database, in pieces, so as to stop when there are too many. Raise InvalidField."""
+    runs, count = list[tuple[int, list[Args]]](), 0
+    for each in request.commands:
+        resp, commands, start, piece_bytes = each.resp, list[Args](), 0, PIECE_BYTES
+        while start < len(resp):
+            stop = min(len(resp), start + piece_bytes)
+            found, start = leading_commands(resp, start, stop)
+            if not found and stop == len(resp):
+                raise InvalidField("commands", f"have no valid command at byte {start}")
+            if (count := count + len(found)) > PARTS_MAX:
+                raise InvalidField("commands", f"must have at most {PARTS_MAX} commands")
+            commands += found
+            piece_bytes = PIECE_BYTES if found else 2 * piece_bytes
+        runs.append((each.database, commands))
+    return runs
 
 
 def _text_of(text: str, field: str) -> bytes:
@@ -121,8 +133,9 @@ def _batch(importer: str, progress: pb.ImportProgress, refused: int, name: bytes
 class MigrationService:
     """Implements redan.migration.v1.MigrationService."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, decoded: DecodedMemory) -> None:
         self._backend = backend
+        self._decoded = decoded
         self._table = backend.replica.table
 
     @property
@@ -229,9 +242,15 @@ class MigrationService:
 
     async def apply_commands(self, request: pb.ApplyCommandsRequest, context: CallContext) -> pb.ApplyCommandsResponse:
         """REDAN.IMPORT.BATCH."""
-        runs = [(each.database, _decoded(each.resp)) for each in request.commands]
-        if (count := sum(len(commands) for _, commands in runs)) > PARTS_MAX:
-            raise InvalidField("commands", f"must have at most {PARTS_MAX} commands, got {count}")
+        if len(request.commands) > PARTS_MAX:
+            raise InvalidField("commands", f"must have at most {PARTS_MAX} elements, got {len(request.commands)}")
+        # Values may contain this text too, so the count is an upper bound, and no reason to refuse the request.
+        arguments = sum(each.resp.count(b"\r\n$") for each in request.commands)
+        async with self._decoded.taken(arguments * FIELD_BYTES):
+            return await self._apply(request, context)
+
+    async def _apply(self, request: pb.ApplyCommandsRequest, context: CallContext) -> pb.ApplyCommandsResponse:
+        runs = _runs_of(request)
         session, names = self._backend.session(context), set[bytes]()
         # Even an empty batch changes the record, so it needs what reading that does.
         session.require_command(import_record.GET)

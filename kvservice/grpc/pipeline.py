@@ -6,8 +6,9 @@ wait for the same commit.
 Guarantees: each batch gets one response, in order, with one value per command. A stream error is reported after the
 responses to all earlier batches. A client that does not read is not read from: at most ``BATCHES_MAX`` batches, of
 ``BATCH_BYTES`` in total (plus the last one), are outstanding, and no batch is run while
-``output_buffer_bytes_max`` of replies are unsent. A stream that is closed from outside stops immediately, and its
-client gets the status after the response that is being sent.
+``output_buffer_bytes_max`` of replies are unsent. A stream reads ahead only while its decoded commands take less than
+half of the room that is left for them (grpc/decoded_memory). A stream that is closed from outside stops immediately,
+and its client gets the status after the response that is being sent.
 Leaves to the caller: admitting the call and sending its status.
 
 Cost, with batches of 256 and 64-byte values: a SET takes 2 us in all, of which 470 ns is decoding,
@@ -19,14 +20,14 @@ own validation to the API.
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, Event, Future, Queue, Task, wait
+from functools import partial
 from typing import Final, NamedTuple
 
 import grpc
-from google.protobuf.message import DecodeError
 
 from kvservice.errors import RedanError, RequestError
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext, Gate, NotAMessage, send_headers
+from kvservice.grpc.calls import CallContext, Decoder, Gate, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.encoding import encode_values
 from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded, Submitted
@@ -43,6 +44,10 @@ COMMANDS_MAX: Final = 10_000
 """A larger batch would hold the event loop for more than 20 ms."""
 HEADER_BYTES: Final = 512
 """Space reserved in a response for the fields other than the values."""
+REFUSAL_BYTES: Final = 512
+"""The error of a refused command, which is kept until its response is written."""
+
+_DECODER: Final = Decoder(kv_pb2.DESCRIPTOR.message_types_by_name["PipelineRequest"])
 
 
 class Batch(NamedTuple):
@@ -66,6 +71,9 @@ class Pipeline:
         """Submitted batches in order. An error or None ends the stream."""
         self._bytes = 0
         """Bytes of requests whose responses have not been written."""
+        self._decoded = gate.requests.decoded
+        self._decoded_bytes = 0
+        """What the commands that are not answered yet take beyond that."""
         self._room = Event()
         self._read_mode = kv_pb2.READ_MODE_UNSPECIFIED
         """The session's current read mode."""
@@ -87,6 +95,7 @@ class Pipeline:
             sessions.pop(session.id, None)
             reader.cancel()
             self._gate.requests.give_back(self._bytes)
+            self._give_back_decoded(self._decoded_bytes)
 
     async def _read(self, session: ApiSession) -> None:
         receive, put = self._gate.requests.receive, self._batches.put
@@ -96,15 +105,13 @@ class Pipeline:
                 if not isinstance(raw, bytes):  # grpc.aio.EOF
                     await put(None)
                     return
-                await put(await self._submit(session, raw))
+                decoded_bytes = _DECODER.memory_of(raw, self._decoded.fields_max)
+                await put(await self._submit(session, raw, decoded_bytes))
                 # An idle stream must not keep its last batch.
                 size_bytes, raw = len(raw), None
                 # Backpressure: wait until the writer has sent earlier responses. A batch that was read and is not
                 # submitted would count nowhere, so the next one is taken to be as long as this one.
-                while self._bytes and (
-                    self._bytes + size_bytes > BATCH_BYTES
-                    or session.kept_bytes >= self._backend.config.output_buffer_bytes_max
-                ):
+                while self._bytes and not self._has_room(session, size_bytes, decoded_bytes):
                     self._room.clear()
                     await self._room.wait()
                 await self._gate.requests.wait_for_room(size_bytes)
@@ -114,15 +121,34 @@ class Pipeline:
             # Queue the error, so that the earlier batches are answered first.
             await put(self._gate.as_error("Pipeline", exception))
 
-    async def _submit(self, session: ApiSession, raw: bytes) -> Batch:
-        """Check a batch and submit it."""
+    def _has_room(self, session: ApiSession, size_bytes: int, decoded_bytes: int) -> bool:
+        """Return whether a batch of this size may be read before the earlier ones are done."""
+        return (
+            self._bytes + size_bytes <= BATCH_BYTES
+            and session.kept_bytes < self._backend.config.output_buffer_bytes_max
+            and (not self._decoded_bytes or self._decoded_bytes + decoded_bytes <= self._decoded.free_bytes // 2)
+        )
+
+    def _take(self, size_bytes: int) -> None:
+        self._gate.requests.take(size_bytes)
+        self._bytes += size_bytes
+
+    def _give_back_decoded(self, size_bytes: int, _replies: object = None) -> None:
+        # A stream that has ended has given back everything, before its batches are cancelled.
+        size_bytes = min(size_bytes, self._decoded_bytes)
+        self._decoded_bytes -= size_bytes
+        self._decoded.give_back(size_bytes)
+        self._room.set()
+
+    async def _submit(self, session: ApiSession, raw: bytes, decoded_bytes: int) -> Batch:
+        """Decode a batch once there is room for it, check it and submit it."""
+        size_bytes = len(raw)
+        self._take(size_bytes)
+        await self._decoded.take(decoded_bytes)
+        self._decoded_bytes += decoded_bytes
         request, commands, request_ids = _read_batch(raw)
         config = self._backend.config
         database = check_database(request.database, self._backend.replica.machine)
-        _check_count(len(commands))
-        size_bytes = len(raw)
-        self._gate.requests.take(size_bytes)
-        self._bytes += size_bytes
         refused = refusals(commands, size_bytes, config, self._backend.replica.table)
         wrong = {position for position, _error in refused}
         if any(request_ids):
@@ -131,6 +157,8 @@ class Pipeline:
                     field = f"commands[{at}].request_id"
                     commands[at] = session.once(commands[at], request_id, field)
         if refused:
+            self._take(len(refused) * REFUSAL_BYTES)
+            size_bytes += len(refused) * REFUSAL_BYTES
             # The other commands still run. The writer puts the errors back at their positions.
             commands = [args for position, args in enumerate(commands) if position not in wrong]
         if request.read_mode or self._read_mode:
@@ -145,6 +173,7 @@ class Pipeline:
         else:
             submitted = Submitted([], self._backend.replica.machine.index, self._loop.create_future())
             submitted.replies.set_result([])
+        submitted.replies.add_done_callback(partial(self._give_back_decoded, decoded_bytes))
         return Batch(request.batch_id, size_bytes, submitted, refused)
 
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
@@ -193,10 +222,7 @@ class Pipeline:
 
 def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[str]]:
     """Decode a batch into the request, its commands and their request ids (may be empty). Raise NotAMessage."""
-    try:
-        request = kv_pb2.PipelineRequest.FromString(raw)
-    except DecodeError:
-        raise NotAMessage("the request is not a redan.kv.v1.PipelineRequest") from None
+    request: kv_pb2.PipelineRequest = _DECODER.decode(raw)
     _check_count(len(request.commands))
     # Make a list, because every iteration over ``request.commands`` creates the message objects again.
     messages = list(request.commands)

@@ -18,6 +18,7 @@ import grpc
 
 from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES, Backpressure, Reader
 from kvservice.errors import Overloaded
+from kvservice.grpc.decoded_memory import DecodedMemory
 from kvservice.grpc.front_context import FrontContext
 from kvservice.node.memory_budget import MemoryBudget
 from replication.aio_reads import shielded
@@ -36,6 +37,8 @@ class RequestMemory:
         self._backpressure = backpressure
         self._holds_calls = holds_calls
         self.size_bytes = 0
+        """Their size on the wire."""
+        self.decoded = DecodedMemory(budget)
         self._starting_bytes = 0
         self._queued_bytes = 0
         """The last count of the requests that the node finishes by itself, and all that were expected since."""

@@ -24,6 +24,7 @@ from kvservice.documents.paths import parse_path, texts_at
 from kvservice.documents.text import document_of
 from kvservice.errors import RedanError, RequestError
 from kvservice.gateway.gate import is_built
+from kvservice.grpc.field_counts import count_fields, count_fields_in_python
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.rdb_reader import Keys, RdbReader
@@ -36,6 +37,7 @@ from kvservice.rdb.strings import BadPayload, string_at
 from kvservice.settings.values import HostPort
 from persistence.errors import StorageError
 from persistence.record import decode_records, encode_records
+from redan.kv.v1 import kv_pb2
 from replication import wire
 from tests.fuzz.mutations import mutated
 from tests.harness.disk import FaultyDisk
@@ -46,7 +48,7 @@ from tests.kvservice.commands.payloads import RECORDED as PAYLOADS
 from tests.kvservice.dispatch.api_clients import ApiClients
 from tests.kvservice.gateway import test_front_against_fallback
 from tests.kvservice.gateway.paired_nodes import SteppedNode
-from tests.kvservice.grpc import test_fast_path
+from tests.kvservice.grpc import test_fast_path, test_field_counts
 from tests.kvservice.migration.servers import RECORDED as FILES
 from tests.kvservice.rdb.test_documents import DUMPS
 from tests.kvservice.scripting.hosts import engine_with, evaluate
@@ -78,6 +80,18 @@ def fuzz(name: str, inputs: Sequence[bytes], is_accepted: Callable[[bytes], obje
         tried += 1
     print(f"\nfuzzed {name}: seed {SEED}, {tried:,} inputs, {accepted:,} accepted")
     assert 0 < accepted < tried
+
+
+@needs_compiled
+def test_fuzzed_request_has_same_number_of_fields_for_compiled_and_python_code():
+    def is_counted(data):
+        counted = test_field_counts.outcome(count_fields, data, 50)
+        assert counted == test_field_counts.outcome(count_fields_in_python, data, 50)
+        return counted
+
+    command = kv_pb2.Command(args=[b"SET", b"key", bytes(200)], request_id="1")
+    requests = [kv_pb2.PipelineRequest(batch_id=300, commands=[command] * count) for count in (1, 3, 20)]
+    fuzz("field counts", [request.SerializeToString() for request in requests], is_counted)
 
 
 @needs_compiled

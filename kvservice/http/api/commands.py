@@ -5,7 +5,7 @@ Guarantees: they accept the same commands as gRPC's Execute and Txn. If a transa
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -15,15 +15,13 @@ from kvservice.grpc.commands import check_value, refusal
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.http.api.call import Call
+from kvservice.http.api.decoding import ARGUMENTS_MAX
 from kvservice.http.api.errors import HttpError, failure_of, status_of
 from kvservice.http.api.sending import LargeReply
 from kvservice.http.api.values import Bytes, Database, Digest, Strict, Version, from_json, reply_to_json
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import HEAD_BYTES, SLICE_BYTES, size_of
 from kvservice.protocol.table import Args
-
-ARGUMENTS_MAX: Final = 100_000
-"""Total for one request. Each argument blocks the event loop for about 1 us, which must not delay heartbeats."""
 
 Command: TypeAlias = Annotated[list[Bytes | int | float], Meta(min_length=1, description="A name and its arguments.")]
 Commands: TypeAlias = Annotated[list[Command], Meta(max_length=PARTS_MAX)]

@@ -1,6 +1,7 @@
 """Decodes the query, body and Idempotency-Key of a request into the types that its route declares.
 
-Guarantees: an invalid request is rejected with the name of the field. A body is never read beyond its limit.
+Guarantees: an invalid request is rejected with the name of the field. A body is never read beyond its limit, and is
+counted before it is decoded.
 """
 
 from __future__ import annotations
@@ -19,13 +20,20 @@ from starlette.requests import Request
 
 from kvservice.dispatch.entry_sizes import CARRIED_BYTES_MAX
 from kvservice.grpc.calls import Gate
+from kvservice.grpc.decoded_memory import FIELD_BYTES
+from kvservice.grpc.field_counts import count_json_values
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.txn import PARTS_MAX
 from kvservice.http.api.errors import HttpError
 from kvservice.http.api.values import Binary, Strict
 from kvservice.settings.config import Config
 from kvservice.settings.size_limits import COMMAND_OVERHEAD_BYTES
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 
+ARGUMENTS_MAX: Final = 100_000
+"""Total for one request. Each argument blocks the event loop for about 1 us, which must not delay heartbeats."""
+VALUES_MAX: Final = ARGUMENTS_MAX + 10 * PARTS_MAX
+"""No valid body has more: besides its arguments, a transaction has conditions of a few fields each."""
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 IDEMPOTENCY_KEY_FORM: Final = re.compile(f"^[ -~]{{0,{ID_BYTES_MAX}}}$")
 _ERROR_PATH: Final = re.compile(r" - at `\$([^`]+)`$")
@@ -73,9 +81,20 @@ async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterato
                 gate.requests.take(len(chunk), len(body))
                 body += chunk
                 taken_bytes = len(body)
-        yield body
+        async with gate.requests.decoded.taken(_decoded_bytes(body)):
+            yield body
     finally:
         gate.requests.give_back(taken_bytes)
+
+
+def _decoded_bytes(body: bytearray) -> int:
+    """Return how much a body will grow when it is decoded. Raise HttpError."""
+    if (count := count_json_values(body)) > VALUES_MAX:
+        raise HttpError(413, "TOO_LARGE", f"The request has {count} values; the limit is {ARGUMENTS_MAX} arguments.")
+    # One character can make Python store its whole string with four bytes per character.
+    is_narrow = body.isascii() and b"\\u" not in body
+    # An argument exists as a JSON value and as bytes.
+    return 2 * count * FIELD_BYTES + (0 if is_narrow else 3 * len(body))
 
 
 def _check_length(size_bytes: int, bytes_max: int) -> None:

@@ -11,8 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvservice.http.api.commands import ARGUMENTS_MAX
-from kvservice.http.api.decoding import IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM
+from kvservice.http.api.decoding import ARGUMENTS_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM
 from kvservice.http.api.errors import Failure
 from kvservice.http.api.routes import ROUTES, Route
 

@@ -8,8 +8,9 @@ from http.client import HTTPConnection
 import pytest
 
 from kvservice.errors import CommitTimeout, LeadershipLost
-from kvservice.http.api.commands import ARGUMENTS_MAX
+from kvservice.http.api.decoding import ARGUMENTS_MAX, VALUES_MAX
 from kvservice.http.api.errors import failure_of, status_of
+from kvservice.http.api.routes import ROUTES
 from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
@@ -63,6 +64,16 @@ def test_http_argument_limit_applies_to_whole_request(http):
     assert refusal(command(http, *longest, "more")) == (413, "TOO_LARGE")
     assert refusal(transaction(http, commands=[longest], otherwise=[["GET", "k"]])) == (413, "TOO_LARGE")
     assert command(http, *longest).json() == {"reply": ARGUMENTS_MAX - 2}
+
+
+def test_every_http_route_counts_the_values_of_a_body_before_it_decodes_them(http):
+    # Decoding would fail with another error.
+    body = b'{"command": [' + b"[1]," * VALUES_MAX + b"?"
+    for route in [route for route in ROUTES if route.has_body]:
+        url = route.path + "?key=k" * ("query" in route.types)
+        answer = http.request(route.method, url, content=body, headers={"content-type": "application/json"})
+        assert refusal(answer) == (413, "TOO_LARGE"), route.path
+    assert command(http, "SET", "k", '",' * 2 * VALUES_MAX).json() == {"reply": "OK"}
 
 
 def test_http_errors_carry_redis_error_codes(http, resp):
