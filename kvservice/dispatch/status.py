@@ -33,6 +33,7 @@ class ReplicaStatus:
         "maxmemory",
         "node",
         "on_cut_off",
+        "on_entries_skipped",
         "on_leader_change",
         "on_removed",
         "refusal",
@@ -65,6 +66,8 @@ class ReplicaStatus:
         """Whether this node sends its clients away, because it has no leader or is behind it (cluster/cut_off)."""
         self.on_cut_off: list[Callable[[], None]] = []
         """Called once a second while ``is_cut_off``."""
+        self.on_entries_skipped: list[Callable[[], None]] = []
+        """Called when this node begins to install the leader's snapshot, whose entries it will never apply."""
         self.slows_indexed_writes = False
         """Whether this node slows the writers of an index (slicing/index_writers)."""
         self.slows_writes = False

@@ -1,7 +1,8 @@
 """Carries the messages of PUBLISH to the subscribers of other shards.
 
 Every node applies its shard's PUBLISH, and sends the message to the nodes that have dialed it. Each node of another
-shard has dialed one node of this one, and so hears the message once.
+shard has dialed one node of this one, and so hears the message once. A node that skips entries to install a
+snapshot sends an empty list, and the nodes that hear it disconnect their subscribers.
 
 Guarantees: at most once, and in the order of the publisher's shard. A node that changes its link to one that is behind
 drops what it has heard already. Messages are lost while a link is down, or has too much queued.
@@ -13,6 +14,7 @@ from typing import Final
 
 from msgspec import msgpack
 
+from kvservice.dispatch.clients.pubsub import PubSub
 from kvservice.dispatch.replica import Replica
 from kvservice.shards.link import PUBLISHED, Link
 from kvservice.shards.links import Links
@@ -29,7 +31,8 @@ _decode = msgpack.Decoder(list[Message]).decode
 class Publishing:
     """Both directions of the messages of one node."""
 
-    def __init__(self, replica: Replica, links: Links) -> None:
+    def __init__(self, replica: Replica, links: Links, pubsub: PubSub) -> None:
+        self._pubsub = pubsub
         self._timers = replica.timers
         self._context = replica.machine.context
         self._map = replica.this_node.shard_map
@@ -40,6 +43,7 @@ class Publishing:
         """By shard: its cluster id, and the place of its last message."""
         links.on(PUBLISHED, self._received)
         self._map.on_change.append(self._follow_plan)
+        replica.status.on_entries_skipped.append(self._entries_skipped)
         self._follow_plan()
 
     def _follow_plan(self) -> None:
@@ -60,8 +64,14 @@ class Publishing:
             for link in links:
                 link.send(PUBLISHED, payload)
 
+    def _entries_skipped(self) -> None:
+        for link in [*self._links.inbound]:
+            link.send(PUBLISHED, msgpack.encode([]))
+
     def _received(self, link: Link, payload: bytes) -> None:
-        for index, count, channel, text in _decode(payload):
+        if not (messages := _decode(payload)):
+            self._pubsub.other_shard_skipped()
+        for index, count, channel, text in messages:
             last = self._heard.get(link.shard)
             if last is None or last[0] != link.cluster_id or last[1:] < (index, count):
                 self._heard[link.shard] = link.cluster_id, index, count

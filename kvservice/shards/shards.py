@@ -53,7 +53,7 @@ class Shards:
         connections = cast("Connections", replica.connections)
         self.relay = Relay(connections, links)
         self.routing = ShardRouting(connections, self.relay)
-        self._publishing = Publishing(replica, links)
+        self._publishing = Publishing(replica, links, connections.pubsub)
         self.others = OtherShards(
             ask=self.calls.ask,
             change_shared=SharedState(replica, self.calls).change,

@@ -2,7 +2,7 @@
 
 A publisher writes a counter to a key and publishes it, in one transaction. Checks: a subscriber that receives a message
 finds that write on its own node. From the time their subscriptions are confirmed, all subscribers receive the same
-messages in the same order, with no duplicates. None is missing unless the node loaded a snapshot instead of entries.
+messages in the same order, with no duplicates and no gaps.
 
 Guarantees: a message counts as received once a server has sent it on an open connection.
 """
@@ -71,7 +71,6 @@ class Subscriber(Client):
     _listening: ClientSession | None = None
     _before: bytes = b""
     """The last message on this connection."""
-    _restores: int = 0
 
     def _plan(self) -> Plan:
         if self._listening is self._session or self.is_closing:
@@ -87,8 +86,6 @@ class Subscriber(Client):
         reader.feed(encoded)
         while (message := reader.gets()) is not False:
             _kind, _channel, text = message
-            if self._restores != self._server.restores:
-                self._restores, self._before = self._server.restores, b""
             self.feed.receive(self.name, self._before, text)
             self._before = text
             self.heard += 1

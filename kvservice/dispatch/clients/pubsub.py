@@ -14,7 +14,7 @@ A request changes the session and the counts at once. Its report takes one of tw
 Messages are collected while an entry is applied, and sent together after that entry's replies.
 
 Guarantees: each subscriber receives messages in log order. With no subscribers, a message costs one lookup. A
-subscriber whom the cluster has stopped counting is disconnected.
+subscriber is disconnected if the cluster has stopped counting it, or if its node skips entries to install a snapshot.
 Leaves to the caller: holding the commands that follow a request that is sent alone (dispatch/node_commands).
 Reference: Redis ``pubsub.c``.
 """
@@ -154,6 +154,7 @@ class PubSub:
         table.on_report = self._report_applied
         table.on_forgotten = self._forgotten
         table.on_taken = self._snapshot_installed
+        status.on_entries_skipped.append(self._entries_skipped)
         self._shards = machine.tables.of(ShardTable)
         self._shards.on_change.append(self._leave_moved_channels)
         machine.context.publish = self.publish
@@ -432,6 +433,20 @@ class PubSub:
         """Disconnect all subscribers if the cluster has dropped their counts because it considered this node dead."""
         if incarnation == self._ids.incarnation:
             self._disconnect(self._subscribers)
+
+    def _entries_skipped(self) -> None:
+        """Disconnect all subscribers, because nothing else tells them that they may have missed messages.
+
+        That includes clients with unanswered requests, whose reports may be among the skipped entries.
+        """
+        self.send_messages()
+        self._close(dict.fromkeys(chain(*self._subscribers.values(), self._requests)))
+
+    def other_shard_skipped(self) -> None:
+        """Disconnect the subscribers who may have missed messages that were published in another shard."""
+        self.send_messages()
+        audiences = [sessions for name, sessions in self._subscribers.items() if not name.startswith(SHARD)]
+        self._close(dict.fromkeys(chain(*audiences)))
 
     def _disconnect(self, names: Iterable[bytes]) -> None:
         """Close the subscribers of some names. Other clients may have acted on their absence, as by taking a lock."""

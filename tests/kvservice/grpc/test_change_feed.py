@@ -27,6 +27,7 @@ from redan.kv.v1 import kv_pb2
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving
 from tests.kvservice.state_machine import shard_entries
+from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 Node = tuple[LocalNode, Client]
 
@@ -356,3 +357,12 @@ async def test_resume_position_of_grpc_watch_never_moves_past_changes_not_yet_se
     assert (len(response.changes), response.next) == (0, place), "time does not bring it past what it was not given"
     again = await watch(client, key=b"k", start=place)
     assert [change.value for change in await again.read()] == [b"2", b"3"]
+
+
+async def test_grpc_watch_fails_as_compacted_when_its_node_skips_entries_for_a_snapshot(node: Node) -> None:
+    running, client = node
+    stream = await watch(client, prefix=b"")
+    fresh = loaded_from(running.machine)
+    fresh.index += 1
+    running.machine.replace_by(fresh)
+    assert (await failure_of(stream.read())).reason == "COMPACTED"

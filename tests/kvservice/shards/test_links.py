@@ -305,3 +305,14 @@ def test_published_message_reaches_subscribers_on_other_shards_once(network: Net
     one.say("EVAL redis.call('PUBLISH','news','second');redis.call('PUBLISH','news','third') 0")
     heard = b"".join(subscriber.taken()).split(b"\r\n")
     assert [word for word in heard if word in (b"first", b"second", b"third")] == [b"first", b"second", b"third"]
+
+
+def test_subscribers_are_disconnected_when_their_source_in_another_shard_skips_entries(network: Network) -> None:
+    one, two = network.nodes["b:1"], network.nodes["c:1"]
+    subscribers = [two.peer(), two.peer()]
+    two.send(subscribers[0], "SUBSCRIBE news")
+    two.send(subscribers[1], "PSUBSCRIBE n*")
+    network.settle()
+    one.replica.runner.restore(Mock(last_index=one.machine.index))
+    network.settle()
+    assert [subscriber.is_closed for subscriber in subscribers] == [True, True]
