@@ -15,8 +15,8 @@ States of a client::
       ├── served at once, or refused ──► answered
       └── outcome unknown ──► a second entry finds out whether it waits; if it never began, it is sent again
 
-A node that installs a snapshot from the leader never sees the entries that the snapshot replaces. If a client's command
-may have popped something in those, the client gets an "outcome unknown" error, unless the snapshot has its reply.
+A node that installs a snapshot from the leader never sees the entries that the snapshot replaces. The snapshot has the
+replies to the pops among them. A client whose command has no reply there gets an "outcome unknown" error.
 
 When a client disconnects, an entry ends its wait. An element that was popped for it in the meantime is put back
 (dispatch/clients/undelivered). That also works if this node's log stands still, because the log keeps each reply until
@@ -169,8 +169,12 @@ class BlockedClients:
         return self._new_name(), self._snapshots
 
     def _new_name(self) -> bytes:
-        """Return the name for a wait that is not offered. A leader learns the reply to its own entry in any case."""
-        is_kept = not self._status.node.is_leader and self._machine.level >= LEVEL_6
+        """Return the name for a wait that is not offered.
+
+        The log keeps its reply, because even a leader may be deposed and skip its own entry. A sole voter cannot be.
+        """
+        node = self._status.node
+        is_kept = not (node.is_leader and node.is_sole_voter) and self._machine.level >= LEVEL_6
         return self._ids.new_name() + KEPT if is_kept else self._ids.new_name()
 
     def adopt(self, session: Session, wait: Args, snapshots: int) -> tuple[Pending, Session]:
@@ -414,7 +418,7 @@ class BlockedClients:
         self._late[name] = reply
 
     def _has_only_copy(self, client: BlockedClient, reply: Reply) -> bool:
-        """Return whether a reply has elements that the log does not keep, as for a wait that was sent as the leader.
+        """Return whether a reply has elements that the log does not keep, as for a wait that a sole voter has sent.
 
         No later entry can give them to another client, and they would be lost if a snapshot replaced the reply.
         """

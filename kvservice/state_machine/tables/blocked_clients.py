@@ -14,9 +14,9 @@ Replies are not sent between nodes. Every node calls ``on_end`` as it applies th
 answers the client. A change of leader therefore does not affect blocked clients.
 
 A served reply is kept until the client's node confirms that it has dealt with it. If the node dies first, or reports
-that the client has left, the data is put back and goes to the next client in the queue. A follower's log may stand
-still at any entry, so what its clients pop without blocking is kept too. Before feature level 6 only served replies are
-kept, and only for a while.
+that the client has left, the data is put back and goes to the next client in the queue. A node's log may stand
+still at any entry, or skip it, so what clients pop without blocking is kept too. Before feature level 6 only served
+replies are kept, and only for a while.
 
 The client of another shard's node gets its reply only after a further round trip (shards/relayed). Such a reply is
 *offered*: it is kept until an entry says that it will be sent, and is put back if its node is gone before that.
