@@ -5,8 +5,8 @@ record in the cluster meanwhile (state_machine/tables/imports). Below feature le
 (commands/internal/held_deadlines).
 Guarantees: nothing is flushed until the files, or the server's snapshot, have been read to their end. Commands are
 replayed only into an empty cluster, because one of them may be FLUSHALL. A failed import leaves its record only if it
-can be resumed, or if the cluster does not respond. Keys that the cluster evicts count as not imported. Those that the
-source evicts do not, but the last line tells of them.
+can be resumed, or if the cluster does not respond; the leader then ends that of an import of files. Keys that the
+cluster evicts count as not imported. Those that the source evicts do not, but the last line tells of them.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from time import monotonic
 from typing import Final, NamedTuple
 from uuid import uuid4
 
+from kvservice.dispatch.leader.abandoned_import import SILENT_SECONDS_MAX
 from kvservice.errors import ImportRefused
 from kvservice.migration import indexes, memory_estimate, record
 from kvservice.migration.display import Display
@@ -54,6 +55,10 @@ CLUSTER_MODE: Final = (
 REPEAT_WITH_FLUSH: Final = (
     "the import is incomplete; repeat it with --flush, which first deletes all keys in the cluster. If the source "
     "may have lost its data, run `redan backup` before that"
+)
+ENDED_BY_CLUSTER: Final = (
+    f"the cluster ends an import of files that it has not heard from for {SILENT_SECONDS_MAX} s; unless another import "
+    "has taken its place, repeat it with --flush"
 )
 NO_RECORD: Final = (
     "warning: until every member is upgraded, the cluster accepts other clients' writes during the import, and a "
@@ -286,6 +291,8 @@ class Importer:
         incomplete = REPEAT_WITH_FLUSH if job.replays else "the import is incomplete; repeat it with --replace"
         with ExitStack() as hold:
             targets = self._hold(layout, hold)
+            for target in targets.values() if importer and not job.address else ():
+                hold.enter_context(record.renewing(target, importer))
             evicted_before = self._prepare(cluster, job, targets, importer)
             load = partial(
                 Loader, report=self.display.refusal, replaces=job.replaces, holds_deadlines=holds_deadlines,
@@ -307,7 +314,7 @@ class Importer:
                     _end_records(targets, importer)
             except BaseException as error:
                 if importer:
-                    self._leave(targets, importer, error, can_resume=bool(loaders[HOME].recorded.position))
+                    self._leave(targets, importer, job, error, can_resume=bool(loaders[HOME].recorded.position))
                 else:
                     self.display.say(incomplete)
                 if holds_deadlines:
@@ -362,9 +369,13 @@ class Importer:
             states = [record.state_of(target) for target in targets.values()]
         return sum(state.evicted_keys for state in states)
 
-    def _leave(self, targets: dict[int, Target], importer: str, error: BaseException, *, can_resume: bool) -> None:
+    def _leave(
+        self, targets: dict[int, Target], importer: str, job: _Job, error: BaseException, *, can_resume: bool
+    ) -> None:
         """After a failure, end the record unless a later import can resume from it, and say what to do."""
         if isinstance(error, RedanError) and error.reason == ImportRefused.reason:
+            if not job.address:
+                self.display.say(ENDED_BY_CLUSTER)
             return
         if can_resume and not isinstance(error, (KeyboardInterrupt, CannotResumeError)):
             self.display.say(
@@ -377,7 +388,8 @@ class Importer:
         except RequestError:
             pass  # another import has taken its place
         except (RedanError, KeyboardInterrupt):
-            self.display.say(f"the cluster still records the import, so keys do not expire; {HOW_TO_END}")
+            if job.address:
+                self.display.say(f"the cluster still records the import, so keys do not expire; {HOW_TO_END}")
 
     def _hold(self, layout: Layout | None, stack: ExitStack) -> dict[int, Target]:
         """Keep the slots where they are until ``stack`` closes; return a client for each shard."""

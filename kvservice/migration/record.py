@@ -5,8 +5,9 @@ Guarantees: evictions are counted exactly from feature level 5 on. Below it, onl
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from threading import Event, Thread
 from time import sleep
 from typing import Final, NamedTuple
 from uuid import uuid4
@@ -19,6 +20,8 @@ from replication.feature_level import LEVEL_5
 EVICTION_POLL_SECONDS: Final = 0.3
 """The leader evicts ten times a second while it is above the limit."""
 EVICTION_POLLS_MAX: Final = 100
+RENEW_SECONDS: Final = 2.0
+"""Several renewals may fail before the leader ends the import (dispatch/leader/abandoned_import)."""
 
 
 class Progress(NamedTuple):
@@ -57,6 +60,27 @@ def begin(target: Target, importer: str, address: str, progress: Progress, *, fl
         importer=importer, address=address, progress=progress.message, flush=flushes, request_id=uuid4().hex
     )
     target.call("BeginImport", request)
+
+
+@contextmanager
+def renewing(target: Target, importer: str) -> Iterator[None]:
+    """Keep the record of an import of files, also while the files have nothing for this shard."""
+    ended = Event()
+
+    def renew() -> None:
+        while not ended.wait(RENEW_SECONDS):
+            # The import's next batch reports whatever is wrong.
+            with suppress(RedanError):
+                target.call("ApplyCommands", pb.ApplyCommandsRequest(importer=importer, request_id=uuid4().hex))
+
+    thread = Thread(target=renew, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+    # Not after a failure, when a renewal may wait long for the cluster.
+    thread.join()
 
 
 def end(target: Target, importer: str = "") -> None:

@@ -2,7 +2,8 @@
 
 A replayed command must find the keys and fields that it found in Redis, even if their time has passed since. So nothing
 expires while the record exists (``Clock.holds_expiry``). While a server is followed, the data is also read-only for all
-but the import (state_machine/read_only). Only commands/internal/import_record changes the record.
+but the import (state_machine/read_only). Only commands/internal/import_record changes the record. The leader
+ends an import of files that has stopped renewing it (dispatch/leader/abandoned_import).
 
 Evictions are counted here because the statistics of a node miss those of other leaders, and an import reports all.
 """
@@ -45,12 +46,16 @@ class ImportTable:
         self.is_in_batch = False
         """Whether the import's own commands are running. Never true between two entries."""
         self.on_change: Callable[[], None] = unconnected()
+        self.on_renewed: Callable[[], None] = unconnected()
+        """Called whenever a record is stored, also an unchanged one."""
 
     def set(self, running: RunningImport | None) -> None:
         """Replace or remove the record."""
         self.running = running
         self.is_read_only = running is not None and bool(running.address)
         self.on_change()
+        if running is not None:
+            self.on_renewed()
 
     @property
     def refuses_writes(self) -> bool:

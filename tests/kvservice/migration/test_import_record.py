@@ -246,3 +246,16 @@ def test_import_warns_about_evictions_and_reports_their_count(source: Server, tm
         evicted = int(re.findall(r"has evicted ([\d,]+)", ended.said.splitlines()[-1])[0].replace(",", ""))
         # The node measures its tables in the background, and may then evict some more.
         assert 0 < evicted <= 40000 - node("DBSIZE")
+
+
+def test_import_of_files_renews_its_record_while_it_has_nothing_to_send(node: Node, monkeypatch) -> None:
+    monkeypatch.setattr(record, "RENEW_SECONDS", 0.01)
+    with Target([node.endpoint]) as target:
+        record.begin(target, "one", "", Progress("", ""), flushes=False)
+        replay(target, "one", "SET a 1")
+        # A renewal is a batch without a position.
+        with record.renewing(target, "one"):
+            until(lambda: not record.state_of(target).running.progress.position)
+        replay(target, "one", "INCR a")
+        record.end(target, "one")
+    assert node("GET a") == "2"
