@@ -110,6 +110,9 @@ LIMITS = {
     "state_machine.tables.backups": {"BACKUPS_MAX": 20},
     "state_machine.tables.blocked_clients": {
         "BYTES_MAX": 64 << 20,
+        "KEYS_BYTES_MAX": 80 << 20,
+        "QUEUE_BYTES": 500,
+        "QUEUED_BYTES": 120,
         "GIVEN_MAX": 10_000,
         "GIVEN_MS": 10_000,
         "REFUSED_MAX": 10_000,

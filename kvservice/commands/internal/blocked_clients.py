@@ -180,7 +180,7 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
                 waits.keep_popped(context, spec, name, command, reply)
             waits.on_end(name, reply)
             return reply
-        waits.add(_wait_of(context, spec, args))
+        waits.add(_wait_of(context, spec, args), context.tables.level)
         return WAITS
 
     return [

@@ -49,7 +49,7 @@ from kvservice.state_machine.tables.registry import Record, TableFormat, registe
 from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, digest_of, is_same_id
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from kvservice.structures import COLLECTIONS
-from replication.feature_level import LEVEL_6
+from replication.feature_level import LEVEL_6, LEVEL_8
 from replication.wiring import unconnected
 
 if TYPE_CHECKING:
@@ -61,6 +61,12 @@ BYTES_MAX: Final = 64 * 1024 * 1024
 """About 100,000 clients blocked on one key each."""
 WAIT_BYTES: Final = 600
 """The size of a wait without its command."""
+KEYS_BYTES_MAX: Final = 80 * 1024 * 1024
+"""From feature level 8 on, the limit for the queues of awaited keys. It has room for a key of each client."""
+QUEUE_BYTES: Final = 500
+"""The size of the queue of one key, without its clients."""
+QUEUED_BYTES: Final = 120
+"""The size of one client's place in one queue."""
 NEVER_MS: Final = 1 << 62
 DEADLINES_SPARE: Final = 64
 """The heap is rebuilt when it has this many entries more than twice the number of waits."""
@@ -155,6 +161,8 @@ class BlockedClientTable:
         self.digest = 0
         """Sum of the digests of all waits and offers. Other replies enter the digest with those of their entry."""
         self.bytes_used = 0
+        self._queued = 0
+        """The number of keys of all waits."""
         self.due_ms = NEVER_MS
         """The earliest deadline."""
         self.ready: dict[Place, None] = {}
@@ -205,9 +213,11 @@ class BlockedClientTable:
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
-    def add(self, wait: Wait) -> None:
+    def add(self, wait: Wait, level: int) -> None:
         """Add a client to the end of the queues of its keys. Raise Overloaded."""
-        if self.bytes_used + wait.cost > BYTES_MAX:
+        queues, queued = len(self._by_place) + len(wait.keys), self._queued + len(wait.keys)
+        keys_bytes = queues * QUEUE_BYTES + queued * QUEUED_BYTES
+        if self.bytes_used + wait.cost > BYTES_MAX or (keys_bytes > KEYS_BYTES_MAX and level >= LEVEL_8):
             raise Overloaded("too many clients of the cluster wait for keys")
         self._add(wait)
         if len(self._waits) == 1:
@@ -224,6 +234,7 @@ class BlockedClientTable:
             self._find_due()
         self._count(wait, 1)
         self.bytes_used += wait.cost
+        self._queued += len(wait.keys)
         self.digest += wait.digest
 
     def _count(self, wait: Wait, change: int) -> None:
@@ -249,6 +260,7 @@ class BlockedClientTable:
                 del self._by_request[request_id]
         self._count(wait, -1)
         self.bytes_used -= wait.cost
+        self._queued -= len(wait.keys)
         self.digest -= wait.digest
         if len(self._deadlines) > 2 * len(self._waits) + DEADLINES_SPARE:
             self._deadlines = [(each.due_ms, each.name) for each in self._waits.values() if each.due_ms != NEVER_MS]
@@ -515,7 +527,7 @@ class BlockedClientTable:
         self._waits, self._by_place, self.lives = other._waits, other._by_place, other.lives
         self._given, self._refused, self._by_request = other._given, other._refused, other._by_request
         self._deadlines, self.due_ms, self._offers = other._deadlines, other.due_ms, other._offers
-        self.digest, self.bytes_used = other.digest, other.bytes_used
+        self.digest, self.bytes_used, self._queued = other.digest, other.bytes_used, other._queued
         self.on_use()
         self.on_due()
         self.on_taken()
