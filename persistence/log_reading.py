@@ -37,6 +37,7 @@ from persistence.segment import (
     prepared_path,
     read_header,
 )
+from persistence.torn_writes import can_be_torn
 
 LogRecord = tuple[Path, int, WalRecord]
 """A segment, the offset in bytes of the frame, and a record in it."""
@@ -269,7 +270,7 @@ class _Examination:
 
 
 def surviving_records(directory: Path, disk: Disk, salt: bytes | None = None) -> Iterator[WalRecord | None]:
-    """Yield the records of every intact frame in segment order, and None wherever frames are missing in between.
+    """Yield the records of every intact frame in segment order, and None wherever frames are missing.
 
     This salvages information from a damaged log; the result is not a valid log. A read error skips the rest of that
     file. ``salt`` is used if no header is intact. Raises `DiskFailed` if the directory cannot be listed.
@@ -289,12 +290,16 @@ def surviving_records(directory: Path, disk: Disk, salt: bytes | None = None) ->
                 crc, is_continued = header.crc, False
         # A frame's checksum depends only on the salt and the segment number, so no header is needed to check it.
         assumed = SegmentHeader(salt, file.sequence, 0, 0, 0, (), 0, HEADER_BYTES)
+        end = (header or assumed).frames_start
         try:
             for frame, records in _surviving_in(disk, file, header or assumed):
+                end = frame.end
                 if frame.previous_crc != crc:
                     yield None
                 crc, is_continued = frame.crc, bool(records) and records[0].kind == KIND_CONTINUED
                 yield from (record for record in records if record.kind < CONTROL_KIND_MIN)
+            if header and not is_continued and _ends_in_damage(disk, file, header, end):
+                yield None
         except DiskFailed:
             yield None
     if is_continued:
@@ -309,6 +314,14 @@ def _header_if_whole(disk: Disk, file: SegmentFile) -> SegmentHeader | None:
         finally:
             disk.close(handle)
     return None
+
+
+def _ends_in_damage(disk: Disk, file: SegmentFile, header: SegmentHeader, offset: int) -> bool:
+    handle = disk.open(file.path, "read")
+    try:
+        return not can_be_torn(disk, handle, header, offset)
+    finally:
+        disk.close(handle)
 
 
 def _surviving_in(disk: Disk, file: SegmentFile, header: SegmentHeader) -> Iterator[tuple[Frame, list[WalRecord]]]:

@@ -220,14 +220,14 @@ class LogWriter:
             self.sizes[segment.sequence] = disk.size(handle)
             disk.close(handle)
         handle = disk.open(segments[-1].path, "write")
-        repair_tail(disk, handle, header, tail)
+        torn = repair_tail(disk, handle, header, tail)
         self.sizes[header.sequence] = disk.size(handle)
         self.segments = segments
         self.last_index = tail.last_index
         self.newest = tail.newest
         self._activate(handle, header.sequence, header.capacity, tail.offset, tail.crc)
         self._last_kind = tail.last_kind
-        return tail.case, tail.torn
+        return tail.case, torn
 
     def write(self, batch: Sequence[Append]) -> None:
         """Write the records of a batch as one frame, or as several where they are large; waits for the disk."""

@@ -40,6 +40,9 @@ PAYLOAD_BYTES_MAX = (1 << 32) - FRAME_ALIGNMENT
 
 KIND_ENTRY = 1
 """The only caller-defined kind whose index the log tracks, in order to name and purge segments."""
+KIND_COMMIT = 3
+"""A caller-defined kind that ends most frames. Recovery relies on this: it has no body, and its index is at most that
+of the last record of another kind before it in its frame."""
 CONTROL_KIND_MIN = 0xF0
 """Kinds from here on belong to the log itself."""
 KIND_SYNC_MARK = 0xF0

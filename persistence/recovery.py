@@ -2,10 +2,12 @@
 
 A power failure may keep any subset of the unsynced sectors. Damage may change any byte. Both appear as a checksum
 mismatch, and confusing them either loses acknowledged writes or stops a healthy node. They can be told apart because
-each frame records the offset up to which the log was durable when the frame was written (`synced`).
+each frame records the offset up to which the log was durable when the frame was written (`synced`), and because a crash
+leaves only zeros in place of a frame's bytes (`persistence.torn_writes`).
 
 Guarantees:
 - Bytes that were known to be durable are never cut. A fault in them raises `Damaged` with file, offset and remedy.
+- What is cut is first copied to a file of its own, unless the disk is full.
 - A cut is durable before the log is written again. If recovery itself crashes, running it again gives the same log.
 - Once a log is open, everything found in it is durable. The tail is rewritten for that: after a failed fsync the page
   cache can hold bytes that the disk does not have, and reading alone would not notice.
@@ -22,13 +24,14 @@ The last segment:
 
     A  the frame before X is a seal, the rest is zeros                    clean end
     B  the frame before X is no seal, the rest is zeros                   end without shutdown, nothing torn
-    C  the rest is not zeros, and neither D nor E                         torn tail: cut, by zeros from X on
+    C  the rest is not zeros, and none of D, E and O                      torn tail: cut, by zeros from X on
     D  a whole frame after X says that bytes after X were durable         Damaged
     E  a whole frame stands at X but continues another frame              Damaged: a tear leaves no whole frame
     F  the frame before X says that a segment follows, and the
        prepared segment is there and continues it                         the crash hit the switch: finish it
     G  as F, but there is no such prepared segment                        Damaged: the last segment is missing
     H  the file ends inside the header, and it is the first ever          nothing whole in it: started again, as C
+    O  no crash can have left the frame at X as it is                     Damaged
 
 The segments before it, and all together:
 
@@ -40,18 +43,20 @@ The segments before it, and all together:
     N  no segment, and none is expected                                                 a new log
 
 With `fsync = always` every frame records that all before it is durable. So only the very last frame can be torn, and
-any other bad frame is case D. The last frame is covered as soon as another frame or a sync mark follows it.
+any other bad frame is case D. The last frame is covered as soon as another frame or a sync mark follows it, and
+until then by case O.
 
 Reference: the lettered cases are modelled on TigerBeetle's journal recovery, for a log of preallocated segments.
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from persistence.disk import Disk, write_zeros
-from persistence.errors import Damaged
+from persistence.errors import Damaged, DiskFailed
 from persistence.frame_index import FramePlace
 from persistence.record import CONTROL_KIND_MIN, KIND_CONTINUED, KIND_ENTRY, KIND_SEAL, Frame, WalRecord, decode_records
 from persistence.segment import (
@@ -65,16 +70,18 @@ from persistence.segment import (
     prepared_path,
     read_header,
 )
+from persistence.torn_writes import can_be_torn, keep_aside
 
 REWRITE_SLICE_BYTES = 1024 * 1024
 
 
 class TornTail(NamedTuple):
-    """The range that is cut off: from offset up to the last nonzero byte."""
+    """The range that is cut off: from offset up to the last nonzero byte. kept: the file with a copy of it."""
 
     file: Path
     offset: int
     length: int
+    kept: Path | None = None
 
 
 class Tail(NamedTuple):
@@ -152,7 +159,7 @@ def chain_frames(
     end: int | None = None,
     start: FramePlace | None = None,
 ) -> Iterator[Frame]:
-    """Yield the frames of one segment, then raise `Damaged` when they do not end as they must (D, E, K).
+    """Yield the frames of one segment, then raise `Damaged` when they do not end as they must (D, E, K, O).
 
     end: where the frames end, in bytes, when this process wrote them; otherwise the file decides. start: the place to
     begin at, when that is not the first frame.
@@ -195,7 +202,7 @@ def _frames_written_meanwhile(
 
 
 def judge_rest(disk: Disk, handle: int, path: Path, header: SegmentHeader, reader: FrameReader) -> TornTail | None:
-    """Decide about the bytes after the last frame of the last segment: None (A, B), torn (C), `Damaged` (D, E)."""
+    """Decide about the bytes after the last segment's last frame: None (A, B), torn (C), `Damaged` (D, E, O)."""
     offset = reader.offset
     # Case E: a torn write cannot produce an intact frame, so this one is stale or misplaced.
     if reader.broken_chain:
@@ -213,11 +220,13 @@ def judge_rest(disk: Disk, handle: int, path: Path, header: SegmentHeader, reade
                 f"there is no intact frame here, but the frame at offset {frame.offset} says that everything up to "
                 f"{frame.synced} was durable",
             )
+    if not can_be_torn(disk, handle, header, offset):
+        raise Damaged(str(path), offset, "the last write is not intact, and a crash cannot have left it so")
     return TornTail(path, offset, end - offset)
 
 
 def read_tail(disk: Disk, handle: int, path: Path, header: SegmentHeader) -> Tail:
-    """Read the last segment and decide about its end (A to E). Changes nothing. Raises `Damaged`, `DiskFailed`."""
+    """Read the last segment and judge its end (A to E, O). Changes nothing. Raises `Damaged`, `DiskFailed`."""
     reader = FrameReader(disk, handle, header)
     newest = {record.kind: record for record in header.carried}
     last_index = header.first_index - 1
@@ -288,16 +297,31 @@ def has_torn_first_header(disk: Disk, segments: list[SegmentFile]) -> bool:
         disk.close(handle)
 
 
-def repair_tail(disk: Disk, handle: int, header: SegmentHeader, tail: Tail) -> None:
-    """Zero a torn tail, extend the file to its capacity, and make the remaining frames durable."""
-    if tail.torn:
-        write_zeros(disk, handle, tail.offset, tail.offset + tail.torn.length)
-        disk.fdatasync(handle)
+def repair_tail(disk: Disk, handle: int, header: SegmentHeader, tail: Tail) -> TornTail | None:
+    """Cut a torn tail and return it, extend the file to its capacity, and make the remaining frames durable."""
+    torn = _cut(disk, handle, tail.torn) if tail.torn else None
     size = disk.size(handle)
     if size < header.capacity:
         write_zeros(disk, handle, size, header.capacity)
         disk.fdatasync(handle)
     rewrite_tail(disk, handle, tail)
+    return torn
+
+
+def _cut(disk: Disk, handle: int, torn: TornTail) -> TornTail:
+    content = disk.pread(handle, torn.length, torn.offset)
+    kept = keep_aside(disk, torn.file, torn.offset, content)
+    end = torn.offset + torn.length
+    write_zeros(disk, handle, torn.offset, end)
+    try:
+        disk.fdatasync(handle)
+    except DiskFailed:
+        # The zeros may be in the page cache only. The next start must cut again, or a later torn write would show the
+        # old bytes, and count as damage.
+        with suppress(DiskFailed):
+            disk.pwritev(handle, (content[-1:],), end - 1)
+        raise
+    return torn._replace(kept=kept)
 
 
 def rewrite_tail(disk: Disk, handle: int, tail: Tail) -> None:

@@ -47,8 +47,8 @@ async def open_log(
     options = WalOptions(config.fsync, config.fsync_interval_ms, config.wal_segment_bytes)
     wal, report = await scheduler.in_thread(Wal.open, directory, disk, options, salt=salt, must_exist=must_exist)
     if report.torn is not None:
-        torn = report.torn
-        log.warning(Event.LOG_TAIL_CUT, file=str(torn.file), offset=torn.offset, bytes=torn.length)
+        torn, kept = report.torn, str(report.torn.kept or "")
+        log.warning(Event.LOG_TAIL_CUT, file=str(torn.file), offset=torn.offset, bytes=torn.length, kept=kept)
     log.info(
         Event.DATA_DIRECTORY_OPENED,
         segments=report.segments,

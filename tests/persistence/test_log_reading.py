@@ -54,7 +54,7 @@ def test_offline_wal_reader_omits_internal_bookkeeping_records() -> None:
 def test_offline_wal_reader_stops_at_torn_tail_without_truncating() -> None:
     disk = log_of(entry(1), entry(2), entry(3))
     [path] = segment_paths(disk)
-    disk.flip(path, frames_of(disk, path)[2].end - 9)
+    disk.rot(path, frames_of(disk, path)[2].end - 9, bytes(9))
     assert [record.index for _, _, record in read_log(DIRECTORY, disk)] == [1, 2]
     assert states(disk) == ["torn"]
 

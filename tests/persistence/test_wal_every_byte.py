@@ -82,7 +82,7 @@ def test_truncated_wal_accepts_new_entries_after_last_complete_frame() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bit", range(8))
-def test_wal_bit_flip_is_reported_as_corruption_except_in_last_frame(bit: int) -> None:
+def test_wal_bit_flip_is_reported_as_corruption_in_every_frame(bit: int) -> None:
     records = [entry(1), entry(2, 37), entry(3, 100)]
     disk = log_of(*records)
     [path] = segment_paths(disk)
@@ -91,11 +91,11 @@ def test_wal_bit_flip_is_reported_as_corruption_except_in_last_frame(bit: int) -
     for offset in range(last.end + 100):
         flipped = FaultyDisk({path: content})
         flipped.flip(path, offset, 1 << bit)
-        if offset < last.offset:
+        if offset < last.end:
             with pytest.raises(Damaged):
                 read_back(flipped)
         else:
-            assert kept_prefix(flipped, records) == (2 if offset < last.end else 3)
+            assert kept_prefix(flipped, records) == 3
 
 
 @pytest.mark.parametrize("end", ["mark", "seal"])
@@ -119,11 +119,10 @@ def test_bit_flip_in_any_wal_record_is_detected_after_clean_close_or_idle_period
 
 
 @pytest.mark.slow
-def test_bit_flip_in_multi_segment_wal_is_detected_or_loses_only_last_frame() -> None:
+def test_bit_flip_in_multi_segment_wal_is_detected_or_loses_nothing() -> None:
     records = [entry(index, 700) for index in range(1, 250)]
     disk = log_of(*records)
     paths = segment_paths(disk)
-    last = frames_of(disk, paths[-1])[-1]
     random = Random(2)
     refused = 0
     for _ in range(500):
@@ -136,8 +135,7 @@ def test_bit_flip_in_multi_segment_wal_is_detected_or_loses_only_last_frame() ->
         except Damaged:
             refused += 1
         else:
-            in_last_frame = path == paths[-1] and last.offset <= offset < last.end
-            assert kept == len(records) - in_last_frame
+            assert kept == len(records)
     assert refused > 300
 
 

@@ -71,7 +71,7 @@ def test_wal_recovery_durably_truncates_and_reports_torn_last_frame() -> None:
     disk = log_of(*THREE)
     path = segment_paths(disk)[0]
     last = frames_of(disk, path)[-1]
-    disk.flip(path, last.end - 10)
+    disk.rot(path, last.end - 10, bytes(10))
     wal, report = open_log(disk)
     assert report.case == "C"
     assert report.torn is not None
@@ -347,7 +347,7 @@ def test_wal_recovery_does_not_mistake_frame_copy_inside_value_for_a_frame() -> 
         write(wal, WalRecord(1, 4 + shift, bytes(shift) + frames * 3))
     wal.close(seal=False)
     last = frames_of(disk, path)[-1]
-    disk.flip(path, last.offset + 24)
+    disk.rot(path, last.end - 100, bytes(100))
     assert kept_prefix(disk, read_back(FaultyDisk(disk.files()))) == 10
 
 
@@ -376,7 +376,7 @@ def test_wal_recovery_stays_fast_when_torn_value_contains_fake_frame_headers() -
     write(wal, WalRecord(1, 2, guessed * 100_000))
     wal.close(seal=False)
     path = segment_paths(disk)[-1]
-    disk.flip(path, frames_of(disk, path)[-1].end - 100)
+    disk.rot(path, frames_of(disk, path)[-1].end - 100, bytes(100))
     reads = disk.reads
     assert read_back(disk, options) == [entry(1)]
     assert disk.reads - reads < 50
