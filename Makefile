@@ -51,7 +51,7 @@ SHARD_RUNS ?= 40
 FUZZ_SECONDS ?= 600
 FUZZ_SEED ?= $(shell date +%s)
 # What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
-NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations nightly-shard-simulations \
+NIGHTLY_PARTS = test-platforms nightly-tests test-lowest pytest-python nightly-simulations nightly-shard-simulations \
 	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
 	test-degraded test-sanitizers fuzz soak
 
@@ -65,6 +65,10 @@ FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/tes
 # `make nightly-tests` adds these.
 LONGER_FALLBACK_SAMPLE = $(FALLBACK_SAMPLE) $(addprefix tests/kvservice/,gateway \
 	commands/newer/test_conversations.py::test_replies_match_recordings_of_redis_8_and_valkey)
+
+# What `make test-lowest` runs: the tests of all code that uses a dependency, and some with real processes.
+LOWEST_TESTS = tests/kvservice tests/replication tests/persistence tests/security tests/simulation/test_seeds.py \
+	$(patsubst %,tests/system/test_%.py,cluster durability hostile)
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
@@ -334,6 +338,20 @@ pytest: install ## Everyday: Run selected tests: PYTEST_ARGS="tests/persistence 
 .PHONY: pytest-python
 pytest-python: install ## More tests: Like `make pytest`, but without the compiled modules, and with a new interpreter for each node
 	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
+
+# The packages in build/lowest hide those of .venv. Only the oldest Python has wheels of all of them.
+.PHONY: test-lowest
+test-lowest: export PYTHONPATH = $(CURDIR)/build/lowest
+test-lowest: export TEST_SIZE = sample
+test-lowest: install build/lowest ## More tests: Run the tests of the server and the Python client with the lowest allowed dependencies; needs Python 3.11
+	$(PYTEST) $(SIDE_BY_SIDE) -m 'not (nightly or tools or root or checkers)' $(LOWEST_TESTS) $(PYTEST_ARGS)
+	cd clients/python && ../../$(BIN)/python -m pytest
+
+build/lowest: pyproject.toml | install
+	rm -rf $@ $@.new
+	$(BIN)/python tests/platforms/lowest.py >$@.txt
+	PYTHONPATH= $(BIN)/python -m pip install --quiet --only-binary :all: --target $@.new --requirement $@.txt
+	mv $@.new $@
 
 .PHONY: test-clients
 test-clients: client-unit-tests debian-clients user-tools ## More tests: Test the clients in all languages through a failover; names missing tools

@@ -15,6 +15,7 @@ from tests.harness.cluster_processes import ClusterProcesses, missing, store
 from tests.harness.process import ROOT
 from tests.harness.quick_build import copy_generated_c, quick_compiler
 from tests.image.sources import source_files
+from tests.platforms.lowest import lowest_versions
 from tests.platforms.served import check_writes_survive_a_kill
 from tests.platforms.systems import NEWEST_PYTHON, Copy, conda_python
 
@@ -59,6 +60,10 @@ def test_newest_tested_python_matches_last_package_classifier():
     assert [name for name in PROJECT["classifiers"] if ":: Python :: 3." in name][-1].endswith(NEWEST_PYTHON)
 
 
+def test_python_client_has_the_lower_bounds_of_the_server_which_make_test_lowest_checks():
+    assert set(lowest_versions(ROOT / "clients/python")) <= set(lowest_versions())
+
+
 @pytest.mark.nightly
 def test_compiled_modules_build_and_node_and_cluster_serve_on_newest_python(tmp_path):
     compiler = quick_compiler(tmp_path)
@@ -73,9 +78,7 @@ def test_compiled_modules_build_and_node_and_cluster_serve_on_newest_python(tmp_
 
 @pytest.mark.nightly
 def test_node_and_cluster_serve_with_lowest_allowed_dependency_versions(tmp_path):
-    lowest = [requirement.replace(">=", "==") for requirement in PROJECT["dependencies"]]
-    assert all("==" in requirement for requirement in lowest)
     # The Python fallbacks use more of the dependencies than the compiled modules do.
-    copy = installed(tmp_path, OLDEST_PYTHON, lowest, REDAN_COMPILED="no")
+    copy = installed(tmp_path, OLDEST_PYTHON, lowest_versions(), REDAN_COMPILED="no")
     check_node(copy, "python")
     check_cluster(copy, "python")

@@ -1,0 +1,25 @@
+"""Prints the lowest version of each dependency that pyproject.toml allows, as pip's requirements."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def lowest_versions(project: Path = ROOT) -> list[str]:
+    """Return NAME==VERSION for each dependency of the project in a folder. Each must have one lower bound."""
+    pins = []
+    for requirement in map(
+        Requirement, tomllib.loads((project / "pyproject.toml").read_text())["project"]["dependencies"]
+    ):
+        [version] = [bound.version for bound in requirement.specifier if bound.operator == ">="]
+        pins.append(f"{requirement.name}=={version}")
+    return pins
+
+
+if __name__ == "__main__":
+    print(*lowest_versions(), sep="\n")
