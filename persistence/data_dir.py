@@ -15,6 +15,7 @@ Layout:
                  incarnation, skipped_generations, peer_generations, founding, crc32c over the others as compact JSON
     LOCK         flock; holds the pid of its holder as text
     LEASES       empty; there while read leases are in use (kvservice/cluster/lease_note)
+    PROMOTE      empty; the node is promoted by default if it is a learner (kvservice/cluster/promotion_note)
     RESERVE      persistence.reserve
     wal/         persistence.segment
     snapshots/   persistence.snapshot_format

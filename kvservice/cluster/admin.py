@@ -1,12 +1,12 @@
 """Membership changes and leadership transfers. They run on the leader, one at a time.
 
-To replace a member: add a learner → wait until it has caught up → promote it → remove the old member. A call returns
-once its entry is applied on this node and a majority of the new configuration knows that it is committed.
+A new member is a learner until it has caught up (cluster/caught_up), and is then promoted here or by cluster/promotion.
+A call returns once its entry is applied on this node and a majority of the new configuration knows of the commit.
 
 Guarantees: a call that raises NotAppliedError changed nothing; one that raises OutcomeUnknownError may have. A removal
 that would leave no responsive majority is refused unless it is forced.
 Leaves to the caller: finding the leader (``NotTheLeader`` names it), and decoding requests (kvservice/grpc/cluster).
-Reference: Raft thesis, chapter 4; section 4.2.1 on catching up before a promotion.
+Reference: Raft thesis, chapter 4.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.cluster.addresses import can_be_dialed
+from kvservice.cluster.caught_up import CatchUpRounds
 from kvservice.cluster.errors import (
     ChangeInProgress,
     ChangeRefused,
@@ -73,11 +74,17 @@ class Administration:
         """Give a learner a vote, once it has caught up."""
         node = self._leading()
         self._require_member(name)
-        if self._members.configuration.is_voter(name):
+        if self._has_vote(name):
             return
         self._require_sound(name)
         await self._until_caught_up(node, name, catch_up_seconds)
-        await self._change(node, Change(ChangeKind.PROMOTE, name))
+        # The automatic promotion may have come first, or be under way.
+        await _until(lambda: not node.is_leader or not _is_changing(node.raft), COMMIT_SECONDS)
+        if self._has_vote(name):
+            await self._until_known(node)
+        else:
+            self._require_sound(name)
+            await self._change(node, Change(ChangeKind.PROMOTE, name))
 
     async def remove(self, name: str, *, is_forced: bool = False) -> None:
         """Remove a member. Asked to remove itself, the leader transfers leadership and raises NotTheLeader."""
@@ -146,6 +153,10 @@ class Administration:
                 f"'{name}' is not a member; members are {', '.join(self._members.configuration.members)}"
             )
 
+    def _has_vote(self, name: str) -> bool:
+        configuration = self._members.configuration
+        return configuration.is_voter(name) and not configuration.is_joint
+
     def _require_sound(self, name: str) -> None:
         if self._members.is_contained(name):
             raise ChangeRefused(f"the data of {name} has diverged; repair it first")
@@ -170,19 +181,18 @@ class Administration:
         return progress is not None and progress.is_active
 
     async def _until_caught_up(self, node: Node, name: str, seconds: float) -> None:
-        """Wait until a learner has all that was committed when the wait began (one round of thesis, 4.2.1)."""
-        goal = node.commit_index
+        now_s = asyncio.get_running_loop().time
+        rounds = CatchUpRounds(node, self._members.applied_by, now_s())
 
-        def has_caught_up() -> bool:
-            progress = node.raft.progress.get(name)
-            return not node.is_leader or (progress is not None and progress.match >= goal)
+        def poll() -> bool:
+            rounds.advance(now_s())
+            return not node.is_leader or self._members.configuration.is_voter(name) or rounds.has_caught_up(name)
 
-        if not await _until(has_caught_up, seconds):
-            progress = node.raft.progress.get(name)
-            match = progress.match if progress is not None else 0
+        if not await _until(poll, seconds):
             problem = self._members.problems.get(name, "")
             why = f"it is not reached at {self._members.addresses_of(name).peer}: {problem}" if problem else "try again"
-            raise NotCaughtUp(f"{name} has {match} of {goal} entries after {seconds:.0f} s; {why}")
+            applied = f"{rounds.reached_by(name)} of {rounds.goal} entries"
+            raise NotCaughtUp(f"{name} has applied {applied} after {seconds:.0f} s; {why}")
         self._leading()
 
     async def _change(self, node: Node, change: Change) -> None:
@@ -243,6 +253,10 @@ class Administration:
 def successor_of(members: Members, raft: Raft) -> str:
     """Return the best other voter that responds and is not contained; "" if there is none."""
     return successor(raft, members.is_contained)
+
+
+def _is_changing(raft: Raft) -> bool:
+    return raft.configuration.is_joint or raft.log.applied < raft.pending_configuration_index
 
 
 async def _until(condition: Callable[[], bool], seconds: float) -> bool:

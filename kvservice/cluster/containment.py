@@ -61,7 +61,11 @@ class Status(Struct, frozen=True, omit_defaults=True):
     order: tuple[str, str] | None = None
     """An operator's request that this node coordinates: the member to repair next, and the trusted member."""
     wants_vote: bool = False
-    """Whether this node is a learner that has caught up and asks to be promoted."""
+    """Whether this node is a learner that is ready and asks to be promoted."""
+    expects_vote: bool = False
+    """Whether it will ask, if it is a learner."""
+    applied_index: int = 0
+    """Sent by a learner, because its digest may be of an index that it applied two seconds ago."""
     is_empty: bool = False
     """Whether this node has no data. If it has lost its data, its peers still remember the digests of that."""
 
@@ -84,6 +88,8 @@ class Containment:
         self.status = Status()
         self.statuses: dict[str, Status] = {}
         """The last status of each peer, except for peers whose version sends none."""
+        self.applied_indexes: dict[str, int] = {}
+        """An index that each peer has applied, according to its last digest and status."""
         self.standing = Standing.UNKNOWN
         self._replica = replica
         self._divergence = replica.divergence
@@ -131,7 +137,8 @@ class Containment:
         """Return the digest and status to broadcast."""
         newest = self._replica.machine.digests.checkpoint()
         digest = StateDigest(*newest) if newest is not None else NO_DIGEST
-        return digest._replace(containment=msgpack.encode(self.status))
+        applied_index = self._replica.machine.index if self._node.configuration.is_learner(self.name) else 0
+        return digest._replace(containment=msgpack.encode(replace(self.status, applied_index=applied_index)))
 
     def digest_received(self, peer: str, digest: StateDigest) -> None:
         """Process the digest and status that a member has sent."""
@@ -140,6 +147,7 @@ class Containment:
             self.statuses[peer] = msgpack.decode(digest.containment, type=Status)
         except (DecodeError, UnicodeDecodeError):
             self.statuses.pop(peer, None)
+        self.applied_indexes[peer] = max(digest.covered_index, self.statuses.get(peer, Status()).applied_index)
         self._divergence.receive(peer, digest.covered_index, digest.digest)
         self._update_standing()
 
@@ -153,6 +161,10 @@ class Containment:
         if member == self.name:
             return self.status
         return self.statuses.get(member) if self.is_responsive(member) else None
+
+    def applied_by(self, peer: str) -> int:
+        """Return an index that a peer has applied; 0 if it has reported none."""
+        return self.applied_indexes.get(peer, 0)
 
     def is_contained(self, member: str) -> bool:
         """Return whether a member is contained, according to its last status."""

@@ -54,6 +54,8 @@ class Members:
         """Why members cannot be reached from here, by name."""
         self.is_contained: Callable[[str], bool] = unconnected(lambda _name: False)
         """Returns whether a member has stopped serving because its state has diverged (cluster/containment)."""
+        self.applied_by: Callable[[str], int] = unconnected(lambda _name: 0)
+        """Returns an index that a peer has reported as applied (cluster/containment)."""
         self._met: dict[str, Addresses] = {}
 
     @property

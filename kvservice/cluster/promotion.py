@@ -1,27 +1,32 @@
-"""Promotes learners automatically, for the setting ``promote_learners``.
+"""Promotes learners automatically.
 
-The learner's own setting decides, so the result does not depend on which node leads. A learner that has caught up asks
-for its vote in the status that it broadcasts once a second (cluster/containment). The leader promotes all learners that
-ask in one change, which is a joint change if there are several.
+The learner's own settings decide, so the result does not depend on which node leads. A learner that is ready asks for
+its vote in the status that it broadcasts (cluster/containment). The leader promotes all learners that ask and have
+caught up (cluster/caught_up) in one change, which is a joint change if there are several.
 
 A sole voter waits until two learners ask. A cluster of two voters stops when either of them fails, so it would be less
 available than before. Through the joint configuration, one voter becomes three without ever being two.
 
-Guarantees: a promoted learner has all entries that were committed at the previous check. It had reported that it is
-neither in quarantine nor diverged. Only ordinary configuration entries are written, which every version can read.
-Leaves to the caller: calling ``check`` once a second.
+A learner is not ready while its vote is due, so that a cluster whose nodes are all ready is as safe as it looks.
+
+Guarantees: a promoted learner had reported that it is neither in quarantine nor diverged. Only ordinary configuration
+entries are written, which every version can read.
+Leaves to the caller: calling ``check`` once a second, and broadcasting the status.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Final
 
 from msgspec.structs import replace
 
-from kvservice.cluster.containment import Containment
+from kvservice.cluster.caught_up import CatchUpRounds
+from kvservice.cluster.containment import SILENT_CHECKS, Containment
 from kvservice.cluster.readiness import reasons_of
 from kvservice.dispatch.lag import Lag
+from kvservice.settings.config import Config
 from replication.core.membership import PROMOTE, Change
 from replication.node import Node
 
@@ -29,19 +34,49 @@ PROMOTING_LEVEL: Final = 3
 """A leader that supports this feature level promotes learners that ask. Earlier versions ignore the request."""
 
 
+class Vote(Enum):
+    """What a node does about its vote while it is a learner."""
+
+    UNWANTED = auto()
+    WANTED = auto()
+    """It asks for its vote. If it has to wait for a second learner, it is ready meanwhile."""
+    REQUIRED = auto()
+    """It asks for its vote, and is not ready without it."""
+
+
+def vote_of(config: Config, *, has_note: bool) -> Vote:
+    """Return what the settings say. ``has_note`` is from cluster/promotion_note."""
+    if config.promote_learners == "yes":
+        return Vote.REQUIRED
+    return Vote.WANTED if config.promote_learners == "auto" and has_note and not config.read_replica else Vote.UNWANTED
+
+
 class Promotion:
     """Asks for this node's vote while it is a learner, and grants the requests of others while it leads."""
 
     def __init__(
-        self, node: Node, lag: Lag, containment: Containment, announced_by: Callable[[str], int], *, is_enabled: bool
+        self,
+        node: Node,
+        lag: Lag,
+        containment: Containment,
+        announced_by: Callable[[str], int],
+        now_s: Callable[[], float],
+        vote: Vote,
     ) -> None:
-        # announced_by: the feature level that a peer last announced; 0 if unknown. is_enabled: this node's setting.
+        # announced_by: the feature level that a peer last announced; 0 if unknown.
         self._node = node
         self._lag = lag
         self._containment = containment
         self._announced_by = announced_by
-        self._is_enabled = is_enabled
-        self._previous_commit_index: int | None = None
+        self._now_s = now_s
+        self._vote = vote
+        self._rounds: CatchUpRounds | None = None
+        self._checks = 0
+        self._has_served_alone = False
+        """Whether this node has been ready as a lone learner. It keeps its clients when a second one joins."""
+        containment.status = replace(containment.status, expects_vote=vote is not Vote.UNWANTED)
+
+    # -- on a learner --------------------------------------------------------------------------------------------------
 
     @property
     def is_awaited(self) -> bool:
@@ -50,30 +85,69 @@ class Promotion:
         It expects none from a leader of an earlier version. A rolling upgrade waits for each node to be ready, and
         would never get as far as that leader.
         """
-        configuration, name, leader = self._node.configuration, self._containment.name, self._node.leader_id
+        leader = self._node.leader_id
+        if self._vote is Vote.UNWANTED or leader is None or not self._lacks_vote:
+            return False
+        return not (self._has_served_alone or self._is_alone or 0 < self._announced_by(leader) < PROMOTING_LEVEL)
+
+    @property
+    def _lacks_vote(self) -> bool:
+        configuration, name = self._node.configuration, self._containment.name
         # Until the joint configuration is left, the cluster still depends on a majority of the old voters.
         is_new_voter = configuration.is_joint and name in configuration.voters and name not in configuration.outgoing
-        if not self._is_enabled or leader is None or not (configuration.is_learner(name) or is_new_voter):
-            return False
-        return not 0 < self._announced_by(leader) < PROMOTING_LEVEL
+        return configuration.is_learner(name) or is_new_voter
 
-    def check(self) -> None:
-        """Update this node's request, and as the leader propose the promotions that are due."""
+    @property
+    def _is_alone(self) -> bool:
+        """Whether this learner may be ready, because there is no second one with which it could be promoted."""
+        configuration = self._node.configuration
+        if self._vote is not Vote.WANTED or len(configuration.voters) > 1 or configuration.is_joint:
+            return False
+        return not any(self._may_ask(name) for name in configuration.learners if name != self._containment.name)
+
+    def _may_ask(self, learner: str) -> bool:
+        status = self._containment.status_of(learner)
+        if status is None:
+            # A node that has just started cannot tell whether the other one is down.
+            return self._checks <= SILENT_CHECKS
+        return (status.expects_vote or status.wants_vote) and not status.is_contained
+
+    def update_request(self) -> bool:
+        """Ask for the vote if this node is a learner that is ready otherwise; return whether the status has changed."""
         node, containment = self._node, self._containment
         is_learner = node.configuration.is_learner(containment.name)
-        containment.status = replace(
-            containment.status, wants_vote=self._is_enabled and is_learner and not reasons_of(node, self._lag)
-        )
-        goal, self._previous_commit_index = self._previous_commit_index, node.commit_index
-        if not node.is_leader or goal is None:
+        wants_vote = self._vote is not Vote.UNWANTED and is_learner and not reasons_of(node, self._lag)
+        if wants_vote and self._is_alone:
+            self._has_served_alone = True
+        elif self._has_served_alone and not self._lacks_vote:
+            self._has_served_alone = False
+        if wants_vote == containment.status.wants_vote:
+            return False
+        containment.status = replace(containment.status, wants_vote=wants_vote)
+        return True
+
+    # -- on the leader -------------------------------------------------------------------------------------------------
+
+    def promote_due(self) -> None:
+        """As the leader, propose the promotions that are due."""
+        node = self._node
+        asking = [name for name in node.configuration.learners if node.is_leader and self._asks(name)]
+        needed = 2 if node.is_sole_voter else 1
+        if len(asking) < needed:
+            self._rounds = None
             return
-        due = [name for name in node.configuration.learners if self._is_due(name, goal)]
-        if len(due) >= (2 if node.is_sole_voter else 1):
-            # If the change is refused or lost, a later check proposes it again.
+        rounds = self._rounds = self._rounds or CatchUpRounds(node, self._containment.applied_by, self._now_s())
+        rounds.advance(self._now_s())
+        if len(due := [name for name in asking if rounds.has_caught_up(name)]) >= needed:
+            # If the change is refused or lost, a later call proposes it again.
             node.change([Change(PROMOTE, name) for name in due], lambda _error: None)
 
-    def _is_due(self, learner: str, goal: int) -> bool:
-        status, progress = self._containment.status_of(learner), self._node.raft.progress.get(learner)
-        if status is None or not status.wants_vote or status.is_contained or status.is_repairing:
-            return False
-        return progress is not None and progress.is_active and progress.match >= goal
+    def _asks(self, learner: str) -> bool:
+        status = self._containment.status_of(learner)
+        return status is not None and status.wants_vote and not status.is_contained and not status.is_repairing
+
+    def check(self) -> None:
+        """Do the work of both roles. Calling its parts in between only makes a promotion come sooner."""
+        self._checks += 1
+        self.update_request()
+        self.promote_due()

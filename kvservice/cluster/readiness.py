@@ -15,7 +15,7 @@ from replication.node import Node
 CATCHING_UP: Final = "catching up"
 LOADING_SNAPSHOT: Final = "loading a snapshot"
 AWAITING_PROMOTION: Final = "awaiting promotion"
-"""The reason of a learner with ``promote_learners`` (cluster/promotion)."""
+"""The reason of a learner whose vote is due (cluster/promotion)."""
 
 
 def reasons_of(node: Node | None, lag: Lag) -> list[str]:

@@ -297,12 +297,12 @@ def _is_waiting_learner(member: MemberFacts) -> bool:
 
 def _learner_waiting(member: MemberFacts, facts: Facts) -> Alarm:
     text = "It has caught up, but does not count toward the majority, so no more nodes may fail than without it. "
-    if not member.not_ready:
-        text += "Promote it, or start it with promote_learners. If it is to stay a learner, set read_replica."
-    elif len(facts.voters) == 1:
-        text += "It is promoted together with a second learner, because two voters would tolerate no failure either."
-    else:
+    if len(facts.voters) == 1:
+        text += "Learners of a single voter are promoted in pairs, because two voters tolerate no failure either. "
+    if member.not_ready:
         text += "The leader has not promoted it."
+    else:
+        text += "Promote it, or set read_replica if it is to stay a learner."
     promote = f"redan ctl promote {member.name} {facts.ctl_options}"
     return _alarm("learner_waiting", member.name, f"{member.name} has no vote", text, promote)
 

@@ -121,6 +121,14 @@ def parse_cluster_mode(value: object) -> object:
         return parse_choice(value)
 
 
+def parse_switch_or_auto(value: object) -> object:
+    """Read auto, or any spelling of yes or no."""
+    try:
+        return format_switch(parse_switch(value))
+    except ValueError:
+        return parse_choice(value)
+
+
 def format_switch(on: bool) -> str:
     """Write yes or no, as Redis does."""
     return "yes" if on else "no"

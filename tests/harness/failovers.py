@@ -141,9 +141,9 @@ class Trial:
     # ---- actions on the cluster
 
     def joining(self, name: str) -> ClusterNode:
-        """Return a node, not started, that will join."""
+        """Return a node, not started, that will join and stay a learner until the trial promotes it."""
         nodes = dict(self.cluster.nodes)
-        node = self.cluster.joining(name)
+        node = self.cluster.joining(name, "--promote-learners", "no")
         # Client threads read the dict concurrently, so it is replaced with a new one.
         self.cluster.nodes = {**nodes, name: node}
         return node

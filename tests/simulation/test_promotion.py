@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from kvservice.cluster.promotion import Promotion
+from kvservice.cluster.promotion import Promotion, Vote
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.faults import FAULTS
@@ -41,7 +41,8 @@ class GrowingWorld(World):
                     process.state.replica.lag,
                     process.loader.containment,
                     lambda _: NEWEST_LEVEL,
-                    is_enabled=True,
+                    process.scheduler.now,
+                    Vote.WANTED,
                 )
                 process.later(0, lambda process=process, promotion=promotion: self._check(process, promotion))
 

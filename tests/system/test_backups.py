@@ -163,7 +163,6 @@ def test_restored_cluster_has_new_id_and_accepts_nodes_with_old_names(tmp_path: 
         assert f"holds backups of the cluster {old_id}" in back_up(target, founder, code=2)
         for name in ("n1", "n3"):
             new.joining(name).start()
-            new.ctl("promote", name)
         addresses = {node.peer_address for node in new.running()}
         new.until(lambda: {one.peer_address for one in new["n3"].status().members} == addresses, "all addresses")
         new.until_all_applied()

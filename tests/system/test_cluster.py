@@ -112,7 +112,7 @@ def test_node_that_lost_its_disk_rejoins_and_does_not_vote_until_caught_up(tmp_p
 def test_cluster_keeps_serving_after_adding_voter_and_removing_leader(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster["n1"].client().set("before", 1)
-        joined = cluster.joining("n4")
+        joined = cluster.joining("n4", "--promote-learners", "no")
         joined.start()
         roles = {row["name"]: row["voter"] for row in cluster.ctl("members")}
         assert roles == {"n1": True, "n2": True, "n3": True, "n4": False}
@@ -222,7 +222,6 @@ def test_redan_recover_turns_last_surviving_node_into_working_cluster(tmp_path: 
             del cluster.nodes[name]
         for name in ("n4", "n5"):
             cluster.joining(name).start()
-            cluster.ctl("promote", name)
         survivor.kill()
         assert cluster.leader().client().get("alone") == b"1"
 

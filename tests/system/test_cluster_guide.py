@@ -59,10 +59,8 @@ class Machines:
             shutil.rmtree(self.folder / f"data{host}", ignore_errors=True)
 
     def add_node(self) -> None:
-        join, promote = lines(CLUSTER, "Add a node")
-        self.serve(join, 4)
+        self.serve(lines(CLUSTER, "Add a node")[0], 4)
         self.until_logged("cluster_entered", 4)
-        self.run(promote)
 
     def healthy_voters(self) -> list[str]:
         _, status = lines(CLUSTER, "Check the status")
@@ -90,7 +88,7 @@ def test_commands_in_guides_start_cluster_replace_machine_and_restore_backup(mac
     machines.lose(3)
     machines.run(*lines(CLUSTER, "Remove a node"))
     machines.add_node()
-    assert machines.healthy_voters() == ["n1", "n2", "n4"]
+    until(lambda: machines.healthy_voters() == ["n1", "n2", "n4"], "the new node to vote")
 
     machines.run(*lines(BACKUP, "Back up"))
     machines.lose(1, 2, 4)
@@ -99,5 +97,7 @@ def test_commands_in_guides_start_cluster_replace_machine_and_restore_backup(mac
     machines.serve(serve, 1)
     machines.until_logged("node_ready", 1)
     machines.add_node()
+    _, promote = lines(CLUSTER, "Add a node")
+    machines.run(promote)
     assert machines.healthy_voters() == ["n1", "n4"]
     assert "Ann" in machines.run(read)

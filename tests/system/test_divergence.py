@@ -310,7 +310,7 @@ def test_two_voters_with_different_data_need_manual_repair_which_also_repairs_le
     with ClusterProcesses(tmp_path, 2) as cluster:
         leader, [odd] = cluster.leader(), cluster.followers()
         leader.client().set("key", "1")
-        learner = cluster.joining("n3").start()
+        learner = cluster.joining("n3", "--promote-learners", "no").start()
         restart_with(cluster, odd, b"5")
         cluster.ctl("transfer", leader.name)
         assert leader.client().incr("key") == 2

@@ -62,7 +62,7 @@ def names(value: Any) -> set[str]:
 def test_info_and_cluster_commands_report_correct_roles_on_leader_follower_and_learner(
     cluster: ClusterProcesses,
 ) -> None:
-    learner = cluster.joining("n4")
+    learner = cluster.joining("n4", "--promote-learners", "no")
     learner.start()
     leader = cluster.leader()
     voters = {"n1", "n2", "n3"}

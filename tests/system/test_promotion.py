@@ -1,4 +1,4 @@
-"""Real nodes with ``promote_learners`` get their vote without an operator, and are not ready before."""
+"""Real nodes that join get the data from a snapshot, and their vote without an operator."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ import pytest
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
 from tests.harness.process import readyz
 from tests.released.programs import TODAY, released_program
+from tests.released.releases import LATEST
 
 PROMOTED = ("--promote-learners", "yes")
+NOT_PROMOTED = ("--promote-learners", "no")
 
 
 def voters(cluster: ClusterProcesses) -> set[str]:
@@ -22,18 +24,19 @@ def not_ready(node: ClusterNode) -> list[str] | None:
     return list(node.status().not_ready) if "grpc" in node.addresses else None
 
 
-def test_automatic_promotion_goes_from_one_voter_straight_to_three_and_skips_ordinary_learners(tmp_path: Path) -> None:
+def test_nodes_that_join_take_one_voter_straight_to_three_unless_they_are_to_stay_learners(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
-        first, second = cluster["n1"], cluster.joining("n2", *PROMOTED)
-        second.launch()
-        cluster.joining("n4").start()
-        cluster.until(lambda: not_ready(second) == ["awaiting promotion"], "n2 to catch up")
-        assert readyz(second)[0] == 503
-        third = cluster.joining("n3", *PROMOTED)
+        first, second = cluster["n1"], cluster.joining("n2").start()
+        second.kill()
+        for node in (second, cluster.joining("n4", *NOT_PROMOTED), cluster.joining("n5", "--read-replica", "yes")):
+            node.launch()
+        cluster.wait_until_ready()
+        assert voters(cluster) == {"n1"}
+        third = cluster.joining("n3")
         with Writer(cluster) as writer:
             third.start()
             assert third.has_said("members_changed", voters="n1, n2, n3", outgoing="")
-            second.wait_until_ready()
+            cluster.until(lambda: second.has_said("members_changed", voters="n1, n2, n3", outgoing=""), "n2 to know")
             keys = writer.stop()
         assert voters(cluster) == {"n1", "n2", "n3"}
         assert {line["voters"] for line in first.wait_for_events("members_changed")} == {"n1", "n1, n2, n3"}
@@ -42,8 +45,48 @@ def test_automatic_promotion_goes_from_one_voter_straight_to_three_and_skips_ord
         assert missing(cluster.leader(), keys) == []
 
 
+def test_lone_learner_with_promote_learners_is_not_ready_until_it_is_promoted(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        second = cluster.joining("n2", *PROMOTED)
+        second.launch()
+        cluster.until(lambda: not_ready(second) == ["awaiting promotion"], "n2 to catch up")
+        assert readyz(second)[0] == 503
+        cluster.ctl("promote", "n2")
+        second.wait_until_ready()
+
+
+def test_new_member_gets_a_snapshot_although_the_leader_has_the_whole_log(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        client = cluster["n1"].client()
+        client.incr("count")
+        cluster.ctl("snapshot")
+        client.incr("count")
+        second = cluster.joining("n2").start()
+        assert second.has_said("snapshot_received")
+        assert second.client().get("count") == b"2"
+
+
+@pytest.mark.slow
+def test_learner_of_the_latest_release_stays_one_through_an_upgrade_and_restarts(tmp_path: Path) -> None:
+    cluster = ClusterProcesses(tmp_path, 2, "--feature-level-max", str(released_program(LATEST).level))
+    with cluster:
+        old, promoted = cluster.joining("n3"), cluster.joining("n4")
+        for node in (old, promoted):
+            released_program(LATEST).is_run_by(node)
+            node.launch()
+        cluster.wait_until_ready()
+        cluster.ctl("promote", "n4")
+        TODAY.is_run_by(old)
+        for _ in range(2):
+            old.stop()
+            old.start()
+        # A node that expects a vote is not ready without it, and this one would be promoted no later.
+        cluster.joining("n5").start()
+        assert voters(cluster) == {"n1", "n2", "n4", "n5"}
+
+
 def test_removed_node_rejoins_as_voter_with_old_data_only_after_being_added(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3, *PROMOTED) as cluster:
+    with ClusterProcesses(tmp_path, 3) as cluster:
         node = cluster["n3"]
         cluster.ctl("remove", "n3")
         node.kill()
@@ -63,7 +106,7 @@ def test_learner_is_promoted_automatically_only_once_leader_is_upgraded_from_old
     for node in cluster.nodes.values():
         released_program("b11048f").is_run_by(node)
     with cluster:
-        cluster.joining("n3", *PROMOTED).start()
+        cluster.joining("n3").start()
         assert voters(cluster) == {"n1", "n2"}
         cluster["n1"].stop()
         TODAY.is_run_by(cluster["n1"])

@@ -11,6 +11,7 @@ import pytest
 
 from kvservice.cluster import admin as module
 from kvservice.cluster.admin import Administration, successor_of
+from kvservice.cluster.caught_up import ROUND_SECONDS, CatchUpRounds
 from kvservice.cluster.errors import (
     ChangeInProgress,
     ChangeRefused,
@@ -49,7 +50,7 @@ class StandIn:
         self.is_leader = True
         self.leader_id: str | None = "n1"
         self.term = 3
-        self.commit_index = 10
+        self.commit_index = self.applied_index = 10
         self.changes: list[Change] = []
         self.outcome: Exception | None = None
         self.is_silent = False
@@ -59,6 +60,7 @@ class StandIn:
         self.proposed: list[tuple[int, bytes, int]] = []
         progress = {name: self._progress(name) for name in ("n2", "n3", "n4")}
         self.raft = SimpleNamespace(progress=progress, configuration=FOUR, unfit=(), behind=())
+        self.raft.log, self.raft.pending_configuration_index = SimpleNamespace(applied=10), 5
 
     @staticmethod
     def _progress(name: str) -> Progress:
@@ -79,7 +81,7 @@ class StandIn:
         return self.commit_index + 1
 
     def _commit(self) -> None:
-        self.commit_index += 1
+        self.commit_index = self.applied_index = self.commit_index + 1
 
     def transfer(self, to: str) -> None:
         if self.refusal is not None:
@@ -97,6 +99,8 @@ class Setting:
         self.members = Members("n1", Addresses("n1:7401", grpc="n1:7400"))
         self.members.configuration_changed(FOUR, 5)
         self.members.met("n2", Addresses("n2:7401", "n2:6379", "n2:7400"))
+        self.applied = {"n4": 10}
+        self.members.applied_by = self.applied.__getitem__
         self.admin = Administration(self.members, lambda: cast(Node, self.node))
 
 
@@ -149,11 +153,43 @@ async def test_learner_is_promoted_only_after_it_has_caught_up(setting: Setting)
     await setting.admin.promote("n4")
     assert setting.node.changes == [Change(PROMOTE, "n4")]
     setting.node.raft.progress["n4"].match = 9
-    with pytest.raises(NotCaughtUp, match=r"n4 has 9 of 11 entries after .* s; try again"):
+    with pytest.raises(NotCaughtUp, match=r"n4 has applied 9 of 11 entries after .* s; try again"):
         await setting.admin.promote("n4", 0.05)
     setting.members.problems["n4"] = "connection refused"
     with pytest.raises(NotCaughtUp, match="it is not reached at n4:7401: connection refused"):
         await setting.admin.promote("n4", 0.05)
+
+
+async def test_learner_that_has_stored_the_log_is_promoted_only_once_it_has_applied_it(setting: Setting) -> None:
+    setting.applied["n4"] = 3
+    with pytest.raises(NotCaughtUp, match="n4 has applied 3 of 10 entries"):
+        await setting.admin.promote("n4", 0.05)
+    assert setting.node.changes == []
+
+
+async def test_promote_waits_for_an_automatic_promotion_that_is_under_way(setting: Setting) -> None:
+    def applied() -> None:
+        setting.node.raft.log.applied = 11
+        setting.members.configuration_changed(Configuration(tuple(ADDRESSES), addresses=ADDRESSES), 11)
+
+    setting.node.raft.pending_configuration_index = 11
+    asyncio.get_running_loop().call_soon(applied)
+    await setting.admin.promote("n4")
+    assert setting.node.changes == []
+    assert len(setting.node.proposed) == 1
+
+
+def test_learner_that_reaches_the_goal_after_its_round_needs_the_next_goal(setting: Setting) -> None:
+    rounds = CatchUpRounds(cast(Node, setting.node), setting.members.applied_by, 0)
+    setting.node.applied_index = setting.node.raft.progress["n4"].match = 20
+    rounds.advance(ROUND_SECONDS / 2)
+    assert rounds.has_caught_up("n4")
+    rounds.advance(ROUND_SECONDS)
+    assert not rounds.has_caught_up("n4")
+    setting.applied["n4"] = 20
+    assert rounds.has_caught_up("n4")
+    setting.node.raft.progress["n4"].recent_active = False
+    assert not rounds.has_caught_up("n4")
 
 
 async def test_add_member_is_rejected_when_leader_advertises_wildcard_address(setting: Setting) -> None:
