@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.node.config_names import REPLICATED_ONLY
 from kvservice.settings.config import SECTIONS, SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.rows import Setting
@@ -46,6 +47,8 @@ def config_set_name(setting: Setting) -> str:
         return "client-output-buffer-limit"
     if setting.field == "output_buffer_bytes_max":
         return ""
+    if (name := setting.field.replace("_", "-")) in REPLICATED_ONLY:
+        return name
     return next((name for name, row in REDIS_SETTINGS.items() if row.field == setting.field and row.mutable), "")
 
 

@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.value_limit import ValueLimit
+from kvservice.cluster.voter_memory import VoterMemory
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.key_upkeep import KeyUpkeep
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
@@ -102,6 +103,8 @@ class Parts:
         assert hasattr(node, "shards"), "the node's owner has not called join"
         replica.status.refusal = refusal
         self.eviction = MemoryLimit(replica, platform.random, platform.wall_clock_ms)
+        voter_memory = VoterMemory(replica, self.members)
+        voter_memory.check()
         value_limit = ValueLimit(node.config, self.machine, replica.status)
         value_limit.check()
         switches = MasterSwitches(node, pubsub.announce)
@@ -122,6 +125,7 @@ class Parts:
             eviction=self.eviction.tick,
             value_limit=value_limit.check,
             system_memory=own.system_memory,
+            voter_memory=voter_memory.check,
             lazy_freeing=own.lazy_freeing,
             readiness=own.readiness,
             watches=self.connections.watches.tidy,

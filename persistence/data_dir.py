@@ -12,7 +12,8 @@ Leaves to the caller: interpreting the identity and the cluster metadata, random
 Layout:
 
     META         JSON: format, identity (hex), salt (hex), log_created, charter (the cluster metadata, hex),
-                 incarnation, skipped_generations, peer_generations, founding, crc32c over the others as compact JSON
+                 incarnation, skipped_generations, peer_generations, founding, settings, crc32c over the others as
+                 compact JSON
     LOCK         flock; holds the pid of its holder as text
     LEASES       empty; there while read leases are in use (kvservice/cluster/lease_note)
     PROMOTE      empty; the node is promoted by default if it is a learner (kvservice/cluster/promotion_note)
@@ -24,7 +25,7 @@ Layout:
     RESTORING    there until a restore has finished (persistence.restoring)
 
 Format 1 has no cluster metadata. It is still read, and becomes format 2 when META is next written. Early directories
-of format 2 have no incarnation, which is read as 0. Version 0.6.0 ignores the three fields after it, and drops them.
+of format 2 have no incarnation, which is read as 0. Version 0.6.0 ignores the four fields after it, and drops them.
 """
 
 import fcntl
@@ -85,6 +86,8 @@ class Meta(NamedTuple):
     peer_generations: Mapping[str, int] = MappingProxyType({})
     """The last generation of each other member, by its name."""
     founding: Founding = Founding()
+    settings: str = ""
+    """The record of the last start's settings (kvservice/cluster/settings_record)."""
 
 
 class DataDir:
@@ -191,6 +194,10 @@ class DataDir:
     def write_founding(self, founding: Founding) -> None:
         """Replace the record of a founding. Raises `DiskFailed`."""
         self._write(founding=founding)
+
+    def write_settings(self, settings: str) -> None:
+        """Replace the record of the settings. Raises `DiskFailed`."""
+        self._write(settings=settings)
 
     def abandon_cluster(self, cluster_id: str) -> None:
         """Move the log and the snapshots into a folder named after their cluster. Raises `DiskFailed`."""
@@ -312,6 +319,7 @@ def _fields(meta: Meta) -> dict[str, object]:
         "skipped_generations": meta.skipped_generations,
         "peer_generations": dict(meta.peer_generations),
         "founding": meta.founding,
+        "settings": meta.settings,
     }
 
 
@@ -357,4 +365,5 @@ def read_meta(path: Path, disk: Disk) -> Meta | None:
         tuple(map(tuple, fields.get("skipped_generations", ()))),
         fields.get("peer_generations", {}),
         Founding(*fields.get("founding", ())),
+        fields.get("settings", ""),
     )

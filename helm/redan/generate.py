@@ -98,10 +98,10 @@ def schema_of(setting: Setting) -> dict[str, Any]:
             bounds = {"minimum": setting.least, "maximum": setting.most}
             kept = {name: max(-EXACT_MAX, min(EXACT_MAX, bound)) for name, bound in bounds.items() if bound is not None}
             return {"type": "integer", **kept, **described}
-        case "size":
+        case "size" | "size or auto":
             return {
                 "type": ["string", "integer"],
-                "pattern": "^[0-9]+([kKmMgG][iI]?)?[bB]?$",
+                "pattern": "^[0-9]+([kKmMgG][iI]?)?[bB]?$" + ("" if setting.kind == "size" else "|^auto$"),
                 "minimum": 0,
                 **described,
             }

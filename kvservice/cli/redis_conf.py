@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from kvservice.cli.redis_conf_syntax import Directive, RedisConf
-from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
+from kvservice.keyspace.events import NOTIFY
+from kvservice.node.config_names import FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING
 from kvservice.node.redis_files import REDIS_FILES
-from kvservice.search.defaults import DEFAULT_DIALECT, SEARCH_DEFAULTS
+from kvservice.search.defaults import DEFAULT_DIALECT
 from kvservice.settings.config import SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.sources import ConfigError, Given, Loaded, load_sources
@@ -49,7 +50,6 @@ REFUSED: Final[Mapping[str, str]] = {
 }
 _PEER_TLS: Final = "nodes talk TLS to each other only with --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
 _MAJORITY: Final = "a write is answered when a majority of the members has it, so one node alone answers too"
-_OF_CLUSTER: Final = "set it once with CONFIG SET; the cluster keeps it"
 _OWN_FSYNC: Final = "only --fsync changes when the log is synced; by default, before each write is acknowledged"
 _BUILT_IN_MODULES: Final = ("json", "search")
 """Parts of file names, as in rejson.so, redisearch.so and Valkey's libjson.so."""
@@ -57,8 +57,6 @@ WARNINGS: Final[Mapping[str, str]] = {
     "daemonize": "the node stays in the foreground",
     "logfile": "the log goes to standard error",
     "loadmodule": "there are no modules other than JSON and search",
-    "notify-keyspace-events": _OF_CLUSTER,
-    **dict.fromkeys(SEARCH_DEFAULTS, _OF_CLUSTER),
     "tls-auth-clients-user": "a certificate does not log a client in; clients have to send AUTH",
     "tls-replication": _PEER_TLS,
     "tls-cluster": _PEER_TLS,
@@ -125,7 +123,7 @@ class _Translation:
         self.settings[field] = Given(field, value, directive.where, f"file {directive.place}", str)
 
     def _sort(self, name: str, directive: Directive) -> None:
-        if name not in REDIS_SETTINGS:
+        if name not in REDIS_SETTINGS and name not in REPLICATED_ONLY:
             _refuse_misspelt(directive)
         if self._is_switched_off(name):
             self._unused.append(name)
@@ -134,12 +132,13 @@ class _Translation:
             self._notes.append(f"{directive.where}: not taken: {_OWN_FSYNC}")
         elif name in ("port", "tls-port"):
             self._take_port(directive)
-        elif name == _OUTPUT_LIMITS:  # one line for each class of clients
+        elif name in (_OUTPUT_LIMITS, "loadmodule"):  # one line for each class of clients, or each module
+            take = self._take_output_limits if name == _OUTPUT_LIMITS else self._take_module
             for line in self._conf.directives:
                 if line.name == name:
-                    self._take_output_limits(line)
-        elif name == "loadmodule":  # one line for each module
-            self._notes += [_note_on_module(line) for line in self._conf.directives if line.name == name]
+                    take(line)
+        elif name in REPLICATED_ONLY:
+            self._take(name.replace("-", "_"), directive)
         elif name in REDIS_SETTINGS:
             if name != "bind":  # `bind` is applied together with the ports
                 self._take(REDIS_SETTINGS[name].field, directive)
@@ -236,24 +235,25 @@ class _Translation:
             else:
                 self._unused.append(f"{_OUTPUT_LIMITS} {clients}")
 
-
-def _note_on_module(directive: Directive) -> str:
-    path, *options = directive.arguments or ("",)
-    if not any(part in Path(path).name.lower() for part in _BUILT_IN_MODULES):
-        return f"{directive.where}: not taken: {WARNINGS['loadmodule']}"
-    note = f"{directive.where}: not needed: JSON and search are built in"
-    if options:
-        note += "; the module's options are not taken"
-    if "DEFAULT_DIALECT" in map(str.upper, options):
-        note += f", so set {DEFAULT_DIALECT} once with CONFIG SET"
-    return note
+    def _take_module(self, directive: Directive) -> None:
+        path, *options = directive.arguments or ("",)
+        if not any(part in Path(path).name.lower() for part in _BUILT_IN_MODULES):
+            self._notes.append(f"{directive.where}: not taken: {WARNINGS['loadmodule']}")
+            return
+        names = [option.upper() for option in options[:-1]]
+        if "DEFAULT_DIALECT" in names and DEFAULT_DIALECT not in self._last:
+            at = names.index("DEFAULT_DIALECT")
+            self._set("search_default_dialect", options[at + 1], directive)
+            del options[at : at + 2]
+        note = f"{directive.where}: not needed: JSON and search are built in"
+        self._notes.append(f"{note}; of the module's options, only DEFAULT_DIALECT is taken" if options else note)
 
 
 def _refuse_misspelt(directive: Directive) -> None:
     """Reject a near miss of a significant name. Other unknown names are allowed; they may be from a newer Redis."""
     if any(directive.name in known for known in (TUNING, FIXED, REFUSED, WARNINGS)):
         return
-    names = [*REDIS_SETTINGS, *REFUSED, "include", "user"]
+    names = [*REDIS_SETTINGS, *REFUSED, NOTIFY, "include", "user"]
     names = [name for name in names if abs(len(name) - len(directive.name)) <= MISSPELT_LETTERS_MAX]
     if near := difflib.get_close_matches(directive.name, names, n=1, cutoff=MISSPELT_SIMILARITY_MIN):
         raise directive.refusal(f"no such directive; did you mean {near[0]}?")

@@ -5,8 +5,7 @@ from typing import Final
 
 from kvservice.cli.redis_cli_flags import REDIS_CLI_ADVICE
 from kvservice.cli.redis_conf import REFUSED, WARNINGS
-from kvservice.keyspace.encoding_limits import THRESHOLDS
-from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
+from kvservice.node.config_names import FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING
 from kvservice.settings.config import SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 
@@ -42,8 +41,8 @@ def redis_server_advice(flag: str) -> str | None:
         return _BY_FLAG[flag]
     if name in REDIS_SETTINGS:
         return f"use {SETTINGS[REDIS_SETTINGS[name].field].flag}"
-    if name in THRESHOLDS:
-        return "set it once with CONFIG SET; the cluster keeps it"
+    if name in REPLICATED_ONLY:
+        return f"use --{name}"
     if any(name in names for names in (TUNING, FIXED, REFUSED, WARNINGS)):
         return REFUSED.get(name) or WARNINGS.get(name) or "leave it out; Redan has no flag for this setting of Redis"
     return None

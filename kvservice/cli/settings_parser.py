@@ -50,6 +50,9 @@ Examples:
 
 _METAVARS: Final[Mapping[str, str]] = {
     "size": "SIZE",
+    "size or auto": "SIZE",
+    "event classes": "LETTERS",
+    "scorer": "NAME",
     "whole": "N",
     "switch": "yes|no",
     "listening": "HOST:PORT,…",

@@ -192,7 +192,7 @@ class MigrationService:
 
     async def get_import(self, _request: pb.GetImportRequest, context: CallContext) -> pb.GetImportResponse:
         """REDAN.IMPORT.GET."""
-        machine, config = self._backend.replica.machine, self._backend.config
+        machine, budget = self._backend.replica.machine, self._backend.replica.this_node.budget
         if machine.level < LEVEL_5:
             return pb.GetImportResponse(feature_level=machine.level)
         evicted, *record = list_of(await self._backend.one(context, 0, [import_record.GET], READ_MODE_LINEARIZABLE))
@@ -205,8 +205,8 @@ class MigrationService:
             )  # fmt: skip
         return pb.GetImportResponse(
             feature_level=machine.level, has_shards=self._has_shards, running=running, evicted_keys=evicted,
-            used_bytes=machine.memory.used_bytes, maxmemory_bytes=config.maxmemory,
-            evicts=config.maxmemory_policy != "noeviction",
+            used_bytes=machine.memory.used_bytes, maxmemory_bytes=budget.maxmemory,
+            evicts=budget.maxmemory_policy != "noeviction",
         )  # fmt: skip
 
     async def begin_import(self, request: pb.BeginImportRequest, context: CallContext) -> pb.BeginImportResponse:

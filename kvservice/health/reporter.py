@@ -155,10 +155,9 @@ class Reporter:
             memory_bytes=used_bytes,
             resident_bytes=self._resident_bytes,
             oversized_bytes=self._resident_bytes if self._resident_bytes > explained_bytes else 0,
-            memory_bytes_max=config.maxmemory,
-            # A setting above what the system allows does not keep the process from being killed.
-            memory_limit_bytes=min(node.budget.limit_bytes, node.budget.system_bytes),
-            policy=config.maxmemory_policy,
+            memory_bytes_max=node.budget.maxmemory,
+            memory_limit_bytes=node.budget.hard_limit_bytes,
+            policy=node.budget.maxmemory_policy,
             fsync=config.fsync,
             databases=config.databases,
             certificate_ends={purpose: int(expiry.end_s) for purpose, expiry in expiries},

@@ -104,6 +104,11 @@ class Roster:
         reports = [known.report for known in self._known.values()]
         return [(report.fsync, report.databases) for report in reports if report is not None and report.databases]
 
+    def memory_limit_of(self, name: str) -> int:
+        """Return the memory limit in a member's last report; 0 if there is none."""
+        report = self.last_report(name)
+        return 0 if report is None else report.memory_limit_bytes
+
     def has_serving_member(self) -> bool:
         """Return whether the last report of a member says that it serves its shard."""
         reports = [known.report for known in self._known.values()]

@@ -218,6 +218,8 @@ class OtherMembers(NamedTuple):
     """Runs a CLIENT command on the other members, and with True on this node too (cluster/client_requests)."""
     settings: Callable[[], list[tuple[str, int]]]
     """Returns the ``fsync`` and ``databases`` that they have last reported."""
+    memory_limit_of: Callable[[str], int]
+    """Returns the memory limit that one of them has last reported; 0 if it has not since this node started."""
     is_any_serving: Callable[[], bool]
     """Returns whether one of them has reported, since this node started, that it serves its shard."""
 
@@ -227,6 +229,7 @@ NO_OTHER_MEMBERS: Final = OtherMembers(
     check_members=lambda _revision, then: then(True),
     ask=lambda _args, _includes_self, answered: answered([]),
     settings=list,
+    memory_limit_of=lambda _name: 0,
     is_any_serving=lambda: False,
 )
 

@@ -9,6 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from kvservice.keyspace.encoding_limits import THRESHOLDS
+from kvservice.keyspace.events import NOTIFY
+from kvservice.search.defaults import SEARCH_DEFAULTS
+
 TUNING: Final[Mapping[str, str]] = {
     # Durability: every write is in the log, and snapshots follow the settings of this server, not save points.
     "save": "", "appendonly": "yes", "no-appendfsync-on-rewrite": "no", "auto-aof-rewrite-percentage": "0",
@@ -63,6 +67,9 @@ DECIDED_BY_LEADER: Final = frozenset(
     }
 )
 """Settings whose value on the leader applies. Any member may become leader, so CONFIG SET changes them on all."""
+
+REPLICATED_ONLY: Final[Mapping[str, str]] = {**THRESHOLDS, **SEARCH_DEFAULTS, NOTIFY: ""}
+"""Settings of which only the cluster's value counts, with their defaults."""
 
 FIXED: Final[Mapping[str, str]] = {
     "appendfilename": "wal", "appenddirname": "wal", "dbfilename": "snapshots", "rdbchecksum": "yes",

@@ -10,7 +10,7 @@ Leaves to the caller: replacing the placeholders with the real components (assem
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from secrets import token_hex
 from time import monotonic, time
@@ -41,7 +41,7 @@ from kvservice.protocol.session import Kind, Session
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
-from kvservice.settings.redis_names import REDIS_SETTINGS, change_redis_settings
+from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
@@ -123,24 +123,40 @@ class ThisNode:
         self.send_rdb: Callable[[Session], Pending] = unconnected(_refuse_rdb)
         """Sends a client an RDB file. process/rdb_sender replaces it once the state is loaded."""
         self.on_config_changed: list[Callable[[frozenset[str]], None]] = []
-        """Called with the names of the settings that have changed, or with none when the memory limit has."""
+        """Called with the names of the settings that have changed, or with none when a memory limit has."""
         self.cluster_settings = machine.context.tables.of(ClusterSettings)
         self.cluster_settings.on_change = self._follow_cluster
         self._shard_table = machine.context.tables.of(ShardTable)
         self.shard_map = ShardMap(self._shard_table, self._shard_report)
-        self._own_settings: dict[str, str] = {}
-        """This node's own values of the settings that the cluster overrides, by their Redis names."""
+        self._own_settings: dict[str, object] = {}
+        """This node's own values of the fields that the cluster overrides."""
+        self._preferred_settings: Mapping[str, str] = {}
+
+    def prefer_settings(self, values: Mapping[str, str]) -> None:
+        """Go by these cluster-wide settings, which the cluster has yet to get, until the next call."""
+        self._preferred_settings = values
+        self._follow_cluster()
+
+    def decided_settings(self) -> dict[str, str]:
+        """Return the cluster-wide settings that override the defaults and this node's own values."""
+        values = {**self.cluster_settings.values, **self._preferred_settings}
+        return {name: value for name, value in values.items() if value}
 
     def _follow_cluster(self) -> None:
         """Apply the cluster-wide settings, and restore the node's own value where the cluster no longer sets one."""
-        decided, pairs = self.cluster_settings.values, []
+        decided, config, changes = self.decided_settings(), self.config, dict[str, object]()
         for name in sorted(DECIDED_BY_LEADER):
+            field = REDIS_SETTINGS[name].field
             if name in decided:
-                self._own_settings.setdefault(name, REDIS_SETTINGS[name].write(self.config))
-                pairs.append((name, decided[name]))
-            elif name in self._own_settings:
-                pairs.append((name, self._own_settings.pop(name)))
-        if changed := change_redis_settings(self.config, pairs):
+                self._own_settings.setdefault(field, getattr(config, field))
+                changes[field] = decided[name]
+            elif field in self._own_settings:
+                changes[field] = self._own_settings.pop(field)
+        if not changes:
+            return
+        before = {field: getattr(config, field) for field in changes}
+        config.change(changes)
+        if changed := frozenset(field for field, old in before.items() if getattr(config, field) != old):
             self.config_changed(changed)
 
     def open_sessions(self) -> list[Session]:
@@ -187,7 +203,7 @@ class ThisNode:
             term=consensus.term,
             keys=sum(database.key_count for database in self.machine.databases),
             used_bytes=self.machine.memory.used_bytes,
-            maxmemory=self.config.maxmemory,
+            maxmemory=self.budget.maxmemory,
             waiting=self.shard_map.waiting,
             outbox_seconds=self.shard_map.outbox_seconds,
             stamp_ms=self.machine.context.clock.stamp_ms,

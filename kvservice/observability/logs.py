@@ -85,7 +85,15 @@ class Event(StrEnum):
         "subscriber_too_slow",
         "A subscriber exceeded `client-output-buffer-limit` and was disconnected.",
     )
-    SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
+    SETTINGS_CHANGED = "settings_changed", "These settings have changed while the node runs."
+    SETTINGS_APPLIED = (
+        "settings_applied",
+        "The cluster has taken these settings, which had changed since this node's last start.",
+    )
+    SETTINGS_RECORD_FAILED = (
+        "settings_record_failed",
+        "META cannot be written, so the next start may give the cluster this node's changed settings again.",
+    )
     MEMORY_LIMIT = (
         "memory_limit",
         "The node fits its [memory budget](limits.md#the-memory-budget) to these `bytes`. `system_bytes` is what its "

@@ -31,11 +31,13 @@ import uvloop
 from kvservice.assembly import OwnDuties, Parts, Platform
 from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
+from kvservice.cluster.changed_settings import ChangedSettings
 from kvservice.cluster.client_requests import ClientRequests
 from kvservice.cluster.founding import Claim, Claims, refuse_beside_redis_files
 from kvservice.cluster.group import RaftGroup, Repairs
 from kvservice.cluster.opening import has_data, open_directory
 from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.cluster.settings_record import SettingsRecord
 from kvservice.cluster.user_sync import UserSync
 from kvservice.cluster.view import GroupView
 from kvservice.gateway.listener import Listener
@@ -44,6 +46,7 @@ from kvservice.health.timeouts import check_timeouts
 from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.cluster_shape import is_clustered
+from kvservice.node.cluster_wide import given_values
 from kvservice.node.components import OtherMembers
 from kvservice.node.redis_files import find_redis_files
 from kvservice.observability import allocator
@@ -202,10 +205,12 @@ class Server:
             on_failed_command=self._command_failed,
             on_failed_duty=self._duty_failed,
         )
+        record = SettingsRecord(directory, given_values(config))
         self.parts = parts = Parts(config, platform)
         self.machine, self.replica, self.connections = parts.machine, parts.replica, parts.connections
         replica, node, members = parts.replica, parts.this_node, parts.members
         self.limit_watch = LimitWatch(node)
+        self.changed_settings = ChangedSettings(replica, record, lambda write: loop.run_in_executor(None, write))
         self.connections.node_commands.scripts.start()
         node.on_config_changed.append(self._config_changed)
         self.listener = Listener(self.connections, loop)
@@ -247,7 +252,12 @@ class Server:
         )
         roster = vitals.roster
         others = OtherMembers(
-            users.await_nodes, users.check_members, requests.ask, roster.settings, roster.has_serving_member
+            users.await_nodes,
+            users.check_members,
+            requests.ask,
+            roster.settings,
+            roster.memory_limit_of,
+            roster.has_serving_member,
         )
         parts.join(group=view, members=others, shards=self.shards.others)
         self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready(), platform.on_failed_duty)
@@ -330,6 +340,7 @@ class Server:
         self.lag.stop()
         self.housekeeping.start()
         self.shards.start()
+        self.changed_settings.start()
         self.is_started = True
         self.claims.watch(self.parts.members.cluster_id)
         # Some modules are loaded only when the ports and the log are opened.

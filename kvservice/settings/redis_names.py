@@ -71,7 +71,8 @@ _PARAMETERS: Final = (
     _plain("lfu-log-factor"),
     _plain("latency-monitor-threshold"),
     _plain("maxclients"),
-    _plain("maxmemory"),
+    # For auto, CONFIG GET shows the limit that results, which only a running node knows.
+    RedisSetting("maxmemory", "maxmemory", lambda config: str(config.maxmemory or 0)),
     _plain("maxmemory-policy"),
     _plain("maxmemory-samples"),
     _plain("requirepass"),
@@ -208,7 +209,7 @@ def _read(row: RedisSetting, text: str) -> object:
         if text.lower() not in ("yes", "no"):
             raise _refusal(row.name, "argument must be 'yes' or 'no'")
         return parse_switch(text)
-    if setting.kind in ("size", "whole"):
+    if setting.kind in ("size", "size or auto", "whole"):
         return _read_number(row, text)
     if setting.secret and len(text) > SECRET_CHARACTERS_MAX:
         raise _refusal(row.name, f"argument must be {setting.allowed}")
@@ -218,12 +219,12 @@ def _read(row: RedisSetting, text: str) -> object:
 def _read_number(row: RedisSetting, text: str) -> int:
     setting = SETTINGS[row.field]
     try:
-        number = parse_size(text) if setting.kind == "size" else parse_integer(text)
+        number = parse_integer(text) if setting.kind == "whole" else parse_size(text)
     except ValueError as error:
         what = (
-            "argument must be a memory value"
-            if setting.kind == "size"
-            else "argument couldn't be parsed into an integer"
+            "argument couldn't be parsed into an integer"
+            if setting.kind == "whole"
+            else "argument must be a memory value"
         )
         raise _refusal(row.name, what) from error
     least, most = setting.least or 0, 2**63 - 1 if setting.most is None else setting.most

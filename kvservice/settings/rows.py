@@ -12,6 +12,8 @@ from pydantic import BeforeValidator, PlainValidator
 from pydantic.fields import FieldInfo
 
 from kvservice.settings.values import (
+    AUTO,
+    EVENT_CLASSES,
     LABEL_CHARACTERS_MAX,
     format_addresses,
     format_members,
@@ -19,6 +21,7 @@ from kvservice.settings.values import (
     format_switch,
     parse_addresses,
     parse_domain,
+    parse_event_classes,
     parse_host_names,
     parse_integer,
     parse_label,
@@ -30,7 +33,9 @@ from kvservice.settings.values import (
     parse_optional_file,
     parse_optional_listening,
     parse_permissions,
+    parse_scorer,
     parse_size,
+    parse_size_or_auto,
     parse_switch,
 )
 
@@ -91,7 +96,9 @@ class Setting(NamedTuple):
     def format(self, value: object) -> str:
         """Format a value of this setting as text that parses back to the same value."""
         match self.kind:
-            case "size":
+            case "size or auto" if value is None:
+                return AUTO
+            case "size" | "size or auto":
                 return format_size(int(str(value)))
             case "switch" if isinstance(value, bool):
                 return format_switch(value)
@@ -106,6 +113,9 @@ class Setting(NamedTuple):
 
 _ALLOWED_BY_KIND: Final[Mapping[str, str]] = {
     "switch": "yes or no",
+    "size or auto": f"a size, or {AUTO}",
+    "event classes": f"some of the letters {EVENT_CLASSES}, or nothing",
+    "scorer": "BM25STD, or nothing",
     "listening": "host:port, or several with one port: host:port,host:port",
     "optional listening": "host:port, several with one port, or nothing",
     "host names": "name,…",
@@ -129,6 +139,9 @@ def _kind_of(annotation: object, parser: object) -> str:
         return "choice"
     kinds: dict[object, str] = {
         parse_size: "size",
+        parse_size_or_auto: "size or auto",
+        parse_event_classes: "event classes",
+        parse_scorer: "scorer",
         parse_integer: "whole",
         parse_switch: "switch",
         parse_listening: "listening",

@@ -282,7 +282,7 @@ def _explain(detail: Mapping[str, Any], chosen: Mapping[str, Given]) -> str:
         return f"{given.where}: {shown} is refused: not a text; put it in quotes"
     if isinstance(given.value, str) and _NOT_UTF8.search(given.value):
         return f"{given.where}: {shown} is refused: it is not UTF-8; save the file that sets it as UTF-8"
-    if setting.kind == "size" and detail["type"] == "value_error":
+    if setting.kind.startswith("size") and detail["type"] == "value_error":
         return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}, written as 64kb, 16mb, 1gb"
     if meant := REDIS_WORDS.get(setting.field, {}).get(str(detail["input"])):
         return f"{given.where}: {shown} is Redis's word; write {meant}. {setting.field} takes {setting.allowed}"

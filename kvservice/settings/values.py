@@ -23,7 +23,9 @@ REDIS_WORDS = {
     "fsync": {"everysec": "interval", "no": "os"},
 }
 """For some settings, the choices of Redis and the closest one here."""
+AUTO = "auto"
 LABEL_CHARACTERS_MAX = 100
+EVENT_CLASSES = "Ag$lshzxeKEtmdn"
 _SIZE = re.compile(r"([0-9]{1,19})([a-z]*)")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 _TRUE = frozenset({"yes", "true", "on", "1"})
@@ -74,6 +76,25 @@ def parse_size(value: object) -> int:
         if found is not None and found[2] in SIZE_UNITS:
             return int(found[1]) * SIZE_UNITS[found[2]]
     raise ValueError("not a size; write bytes as 1048576, or with a unit: 64kb, 16mb, 1gb")
+
+
+def parse_size_or_auto(value: object) -> int | None:
+    """Read a number of bytes, or auto, which is None."""
+    return None if value is None or str(value).strip().lower() == AUTO else parse_size(value)
+
+
+def parse_event_classes(value: object) -> str:
+    """Read the letters of Redis's notify-keyspace-events."""
+    if isinstance(value, str) and set(value) <= set(EVENT_CLASSES):
+        return value
+    raise ValueError(f"only the letters {EVENT_CLASSES} name classes of events")
+
+
+def parse_scorer(value: object) -> str:
+    """Read the name of a scorer of text queries, or nothing."""
+    if isinstance(value, str) and value.upper() in ("", "BM25STD"):
+        return value.upper()
+    raise ValueError("BM25STD is the only scorer")
 
 
 def format_size(size: int) -> str:

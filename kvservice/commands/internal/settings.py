@@ -1,6 +1,7 @@
-"""The internal command with which CONFIG SET changes cluster-wide settings.
+"""The internal commands that change cluster-wide settings, and what the default of ``maxmemory`` follows.
 
-In the log: REDAN.SETTINGS <name> <value> …; an empty value unsets the setting.
+In the log: REDAN.SETTINGS <name> <value> …; an empty value unsets the setting. REDAN.VOTER.MEMORY <name> <bytes> …
+replaces state_machine/tables/voter_memory.
 
 Leaves to the caller: validating names and values (node/commands/config).
 """
@@ -14,8 +15,11 @@ from kvservice.commands.internal.shared_state import change_settings, check_is_h
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
+from replication.feature_level import LEVEL_8
 
 CHANGE: Final = b"REDAN.SETTINGS"
+VOTER_MEMORY: Final = b"REDAN.VOTER.MEMORY"
 
 command = CommandGroup()
 
@@ -25,4 +29,11 @@ def _change(context: Context, args: Args) -> Reply:
     check_is_home(context)
     change_settings(context, args[1:])
     note_change(context)
+    return OK
+
+
+@command.internal(VOTER_MEMORY, -3, "write", level=LEVEL_8)
+def _set_voter_memory(context: Context, args: Args) -> Reply:
+    limits = {name.decode(): int(limit) for name, limit in zip(args[1::2], args[2::2], strict=True)}
+    context.tables.of(VoterMemoryTable).limits = limits
     return OK

@@ -7,8 +7,8 @@ memory actually in use.
 
 A transaction cannot wait between its commands. It is refused if they would add more than the remaining room.
 
-Without ``maxmemory``, the limit is two thirds of the memory available to the process. That limit applies only to writes
-that add far more than their own size, such as SETRANGE or COPY (commands/base/growth).
+Unless ``maxmemory`` is set to a size, a write that adds far more than its own size, such as SETRANGE or COPY
+(commands/base/growth), must also leave the data below two thirds of the smallest voter's memory.
 
 Guarantees: writes exceed ``maxmemory`` by at most a sixteenth of it or 1 MiB, plus what one command or pipeline adds.
 Leaves to the caller: evicting and refusing by the memory in use (dispatch/leader/maxmemory).
@@ -81,7 +81,7 @@ class AdmittedWrites:
         self._waiting = holds.sessions(Hold.MEMORY)
         self.size_bytes = 0
         self.process_bytes = NO_LIMIT
-        """The memory available to this process. The replica sets it from its budget."""
+        """The memory available to the smallest voter. The replica sets it from its budget."""
 
     # -- how much room there is ---------------------------------------------------------------------------------------
 
@@ -104,6 +104,7 @@ class AdmittedWrites:
         config = self._config
         if (
             self._status.maxmemory
+            and config.maxmemory
             and self._machine.level >= LEVEL_4
             and "value_bytes_max" not in config.model_fields_set
         ):
@@ -129,7 +130,7 @@ class AdmittedWrites:
         is_beyond_value = growth.string_bytes > self._config.value_bytes_max + LARGE_BYTES
         if is_beyond_value and growth.string_bytes > self._room_above(used_bytes + self.size_bytes):
             return OutOfMemory(f"a string would grow by about {growth.string_bytes} bytes, and there is no such room")
-        if not self._status.maxmemory and used_bytes + growth.added_bytes > self._limit_bytes:
+        if not self._config.maxmemory and used_bytes + growth.added_bytes > data_bytes_within(self.process_bytes):
             return OutOfMemory(
                 f"this command would add about {growth.added_bytes} bytes, and the process may have only "
                 f"{self.process_bytes} in all"

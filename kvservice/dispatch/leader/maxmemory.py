@@ -1,7 +1,8 @@
 """Enforces maxmemory: evicts keys before a write that needs memory is proposed, or refuses the write.
 
 Guarantees: the leader decides before proposing, and evicted keys go through the log by name, so every node evicts the
-same keys. A write is refused only if nothing can be evicted and no eviction is in flight.
+same keys. A write is refused only if nothing can be evicted and no eviction is in flight. The default limit, which
+applies while ``maxmemory`` is not set, evicts nothing under any policy (node/memory_budget).
 Leaves to the caller: calling ``make_room`` before each group of writes that may need memory (dispatch/admitter,
 ``Replica.reserve``).
 Bounds: writes that are not applied yet are counted by dispatch/leader/admitted_writes. When memory is far above the
@@ -45,6 +46,8 @@ SLICE_VICTIMS: Final = 128
 EVICTION_FACTOR: Final = 2
 MEASURE_SHARE: Final = 8
 """A small keyspace whose dicts take this fraction of the limit is measured again once as many of its keys are gone."""
+AMPLE_ROOM_BYTES: Final = 1 << 30
+"""More than clients can add between two ticks. With so much room below the default limit, writes skip the check."""
 TXN_NAME: Final = TXN.writing.decode().lower()
 POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_log_factor", "lfu_decay_time"})
 
@@ -73,6 +76,7 @@ class MemoryLimit:
 
     def __init__(self, replica: Replica, random_source: Callable[[], float], now_ms: Callable[[], int]) -> None:
         self._replica = replica
+        self._budget = replica.this_node.budget
         self._now_ms = now_ms
         self._evictor = Evictor(replica.machine.databases, random_source)
         self._session = EvictionSession(self)
@@ -92,8 +96,18 @@ class MemoryLimit:
         """Update the overhead of the slot dictionaries, the statistics, and whether key accesses are recorded."""
         self._overhead_bytes = self._replica.machine.memory.overhead_bytes
         self._count_time_above()
+        self._judge_room()
         self._evictor.drop_unasked(self._now_ms())
         self._replica.runner.touch = self._touch if self._evictor.is_tracking else None
+
+    def _judge_room(self) -> None:
+        machine, budget = self._replica.machine, self._budget
+        indexes = machine.databases[0].indexes
+        needed_bytes = machine.memory.used_bytes + (0 if indexes is None else indexes.projected_bytes)
+        is_ample = budget.maxmemory - needed_bytes > AMPLE_ROOM_BYTES
+        if is_ample != budget.has_ample_room:
+            budget.has_ample_room = is_ample
+            self._replica.update_limits()
 
     def tick(self) -> None:
         """Refresh, and continue evicting even if no write arrives; call ten times a second."""
@@ -115,7 +129,7 @@ class MemoryLimit:
 
     def _count_time_above(self) -> None:
         stats = self._replica.stats
-        limit = self._replica.config.maxmemory
+        limit = self._budget.maxmemory
         if limit and self._replica.machine.memory.used_bytes > limit:
             now_s = perf_counter()
             if self._over_since_s is None:
@@ -138,6 +152,7 @@ class MemoryLimit:
                 config.lfu_decay_time,
             )
             self._replica.runner.touch = self._touch if self._evictor.is_tracking else None
+        self._judge_room()
         if "maxmemory" in fields:
             self._shrink()
 
@@ -148,12 +163,14 @@ class MemoryLimit:
         """
         replica = self._replica
         used = sum([database.bytes_used for database in replica.machine.databases]) + self._overhead_bytes
-        excess = used - self._evictor.leaving_bytes - replica.config.maxmemory
+        excess = used - self._evictor.leaving_bytes - self._budget.maxmemory
         if replica.status.node.is_restoring:
             return True
         if excess <= 0:
             indexes = replica.machine.databases[0].indexes
             return indexes is None or not indexes.projected_bytes or self._has_room_beside(indexes.projected_bytes)
+        if replica.config.maxmemory is None:
+            return False
         started = perf_counter()
         victims = self._victims(excess, write_bytes or bytes_of(commands))
         replica.stats.latency.note("eviction-cycle", (perf_counter() - started) * 1000)
@@ -171,13 +188,13 @@ class MemoryLimit:
     def _has_room_beside(self, projected_bytes: int) -> bool:
         """Return whether writes leave room for the indexes that are being built. No key is evicted for a projection."""
         machine = self._replica.machine
-        config = self._replica.config
-        if machine.memory.used_bytes + projected_bytes <= config.maxmemory:
+        budget = self._budget
+        if machine.memory.used_bytes + projected_bytes <= budget.maxmemory:
             return True
         # Eviction can make the room once the rows exist.
-        if config.maxmemory_policy.startswith("volatile"):
+        if budget.maxmemory_policy.startswith("volatile"):
             return any(database.expiry_count for database in machine.databases)
-        return config.maxmemory_policy != "noeviction"
+        return budget.maxmemory_policy != "noeviction"
 
     def _evictions(self, keys: list[bytes]) -> list[Args]:
         """Return the commands that evict keys.
@@ -236,7 +253,7 @@ class MemoryLimit:
         """Count the slot dicts that evictions have freed. By the next regular measurement, all keys could be gone."""
         machine = self._replica.machine
         self._evicted_since_measured += evicted
-        is_notable = MEASURE_SHARE * self._overhead_bytes > self._replica.config.maxmemory
+        is_notable = MEASURE_SHARE * self._overhead_bytes > self._budget.maxmemory
         if self._evicted_since_measured < SLICE_VICTIMS or not is_notable or machine.is_paused:
             return
         keys = sum([database.key_count for database in machine.databases])

@@ -3,8 +3,8 @@
 Guarantees: CONFIG GET answers every name that Redis knows, with a value that is true of this server. CONFIG SET changes
 all settings or none. It accepts whatever CONFIG GET returns, because tools write back what they read, and settings that
 have no meaning here (node/config_names). Settings that must be equal on all nodes are changed by a log entry, and then
-override the values that a node was started with. Until every member can read that entry, a cluster refuses to change
-the settings that the leader applies for all, because they would change with every leader.
+override a node's own values until those change (cluster/changed_settings). Until every member can read that entry, a
+cluster refuses to change the settings that the leader applies for all, because they would change with every leader.
 Leaves to the caller: acting on changed settings (``config_changed``).
 Reference: the Redis command pages of CONFIG; texts of redis-server 7.
 """
@@ -12,19 +12,17 @@ Reference: the Redis command pages of CONFIG; texts of redis-server 7.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
-from itertools import chain
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.internal.settings import CHANGE
-from kvservice.errors import NewerVersionNeeded, RequestError
+from kvservice.errors import NewerVersionNeeded, RedanError, RequestError
 from kvservice.keyspace.encoding_limits import RANGES, THRESHOLDS
 from kvservice.keyspace.events import NOTIFY, letters_of, shown
 from kvservice.keyspace.lazy_free import reset_freed_count
 from kvservice.node.cluster_shape import is_clustered
-from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, TUNING, WHY
+from kvservice.node.cluster_wide import SHARED_LEVEL, change_for_cluster, level_needed
+from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING, WHY
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.glob import matcher
@@ -43,7 +41,7 @@ from kvservice.settings.redis_names import (
     redis_settings,
 )
 from kvservice.settings.values import format_switch, parse_size
-from replication.feature_level import LEVEL_3, LEVEL_7
+from replication.feature_level import LEVEL_7
 
 PERCENTILES: Final = "latency-tracking-info-percentiles"
 TLS_FILES: Final = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file")
@@ -54,8 +52,6 @@ OF_THE_CLUSTER: Final = (
 )
 OLD_LEADERS: Final = {"maxmemory": OF_THE_CLUSTER, "maxmemory-policy": OF_THE_CLUSTER}
 """What is refused in a cluster below SHARED_LEVEL."""
-SHARED_LEVEL: Final = 2
-"""The feature level from which cluster-wide settings are part of the replicated state."""
 
 HELP: Final = """
 GET <pattern> [<pattern> ...]
@@ -98,10 +94,11 @@ def _encode(value: str) -> bytes:
 def current_settings(node: ThisNode, session: Session) -> dict[str, str]:
     """Return every name that CONFIG GET knows, with its value as Redis prints it."""
     percentiles = " ".join(f"{percentile:g}" for percentile in node.stats.percentiles)
-    decided = node.cluster_settings.values
-    shared = {name: decided.get(name, default) for name, default in {**THRESHOLDS, **SEARCH_DEFAULTS}.items()}
-    shared[NOTIFY] = shown(decided.get(NOTIFY, ""))
+    decided = node.decided_settings()
+    shared = {name: decided.get(name, default) for name, default in REPLICATED_ONLY.items()}
+    shared[NOTIFY] = shown(shared[NOTIFY])
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
+    values["maxmemory"] = str(node.budget.maxmemory)
     values["cluster-enabled"] = format_switch(is_clustered(node, session))
     return values | {old: values[name] for old, name in OLD_NAMES.items()}
 
@@ -148,7 +145,8 @@ class _Wanted:
                     raise _refusal(name, "duplicate parameter")
                 if name in DECIDED_BY_LEADER:
                     self.of_cluster[name] = REDIS_SETTINGS[name].write(tried)
-        _check_level(self.of_cluster, node.machine.level)
+        if any(value and level_needed(name, value) > node.machine.level for name, value in self.of_cluster.items()):
+            raise NewerVersionNeeded
         self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
 
@@ -184,17 +182,6 @@ class _Wanted:
         if changed:
             node.config_changed(changed)
         return OK
-
-
-POLL_SECONDS: Final = 0.002
-POLLS_MAX: Final = 500
-"""A node that has not applied the change after this many polls replies without waiting longer."""
-
-
-def _check_level(of_cluster: dict[str, str], level: int) -> None:
-    """Raise NewerVersionNeeded for a cluster-wide value that an earlier version would fail to apply."""
-    if of_cluster.get("busy-reply-threshold") == "0" and level < LEVEL_3:
-        raise NewerVersionNeeded
 
 
 def _load_tls(node: ThisNode, config: Config, names: list[str]) -> ClientTls | None:
@@ -313,19 +300,8 @@ def set_(call: ServerCall, args: Args) -> Reply | Pending:
         return wanted.change_node()
     pending = Pending()
 
-    def answered(replies: list[Reply]) -> None:
-        if isinstance(replies[0], ErrorReply):
-            pending.resolve(replies[0])
-        else:
-            settle(POLLS_MAX)
+    def ended(error: RedanError | None) -> None:
+        pending.resolve(wanted.change_node() if error is None else ErrorReply(error))
 
-    def settle(polls_left: int) -> None:
-        """Answer once this node has the values, or somebody has changed them again: CONFIG GET may be next."""
-        here = call.node.cluster_settings.values
-        if polls_left and any(here.get(name, "") != value for name, value in wanted.of_cluster.items()):
-            call.service.after(POLL_SECONDS, partial(settle, polls_left - 1))
-        else:
-            pending.resolve(wanted.change_node())
-
-    call.node.shards.change_shared([CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))], answered)
+    change_for_cluster(call.node, wanted.of_cluster, call.service.after, ended)
     return pending

@@ -106,12 +106,12 @@ def doctor(call: ServerCall, _args: Args) -> Reply:
 
 def report(node: ThisNode, rss_bytes: int) -> str:
     """Return what is wrong with memory, or that nothing is."""
-    used, limit = node.machine.memory.used_bytes, node.config.maxmemory
+    used, limit = node.machine.memory.used_bytes, node.budget.maxmemory
     if used < SMALL_BYTES:
         return "The keyspace is nearly empty, so there is nothing to judge yet.\n"
     findings: list[str] = []
     if limit and used > limit * 9 // 10:
-        policy = node.config.maxmemory_policy
+        policy = node.budget.maxmemory_policy
         follows = "writes are refused" if policy == "noeviction" else f"keys give way ({policy})"
         findings.append(f"The keyspace has {human_size(used)} of maxmemory {human_size(limit)}; beyond it {follows}.")
     peak = node.stats.peak_memory_bytes

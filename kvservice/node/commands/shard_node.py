@@ -21,10 +21,10 @@ command = CommandGroup(plane=Plane.SERVER)
 
 @command.internal(NODE, 1, "fast", level=3)
 def _describe(call: ServerCall, _args: Args) -> Reply:
-    config = call.node.config
+    budget = call.node.budget
     # A cache is always full, and makes room by evicting.
-    is_bounded = config.maxmemory and not config.maxmemory_policy.startswith("allkeys")
-    room_bytes = config.maxmemory - call.node.machine.memory.used_bytes if is_bounded else INT64_MAX
+    is_bounded = budget.maxmemory and not budget.maxmemory_policy.startswith("allkeys")
+    room_bytes = budget.maxmemory - call.node.machine.memory.used_bytes if is_bounded else INT64_MAX
     disk = call.node.disk
     if disk.writes_refused_for:
         room_bytes = -1

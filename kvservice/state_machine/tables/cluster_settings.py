@@ -1,4 +1,4 @@
-"""The cluster-wide settings made by CONFIG SET, as text under their Redis names.
+"""The cluster-wide settings from CONFIG SET and cluster/changed_settings, as text under their Redis names.
 
 Guarantees: every node has the same values, also after a restart, a failover or loading a snapshot.
 Leaves to the caller: validating names and values (node/commands/config), and applying them to the node's own settings

@@ -241,13 +241,12 @@ def test_only_the_setting_fsync_weakens_durability(appendonly: str, appendfsync:
     assert load(text, fsync="interval")[0].fsync == "interval"
 
 
-def test_redis_conf_notes_each_module_and_how_to_keep_the_default_dialect() -> None:
+def test_redis_conf_notes_each_module_and_takes_the_default_dialect() -> None:
     modules = ["/lib/rejson.so", "/search/redisbloom.so", "redisearch.so DEFAULT_DIALECT 2"]
-    _, notes = load("".join(f"loadmodule {module}\n" for module in modules) + "search-default-dialect 2")
+    config, notes = load("".join(f"loadmodule {module}\n" for module in modules))
     assert ":1: loadmodule: not needed: JSON and search are built in\n" in notes
     assert ":2: loadmodule: not taken: there are no modules other than JSON and search" in notes
-    assert "options are not taken, so set search-default-dialect once with CONFIG SET" in notes
-    assert ":4: search-default-dialect: not taken: set it once with CONFIG SET" in notes
+    assert config.search_default_dialect == 2
 
 
 def test_config_file_format_is_chosen_by_file_name(capsys: pytest.CaptureFixture[str]) -> None:

@@ -84,7 +84,7 @@ def test_leader_rejects_forwarded_commands_that_must_run_on_clients_own_node() -
     assert replies[0] == "ERR 'config|set' is a matter of the node that is asked"
     assert replies[1] == 0
     assert all(isinstance(reply, str) and reply.startswith("ERR") for reply in replies[2:])
-    assert cluster.nodes["n1"].replica.config.maxmemory == 0
+    assert cluster.nodes["n1"].replica.config.maxmemory is None
 
 
 def test_function_stats_and_kill_work_through_follower() -> None:

@@ -56,7 +56,8 @@ def test_config_set_accepts_every_value_returned_by_config_get() -> None:
         assert isinstance(name, bytes)
         assert isinstance(value, bytes)
         assert caller.answer([b"CONFIG", b"SET", name, value]) == OK, name
-    assert caller.node.changed == []
+    assert caller.node.changed == [frozenset({"maxmemory"})]  # the default limit has become an explicit one
+    assert caller.map("CONFIG GET *") == answered
 
 
 @pytest.mark.parametrize(
@@ -110,7 +111,7 @@ def test_config_set_rejects_keyspace_events_while_a_member_is_not_upgraded() -> 
 
 @pytest.mark.parametrize(("name", "value"), [("maxmemory", "2mb"), ("maxmemory-policy", "allkeys-lru")])
 def test_config_set_rejects_maxmemory_change_while_a_member_is_not_upgraded(name: str, value: str) -> None:
-    caller = Caller()
+    caller = Caller(FakeThisNode(Config(maxmemory=0)))
     caller.node.machine.level = OLDEST_LEVEL
     caller.node.group.all_members.append(MemberView("n2", True, "127.0.0.1:6380", "127.0.0.1:7501"))
     before = caller.map(f"CONFIG GET {name}")[name.encode()]
@@ -172,7 +173,7 @@ def test_config_set_with_one_invalid_value_changes_nothing(refused: str) -> None
     caller = Caller()
     line = f"CONFIG SET maxmemory 2mb latency-tracking-info-percentiles 50 {refused}"
     assert caller.text(line).startswith("-ERR ")
-    assert caller.node.config.maxmemory == 0
+    assert caller.node.config.maxmemory is None
     assert caller.node.stats.percentiles == (50.0, 99.0, 99.9)
     assert caller.node.changed == []
 
@@ -232,4 +233,4 @@ def test_config_set_changes_nothing_locally_if_replication_fails(monkeypatch: py
     caller = Caller()
     monkeypatch.setattr(caller.service, "ask", lambda _db, _commands, answered: answered([ErrorReply(NoLeader())]))
     assert caller.text("CONFIG SET timeout 7 maxmemory 1mb") == "-CLUSTERDOWN The cluster has no leader"
-    assert (caller.node.config.timeout, caller.node.config.maxmemory) == (0, 0)
+    assert (caller.node.config.timeout, caller.node.config.maxmemory) == (0, None)

@@ -9,10 +9,11 @@ from kvservice.node.acl.key_specs import VARIABLE
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import Pending
 from kvservice.protocol.table import CommandSpec
+from kvservice.settings.config import Config
 from tests.harness.command_tables import MODULE_GROUPS, descriptions_of
 from tests.harness.oracle import REDIS_7_0, Oracle
 from tests.harness.resp2 import bulk_of, encode_reply, parts_of
-from tests.harness.server_plane import Caller
+from tests.harness.server_plane import Caller, FakeThisNode
 
 SAME = """
 PING
@@ -198,8 +199,8 @@ OTHER_ARITY_IN_7_0 = {"command|getkeys", "command|getkeysandflags", "zrank", "zr
 
 @pytest.fixture(scope="module")
 def caller() -> Caller:
-    """One caller for the whole conversation, as the oracle has one connection."""
-    return Caller()
+    """One caller for the whole conversation, as the oracle has one connection. Redis has no default limit."""
+    return Caller(FakeThisNode(Config(maxmemory=0)))
 
 
 def test_server_command_replies_match_redis_byte_for_byte(oracle: Oracle, caller: Caller) -> None:

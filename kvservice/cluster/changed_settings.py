@@ -1,0 +1,74 @@
+"""Gives the cluster the cluster-wide settings that have changed on this node since its last start.
+
+The entry is that of CONFIG SET, so the newer of the two wins. cluster/settings_record decides what has changed. The
+founders of a cluster also give it those of their settings of which only the cluster's value counts.
+
+Guarantees: until the cluster has a changed setting, this node goes by its own value, so it evicts nothing under an
+older limit or policy. The entry is submitted ahead of every command of this node's clients, and again if it fails.
+Leaves to the caller: calling ``start`` as soon as the node accepts data commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvservice.cluster.settings_record import SettingsRecord
+from kvservice.dispatch.replica import Replica
+from kvservice.errors import OutcomeUnknownError, RedanError
+from kvservice.node.cluster_wide import change_for_cluster, has_values, level_needed
+from kvservice.node.config_names import REPLICATED_ONLY
+from kvservice.observability.logs import Event, Log
+from kvservice.state_machine.shard_plan import HOME
+
+RETRY_SECONDS: Final = 0.5
+
+log = Log("cluster")
+
+
+class ChangedSettings:
+    """The changed settings of one start."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        record: SettingsRecord,
+        in_thread: Callable[[Callable[[], None]], object],
+    ) -> None:
+        self._replica = replica
+        self._record = record
+        self._in_thread = in_thread
+        replica.this_node.prefer_settings(self._values())
+
+    def _values(self) -> dict[str, str]:
+        return {name: self._record.given[name] or "" for name in self._record.changed}
+
+    def start(self) -> None:
+        """Submit the changed settings, if there are any."""
+        given = self._record.given
+        unusual = [name for name, default in REPLICATED_ONLY.items() if given[name] not in (None, "", default)]
+        # Any other shard joins a cluster that exists already.
+        self._record.begin_serving(unusual if self._replica.config.shard == HOME else ())
+        self._in_thread(self._record.write)
+        self._submit()
+
+    def _submit(self) -> None:
+        node, after = self._replica.this_node, self._replica.timers.after
+        left = self._values()
+        node.prefer_settings(left)
+        values = {name: value for name, value in left.items() if level_needed(name, value) <= node.machine.level}
+
+        def ended(error: RedanError | None) -> None:
+            # While a shard is down, the outcome stays unknown. Each further try could undo a later CONFIG SET.
+            if error is None or (isinstance(error, OutcomeUnknownError) and has_values(node, values)):
+                self._record.note_applied(values)
+                self._in_thread(self._record.write)
+                log.info(Event.SETTINGS_APPLIED, settings=sorted(values))
+                self._submit()
+            else:
+                after(RETRY_SECONDS, self._submit)
+
+        if values:
+            change_for_cluster(node, values, after, ended)
+        elif left:
+            after(RETRY_SECONDS, self._submit)
