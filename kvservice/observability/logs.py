@@ -136,7 +136,7 @@ class Event(StrEnum):
     )
     LOG_TAIL_CUT = (
         "log_tail_cut",
-        "An incomplete last write was discarded. Unless the disk damaged it, it was never acknowledged.",
+        "An incomplete last write was cut from the log. Its bytes are in the file `kept`, unless the disk was full.",
     )
     LOG_SEALED = "log_sealed", "The log was closed cleanly."
     DISK_FAILED = "disk_failed", "A write or sync failed, or the log was deleted. The node exits with code 3."

@@ -41,7 +41,7 @@ from tests.simulation.planted_bugs import (
 )
 from tests.simulation.runs import run_until
 
-SEEDS = range(1, 31)
+SEEDS = range(1, 32)
 
 
 def marks_of(seed: int) -> list[pytest.MarkDecorator]:
