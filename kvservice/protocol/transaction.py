@@ -1,13 +1,18 @@
 """The commands that a client has queued since MULTI.
 
-Guarantees: ``bytes`` is the memory of the arguments, so that the queue can be limited like other input.
+Guarantees: ``bytes`` is the memory of the commands, so that the queue can be limited like other input.
 Leaves to the caller: deciding which commands may be queued (dispatch/clients/multi).
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES
 from kvservice.protocol.table import Args, CommandSpec
+
+COMMAND_BYTES: Final = 72
+"""The list that holds the arguments of a command, and its two places in the queue."""
 
 
 class Transaction:
@@ -29,7 +34,7 @@ class Transaction:
         """Add a command. Hot path."""
         self.specs.append(spec)
         self.commands.append(args)
-        self.bytes += sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * len(args)
+        self.bytes += sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * len(args) + COMMAND_BYTES
 
     def abort(self) -> None:
         """Mark the transaction so that EXEC aborts, and drop the queued commands."""
