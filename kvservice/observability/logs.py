@@ -128,6 +128,12 @@ class Event(StrEnum):
         "The file `USERS` cannot be written. The next start uses outdated users until it has read its log.",
     )
 
+    IMPORT_ABANDONED = (
+        "import_abandoned",
+        "The leader has ended an import of files whose process was silent, so keys expire again. The imported data is "
+        "incomplete; repeat the import with `--flush`.",
+    )
+
     DATA_DIRECTORY_OPENED = "data_directory_opened", "The log was opened or created."
     DATA_DIRECTORY_REFUSED = (
         "data_directory_refused",

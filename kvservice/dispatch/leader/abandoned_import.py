@@ -16,10 +16,14 @@ from typing import Final
 from kvservice.commands.internal.import_record import END
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import OK, Reply
 from kvservice.state_machine.machine import Machine
 
 SILENT_SECONDS_MAX: Final = 15
 """Enough for the import to find a new leader. Keys and locks outlive a killed import by this long."""
+
+log = Log("expiry")
 
 
 class AbandonedImport:
@@ -67,4 +71,8 @@ class AbandonedImport:
         self._silent_seconds += 1
         if self._silent_seconds >= SILENT_SECONDS_MAX:
             # If this fails, the next second repeats it.
-            self._internal.ask(0, [[END, running.importer]], lambda _replies: None)
+            self._internal.ask(0, [[END, running.importer]], self._ended)
+
+    def _ended(self, replies: list[Reply]) -> None:
+        if replies == [OK]:
+            log.warning(Event.IMPORT_ABANDONED, silent_seconds=SILENT_SECONDS_MAX)
