@@ -69,7 +69,7 @@ def assumed_work_ns(specs: Iterable[CommandSpec]) -> int:
 def note_timeout(session: Session) -> None:
     """Stop dividing the commands in a session's backlog, because the part before them has waited in vain."""
     if session.part is not None:
-        session.part.overdue_commands = sum(map(len, session.backlog))
+        session.part.overdue_commands = session.backlog.command_count
 
 
 class PipelineParts:

@@ -8,7 +8,6 @@ from __future__ import annotations
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandTable
-from kvservice.state_machine.tables.subscriptions import PATTERN
 
 
 def last_command(session: Session, table: CommandTable) -> str:
@@ -70,7 +69,7 @@ def held_field(session: Session) -> str:
 
 
 def _subscriptions(session: Session) -> str:
-    patterns = sum(name.startswith(PATTERN) for name in session.subscribed_names)
+    patterns = session.pattern_count
     channels = len(session.subscribed_names) - patterns - session.shard_channel_count
     return f"sub={channels} psub={patterns} ssub={session.shard_channel_count}"
 

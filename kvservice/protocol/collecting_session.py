@@ -35,7 +35,7 @@ class CollectingSession(Session, Generic[Submission]):
     @property
     def has_begun(self) -> bool:
         """Whether any outstanding command has left the backlog, and so may have been applied."""
-        return sum(map(len, self.backlog)) < sum(count for count, _submission in self.waiting)
+        return self.backlog.command_count < sum(count for count, _submission in self.waiting)
 
     def fail(self, error: RedanError, /) -> None:
         """Answer the outstanding commands with an error, and close."""

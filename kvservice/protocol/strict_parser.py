@@ -97,7 +97,7 @@ class StrictParser:
     @property
     def argument_bytes(self) -> int:
         """Bytes of the complete arguments of the incomplete command."""
-        return sum(map(len, self._args))
+        return self._args_bytes - ARGUMENT_OVERHEAD_BYTES * len(self._args)
 
     @property
     def unread_bytes(self) -> int:

@@ -30,6 +30,7 @@ from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
 from kvservice.errors import Busy, NoLeader, RequestError
+from kvservice.protocol.backlog import Backlog
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.lanes import Lane
@@ -84,7 +85,7 @@ class ReceivedCall:
         """How many commands at its end will not run on this node."""
 
 
-class Backlog(deque[list[Args]]):
+class CallBacklog(Backlog):
     """A held session's commands, and the call to which each part belongs."""
 
     newest: ReceivedCall
@@ -139,7 +140,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         self.remote_id = remote_id
         """The other node's id of the caller."""
         self._stream = stream
-        self.backlog: Backlog = Backlog()
+        self.backlog: CallBacklog = CallBacklog()
         self._received: dict[int, ReceivedCall] = {}
         """The call to which each of the router's parts belongs, by the part's arrival time."""
 

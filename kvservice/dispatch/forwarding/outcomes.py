@@ -100,7 +100,7 @@ class SentCalls:
         session = waiting.call.session
         if session.forwarded_calls == 1:
             return []
-        items = [item for item in self._forwarder.waiting.items() if item[1].call.session is session]
+        items = self._forwarder.waiting_by_session.get(session, {}).items()
         return sorted(
             (item for item in items if item[1].replies is None and item[1].since_ns < waiting.since_ns), key=arrival
         )

@@ -80,6 +80,10 @@ class WatchTable:
         existed = [(databases[index], key) for (index, key), was_there in watch.keys.items() if was_there]
         return watch.is_broken or any(db.peek(key, db.clock.expired_ms) is None for db, key in existed)
 
+    def has_noted_change(self, name: bytes) -> bool:
+        """Like ``is_broken``, without looking at each key for one that has expired but is still stored."""
+        return name in self._watches and self._watches[name].is_broken
+
     def save_before(self, slot: int) -> None:
         """Do nothing. The table acts as a saver only so that a write needs one check for all listeners."""
 
