@@ -9,13 +9,14 @@ time, except that each distinct length of a prefix costs every write one lookup.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, cast
 
 from kvservice.keyspace.database import Database
 from kvservice.protocol.name_indexes import PrefixIndex
 from kvservice.search.content import Memory, View
 from kvservice.search.definitions import Definition
+from kvservice.search.sampling import expected_bytes
 from kvservice.search.scan import Scan
 from kvservice.search.updates import CAPTURED_KEYS, Updater
 from kvservice.search.work import IndexLimits
@@ -58,6 +59,10 @@ class Indexes:
         """The memory that counts towards ``maxmemory``."""
         self.projected_bytes = 0
         """By how much that will probably grow until all indexes are built."""
+        self.projected_at: int | None = None
+        """``IndexTable.changes`` when that last covered every index that has yet to be built."""
+        self._expected: dict[Definition, int] = {}
+        """The sizes that a sample of the keys gives, until a build knows its own."""
         self.memory = Memory()
         self._extra_bytes_max = 0
         self._measured: dict[Updater, tuple[Memory, int]] = {}
@@ -76,6 +81,8 @@ class Indexes:
         if updater is None and definition not in self.given_up:
             self.by_definition[definition] = updater = Updater(definition)
             self.compared_at = None
+            if definition not in self._expected:
+                self.projected_at = None
             self.scan.add(updater)
             for prefix in definition.prefixes:
                 self._by_prefix.setdefault(prefix, []).append(updater)
@@ -97,12 +104,13 @@ class Indexes:
     def drop(self, db: Database, updater: Updater, value_bytes: int = 0) -> None:
         """Free an index once its views are closed. Until then they keep it, and perhaps the values of its keys."""
         del self.by_definition[updater.definition]
-        self.compared_at = None
+        self.compared_at = self.projected_at = None
         self.busy.pop(updater, None)
         self.scan.ends.pop(updater, None)
         self.without_words.pop(updater, None)
         self._account(updater, Memory(), 0)
         del self._measured[updater]
+        self._expected.pop(updater.definition, None)
         updater.dropped_bytes = sum(updater.memory()) + value_bytes
         if not updater.views:
             self._discard(db, updater)
@@ -205,16 +213,37 @@ class Indexes:
 
     # -- memory -------------------------------------------------------------------------------------------------------
 
+    def project(self, db: Database, definitions: Iterable[Definition]) -> None:
+        """Make ``projected_bytes`` cover these indexes, also those whose builds have not begun."""
+        unbuilt = [
+            each
+            for each in dict.fromkeys(definitions)
+            if each not in self.given_up and not (each in self.by_definition and self.by_definition[each].is_built)
+        ]
+        unknown = [each for each in unbuilt if each not in self._expected]
+        known = self._expected | (expected_bytes(db, unknown) if unknown else {})
+        self._expected = {each: known[each] for each in unbuilt}
+        for definition in unknown:
+            if self.by_definition.get(definition) in self._measured:
+                self._measure(self.by_definition[definition])
+        unmeasured = [each for each in unbuilt if self.by_definition.get(each) not in self._measured]
+        self.projected_bytes = sum([self._expected[each] for each in unmeasured])
+        self.projected_bytes += sum([projected_bytes for _memory, projected_bytes in self._measured.values()])
+
     def _measure(self, updater: Updater) -> None:
         memory, projected_bytes = updater.memory(), 0
         scanned = 1 - self.scan.share_left(updater)
         if not updater.is_built and scanned and len(updater.index.current) >= SAMPLE_ROWS:
             unread_bytes = max(0, updater.found_bytes / scanned - updater.read_bytes)
             projected_bytes = int(unread_bytes * memory.counted_bytes / updater.read_bytes)
+        if not updater.is_built and (scanned < 1 or len(updater.index.current) < SAMPLE_ROWS):
+            projected_bytes = max(projected_bytes, self._expected.get(updater.definition, 0) - memory.counted_bytes)
         self._account(updater, memory, projected_bytes)
 
     def _account(self, updater: Updater, memory: Memory, projected_bytes: int) -> None:
-        old_memory, old_projected_bytes = self._measured.get(updater, (Memory(), 0))
+        # Until it is first measured, an index is projected at its expected size.
+        unmeasured = Memory(), self._expected.get(updater.definition, 0)
+        old_memory, old_projected_bytes = self._measured.get(updater, unmeasured)
         self._measured[updater] = memory, projected_bytes
         self.memory = Memory(
             *[total + new - old for total, new, old in zip(self.memory, memory, old_memory, strict=True)]

@@ -179,6 +179,29 @@ def test_writes_leave_room_for_an_index_that_is_being_built_and_nothing_is_evict
     assert node.replica.stats.evicted_keys == 0
 
 
+@pytest.mark.parametrize("steps", [None, 0, 1, 3])
+@pytest.mark.parametrize("tag", ["", "{tag}"])
+@pytest.mark.parametrize(("room", "reply"), [(0.5, "OOM"), (1.5, "OK")])
+def test_room_of_an_index_is_reserved_from_the_first_write_after_a_start(steps, tag, room, reply):
+    node = IndexedNode(CREATE)
+    node.say(*(f"HSET k:{tag}{number} n {number} t {'t' * 200}{number}".encode().split() for number in range(3000)))
+    node.say(*(f"HSET other:{number} n 1".encode().split() for number in range(3000)))
+    node.work_in_background()
+    index_bytes = node.db.indexes.cost
+    node.db.drop_indexes()
+    node.machine.memory.refresh()
+    node.say(f"CONFIG SET maxmemory {node.machine.memory.used_bytes + int(room * index_bytes)}")
+    node.eviction.refresh()
+    node.replica.runner.scheduler.budget_ns = 0
+    if steps is not None:
+        node.replica.indexing.tick()
+        for _ in range(steps):
+            next_slices(node)
+    assert node.say("SET a b").startswith(reply)
+    node.work_in_background()
+    assert node.db.indexes.projected_bytes == 0
+
+
 def test_exception_in_the_job_gives_up_the_index_until_it_is_built_again(monkeypatch):
     node, defects = built(10), []
     node.machine.on_defect = lambda _spec, error: defects.append(type(error))
