@@ -166,7 +166,7 @@ def _end_for(counted: list[Session]) -> None:
 def _may_be_batched(spec: CommandSpec) -> bool:
     """Return whether a command is short, has its keys at fixed positions, and needs no admission check of its own."""
     if spec.always_batched:
-        # XREADGROUP: without BLOCK, which the front checks, it is short. The reply of XREAD may be too large.
+        # XREADGROUP: the front checks for a small COUNT and no BLOCK. The reply of XREAD may be too large.
         # JSON writes: the front checks that the path has one match at most.
         return True
     keys = spec.keys

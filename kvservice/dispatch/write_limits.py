@@ -28,6 +28,8 @@ class Growth(NamedTuple):
     """How many of the commands store data that they read from other keys."""
     string_bytes: int = 0
     """The most that a single command adds to a string."""
+    needs_applied_keys: bool = False
+    """Whether the estimate is of no use unless the session's earlier writes are applied."""
 
 
 class Write(Struct):

@@ -34,8 +34,24 @@ ChangeFinder = Callable[[Args], Sequence[bytes] | None]
 GrowthCheck = Callable[[Args, Callable[[bytes], int], int], None]
 """Raises RequestError if the command would make a value longer than the limit (third argument). The second argument
 returns the current length of a key's value. Arguments that the command itself rejects are ignored."""
-SizeOf = Callable[[bytes], int]
-"""Returns about how many bytes the value at a key takes; 0 if there is none."""
+
+
+class SizeOf(Protocol):
+    """The keys of a database as a write will find them, for the estimate of what it adds."""
+
+    def __call__(self, key: bytes, /) -> int:
+        """Return about how many bytes the value at a key takes; 0 if there is none."""
+
+    def stored(self, key: bytes, /) -> Any:
+        """Return the value that a key has now, or None. Writes that are not applied yet may change it."""
+
+    def is_changing(self, key: bytes, /) -> bool:
+        """Return whether such a write is known."""
+
+    @property
+    def total_bytes(self) -> int:
+        """The size of all keys."""
+
 
 MANY_ARGUMENTS: Final = 5_000
 """A command with this many arguments is milliseconds of work, so it leaves the fast path."""
@@ -279,6 +295,8 @@ class CommandSpec:
     needs_leader: bool = field(init=False)
     """Whether it reads or changes data, and so needs a ReadIndex round or the leader. PING does not."""
     deny_oom: bool = field(init=False)
+    moves_data: bool = field(init=False)
+    """Whether it can take data of any size to another key or database without adding any, as RENAME and LMOVE do."""
     is_quick: bool = field(init=False)
     """The resolved ``quick``. A batch of quick commands is timed once, and each counts an equal share."""
     depends_only_on_keys: bool = field(init=False)
@@ -309,6 +327,8 @@ class CommandSpec:
         )
         fixed(self, "needs_leader", self.is_write or "readonly" in uses)
         fixed(self, "deny_oom", self.is_data and "denyoom" in self.flags)
+        empties_first_key = len(self.key_access) == 2 and "delete" in self.key_access[0]
+        fixed(self, "moves_data", empties_first_key or self.name in ("move", "swapdb"))
         is_public = not self.name.startswith("redan.")
         is_of_client = is_public or bool(self.counts_as and self.counts_as.changes_data)
         is_import = self.checked_as is not None and self.deny_oom

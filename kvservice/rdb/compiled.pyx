@@ -1,4 +1,4 @@
-"""The compiled loops of rdb/strings.py, file.py, listpack.py and streams.py, which have the Python fallbacks.
+"""The compiled loops of rdb/strings.py, file.py, footprint.py, listpack.py and streams.py, which have the Python fallbacks.
 
 The .pxi files of this folder are included at the end. Readers raise ValueError where the fallbacks raise BadPayload.
 """
@@ -17,6 +17,7 @@ from kvservice.keyspace.database_compiled cimport (
 from kvservice.structures.entries_compiled cimport Id, id_of, number_of, packed as packed_entry
 
 from kvservice import structures
+from kvservice.rdb import lzf
 from kvservice.rdb.lzf import compress, expanded
 from kvservice.keyspace import database
 from kvservice.keyspace.pausing import pause
@@ -565,3 +566,4 @@ cdef inline int _take_content(_Reader reader, _Element* element) except -1:
 include "collections.pxi"
 include "storing.pxi"
 include "streams.pxi"
+include "footprint.pxi"

@@ -163,6 +163,11 @@ cdef int _number(const char** place, const char* end) noexcept nogil:
     return number
 
 
+cdef enum:  # of XREADGROUP (commands/streams/reading_groups)
+    COUNT_AT = 4
+    COUNT_DIGITS_MAX = 4
+
+
 cdef bint _may_match_many(const char* path, Py_ssize_t size) noexcept nogil:
     """Return False if a JSON path certainly has one match at most, as in commands/documents/access."""
     cdef Py_ssize_t at
@@ -222,8 +227,14 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
         found = read_bulk(&place, end, bounds.key_bytes_max if spec.key_step else bounds.text_bytes_max, &text, &size)
         if found != 1:
             return found
-        if spec.may_wait and size == 5 and _spells(text, "block", 5):
-            return OTHER
+        if spec.may_wait:
+            if size == 5 and _spells(text, "block", 5):
+                return OTHER
+            # Without one short COUNT, XREADGROUP can add far more than its own size, so the leader has to admit it.
+            if (position == COUNT_AT) != (size == 5 and _spells(text, "count", 5)):
+                return OTHER
+            if position == COUNT_AT + 1 and not (0 < size <= COUNT_DIGITS_MAX and c"1" <= text[0] <= c"9"):
+                return OTHER
         # Such a write can add far more than its own size, so the leader has to admit it.
         if position == 2 and spec.deny_oom and memcmp(spec.name, "JSON.", 5) == 0 and _may_match_many(text, size):
             return OTHER

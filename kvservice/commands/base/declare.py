@@ -87,6 +87,7 @@ class Fields(TypedDict, total=False):
     changes_only_tables: bool
     changes: ChangeFinder
     shows_time: bool
+    sizes_after: Callable[[Args, SizeOf], dict[bytes, int]]
 
 
 class Options(Fields, total=False):
@@ -110,7 +111,6 @@ class Options(Fields, total=False):
     """Whether the function may return a ``LongReply`` (commands/base/sliced_reads)."""
     copies_to: int
     """Index, among the keys, of the key that receives what the other keys hold (commands/base/growth)."""
-    sizes_after: Callable[[Args, SizeOf], dict[bytes, int]]
     check_growth: GrowthCheck
     makes_collection: bool
     begins_from: int

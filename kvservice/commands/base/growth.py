@@ -2,7 +2,8 @@
 
 ``SETBIT key 120000000 1`` has 40 bytes and makes a string of 15 MB, and COPY or SUNIONSTORE add as much as they read.
 The specs of such commands have ``sizes_after``, which the leader calls before it proposes them
-(dispatch/leader/admitted_writes).
+(dispatch/leader/growth). Any other write adds no more than a constant multiple of its own size, plus a constant;
+``test_predicted_growth.py`` checks that for the whole command table.
 
 Guarantees: nothing is run or changed. For a command that will fail, the sizes are arbitrary.
 Leaves to the caller: the current sizes of the keys, including the effect of writes that are not applied yet.
@@ -19,6 +20,14 @@ from kvservice.protocol.table import Args, CommandSpec, SizeOf
 def extending(length_min: Callable[[Args], int]) -> Callable[[Args, SizeOf], dict[bytes, int]]:
     """Return ``sizes_after`` for a write that makes the string at its key at least ``length_min(args)`` bytes long."""
     return lambda args, size_of: {args[1]: max(size_of(args[1]), length_min(args))}
+
+
+def adding(size_of_addition: Callable[[Args], int], key_at: int = 0) -> Callable[[Args, SizeOf], dict[bytes, int]]:
+    """Return ``sizes_after`` for a write that builds values while any old ones still exist.
+
+    If it does not name its keys, ``key_at`` is 0, and the command's name stands for them.
+    """
+    return lambda args, size_of: {args[key_at]: size_of(args[key_at]) + size_of_addition(args)}
 
 
 def copying(spec: CommandSpec, target_at: int = 0) -> CommandSpec:

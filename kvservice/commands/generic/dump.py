@@ -26,7 +26,7 @@ import anycrc  # type: ignore[import-untyped]
 from kvservice.commands.base.arguments import SYNTAX_ERROR, check_length, integer
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import OF_VALUE, CommandGroup
-from kvservice.commands.base.growth import extending
+from kvservice.commands.base.growth import adding
 from kvservice.commands.base.lookup import expect_bytes, raw_of
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
 from kvservice.documents import spelling
@@ -42,6 +42,7 @@ from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.rdb.collections import body_pieces, collection_of
 from kvservice.rdb.documents import CBOR_GROWTH_MAX, document_pieces, is_document, read_document, text_bytes_max
+from kvservice.rdb.footprint import bytes_of_collection
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.strings import LZF, BadPayload, byte_at, encoded_in_pieces, encoded_string, length_at, string_at
 from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
@@ -160,10 +161,7 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
 
 
 def check_restored(args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if a compressed payload expands to a string of more than ``bytes_max``.
-
-    The elements of a collection are not checked, because that would take as long as restoring them.
-    """
+    """Raise RequestError if a compressed payload expands to a string of more than ``bytes_max``."""
     if spelling.DIFFERS and is_document(args[3]):
         raise RequestError(spelling.SpellingError.default_text)  # it would stop when it applies the entry
     check_length(_length_unpacked(args), 0, bytes_max)
@@ -180,12 +178,24 @@ def _length_unpacked(args: Args) -> int:
     return 0
 
 
-def _length_restored(args: Args) -> int:
-    """Like ``_length_unpacked``, with an estimate for a document."""
-    if is_document(args[3]):
-        with suppress(BadPayload):
-            return text_bytes_max(args[3])
-    return _length_unpacked(args)
+def _length_of_document(payload: bytes) -> int:
+    with suppress(BadPayload):
+        return text_bytes_max(payload)
+    return 0
+
+
+def _bytes_restored(args: Args) -> int:
+    """Estimate the memory that a RESTORE needs."""
+    payload = bytes(args[3])
+    if is_document(payload):
+        return _length_of_document(payload)
+    if not payload or payload[0] == STRING:
+        length = _length_unpacked(args) or len(payload)
+        # A long string is copied into pages.
+        return 2 * length if length > WHOLE_STRING_BYTES_MAX else length
+    with suppress(BadPayload):
+        return bytes_of_collection(own_type(payload[0], _version_of(payload)), payload)
+    return 0
 
 
 def begin_dump(ctx: Context, args: Args) -> LongRead | None:
@@ -264,7 +274,7 @@ class RestoreOptions:
     "restore key:0 ttl:integer serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME=seconds:integer@5.0.0] "
     "[FREQ=frequency:integer@5.0.0]", "write denyoom", keys="OW update", since="2.6.0", level=1,
     categories="keyspace dangerous", complexity=OF_VALUE, check_growth=check_restored, find_level=level_of,
-    sizes_after=extending(_length_restored), touches_keys=False,
+    sizes_after=adding(_bytes_restored, key_at=1), touches_keys=False,
 )  # fmt: skip
 def restore(ctx: Context, args: Args) -> Reply:
     """Creates a key from the output of DUMP."""
@@ -281,7 +291,7 @@ def restore(ctx: Context, args: Args) -> Reply:
         body_of_payload(args[3], ctx.tables.level)
         raise RequestError(BAD_FORMAT)
     if is_document(args[3]):
-        ctx.expect(_length_restored(args) // CBOR_GROWTH_MAX)  # each byte of CBOR can be an element
+        ctx.expect(_length_of_document(args[3]) // CBOR_GROWTH_MAX)  # each byte of CBOR can be an element
     value = restored(args[3], ctx.thresholds, ctx.tables.level)
     if expiry_ms and ctx.clock.is_due(expiry_ms):
         dropped(ctx, key)

@@ -11,9 +11,10 @@ Reference: the Redis command pages of SORT and SORT_RO; redis/src/sort.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import dropped
@@ -28,7 +29,7 @@ from kvservice.keyspace.live_fields import live_fields
 from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import STRING_TYPES, Value, text_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, KeysAnywhere
+from kvservice.protocol.table import Args, KeysAnywhere, SizeOf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.released_keys import ReleasedStore
 from kvservice.structures import ExpiringHash, Hash, List, Set, SortedSet
@@ -40,6 +41,13 @@ INTSET: Final = 0
 """The encoding of a set of integers, which Redis keeps in order."""
 STORED_BYTES_MAX: Final = 256 * 1024 * 1024
 """With GET, each of many elements can find the same large value, so the result is not bounded by the data."""
+LOOKUPS_MAX: Final = 5000
+"""How many keys the estimate of a SORT with GET looks at. Admission cannot pause."""
+FEW_PATTERNS: Final = 16
+REPLY_BYTES_MIN: Final = 8 * 1024 * 1024
+"""A smaller reply needs no room below ``maxmemory``, because it is gone before the next command."""
+RESULT_BYTES: Final = 32
+"""What each element of the result takes in the lists that it passes through."""
 WORDS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
 """Options, and how many arguments each of them takes."""
 _OF_SORTED: Final = "O(N+M*log(M)) where N is the number of elements to sort and M the number of elements returned"
@@ -153,7 +161,8 @@ def sorted_texts(ctx: Context, value: Sortable, options: SortOptions) -> list[by
     if options.by is not None and options.is_alpha:
         # An element whose BY key is missing sorts first.
         compared = _up_to_zero if options.target is None else bytes
-        keys = [(text is not None, compared(text or b"")) for text in options.by.found(ctx, texts)]
+        found = options.by.found(ctx, texts)
+        keys = [*zip([text is not None for text in found], _each_once(compared, found), strict=True)]
         places = sorted(range(len(texts)), key=keys.__getitem__, reverse=options.descending)
         return [texts[at] for at in places[first : first + count]]
     if options.is_alpha:
@@ -172,6 +181,12 @@ def sorted_texts(ctx: Context, value: Sortable, options: SortOptions) -> list[by
 def _up_to_zero(text: bytes) -> bytes:
     """Return the part that ALPHA compares. Redis compares past a zero byte only with STORE."""
     return text.partition(b"\0")[0]
+
+
+def _each_once(compared: Callable[[bytes], bytes], texts: Sequence[bytes | None]) -> list[bytes]:
+    """Return the compared part of each text. Many elements may have found one long value, which is copied once."""
+    parts = {text: compared(text or b"") for text in dict.fromkeys(texts)}
+    return [*map(parts.__getitem__, texts)]
 
 
 def _is_long(value: Sortable, options: SortOptions) -> bool:
@@ -216,7 +231,7 @@ def _weighed(ctx: Context, texts: list[bytes], options: SortOptions) -> list[tup
         weights = weights_of(texts if options.by is None else [text or b"0" for text in found])
         return list(zip(weights, texts, strict=True))
     compared = _up_to_zero if options.target is None else bytes
-    return [(by is not None, compared(by or b""), text) for by, text in zip(found, texts, strict=True)]
+    return [*zip([by is not None for by in found], _each_once(compared, found), texts, strict=True)]
 
 
 def _in_pieces(copy: Sortable, first: int, count: int, descending: bool) -> Iterator[list[bytes]]:
@@ -310,6 +325,56 @@ def _stored(ctx: Context, key: bytes, result: List) -> int:
     return len(result)
 
 
+def _sizes_after(args: Args, size_of: SizeOf) -> dict[bytes, int]:
+    """Predict the size of the result. Every node also builds one that is only the reply."""
+    options, source = SortOptions(args, may_store=True), args[1]
+    if not options.gets:
+        return {} if options.target is None else {options.target: size_of(source)}
+    patterns = Counter(options.gets)
+    if options.target is None and len(patterns) == len(options.gets) <= FEW_PATTERNS:
+        return {}  # The reply takes a few references for each element, and shares or copies each value once.
+    value = size_of.stored(source)
+    if type(value) not in (List, Set, SortedSet):
+        value = List()
+    length = len(value)
+    if size_of.is_changing(source):
+        # A new element takes a byte at least.
+        length += max(0, size_of(source) - (value.cost if length else 0))
+    count = options.part_of(length)[1]
+    size_bytes = RESULT_BYTES * count * len(options.gets)
+    if options.target is None:
+        # The reply shares the values of strings, but a repeated pattern copies the fields of hashes again.
+        repeats = max(patterns.values()) - 1
+        size_bytes += repeats and repeats * min(size_of.total_bytes, _bytes_found(patterns, source, value, size_of))
+        return {args[0]: size_of(args[0]) + size_bytes} if size_bytes >= REPLY_BYTES_MIN else {}
+    return {options.target: size_bytes + min(STORED_BYTES_MAX, _bytes_found(patterns, source, value, size_of, count))}
+
+
+def _bytes_found(patterns: Counter[bytes], source: bytes, value: Any, size_of: SizeOf, count: int = 1 << 62) -> int:
+    """Return the most that the GET patterns of a SORT find for ``count`` of its elements."""
+    parsed = [(Pattern(text), times) for text, times in patterns.items()]
+    size_bytes = sum([times * size_of(source) for pattern, times in parsed if pattern.is_element])
+    parsed = [(pattern, times) for pattern, times in parsed if not pattern.is_fixed]
+    if size_of.is_changing(source) or len(value) * len(parsed) > LOOKUPS_MAX:
+        # Distinct elements find distinct keys.
+        are_distinct = type(value) in (Set, SortedSet) and not size_of.is_changing(source)
+        return size_bytes + sum([times for _, times in parsed]) * size_of.total_bytes * (1 if are_distinct else count)
+    texts = _texts_of(value) if parsed else []
+    for pattern, times in parsed:
+        sizes = {text: _bytes_at(pattern, text, size_of) for text in texts}
+        size_bytes += times * sum(sorted(map(sizes.__getitem__, texts), reverse=True)[:count])
+    return size_bytes
+
+
+def _bytes_at(pattern: Pattern, text: bytes, size_of: SizeOf) -> int:
+    key = pattern.before + text + pattern.after
+    value = size_of.stored(key)
+    if not pattern.field or size_of.is_changing(key):
+        return size_of(key)
+    fields = value.fields if type(value) is ExpiringHash else value
+    return len(fields.get(pattern.field) or b"") if type(fields) is Hash else 0
+
+
 def keys_of(args: Args) -> Sequence[bytes]:
     """Return the key that is sorted, and the one where the last STORE puts the result."""
     keys = [args[1]]
@@ -338,7 +403,7 @@ def _slot_keys_of(args: Args) -> Sequence[bytes]:
     "sort key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] [GET=pattern:pattern:1++] "
     "[order<ASC | DESC>] [ALPHA=sorting:token] [STORE=destination:2]", "write denyoom", keys="RO access, OW update",
     since="1.0.0", level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, find_keys=keys_of,
-    makes_collection=True, copies_to=1, more_keys=(_PATTERN_KEYS, _STORE_KEY), has_key_patterns=True,
+    makes_collection=True, sizes_after=_sizes_after, more_keys=(_PATTERN_KEYS, _STORE_KEY), has_key_patterns=True,
     slot_keys=_slot_keys_of,
 )  # fmt: skip
 def sort(ctx: Context, args: Args) -> Reply:

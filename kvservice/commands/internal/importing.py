@@ -20,8 +20,10 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
+from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import closed, dropped, opened
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.growth import adding
 from kvservice.commands.base.nested import Variants, transaction_fields
 from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.generic.dump import BAD_FORMAT
@@ -47,6 +49,7 @@ from kvservice.rdb import expiring_hashes
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
 from kvservice.rdb.documents import is_document, read_document
 from kvservice.rdb.file import head_at, keys_in, string_bytes
+from kvservice.rdb.footprint import bytes_of_records
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.streams import extend_stream
 from kvservice.rdb.strings import BadPayload
@@ -163,7 +166,14 @@ class _Import:
             self._ctx.on_event(GENERIC, b"restore", key)
 
 
-@command.internal(KEYS, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY))
+def _bytes_imported(args: Args) -> int:
+    """Estimate the memory that KEYS or PIECE needs."""
+    return bytes_of_records(bytes(args[4]), string_bytes_max=integer(args[3]))
+
+
+@command.internal(
+    KEYS, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported)
+)
 def import_keys(ctx: Context, args: Args) -> Reply:
     """Store whole keys."""
     run = _Import(ctx, args)
@@ -206,7 +216,9 @@ def _storing(ctx: Context, run: _Import) -> Any | None:
     )  # fmt: skip
 
 
-@command.internal(PIECE, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY))
+@command.internal(
+    PIECE, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported)
+)
 def import_piece(ctx: Context, args: Args) -> Reply:
     """Begin, continue or complete a large collection."""
     run = _Import(ctx, args)

@@ -32,6 +32,7 @@ from kvservice.errors import RequestError
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
 from kvservice.protocol.table import Args, Handler, Plane
+from kvservice.rdb.file import skip_string, string_bytes
 from kvservice.rdb.strings import BadPayload, encoded_string, string_at
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import check_no_moves
@@ -42,6 +43,8 @@ from replication.feature_level import LEVEL_3
 
 KEEP: Final = b"REDAN.LIBRARY.KEEP"
 FLAG_ORDER: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
+SOURCES_BYTES_MAX: Final = 64 * 1024 * 1024
+"""What a shorter payload may expand to. The leader holds all of it before any limit of scripts applies."""
 OPCODE: Final = 0xF5
 """Precedes each library in a payload."""
 OPCODE_BEFORE_7: Final = 0xF6
@@ -233,12 +236,17 @@ def sources_of(payload: bytes) -> list[bytes]:
     body = body_of_payload(payload)
     sources: list[bytes] = []
     at = 0
+    bytes_left = max(SOURCES_BYTES_MAX, len(body))
     while at < len(body):
         if body[at] == OPCODE_BEFORE_7:
             raise RequestError("Pre-GA function format not supported")
         if body[at] != OPCODE:
             raise RequestError("given type is not a function")
         try:
+            skip_string(body, at + 1)
+            bytes_left -= string_bytes(body, at + 1)
+            if bytes_left < 0:
+                raise RequestError("the libraries are too long once they are decompressed; load them one by one")
             source, at = string_at(body, at + 1)
         except BadPayload:
             raise RequestError("Failed loading library code") from None

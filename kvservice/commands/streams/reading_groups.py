@@ -37,12 +37,12 @@ from kvservice.commands.streams.reading import (
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
-from kvservice.protocol.table import Args, Blocking, KeysAfter
+from kvservice.protocol.table import Args, Blocking, KeysAfter, SizeOf
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
-from kvservice.structures.streams import ID_MAX, Delivery, Group
+from kvservice.structures.streams import DELIVERY_BYTES, ID_MAX, Delivery, Group
 from persistence.compiled import load
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 
 NO_END: Final = (
     "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
@@ -50,6 +50,10 @@ NO_END: Final = (
 )
 NEW: Final = ID_MAX
 """Stands for ``>``. As in Redis, the highest possible id means the same."""
+MANY_ENTRIES: Final = 10_000
+"""Fewer need no room. The compiled front relies on that: it batches a command whose COUNT has up to four digits."""
+ANSWERED_BYTES: Final = 500
+"""What an entry takes in the reply, which every node builds, beyond its fields and values."""
 
 command = CommandGroup("stream")
 
@@ -68,12 +72,48 @@ def _is_due(args: Args) -> Callable[[object, int], bool] | None:
     return is_due
 
 
+def _sizes_after(args: Args, size_of: SizeOf) -> dict[bytes, int]:
+    """Predict the memory of many deliveries. A compressed entry takes a small part of what its delivery does."""
+    reading = reading_of(args, NEWEST_LEVEL)
+    sizes: dict[bytes, int] = {}
+    if reading.count < MANY_ENTRIES:
+        return sizes
+    for key, start in zip(reading.keys, args[reading.ids_at :], strict=True):
+        stream = size_of.stored(key)
+        if type(stream) is not Stream or (count := _count_max(stream, reading, start)) < MANY_ENTRIES:
+            continue
+        newest = stream.entries.nodes()[-1].values if len(stream.entries) else [b""]
+        entry_bytes = ANSWERED_BYTES + DELIVERY_BYTES * reading.keeps_pending + 2 * sum(map(len, newest)) // len(newest)
+        sizes[key] = size_of(key) + count * entry_bytes
+    return sizes
+
+
+def _count_max(stream: Stream, reading: Reading, start: bytes) -> int:
+    """Return the most entries that a command gets from a stream."""
+    entries, group = stream.entries, stream.groups.shared.get(reading.group or b"")
+    if group is None:
+        # A write that is not applied yet may create it.
+        count = len(entries)
+    elif start != b">":
+        consumer = group.consumers.shared.get(reading.consumer)
+        count = 0 if consumer is None else len(consumer.pending)
+    else:
+        count = 0 if reading.claim_ms is None else len(group.pending)
+        # From the end, so that a group which keeps up takes no time.
+        for node in reversed(entries.nodes()):
+            if node.last_id <= group.last_id or count >= reading.count:
+                break
+            count += node.count
+    return min(count, reading.count)
+
+
 @command(
     "xreadgroup GROUP=group-block(group consumer) [COUNT=count:integer] [BLOCK=milliseconds:integer] "
     "[CLAIM=min-idle-time:integer] [NOACK] STREAMS=streams(key:0+ id+)", "write blocking", keys="RO access",
     since="5.0.0", level=2, complexity="O(N) where N is the number of entries returned", find_keys=keys_after_streams,
     blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, needs_key=True, is_due=_is_due),
-    always_batched=True, find_level=level_of, more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
+    always_batched=True, sizes_after=_sizes_after, find_level=level_of,
+    more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
 )  # fmt: skip
 def xreadgroup(ctx: Context, args: Args) -> Reply:
     """Delivers entries to a consumer of a group, and can block until there are some.

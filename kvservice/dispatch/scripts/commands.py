@@ -18,10 +18,10 @@ from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.admission import too_new
 from kvservice.dispatch.entry_sizes import UNTIL_UPGRADED, script_write_bytes_max
+from kvservice.dispatch.leader.growth import StoredSizes, grows_string
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import CrossSlot, NotWithShards, OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
-from kvservice.keyspace.values import cost_of
 from kvservice.node.acl.prefixes import PrefixesBySpec
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Reply
@@ -285,7 +285,7 @@ class ScriptCommands:
         draft = self._draft
         started_ns = perf_counter_ns()
         if spec.is_write:
-            if spec.sizes_after is not None and spec.deny_oom:
+            if spec.sizes_after is not None:
                 self._count_growth(spec, args)
             reply = draft.write(spec, args, size_bytes)
             if draft.size_bytes > self._written_bytes_max:
@@ -336,14 +336,8 @@ class ScriptCommands:
 
     def _count_growth(self, spec: CommandSpec, args: Args) -> None:
         """Count the memory that a write is about to add, here and then on every node. Raise NoRoom."""
-        db = self._draft.context.db
-        sizes_after = spec.sizes_after
+        sizes_after, size_at = spec.sizes_after, StoredSizes(self._draft.context.db)
         assert sizes_after is not None
-
-        def size_at(key: bytes) -> int:
-            value = db.get(key)
-            return 0 if value is None else cost_of(value)
-
         more_bytes = 0
         # A command with wrong arguments fails when it runs, and adds nothing.
         with suppress(RequestError):
@@ -352,7 +346,7 @@ class ScriptCommands:
             added_bytes = self.added_bytes + more_bytes
             largest_bytes = max(self._largest_bytes, more_bytes)
             stored_bytes = self._draft.journal.added_bytes
-            string_bytes = 0 if spec.check_growth is None else more_bytes
+            string_bytes = more_bytes if grows_string(spec) else 0
             refusal = self._host.refusal_of_growth(added_bytes, largest_bytes, string_bytes, stored_bytes)
             if refusal is not None:
                 raise NoRoom(refusal)
