@@ -85,7 +85,7 @@ class ThisNode:
         self.calls: dict[int, Session] = {}
         """The open gRPC, HTTP, relayed and shared calls by id. CLIENT LIST shows only those among ``sessions``."""
         users = machine.context.tables.of(UserTable)
-        self.permissions = Permissions(config, table, users, self.open_sessions, self.describe)
+        self.permissions = Permissions(config, table, users, self.open_sessions, self._describe_denied)
         """The ACL users."""
         self.started_s = time()
         """When the node started, in seconds since the epoch."""
@@ -170,6 +170,11 @@ class ThisNode:
     def describe(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
         is_watch_broken = self.machine.context.tables.of(WatchTable).is_broken(session.watch, self.machine.databases)
+        return describe(session, monotonic(), self.table, running, is_watch_broken)
+
+    def _describe_denied(self, session: Session, running: Args = ()) -> str:
+        """Return a session's line of ACL LOG, which each command of a pipeline may need."""
+        is_watch_broken = self.machine.context.tables.of(WatchTable).has_noted_change(session.watch)
         return describe(session, monotonic(), self.table, running, is_watch_broken)
 
     def weakest_settings(self) -> tuple[str, int]:

@@ -260,6 +260,7 @@ class PubSub:
             session.subscribed_names[name] = None
         else:
             del session.subscribed_names[name]
+        session.pattern_count += change * name.startswith(PATTERN)
         session.shard_channel_count += change * name.startswith(SHARD)
         count = self._counts[name] = self._counts.get(name, 0) + change
         if not count:

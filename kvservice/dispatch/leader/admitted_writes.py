@@ -6,6 +6,7 @@ While it fills the remaining room, further writes wait until the earlier ones ar
 memory actually in use.
 
 A transaction cannot wait between its commands. It is refused if they would add more than the remaining room.
+One command may exceed that room, but not the memory that a node has for such a limit (dispatch/leader/growth).
 
 Unless ``maxmemory`` is set to a size, a write that adds far more than its own size, such as SETRANGE or COPY
 (commands/base/growth), must also leave the data below two thirds of the smallest voter's memory.
@@ -17,20 +18,18 @@ Leaves to the caller: evicting and refusing by the memory in use (dispatch/leade
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from operator import attrgetter
 from typing import Final
 
 from kvservice.commands.internal import request_ids
 from kvservice.dispatch.batch import COMMAND_BYTES, Batch
 from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.leader.growth import PredictedSizes, estimate_growth, excess_bytes_max
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.dispatch.write_limits import Growth, Place, Write
-from kvservice.errors import OutOfMemory, RequestError
-from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.values import STRING_BYTES_MAX, cost_of
+from kvservice.errors import OutOfMemory
+from kvservice.keyspace.values import STRING_BYTES_MAX
 from kvservice.node.memory_budget import data_bytes_within
-from kvservice.protocol.payload import logged_database
 from kvservice.protocol.session import REMOTE, Hold
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.config import Config
@@ -87,7 +86,7 @@ class AdmittedWrites:
 
     @property
     def _limit_bytes(self) -> int:
-        return self._status.maxmemory or data_bytes_within(self.process_bytes)
+        return self._status.maxmemory or self._config.maxmemory or data_bytes_within(self.process_bytes)
 
     @property
     def room_bytes(self) -> int:
@@ -130,6 +129,9 @@ class AdmittedWrites:
         is_beyond_value = growth.string_bytes > self._config.value_bytes_max + LARGE_BYTES
         if is_beyond_value and growth.string_bytes > self._room_above(used_bytes + self.size_bytes):
             return OutOfMemory(f"a string would grow by about {growth.string_bytes} bytes, and there is no such room")
+        excess_bytes = growth.added_bytes - self._room_above(used_bytes + self.size_bytes)
+        if excess_bytes > max(excess_bytes_max(self._limit_bytes, self.process_bytes), self._config.value_bytes_max):
+            return OutOfMemory(f"this command would need about {growth.added_bytes} bytes, and there is no such room")
         if not self._config.maxmemory and used_bytes + growth.added_bytes > data_bytes_within(self.process_bytes):
             return OutOfMemory(
                 f"this command would add about {growth.added_bytes} bytes, and the process may have only "
@@ -148,29 +150,8 @@ class AdmittedWrites:
         commands = [*self._commands_in(spec, args)]
         if all(its_spec.sizes_after is None for its_spec, _command in commands):
             return NO_GROWTH
-        sizes: dict[Place, int] = {}
-        added = largest = copies = to_string = 0
-
-        def size_of(key: bytes) -> int:
-            return sizes[db, key] if (db, key) in sizes else self._size_at((db, key))
-
-        for its_spec, command in commands:
-            if its_spec.name == "select":
-                db = logged_database(command)
-            elif its_spec.sizes_after is not None:
-                # A command with wrong arguments fails when it runs, and adds nothing.
-                with suppress(RequestError):
-                    after = its_spec.sizes_after(command, size_of)
-                    more = max(0, sum([size - size_of(key) for key, size in after.items()]))
-                    sizes.update(((db, key), size) for key, size in after.items())
-                    added = added + more
-                    largest = max(largest, more)
-                    to_string = max(to_string, more if its_spec.check_growth is not None else 0)
-                    copies += its_spec.deny_oom and len(its_spec.keys_of(command)) > 1
-            elif its_spec.deny_oom:
-                carried = bytes_of([command])
-                sizes.update({(db, key): size_of(key) + carried for key in its_spec.keys_of(command)})
-        return Growth(sizes, added, largest, copies, to_string)
+        in_flight = [reserved.sizes for reserved in reversed(self._batches.values()) if reserved.sizes]
+        return estimate_growth(PredictedSizes(self._machine.databases, db, in_flight), commands)
 
     def _commands_in(self, spec: CommandSpec, args: Args) -> Iterator[tuple[CommandSpec, Args]]:
         if spec.take_apart is None:
@@ -178,17 +159,6 @@ class AdmittedWrites:
             return
         for command in [args[request_ids.COMMAND_AT :]] if spec.inside is None else spec.inside(args):
             yield from self._commands_in(self._machine.table.spec_for(command), command)
-
-    def _size_at(self, place: Place) -> int:
-        for reserved in reversed(self._batches.values()):
-            if place in reserved.sizes:
-                return reserved.sizes[place]
-        index, key = place
-        db = self._machine.databases[index]
-        slot = slot_of(key)
-        value = db.values[slot].get(key)
-        is_expired = db.expiry_times(slot).get(key, NO_LIMIT) <= db.clock.expired_ms
-        return 0 if value is None or is_expired else cost_of(value)
 
     # -- reserving, and waiting ---------------------------------------------------------------------------------------
 
@@ -219,7 +189,7 @@ class AdmittedWrites:
         """Return whether a write must wait for room."""
         # A forwarded call is not split for lack of memory: if this node lost its leadership between the parts, the
         # forwarding node could not retry the rest.
-        if not write.spec.deny_oom or (write.position and write.session.kind is REMOTE):
+        if not (write.spec.deny_oom or write.growth.added_bytes) or (write.position and write.session.kind is REMOTE):
             return False
         return bool(self._status.maxmemory or write.growth.added_bytes or write.growth.copies) and self.is_full
 

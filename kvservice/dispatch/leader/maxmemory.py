@@ -167,6 +167,7 @@ class MemoryLimit:
         if replica.status.node.is_restoring:
             return True
         if excess <= 0:
+            replica.indexing.project()
             indexes = replica.machine.databases[0].indexes
             return indexes is None or not indexes.projected_bytes or self._has_room_beside(indexes.projected_bytes)
         if replica.config.maxmemory is None:
