@@ -10,12 +10,10 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def lowest_versions(project: Path = ROOT) -> list[str]:
-    """Return NAME==VERSION for each dependency of the project in a folder. Each must have one lower bound."""
+def lowest_versions(project: Path = ROOT, table: str = "project", key: str = "dependencies") -> list[str]:
+    """Return NAME==VERSION for each requirement in a list of a project's pyproject.toml. Each has one lower bound."""
     pins = []
-    for requirement in map(
-        Requirement, tomllib.loads((project / "pyproject.toml").read_text())["project"]["dependencies"]
-    ):
+    for requirement in map(Requirement, tomllib.loads((project / "pyproject.toml").read_text())[table][key]):
         [version] = [bound.version for bound in requirement.specifier if bound.operator == ">="]
         pins.append(f"{requirement.name}=={version}")
     return pins

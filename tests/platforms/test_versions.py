@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -24,14 +25,22 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 OLDEST_PYTHON = PROJECT["requires-python"].removeprefix(">=")
 
 
-def installed(folder: Path, python: str, requirements: list[str], **variables: str) -> Copy:
-    """Install the working tree with pip into a new environment for a version of Python."""
+def installed(
+    folder: Path, python: str, requirements: list[str], builders: Sequence[str] = (), **variables: str
+) -> Copy:
+    """Install the working tree with pip into a new environment for a version of Python.
+
+    ``builders`` take the place of the newest packages that can build it.
+    """
     for path in source_files():
         (folder / "sources" / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / path, folder / "sources" / path)
     environment = {name: value for name, value in os.environ.items() if name not in ("REDAN_COMPILED", "PYTHONPATH")}
     subprocess.run([conda_python(python), "-m", "venv", "--without-pip", folder / "venv"], check=True)
     pip = [sys.executable, "-m", "pip", "--python", folder / "venv", "install", "--quiet", "--no-compile"]
+    if builders:
+        subprocess.run([*pip, *builders], env=environment, check=True)
+        pip.append("--no-build-isolation")
     subprocess.run([*pip, *requirements, folder / "sources"], env=environment | variables, check=True)
     return Copy(folder, folder / "log", environment)
 
@@ -82,3 +91,11 @@ def test_node_and_cluster_serve_with_lowest_allowed_dependency_versions(tmp_path
     copy = installed(tmp_path, OLDEST_PYTHON, lowest_versions(), REDAN_COMPILED="no")
     check_node(copy, "python")
     check_cluster(copy, "python")
+
+
+@pytest.mark.nightly
+def test_compiled_modules_build_and_serve_with_lowest_allowed_cython_and_setuptools(tmp_path):
+    builders = lowest_versions(ROOT, "build-system", "requires")
+    copy = installed(tmp_path, OLDEST_PYTHON, lowest_versions(), builders, CC=str(quick_compiler(tmp_path)))
+    check_node(copy, "compiled")
+    check_cluster(copy, "compiled")
