@@ -138,7 +138,7 @@ class BufferedSession(Session):
             self.has_reservation = False
             self._backpressure.release(self)
         if parsed.commands and (self.pending or self.holds):
-            overhead_bytes = len(parsed.commands) * len(parsed.commands[-1]) * ARGUMENT_OVERHEAD_BYTES
+            overhead_bytes = sum(map(len, parsed.commands)) * ARGUMENT_OVERHEAD_BYTES
             queued_bytes = max(0, before + size_bytes + overhead_bytes - self._incomplete_bytes)
             self._submitted.append(queued_bytes)
             self._forget_answered()
