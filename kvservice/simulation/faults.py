@@ -339,7 +339,7 @@ def _written(world: Cluster, host: NodeHost, frames: list[tuple[Path, int]]) -> 
 def _corruptible_ranges(host: NodeHost, frames: list[tuple[Path, int]]) -> list[tuple[Path, int]]:
     """Return each file that may be corrupted, with the length of its eligible prefix; none if the log is empty.
 
-    The last frame is excluded: unless a later frame vouches for it, damage to it looks the same as a torn write.
+    The last frame is excluded: unless a later frame vouches for it, damage to it can look like a torn write.
     """
     snapshots = [path for path in host.disk.paths() if path.suffix == ".snap" and path.parent.name != DAMAGED]
     places = {path: len(host.disk.content(path)) for path in snapshots}

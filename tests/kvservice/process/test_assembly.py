@@ -20,7 +20,7 @@ PLAIN_PLACEHOLDERS = {
     # These belong to one call or one snapshot.
     "is_obsolete", "control", "on_many_copied",
     # These are built once the log is open, and work without the callback.
-    "for_repair", "awaiting_commits", "applying_seconds",
+    "for_repair", "awaiting_commits", "applying_seconds", "offer_snapshot",
     # Only the simulator replaces the first, and only a node with shards needs the second.
     "measured_ns", "withdraw_relayed",
 }  # fmt: skip
