@@ -22,6 +22,8 @@ Tree::
     │   ├── PlanRefused         the plan of the shards cannot be changed in this way now
     │   ├── ReadOnly            an import follows a server, and no other client may write
     │   ├── ImportRefused       the request does not fit the running import
+    │   ├── LogTimeAhead        an absolute time lies between the clocks and the log's time
+    │   ├── TimeKept            the log's time cannot be set back now
     │   └── ScriptMissing       no script with this digest
     ├── NotAppliedError         nothing was done, nothing will happen later: a retry is safe
     │   ├── NotLeader           another node is the leader; the hint names it
@@ -265,6 +267,20 @@ class ImportRefused(RequestError):
 
     grpc_status = "FAILED_PRECONDITION"
     reason = "IMPORT_REFUSED"
+
+
+class LogTimeAhead(RequestError):
+    """An absolute time lies between the clocks and the cluster's time, which is far ahead of them."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "LOG_TIME_AHEAD"
+
+
+class TimeKept(RequestError):
+    """The cluster's time cannot be set back, because the clocks disagree or slots are moving."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "TIME_KEPT"
 
 
 class NotAppliedError(RedanError):

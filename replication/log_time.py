@@ -9,13 +9,16 @@
    Until then the monotonic clock extrapolates the old time, so a brief jump has no effect.
 4. While no majority agrees, the monotonic clock extrapolates the last agreed time, or else the last timestamp.
    An empty log begins at the earliest clock.
+5. Log time goes back only with an entry that the operator has asked for (``Node.set_time_back``). It does so on each
+   node when that entry enters its log, so whichever node leads next goes on from the time of its own last entry.
 
 A majority cannot know whether its clocks are right at startup, so it trusts them. If they are behind the log then, or
 do not agree, nothing tells how long the cluster was down, and keys expire that much later.
 
-Guarantees: timestamps never decrease, whatever the clocks do. A minority of wrong clocks changes none of them.
+Guarantees: no clock makes a timestamp decrease. A minority of wrong clocks changes no timestamp.
 Leaves to the caller: a monotonic clock that keeps running during suspend, reading the time at least every few seconds,
-and reporting the peers' clocks (``heard``) and every timestamp that enters the log (``seen``).
+and reporting the peers' clocks (``heard``) and every timestamp that enters the log (``seen``,
+``received``).
 """
 
 from __future__ import annotations
@@ -33,6 +36,10 @@ SLOWER: Final = 100
 """While the wall clock is behind, log time loses one part in this many (rule 2)."""
 OFF_MS: Final = 2000
 """A clock that differs from the agreed time by more is wrong. That is twice what a delayed reading can explain."""
+FAR_MS: Final = 5000
+"""Log time is *far ahead* if the clocks are behind it by more, which a change of leaders cannot explain."""
+SET_BACK_MS: Final = FAR_MS // 2
+"""A timestamp that is earlier than expected by more than this follows an entry of rule 5, or was long on its way."""
 COMPARE_MS: Final = 100
 """The wall clock is trusted without reading the monotonic clock for this long after both were compared."""
 
@@ -52,6 +59,7 @@ class LogTime:
         "_offset_ms",
         "_trusted_until_ms",
         "_wall_ms",
+        "ahead_ms",
         "last_ms",
     )
 
@@ -61,6 +69,8 @@ class LogTime:
         self._monotonic_ms = monotonic_clock_ms
         self.last_ms = last_ms
         """The latest known timestamp."""
+        self.ahead_ms = 0
+        """How far the last result of ``now_ms`` was ahead of the clocks; 0 unless that is far."""
         monotonic_ms = monotonic_clock_ms()
         self._base = last_ms, monotonic_ms
         """A pair of log time and monotonic time from around the last timestamp; the starting point of rule 2."""
@@ -86,7 +96,12 @@ class LogTime:
         slow_ms = max(self.last_ms, self._slow(monotonic_ms))
         if accepted_ms != wall_ms or wall_ms < slow_ms:
             self._trusted_until_ms = 0
+            self.ahead_ms = 0
+            if slow_ms - accepted_ms > FAR_MS:
+                ahead_ms = slow_ms - monotonic_ms - self._clocks.latest_ms(wall_ms - monotonic_ms, monotonic_ms)
+                self.ahead_ms = ahead_ms if ahead_ms > FAR_MS else 0
             return max(accepted_ms, slow_ms)
+        self.ahead_ms = 0
         self._compared = wall_ms, monotonic_ms
         self._compared_ms, self._trusted_until_ms = wall_ms, wall_ms + COMPARE_MS
         return wall_ms
@@ -133,20 +148,38 @@ class LogTime:
         """Return this node's wall clock for its peers."""
         return max(1, self._wall_ms())
 
+    def agreed_ms(self) -> int | None:
+        """Return the time on which a majority agrees now, or None."""
+        wall_ms, monotonic_ms = self._wall_ms(), self._monotonic_ms()
+        offset_ms = self._clocks.agreed_ms(wall_ms - monotonic_ms, monotonic_ms)
+        return None if offset_ms is None else monotonic_ms + offset_ms
+
     def off_ms(self) -> int:
         """Return how far this node's clock is ahead (or behind, if negative); 0 unless it is known to be wrong.
 
         If the clocks of a majority are known and do not agree, it is compared with the log's time.
         """
-        wall_ms, monotonic_ms = self._wall_ms(), self._monotonic_ms()
-        agreed_ms = self._clocks.agreed_ms(wall_ms - monotonic_ms, monotonic_ms)
-        if agreed_ms is None and not self._clocks.hears_majority(monotonic_ms):
+        agreed_ms = self.agreed_ms()
+        if agreed_ms is None and not self._clocks.hears_majority(self._monotonic_ms()):
             return 0
-        off_ms = wall_ms - (self.now_ms() if agreed_ms is None else monotonic_ms + agreed_ms)
+        off_ms = self._wall_ms() - (self.now_ms() if agreed_ms is None else agreed_ms)
         return off_ms if abs(off_ms) > OFF_MS else 0
 
+    def restart(self, stamp_ms: int) -> None:
+        """Go on from a timestamp, whatever came before it."""
+        self.last_ms, self._base = stamp_ms, (stamp_ms, self._monotonic_ms())
+        self._offset_ms, self._trusted_until_ms = None, 0
+
+    def received(self, stamp_ms: int) -> None:
+        """On a follower, record the timestamp of the entry with which its log now ends. Hot path."""
+        may_be_back = stamp_ms < self.last_ms or not self._trusted_until_ms
+        if may_be_back and stamp_ms < self._slow(self._monotonic_ms()) - SET_BACK_MS:
+            self.restart(stamp_ms)
+        else:
+            self.seen(stamp_ms)
+
     def seen(self, stamp_ms: int) -> None:
-        """Record the timestamp of a log entry, from this node or another. Hot path."""
+        """Record a timestamp that the log has reached. Hot path."""
         if stamp_ms <= self.last_ms:
             return
         self.last_ms = stamp_ms

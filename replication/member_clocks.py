@@ -83,6 +83,13 @@ class MemberClocks:
         agreed_ms = self._agreed_ms
         return own_ms if agreed_ms is not None and 0 <= self._own_ms - agreed_ms <= CLOSE_MS else agreed_ms
 
+    def latest_ms(self, own_ms: int, monotonic_ms: int) -> int:
+        """Return the offset on which a majority agrees closely, or else the greatest, since any may be right."""
+        agreed_ms = self.agreed_ms(own_ms, monotonic_ms)
+        if agreed_ms is not None and not self.is_rough:
+            return agreed_ms
+        return max(self.offsets_ms(own_ms, monotonic_ms).values(), default=own_ms)
+
     def _earliest_of_majority(self, offsets_ms: dict[str, int], span_ms: int) -> int | None:
         for earliest_ms in sorted(offsets_ms.values()):
             names = {name for name, offset_ms in offsets_ms.items() if 0 <= offset_ms - earliest_ms <= span_ms}

@@ -22,7 +22,7 @@ class StateMachine(Protocol):
 
     @property
     def stamp_ms(self) -> int:
-        """The timestamp of the last applied entry, in ms. It never decreases."""
+        """The timestamp of the last applied entry, in ms."""
 
     def apply(self, entry: Entry, batch: object | None) -> bool:
         """Apply one committed entry. Kinds other than COMMANDS only advance index, term and time.

@@ -7,11 +7,13 @@ that the nodes had purged before a backup could copy them, as recorded by that b
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
 
 from kvservice.backup.times import format_time
+from replication.log_time import SET_BACK_MS
 
 
 class Moment(NamedTuple):
@@ -117,6 +119,13 @@ class Catalog:
     def last_stamp_ms(self) -> int:
         """The time of the last entry that can be restored; 0 without a snapshot."""
         return self.spans()[-1].last_stamp_ms if self.snapshots else 0
+
+    @property
+    def is_set_back(self) -> bool:
+        """Whether the names of the files show that the log's time was set back."""
+        ends = [(one.index, one.stamp_ms) for one in self.snapshots]
+        ends += [(file.last_index, file.last_stamp_ms) for file in self.log]
+        return any(after[1] < before[1] - SET_BACK_MS for before, after in pairwise(sorted(ends)))
 
     def span_of(self, snapshot: Snapshot) -> Span:
         """Return what can be restored from one snapshot."""

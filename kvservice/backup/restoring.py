@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -67,7 +68,7 @@ async def restore(
 
     ``seed`` is the same for the shards that are restored together (backup/shard_restoring).
     """
-    moment = moment or _latest(archive.catalog)
+    moment = await _as_index(archive, moment or _latest(archive.catalog))
     spans = _spans_with(archive.catalog, moment)
     for problem in archive.catalog.problems():
         report.warn(f"{problem}; this restore does not need that")
@@ -111,6 +112,29 @@ def _latest(catalog: Catalog) -> Moment:
     return Moment(max([catalog.recorded_index, *ends]))
 
 
+async def _as_index(archive: Archive | DataDirectory, moment: Moment) -> Moment:
+    """Return the last entry up to a time. Later timestamps may precede it, because the log's time can be set back.
+
+    If there is none, or its file is damaged, return the time, for which the restore then names the cause.
+    """
+    if not moment.is_time or moment.value > archive.catalog.last_stamp_ms:
+        return moment
+    with suppress(DamageError):
+        for span in reversed(archive.catalog.spans()):
+            if moment.value > span.last_stamp_ms:
+                continue
+            stamps_before = [span.snapshot.stamp_ms, *(file.last_stamp_ms for file in span.log)]
+            for file, before_ms in reversed([*zip(span.log, stamps_before, strict=False)]):
+                if before_ms > moment.value and before_ms <= file.last_stamp_ms:
+                    continue
+                index = max(span.snapshot.index, file.first_index - 1) if before_ms <= moment.value else 0
+                async for _file, entries in archive.read_log([file], span.snapshot.index):
+                    index = max([index, *(entry.index for entry in entries if entry.stamp_ms <= moment.value)])
+                if index:
+                    return Moment(index)
+    return moment
+
+
 def _spans_with(catalog: Catalog, moment: Moment) -> list[Span]:
     """Return the spans that contain a restore point, newest snapshot first. Raise if there is none."""
     earlier = [one for one in catalog.snapshots if moment.position(one.index, one.stamp_ms) <= moment.value]
@@ -119,6 +143,9 @@ def _spans_with(catalog: Catalog, moment: Moment) -> list[Span]:
         for span in map(catalog.span_of, reversed(earlier))
         if moment.value <= moment.position(span.last_index, span.last_stamp_ms)
     ]
+    if moment.is_time and moment.value > catalog.last_stamp_ms:
+        # An earlier span reaches that time only if the time was set back after it.
+        spans, earlier = [], catalog.snapshots
     if spans:
         return spans
     if problems := catalog.problems():

@@ -205,6 +205,7 @@ class ClusterBackup:
         if shard not in self._backups:
             options, report = replace(self._options, keep=None), _OfShard(self._report, shard[0])
             self._backups[shard] = Backup(self._sources.of(shard[1]), self._archives.of(shard), options, report)
+            self._backups[shard].is_of_shard = True
         return self._backups[shard]
 
 

@@ -18,13 +18,14 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from math import inf
 from time import monotonic, time
-from typing import Final
+from typing import Final, NoReturn
 
 from kvservice.backup.archive import PART_BYTES, Archive
 from kvservice.backup.catalog import Gap, Snapshot
 from kvservice.backup.errors import NodeError, NotKeptError, StoreError, UsageError
 from kvservice.backup.report import Report, size_text
 from kvservice.backup.source import Source, Sources
+from kvservice.commands.internal.clocks import is_set_back
 from replication.core.messages import Entry
 
 RETRY_SECONDS: Final = 0.5
@@ -63,7 +64,9 @@ class Backup:
     ) -> None:
         # check: called before the backup, and after each copy of the log. It ends the run by raising.
         self._check = check
-        self._recorded_s = 0.0
+        self._recorded_s, self._started_s = 0.0, time()
+        self.is_of_shard = False
+        """Whether the target must not span a step back of the log's time, because its shards are cut by time."""
         self._has_backed_up = False
         self._last_warning = ""
         self._sources = sources
@@ -114,6 +117,12 @@ class Backup:
             return
         await source.begin()
         await self._catch_up(source)
+
+    def _refuse_set_back(self) -> NoReturn:
+        raise UsageError(
+            f"the time of a shard was set back since {self._archive.store.target} was begun, so its moments no longer "
+            "match those of the other shards; name a new target, and keep this one for earlier moments"
+        )
 
     async def _checked(self, source: Source) -> None:
         if self._check is not None:
@@ -255,7 +264,9 @@ class Backup:
         snapshots = self._archive.catalog.snapshots
         if not snapshots or not self._options.follow:
             return not snapshots or self._snapshot_s is None
-        return time() > max(snapshots[-1].stamp_ms / 1000, self._snapshot_s or 0) + self._options.snapshot_every_seconds
+        # The log's time may be far ahead, or have been when the snapshot was taken.
+        taken_s = self._snapshot_s or min(snapshots[-1].stamp_ms / 1000, self._started_s)
+        return time() > taken_s + self._options.snapshot_every_seconds
 
     async def _copy_snapshot(self, source: Source) -> None:
         """Resume an interrupted snapshot if a node still has it; otherwise copy a new one."""
@@ -308,6 +319,8 @@ class Backup:
                 "back up more often, or let the nodes keep more log (docs/guides/backup.md)"
             )
         await self._archive.promise(catalog.archived_index)
+        if self.is_of_shard and catalog.is_set_back:
+            self._refuse_set_back()
 
     async def _copy_log(self, source: Source) -> bool:
         """Archive the log to this node's end, using other nodes for purged entries. False if none has them."""
@@ -325,6 +338,8 @@ class Backup:
         size_bytes = 0
         async with aclosing(source.log(start + 1)) as entries:
             async for entry in entries:
+                if self.is_of_shard and is_set_back(entry.payload):
+                    self._refuse_set_back()
                 batch.append(entry)
                 size_bytes += ENTRY_BYTES + len(entry.payload)
                 if size_bytes >= PART_BYTES:

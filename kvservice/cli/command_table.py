@@ -25,6 +25,7 @@ COMMANDS: Final = {
         "changes": "watch",
         "txn": "txn",
         "repair": "diff repair",
+        "log_time": "set-time-back",
         "leases": "lease",
         "shards": "shard",
     },

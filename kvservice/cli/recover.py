@@ -148,7 +148,7 @@ def _opened(directory: DataDir, disk: RealDisk, cluster_meta: ClusterMeta) -> It
         end = storage.recover(index, term)
         if end.configurations:
             members = membership.decode(end.configurations[-1].payload)
-        yield storage, Found(end, index, max(stamp_ms, end.last_stamp_ms), members)
+        yield storage, Found(end, index, end.last_stamp_ms or stamp_ms, members)
     finally:
         wal.close(seal=False)
 

@@ -21,6 +21,7 @@ from google.rpc import error_details_pb2  # type: ignore[import-untyped]
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
 from kvservice.errors import NotLeader
+from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from redan.repair.v1 import repair_pb2
@@ -33,11 +34,12 @@ LEADER_SECONDS: Final = 5.0
 """How long to retry while no node knows a leader. At the defaults this is ten election timeouts."""
 PROBE_SECONDS: Final = 2.0
 """Timeout for one endpoint when there are others to try."""
-_OF_ANY_SHARD: Final = ("Execute", "Txn", "ListShards", "PlanShards")
+_OF_ANY_SHARD: Final = ("Execute", "Txn", "ListShards", "PlanShards", "ReadShards")
 """The other methods are about the shard of the node that gets them."""
 _METHODS: Final = {
     **cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name,
     **{name: kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods_by_name[name] for name in ("Execute", "Txn")},
+    "ReadShards": backup_pb2.DESCRIPTOR.services_by_name["BackupService"].methods_by_name["ReadShards"],
     **repair_pb2.DESCRIPTOR.services_by_name["RepairService"].methods_by_name,
     **shard_pb2.DESCRIPTOR.services_by_name["ShardService"].methods_by_name,
 }

@@ -7,7 +7,10 @@ unfit node campaigns last, and is the last choice as a successor. An unfit leade
 The condition includes the node's lag (dispatch/lag), and a node that lags sends it ten times a second. A voter that is
 *behind* a fit one is a late choice too. If it is elected all the same, because only it had the
 whole log, it hands over at once. The same reports drive cluster/flow_control, and those on the indexes drive
-dispatch/slicing/index_writers. It also carries the node's wall clock to the others' log time (replication/log_time).
+dispatch/slicing/index_writers.
+
+The condition also carries the node's wall clock (replication/log_time). A leader whose clock is wrong hands over to a
+fit voter. It is not unfit itself, because it stamps entries with the majority's time, and so no election waits for it.
 
 Guarantees: Raft's safety never depends on this. A leader hands over only if a majority can store its votes. Slowness
 moves the leadership at most once in QUIET_MS, and lag never undoes a transfer. A member whose version sends no
@@ -124,10 +127,7 @@ def is_far_better(one: Condition, other: Condition) -> bool:
     """Return whether ``one`` would be a far better leader than ``other``."""
     if one.disk_faults != other.disk_faults:
         return one.disk_faults < other.disk_faults
-    if (is_faster := _is_far_faster(one, other)) != _is_far_faster(other, one):
-        return is_faster
-    # A wrong clock counts least, because the leader stamps entries with the majority's time anyway.
-    return other.is_clock_off and not one.is_clock_off
+    return _is_far_faster(one, other) and not _is_far_faster(other, one)
 
 
 def _is_far_faster(one: Condition, other: Condition) -> bool:
@@ -154,7 +154,7 @@ class Fitness:
         self._round_trips = RoundTrips()
         self._measured = now_ms(), Resources()
         self._was_late = False
-        self._fit_at_ms = self._retry_at_ms = self._quiet_until_ms = now_ms()
+        self._fit_at_ms = self._clock_right_at_ms = self._retry_at_ms = self._quiet_until_ms = now_ms()
         self._committed = 0
         """The commit index at the previous check."""
         self._last_leader = ""
@@ -273,6 +273,10 @@ class Fitness:
             self._fit_at_ms = self._now_ms()
         elif self._is_majority({name for name, condition in voters.items() if not condition.may_be_hung}):
             self._hand_over(voters)
+        if not node.is_leader or not self._own.is_clock_off:
+            self._clock_right_at_ms = self._now_ms()
+        elif self._now_ms() - self._clock_right_at_ms >= CLOCK_OFF_FOR_MS:
+            self._hand_over_clock(voters)
         if node.is_leader:
             is_able = self._is_majority(with_disks & {raft.name, *self._peers})
             if node.progress_age_ms >= (REFUSE_WRITES_MS if is_able else HUNG_MS):
@@ -359,10 +363,6 @@ class Fitness:
             if not own.is_disk_hung and not (has_room and now_ms - self._fit_at_ms >= FULL_FOR_MS):
                 return
             reason = "its disk hangs" if own.is_disk_hung else "its disk is full"
-        elif not _is_far_faster(voters[target], own):
-            if now_ms - self._fit_at_ms < CLOCK_OFF_FOR_MS:
-                return
-            reason = "its clock is wrong"
         else:
             # This node's own last attempt may have failed, and then it tries again.
             has_moved = any(its.has_handed_over for name, its in voters.items() if name != raft.name)
@@ -371,6 +371,21 @@ class Fitness:
             self._fit_at_ms, self._quiet_until_ms = now_ms, now_ms + QUIET_MS
             reason = "it gets too little processor time" if own.is_starved else "its disk is slow"
         self._transfer(target, reason)
+
+    def _hand_over_clock(self, voters: dict[str, Condition]) -> None:
+        """Let a voter lead whose clock is right, if it is no worse in any other way."""
+        raft = self._raft
+
+        def is_excluded(peer: str) -> bool:
+            its = voters[peer]
+            is_unable = self._is_contained(peer) or its.may_be_hung or is_far_better(self._own, its)
+            is_behind = raft.progress[peer].match < self._committed or its.lag.is_behind(self._own.lag)
+            return is_unable or is_behind or peer in raft.unfit or its.is_clock_off or its.has_handed_over
+
+        can_elect = self._is_majority({name for name, its in voters.items() if not its.may_be_hung})
+        is_due = can_elect and raft.transferee is None and self._now_ms() >= self._retry_at_ms
+        if is_due and (target := successor(raft, is_excluded)):
+            self._transfer(target, "its clock is wrong")
 
     def _hand_over_backlog(self) -> None:
         """Let a voter lead that has applied the entries which this node would have to apply before any write."""

@@ -24,6 +24,7 @@ from kvservice.cluster.generations import GenerationCheck
 from kvservice.cluster.lease_note import LeaseNoteFile
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
+from kvservice.dispatch.leader.log_ahead import AheadNotes
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, RedanError
 from kvservice.node.commands.registry import TABLE
@@ -130,6 +131,8 @@ class StateLoader:
         self._snapshots = snapshots
         snapshots.loaded(replica.machine.index)
         replica.runner.wall_clock_ms = node.log_time.now_ms
+        notes = AheadNotes(replica.machine, node)
+        node.before_write_ahead, replica.router.scripts.before_batch = notes.before_write, notes.before_scripts
         replica.runner.on_configuration.append(self._configuration_changed)
         replica.runner.on_restore.append(self._restore)
         opening = self._opening

@@ -67,6 +67,7 @@ KINDS: Final = {
     "disk_hung": Kind(0, "a-disk-hangs", "A member's disk has not finished a write of the log for 5 s."),
     "link_down": Kind(0, "a-link-is-down", "For 3 s, a member has not reached another one that is running."),
     "clock_off": Kind(0, "a-clock-is-wrong", "A member's clock differs from the majority's by more than 2 s."),
+    "time_ahead": Kind(0, "a-clock-is-wrong", "The cluster's time is more than 5 s ahead of the voters' clocks."),
     "blocked": Kind(
         3, "commands-are-blocked", "Commands wait for a script, a long command, a large write or CLIENT PAUSE."
     ),
@@ -361,6 +362,11 @@ def _of_service(facts: Facts) -> Iterator[Alarm]:
         text = "It was refused and had no effect, so a queue that depends on it may be stuck. "
         text += "The script_writes_too_much message in the leader's log names the setting to raise on every node."
         yield _alarm("script_too_large", "", "A script writes too much", text)
+    if ahead_s := facts.of_leader.progress.log_ahead_s:
+        title = f"The cluster's time is {span_text(ahead_s)} ahead of its clocks"
+        text = "Absolute expiry times in between are refused. If the clocks are wrong, correct them. "
+        text += "If they are right, set the time back."
+        yield _alarm("time_ahead", "", title, text, f"redan ctl set-time-back {facts.ctl_options}")
     if full := facts.of_leader.progress.writes_refused_for:
         title = f"No disk space on {', '.join(full)}: writes are refused"
         yield _alarm("disk_full", "", title, f"Reads and deletes still work. {_MAKE_ROOM}", level="down")

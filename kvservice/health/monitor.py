@@ -78,7 +78,7 @@ class Vitals:
         repairs: Callable[[], Repairs | None],
     ) -> None:
         node = self._node = replica.this_node
-        self._members = members
+        self.members = members
         self._supervisor = supervisor_of(members.name, os.environ)
         self._unit = unit_of(os.environ)
         self.roster = Roster(members.name, node.started_s, peers.liveness.is_up)
@@ -122,7 +122,7 @@ class Vitals:
     def cluster(self, is_tls: bool = False) -> ClusterState:
         """Return the state of the cluster. `is_tls` selects which of the members' addresses are shown."""
         facts, alarms = self.assess(is_tls)
-        verdict, identity = verdict_of(facts, alarms), self._members.cluster_id
+        verdict, identity = verdict_of(facts, alarms), self.members.cluster_id
         return ClusterState(
             cluster=ClusterName(identity, self._node.config.cluster_name or identity),
             node=facts.node,
@@ -150,8 +150,8 @@ class Vitals:
         return of_raft + self._reasons_to_avoid
 
     def _others_with_indexes(self) -> NodesWithIndexes:
-        configuration = self._members.configuration
-        others = [name for name in configuration.members if name != self._members.name]
+        configuration = self.members.configuration
+        others = [name for name in configuration.members if name != self.members.name]
         names = set(filter(self.roster.may_have_built_indexes, others))
         if is_granted(configuration.voters, names, configuration.outgoing):
             return NodesWithIndexes.MAJORITY
@@ -170,7 +170,7 @@ class Vitals:
 
     async def survey(self) -> KeySurvey:
         """Return the largest keys and the most frequent prefixes."""
-        return await self._survey.result()
+        return await self._survey.result(self._node.consensus.now_ms)
 
     async def snapshots(self) -> SnapshotList:
         """Return the snapshots of all members."""
@@ -186,7 +186,7 @@ class Vitals:
         is_compared = (group.agreement if name == facts.node else group.agreement_with(name)) != "unknown"
         last = report or self.roster.last_report(name)
         disk = report.disk if report else None
-        addresses = self._members.addresses_of(name)
+        addresses = self.members.addresses_of(name)
         return MemberState(
             name=name,
             voter=member.is_voter,
@@ -227,11 +227,11 @@ class Vitals:
 
     def _facts(self, own: Report, now_s: float, is_tls: bool) -> Facts:
         leader = self._node.consensus.leader_id
-        members = self.roster.members(self._members.configuration, own, leader, monotonic())
+        members = self.roster.members(self.members.configuration, own, leader, monotonic())
         # The Raft core still names a leader that has just died, so check that the leader is up.
         leader = next((one.name for one in members if one.is_up and one.name == leader), None)
         backups = self._node.machine.context.tables.of(BackupTable).backups
-        at = self._members.own
+        at = self.members.own
         grpc_tls, resp_tls = (at.grpc_tls, at.resp_tls) if is_tls else ("", "")
         host, port = endpoint_of(resp_tls or at.resp)
         shards, plan = summary_of(self._node.shard_map), self._node.shard_map.plan
@@ -239,7 +239,7 @@ class Vitals:
             self._progress, self._moved_s = progress, now_s
         return Facts(
             now_s=now_s,
-            node=self._members.name,
+            node=self.members.name,
             own=own,
             members=members,
             leader=leader,
@@ -250,7 +250,7 @@ class Vitals:
             backup_s=backups[0].log_time_ms / 1000 if backups else None,
             supervisor=self._supervisor,
             unit=self._unit,
-            cluster_id=self._members.cluster_id,
+            cluster_id=self.members.cluster_id,
             shards=shards,
             moved_s=self._moved_s,
             importing=self._node.machine.context.tables.of(ImportTable).running,

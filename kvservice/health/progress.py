@@ -58,6 +58,7 @@ class ProgressMeter:
             writes_slowed_for=self._replica.throttle.slowed_for,
             blocked_by=LARGE_WRITE if is_sending else self._blocked_by(lag_s),
             clock_off_s=round(node.log_time.off_ms() / 1000),
+            log_ahead_s=node.log_time.ahead_ms // 1000 if node.is_leader else 0,
             link_errors={name: error for name in self._others() if (error := self._link_error(name))},
         )
 

@@ -39,6 +39,8 @@ class Progress(Struct, frozen=True, omit_defaults=True):
     """The command for which all others wait: CLIENT PAUSE, a script, a long command or a large write."""
     clock_off_s: int = 0
     """How far the node's clock is ahead of the other voters', or behind if negative; 0 unless it is wrong."""
+    log_ahead_s: int = 0
+    """Set by the leader only: how far the log's time is ahead of the clocks; 0 unless that is far."""
     link_errors: dict[str, str] = {}
     """The last error of each link that does not work, by the member at its other end."""
 

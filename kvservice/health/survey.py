@@ -83,9 +83,9 @@ class KeyWalk:
             prefixes = Counter(dict(prefixes.most_common(PREFIXES_COUNTED // 2)))
         self._prefixes[database.index] = prefixes
 
-    def result(self) -> KeySurvey:
+    def result(self, now_ms: int = 0) -> KeySurvey:
         """Return the results. The keys are looked up again, so a deleted key is not shown."""
-        big, now_ms = [], int(time() * 1000)
+        big, now_ms = [], max(now_ms, self._machine.context.clock.stamp_ms)
         for _, db, key in self._largest:
             database, slot = self._machine.databases[db], slot_of(key)
             if (size := key_bytes(database, key)) is not None:
@@ -120,7 +120,7 @@ class Survey:
         self._task: asyncio.Task[None] | None = None
         self._looked_s = self._fresh_until_s = 0.0
 
-    async def result(self) -> KeySurvey:
+    async def result(self, now_ms: int = 0) -> KeySurvey:
         """Return the newest complete result, or the partial result of the first scan."""
         self._looked_s = monotonic()
         if self._walk is None or (self._walk.is_complete and self._looked_s >= self._fresh_until_s):
@@ -129,7 +129,7 @@ class Survey:
             if self._task is None or self._task.done():
                 self._task = asyncio.create_task(self._run(self._walk))
             await asyncio.wait([self._task], timeout=WAIT_SECONDS)
-        return (self._finished or self._walk).result()
+        return (self._finished or self._walk).result(now_ms)
 
     async def _run(self, walk: KeyWalk) -> None:
         while monotonic() - self._looked_s < LOOK_SECONDS:

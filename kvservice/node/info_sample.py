@@ -53,7 +53,7 @@ class Reading:
         self.libraries = self.context.tables.of(Libraries)
         self.leases = self.context.tables.of(LeaseTable)
         self.now_s = time.time()
-        self.now_ms = max(int(self.now_s * 1000), self.context.clock.stamp_ms)
+        self.now_ms = max(node.consensus.now_ms, self.context.clock.stamp_ms)
         self.uptime_s = max(0, int(self.now_s - node.started_s))
 
     @cached_property

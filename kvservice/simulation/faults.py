@@ -18,6 +18,7 @@ from itertools import combinations, pairwise, permutations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kvservice.simulation.clock_faults import clock_ahead, clock_behind, correct_clocks, set_back, step_clock
 from kvservice.simulation.disk import EIO, SECTOR_BYTES
 from kvservice.simulation.network import Weather
 from kvservice.simulation.old_copies import old_copy
@@ -210,15 +211,6 @@ def failing_call(world: Cluster) -> bool:
 def _mend_disk(host: NodeHost) -> None:
     host.disk_factor = 1
     host.disk.is_full = False
-
-
-def step_clock(world: Cluster) -> bool:
-    """Set a clock, forward or back, by up to an hour."""
-    host = world.random.choice(world.members())
-    span_ms = world.random.choice((500, 20_000, 3_600_000))
-    host.offset_ms += world.random.randrange(-span_ms, span_ms)
-    world.timeline.clock_stepped(host.offset_ms)
-    return True
 
 
 def take_snapshots(world: Cluster) -> bool:
@@ -415,6 +407,10 @@ FAULTS: Final[dict[str, Fault]] = {
     "full disk": full_disk,
     "disk error": failing_call,
     "clock step": step_clock,
+    "clock ahead": clock_ahead,
+    "clock behind": clock_behind,
+    "clocks corrected": correct_clocks,
+    "time set back": set_back,
     "snapshot": take_snapshots,
     "transfer": transfer,
     "rot": rot,

@@ -18,6 +18,7 @@ from itertools import chain, count
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvservice.commands.internal.clocks import is_set_back
 from kvservice.errors import NewerVersionNeeded, NotAppliedError, OutcomeUnknownError, ScriptStopped, TransactionAborted
 from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply
 from kvservice.simulation import field_models
@@ -110,6 +111,8 @@ def field_command(random: Random, key: bytes, ttl_ms: int, now_ms: int, value: C
 
 def result_of(command: Sequence[bytes], reply: Reply) -> Answer:
     """Convert a reply to the form that simulation/field_models returns."""
+    if isinstance(reply, ErrorReply) and "set-time-back" in reply.cause.text:
+        return field_models.REFUSED
     result = answer_of(command, reply)
     if command[0] in (b"HKEYS", b"HRANDFIELD") and isinstance(result, tuple):
         return tuple(sorted(result, key=repr))
@@ -130,7 +133,7 @@ class Record:
     def __init__(self, key: bytes) -> None:
         self.key = key
         self.operations: list[Operation] = []
-        self.last_tick = (-1, False)
+        self.last_tick = (-1, False, 0)
         """The timestamp of the last entry in the history, and whether that entry names the key."""
         self.taken = 0
         self.waiting = 0
@@ -189,20 +192,22 @@ class Hashes:
 
     def _applied(self, entry: Entry) -> None:
         self._named = {self.tag + name for name in KEY.findall(entry.payload)}
+        if sets_back := is_set_back(entry.payload):
+            self._named = set(self.records)
         for key, record in self.records.items():
             # Without a client that waits, an entry matters only if it may hold a write whose outcome is unknown.
             if record.waiting or key in self._named:
                 self._tick(record)
-            if key in self._named and RECLAIMING in entry.payload:
+            if key in self._named and (sets_back or RECLAIMING in entry.payload):
                 record.operations.append(
                     Operation("log", next(self._moments), None, ((field_models.RECLAIM, key),), None)
                 )
 
     def _tick(self, record: Record) -> None:
-        stamp_ms, names_key = now = self.timeline.stamp_ms, record.key in self._named
+        stamp_ms, names_key, ahead_ms = now = self.timeline.stamp_ms, record.key in self._named, self.timeline.ahead_ms
         if now != record.last_tick:
             record.last_tick = now
-            command = field_models.tick(record.key, stamp_ms, names_key=names_key)
+            command = field_models.tick(record.key, stamp_ms, names_key=names_key, ahead_ms=ahead_ms)
             record.operations.append(Operation("log", next(self._moments), next(self._moments), (command,), (None,)))
 
     def call(self, record: Record, commands: Commands, since_us: int, *, is_last: bool = False) -> Call:

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Any, Final, NamedTuple
 
 from kvservice.simulation.history import Args
@@ -30,6 +30,7 @@ NO_FIELD: Final = -2
 NO_DEADLINE: Final = -1
 IMPOSSIBLE: Final = b"impossible at this point of the log"
 """A result that no command has."""
+REFUSED: Final = b"between the clocks and the time of the log"
 UNITS: Final = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
 """For each way to give a deadline: the milliseconds of its unit, and whether it is relative."""
 
@@ -43,6 +44,8 @@ class State(NamedTuple):
     fields: tuple[tuple[bytes, bytes, int], ...] = ()
     """The name, value and deadline of each field, sorted."""
     exists: bool = False
+    ahead_ms: int = 0
+    """How far before ``now_ms`` an absolute time is refused, because the log's time is ahead of the clocks."""
 
 
 class Between:
@@ -67,7 +70,7 @@ class Hash:
     """A hash while one command runs on it."""
 
     def __init__(self, state: State, alive_at_ms: int, clocks_ms: tuple[int, int]) -> None:
-        self.now_ms = state.now_ms
+        self.now_ms, self._ahead_ms = state.now_ms, state.ahead_ms
         self._clocks_ms = clocks_ms
         has_ended = 0 < state.deadline_ms <= alive_at_ms
         alive = [] if has_ended else [field for field in state.fields if not 0 < field[2] <= alive_at_ms]
@@ -84,7 +87,7 @@ class Hash:
     def state(self, is_writable: bool) -> State:
         """Return the hash as a value of the model."""
         fields = tuple(sorted((name, value, self.deadlines[name]) for name, value in self.values.items()))
-        return State(self.now_ms, is_writable, self.deadline_ms, fields, self.exists)
+        return State(self.now_ms, is_writable, self.deadline_ms, fields, self.exists, self._ahead_ms)
 
     def put(self, name: bytes, value: bytes, *, keeps_deadline: bool) -> None:
         """Set the value of a field."""
@@ -103,6 +106,13 @@ class Hash:
         """Return the deadline that EX, PX, EXAT or PXAT gives."""
         unit_ms, is_relative = UNITS[option]
         return int(amount) * unit_ms + (self.now_ms if is_relative else 0)
+
+    def refuses(self, args: Args) -> bool:
+        """Return whether a command has an absolute time between the clocks and the log's time."""
+        absolute = {b"HEXPIREAT": b"EXAT", b"HPEXPIREAT": b"PXAT"}
+        pairs = [(absolute[args[0]], args[2])] if args[0] in absolute else pairwise(args)
+        times_ms = [self.deadline_of(*pair) for pair in pairs if pair[0] in absolute.values()]
+        return any(self.now_ms - self._ahead_ms < time_ms <= self.now_ms for time_ms in times_ms)
 
     def reported(self, deadline_ms: int, option: bytes) -> int | Between:
         """Return a deadline in the form that an option takes it. Seconds are rounded up."""
@@ -256,23 +266,28 @@ def timed(command: Sequence[bytes], earliest_ms: int, latest_ms: int) -> Args:
     return (*command, b"%d" % earliest_ms, b"%d" % latest_ms)
 
 
-def tick(key: bytes, stamp_ms: int, *, names_key: bool) -> Args:
+def tick(key: bytes, stamp_ms: int, *, names_key: bool, ahead_ms: int = 0) -> Args:
     """Return what a history has for a log entry."""
-    return TICK, key, b"%d" % stamp_ms, b"%d" % names_key
+    return TICK, key, b"%d" % stamp_ms, b"%d" % names_key, b"%d" % ahead_ms
 
 
 def _tick(state: State | None, args: Args) -> tuple[State, None]:
     now_ms = int(args[2])
-    return Hash((state or State())._replace(now_ms=now_ms), now_ms, (0, 0)).state(args[3] == b"1"), None
+    moved = (state or State())._replace(now_ms=now_ms, ahead_ms=int(args[4]))
+    return Hash(moved, now_ms, (0, 0)).state(args[3] == b"1"), None
 
 
 def _reclaim(state: State | None, _args: Args) -> tuple[State | None, None]:
-    return (State(state.now_ms, True) if state and state.is_writable and not state.fields else state), None
+    if state and state.is_writable and not state.fields:
+        return State(state.now_ms, True, ahead_ms=state.ahead_ms), None
+    return state, None
 
 
 def _run(hash_: Hash, args: Args) -> object:
     if args[0] in READS or not args[0].startswith(b"H"):
         return COMMANDS[args[0]](hash_, args)
+    if hash_.refuses(args):
+        return REFUSED
     hash_.reclaim()
     result = COMMANDS[args[0]](hash_, args)
     hash_.reclaim()

@@ -57,6 +57,7 @@ class LastingFaults:
         self._may_fail = (len(self._able) - 1) // 2
         self._first_term = self._term()
         self._terms_max = 0
+        self._has_wrong_clock = any(process.node.log_time.off_ms() for process in self._processes())
         self._outage_us_max = OUTAGE_US_MAX
         self._has_majority = True
         self._written_us = world.clock.now_us
@@ -192,7 +193,8 @@ class LastingFaults:
         return max((process.node.term for process in self._processes()), default=0)
 
     def _check(self) -> None:
-        if (terms := self._term() - self._first_term) > self._terms_max:
+        # A leader whose clock is wrong hands over, even if it has only just been elected.
+        if (terms := self._term() - self._first_term - self._has_wrong_clock) > self._terms_max:
             raise RuleBroken("bounded terms", f"{terms} new terms, where {self._terms_max} would be enough")
         if self._has_majority and (outage_us := self._clock.now_us - self._written_us) > self._outage_us_max:
             raise RuleBroken("progress", f"a majority is able, and no write commits for {outage_us // SECOND_US} s")

@@ -118,7 +118,7 @@ class SlotTimeline(Timeline):
     def _shard_applies(self, number: int, entry: Entry) -> None:
         # A target whose time is behind does not take the slot before it has caught up.
         if number == self._holder() and (stamp_ms := self._timelines[number].stamp_ms) >= self.stamp_ms:
-            self.stamp_ms = stamp_ms
+            self.stamp_ms, self._note = stamp_ms, (self._timelines[number].ahead_ms, stamp_ms)
             for listener in self.listeners:
                 listener(entry)
 

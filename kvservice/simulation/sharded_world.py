@@ -170,7 +170,7 @@ class Shard(World):
     def _skew_clocks(self, latest_offset_ms: int) -> None:
         for host in self.hosts.values():
             host.offset_ms = latest_offset_ms - self.random.randrange(SKEW_MS)
-            self.timeline.clock_stepped(host.offset_ms)
+            self.timeline.clock_stepped(host.name, host.offset_ms)
 
     def peer_address(self, name: str) -> str:
         """Return where other shards reach a host."""

@@ -163,12 +163,12 @@ class StateDigests:
         self.failures = self._answers = 0
         self._high = _extend(self._high, entry)
         self._low = crc32(entry, self._low)
-        if stamp_ms // 1000 > self._second:
+        if stamp_ms // 1000 != self._second:
             self._second = stamp_ms // 1000
             self._check(index, stamp_ms, payload)
 
     def _check(self, index: int, stamp_ms: int, payload: bytes) -> None:
-        if index - self._read_index >= ROTATION_ENTRIES or self._second - self._read_second >= ROTATION_SECONDS:
+        if index - self._read_index >= ROTATION_ENTRIES or abs(self._second - self._read_second) >= ROTATION_SECONDS:
             self._read_index = index
             self._read_second = self._second
             reading = Reading(self._databases, stamp_ms, index)

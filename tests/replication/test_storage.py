@@ -89,14 +89,14 @@ def test_recovery_of_empty_wal_returns_index_and_term_zero() -> None:
     assert opened(FaultyDisk()).recover(0, 0) == LogEnd(0, 0, HardState(0, ""), term_runs=((0, 0),))
 
 
-def test_wal_recovery_returns_last_index_hard_state_and_latest_timestamp() -> None:
+def test_wal_recovery_returns_last_index_hard_state_and_last_timestamp() -> None:
     disk = FaultyDisk()
     storage = opened(disk)
     storage.append(HardState(1, "n1"), [entry(1)], 0, 1)
     storage.append(HardState(2, "n1"), [replace(entry(2, term=2), stamp_ms=9000), entry(3, term=2)], 0, 2)
     storage.wal.write_queued()
     again = opened(disk.after_kill())
-    assert again.recover(0, 0) == LogEnd(3, 2, HardState(2, "n1"), 9000, 0, ((0, 0), (1, 1), (2, 2)))
+    assert again.recover(0, 0) == LogEnd(3, 2, HardState(2, "n1"), 1003, 0, ((0, 0), (1, 1), (2, 2)))
     assert again.last_index == 3
     assert [found.index for found in again.entries(1, 3)] == [1, 2, 3]
 
@@ -300,7 +300,7 @@ def test_wal_recovery_returns_terms_of_retained_entries_before_snapshot() -> Non
     assert opened(disk).recover(40, 4).term_runs == tuple((index, index // 10) for index in range(10, 100, 10))
     assert opened(disk).recover(9, 1).term_runs[:2] == ((9, 1), (20, 2))
     assert opened(disk).recover(9, 0).term_runs[:3] == ((9, 0), (10, 1), (20, 2))
-    assert opened(disk).recover(9, 2) == LogEnd(9, 2, HardState(2, ""), 1099, 9, ((9, 2),))
+    assert opened(disk).recover(9, 2) == LogEnd(9, 2, HardState(2, ""), 0, 9, ((9, 2),))
 
 
 def test_log_started_from_received_snapshot_recovers_after_its_first_segment_is_purged() -> None:

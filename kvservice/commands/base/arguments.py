@@ -11,9 +11,11 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.commands.base import long_double
+from kvservice.commands.base.absolute_times import check_time
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX, STRING_BYTES_MAX, compact
 from kvservice.protocol.table import Args
+from kvservice.state_machine.context import Context
 from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
@@ -80,12 +82,14 @@ def check_length(size: int, added: int, bytes_max: int | None = None) -> None:
         raise RequestError(TOO_LONG)
 
 
-def expiry_of_option(word: bytes, text: bytes, now_ms: int, command: str) -> int:
-    """Return the expiry time in ms that an option such as ``EX 10`` means at ``now_ms``. Raise RequestError."""
+def expiry_of_option(ctx: Context, word: bytes, text: bytes, command: str) -> int:
+    """Return the expiry time in ms that an option such as ``EX 10`` means. Raise RequestError."""
     amount_ms = integer(text) * UNIT_MS[word]
-    expiry_ms = amount_ms + now_ms if word in RELATIVE else amount_ms
+    expiry_ms = amount_ms + ctx.clock.now_ms if word in RELATIVE else amount_ms
     if amount_ms <= 0 or expiry_ms > INT64_MAX:
         raise RequestError(f"invalid expire time in '{command}' command")
+    if word not in RELATIVE:
+        check_time(ctx, expiry_ms)
     return expiry_ms
 
 
@@ -103,11 +107,11 @@ class StringOptions:
         """One of ``COMPARISONS``, or empty."""
         self.operand = b""
 
-    def expiry_time(self, now_ms: int, command: str) -> int | None:
+    def expiry_time(self, ctx: Context, command: str) -> int | None:
         """Return the requested expiry time in ms, or None if there is none. Raise RequestError."""
         if not self.expire_word:
             return None
-        return expiry_of_option(self.expire_word, self.expire_text, now_ms, command)
+        return expiry_of_option(ctx, self.expire_word, self.expire_text, command)
 
 
 def string_options(args: Args, start: int, allowed: frozenset[bytes]) -> StringOptions:

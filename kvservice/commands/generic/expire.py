@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvservice.commands.base.absolute_times import check_time
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
@@ -38,6 +39,8 @@ def expirer(name: str, unit_ms: int, relative: bool) -> Handler:
             raise RequestError(f"invalid expire time in '{name}' command")
         if relative:
             expiry_ms += now_ms
+        else:
+            check_time(ctx, expiry_ms)
         key = args[1]
         if ctx.db.get(key) is None:
             return 0

@@ -96,6 +96,15 @@ def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: S
     return removed
 
 
+def remove_expired_fields(ctx: Context) -> None:
+    """Remove all expired fields of the selected database, which must store no expired key."""
+    db = ctx.db
+    for key, _earliest_ms in each(db.expiring_hashes.range(0, db.expiring_hashes.below(ctx.clock.expired_ms + 0.5))):
+        fields = db.opened(key)
+        assert type(fields) is ExpiringHash
+        _remove(ctx, key, fields, len(fields))
+
+
 @command.internal(
     EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1), slot_keys=in_any_slots, changes=lambda args: args[2:]
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvservice.commands.base.absolute_times import check_time
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import RequestError
 from kvservice.protocol.table import Args
@@ -31,6 +32,8 @@ def deadline_in(ctx: Context, args: Args, at: int, unit: bytes) -> int:
     deadline_ms = number * unit_ms + (ctx.clock.now_ms if is_relative else 0)
     if deadline_ms > DEADLINE_MAX_MS:
         raise RequestError(f"invalid expire time in '{args[0].decode().lower()}' command")
+    if not is_relative:
+        check_time(ctx, deadline_ms)
     return deadline_ms
 
 

@@ -40,6 +40,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan, Shard, ShardState
+from kvservice.state_machine.tables.clocks import ClockTable
 from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.indexes import IndexTable
 from kvservice.state_machine.tables.leases import LeaseTable
@@ -71,7 +72,7 @@ def _prepare(context: Context, args: Args) -> Reply:
     _check_no_indexes(context)
     home = Shard(HOME, args[1].decode(), _addresses(args[2:]), ShardState.ACTIVE)
     # Starting at the log's time keeps versions and epochs above those that a retired shard has from before UNPREPARE.
-    first = context.clock.stamp_ms
+    first = context.clock.stamp_ms + context.tables.of(ClockTable).set_back_ms
     table.begin(HOME, Plan(first, (home,), bytes(SLOTS), first, is_done=True), first)
     return first
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvservice.commands.base.absolute_times import check_time
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import opened, read
 from kvservice.commands.base.declare import CommandGroup
@@ -217,7 +218,7 @@ def xclaim(ctx: Context, args: Args) -> Reply:
             ids.append(id_of(text))
         except RequestError:
             break  # The options begin.
-    options = _options_of(args, 5 + len(ids), ctx.clock.now_ms)
+    options = _options_of(args, 5 + len(ids), ctx)
     is_further = options.last_id > group.last_id
     if is_further:
         group.last_id = options.last_id
@@ -243,7 +244,8 @@ class ClaimOptions:
         self.wants_ids = False
 
 
-def _options_of(args: Args, at: int, now_ms: int) -> ClaimOptions:
+def _options_of(args: Args, at: int, ctx: Context) -> ClaimOptions:
+    now_ms = ctx.clock.now_ms
     options = ClaimOptions(now_ms)
     words = iter(args[at:])
     for word in words:
@@ -260,8 +262,11 @@ def _options_of(args: Args, at: int, now_ms: int) -> ClaimOptions:
             number = integer(text, f"Invalid {name.decode()} option argument for XCLAIM")
             if name == b"RETRYCOUNT":
                 options.times = number
+            elif name == b"IDLE":
+                options.time_ms = now_ms - number
             else:
-                options.time_ms = now_ms - number if name == b"IDLE" else number
+                check_time(ctx, number)
+                options.time_ms = number
     if not 0 <= options.time_ms <= now_ms:
         # The clocks of clients may differ from the log's.
         options.time_ms = now_ms

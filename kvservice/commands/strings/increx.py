@@ -162,11 +162,11 @@ def _options_of(args: Args) -> Options:
     return options
 
 
-def _expiry_time(options: Options, now_ms: int) -> int | None:
+def _expiry_time(ctx: Context, options: Options) -> int | None:
     """Return the expiry time that the options ask for, or None. Raise RequestError."""
     for word in UNIT_MS:
         if word in options:
-            return expiry_of_option(word, options[word], now_ms, "increx")
+            return expiry_of_option(ctx, word, options[word], "increx")
     if b"ENX" in options:
         raise RequestError("ENX flag requires an expiration")
     return None
@@ -186,7 +186,7 @@ def increx(ctx: Context, args: Args) -> Reply:
     key, db = args[1], ctx.db
     options = _options_of(args)
     increment = _Floats(options) if b"BYFLOAT" in options else _Integers(options)
-    expiry_ms = _expiry_time(options, ctx.clock.now_ms)
+    expiry_ms = _expiry_time(ctx, options)
     current = current_string(ctx, key)
     text = number_text_of(current)
     reply, value = increment.add_to(text, saturates=b"SATURATE" in options)

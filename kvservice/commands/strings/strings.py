@@ -115,7 +115,7 @@ def set_with_options(ctx: Context, args: Args) -> Reply:
     """Store a string if its condition holds, with an expiry time, and return the old value if GET was given."""
     key = args[1]
     options = string_options(args, 3, SET_WORDS if ctx.tables.level >= LEVEL_3 else RELEASED_SET_WORDS)
-    expiry_ms = options.expiry_time(ctx.clock.now_ms, "set")
+    expiry_ms = options.expiry_time(ctx, "set")
     words = options.words
     reply: Reply = OK
     refused: Reply = None
@@ -173,7 +173,7 @@ def setnx(ctx: Context, args: Args) -> Reply:
 )  # fmt: skip
 def setex(ctx: Context, args: Args) -> Reply:
     """Stores a string with a TTL in seconds."""
-    set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"EX", args[2], ctx.clock.now_ms, "setex"))
+    set_until(ctx, args[1], compact(args[3]), expiry_of_option(ctx, b"EX", args[2], "setex"))
     return OK
 
 
@@ -184,7 +184,7 @@ def setex(ctx: Context, args: Args) -> Reply:
 )  # fmt: skip
 def psetex(ctx: Context, args: Args) -> Reply:
     """Stores a string with a TTL in milliseconds."""
-    set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"PX", args[2], ctx.clock.now_ms, "psetex"))
+    set_until(ctx, args[1], compact(args[3]), expiry_of_option(ctx, b"PX", args[2], "psetex"))
     return OK
 
 
@@ -221,7 +221,7 @@ def getex(ctx: Context, args: Args) -> Reply:
     value = read_string(ctx, key)
     if value is None:
         return None
-    expiry_ms = options.expiry_time(ctx.clock.now_ms, "getex")
+    expiry_ms = options.expiry_time(ctx, "getex")
     reply = whole_text(ctx, value)
     event = b""
     if expiry_ms is not None:
@@ -344,8 +344,8 @@ def msetex(ctx: Context, args: Args) -> Reply:
     if end > len(args):
         raise RequestError("wrong number of key-value pairs")
     options = string_options(args, end, MSETEX_WORDS)
-    db, now_ms, positions = ctx.db, ctx.clock.now_ms, range(2, end, 2)
-    expiry_ms = options.expiry_time(now_ms, "msetex")
+    db, positions = ctx.db, range(2, end, 2)
+    expiry_ms = options.expiry_time(ctx, "msetex")
     must_exist = b"XX" in options.words
     if (must_exist or b"NX" in options.words) and any(
         (db.get(args[position]) is not None) != must_exist for position in each(positions)

@@ -42,6 +42,13 @@ class BackupTable:
         newest = Backup(target, snapshot_index, size_bytes, known[0].time_ms if known else now_ms, log_index, now_ms)
         self.backups = [newest, *(backup for backup in self.backups if backup not in known)][:BACKUPS_MAX]
 
+    def set_back(self, _by_ms: int, to_ms: int) -> None:
+        """Count later reports as made at ``to_ms``."""
+        self.backups = [
+            backup._replace(time_ms=min(backup.time_ms, to_ms), log_time_ms=min(backup.log_time_ms, to_ms))
+            for backup in self.backups
+        ]
+
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""

@@ -14,7 +14,8 @@ Once the log has passed its deadline, a lease does not exist for any command. Th
 (dispatch/leader/expired_leases), and its locks go to the next waiters.
 
 Guarantees: lease numbers and lock tokens only grow, even after a restore from an old backup, because they are never
-below the log's time in ms. No token is issued twice. The digest is updated only when a lease changes.
+below the log's time in ms, plus all by which that was set back. No token is issued twice. The digest is updated only
+when a lease changes.
 Leaves to the caller: checking with ``live`` that a lease has not expired before using it.
 Reference: etcd's leases.
 """
@@ -29,6 +30,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import google_crc32c
 
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
+from kvservice.keyspace.pausing import pause
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS
 from kvservice.state_machine.tables.locks import Lock, Locks
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
@@ -51,6 +53,9 @@ PARTS_MAX: Final = 500
 """A batch of expired leases is full at this many keys and locks: about 2 ms."""
 DEADLINES_SPARE: Final = 64
 """The heap is rebuilt when it has this many entries more than twice the number of leases."""
+
+SET_BACK: Final = "set back"
+"""Marks the record of how far the log's time was set back."""
 
 Place = tuple[int, bytes]
 """Database and key."""
@@ -90,7 +95,7 @@ class LeaseTable:
         """The lease that each key was attached to. Some of these keys are detached by now."""
         self._attached: dict[int, dict[Place, None]] = {}
         """The same keys by lease; only for leases that have any."""
-        self._last_number = 0
+        self._last_number = self._set_back_ms = 0
         self._deadlines: list[tuple[int, int]] = []
         """A heap of (current or earlier deadline, lease number), one entry per lease. Local to this node."""
         self._digest = 0
@@ -109,7 +114,7 @@ class LeaseTable:
 
     def new_number(self, stamp_ms: int) -> int:
         """Return a number greater than all before."""
-        self._last_number = max(self._last_number + 1, stamp_ms)
+        self._last_number = max(self._last_number + 1, stamp_ms + self._set_back_ms)
         return self._last_number
 
     def grant(self, ttl_ms: int, stamp_ms: int, owner: bytes = b"") -> Lease:
@@ -137,7 +142,24 @@ class LeaseTable:
 
     def renew(self, lease: Lease, stamp_ms: int, databases: Sequence[Database]) -> None:
         """Restart the TTL of a live lease and of the keys that are still attached to it."""
-        deadline_ms = stamp_ms + lease.ttl_ms
+        self._move(lease, stamp_ms + lease.ttl_ms, databases)
+
+    def move_deadlines(self, by_ms: int, databases: Sequence[Database]) -> None:
+        """Move the deadlines of all leases and their keys, as the log's time is about to move."""
+        moved = 0
+        for lease in [*self._leases.values()]:
+            self._move(lease, lease.deadline_ms + by_ms, databases)
+            if (moved := moved + 1 + len(self._attached.get(lease.number, ()))) >= PARTS_MAX:
+                moved = 0
+                pause()
+        self._rebuild_deadlines()
+        self.on_due()
+
+    def set_back(self, by_ms: int, _to_ms: int) -> None:
+        """Let numbers go on from the old time."""
+        self._set_back_ms += by_ms
+
+    def _move(self, lease: Lease, deadline_ms: int, databases: Sequence[Database]) -> None:
         if deadline_ms == lease.deadline_ms:
             return
         gone = [
@@ -173,9 +195,12 @@ class LeaseTable:
             if self._deadlines:
                 self._first()
         if len(self._deadlines) > 2 * len(self._leases) + DEADLINES_SPARE:
-            self._deadlines = [(lease.deadline_ms, lease.number) for lease in self._leases.values()]
-            heapify(self._deadlines)
+            self._rebuild_deadlines()
         return self.locks.forget(number)
+
+    def _rebuild_deadlines(self) -> None:
+        self._deadlines = [(lease.deadline_ms, lease.number) for lease in self._leases.values()]
+        heapify(self._deadlines)
 
     def has_passed(self, number: int, stamp_ms: int) -> bool:
         """Return whether a lease is still in the table although it has expired by ``stamp_ms``."""
@@ -332,15 +357,16 @@ class LeaseTable:
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""
-        return self._digest + self._last_number + self.locks.digest
+        return self._digest + self._last_number + self._set_back_ms + self.locks.digest
 
     def records(self) -> list[Record] | chain[Record]:
         """Return the last number, then a record for each lease, each attached key in order, and each lock."""
+        set_back = [[SET_BACK, self._set_back_ms]] if self._set_back_ms else []
         if not self._last_number:
-            return []
+            return set_back
         places, numbers = [*self._places], [*self._places.values()]
         return chain(
-            [self._last_number],
+            [self._last_number, *set_back],
             (lease.record for lease in [*self._leases.values()]),
             ([number, [*place]] for number, place in zip(numbers, places, strict=True)),
             self.locks.records(),
@@ -351,6 +377,8 @@ class LeaseTable:
         match record:
             case int(number):
                 self._last_number = number
+            case [str(word), int(set_back_ms)] if word == SET_BACK:
+                self._set_back_ms = set_back_ms
             case [int(number), int(ttl_ms), int(deadline_ms)] if number not in self._leases:
                 self._add(Lease(number, ttl_ms, deadline_ms))
             case [int(number), int(ttl_ms), int(end_ms), bytes(owner), int(borrowed)] if number not in self._leases:
@@ -364,7 +392,7 @@ class LeaseTable:
         """Replace the content with that of another table."""
         self._leases, self._places, self._attached = other._leases, other._places, other._attached
         self._last_number, self._deadlines, self._numbers = other._last_number, other._deadlines, other._numbers
-        self._digest, self.bytes_used = other._digest, other.bytes_used
+        self._digest, self.bytes_used, self._set_back_ms = other._digest, other.bytes_used, other._set_back_ms
         self.locks.take(other.locks)
         self.on_due()
         self.on_taken()

@@ -64,6 +64,12 @@ class NotificationTable:
         self.watched_ms = watched_ms
         self._settle(stamp_ms)
 
+    def set_back(self, _by_ms: int, to_ms: int) -> None:
+        """Count later times as ``to_ms``. No expired key is stored at that point."""
+        self.watched_ms = min(self.watched_ms, to_ms)
+        if self.is_needed:
+            self.since_ms = min(self.since_ms, to_ms)
+
     def _settle(self, stamp_ms: int) -> None:
         if not self.letters and not self.watched_ms:
             self.since_ms = NEVER_MS

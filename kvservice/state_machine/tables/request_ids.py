@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 import google_crc32c
 
 from kvservice.errors import OutcomeUnknownError, RequestError
+from kvservice.keyspace.pausing import each_of
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
@@ -124,6 +125,13 @@ class RequestIdTable:
         self._answers, self.bytes_used, self.digest = other._answers, other.bytes_used, other.digest
         self._by_slot, self._newest_ms, self._owners = other._by_slot, other._newest_ms, other._owners
         self._late, self._late_heap, self._late_count = other._late, other._late_heap, other._late_count
+
+    def set_back(self, to_ms: int) -> None:
+        """Count later answers as given at ``to_ms``, or they would outlast all new ones."""
+        earlier = RequestIdTable()
+        for answer in each_of(self.answers()):
+            earlier.load(answer._replace(stamp_ms=min(answer.stamp_ms, to_ms)))
+        self.take(earlier)
 
     def __len__(self) -> int:
         return len(self._answers)

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import google_crc32c
 import msgspec
+from msgspec.structs import replace
 
 from kvservice.keyspace.slots import NO_SLOT, SLOTS, slot_of
 from kvservice.state_machine.shard_plan import HOME, Plan
@@ -150,6 +151,13 @@ class ShardTable:
         self._digest = None
         for listener in self.on_change:
             listener()
+
+    def set_back(self, by_ms: int, _to_ms: int) -> None:
+        """Let each hold of the plan keep its remaining time. The time is not set back while there is a parcel."""
+        if self.plan is not None and self.plan.holds and self.number == HOME:
+            holds = tuple((name, until_ms - by_ms) for name, until_ms in self.plan.holds)
+            self.plan = replace(self.plan, version=self.plan.version + 1, holds=holds)
+            self.changed()
 
     @property
     def digest(self) -> int:

@@ -3,8 +3,8 @@
 A key gets a version on request and loses it with its next change. Its next version is greater than every earlier
 version of any key. A version therefore shows whether a key has changed, but not when.
 
-A version is at least the log's time in microseconds. A cluster restored from a backup therefore does not reuse the
-numbers that the old cluster issued after the backup.
+A version is at least the log's time in microseconds, plus all by which that was set back. A cluster restored from a
+backup therefore does not reuse the numbers that the old cluster issued after the backup.
 
 Removing an expired key changes nothing here, because nodes do that at different times. Instead the caller checks
 whether the key exists, and creating it again is an ordinary change.
@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import google_crc32c
 
 from kvservice.keyspace.listeners import Interest
+from kvservice.keyspace.pausing import each_of
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from replication.wiring import unconnected
@@ -80,6 +81,7 @@ class VersionTable:
         """Only the databases in which some key has a version."""
         self._last = 0
         """The greatest version so far."""
+        self._set_back_ms = 0
         self.due_ms = NEVER_MS
         """Before this time ``forget_old`` has nothing to do."""
         self.interest = Interest(())
@@ -111,7 +113,7 @@ class VersionTable:
         """Return the version of an existing key, issuing one if necessary, and mark it as just read."""
         known = self.keys_in(index).get(key)
         if known is None:
-            version = self._last = max(self._last + 1, stamp_ms * 1000)
+            version = self._last = max(self._last + 1, (stamp_ms + self._set_back_ms) * 1000)
         else:
             version = known.version
             self._drop(known)
@@ -131,6 +133,15 @@ class VersionTable:
             if self.due_ms > stamp_ms:
                 return
             self._drop(oldest)
+
+    def set_back(self, by_ms: int, to_ms: int) -> None:
+        """Let versions go on from the old time, and count all later reads as made at ``to_ms``."""
+        self._set_back_ms += by_ms
+        for of_database in [*self._databases.values()]:
+            for noted in each_of([noted for noted in of_database.keys.values() if noted.noted_ms > to_ms]):
+                of_database.keys[noted.key] = earlier = noted._replace(noted_ms=to_ms)
+                of_database.digest += earlier.digest - noted.digest
+                self.due_ms = min(self.due_ms, _due_ms(earlier))
 
     def forget_slots(self, slots: Container[int]) -> None:
         """Drop the versions of the keys of some slots."""
@@ -209,20 +220,23 @@ class VersionTable:
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""
-        return self._last + sum([each.digest for each in self._databases.values()])
+        return self._last + self._set_back_ms + sum([each.digest for each in self._databases.values()])
 
     def records(self) -> Iterable[Record]:
-        """Return the greatest version so far, and one record for each key."""
+        """Return the greatest version so far, how far the time was set back, and one record for each key."""
+        set_back = [[self._set_back_ms]] if self._set_back_ms else []
         if not self._last:
-            return []
+            return set_back
         noted = [list(self._databases[index].keys.values()) for index in sorted(self._databases)]
-        return chain([self._last], map(list, chain.from_iterable(noted)))
+        return chain([self._last], set_back, map(list, chain.from_iterable(noted)))
 
     def load(self, record: Record) -> None:
         """Add a record of a snapshot."""
         match record:
             case int(last) if not self._last:
                 self._last = last
+            case [int(set_back_ms)]:
+                self._set_back_ms = set_back_ms
             case [int(index), bytes(key), int(version), int(noted_ms)] if (
                 0 < version <= self._last and key not in self.keys_in(index)
             ):
@@ -233,6 +247,7 @@ class VersionTable:
     def take(self, other: VersionTable) -> None:
         """Replace the content with that of another table."""
         self._databases, self._last, self.due_ms = other._databases, other._last, other.due_ms
+        self._set_back_ms = other._set_back_ms
         self._databases_changed()
 
 

@@ -300,3 +300,9 @@ def test_lag_of_an_index_counts_on_the_leader_or_on_a_majority(leader, lags_ms, 
     member = Member(*(Condition(index_backlogs_ms={7: ms} if ms else {}) for ms in lags_ms), leader=leader)
     member.run()
     assert member.replica.index_writers.deciding_backlogs_ms().get(7, 0) == expected_ms
+
+
+@pytest.mark.parametrize("other", [CLOCK_OFF, BEHIND, SLOW, HUNG, Condition(has_handed_over=True)])
+def test_leader_with_a_wrong_clock_stays_unless_a_fit_voter_can_lead_and_delays_no_election(other):
+    leader = Member(Condition(is_clock_off=True, sync_ms=0), other, other).run(20)
+    assert (leader.transfers, "n1" in leader.raft.unfit) == ([], False)

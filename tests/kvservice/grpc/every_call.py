@@ -118,6 +118,7 @@ RIGHT: Final[dict[str, Message]] = {
     "EndImport": migration_pb2.EndImportRequest(request_id="end"),
     "CompareMembers": repair_pb2.CompareMembersRequest(),
     "RepairMembers": repair_pb2.RepairMembersRequest(trusted="n1"),
+    "SetTimeBack": repair_pb2.SetTimeBackRequest(),
     "ListShards": shard_pb2.ListShardsRequest(),
     "PrepareShards": shard_pb2.PrepareShardsRequest(undo=True),
     "ServeShard": shard_pb2.ServeShardRequest(),

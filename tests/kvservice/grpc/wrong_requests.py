@@ -138,6 +138,7 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
     ("ReleaseDeadlines", "slot"): [(16_384, "slot")],
     ("CompareMembers", "limit"): [(1001, "limit")],
     ("RepairMembers", "trusted"): [("", "trusted"), ("a b", "trusted")],
+    ("SetTimeBack", "cluster_id"): [("another", "cluster_id")],
     ("PrepareShards", "undo"): [],
     ("ReadShards", "with_slots"): [],
     ("AdoptPlan", "version"): [],

@@ -153,6 +153,7 @@ ALARMS = [
     ({"n2": waiting(is_limiting_clients=True)}, ["n2 limits its clients to save memory"]),
     ({"n2": Report(is_upgrade_held=True)}, ["The upgrade is held"]),
     ({"n2": waiting(clock_off_s=-300)}, ["The clock of n2 is 5 minutes behind"]),
+    ({"n1": waiting(log_ahead_s=7200)}, ["The cluster's time is 2 hours ahead of its clocks"]),
     ({"n2": waiting(lag_s=5)}, ["n2 is far behind the leader"]),
     ({"n1": waiting(blocked_by="a script")}, ["n1 is blocked by a script"]),
     (cut("n1 n3") | {"gone": "n3", "n2": Report(hears=["n1", "n3"])}, ["n1 cannot reach n3"]),

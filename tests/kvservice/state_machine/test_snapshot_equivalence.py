@@ -30,7 +30,9 @@ SHARD_SEEDS = (6, 7)
 """These give the logs of shards 0 and 1. They are logs of their own, because shards refuse many other commands."""
 INDEX_SEED = 8
 """This log keeps an index and an alias, which random entries flush before they use them."""
-SEEDS = (*range(6), *SHARD_SEEDS, INDEX_SEED)
+CLOCK_SEED = 20
+"""This log's time is set back again and again."""
+SEEDS = (*range(6), *SHARD_SEEDS, CLOCK_SEED, INDEX_SEED)
 ENTRIES = 250
 SHARD_ENTRIES = 50
 FOLLOWED = 4
@@ -107,6 +109,10 @@ def compared(seed):
         if seed == INDEX_SEED:
             commands += map(words, ["SELECT 0", "FT.CREATE i SCHEMA n NUMERIC", "FT.ALIASADD al i"])
         stamp_ms += entries.pick([0, 1, 20, 200])
+        if seed == CLOCK_SEED and number % 25 == 10:
+            commands = [words("REDAN.NEEDS.NEWER.VERSION.8 8"), words("REDAN.TIME.AHEAD 6000")]
+        elif seed == CLOCK_SEED and number % 25 == 20:
+            commands, stamp_ms = [words(f"REDAN.TIME.BACK {stamp_ms} {stamp_ms - 6000}")], stamp_ms - 6000
         replies, expected = running.apply(stamp_ms, commands)
         for loaded_at, copy in (*recent, *lasting):
             assert copy.apply(stamp_ms, commands)[1] == expected, f"entry {number}, loaded at {loaded_at}: {commands}"

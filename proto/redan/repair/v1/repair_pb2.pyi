@@ -76,3 +76,17 @@ class LeftMember(_message.Message):
     name: str
     reason: str
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class SetTimeBackRequest(_message.Message):
+    __slots__ = ("cluster_id",)
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    def __init__(self, cluster_id: _Optional[str] = ...) -> None: ...
+
+class SetTimeBackResponse(_message.Message):
+    __slots__ = ("by_ms", "now_ms")
+    BY_MS_FIELD_NUMBER: _ClassVar[int]
+    NOW_MS_FIELD_NUMBER: _ClassVar[int]
+    by_ms: int
+    now_ms: int
+    def __init__(self, by_ms: _Optional[int] = ..., now_ms: _Optional[int] = ...) -> None: ...

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class RepairServiceStub:
-    """Compares and repairs members whose data has diverged. Any node accepts these calls, even if it has stopped serving or
-    there is no leader. They need a user with the rules `+@all ~* &*`.
+    """Compares and repairs members whose data has diverged, and corrects the cluster's time. Any node accepts the first two
+    calls, even if it has stopped serving or there is no leader. All need a user with the rules `+@all ~* &*`.
     """
 
     def __init__(self, channel):
@@ -46,11 +46,16 @@ class RepairServiceStub:
                 request_serializer=redan_dot_repair_dot_v1_dot_repair__pb2.RepairMembersRequest.SerializeToString,
                 response_deserializer=redan_dot_repair_dot_v1_dot_repair__pb2.RepairMembersResponse.FromString,
                 _registered_method=True)
+        self.SetTimeBack = channel.unary_unary(
+                '/redan.repair.v1.RepairService/SetTimeBack',
+                request_serializer=redan_dot_repair_dot_v1_dot_repair__pb2.SetTimeBackRequest.SerializeToString,
+                response_deserializer=redan_dot_repair_dot_v1_dot_repair__pb2.SetTimeBackResponse.FromString,
+                _registered_method=True)
 
 
 class RepairServiceServicer:
-    """Compares and repairs members whose data has diverged. Any node accepts these calls, even if it has stopped serving or
-    there is no leader. They need a user with the rules `+@all ~* &*`.
+    """Compares and repairs members whose data has diverged, and corrects the cluster's time. Any node accepts the first two
+    calls, even if it has stopped serving or there is no leader. All need a user with the rules `+@all ~* &*`.
     """
 
     def CompareMembers(self, request, context):
@@ -70,6 +75,15 @@ class RepairServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetTimeBack(self, request, context):
+        """Sets the time of this shard back to that of its voters' clocks, if it is more than five seconds ahead of them.
+        Returns when the leader has applied that. It must go to the leader, as the changes of ClusterService do, and can be
+        retried. Fails with FAILED_PRECONDITION if no majority of the clocks agrees, or while slots move.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RepairServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -83,6 +97,11 @@ def add_RepairServiceServicer_to_server(servicer, server):
                     request_deserializer=redan_dot_repair_dot_v1_dot_repair__pb2.RepairMembersRequest.FromString,
                     response_serializer=redan_dot_repair_dot_v1_dot_repair__pb2.RepairMembersResponse.SerializeToString,
             ),
+            'SetTimeBack': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetTimeBack,
+                    request_deserializer=redan_dot_repair_dot_v1_dot_repair__pb2.SetTimeBackRequest.FromString,
+                    response_serializer=redan_dot_repair_dot_v1_dot_repair__pb2.SetTimeBackResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'redan.repair.v1.RepairService', rpc_method_handlers)
@@ -92,8 +111,8 @@ def add_RepairServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RepairService:
-    """Compares and repairs members whose data has diverged. Any node accepts these calls, even if it has stopped serving or
-    there is no leader. They need a user with the rules `+@all ~* &*`.
+    """Compares and repairs members whose data has diverged, and corrects the cluster's time. Any node accepts the first two
+    calls, even if it has stopped serving or there is no leader. All need a user with the rules `+@all ~* &*`.
     """
 
     @staticmethod
@@ -140,6 +159,33 @@ class RepairService:
             '/redan.repair.v1.RepairService/RepairMembers',
             redan_dot_repair_dot_v1_dot_repair__pb2.RepairMembersRequest.SerializeToString,
             redan_dot_repair_dot_v1_dot_repair__pb2.RepairMembersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetTimeBack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.repair.v1.RepairService/SetTimeBack',
+            redan_dot_repair_dot_v1_dot_repair__pb2.SetTimeBackRequest.SerializeToString,
+            redan_dot_repair_dot_v1_dot_repair__pb2.SetTimeBackResponse.FromString,
             options,
             channel_credentials,
             insecure,
