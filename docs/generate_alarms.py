@@ -74,7 +74,7 @@ def _examples() -> Iterator[Facts]:
     for of_leader in (
         Report(not_ready=["not a member"]),
         Report(progress=Progress(commit_age_s=6, is_stalled=True)),
-        Report(progress=Progress(blocked_by=SCRIPT, is_limiting_clients=True)),
+        Report(progress=Progress(blocked_by=SCRIPT, is_limiting_clients=True, log_ahead_s=7200)),
         Report(progress=Progress(is_disk_full=True, writes_refused_for=("n1",))),
         Report(memory_bytes=GB, memory_bytes_max=GB, memory_limit_bytes=GB, policy="noeviction"),
     ):

@@ -60,7 +60,7 @@ class LogEnd(NamedTuple):
     last_term: int
     hard_state: HardState
     last_stamp_ms: int = 0
-    """The latest timestamp of any entry."""
+    """The timestamp of the last entry; 0 if there is none after the snapshot."""
     commit_index: int = 0
     """What is known to be committed: at least the snapshot."""
     term_runs: tuple[tuple[int, int], ...] = ()
@@ -328,8 +328,7 @@ class _Scan:
         self._last_index = index
         if entry.kind == EntryKind.CONFIGURATION and index > snapshot_index:
             self._configurations.append(entry)
-        if index > snapshot_index:
-            self._last_stamp_ms = max(self._last_stamp_ms, entry.stamp_ms)
+        self._last_stamp_ms = entry.stamp_ms
 
     def end(self) -> LogEnd:
         """Reconcile the records with the snapshot, and return what the log holds after it."""
@@ -357,7 +356,7 @@ class _Scan:
             last_index,
             runs.last_term,
             hard_state,
-            self._last_stamp_ms,
+            self._last_stamp_ms if last_index > snapshot_index else 0,
             max(self._committed, snapshot_index),
             tuple(runs.runs),
             tuple(self._configurations),

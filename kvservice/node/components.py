@@ -48,6 +48,10 @@ class ConsensusPort(Protocol):
     """The Raft node (replication/node)."""
 
     @property
+    def now_ms(self) -> int:
+        """The log's time, which does not follow this node's clock if that is wrong."""
+
+    @property
     def is_leader(self) -> bool:
         """Whether this node leads."""
 

@@ -265,6 +265,7 @@ class Event(StrEnum):
         "A repair was abandoned or will be retried; `error` says why. No data was replaced.",
     )
 
+    TIME_SET_BACK = "time_set_back", "`redan ctl set-time-back` has set the cluster's time to that of the clocks."
     CLOCK_STEPPED = (
         "clock_stepped",
         "The wall clock jumped. Check time synchronization.",

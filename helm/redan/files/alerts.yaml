@@ -304,7 +304,7 @@ groups:
           description: The other nodes of {{ $labels.job }} serve all keys without one. `redan ctl status` names them.
           runbook: "#only-some-nodes-need-a-password"
       - alert: RedanClockWrong
-        expr: max by (namespace, job, shard) (redan_alarms{alarm="clock_off"}) > 0
+        expr: max by (namespace, job, shard) (redan_alarms{alarm=~"clock_off|time_ahead"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -23,6 +23,7 @@ from typing import Final, TypeGuard, cast
 
 import anycrc  # type: ignore[import-untyped]
 
+from kvservice.commands.base.absolute_times import check_deadlines, check_time
 from kvservice.commands.base.arguments import SYNTAX_ERROR, check_length, integer
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import OF_VALUE, CommandGroup
@@ -293,6 +294,9 @@ def restore(ctx: Context, args: Args) -> Reply:
     if is_document(args[3]):
         ctx.expect(_length_of_document(args[3]) // CBOR_GROWTH_MAX)  # each byte of CBOR can be an element
     value = restored(args[3], ctx.thresholds, ctx.tables.level)
+    check_deadlines(ctx, value)
+    if expiry_ms:
+        check_time(ctx, expiry_ms)
     if expiry_ms and ctx.clock.is_due(expiry_ms):
         dropped(ctx, key)
         return OK

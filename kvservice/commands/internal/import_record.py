@@ -27,6 +27,7 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import Any, Final, cast
 
+from kvservice.commands.base.absolute_times import check_import
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
 from kvservice.commands.internal.importing import UNLIMITED
@@ -72,6 +73,7 @@ def _get(ctx: Context, _args: Args) -> Reply:
 def _begin(ctx: Context, args: Args) -> Reply:
     importer, address, source_id, mode = map(bytes, args[1:])
     table = ctx.tables.of(ImportTable)
+    check_import(ctx)
     if mode != FLUSH:
         if table.running is not None:
             raise ImportRefused("another import has just begun")

@@ -20,6 +20,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
+from kvservice.commands.base.absolute_times import check_import
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import closed, dropped, opened
 from kvservice.commands.base.declare import CommandGroup
@@ -88,6 +89,7 @@ class _Import:
     """The options of one import command, and the keys that it has skipped."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
+        check_import(ctx)
         self._ctx = ctx
         self.flags, self.key_bytes_max, self.value_bytes_max = map(int, args[1:4])
         self._expired = 0

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import gc
 import sys
-import time
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
@@ -182,9 +181,9 @@ def usage(call: ServerCall, args: Args) -> Reply | Pending:
     database, key = call.node.machine.databases[call.session.db], args[2]
     size_bytes = key_bytes(database, key)
     # A script cannot wait, and has a timestamp of its own. Only its session has the id 0.
-    if size_bytes is None or not call.session.id or database.peek(key, int(time.time() * 1000)) is not None:
+    if size_bytes is None or not call.session.id or database.peek(key, call.node.consensus.now_ms) is not None:
         return size_bytes
-    # The key has expired by this node's clock, but only the log can decide that.
+    # The key has expired by the current time, but only an entry can decide that.
     pending = Pending()
     call.service.ask(database.index, [[POSITION]], lambda _replies: pending.resolve(key_bytes(database, key)))
     return pending

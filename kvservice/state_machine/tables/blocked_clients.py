@@ -41,7 +41,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import google_crc32c
 
 from kvservice.errors import Overloaded
-from kvservice.keyspace.pausing import pause
+from kvservice.keyspace.pausing import each_of, pause
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
@@ -263,8 +263,7 @@ class BlockedClientTable:
         self._queued -= len(wait.keys)
         self.digest -= wait.digest
         if len(self._deadlines) > 2 * len(self._waits) + DEADLINES_SPARE:
-            self._deadlines = [(each.due_ms, each.name) for each in self._waits.values() if each.due_ms != NEVER_MS]
-            heapify(self._deadlines)
+            self._rebuild_deadlines()
         self._find_due()
         if not self._waits:
             self.on_use()
@@ -288,6 +287,22 @@ class BlockedClientTable:
         if due_ms != self.due_ms:
             self.due_ms = due_ms
             self.on_due()
+
+    def set_back(self, by_ms: int, _to_ms: int) -> None:
+        """Let each wait keep its remaining time and its place in line."""
+        for wait in each_of([wait for wait in self._waits.values() if wait.due_ms != NEVER_MS]):
+            self._waits[wait.name] = earlier = wait._replace(due_ms=wait.due_ms - by_ms)
+            self.digest += earlier.digest - wait.digest
+            for key in wait.keys:
+                self._by_place[wait.db, key][wait.name] = earlier
+            if wait.request_id:
+                self._by_request[as_sent(wait.request_id)][wait.name] = earlier
+        self._rebuild_deadlines()
+        self._find_due()
+
+    def _rebuild_deadlines(self) -> None:
+        self._deadlines = [(each.due_ms, each.name) for each in self._waits.values() if each.due_ms != NEVER_MS]
+        heapify(self._deadlines)
 
     def time_out(self, stamp_ms: int, request_ids: RequestIdTable, slot_for: Callable[[Sequence[bytes]], int]) -> None:
         """End the waits whose deadline is at or before ``stamp_ms``."""

@@ -2,11 +2,11 @@
 
 A table is a class with the methods of ``StateTable`` and one ``register`` call. That includes it in snapshots, the
 digest, DEBUG RELOAD and state transfers. Commands get it with ``context.tables.of(TheClass)``, and change it only while
-an entry is applied, so it is the same on every node.
+an entry is applied, so it is the same on every node. A table that stores a time also has ``set_back(by_ms, to_ms)``.
 
 Snapshot codes in use, which must never be reused: 1 feature level (below), 2 watched_keys, 3 scripts,
 4 cluster_settings, 5 libraries, 6 blocked_clients, 7 subscriptions, 8 notifications, 9 leases, 10 users, 12 backups,
-13 versions, 14 shards, 15 databases, 17 imports, 18 indexes, 32 voter_memory.
+13 versions, 14 shards, 15 databases, 17 imports, 18 indexes, 30 clocks, 32 voter_memory.
 
 Guarantees: while all tables are empty, the snapshot and the digest equal those of versions without tables.
 Leaves to the caller: registering before the first Machine is created (``node/commands/registry`` imports all commands).
@@ -108,6 +108,12 @@ class StateTables:
         return sum(
             [table.digest * (2 * TABLE_FORMATS[its_class].code + 1) for its_class, table in self._tables.items()]
         )
+
+    def set_back(self, by_ms: int, to_ms: int) -> None:
+        """Tell the tables that store a time that the log's time goes back (commands/internal/clocks)."""
+        for table in self._tables.values():
+            if hasattr(table, "set_back"):
+                table.set_back(by_ms, to_ms)
 
     def records(self) -> list[tuple[int, Iterable[Record]]]:
         """Return the content as it is now: the code of each table, and its records."""
