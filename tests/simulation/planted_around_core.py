@@ -223,10 +223,10 @@ def expires_by_the_local_clock() -> Planted:
 
 @contextmanager
 def time_stands_still_while_the_clock_is_behind() -> Planted:
-    """The log's time is the wall clock, and nothing else while that is behind the last stamp."""
+    """The log's time is the agreed time, and nothing else while that is behind the last stamp."""
 
     def now_ms(time: LogTime) -> int:
-        return max(time._wall_ms(), time.last_ms)
+        return max(time.agreed_ms() or 0, time.last_ms)
 
     with patch.object(LogTime, "now_ms", now_ms):
         yield
