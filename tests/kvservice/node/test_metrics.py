@@ -2,6 +2,7 @@
 
 import random
 import re
+from types import SimpleNamespace
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
@@ -121,6 +122,8 @@ def test_metrics_report_keyspace_memory_and_raft_state(scraped: Scraped) -> None
 def test_metrics_can_be_scraped_before_wal_and_raft_are_started() -> None:
     node = FakeThisNode()
     del node.consensus, node.snapshots
+    # Only the time is read, which the placeholder of a starting node has too.
+    node.consensus = SimpleNamespace(now_ms=0)
     text = generate_latest(node_registry(node, LoopLag())).decode()
     assert "redan_build_info{" in text
     assert "redan_raft_term" not in text
