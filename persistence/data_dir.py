@@ -17,6 +17,7 @@ Layout:
     LOCK         flock; holds the pid of its holder as text
     LEASES       empty; there while read leases are in use (kvservice/cluster/lease_note)
     PROMOTE      empty; the node is promoted by default if it is a learner (kvservice/cluster/promotion_note)
+    USERS        kvservice/process/user_files
     RESERVE      persistence.reserve
     wal/         persistence.segment
     snapshots/   persistence.snapshot_format
@@ -41,6 +42,7 @@ from google_crc32c import value
 
 from persistence.disk import Disk, read_file, write_file_atomically
 from persistence.errors import Damaged, DataDirIncompatible, DataDirInUse, DiskFailed, RestoreUnfinished
+from persistence.reserve import optional_writes
 from persistence.segment import list_segments
 
 FORMAT_VERSION = 2
@@ -56,6 +58,7 @@ RESTORING = "RESTORING"
 META = "META"
 LOCK = "LOCK"
 LEASES = "LEASES"
+USERS_COPY = "USERS"
 
 
 class Founding(NamedTuple):
@@ -64,8 +67,8 @@ class Founding(NamedTuple):
     cluster_id: str = ""
     claim: str = ""
     """The evidence that this was a mistake."""
-    has_keys: bool = False
-    """Whether the cluster had keys when that came to light."""
+    is_in_use: bool = False
+    """Whether the cluster had keys or other members when that came to light."""
 
 
 class Meta(NamedTuple):
@@ -181,7 +184,8 @@ class DataDir:
 
     def renew_generation(self) -> None:
         """Raise the generation by one. Raises `DiskFailed`."""
-        self._write(incarnation=self.meta.incarnation + 1)
+        with optional_writes():
+            self._write(incarnation=self.meta.incarnation + 1)
 
     def take_over_generations(self, last: int) -> None:
         """Count all generations up to ``last``, and the skipped ones, as this directory's own. Raises `DiskFailed`."""
@@ -189,7 +193,8 @@ class DataDir:
 
     def write_peer_generations(self, generations: Mapping[str, int]) -> None:
         """Replace the generations of the other members. Raises `DiskFailed`."""
-        self._write(peer_generations=generations)
+        with optional_writes():
+            self._write(peer_generations=generations)
 
     def write_founding(self, founding: Founding) -> None:
         """Replace the record of a founding. Raises `DiskFailed`."""
@@ -200,7 +205,7 @@ class DataDir:
         self._write(settings=settings)
 
     def abandon_cluster(self, cluster_id: str) -> None:
-        """Move the log and the snapshots into a folder named after their cluster. Raises `DiskFailed`."""
+        """Move the log, the snapshots and the users into a folder named after their cluster. Raises `DiskFailed`."""
         target = self.path / f"abandoned-{cluster_id}"
         self._disk.make_dirs(target)
         for directory in (self.wal, self.snapshots):
@@ -208,6 +213,8 @@ class DataDir:
             if directory.name not in self._disk.listdir(target):
                 self._disk.rename(directory, target / directory.name)
             self._disk.make_dirs(directory)
+        if USERS_COPY in self._disk.listdir(self.path):
+            self._disk.rename(self.path / USERS_COPY, target / USERS_COPY)
         self._disk.fsync_dir(target)
         self._disk.fsync_dir(self.path)
 

@@ -8,7 +8,9 @@ Leaves to the caller: choosing its size, and holding the lock of the data direct
 
 import os
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from errno import EDQUOT, ENOSPC
 from pathlib import Path
 from threading import Lock
@@ -22,6 +24,18 @@ STEP_BYTES: Final = 64 * 1024
 """The least that is given up: several blocks on any file system."""
 META_BYTES: Final = 4 * STEP_BYTES
 """For the small files at the top of the data directory, which every start rewrites."""
+
+_is_optional: Final = ContextVar("is_optional", default=False)
+
+
+@contextmanager
+def optional_writes() -> Iterator[None]:
+    """Let the writes of a block fail on a full disk. They can wait, and would use up the space for a restart."""
+    token = _is_optional.set(True)
+    try:
+        yield
+    finally:
+        _is_optional.reset(token)
 
 
 class Reserve:
@@ -61,7 +75,7 @@ class Reserve:
 
     def release(self, file: Path, size_bytes: int) -> bool:
         """Give up space for a write to ``file`` that found the disk full; return whether to try it again. Blocks."""
-        if ".snap" in file.suffixes and not self.is_open_to_snapshots:
+        if _is_optional.get() or (".snap" in file.suffixes and not self.is_open_to_snapshots):
             return False
         kept = 0 if file.parent == self._path.parent else META_BYTES
         with self._lock, suppress(OSError):

@@ -8,8 +8,8 @@ C. It has saved or set aside data that a new cluster would lack: a supervisor ma
    read why it stopped.
 D. It starts alone on an empty directory, and a node of an existing cluster claims it as a member. It has lost its disk,
    and returns in quarantine. It waits CLAIM_SECONDS for a claim before it founds a cluster.
-E. Such a claim arrives only after it has founded an empty cluster, of which it is still the only member. It stops
-   serving. If it holds no keys, it starts again as in D. Otherwise an operator has to choose between the two clusters.
+E. Such a claim arrives only after it has founded an empty cluster, which has fewer than ESTABLISHED_VOTERS. It
+   stops serving. Without keys and other members, it starts again as in D. Otherwise an operator has to choose.
 
 Guarantees: a claim of case E is durable, so a restart does not undo it. A cluster that was restored, recovered, or
 founded by an earlier version is never claimed: the members that it has replaced may still be running.
@@ -34,6 +34,8 @@ from replication.wiring import unconnected
 
 CLAIM_SECONDS: Final = 2.0
 """Twice the longest pause between two attempts of a member to reach another."""
+ESTABLISHED_VOTERS: Final = 3
+"""Fewer may all have lost their disks together. In a cluster of so many, a claim comes from a forgotten machine."""
 
 log = Log("cluster")
 
@@ -57,23 +59,28 @@ def starts_alone(config: Config) -> bool:
 
 def refuse_beside_redis_files(config: Config, files: Sequence[Path]) -> None:
     """Case A, for a directory without data. A node that joins gets the data of its cluster."""
-    if files and not config.join:
-        raise BootstrapRefused(
-            f"{files[0]} has data of Redis, and this node would serve an empty database in its place. Move "
-            f"{' and '.join(map(str, files))} to another folder, start the node with a port that no client uses "
-            f"(--resp-addr 127.0.0.1:0), run `redan import FOLDER/{files[0].name}`, and restart the node as usual"
-        )
+    if not files or config.join:
+        return
+    imported = f"`redan import FOLDER/{files[0].name}`"
+    if len(files) > 1:
+        imported = "`redan import` with what Redis would load (the RDB file, unless it has `appendonly yes`)"
+    raise BootstrapRefused(
+        f"{' and '.join(map(str, files))}: this is data of Redis, and the node would serve an empty database in its "
+        "place. Move it to another folder. If this node returns to a cluster that runs, that is all. Otherwise start "
+        "it where no client finds it (--resp-addr 127.0.0.1:0, and no Unix socket or TLS port), run "
+        f"{imported}, and restart it as usual"
+    )
 
 
-def refuse_other_members(config: Config, cluster_meta: ClusterMeta) -> None:
-    """Case B. A member that is the last one of a larger cluster keeps its settings."""
-    members = {*cluster_meta.configuration.members, *cluster_meta.latest.members}
+def refuse_other_members(config: Config, directory: DataDir, cluster_meta: ClusterMeta) -> None:
+    """Case B. A node that has ever had other members keeps its settings."""
+    members = {*cluster_meta.configuration.members, *cluster_meta.latest.members, *directory.meta.peer_generations}
     if members == {config.name} and not starts_alone(config):
         flag = "--join" if config.join else "--initial-cluster"
         raise BootstrapRefused(
             f"{config.data_dir} holds a cluster of its own, as after a restore, and cannot become part of the one in "
-            f"{flag}. Keep the data on one node only, start that node without {flag}, and start the others on empty "
-            "directories with --join"
+            f"{flag}. Keep the data on one node only, start that node without {flag} and with --advertise-peer-addr, "
+            "and start the others on empty directories with --join"
         )
 
 
@@ -91,6 +98,23 @@ def refuse_beside_own_data(config: Config, rescues: Sequence[Rescue], snapshot_i
         )
 
 
+def is_abandoned(directory: DataDir, cluster_meta: ClusterMeta) -> bool:
+    """Return whether a directory holds a cluster that was founded by mistake (case E)."""
+    return directory.meta.founding.cluster_id == cluster_meta.cluster_id and bool(directory.meta.founding.claim)
+
+
+def leave_abandoned(directory: DataDir) -> None:
+    """Move the files of such a cluster aside. Raises BootstrapRefused if it was in use, and DiskFailed."""
+    founding, path, name = directory.meta.founding, directory.path, directory.identity.decode()
+    if founding.is_in_use:
+        raise BootstrapRefused(
+            f"{founding.claim}, but this node has founded a cluster of its own on an empty directory, which has taken "
+            f"writes or members. To return, move {path} away and start this node with --join, and do the same on any "
+            f"node that has joined it. To keep a separate cluster, run `redan recover {path} --name {name} --yes`"
+        )
+    directory.abandon_cluster(founding.cluster_id)
+
+
 class Claims:
     """Cases D and E."""
 
@@ -101,31 +125,17 @@ class Claims:
         self._is_founded = False
         self.late: Claim | None = None
         """The claim that has stopped this node."""
-        self.is_only_member: Callable[[], bool] = unconnected()
+        self.count_voters: Callable[[], int] = unconnected()
         self.stop_serving: Callable[[], None] = unconnected()
 
     def received(self, claim: Claim) -> None:
         """Take a claim."""
         if claim.peer_address:
             self._latest = claim
-        if self._is_founded and self.late is None and self.is_only_member():
+        if self._is_founded and self.late is None and self.count_voters() < ESTABLISHED_VOTERS:
             log.error(Event.CLUSTER_MISTAKEN, text=f"{claim}, so this node has lost its disk; it stops serving")
             self.late = claim
             self.stop_serving()
-
-    def is_abandoned(self, cluster_meta: ClusterMeta) -> bool:
-        """Return whether the directory's cluster was claimed before. Raises BootstrapRefused if it has keys."""
-        founding, path = self._directory.meta.founding, self._directory.path
-        if founding.cluster_id != cluster_meta.cluster_id or not founding.claim:
-            return False
-        if founding.has_keys:
-            name = self._directory.identity.decode()
-            raise BootstrapRefused(
-                f"{founding.claim}, but this node has founded a cluster of its own on an empty directory, and has "
-                f"taken writes. To return to that cluster, move {path} away and start this node with --join. To keep "
-                f"it as a separate cluster, run `redan recover {path} --name {name} --yes`"
-            )
-        return True
 
     def watch(self, cluster_id: str) -> None:
         """Note that the node has read its log, and begins to serve this cluster."""
@@ -159,6 +169,6 @@ class Claims:
         claim, self._latest = self._latest, None
         return claim
 
-    def record_late(self, *, has_keys: bool) -> None:
+    def record_late(self, *, is_in_use: bool) -> None:
         """Store the claim that has stopped this node, for its next start. Blocks; raises DiskFailed."""
-        self._directory.write_founding(Founding(self._directory.meta.founding.cluster_id, str(self.late), has_keys))
+        self._directory.write_founding(Founding(self._directory.meta.founding.cluster_id, str(self.late), is_in_use))

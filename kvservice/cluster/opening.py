@@ -32,7 +32,15 @@ from msgspec.structs import replace
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, come_back, join, last_incarnation
 from kvservice.cluster.cluster_meta import ClusterMeta
-from kvservice.cluster.founding import CLAIM_SECONDS, Claims, refuse_beside_own_data, refuse_other_members, starts_alone
+from kvservice.cluster.founding import (
+    CLAIM_SECONDS,
+    Claims,
+    is_abandoned,
+    leave_abandoned,
+    refuse_beside_own_data,
+    refuse_other_members,
+    starts_alone,
+)
 from kvservice.cluster.intact_data import new_label, set_aside_data
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.rescued import list_rescues
@@ -111,6 +119,12 @@ def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
         raise BootstrapRefused(
             f"{config.data_dir} belongs to the node {owner}, and this one is named {config.name}: a node keeps its name"
         )
+    try:
+        if (found := stored_cluster_meta(directory)) is not None and is_abandoned(directory, found):
+            leave_abandoned(directory)
+    except BaseException:
+        directory.close()
+        raise
     for rescue in list_rescues(directory.path, disk)[:1]:
         advice = rescue.advice(config)
         log.warning(Event.DATA_RESCUED, directory=str(rescue.folder), index=rescue.last_index, advice=advice)
@@ -150,8 +164,8 @@ async def cluster_meta_of(
 ) -> ClusterMeta:
     """Return this node's cluster metadata, creating it durably if needed. Raises BootstrapRefused, StorageError."""
     found = stored_cluster_meta(directory)
-    if found is not None and not claims.is_abandoned(found):
-        refuse_other_members(config, found)
+    if found is not None and not is_abandoned(directory, found):
+        refuse_other_members(config, directory, found)
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
@@ -159,28 +173,27 @@ async def cluster_meta_of(
     alone = Configuration((config.name,), addresses={config.name: newcomer.peer_address})
     directory_id = directory.salt.hex()
     if found is not None:
-        await asyncio.to_thread(directory.abandon_cluster, found.cluster_id)
         newcomer = newcomer._replace(may_found=False)
     snapshots = await asyncio.to_thread(list_snapshots, directory.snapshots, disk)
+    rescues = await asyncio.to_thread(list_rescues, directory.path, disk)
     if found is None and (directory.log_created or list_segments(directory.wal, disk)[0]):
         how, cluster_meta = "took over the data of version 0.1", ClusterMeta(directory_id, alone)
-        refuse_other_members(config, cluster_meta)
+        refuse_other_members(config, directory, cluster_meta)
     elif snapshots:
         how, cluster_meta = "founded it on a snapshot", ClusterMeta(directory_id, alone, snapshots[0].last_index)
-        refuse_other_members(config, cluster_meta)
-        rescues = await asyncio.to_thread(list_rescues, directory.path, disk)
+        refuse_other_members(config, directory, cluster_meta)
         refuse_beside_own_data(config, rescues, cluster_meta.index, has_damage=not plane.may_found)
     elif config.join:
         how, cluster_meta = "joins", await join(newcomer, [str(address) for address in config.join], plane.peers)
     elif not starts_alone(config):
         how, cluster_meta = "founded it", await bootstrap(newcomer, plane.first, plane.peers)
     else:
-        seconds = inf if found is not None else 0 if plane.is_on_loopback else CLAIM_SECONDS
+        is_new_on_loopback = plane.is_on_loopback and plane.may_found and not rescues
+        seconds = inf if found is not None else 0 if is_new_on_loopback else CLAIM_SECONDS
         returned = await claims.answer(
             lambda claim: come_back(newcomer, claim.sender, claim.peer_address, plane.peers), seconds
         )
         if returned is None:
-            rescues = await asyncio.to_thread(list_rescues, directory.path, disk)
             refuse_beside_own_data(config, rescues, 0, has_damage=not plane.may_found)
             await asyncio.to_thread(directory.write_founding, Founding(directory_id))
         how, cluster_meta = "founded it", returned or await bootstrap(newcomer, plane.first, plane.peers)

@@ -20,17 +20,17 @@ REDIS_FILES: Final[Mapping[str, str]] = {
     "appendfilename": "appendonly.aof",
     "dbfilename": "dump.rdb",
 }
-"""The directives that name them, with their defaults. The append-only files come first: they have the later data."""
+"""The directives that name them, with their defaults."""
 
 
-def find_redis_files(data_dir: Path, configured: Sequence[Path]) -> list[Path]:
-    """Return the files that exist at the paths of a redis.conf, or under their usual names in the data directory."""
+def possible_redis_files(data_dir: Path, configured: Sequence[Path]) -> list[Path]:
+    """Return the paths of a redis.conf, and the usual names in the data directory."""
     paths = (*configured, *(data_dir / name for name in REDIS_FILES.values()))
-    return [path for path in dict.fromkeys(path.absolute() for path in paths) if os.path.exists(path)]
+    return [*dict.fromkeys(path.absolute() for path in paths)]
 
 
 def refuse_backup_by_file(files: Sequence[Path]) -> None:
-    """Raise RequestError while one of the files is still there."""
+    """Raise RequestError while one of the files exists."""
     for path in filter(os.path.exists, files):
         raise RequestError(
             f"{path.name} is a file of Redis, which Redan does not renew, so a copy of it is no backup. Move it out of "
@@ -39,5 +39,5 @@ def refuse_backup_by_file(files: Sequence[Path]) -> None:
 
 
 def last_written_s(files: Sequence[Path]) -> int:
-    """Return when the newest of the files was written, in seconds since 1970; 0 if they are all gone."""
+    """Return when the newest of the files was written, in seconds since 1970; 0 if none exists."""
     return int(max(map(os.path.getmtime, filter(os.path.exists, files)), default=0))

@@ -117,7 +117,7 @@ class ThisNode:
         self.failed_duties: dict[str, float] = {}
         """When each periodic duty last raised an exception, on the monotonic clock."""
         self.redis_files: Sequence[Path] = ()
-        """The data files of a Redis that this node found at its start (node/redis_files)."""
+        """Where a Redis that this node has replaced would have its data (node/redis_files)."""
         self.must_save_at_shutdown = False
         """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
         self.send_rdb: Callable[[Session], Pending] = unconnected(_refuse_rdb)

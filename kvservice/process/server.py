@@ -20,6 +20,7 @@ import asyncio
 import contextlib
 import os
 import random
+import secrets
 import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -48,7 +49,7 @@ from kvservice.node.acl.file import BadUserFile
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.cluster_wide import given_values
 from kvservice.node.components import OtherMembers
-from kvservice.node.redis_files import find_redis_files
+from kvservice.node.redis_files import possible_redis_files
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
@@ -83,6 +84,8 @@ EXIT_CLEAN: Final = 0
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_STORAGE: Final = 3
+START_STEP: Final = 1 << 24
+"""If the clock is behind, a start's number rises at random, so that a copy of the directory does not repeat it."""
 TICK_OVERDUE_SECONDS: Final = 5.0
 """A timer that is this late on a running event loop will not fire any more."""
 DRAIN_POLL_SECONDS: Final = 0.005
@@ -142,7 +145,7 @@ class Server:
         self, config: Config, start_deadline: Callable[[], None] = lambda: None, redis_paths: Sequence[Path] = ()
     ) -> None:
         self.config = config
-        self._redis_files = find_redis_files(config.data_dir, redis_paths)
+        self._redis_files = possible_redis_files(config.data_dir, redis_paths)
         self._start_deadline = start_deadline
         self.disk = RealDisk(SPARE_FILES)
         self.is_started = False
@@ -171,7 +174,7 @@ class Server:
         self.peers.may_found = not is_unreadable
         try:
             if not has_data(directory, self.disk):
-                refuse_beside_redis_files(self.config, self._redis_files)
+                refuse_beside_redis_files(self.config, [*filter(os.path.exists, self._redis_files)])
             await self._bind()
             if await self._has_recovered():
                 group = self.group
@@ -199,7 +202,9 @@ class Server:
             monotonic=monotonic,
             wall_clock_ms=_wall_clock_ms,
             random=random.random,
-            incarnation=directory.count_start(time_ns()),
+            incarnation=directory.count_start(
+                max(time_ns(), directory.meta.incarnation + secrets.randbelow(START_STEP))
+            ),
             resident_bytes=resident_bytes,
             shutdown=self._shut_down,
             on_failed_command=self._command_failed,
@@ -220,7 +225,7 @@ class Server:
             config, node.budget, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation
         )
         self.claims = claims = Claims(directory, EVENT_LOOP)
-        claims.is_only_member = lambda: members.configuration.members == (config.name,)
+        claims.count_voters = lambda: len(members.configuration.voters)
         claims.stop_serving = self._stop_as_claimed
         peers.on_claimed = claims.received
         node.redis_files = self._redis_files
@@ -430,7 +435,7 @@ class Server:
         has_keys = any(database.key_count for database in self.machine.databases)
         self._refuse_everything()
         try:
-            self.claims.record_late(has_keys=has_keys)
+            self.claims.record_late(is_in_use=has_keys or len(self.parts.members.configuration.members) > 1)
         except StorageError as error:
             self._disk_failed(error)
 
@@ -451,7 +456,9 @@ class Server:
     async def _drain(self) -> None:
         self._is_draining = True
         log.info(Event.DRAIN_STARTED)
-        systemd.notify("STOPPING=1")
+        # After a claim the process starts again, and systemd would kill one that it takes for stopping.
+        if self.claims.late is None:
+            systemd.notify("STOPPING=1")
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._failed.wait(), self.config.shutdown_delay_seconds)
         deadline_s = self.loop.time() + self.config.shutdown_timeout_seconds

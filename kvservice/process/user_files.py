@@ -39,12 +39,12 @@ from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.admin_reset import ResetRequest, read_requests
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
+from persistence.data_dir import USERS_COPY
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
 from persistence.portable import sync_file
 from replication.feature_level import LEVEL_6, NEWEST_LEVEL
 
-KEPT_NAME: Final = "USERS"
 ONLY_DEFAULT: Final = {DEFAULT: DEFAULT_RULES}
 LOOK_SECONDS: Final = 1.0
 RESET_LOOK_SECONDS: Final = 2.0
@@ -81,7 +81,7 @@ class UserFiles:
         self._permissions = permissions = replica.this_node.permissions
         self._table = replica.machine.tables.of(UserTable)
         self._aclfile = replica.config.aclfile
-        self._path = replica.config.data_dir / KEPT_NAME
+        self._path = replica.config.data_dir / USERS_COPY
         self._kept = _read_kept(self._path)
         self._seen = self._kept.seen
         self._has_caught_up = False

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
-from kvservice.cluster.founding import CLAIM_SECONDS, Claim, Claims
+from kvservice.cluster.founding import CLAIM_SECONDS, Claim, Claims, is_abandoned, leave_abandoned
 from kvservice.cluster.opening import stored_cluster_meta
 from kvservice.simulation.host import Host, Killed
 from kvservice.simulation.rules import RuleBroken
@@ -36,7 +36,7 @@ class LoneStart:
         self._directory = directory
         self._member_meta = member_meta
         self._claims = Claims(directory, scheduler)
-        self._claims.is_only_member = lambda: True
+        self._claims.count_voters = lambda: 1
         self._claims.stop_serving = self._stop
         self._was_reached = self._has_returned = False
 
@@ -45,9 +45,9 @@ class LoneStart:
         host, scheduler, directory, claims = self._host, self._scheduler, self._directory, self._claims
         scheduler.spawn(self._be_dialed())
         found = stored_cluster_meta(directory)
-        if found is None or claims.is_abandoned(found):
+        if found is None or is_abandoned(directory, found):
             if found is not None:
-                await scheduler.in_thread(directory.abandon_cluster, found.cluster_id)
+                await scheduler.in_thread(leave_abandoned, directory)
             if await claims.answer(self._come_back, CLAIM_SECONDS if found is None else inf):
                 self._has_returned = True
                 host.world.count("first nodes that returned")
@@ -74,5 +74,5 @@ class LoneStart:
                     self._claims.received(Claim(self._member_meta.cluster_id, other, other))
 
     def _stop(self) -> None:
-        self._claims.record_late(has_keys=False)
+        self._claims.record_late(is_in_use=False)
         raise Killed

@@ -7,6 +7,7 @@ replies. Timers set with ``after`` fire only when a test calls ``run_timers``.
 from __future__ import annotations
 
 import random
+import time
 from collections.abc import Callable
 from types import SimpleNamespace
 
@@ -62,6 +63,10 @@ class FakeConsensus:
         self.holds_lease = lambda: False
         self.is_replayed = True
         self.replay_remaining = 0
+
+    @property
+    def now_ms(self) -> int:
+        return int(time.time() * 1000)
 
 
 class FakeGroup:

@@ -5,7 +5,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from errno import EIO
+from errno import EIO, ENOSPC
 from pathlib import Path
 
 import pytest
@@ -14,6 +14,7 @@ from kvservice.simulation.disk import PowerCut
 from persistence.data_dir import DataDir, Meta, _checksum, read_meta
 from persistence.disk import RealDisk
 from persistence.errors import Damaged, DataDirIncompatible, DataDirInUse, DiskFailed
+from persistence.reserve import META_BYTES, Reserve
 from tests.harness.disk import FaultyDisk, keep_all
 
 PATH = Path("/node/data")
@@ -273,3 +274,22 @@ def test_data_dir_directories_are_fsynced_before_meta_file_is_written() -> None:
     open_dir(disk)
     begun = disk.calls.index(("create", str(PATH / "META.tmp")))
     assert {("fsync_dir", str(PATH)), ("fsync_dir", str(PATH.parent))} <= set(disk.calls[:begun])
+
+
+def test_writes_of_generations_leave_the_reserved_space_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = RealDisk()
+    disk.reserve = Reserve(tmp_path)
+    disk.reserve.resize(META_BYTES)
+
+    def full(*_arguments: object) -> None:
+        raise OSError(ENOSPC, "full")
+
+    with DataDir.open(tmp_path, disk, identity=b"n1", make_salt=lambda: bytes(8)) as directory:
+        monkeypatch.setattr("os.replace", full)
+        for write in (directory.renew_generation, lambda: directory.write_peer_generations({"n2": 1})):
+            with pytest.raises(DiskFailed):
+                write()
+        assert disk.reserve.size_bytes == META_BYTES
+        with pytest.raises(DiskFailed):
+            directory.count_start(0)
+        assert disk.reserve.size_bytes == 0

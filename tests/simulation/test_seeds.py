@@ -194,7 +194,7 @@ def test_event_loop_waits_for_disk_only_on_single_node_with_fast_disk(
     nodes: int, disk_us: int, waits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Process, "_disk_us", lambda _process: disk_us)
-    world = World(1, Conditions(nodes, ("kill",)))
+    world = World(1, Conditions(nodes, ("kill",), 10_000_000, 500_000))
     world.run(60)
     assert world.ledger.acknowledged > 10
     assert bool(world.counts["waits for a disk"]) is waits

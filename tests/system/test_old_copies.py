@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from persistence.data_dir import read_meta
+from persistence.data_dir import read_meta, write_meta
 from persistence.disk import RealDisk
 from tests.harness.backups import redan
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
@@ -44,10 +44,14 @@ def restart(cluster: ClusterProcesses, node: ClusterNode) -> None:
     cluster.until(lambda: all(is_stored(other) for other in cluster.running() if other is not node), "the others")
 
 
-def test_old_copy_does_not_elect_the_member_that_missed_a_write(tmp_path: Path) -> None:
+@pytest.mark.parametrize("ahead_ns", [0, 10**16], ids=["right clock", "clock once ahead"])
+def test_old_copy_does_not_elect_the_member_that_missed_a_write(ahead_ns: int, tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
         n1, n2, n3 = cluster.nodes.values()
-        take_copy(n2)
+        n2.stop()
+        meta = read_meta(n2.data_dir, RealDisk())
+        write_meta(n2.data_dir, RealDisk(), meta._replace(incarnation=meta.incarnation + ahead_ns))
+        take_copy(n2.start())
         restart(cluster, n2)
         n3.stop()
         cluster.until(lambda: n1.client().set("order", "paid"), "a write without n3")

@@ -89,6 +89,19 @@ def test_first_node_that_has_taken_writes_stops_and_stays_down_when_a_member_dia
     assert "redan recover" in refusal
 
 
+def test_first_node_stops_although_another_node_that_lost_its_disk_has_joined_it(grown: ClusterProcesses) -> None:
+    first, others = grown["n1"], grown.running()
+    for other in others:
+        other.pause()
+    first.start()
+    grown.nodes["n4"] = ClusterNode("n4", grown.folder / "n4", free_ports(1)[0], "--join", first.peer_address)
+    grown["n4"].start()
+    for other in others:
+        other.resume()
+    assert first.wait() == EXIT_USAGE
+    assert "any node that has joined it" in str(first.wait_for_events("cluster_refused")[0]["error"])
+
+
 def test_recovered_node_keeps_serving_while_its_former_members_dial_it(grown: ClusterProcesses) -> None:
     take_write_unseen(grown)
     first = grown["n1"]
@@ -184,3 +197,10 @@ def test_node_with_data_starts_beside_a_file_of_redis_but_backup_job_fails(name:
         file.unlink()
         assert client.save()
         assert client.lastsave().timestamp() > 1000
+
+
+def test_backup_job_fails_if_redis_writes_its_file_after_the_node_has_started(tmp_path: Path) -> None:
+    with NodeProcess(tmp_path) as node:
+        (node.data_dir / "dump.rdb").touch()
+        with pytest.raises(redis.ResponseError, match="is a file of Redis"):
+            node.client().bgsave()

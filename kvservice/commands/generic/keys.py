@@ -243,6 +243,14 @@ def _copy_options(args: Args, parse_db: Callable[[bytes], int]) -> tuple[int | N
     return target, replaces
 
 
+def names_database(args: Args) -> bool:
+    """Return whether a COPY is valid so far, and has the option DB."""
+    try:
+        return _copy_options(args, integer)[0] is not None
+    except RequestError:
+        return False
+
+
 def _existing(ctx: Context, key: bytes) -> Value:
     value = ctx.db.get(key)
     if value is None:

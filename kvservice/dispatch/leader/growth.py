@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from kvservice.commands.generic.keys import names_database
 from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.write_limits import Growth, Place
 from kvservice.errors import RequestError
@@ -140,7 +141,7 @@ def estimate_growth(sizes: PredictedSizes, commands: Sequence[tuple[CommandSpec,
 
 def _mixes_databases(spec: CommandSpec, args: Args) -> bool:
     if spec.name == "copy":
-        return any(word.upper() == b"DB" for word in args[3:])
+        return names_database(args)
     return spec.crosses_databases or spec.name == "swapdb"
 
 

@@ -12,9 +12,10 @@ from msgspec import msgpack
 from kvservice.cli.program import run_command
 from kvservice.cli.redis_conf import load_redis_conf
 from kvservice.cli.redis_conf_syntax import RedisConf
-from kvservice.process.user_files import KEPT_NAME, Kept
+from kvservice.process.user_files import Kept
 from kvservice.settings.config import MB, Config
 from kvservice.settings.sources import ConfigError
+from persistence.data_dir import USERS_COPY
 from tests.harness.oracle import NEWER_SERVERS, VALKEY_9_1, Connection, Oracle, Server
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.resp2 import bulk_of, parts_of
@@ -168,7 +169,7 @@ def test_redis_conf_with_only_default_user_removes_users_loaded_from_file_but_no
 ) -> None:
     rewritten = "requirepass pw\nuser default on >pw ~* &* +@all\n"
     assert "nopass" not in load(f"{rewritten}user app on >x")[0].acl_users
-    kept = tmp_path / "data" / KEPT_NAME
+    kept = tmp_path / "data" / USERS_COPY
     FILE.write_text("requirepass pw")
     with NodeProcess(tmp_path, str(tmp_path / FILE)) as node, redis.Redis(*node.addresses["resp"], password="pw") as it:
         it.execute_command("ACL SETUSER made on >x")

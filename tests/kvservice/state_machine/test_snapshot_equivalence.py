@@ -111,6 +111,7 @@ def compared(seed):
         stamp_ms += entries.pick([0, 1, 20, 200])
         if seed == CLOCK_SEED and number % 25 == 10:
             commands = [words("REDAN.NEEDS.NEWER.VERSION.8 8"), words("REDAN.TIME.AHEAD 6000")]
+            commands.append(words(f"REDAN.VOTER.MEMORY n1 {number} n2 1000"))
         elif seed == CLOCK_SEED and number % 25 == 20:
             commands, stamp_ms = [words(f"REDAN.TIME.BACK {stamp_ms} {stamp_ms - 6000}")], stamp_ms - 6000
         replies, expected = running.apply(stamp_ms, commands)
