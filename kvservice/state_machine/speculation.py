@@ -146,6 +146,8 @@ class Speculation:
         self.db, self.spec, self.args, self.caller = db, spec, args, caller
         self.is_valid = True
         """False once a key that it has read was changed."""
+        self.size_bytes = 0
+        """The estimated memory of its result."""
         self._base = context.databases[db]
         self._noted: list[Change] = []
         self._context = _NotingContext(context, db, self._noted)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, cast
 
@@ -33,7 +34,7 @@ from kvservice.protocol.table import Args, KeysAnywhere, SizeOf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.released_keys import ReleasedStore
 from kvservice.structures import ExpiringHash, Hash, List, Set, SortedSet
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, LEVEL_8
 
 Sortable = List | Set | SortedSet
 
@@ -41,6 +42,10 @@ INTSET: Final = 0
 """The encoding of a set of integers, which Redis keeps in order."""
 STORED_BYTES_MAX: Final = 256 * 1024 * 1024
 """With GET, each of many elements can find the same large value, so the result is not bounded by the data."""
+REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Every node hashes the reply of SORT, also in a replay. One that repeats a long value could take hours."""
+FURTHER_RESULTS_MAX: Final = 4_000_000
+"""What the patterns beyond the first few may add to the reply of SORT_RO, for which the leader makes no estimate."""
 LOOKUPS_MAX: Final = 5000
 """How many keys the estimate of a SORT with GET looks at. Admission cannot pause."""
 FEW_PATTERNS: Final = 16
@@ -48,6 +53,10 @@ REPLY_BYTES_MIN: Final = 8 * 1024 * 1024
 """A smaller reply needs no room below ``maxmemory``, because it is gone before the next command."""
 RESULT_BYTES: Final = 32
 """What each element of the result takes in the lists that it passes through."""
+SORTED_BYTES: Final = 128
+"""What an element takes beyond its length while it is sorted. In a list, it takes only a few bytes."""
+MANY_ELEMENTS: Final = 1_000_000
+"""Sorting fewer needs no room below ``maxmemory``."""
 WORDS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
 """Options, and how many arguments each of them takes."""
 _OF_SORTED: Final = "O(N+M*log(M)) where N is the number of elements to sort and M the number of elements returned"
@@ -280,6 +289,9 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
     value = cast("Sortable", value)
     if not may_store and _is_long(value, options):
         return _sorted_later(ctx, value, options)
+    further_count = options.part_of(len(value))[1] * (len(options.gets) - FEW_PATTERNS)
+    if not may_store and further_count > FURTHER_RESULTS_MAX and ctx.tables.level >= LEVEL_8:
+        raise RequestError("the reply of SORT_RO would have too many elements; use LIMIT, or fewer GET patterns")
     read_count = options.part_of(len(value))[1] if not options.is_sorted and type(value) is not Set else len(value)
     ctx.expect(read_count)
     if not is_long_part(read_count, len(value)) or (type(value) is Set and value.encoding == INTSET):
@@ -294,7 +306,8 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
 def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOptions) -> Reply:
     """Return the sorted elements, or the values that GET selects for them; with STORE, store them instead."""
     patterns = [*map(Pattern, options.gets)]
-    answers = (_apply_gets(ctx, texts, patterns) for texts in parts)
+    shared = _SharedValues(ctx) if options.target is None else None
+    answers = (_apply_gets(ctx, texts, patterns, shared) for texts in parts)
     if options.target is None:
         return [text for texts in answers for text in texts]
     result, size_bytes = List(), 0
@@ -307,8 +320,30 @@ def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOpt
     return _stored(ctx, options.target, result)
 
 
-def _apply_gets(ctx: Context, texts: list[bytes], patterns: list[Pattern]) -> Sequence[bytes | None]:
-    columns = [pattern.found(ctx, texts) for pattern in patterns]
+class _SharedValues:
+    """Keeps one copy of each value in a reply, however many elements and patterns find it."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._is_limited = ctx.tables.level >= LEVEL_8
+        self._values: dict[bytes | None, bytes | None] = {None: None}
+        self._repeated_bytes = 0
+
+    def take(self, found: list[bytes | None]) -> list[bytes | None]:
+        """Return the shared copies of some values. Raise RequestError if the reply repeats too much."""
+        known_count = len(self._values)
+        shared = [*map(self._values.setdefault, found, found)]
+        new = islice(reversed(self._values), len(self._values) - known_count)
+        self._repeated_bytes += sum(map(len, filter(None, found))) - sum(map(len, filter(None, new)))
+        if self._is_limited and self._repeated_bytes > REPEATED_BYTES_MAX:
+            raise RequestError(f"SORT with GET answers at most {REPEATED_BYTES_MAX} bytes of values that it repeats")
+        return shared
+
+
+def _apply_gets(
+    ctx: Context, texts: list[bytes], patterns: list[Pattern], shared: _SharedValues | None
+) -> Sequence[bytes | None]:
+    found = (pattern.found(ctx, texts) for pattern in patterns)
+    columns = [*(found if shared is None else map(shared.take, found))]
     return [text for row in zip(*columns, strict=True) for text in row] if columns else texts
 
 
@@ -326,8 +361,18 @@ def _stored(ctx: Context, key: bytes, result: List) -> int:
 
 
 def _sizes_after(args: Args, size_of: SizeOf) -> dict[bytes, int]:
-    """Predict the size of the result. Every node also builds one that is only the reply."""
+    """Predict the size of the result, and the memory for sorting, for which the command's name stands."""
     options, source = SortOptions(args, may_store=True), args[1]
+    sizes = _sizes_of_result(args, options, size_of)
+    value = size_of.stored(source) if options.is_sorted and size_of(source) >= MANY_ELEMENTS else None
+    if type(value) in (List, Set, SortedSet) and (length := len(cast("Sortable", value))) >= MANY_ELEMENTS:
+        sizes[args[0]] = max(sizes.get(args[0], size_of(args[0])), SORTED_BYTES * length)
+    return sizes
+
+
+def _sizes_of_result(args: Args, options: SortOptions, size_of: SizeOf) -> dict[bytes, int]:
+    """Predict the size of the result. Every node also builds one that is only the reply."""
+    source = args[1]
     if not options.gets:
         return {} if options.target is None else {options.target: size_of(source)}
     patterns = Counter(options.gets)
@@ -343,7 +388,7 @@ def _sizes_after(args: Args, size_of: SizeOf) -> dict[bytes, int]:
     count = options.part_of(length)[1]
     size_bytes = RESULT_BYTES * count * len(options.gets)
     if options.target is None:
-        # The reply shares the values of strings, but a repeated pattern copies the fields of hashes again.
+        # A repeated pattern copies its values again, until they are shared.
         repeats = max(patterns.values()) - 1
         size_bytes += repeats and repeats * min(size_of.total_bytes, _bytes_found(patterns, source, value, size_of))
         return {args[0]: size_of(args[0]) + size_bytes} if size_bytes >= REPLY_BYTES_MIN else {}

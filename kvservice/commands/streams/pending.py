@@ -6,6 +6,7 @@ Reference: the Redis command pages of these commands; redis/src/t_stream.c for t
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -15,6 +16,7 @@ from kvservice.commands.base.collections import opened, read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, quoted, seen
 from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
+from kvservice.commands.streams.repeats import check_repeats
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each, pause
 from kvservice.keyspace.values import INT64_MAX
@@ -22,7 +24,7 @@ from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
-from kvservice.structures.streams import ID_MAX, Delivery, Group, PendingEntry, Released
+from kvservice.structures.streams import ID_MAX, Delivery, Group, PendingEntry, Released, texts_in
 from persistence.compiled import load
 
 PIECE: Final = 100
@@ -174,8 +176,8 @@ class Claim:
     def take(self, entry_id: int, delivery: PendingEntry | None) -> None:
         """Claim an entry, pending or not. If it was deleted from the stream, drop it from the pending entries."""
         stream, group, terms = self._stream, self._group, self._terms
-        texts = stream.texts_of(entry_id)
-        if texts is None:
+        body = stream.entries.get(entry_id)
+        if body is None:
             if stream.confirm(group, entry_id):
                 self.deleted.append(shown(entry_id))
             return
@@ -191,7 +193,7 @@ class Claim:
             times = one_more(times, self._ctx.tables.level)
         stream.deliver(group, entry_id, Delivery(self._name, terms.time_ms, times))
         self._consumer.active_ms = self._now_ms
-        self.claimed += [shown(entry_id)] if terms.wants_ids else entries_shown([(entry_id, texts)])
+        self.claimed += [shown(entry_id)] if terms.wants_ids else entries_shown([(entry_id, texts_in(body))])
 
     def end(self) -> int:
         """Update the accounting; return the number of entries that were claimed or dropped."""
@@ -219,6 +221,8 @@ def xclaim(ctx: Context, args: Args) -> Reply:
         except RequestError:
             break  # The options begin.
     options = _options_of(args, 5 + len(ids), ctx)
+    if not options.wants_ids and len(set(ids)) < len(ids):
+        check_repeats(ctx, _named_again(stream, ids))
     is_further = options.last_id > group.last_id
     if is_further:
         group.last_id = options.last_id
@@ -230,6 +234,12 @@ def xclaim(ctx: Context, args: Args) -> Reply:
     if not claim.end() and is_further:
         noted(ctx, stream, stream.cost)
     return claim.claimed
+
+
+def _named_again(stream: Stream, ids: list[int]) -> Iterator[tuple[bytes, int]]:
+    for entry_id, times in each([*Counter(ids).items()]):
+        if times > 1 and (body := stream.entries.get(entry_id)) is not None:
+            yield body, times - 1
 
 
 class ClaimOptions:

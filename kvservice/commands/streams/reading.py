@@ -10,7 +10,7 @@ Reference: redis/src/t_stream.c, xreadCommand.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from typing import Final, cast
 
@@ -19,6 +19,7 @@ from kvservice.commands.base.blocking import TIMEOUT_MS_MAX
 from kvservice.commands.base.collections import found, read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.ids import answered_after, id_of, shown
+from kvservice.commands.streams.repeats import bodies_after, check_repeats
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE, pause
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
@@ -206,10 +207,20 @@ def xread(ctx: Context, args: Args) -> Reply:
             known = id_of(text)
             if stream is not None and (stream.entries.last or 0) > known:
                 with_new.append((key, stream, known))
+    if len(with_new) > 1:
+        check_repeats(ctx, _read_again(with_new, reading.count))
     reply = MapReply()
     for key, stream, known in with_new:
         reply += (key, entries_after(ctx, stream, known, reading.count))
     return reply or NULL_ARRAY
+
+
+def _read_again(with_new: list[tuple[bytes, Stream, int]], count: int) -> Iterator[tuple[bytes, int]]:
+    named: set[bytes] = set()
+    for key, stream, known in with_new:
+        if key in named:
+            yield from ((body, 1) for body in bodies_after(stream, known, count))
+        named.add(key)
 
 
 def entries_after(ctx: Context, stream: Stream, known: int, count: int) -> list[Reply]:

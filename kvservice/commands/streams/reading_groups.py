@@ -13,7 +13,8 @@ Reference: the Redis command page of XREADGROUP; redis/src/t_stream.c, xreadComm
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
@@ -34,6 +35,7 @@ from kvservice.commands.streams.reading import (
     reading_of,
     waits,
 )
+from kvservice.commands.streams.repeats import bodies_after, check_repeats
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
@@ -124,6 +126,8 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
     name = reading.group
     assert name is not None, "an XREADGROUP without a group is refused"
     places = [_start_id(ctx, key, name, text) for key, text in zip(reading.keys, args[reading.ids_at :], strict=True)]
+    if len(places) > 1:
+        check_repeats(ctx, _delivered_again(ctx, reading, places))
     if reading.count >= LONG_ELEMENTS or reading.claim_ms is not None:
         ctx.expect(sum([_left(ctx, reading, *place) for place in zip(reading.keys, places, strict=True)]))
     answer = MapReply()
@@ -159,6 +163,15 @@ def _start_id(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     if text == LAST or (text == LAST_ENTRY and ctx.tables.level >= LEVEL_3):
         raise RequestError(NO_END.format(text.decode()))
     return NEW if text == b">" else id_of(text)
+
+
+def _delivered_again(ctx: Context, reading: Reading, places: list[int]) -> Iterator[tuple[bytes, int]]:
+    """Yield all entries of each stream whose pending ones are read several times, since any may become pending."""
+    may_claim = reading.claim_ms is not None
+    named = Counter(key for key, after_id in zip(reading.keys, places, strict=True) if may_claim or after_id != NEW)
+    for key, times in named.items():
+        if times > 1 and (stream := found(ctx, key, Stream)) is not None:
+            yield from ((body, times - 1) for body in bodies_after(stream, 0, len(stream.entries)))
 
 
 def _left(ctx: Context, reading: Reading, key: bytes, after_id: int) -> int:

@@ -29,6 +29,8 @@ from kvservice.state_machine.speculation import Speculation
 
 KEPT_SECONDS: Final = 60.0
 """A result whose entry has not been applied by then is dropped: the command must have been refused."""
+ROOM_SHARE: Final = 4
+"""The results of several clients get 1/4 of the room: they take more while they are built, and are not reserved."""
 _MAKES_COLLECTION: Final = attrgetter("makes_collection")
 
 
@@ -49,6 +51,7 @@ class Speculator:
         self._is_forwarding = is_forwarding
         self._is_refusing = is_refusing
         self._holds = holds
+        self._running: set[Speculation] = set()
 
     def may_take(self, spec: CommandSpec, args: Args) -> bool:
         """Return whether a write may run speculatively, or contains a write that may."""
@@ -74,14 +77,21 @@ class Speculator:
                 return
             yield from self._candidates(inner_spec, command)
 
-    def run_ahead(self, session: Session, spec: CommandSpec, args: Args) -> bool:
-        """Start a speculation for a write; if it takes long, hold the client and return True."""
+    def has_room(self, session: Session, size_bytes: int, room_bytes: int) -> bool:
+        """Return whether a result may be built beside those of other clients. If not, it is built in its entry."""
+        kept = [each for each in self._machine.speculations if each.is_valid]
+        held_bytes = sum([each.size_bytes for each in (*self._running, *kept) if each.caller != session.id])
+        return not held_bytes or held_bytes + size_bytes <= room_bytes // ROOM_SHARE
+
+    def run_ahead(self, session: Session, spec: CommandSpec, args: Args, size_bytes: int) -> bool:
+        """Start a speculation for a write that adds ``size_bytes``; if it is long, hold the client and return True."""
         if self._is_forwarding():
             return False
         tried = [each.args for each in self._machine.speculations if each.caller == session.id]
-        return any(self._begin(session, *found) for found in self._candidates(spec, args) if found[1] not in tried)
+        untried = (found for found in self._candidates(spec, args) if found[1] not in tried)
+        return any(self._begin(session, *found, size_bytes) for found in untried)
 
-    def _begin(self, session: Session, spec: CommandSpec, args: Args) -> bool:
+    def _begin(self, session: Session, spec: CommandSpec, args: Args, size_bytes: int) -> bool:
         """Run the first slice; return whether the client has to wait."""
         speculation = Speculation(self._machine.context, session.db, spec, args, session.id)
         slices = Sliced(self._scheduler.is_over)
@@ -94,6 +104,8 @@ class Speculator:
             self._holds.hold(session, Hold.CALLS)
             return True
         self._holds.hold(session, Hold.SPECULATION)
+        speculation.size_bytes = size_bytes
+        self._running.add(speculation)
         self._machine.follow(speculation, is_on=True)
         self._scheduler.add(self, self._later_slices(speculation, slices, session))
         return True
@@ -120,6 +132,7 @@ class Speculator:
             yield None
         slices.abandon()
         speculation.is_valid &= is_wanted
+        self._running.remove(speculation)
         machine.speculations.keep(speculation)
         self._scheduler.call_later(KEPT_SECONDS, partial(machine.speculations.drop, speculation))
         self._holds.release(session, Hold.SPECULATION)

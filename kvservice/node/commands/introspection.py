@@ -29,6 +29,9 @@ CATEGORY_ORDER: Final = (
     "search",
 )  # fmt: skip
 
+NAMES_MAX: Final = 2000
+"""Several times as many as there are commands. The details of one can take tens of kilobytes."""
+
 HELP: Final = """
 (no subcommand)
     Return details of all commands.
@@ -138,7 +141,8 @@ def docs(call: ServerCall, args: Args) -> Reply:
     """Returns the documentation of commands."""
     table = call.node.table
     specs = [table.named(name) for name in args[2:]] if len(args) > 2 else [*table.specs]
-    return {spec.name.encode(): documentation(spec) for spec in specs if spec is not None}
+    distinct = {spec.name: spec for spec in specs if spec is not None}
+    return {spec.name.encode(): documentation(spec) for spec in distinct.values()}
 
 
 def _keys(call: ServerCall, args: Args) -> tuple[CommandSpec, Args, list[bytes]]:
@@ -194,6 +198,8 @@ def info(call: ServerCall, args: Args) -> Reply:
     """Describes commands."""
     if len(args) == 2:
         return all_details(call, args)
+    if len(args) - 2 > NAMES_MAX:
+        raise RequestError(f"COMMAND INFO takes at most {NAMES_MAX} names")
     specs = [call.node.table.named(name) for name in args[2:]]
     return [None if spec is None else details(spec) for spec in specs]
 
