@@ -22,7 +22,6 @@ from time import monotonic
 from typing import Final, NamedTuple
 from uuid import uuid4
 
-from kvservice.dispatch.leader.abandoned_import import SILENT_SECONDS_MAX
 from kvservice.errors import ImportRefused
 from kvservice.migration import indexes, memory_estimate, record
 from kvservice.migration.display import Display
@@ -38,6 +37,7 @@ from kvservice.migration.source import RefusedError, Source, naming
 from kvservice.migration.source_memory import watching
 from kvservice.migration.target import Target
 from kvservice.state_machine.shard_plan import HOME
+from kvservice.state_machine.tables.imports import SILENT_SECONDS_MAX
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
 from replication.feature_level import LEVEL_5, LEVEL_6

@@ -96,8 +96,10 @@ class NodeProcess:
         assert self._process is not None
         for pause_s in pauses(lambda: f"the node to be ready: {self.log_path.read_text()}", timeout_s):
             is_over = self._process.poll() is not None
+            is_ready = any(line.get("event") == "node_ready" for line in self.events())
+            # Only now, or a node that starts between the two reads would be ready without addresses.
             self.read_addresses()
-            if any(line.get("event") == "node_ready" for line in self.events()):
+            if is_ready:
                 return
             if is_over:
                 raise RuntimeError(f"the node ended with {self._process.returncode}: {self.log_path.read_text()}")

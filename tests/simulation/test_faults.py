@@ -37,7 +37,10 @@ def test_timer_of_already_healed_simulated_partition_does_not_reconnect_links_cu
     names = sorted(world.hosts)
     links = [world.network.connection(one, other) for one, other in permutations(names, 2)]
     for heals in (False, True):
-        assert partition(world)
+        # A partition of random links may cut none, and then it has no timer.
+        world.network.heal()
+        while not any(link.cut for link in links):
+            assert partition(world)
         if heals:
             world.network.heal()
         for link in links:

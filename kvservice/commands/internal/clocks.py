@@ -82,10 +82,9 @@ def _back(ctx: Context, args: Args) -> Reply:
 
 
 def _remove_expired_keys(db: Database, slot: int) -> None:
-    if (expiry_times := db.expires[slot]) is None:
-        return
+    expired_ms = db.clock.expired_ms
     # Nodes differ in which expired keys they still store, but must send the events of the others in one order.
-    for key in each(sorted(expiry_times.due(db.clock.expired_ms, len(expiry_times)))):
+    for key in each(sorted([key for key, time_ms in db.expiry_times(slot).items() if time_ms <= expired_ms])):
         db.reclaim(key)
 
 

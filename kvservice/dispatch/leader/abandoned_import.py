@@ -11,7 +11,6 @@ Leaves to the caller: nothing.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from kvservice.commands.internal.import_record import END
 from kvservice.dispatch.internal_client import InternalClient
@@ -19,9 +18,7 @@ from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, Reply
 from kvservice.state_machine.machine import Machine
-
-SILENT_SECONDS_MAX: Final = 15
-"""Enough for the import to find a new leader. Keys and locks outlive a killed import by this long."""
+from kvservice.state_machine.tables.imports import SILENT_SECONDS_MAX
 
 log = Log("expiry")
 

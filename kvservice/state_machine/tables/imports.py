@@ -11,11 +11,14 @@ Evictions are counted here because the statistics of a node miss those of other 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
 from replication.feature_level import LEVEL_5
 from replication.wiring import unconnected
+
+SILENT_SECONDS_MAX: Final = 15
+"""Enough for the import to find a new leader. Keys and locks outlive a killed import by this long."""
 
 
 class RunningImport(NamedTuple):

@@ -21,7 +21,7 @@ from tests.kvservice.state_machine.log_entries import LOGGED, EntriesOfLevel4, w
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed
 from tests.simulation.planted_in_shards import rewritten
 
-SEEDS = range(3)
+SEEDS = range(5)
 ROUNDS = 200
 
 

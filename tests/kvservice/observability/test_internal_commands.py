@@ -22,7 +22,7 @@ HIDDEN = """
     backup clients countinslot databases delivered evicted expired give hear hexpired inspect keysinslot lease.access
     lease.borrow import.close import.open lease.passed library lock.leave
     needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
-    unwatched user users valuedigests watched
+    time unwatched user users valuedigests voter watched
 """
 
 

@@ -32,7 +32,9 @@ INDEX_SEED = 8
 """This log keeps an index and an alias, which random entries flush before they use them."""
 CLOCK_SEED = 20
 """This log's time is set back again and again."""
-SEEDS = (*range(6), *SHARD_SEEDS, CLOCK_SEED, INDEX_SEED)
+IMPORT_SEED = 18
+"""In this log an import gets a batch of each kind, which few random logs achieve."""
+SEEDS = (*range(6), *SHARD_SEEDS, CLOCK_SEED, INDEX_SEED, IMPORT_SEED)
 ENTRIES = 250
 SHARD_ENTRIES = 50
 FOLLOWED = 4
