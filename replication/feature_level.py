@@ -17,7 +17,8 @@ the first version that can. A cluster uses it only once every member has announc
 7. Ranked queries, FT.AGGREGATE, FT.TAGVALS, the default dialect and scorer, and more indexes and aliases. Every
    member grants and honours read leases (replication/lease_grants).
 8. Absolute times are refused while the log's time is far ahead, and that time can be set back. The voters' memory
-   limits as replicated state, and limits on the keys that blocked clients wait for and on what a reply repeats.
+   limits as replicated state, and limits on the keys that blocked clients wait for, on what a reply repeats, and on
+   what one write answers or SORT stores.
 """
 
 from typing import Final

@@ -8,6 +8,7 @@ from bisect import bisect_right
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.object cimport PyObject
+from cpython.pyport cimport PY_SSIZE_T_MAX
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memset
 
@@ -251,8 +252,11 @@ def answered(list entries):
     return [answer_of(number, body) for number, body in entries]
 
 
-cdef list replies_after(object entries, object known, Py_ssize_t count, list ids):
-    """Return up to ``count`` entries after an id as replies, and append their ids to ``ids`` unless it is None."""
+cdef list replies_after(object entries, object known, Py_ssize_t count, list ids, Py_ssize_t bytes_max):
+    """Return up to ``count`` entries after an id as replies, and append their ids to ``ids`` unless it is None.
+
+    Return None if they take more than ``bytes_max``.
+    """
     cdef object blocks = entries._blocks
     cdef list answer = [], numbers, bodies
     cdef Py_ssize_t at = max(0, <Py_ssize_t>bisect_right(entries._firsts, known) - 1), start, place
@@ -260,6 +264,9 @@ cdef list replies_after(object entries, object known, Py_ssize_t count, list ids
         numbers, bodies = blocks[at].ids, blocks[at].values
         start = 0 if answer else bisect_right(numbers, known)
         for place in range(start, min(len(numbers), start + count - len(answer))):
+            bytes_max -= len(<bytes>bodies[place])
+            if bytes_max < 0:
+                return None
             answer.append(answer_of(numbers[place], bodies[place]))
             if ids is not None:
                 ids.append(numbers[place])
@@ -269,4 +276,4 @@ cdef list replies_after(object entries, object known, Py_ssize_t count, list ids
 
 def answered_after(entries, known, Py_ssize_t count):
     """Return up to ``count`` entries after an id as replies."""
-    return replies_after(entries, known, count, None)
+    return replies_after(entries, known, count, None, PY_SSIZE_T_MAX)

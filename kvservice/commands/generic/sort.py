@@ -42,6 +42,8 @@ INTSET: Final = 0
 """The encoding of a set of integers, which Redis keeps in order."""
 STORED_BYTES_MAX: Final = 256 * 1024 * 1024
 """With GET, each of many elements can find the same large value, so the result is not bounded by the data."""
+FEW_STORED_BYTES_MAX, EACH_STORED_BYTES_MAX = 64 * 1024 * 1024, 4096
+"""From level 8 on, a short result has a lower limit. The leader assumes it if it cannot look at every element."""
 REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Every node hashes the reply of SORT, also in a replay. One that repeats a long value could take hours."""
 FURTHER_RESULTS_MAX: Final = 4_000_000
@@ -289,35 +291,41 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
     value = cast("Sortable", value)
     if not may_store and _is_long(value, options):
         return _sorted_later(ctx, value, options)
-    further_count = options.part_of(len(value))[1] * (len(options.gets) - FEW_PATTERNS)
+    count = options.part_of(len(value))[1]
+    further_count = count * (len(options.gets) - FEW_PATTERNS)
     if not may_store and further_count > FURTHER_RESULTS_MAX and ctx.tables.level >= LEVEL_8:
         raise RequestError("the reply of SORT_RO would have too many elements; use LIMIT, or fewer GET patterns")
-    read_count = options.part_of(len(value))[1] if not options.is_sorted and type(value) is not Set else len(value)
+    read_count = count if not options.is_sorted and type(value) is not Set else len(value)
     ctx.expect(read_count)
     if not is_long_part(read_count, len(value)) or (type(value) is Set and value.encoding == INTSET):
-        return _reply_or_store(ctx, [sorted_texts(ctx, value, options)], options)
+        return _reply_or_store(ctx, [sorted_texts(ctx, value, options)], options, count)
     merger, copy = Merger(), value.copy()
-    reply = _reply_or_store(ctx, paced(_sorted_in_pieces(ctx, copy, options, merger)), options)
+    reply = _reply_or_store(ctx, paced(_sorted_in_pieces(ctx, copy, options, merger)), options, count)
     free(merger)
     free(copy)
     return reply
 
 
-def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOptions) -> Reply:
-    """Return the sorted elements, or the values that GET selects for them; with STORE, store them instead."""
+def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOptions, count: int) -> Reply:
+    """Return ``count`` sorted elements, or the values that GET selects for them; with STORE, store them instead."""
     patterns = [*map(Pattern, options.gets)]
     shared = _SharedValues(ctx) if options.target is None else None
     answers = (_apply_gets(ctx, texts, patterns, shared) for texts in parts)
     if options.target is None:
         return [text for texts in answers for text in texts]
     result, size_bytes = List(), 0
+    bytes_max = _stored_bytes_max(count * len(patterns)) if ctx.tables.level >= LEVEL_8 else STORED_BYTES_MAX
     for texts in answers:
         elements = [text or b"" for text in texts]
         size_bytes += sum(map(len, elements))
-        if patterns and size_bytes > STORED_BYTES_MAX and ctx.tables.level >= LEVEL_3:
-            raise RequestError(f"SORT with GET stores at most {STORED_BYTES_MAX} bytes")
+        if patterns and size_bytes > bytes_max and ctx.tables.level >= LEVEL_3:
+            raise RequestError(f"SORT with GET stores at most {bytes_max} bytes")
         result.extend(elements)
     return _stored(ctx, options.target, result)
+
+
+def _stored_bytes_max(length: int) -> int:
+    return min(STORED_BYTES_MAX, FEW_STORED_BYTES_MAX + EACH_STORED_BYTES_MAX * length)
 
 
 class _SharedValues:
@@ -392,7 +400,8 @@ def _sizes_of_result(args: Args, options: SortOptions, size_of: SizeOf) -> dict[
         repeats = max(patterns.values()) - 1
         size_bytes += repeats and repeats * min(size_of.total_bytes, _bytes_found(patterns, source, value, size_of))
         return {args[0]: size_of(args[0]) + size_bytes} if size_bytes >= REPLY_BYTES_MIN else {}
-    return {options.target: size_bytes + min(STORED_BYTES_MAX, _bytes_found(patterns, source, value, size_of, count))}
+    found_bytes = _bytes_found(patterns, source, value, size_of, count)
+    return {options.target: size_bytes + min(_stored_bytes_max(count * len(options.gets)), found_bytes)}
 
 
 def _bytes_found(patterns: Counter[bytes], source: bytes, value: Any, size_of: SizeOf, count: int = 1 << 62) -> int:

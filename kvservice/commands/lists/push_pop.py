@@ -15,6 +15,7 @@ from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_lea
 from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.list_encodings import after_shrinking, before_growth
+from kvservice.commands.base.write_replies import check_popped
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import LIST
 from kvservice.keyspace.pausing import pieces
@@ -61,6 +62,7 @@ def popped(ctx: Context, key: bytes, left: bool, count: int = 1) -> list[bytes]:
     items = opened(ctx, key, List)
     cost = items.cost
     count = min(count, len(items))
+    check_popped(ctx, count)
     ctx.expect(count)
     texts = [text for piece in pieces(range(count)) for text in items.pop(len(piece), left)]
     after_shrinking(ctx, items)

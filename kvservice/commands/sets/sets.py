@@ -14,6 +14,7 @@ from kvservice.commands.base.collections import closed, found, opened, read, sig
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members_sliced import are_many, picked_later, picked_with_pauses
 from kvservice.commands.base.sliced_reads import LONG_FROM, later, of_named
+from kvservice.commands.base.write_replies import check_popped
 from kvservice.commands.generic.scan_members import scan_members
 from kvservice.commands.sets.encodings import HASHTABLE, add, shown, shown_in_pieces
 from kvservice.errors import RequestError
@@ -131,6 +132,7 @@ def _pop_several(ctx: Context, args: Args) -> Reply:
     members = found(ctx, key, Set)
     if members is None or count == 0:
         return SetReply()
+    check_popped(ctx, min(count, len(members)))
     ctx.expect(min(count, len(members)))
     if count >= len(members):
         names = [name for names in paced(shown_in_pieces(members)) for name in names]

@@ -16,6 +16,7 @@ from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_lea
 from kvservice.commands.base.collections import closed, found, opened, signal_modified
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import empty
+from kvservice.commands.base.write_replies import check_popped
 from kvservice.commands.sorted_sets.encodings import Scored, taken
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import SORTED_SET
@@ -42,6 +43,7 @@ def popped(ctx: Context, key: bytes, highest: bool, count: int = 1) -> list[Scor
         return []
     cost = members.cost
     count = min(count, size)
+    check_popped(ctx, count)
     ctx.expect(count)
     pairs = [*chain.from_iterable(taken(members, size - count if highest else 0, count))]
     closed(ctx, key, members, cost, count)

@@ -26,7 +26,7 @@ def claimed(ctx: Context, stream: Stream, group: Group, name: bytes, idle_ms: in
     """Give up to ``count`` idle entries to a consumer; return each with its idle time and earlier delivery count."""
     now_ms, level = ctx.clock.now_ms, ctx.tables.level
     reply: list[Reply] = []
-    for entry_id in each(_idle_ids(stream, group, now_ms - idle_ms, count)):
+    for entry_id in each(idle_ids(stream, group, now_ms - idle_ms, count)):
         last = group.pending.get(entry_id)
         assert last is not None, "the index has only pending entries"
         reply.append([shown(entry_id), cast("Reply", stream.texts_of(entry_id)), now_ms - last.time_ms, last.times])
@@ -34,7 +34,7 @@ def claimed(ctx: Context, stream: Stream, group: Group, name: bytes, idle_ms: in
     return reply
 
 
-def _idle_ids(stream: Stream, group: Group, latest_ms: int, count: int) -> list[int]:
+def idle_ids(stream: Stream, group: Group, latest_ms: int, count: int) -> list[int]:
     """Return up to ``count`` ids of existing entries that were last delivered at or before a time."""
     index = _index_of(group)
     ids: list[int] = []

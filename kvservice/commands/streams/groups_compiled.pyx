@@ -27,6 +27,8 @@ cdef enum:
     # 19 digits are always below 2^64. A count or timeout of 9 digits needs no range check.
     ID_DIGITS_MAX = 19
     OPTION_DIGITS_MAX = 9
+    # The Python function limits a longer reply (commands/base/write_replies).
+    COPIED_BYTES_MAX = 4 * 1024 * 1024
 
 cdef object _xreadgroup, _xack
 cdef Py_ssize_t _delivery_bytes = DELIVERY_BYTES, _full = FULL, _all = ALL, _piece = PIECE
@@ -189,8 +191,9 @@ def xreadgroup(ctx, args):
     group = _named(stream.groups, args[2])
     consumer = _named(group.consumers, name)
     consumer.seen_ms = now_ms = ctx.clock.now_ms
-    answer = replies_after(stream.entries, group.last_id, min(<Py_ssize_t>count if count else _all, _piece + 1), ids)
-    if len(ids) > _piece:
+    count = min(<Py_ssize_t>count if count else _all, _piece + 1)
+    answer = replies_after(stream.entries, group.last_id, count, ids, COPIED_BYTES_MAX)
+    if answer is None or len(ids) > _piece:
         return _xreadgroup(ctx, args)
     ctx.hits += 1
     if not ids:

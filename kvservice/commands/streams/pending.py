@@ -14,6 +14,7 @@ from kvservice.commands.base.absolute_times import check_time
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import opened, read
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.write_replies import fitting_count, is_full, too_many_entries
 from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, quoted, seen
 from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
 from kvservice.commands.streams.repeats import check_repeats
@@ -164,6 +165,7 @@ class Claim:
     def __init__(self, ctx: Context, args: Args, stream: Stream, group: Group, terms: Terms) -> None:
         self.claimed: list[Reply] = []
         self.deleted: list[Reply] = []
+        self.answered_bytes = 0
         self._ctx = ctx
         self._now_ms = ctx.clock.now_ms
         self._stream = stream
@@ -193,6 +195,7 @@ class Claim:
             times = one_more(times, self._ctx.tables.level)
         stream.deliver(group, entry_id, Delivery(self._name, terms.time_ms, times))
         self._consumer.active_ms = self._now_ms
+        self.answered_bytes += 0 if terms.wants_ids else len(body)
         self.claimed += [shown(entry_id)] if terms.wants_ids else entries_shown([(entry_id, texts_in(body))])
 
     def end(self) -> int:
@@ -223,6 +226,8 @@ def xclaim(ctx: Context, args: Args) -> Reply:
     options = _options_of(args, 5 + len(ids), ctx)
     if not options.wants_ids and len(set(ids)) < len(ids):
         check_repeats(ctx, _named_again(stream, ids))
+    if not options.wants_ids and len(ids) > 1 and fitting_count(ctx, map(stream.entries.get, each(ids))) is not None:
+        raise too_many_entries("name fewer IDs")
     is_further = options.last_id > group.last_id
     if is_further:
         group.last_id = options.last_id
@@ -310,7 +315,8 @@ def xautoclaim(ctx: Context, args: Args) -> Reply:
     claim = Claim(ctx, args, stream, group, Terms(idle_ms, wants_ids, ctx.clock.now_ms))
     next_id = 0
     for looked_at, (entry_id, delivery) in enumerate(_deliveries(group, first)):
-        if looked_at == count * LOOKED_AT_FACTOR or len(claim.claimed) + len(claim.deleted) == count:
+        has_enough = len(claim.claimed) + len(claim.deleted) == count or is_full(ctx, claim.answered_bytes)
+        if has_enough or looked_at == count * LOOKED_AT_FACTOR:
             next_id = entry_id
             break
         claim.take(entry_id, delivery)

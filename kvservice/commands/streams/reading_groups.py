@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Final, cast
 
 from kvservice.commands.base.collections import found, opened
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.streams.claiming import claimed, may_be_claimed
+from kvservice.commands.base.write_replies import fitting_count, too_many_entries
+from kvservice.commands.streams.claiming import claimed, idle_ids, may_be_claimed
 from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, seen
 from kvservice.commands.streams.ids import answered, id_of, shown
 from kvservice.commands.streams.progress import note_read
@@ -37,11 +38,12 @@ from kvservice.commands.streams.reading import (
 )
 from kvservice.commands.streams.repeats import bodies_after, check_repeats
 from kvservice.errors import RequestError
-from kvservice.keyspace.pausing import each
+from kvservice.keyspace.pausing import PIECE, each, pause
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter, SizeOf
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
+from kvservice.structures.id_map import ALL
 from kvservice.structures.streams import DELIVERY_BYTES, ID_MAX, Delivery, Group
 from persistence.compiled import load
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL
@@ -130,20 +132,21 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
         check_repeats(ctx, _delivered_again(ctx, reading, places))
     if reading.count >= LONG_ELEMENTS or reading.claim_ms is not None:
         ctx.expect(sum([_left(ctx, reading, *place) for place in zip(reading.keys, places, strict=True)]))
+    counts = [_count_of(ctx, reading, *place) for place in zip(reading.keys, places, strict=True)]
     answer = MapReply()
-    for key, after_id in zip(reading.keys, places, strict=True):
+    for key, after_id, count in zip(reading.keys, places, counts, strict=True):
         stream = opened(ctx, key, Stream)
         group = stream.groups[name]
         seen(ctx, key, stream, group, reading.consumer)
         cost = stream.cost
         if after_id != NEW:
-            entries = in_pieces(partial(_again, ctx, stream, group, reading.consumer), after_id, reading.count)
+            entries = in_pieces(partial(_again, ctx, stream, group, reading.consumer), after_id, count)
         elif reading.claim_ms is not None:
-            entries = _claimed_and_new(ctx, stream, group, reading, reading.claim_ms)
+            entries = _claimed_and_new(ctx, stream, group, reading, reading.claim_ms, count)
             if not entries:
                 continue
         elif (stream.entries.last or 0) > group.last_id:
-            entries = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, reading.count)
+            entries = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, count)
         else:
             continue
         noted(ctx, stream, cost)
@@ -188,12 +191,41 @@ def _left(ctx: Context, reading: Reading, key: bytes, after_id: int) -> int:
     return 0 if consumer is None else min(reading.count, len(consumer.pending))
 
 
-def _claimed_and_new(ctx: Context, stream: Stream, group: Group, reading: Reading, idle_ms: int) -> list[Reply]:
+def _count_of(ctx: Context, reading: Reading, key: bytes, after_id: int) -> int:
+    """Return the COUNT for one stream, lowered to what a reply takes. Raise RequestError if there is none to lower."""
+    count = None if reading.count == 1 else fitting_count(ctx, _bodies_to_deliver(ctx, reading, key, after_id))
+    if count is not None and reading.count == ALL:
+        raise too_many_entries("use COUNT")
+    return count or reading.count
+
+
+def _bodies_to_deliver(ctx: Context, reading: Reading, key: bytes, after_id: int) -> Iterator[bytes | None]:
+    """Yield the stored entries that a command is about to deliver from a stream, in that order."""
+    stream = found(ctx, key, Stream)
+    assert stream is not None, "``_start_id`` has found it"
+    group, count = stream.groups.shared[reading.group or b""], reading.count
+    if after_id != NEW:
+        consumer = group.consumers.shared.get(reading.consumer)
+        while consumer is not None and (piece := consumer.pending.between(after_id + 1, ID_MAX, min(count, PIECE))):
+            yield from stream.entries.values_of([entry_id for entry_id, _ in piece])
+            after_id, count = piece[-1][0], count - len(piece)
+            pause()
+        return
+    if reading.claim_ms is not None:
+        ids = idle_ids(stream, stream.groups[reading.group or b""], ctx.clock.now_ms - reading.claim_ms, count)
+        yield from map(stream.entries.get, each(ids))
+        count -= len(ids)
+    yield from bodies_after(stream, group.last_id, count)
+
+
+def _claimed_and_new(
+    ctx: Context, stream: Stream, group: Group, reading: Reading, idle_ms: int, count: int
+) -> list[Reply]:
     """Deliver idle entries and then new ones, each with its idle time and earlier delivery count."""
-    entries = claimed(ctx, stream, group, reading.consumer, idle_ms, reading.count)
+    entries = claimed(ctx, stream, group, reading.consumer, idle_ms, count)
     if entries:
         group.consumers[reading.consumer].active_ms = ctx.clock.now_ms
-    new = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, reading.count - len(entries))
+    new = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, count - len(entries))
     return entries + [[*cast("list[Reply]", entry), 0, 0] for entry in each(new)]
 
 
