@@ -3,13 +3,14 @@
 Guarantees: an unknown name is an error that suggests the closest known name. The error for an invalid value names its
     source and the allowed values. All problems are reported together, and secrets are never shown. Whitespace around a
     value is stripped in every source, and so are quotes, except around a secret. Paths are interpreted by
-    settings/written_paths.
+    settings/written_paths. A port without a host in cluster_addr gets the hosts of resp_addr.
 Leaves to the caller: splitting a command line into flags (kvservice.cli.settings) and printing `ConfigError.problems`.
 Precedence: flag, then REDAN_… variable, then TOML or environment file (`--config` or REDAN_CONFIG), then default.
 """
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -19,7 +20,7 @@ from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.env_file import is_env_file, read_variables
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
 from kvservice.settings.toml_file import read_table
-from kvservice.settings.values import REDIS_WORDS
+from kvservice.settings.values import REDIS_WORDS, parse_listening
 from kvservice.settings.written_paths import path_of
 from kvservice.settings.written_text import BYTE_ORDER_MARK, SECRET_FILE_BYTES_MAX, bare, read_written, unquoted
 
@@ -131,7 +132,7 @@ def load_sources(
             notes += [f"{given.where}: {note}"] if note else []
     is_complete = len(values) == len(chosen)
     try:
-        config = Config.model_validate(values)
+        config = Config.model_validate(_with_cluster_hosts(values))
     except ValidationError as refused:
         # If a value was rejected above, its default took its place, so cross-field errors would be misleading.
         details = [detail for detail in refused.errors(include_url=False) if detail["loc"] or is_complete]
@@ -252,6 +253,17 @@ def _normalize(setting: Setting, given: Given) -> tuple[object, str]:
     if not text:  # as from a template or a shell variable that was not filled in
         return text, "the value is empty, so this secret is not required; leave the setting out if that is intended"
     return text, "" if unquoted(text) == text else "the quotes around the value are a part of the secret"
+
+
+def _with_cluster_hosts(values: dict[str, object]) -> dict[str, object]:
+    """Complete a lone port in cluster_addr. So an image can set it, and opens no host that resp_addr keeps closed."""
+    port = str(values.get("cluster_addr"))
+    if not re.fullmatch(r"[0-9]{1,5}", port):
+        return values
+    plain = Config.model_fields["resp_addr"].default
+    with suppress(ValueError):  # Config reports an invalid resp_addr
+        plain = parse_listening(values.get("resp_addr", plain))
+    return values | {"cluster_addr": str(plain._replace(port=int(port)))}
 
 
 def _read_secret(given: Given, problems: list[str]) -> str | None:
