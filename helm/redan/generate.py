@@ -50,6 +50,8 @@ OWNED_ENDINGS = ("_addr",)
 FILES = ("peer_tls_cert", "peer_tls_key", "peer_tls_ca", "tls_cert", "tls_key", "tls_ca")
 # The parts of values.yaml that have grown since the first release; see redan.addDefaults in templates/_names.tpl.
 GROWN = ("shards", "removeShards", "peerTls", "clientTls", "users", "console", "service", "backup", "restore")
+# Choices that pass the schema, so that templates/_settings.tpl can refuse them with the step to take.
+REMOVED_CHOICES = {"cluster_enabled": ("auto",)}
 # Whole numbers beyond this lose digits on their way through YAML's floats.
 EXACT_MAX = 2**53 - 1
 
@@ -108,7 +110,7 @@ def schema_of(setting: Setting) -> dict[str, Any]:
         case "choice":
             # Unlike a pattern, a list lets Helm name the allowed values. YAML reads a plain yes or no as a boolean.
             is_switch = "yes" in setting.choices
-            words = dict.fromkeys([*setting.choices, *["no"] * is_switch])
+            words = dict.fromkeys([*setting.choices, *["no"] * is_switch, *REMOVED_CHOICES.get(setting.field, ())])
             spellings = [*words, *map(str.upper, words), *map(str.capitalize, words)]
             return {"enum": [*spellings, *[True, False] * is_switch], **described}
     return {"type": "string", **described}

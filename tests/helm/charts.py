@@ -19,6 +19,7 @@ import pytest
 import yaml
 
 from tests.harness.sizes import first_in_ci
+from tests.released.releases import HERE, LATEST
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 CHART: Final = ROOT / "helm" / "redan"
@@ -72,11 +73,28 @@ def ran(*command: str, given: str = "", folder: Path | None = None) -> tuple[int
 
 
 @functools.cache
-def rendered(helm: str, *options: str) -> str:
+def rendered(helm: str, *options: str, chart: Path = CHART) -> str:
     """Return what `helm template` makes of the chart with these options."""
-    code, text = ran(tool(helm), "template", RELEASE, str(CHART), "--namespace", NAMESPACE, *options)
+    code, text = ran(tool(helm), "template", RELEASE, str(chart), "--namespace", NAMESPACE, *options)
     assert code == 0, text
     return text
+
+
+def released_chart(folder: Path) -> Path:
+    """Put the chart of the latest release into a folder, and return it; skips the test where git lacks it."""
+    command = [program("git"), "archive", "--prefix=released/", f"{LATEST}:helm/redan"]
+    packed = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if packed.returncode:
+        pytest.skip(f"git has no {LATEST} here: {packed.stderr.decode().strip()}")
+    subprocess.run(["tar", "-x"], cwd=folder, input=packed.stdout, check=True)
+    return folder / "released"
+
+
+def reusing_chart(folder: Path) -> Path:
+    """Return the chart as `helm upgrade --reuse-values` renders it: with the defaults of the latest release."""
+    chart = shutil.copytree(CHART, folder / "redan")
+    shutil.copyfile(HERE / LATEST / "chart-values.yaml", chart / "values.yaml")
+    return chart
 
 
 def ci_options(name: str) -> tuple[str, str]:
@@ -84,17 +102,18 @@ def ci_options(name: str) -> tuple[str, str]:
     return "--values", str(CHART / "ci" / name)
 
 
-def manifests(*options: str, helm: str = "helm4") -> list[Manifest]:
+def manifests(*options: str, helm: str = "helm4", chart: Path = CHART) -> list[Manifest]:
     """Return the objects that the chart renders to."""
     # The default loader, in Python, takes longer than Helm does.
-    return [found for found in yaml.load_all(rendered(helm, *options), yaml.CSafeLoader) if found is not None]
+    objects = yaml.load_all(rendered(helm, *options, chart=chart), yaml.CSafeLoader)
+    return [found for found in objects if found is not None]
 
 
-def one(kind: str, *options: str, ends: str = "") -> Manifest:
+def one(kind: str, *options: str, ends: str = "", chart: Path = CHART) -> Manifest:
     """Return the only object of a kind whose name has this ending."""
     found = [
         manifest
-        for manifest in manifests(*options)
+        for manifest in manifests(*options, chart=chart)
         if manifest["kind"] == kind and manifest["metadata"]["name"].endswith(ends)
     ]
     assert len(found) == 1, f"{len(found)} of {kind} *{ends}"
@@ -127,14 +146,15 @@ def pod_spec_of(manifest: Manifest) -> dict[str, Any] | None:
     return dict(pod["spec"]) if pod else None
 
 
-def node_files(*options: str) -> dict[str, str]:
+def node_files(*options: str, chart: Path = CHART) -> dict[str, str]:
     """Return the files in a node's /etc/redan, as the kubelet would project them."""
-    pod = next(found for found in manifests(*options) if found["kind"] == "StatefulSet")["spec"]["template"]
+    objects = manifests(*options, chart=chart)
+    pod = next(found for found in objects if found["kind"] == "StatefulSet")["spec"]["template"]
     (volume,) = [volume for volume in pod["spec"]["volumes"] if volume["name"] == "settings"]
     files = {}
     for source in volume["projected"]["sources"]:
         if "configMap" in source:
-            files |= one("ConfigMap", *options, ends=source["configMap"]["name"])["data"]
+            files |= one("ConfigMap", *options, ends=source["configMap"]["name"], chart=chart)["data"]
         for item in source.get("downwardAPI", {}).get("items", ()):
             files[item["path"]] = pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]]
     return files

@@ -67,13 +67,19 @@ def with_names(folder: Path) -> tuple[str, ...]:
 class Pod:
     """One pod; its volume outlives its processes."""
 
-    def __init__(self, stateful_set: Manifest, name: str, address: str, folder: Path) -> None:
+    def __init__(
+        self, stateful_set: Manifest, name: str, address: str, folder: Path, mounts: Path | None = None
+    ) -> None:
+        """`mounts` is the folder with its settings and secrets, if it does not share those in `folder`."""
         self.name = name
         self.address = address
         self.loopback = f"{address}0"
         """What stands for the pod's own 127.0.0.1."""
         self.volume = folder / name
+        self.variables: dict[str, str] = {}
+        """What its image adds to the variables of the manifest."""
         self._folder = folder
+        self._mounts = mounts or folder
         pod_spec = stateful_set["spec"]["template"]["spec"]
         (self._container,) = pod_spec["containers"]
         self._grace_seconds = float(pod_spec["terminationGracePeriodSeconds"])
@@ -85,14 +91,14 @@ class Pod:
     def _placed(self, text: str) -> str:
         """Return a text of the manifest with this pod's places."""
         text = text.replace("127.0.0.1:", f"{self.loopback}:")
-        text = text.replace("/etc/redan", str(self._folder / "etc")).replace("[::]", self.address)
-        text = text.replace("/run/secrets/redan", str(self._folder / "secrets")).replace("$(REDAN_NAME)", self.name)
+        text = text.replace("/etc/redan", str(self._mounts / "etc")).replace("[::]", self.address)
+        text = text.replace("/run/secrets/redan", str(self._mounts / "secrets")).replace("$(REDAN_NAME)", self.name)
         return str(self.volume) if text == "/data" else text
 
     @property
     def environment(self) -> dict[str, str]:
         """The variables of its container."""
-        environment = {"PATH": program_path(), "REDAN_LOG_FORMAT": "json"}
+        environment = {"PATH": program_path(), "REDAN_LOG_FORMAT": "json", **self.variables}
         for variable in self._container["env"]:
             is_name = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath") == "metadata.name"
             environment[variable["name"]] = self.name if is_name else self._placed(variable["value"])
@@ -149,9 +155,9 @@ class Pod:
             time.sleep(POLL_SECONDS)
         raise TimeoutError(f"{self.name} is not ready after {READY_SECONDS_MAX:.0f} s:\n{self.log_path.read_text()}")
 
-    def client(self) -> redis.Redis:
+    def client(self, password: str = PASSWORD) -> redis.Redis:
         """Return a client of this pod's RESP port."""
-        return redis.Redis(host=self.address, port=6379, password=PASSWORD, socket_timeout=30)
+        return redis.Redis(host=self.address, port=6379, password=password, socket_timeout=30)
 
     def delete(self) -> int:
         """Do what the kubelet does with a pod that is deleted, and return the exit code; the volume stays.
@@ -222,8 +228,8 @@ class PodSet:
         """Do what Kubernetes does with another replicaCount: the ConfigMap first, then new pods, all at once."""
         (self._folder / "etc" / "replicas").write_text(str(replicas))
         for ordinal in range(len(self.pods), replicas):
-            address = f"{self._network}.{ordinal + 1}"
-            self.pods.append(Pod(self._stateful_set, f"{RELEASE}-redan-{ordinal}", address, self._folder))
+            name = f"{RELEASE}-redan-{ordinal}"
+            self.pods.append(Pod(self._stateful_set, name, self.address_of(ordinal), self._folder))
             self.pods[-1].start()
 
     def scale_shards(self, shards: int, replicas: int = 1) -> list[Pod]:
@@ -253,6 +259,13 @@ class PodSet:
         for pod in self.pods:
             pod.wait_until_ready()
 
+    def cluster_client(self, pod: Pod) -> redis.RedisCluster:
+        """Return a Redis Cluster client that begins at a pod, and can find the others only by their names."""
+        addresses = {self.name_of(each): each.address for each in self.pods}
+        return redis.RedisCluster(
+            pod.address, 6390, password=PASSWORD, socket_timeout=30, address_remap=lambda to: (addresses[to[0]], to[1])
+        )
+
     def wait_until_writable(self, pod: Pod) -> None:
         """Wait until a write through this pod succeeds."""
         deadline = time.monotonic() + READY_SECONDS_MAX
@@ -269,6 +282,10 @@ class PodSet:
     def folder(self) -> Path:
         """Where everything of the pods lies."""
         return self._folder
+
+    def address_of(self, ordinal: int) -> str:
+        """Return the address of a pod of shard 0."""
+        return f"{self._network}.{ordinal + 1}"
 
     def name_of(self, pod: Pod) -> str:
         """Return the name by which others reach a pod."""

@@ -115,9 +115,9 @@ def test_helm_services_select_only_node_pods() -> None:
 
 def test_helm_port_names_identify_their_protocol() -> None:
     ports = {port["name"]: port["containerPort"] for port in node()["ports"]}
-    assert ports == {"resp": 6379, "grpc-client": 7400, "grpc-peer": 7401, "http-admin": 7402}
+    assert ports == {"resp": 6379, "cluster": 6390, "grpc-client": 7400, "grpc-peer": 7401, "http-admin": 7402}
     clients = {port["name"]: port for port in one("Service", ends="keys-redan")["spec"]["ports"]}
-    assert set(clients) == {"resp", "grpc-client"}
+    assert set(clients) == {"resp", "cluster", "grpc-client"}
     assert clients["grpc-client"]["appProtocol"] == "kubernetes.io/h2c"
 
 
@@ -374,7 +374,7 @@ def test_helm_client_tls_secret_enables_tls_ports() -> None:
 
 def test_helm_chart_creates_no_cluster_secret_when_it_is_disabled() -> None:
     options = ci_options("one-node-values.yaml")
-    assert "cluster-secret" not in json.dumps(manifests(*options))
+    assert "cluster-secret" not in json.dumps(manifests(*options)).replace("--cluster-secret-optional", "")
     assert "Job" not in {manifest["kind"] for manifest in manifests(*options)}
     only = manifests("--set", "clusterSecret.enabled=false")
     (job,) = [manifest for manifest in only if manifest["kind"] == "Job"]

@@ -20,15 +20,28 @@ def secrets_of(*options: str) -> dict[str, str]:
 def test_helm_services_policies_and_monitors_refer_only_to_ports_that_pods_open(name: str) -> None:
     options = ci_options(name)
     nodes = next(found for found in manifests(*options) if found["kind"] == "StatefulSet")
-    opened = {port["name"] for port in pod_spec_of(nodes)["containers"][0]["ports"]}
+    opened = {port["name"]: port["containerPort"] for port in pod_spec_of(nodes)["containers"][0]["ports"]}
     for manifest in manifests(*options):
         spec = manifest.get("spec", {})
-        assert {port["targetPort"] for port in spec.get("ports", ())} <= opened
-        assert {found["port"] for found in spec.get("endpoints", spec.get("podMetricsEndpoints", ()))} <= opened
+        assert {port["targetPort"] for port in spec.get("ports", ())} <= opened.keys()
+        assert {found["port"] for found in spec.get("endpoints", spec.get("podMetricsEndpoints", ()))} <= opened.keys()
         if manifest["kind"] == "NetworkPolicy":
-            # These listen only once the cluster is prepared for shards.
-            cluster_ports = {port for name, port in (("resp", 6390), ("resp-tls", 6391)) if name in opened}
-            assert {port["port"] for rule in spec["ingress"] for port in rule["ports"]} == opened | cluster_ports
+            allowed = {port["port"] for rule in spec["ingress"] for port in rule["ports"]}
+            assert {opened.get(port, port) for port in allowed} == set(opened.values())
+
+
+@pytest.mark.parametrize(
+    ("values", "ports"),
+    [
+        ("replicaCount=3", {"cluster": 6390}),
+        ("clientTls.existingSecret=mine", {"cluster": 6390, "cluster-tls": 6391}),
+        ("clientTls.existingSecret=mine,clientTls.only=true", {"cluster-tls": 6391}),
+    ],
+)
+def test_helm_services_offer_cluster_ports_where_they_offer_plain_redis_ports(values, ports) -> None:
+    for ends in ("redan", "-peers"):
+        offered = one("Service", "--set", values, ends=ends)["spec"]["ports"]
+        assert {port["targetPort"]: port["port"] for port in offered if "cluster" in port["name"]} == ports
 
 
 def test_helm_chart_issues_all_mounted_certificates_with_separate_client_and_peer_cas() -> None:

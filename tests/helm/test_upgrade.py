@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ import yaml
 
 from helm.redan.files import prepare
 from helm.redan.files.prepare import Release, rollout_refusal, shrink_refusal
-from tests.helm.charts import CHART, HELMS, RELEASE, manifests, one, ran, tool
+from tests.helm.charts import CHART, HELMS, RELEASE, manifests, one, ran, reusing_chart, tool
 from tests.helm.pods import PodSet, ctl, program_path
 from tests.released.releases import HERE, LATEST
 
@@ -222,9 +221,7 @@ def test_helm_upgrade_with_default_values_of_latest_release_retains_volumes(helm
         assert code == 0, text
         return str(yaml.safe_load(text)["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"])
 
-    # --reuse-values puts the old defaults in place of the chart's own.
-    reused = shutil.copytree(CHART, tmp_path / "redan")
-    shutil.copyfile(HERE / LATEST / "chart-values.yaml", reused / "values.yaml")
+    reused = reusing_chart(tmp_path)
     assert when_scaled(reused) == "Retain"
     assert when_scaled(CHART, "--values", str(HERE / LATEST / "chart-values.yaml")) == "Retain"
     meant = "persistence.retention.whenScaled=Delete,persistence.retention.confirmDeleteWhenScaled=true"

@@ -42,6 +42,7 @@ from typing import Any
 PEER_PORT = 7401
 GRPC_PORT = 7400
 CLUSTER_PORTS = {"RESP_ADDR": ("CLUSTER_ADDR", 6390), "RESP_TLS_ADDR": ("CLUSTER_TLS_ADDR", 6391)}
+PEER_CREDENTIALS = ("REDAN_CLUSTER_SECRET", "REDAN_CLUSTER_SECRET_FILE")
 ASK_SECONDS = 3
 ASK_SECONDS_MAX = 60  # with a resolver that does not answer
 EMPTY_SECONDS_MAX = 120  # how long an empty pod waits for a recovery: the value may be left over in a new release
@@ -93,6 +94,17 @@ def cluster_addresses(environment: Mapping[str, str]) -> dict[str, str]:
         for plain, (cluster, port) in CLUSTER_PORTS.items()
         if prefix + plain in environment
     }
+
+
+def secret_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables for a release without `clusterSecret`. A secret from `extraEnv` must stay required."""
+    from kvservice.settings.config import Config
+
+    try:
+        Config(cluster_secret_optional=True)
+    except ValueError:
+        return {}  # The image of an earlier version refuses this setting without a secret, and does not need it.
+    return {} if any(map(environment.get, PEER_CREDENTIALS)) else {"REDAN_CLUSTER_SECRET_OPTIONAL": "yes"}
 
 
 def has_log(directory: Path) -> bool:
@@ -227,6 +239,7 @@ def main() -> None:
     parser.add_argument("--replicas-file", required=True, type=Path, help="file with the number of replicas")
     parser.add_argument("--grpc-port", type=int, default=GRPC_PORT, help="where the other nodes are asked")
     parser.add_argument("--shard", type=int, default=0, help="number of the pod's shard")
+    parser.add_argument("--cluster-secret-optional", action="store_true", help="do without a secret if none is given")
     arguments = parser.parse_args()
     name = os.environ["REDAN_NAME"]
     replicas = int(arguments.replicas_file.read_text(encoding="ascii"))
@@ -256,6 +269,8 @@ def main() -> None:
     # Not in the manifest, because an earlier version refuses variables that it does not know.
     if "cluster_addr" in SETTINGS:
         os.environ.update(cluster_addresses(os.environ))
+    if arguments.cluster_secret_optional:
+        os.environ.update(secret_variables(os.environ))
     say(" ".join(command))
     sys.argv = command
     sys.exit(redan())

@@ -1,5 +1,8 @@
 {{- /* The settings file of a node. */ -}}
 {{- define "redan.toml" -}}
+{{- if eq (lower (toString (.Values.settings).cluster_enabled)) "auto" -}}
+{{- fail "settings.cluster_enabled=auto no longer exists. Set settings.cluster_enabled=no if your programs use ordinary Redis clients. If they use Redis Cluster clients, first set it to yes with the chart that is installed; after the upgrade, they can move to service.clusterPort" -}}
+{{- end -}}
 # Written by the chart from its value "settings".
 {{- range $name, $value := include "redan.override" (list (include "redan.memoryBounds" . | fromYaml) .Values.settings) | fromYaml }}
 {{- /* Helm parses every YAML number as a float. Convert it to an integer, or 1000000 would be written as 1e+06. */}}

@@ -32,9 +32,7 @@ spec:
       ports:
         - port: grpc-peer
     # Clients, and the jobs of this release.
-    {{- /* The Redis Cluster ports 6390 and 6391 (TLS) are allowed even without shards, because `redan ctl shard
-    prepare` opens them and redirects cluster clients to them, and no Helm upgrade updates this policy at that
-    point. */}}
+    {{- /* The cluster ports are given by number, because they have no name in the pods of earlier charts. */}}
     - ports:
         {{- if $plain }}
         - port: resp

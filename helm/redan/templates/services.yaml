@@ -1,6 +1,13 @@
 {{- include "redan.addDefaults" . -}}
 {{- $tls := include "redan.clientTlsSecret" . -}}
 {{- $plain := not .Values.clientTls.only -}}
+{{- $names := concat ($plain | ternary (list "respPort" "grpcPort" "clusterPort") list) (empty $tls | ternary list (list "respTlsPort" "grpcTlsPort" "clusterTlsPort")) -}}
+{{- $taken := dict -}}
+{{- range $name := $names -}}
+{{- $port := get $.Values.service $name | toString -}}
+{{- with get $taken $port }}{{ fail (printf "service.%s and service.%s are both %s. Set one of them to another port" . $name $port) }}{{ end -}}
+{{- $_ := set $taken $port $name -}}
+{{- end -}}
 # For clients: every node that is ready. Each of them serves every command.
 apiVersion: v1
 kind: Service
@@ -23,6 +30,10 @@ spec:
       port: {{ .Values.service.respPort }}
       targetPort: resp
       protocol: TCP
+    - name: cluster
+      port: {{ .Values.service.clusterPort }}
+      targetPort: cluster
+      protocol: TCP
     - name: grpc-client
       port: {{ .Values.service.grpcPort }}
       targetPort: grpc-client
@@ -33,6 +44,10 @@ spec:
     - name: resp-tls
       port: {{ .Values.service.respTlsPort }}
       targetPort: resp-tls
+      protocol: TCP
+    - name: cluster-tls
+      port: {{ .Values.service.clusterTlsPort }}
+      targetPort: cluster-tls
       protocol: TCP
     - name: grpc-tls
       port: {{ .Values.service.grpcTlsPort }}
@@ -64,6 +79,10 @@ spec:
       port: 6379
       targetPort: resp
       protocol: TCP
+    - name: cluster
+      port: 6390
+      targetPort: cluster
+      protocol: TCP
     - name: grpc-client
       port: 7400
       targetPort: grpc-client
@@ -79,6 +98,10 @@ spec:
     - name: resp-tls
       port: 6380
       targetPort: resp-tls
+      protocol: TCP
+    - name: cluster-tls
+      port: 6391
+      targetPort: cluster-tls
       protocol: TCP
     - name: grpc-tls
       port: 7443

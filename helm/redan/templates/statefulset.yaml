@@ -111,6 +111,9 @@ spec:
         {{- if .Values.clientTls.only }}
         - --grpc-port=7443
         {{- end }}
+        {{- if not .Values.clusterSecret.enabled }}
+        - --cluster-secret-optional
+        {{- end }}
       env:
         - name: REDAN_NAME
           valueFrom:
@@ -187,6 +190,8 @@ spec:
         {{- if not .Values.clientTls.only }}
         - name: resp
           containerPort: 6379
+        - name: cluster
+          containerPort: 6390
         - name: grpc-client
           containerPort: 7400
         - name: http-admin
@@ -195,6 +200,8 @@ spec:
         {{- if $clientTls }}
         - name: resp-tls
           containerPort: 6380
+        - name: cluster-tls
+          containerPort: 6391
         - name: grpc-tls
           containerPort: 7443
         - name: https-admin
