@@ -118,6 +118,13 @@ def test_every_client_writes_over_tls_as_a_named_user(
     assert nodes[case.node].client().mget(f"{tmp_path.name}-{name}:1" for name in PROGRAMS) == [b"1"] * len(PROGRAMS)
 
 
+def test_every_client_is_logged_in_by_its_certificate(tmp_path: Path, made: Certificates) -> None:
+    users = f"user default off\nuser good on ~* +@all\nuser {USER} on >secret ~* +@all"
+    options = (*tls_options(made.good), "--tls-auth-clients-user", "CN", "--acl-users", users)
+    with NodeProcess(tmp_path, *options) as node:
+        run_all_until("set .*:1$", node, tmp_path, **Case(user="", password="").variables(made))
+
+
 @pytest.mark.parametrize("case", first_in_ci(REFUSED.values()), ids=REFUSED)
 def test_every_client_fails_and_writes_nothing_with_bad_certificate_or_credentials(
     tmp_path: Path, made: Certificates, nodes: dict[str, NodeProcess], case: Case

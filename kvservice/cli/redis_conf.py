@@ -1,7 +1,8 @@
 """Translates a redis.conf into a node's settings.
 
-Guarantees: every directive is applied, listed in a warning, or rejected. A directive that restricts access but cannot
-    be honoured is rejected, and so is a misspelt one. The last occurrence wins, as in Redis. No password is shown.
+Guarantees: every directive is applied, listed in a warning, or rejected. One that changes rights or results but cannot
+    be honoured is rejected (cli/redis_conf_directives), and so is an unknown one. The last occurrence wins, as in
+    Redis. No password is shown.
 Leaves to the caller: printing the warnings. Values are validated like those of any other source (settings/sources).
 """
 
@@ -11,15 +12,27 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from kvservice.cli.redis_conf_directives import (
+    BUILT_IN_MODULES,
+    IGNORED,
+    MODULES_OF_MISSING_TYPES,
+    NO_PEER_TLS,
+    PEER_TLS,
+    PRIORITIES,
+    REFUSED,
+    WARNINGS,
+    advice_against,
+    is_ignored,
+)
 from kvservice.cli.redis_conf_syntax import Directive, RedisConf
-from kvservice.keyspace.events import NOTIFY
-from kvservice.node.config_names import FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING
+from kvservice.node.config_names import OLD_NAMES, REPLICATED_ONLY
 from kvservice.node.redis_files import REDIS_FILES
 from kvservice.search.defaults import DEFAULT_DIALECT
-from kvservice.settings.config import SETTINGS
+from kvservice.security.protected_mode import is_loopback
+from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.sources import ConfigError, Given, Loaded, load_sources
-from kvservice.settings.values import REDIS_WORDS, HostPort
+from kvservice.settings.values import ANY_HOSTS, REDIS_WORDS, HostPort
 from kvservice.settings.written_text import bare
 
 REDIS_PORT: Final = 6379
@@ -34,53 +47,28 @@ _VALKEY_NAMES: Final[Mapping[str, str]] = {
     "commandlog-slow-execution-max-len": "slowlog-max-len",
 }
 _ANY_HOSTS: Final[Mapping[str, str]] = {"*": "0.0.0.0", "::*": "::"}
-_NO_REPLICA: Final = "this node would take writes and follow nobody; `redan import redis://…` follows a Redis"
-_NO_CIPHERS: Final = "ciphers cannot be chosen; remove the line to accept the defaults"
-REFUSED: Final[Mapping[str, str]] = {
-    "rename-command": "commands cannot be renamed or hidden; deny them to users in an aclfile (-flushall)",
-    "replicaof": _NO_REPLICA,
-    "slaveof": _NO_REPLICA,
-    "sentinel": "this is the file of a Sentinel; a cluster elects its leader without one",
-    "tls-protocols": "TLS 1.2 and 1.3 are both served; remove the line to accept that",
-    "tls-ciphers": _NO_CIPHERS,
-    "tls-ciphersuites": _NO_CIPHERS,
-    "tls-key-file-pass": "the key has to be stored without a passphrase",
-    "tls-ca-cert-dir": "put the authorities into one file, and name it in tls-ca-cert-file",
-    "unixsocketgroup": "the socket gets the group of the process; start the node with that group",
-}
-_PEER_TLS: Final = "nodes talk TLS to each other only with --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
-_MAJORITY: Final = "a write is answered when a majority of the members has it, so one node alone answers too"
+_PLAIN_PORTS: Final = ("resp_addr", "cluster_addr", "grpc_addr")
+_TLS_PORTS: Final = ("resp_tls_addr", "cluster_tls_addr", "grpc_tls_addr")
 _OWN_FSYNC: Final = "only --fsync changes when the log is synced; by default, before each write is acknowledged"
-_BUILT_IN_MODULES: Final = ("json", "search")
-"""Parts of file names, as in rejson.so, redisearch.so and Valkey's libjson.so."""
-WARNINGS: Final[Mapping[str, str]] = {
-    "daemonize": "the node stays in the foreground",
-    "logfile": "the log goes to standard error",
-    "loadmodule": "there are no modules other than JSON and search",
-    "tls-auth-clients-user": "a certificate does not log a client in; clients have to send AUTH",
-    "tls-replication": _PEER_TLS,
-    "tls-cluster": _PEER_TLS,
-    "min-replicas-to-write": _MAJORITY,
-    "min-slaves-to-write": _MAJORITY,
-}
-"""Unsupported directives that the user would expect to have an effect, each with its warning."""
 
 
 def load_redis_conf(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> tuple[Loaded, list[str]]:
     """Return the settings, and warnings about where they differ from the file. Raises ConfigError."""
-    translation = _Translation(path, has_resp_flag="resp_addr" in flags)
+    translation = _Translation(path, flags, environ)
     loaded = load_sources(flags, environ, translation.settings.values(), translation.problems)
+    translation.check(loaded.config)
     return loaded._replace(redis_paths=translation.redis_paths()), list(translation.notes(loaded))
 
 
 class _Translation:
     """The directives of one file, sorted into settings, errors, warnings and unused directives."""
 
-    def __init__(self, path: Path, *, has_resp_flag: bool) -> None:
+    def __init__(self, path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> None:
         self.settings: dict[str, Given] = {}
         self.problems: list[str] = []
         self._path = path
-        self._has_resp_flag = has_resp_flag
+        self._flags = flags
+        self._environ = environ
         self._conf = RedisConf(path)
         aliases = {**OLD_NAMES, **_VALKEY_NAMES}
         self._last = {aliases.get(directive.name, directive.name): directive for directive in self._conf.directives}
@@ -96,6 +84,36 @@ class _Translation:
                 self.problems += error.problems
         if has_users:
             self._take_users([directive for directive in self._conf.directives if directive.name == "user"])
+
+    def check(self, config: Config) -> None:
+        """Raise ConfigError if flags, variables or other lines undo a restriction of the file."""
+        if not (config.peer_tls_cert or _is_on_loopback(config.peer_addr)):
+            for name in PEER_TLS:
+                if self._text(name, "").lower() == "yes":
+                    raise self._last[name].refusal(f"{NO_PEER_TLS}; give these, or remove this line")
+        if config.log_level == "debug" and self._text("hide-user-data-from-log", "").lower() == "yes":
+            raise self._last["hide-user-data-from-log"].refusal("the log level debug shows keys; choose another level")
+        if "bind" in self._last and not set(self._hosts()) & set(ANY_HOSTS):
+            self._check_variables(config, self._last["bind"], (*_PLAIN_PORTS, *_TLS_PORTS))
+        if not int(self._last["port"].value):
+            self._check_variables(config, self._last["port"], _PLAIN_PORTS)
+
+    def _check_variables(self, config: Config, directive: Directive, fields: tuple[str, ...]) -> None:
+        """Refuse to open ports that a directive closes only because the variables of the image name every address."""
+        if config.protected_mode and not (config.requirepass or config.acl_users or config.aclfile):
+            return
+        opened = [
+            SETTINGS[field]
+            for field in fields
+            # A port without a host follows resp_addr.
+            if field not in self._flags and ":" in self._overridden(field)
+            if set(getattr(config, field).hosts) & set(ANY_HOSTS)
+        ]
+        if opened:
+            raise directive.refusal(
+                f"{' and '.join(setting.variable for setting in opened)} would serve the keys on every address; "
+                f"remove this line to accept that, or give {' and '.join(setting.flag for setting in opened)}"
+            )
 
     def notes(self, loaded: Loaded) -> Iterator[str]:
         """Yield the warnings about how the node will behave differently from Redis with this file."""
@@ -123,8 +141,10 @@ class _Translation:
         self.settings[field] = Given(field, value, directive.where, f"file {directive.place}", str)
 
     def _sort(self, name: str, directive: Directive) -> None:
-        if name not in REDIS_SETTINGS and name not in REPLICATED_ONLY:
-            _refuse_misspelt(directive)
+        text = " ".join(directive.arguments)
+        known = (REDIS_SETTINGS, REPLICATED_ONLY, REFUSED, PRIORITIES, ("loadmodule",))
+        if not (is_ignored(name) or any(name in names for names in known)):
+            raise _unknown(directive)
         if self._is_switched_off(name):
             self._unused.append(name)
         elif name == "appendfsync":
@@ -142,16 +162,23 @@ class _Translation:
         elif name in REDIS_SETTINGS:
             if name != "bind":  # `bind` is applied together with the ports
                 self._take(REDIS_SETTINGS[name].field, directive)
-        elif name in REFUSED and _has_effect(directive):
-            raise directive.refusal(REFUSED[name])
-        elif name in WARNINGS and _has_effect(directive):
+        elif advice := advice_against(name, text):
+            raise directive.refusal(f"remove this line: {advice}")
+        elif name in WARNINGS and text.lower() not in ("", "no"):
             self._notes.append(f"{directive.where}: not taken: {WARNINGS[name]}")
         else:
             self._unused.append(directive.name)
 
     def _is_switched_off(self, name: str) -> bool:
         """Return whether Redis would ignore this directive because of another one."""
-        return name.startswith("tls-") and name not in WARNINGS and self._text("tls-port", "0") == "0"
+        has_port = self._text("tls-port", "0") != "0" or any(
+            self._overridden(field) for field in SETTINGS if field.endswith("_tls_addr")
+        )
+        return name.startswith("tls-") and name not in WARNINGS and not has_port
+
+    def _overridden(self, field: str) -> str:
+        """Return the value that a flag or a variable gives a setting; empty if there is none."""
+        return self._flags.get(field) or self._environ.get(SETTINGS[field].variable, "")
 
     def _take(self, field: str, directive: Directive) -> None:
         setting, value = SETTINGS[field], directive.value
@@ -172,8 +199,9 @@ class _Translation:
         from kvservice.cli.redis_conf_users import declared_users  # imported late, because it needs all commands
 
         password = self.settings.get("requirepass")
+        channels = self._overridden("acl_pubsub_default") or self._text("acl-pubsub-default", "")
         try:
-            users = declared_users(lines, "" if password is None else str(password.value))
+            users = declared_users(lines, "" if password is None else str(password.value), channels.strip().lower())
         except ConfigError as error:
             self.problems += error.problems
             return
@@ -192,7 +220,7 @@ class _Translation:
             return
         # `port 0` needs an explicit flag. A variable is not enough, because the image sets one that listens on every
         # address.
-        if not port and not self._has_resp_flag:
+        if not port and "resp_addr" not in self._flags:
             raise directive.refusal(
                 "the port without TLS cannot be closed; --resp-addr 127.0.0.1:PORT opens it to this machine only"
             )
@@ -237,9 +265,15 @@ class _Translation:
 
     def _take_module(self, directive: Directive) -> None:
         path, *options = directive.arguments or ("",)
-        if not any(part in Path(path).name.lower() for part in _BUILT_IN_MODULES):
-            self._notes.append(f"{directive.where}: not taken: {WARNINGS['loadmodule']}")
+        file_name = Path(path).name.lower()
+        if any(part in file_name for part in MODULES_OF_MISSING_TYPES):
+            self._notes.append(f"{directive.where}: not taken: there are no modules other than JSON and search")
             return
+        if not any(part in file_name for part in BUILT_IN_MODULES):
+            raise directive.refusal(
+                "remove this line: there are no modules other than JSON and search; if this one checks logins or "
+                "commands, use ACL users instead"
+            )
         names = [option.upper() for option in options[:-1]]
         if "DEFAULT_DIALECT" in names and DEFAULT_DIALECT not in self._last:
             at = names.index("DEFAULT_DIALECT")
@@ -249,22 +283,17 @@ class _Translation:
         self._notes.append(f"{note}; of the module's options, only DEFAULT_DIALECT is taken" if options else note)
 
 
-def _refuse_misspelt(directive: Directive) -> None:
-    """Reject a near miss of a significant name. Other unknown names are allowed; they may be from a newer Redis."""
-    if any(directive.name in known for known in (TUNING, FIXED, REFUSED, WARNINGS)):
-        return
-    names = [*REDIS_SETTINGS, *REFUSED, NOTIFY, "include", "user"]
+def _unknown(directive: Directive) -> ConfigError:
+    """Return the error for a name that Redan does not know. It may be misspelt, or restrict access in a newer Redis."""
+    names = [*REDIS_SETTINGS, *REPLICATED_ONLY, *REFUSED, *IGNORED, *WARNINGS, "include", "user"]
     names = [name for name in names if abs(len(name) - len(directive.name)) <= MISSPELT_LETTERS_MAX]
     if near := difflib.get_close_matches(directive.name, names, n=1, cutoff=MISSPELT_SIMILARITY_MIN):
-        raise directive.refusal(f"no such directive; did you mean {near[0]}?")
+        return directive.refusal(f"no such directive; did you mean {near[0]}? Otherwise remove this line")
+    return directive.refusal("no such directive, so it cannot be honoured; remove this line if you can do without it")
 
 
-def _has_effect(directive: Directive) -> bool:
-    """Return whether a directive asks for anything other than what the node does anyway."""
-    text = " ".join(directive.arguments).lower()
-    if directive.name == "tls-protocols" and text:
-        return not {"tlsv1.2", "tlsv1.3"} <= set(text.split())
-    return text not in ("", "no", "0", "no one", "off")
+def _is_on_loopback(address: HostPort) -> bool:
+    return all(host == "localhost" or is_loopback(f"{host}:0") for host in address.hosts)
 
 
 def _is_local(host: str) -> bool:

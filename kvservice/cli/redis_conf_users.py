@@ -23,7 +23,7 @@ class DeclaredUsers(NamedTuple):
     """Whether the default user has other passwords than `requirepass`, which Redis then does not accept."""
 
 
-def declared_users(lines: list[Directive], requirepass: str) -> DeclaredUsers:
+def declared_users(lines: list[Directive], requirepass: str, pubsub_default: str) -> DeclaredUsers:
     """Return the users of these lines. Raises ConfigError."""
     users: dict[bytes, bytes] = {}
     overrides_password = False
@@ -34,7 +34,7 @@ def declared_users(lines: list[Directive], requirepass: str) -> DeclaredUsers:
         if name in users:
             raise line.refusal(f"the user '{name.decode()}' is declared twice")
         try:
-            user = user_of(TABLE, words)
+            user = user_of(TABLE, words, pubsub_default)
             if name == DEFAULT and requirepass and not user.needs_no_password:
                 digest = digest_of(requirepass.encode())
                 overrides_password = digest not in user.passwords

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvservice.cli.redis_cli_flags import REDIS_CLI_ADVICE
-from kvservice.cli.redis_conf import REFUSED, WARNINGS
-from kvservice.node.config_names import FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING
+from kvservice.cli.redis_conf_directives import PRIORITIES, REFUSED, WARNINGS, is_ignored
+from kvservice.node.config_names import OLD_NAMES, REPLICATED_ONLY
 from kvservice.settings.config import SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 
@@ -22,6 +22,7 @@ _ADVICE: Final = {
     "--replica-announce-port": "use --advertise-resp-addr HOST:PORT",
     "--cluster-port": "use --peer-addr HOST:PORT",
     "--cluster-node-timeout": "use --election-timeout-ms",
+    "--loadmodule": "there are no modules other than JSON and search",
     "--user": "use --acl-users or --aclfile",
     "--include": "name a redis.conf as the first argument",
     "--tls-protocols": "leave it out; TLS 1.2 and 1.3 are both served",
@@ -43,8 +44,10 @@ def redis_server_advice(flag: str) -> str | None:
         return f"use {SETTINGS[REDIS_SETTINGS[name].field].flag}"
     if name in REPLICATED_ONLY:
         return f"use --{name}"
-    if any(name in names for names in (TUNING, FIXED, REFUSED, WARNINGS)):
-        return REFUSED.get(name) or WARNINGS.get(name) or "leave it out; Redan has no flag for this setting of Redis"
+    if name in REFUSED:
+        return REFUSED[name].advice
+    if is_ignored(name) or name in PRIORITIES:
+        return WARNINGS.get(name) or "leave it out; Redan has no flag for this setting of Redis"
     return None
 
 

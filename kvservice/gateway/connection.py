@@ -37,6 +37,7 @@ from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
+from kvservice.node.acl.certificate_users import user_named_by
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.lanes import NO_LANE
@@ -159,6 +160,8 @@ class Connection(BufferedSession, asyncio.Protocol):
         transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
         self._connections.this_node.sessions[self.id] = self
         log.debug(Event.CLIENT_CONNECTED, protocol="resp", client=self.id, address=self.address)
+        if self.is_tls and (name := user_named_by(self._connections.config, transport.get_extra_info("peercert"))):
+            permissions.log_in_by_certificate(self, name)
         self._track_login()
 
     def _deny(self, transport: asyncio.Transport) -> None:

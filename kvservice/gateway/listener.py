@@ -24,6 +24,7 @@ from kvservice.gateway.connection import Connection
 from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
+from kvservice.node.acl.certificate_users import await_all_users, await_user_of
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
 from kvservice.security.handshakes import Handshakes, secured
@@ -251,10 +252,15 @@ class Listener:
     async def _secure(self, kind: type[Connection], connected: socket.socket) -> None:
         tls = self._connections.this_node.client_tls
         assert tls is not None
+        replica = self._connections.replica
         if self._gate is None:
+            # asyncio starts the session right after the handshake, so there is no later moment to wait.
+            await await_all_users(replica.config, replica.catch_up, connected)
             await self._loop.connect_accepted_socket(partial(self._accept, kind), connected, ssl=tls.context("resp"))
-        else:
-            self._serve(kind, await secured(tls.context("resp"), connected))
+            return
+        wrapped = await secured(tls.context("resp"), connected)
+        await await_user_of(replica.config, replica.this_node.permissions, replica.catch_up, wrapped)
+        self._serve(kind, wrapped)
 
     def _accept(self, kind: type[Connection]) -> asyncio.Protocol:
         connections = self._connections

@@ -1,7 +1,8 @@
-"""Authenticates gRPC calls from their `authorization` metadata.
+"""Authenticates gRPC calls from their `authorization` metadata, or from their client's certificate.
 
 ``Bearer PASSWORD`` authenticates the default user. ``Basic`` with the base64 of ``name:password`` authenticates any
-user. A call with neither runs as the default user, if that user needs no password.
+user. A call with neither runs as the user that its certificate names, if that user is enabled. Otherwise it runs as the
+default user, if that user needs no password.
 
 Guarantees: an unauthenticated call is refused before its request is decoded.
 Reference: RFC 6750 (bearer tokens), RFC 7617 (basic authentication).
@@ -27,7 +28,13 @@ if TYPE_CHECKING:
 
 
 def user_of(
-    permissions: Permissions, config: Config, authorization: str | None, address: str, *, is_noted: bool = True
+    permissions: Permissions,
+    config: Config,
+    authorization: str | None,
+    address: str,
+    certificate_user: bytes,
+    *,
+    is_noted: bool = True,
 ) -> bytes:
     """Return the name of the calling user. Raise NoAuthentication, WrongPassword or ProtectedMode.
 
@@ -35,11 +42,18 @@ def user_of(
     """
     if permissions.default.needs_no_password and denies(config, address):
         raise ProtectedMode
-    return authenticated(permissions, authorization, address, is_noted=is_noted)
+    return authenticated(permissions, authorization, address, certificate_user, is_noted=is_noted)
 
 
-def authenticated(permissions: Permissions, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
+def authenticated(
+    permissions: Permissions, authorization: str | None, address: str, certificate_user: bytes, *, is_noted: bool = True
+) -> bytes:
     """Like ``user_of``, but without the protected-mode check. Raise NoAuthentication or WrongPassword."""
+    if certificate_user and authorization is None:
+        if permissions.is_enabled(certificate_user):
+            return certificate_user
+        if is_noted:
+            permissions.note_unknown_certificate(None, address, certificate_user)
     default = permissions.default
     scheme, _, given = (authorization or "").partition(" ")
     is_basic = scheme.lower() == "basic"
@@ -62,7 +76,7 @@ async def await_new_password(
 ) -> None:
     """If the credentials are wrong, wait until this node has caught up, because they may have been set just now."""
     try:
-        authenticated(permissions, authorization, address, is_noted=False)
+        authenticated(permissions, authorization, address, b"", is_noted=False)
     except WrongPassword:
         caught_up = Event()
         catch_up().then(lambda _reply: caught_up.set())
@@ -84,6 +98,13 @@ def authorization_of(context: ServicerContext[bytes, bytes]) -> str | None:
         if key == "authorization":
             return value if isinstance(value, str) else value.decode("utf-8", "replace")
     return None
+
+
+def certificate_user_of(config: Config, context: ServicerContext[bytes, bytes]) -> bytes:
+    """Return the name in the caller's certificate; empty if it has none, or if certificates log nobody in."""
+    if config.tls_auth_clients_user == "off":
+        return b""
+    return next(iter(context.auth_context().get("x509_common_name", ())), b"")
 
 
 def address_of(context: ServicerContext[bytes, bytes]) -> str:

@@ -30,7 +30,7 @@ from grpc_status import rpc_status  # type: ignore[import-untyped]
 
 from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
-from kvservice.grpc.callers import address_of, authorization_of, await_new_password, user_of
+from kvservice.grpc.callers import address_of, authorization_of, await_new_password, certificate_user_of, user_of
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.decoded_memory import FIELD_BYTES
 from kvservice.grpc.field_counts import count_fields, layout_of
@@ -129,7 +129,9 @@ class Gate:
         authorization, address = authorization_of(context), address_of(context)
         if authorization is not None:
             await await_new_password(self._permissions, self._catch_up, authorization, address)
-        return user_of(self._permissions, self._config, authorization, address)
+        return user_of(
+            self._permissions, self._config, authorization, address, certificate_user_of(self._config, context)
+        )
 
     @property
     def message_bytes_max(self) -> int:

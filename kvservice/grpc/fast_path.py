@@ -345,7 +345,14 @@ class FastPath:
         permissions = self.backend.replica.this_node.permissions
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:
-            name = user_of(permissions, self.backend.config, authorization, address_in(call.peer), is_noted=False)
+            name = user_of(
+                permissions,
+                self.backend.config,
+                authorization,
+                address_in(call.peer),
+                call.certificate_user,
+                is_noted=False,
+            )
         except RedanError:
             return None
         user = permissions.find(name)

@@ -123,6 +123,7 @@ cdef class Connection:
     cdef Front _front
     cdef readonly str peer
     """The client's address in gRPC's notation, such as `ipv4:127.0.0.1:5000`."""
+    cdef bytes _certificate_user
     cdef object _socket
     cdef object _tls
     cdef int _descriptor
@@ -214,7 +215,7 @@ cdef class Connection:
         if authorization is self._accepted and self._accepted_version == self._front._credentials_version:
             return True
         try:
-            if not self._front.accepts(authorization, self.peer):
+            if not self._front.accepts(authorization, self.peer, self._certificate_user):
                 return False
         except Exception:
             # It cannot pass through libnghttp2. The call's servicer repeats the check, and reports it.
@@ -483,7 +484,7 @@ cdef class Front:
     cdef public object expire_soon
     """Schedules ``expire_requests``."""
     cdef public object accepts
-    """Called with an `authorization` header or None, and a peer; returns whether the credentials are valid."""
+    """Called with an `authorization` header or None, a peer and its certificate's user; returns whether they suffice."""
 
     def __cinit__(self, on_calls, find):
         # find(path) returns the method of a path, an object with `is_stream` and `is_public`; None if there is none.
@@ -539,13 +540,14 @@ cdef class Front:
         """Check the next call of every connection again."""
         self._credentials_version += 1
 
-    def add(self, connected, peer: str) -> None:
+    def add(self, connected, peer: str, bytes certificate_user) -> None:
         """Take over a connected non-blocking socket. Its TLS handshake, if any, must be complete."""
         cdef Connection connection = Connection.__new__(Connection)
         cdef epoll_event event
         cdef nghttp2_settings_entry[3] settings
         connection._front, connection._descriptor, connection.peer = self, connected.fileno(), peer
         connection._socket, connection._tls = connected, connected if isinstance(connected, SSLSocket) else None
+        connection._certificate_user = certificate_user
         connection._calls, connection._last_input_tick, connection._slice = set(), self._tick, SLICE_BYTES
         event.events, event.data.ptr = EPOLLIN, <void*>connection
         if (

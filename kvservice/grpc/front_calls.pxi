@@ -134,6 +134,11 @@ cdef class Call:
         return self._connection._tls is not None
 
     @property
+    def certificate_user(self) -> bytes:
+        """The user that the client's certificate names, or empty."""
+        return self._connection._certificate_user
+
+    @property
     def unsent_bytes(self) -> int:
         """Unsent response bytes of the whole connection."""
         return self._connection._unsent_bytes

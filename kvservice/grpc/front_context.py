@@ -50,6 +50,10 @@ class Call(Protocol):
         """Whether the connection uses TLS."""
 
     @property
+    def certificate_user(self) -> bytes:
+        """The user that the client's certificate names, or empty."""
+
+    @property
     def unsent_bytes(self) -> int:
         """Unsent response bytes of the whole connection."""
 
@@ -258,7 +262,7 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         """Return the status message."""
         return self._details
 
-    # -- compression and client identity, which the front does not support
+    # -- compression, which the front does not support, and the client's identity
 
     def set_compression(self, compression: grpc.Compression) -> None:
         """Do nothing: responses are never compressed."""
@@ -267,13 +271,14 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         """Do nothing: responses are never compressed."""
 
     def peer_identities(self) -> Iterable[bytes] | None:
-        """Return None: client certificates do not identify users."""
+        """Return None: servicers read ``auth_context`` instead."""
         return None
 
     def peer_identity_key(self) -> str | None:
-        """Return None: client certificates do not identify users."""
+        """Return None: servicers read ``auth_context`` instead."""
         return None
 
     def auth_context(self) -> Mapping[str, Iterable[bytes]]:
-        """Return the transport security type of the connection."""
-        return {"transport_security_type": [b"ssl" if self._call.is_tls else b"insecure"]}
+        """Return the transport security type of the connection, and the common name if that logs a client in."""
+        security = b"ssl" if self._call.is_tls else b"insecure"
+        return {"transport_security_type": [security], "x509_common_name": [self._call.certificate_user]}

@@ -132,7 +132,8 @@ class FrontServer:
 
         async def secure(connected: socket.socket) -> None:
             address = connected.getpeername()
-            self._serve(await secured(tls.context("grpc"), connected), address)
+            wrapped = await secured(tls.context("grpc"), connected)
+            self._serve(wrapped, address, await self._unauthenticated.await_user_of(wrapped))
 
         self._handshakes = Handshakes(
             secure,
@@ -141,7 +142,7 @@ class FrontServer:
         )
         self._handshakes.listen(listeners, BACKLOG)
 
-    def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
+    def _serve(self, connected: socket.socket, address: tuple[str, int], certificate_user: bytes = b"") -> None:
         if self.front.connections >= self._connections_max:
             self.front.drop_unauthenticated()
         if self.front.connections >= self._connections_max:
@@ -149,16 +150,16 @@ class FrontServer:
             return
         is_ipv6 = connected.family == socket.AF_INET6
         peer = f"ipv6:[{address[0]}]:{address[1]}" if is_ipv6 else f"ipv4:{address[0]}:{address[1]}"
-        self.front.add(connected, peer)
+        self.front.add(connected, peer, certificate_user)
         log.debug(Event.CLIENT_CONNECTED, protocol="grpc", address=peer.partition(":")[2])
         # There is one for each health Watch, but half of the descriptors remain for TLS handshakes and real clients.
         wanted = max(UNAUTHENTICATED_CONNECTIONS_MIN, self._unauthenticated.open_max())
         if self.front.unauthenticated_connections > min(wanted, max(1, self._connections_max // 2)):
             self.front.drop_unauthenticated()
 
-    def _accepts(self, authorization: bytes | None, peer: str) -> bool:
+    def _accepts(self, authorization: bytes | None, peer: str, certificate_user: bytes) -> bool:
         text = None if authorization is None else text_of(authorization)
-        return self._unauthenticated.accepts(text, address_in(peer))
+        return self._unauthenticated.accepts(text, address_in(peer), certificate_user)
 
     def _tick(self) -> None:
         self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)

@@ -146,6 +146,8 @@ class ApiServer:
             self._register_all(server, backend, key_value, change_feed, cluster)
 
         served_by = self._replica.this_node.grpc_server = "compiled" if config.grpc_front and is_built() else "grpc.aio"
+        if served_by == "grpc.aio":
+            _check_certificates_are_read(config)
         port = await (self._start_front(register) if served_by == "compiled" else self._start_servers(register))
         self.address = config.grpc_addr._replace(port=port)
         log.info(Event.LISTENING, plane="grpc", address=str(self.address), server=served_by)
@@ -436,3 +438,12 @@ def _register_reflection(server: grpc.aio.Server, names: list[str]) -> None:
 
 def _log_defect(method: str, error: BaseException) -> None:
     log.error(Event.COMMAND_DEFECT, command=method, error=repr(error), exc_info=error)
+
+
+def _check_certificates_are_read(config: Config) -> None:
+    """Raise OSError if grpc.aio would treat a client with the certificate of a user as the default user."""
+    if config.grpc_tls_addr and config.tls_auth_clients_user == "CN" and config.tls_auth_clients == "optional":
+        raise OSError(
+            "tls_auth_clients_user needs the certificates of clients, and grpc.aio asks for no optional ones: set "
+            "tls_auth_clients to yes, or use the compiled modules with grpc_front"
+        )

@@ -17,6 +17,7 @@ Leaves to the caller: limiting connections, and messages while they arrive. Only
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -28,11 +29,19 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import DeadlinePassed, Overloaded, RedanError, WrongPassword, forget_frames
-from kvservice.grpc.callers import address_in, address_of, authorization_of, await_new_password, user_of
+from kvservice.errors import DeadlinePassed, NoAuthentication, Overloaded, RedanError, WrongPassword, forget_frames
+from kvservice.grpc.callers import (
+    address_in,
+    address_of,
+    authorization_of,
+    await_new_password,
+    certificate_user_of,
+    user_of,
+)
 from kvservice.grpc.calls import AnyMethod, CallContext, Gate, NotAMessage, delay_refusal, end_with, send_headers
 from kvservice.grpc.front_context import UNAUTHENTICATED_MESSAGE_BYTES_MAX, FrontContext
 from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
+from kvservice.node.acl.certificate_users import await_new_user, await_user_of
 from replication.aio_reads import shielded
 
 PUBLIC_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
@@ -107,13 +116,17 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         affordable = max(OPEN_MIN, self._replica.this_node.budget.unauthenticated_max)
         return min(self._replica.config.maxclients, affordable)
 
-    def accepts(self, authorization: str | None, address: str) -> bool:
+    def accepts(self, authorization: str | None, address: str, certificate_user: bytes) -> bool:
         """Return whether credentials are valid now, without recording a failure."""
         try:
-            user_of(self._permissions, self._replica.config, authorization, address, is_noted=False)
+            user_of(self._permissions, self._replica.config, authorization, address, certificate_user, is_noted=False)
         except RedanError:
             return False
         return True
+
+    async def await_user_of(self, connected: ssl.SSLSocket) -> bytes:
+        """Return the name in the certificate of a new connection (node/acl/certificate_users)."""
+        return await await_user_of(self._replica.config, self._permissions, self._replica.catch_up, connected)
 
     def handler_for(self, path: str, handler: Any) -> Any:
         """Wrap a method's handler. The result takes a request stream, because only those start at the headers."""
@@ -157,7 +170,15 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
     async def _authenticate(self, context: CallContext) -> bytes:
         """Return the name of a call's user. Raise NoAuthentication, WrongPassword or ProtectedMode."""
         authorization, address = authorization_of(context), address_of(context)
-        check = partial(user_of, self._permissions, self._replica.config, authorization, address)
+        name = certificate_user_of(self._replica.config, context) if authorization is None else b""
+        check = partial(user_of, self._permissions, self._replica.config, authorization, address, name)
+        if name and not self._permissions.is_enabled(name):
+            async with self._limited(context, is_public=False):
+                await await_new_user(self._permissions, self._replica.catch_up, name)
+            # ``Gate.admit`` records the name if the call gets that far.
+            with suppress(NoAuthentication):
+                return check(is_noted=False)
+            return check()
         with suppress(WrongPassword):
             return check(is_noted=False)
         try:
@@ -243,7 +264,8 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         if not call.is_public or len(self.trusted.calls) >= self.trusted.size_max():
             return False
         has_authenticated = isinstance(call.context, FrontContext) and call.context.has_authenticated_connection
-        if has_authenticated or self.accepts(None, address_in(call.peer)):
+        name = certificate_user_of(self._replica.config, call.context)
+        if has_authenticated or self.accepts(None, address_in(call.peer), name):
             call.move_to(self.trusted)
         return call.quota is self.trusted
 

@@ -60,6 +60,8 @@ ABORT: Final = "abort"
 """Key in the ``state`` of a request's ASGI scope; its value is a function that aborts the connection."""
 AUTHENTICATED: Final = "authenticated"
 """Likewise; the function reports that the request has valid credentials."""
+CERTIFICATE: Final = "certificate"
+"""Likewise; the value is the client's verified certificate, as ``getpeercert`` returns it, or None."""
 
 _log = Log("admin")
 
@@ -210,8 +212,13 @@ class Caller(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accept the connection. If the port is full, evict another that has not authenticated."""
         super().connection_made(transport)
-        self.app_state = {**self.app_state, ABORT: transport.abort, AUTHENTICATED: self._authenticated}
-        if self.without_certificate is not None and not transport.get_extra_info("peercert"):
+        certificate = transport.get_extra_info("peercert")
+        self.app_state = self.app_state | {
+            ABORT: transport.abort,
+            AUTHENTICATED: self._authenticated,
+            CERTIFICATE: certificate,
+        }
+        if self.without_certificate is not None and not certificate:
             self.app = self.without_certificate
         self.since_s = self.loop.time()
         self._requests: set[asyncio.Timeout] = set()

@@ -78,8 +78,8 @@ FIXED: Final[Mapping[str, str]] = {
     "disable-thp": "no", "server_cpulist": "", "bio_cpulist": "", "bgsave_cpulist": "", "aof_rewrite_cpulist": "",
     "tcp-backlog": "511", "socket-mark-id": "0", "bind-source-addr": "",
     "maxmemory-clients": "0",
-    # Options of ACLs, modules, replication and TLS that Redan does not have.
-    "acl-pubsub-default": "resetchannels", "enable-module-command": "no",
+    # Options of modules, replication and TLS that Redan does not have.
+    "enable-module-command": "no",
     "enable-protected-configs": "no", "masteruser": "", "masterauth": "", "tls-cluster": "no",
     "tls-replication": "no", "tls-key-file-pass": "",
     "tls-client-cert-file": "", "tls-client-key-file": "", "tls-client-key-file-pass": "",

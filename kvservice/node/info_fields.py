@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from kvservice.keyspace.lazy_free import freed_count
 from kvservice.node.acl.checks import CHANNEL as OF_CHANNEL
 from kvservice.node.acl.checks import COMMAND, KEY
-from kvservice.node.acl.log import AUTH
+from kvservice.node.acl.log import AUTH, CERTIFICATE
 from kvservice.node.cluster_shape import is_clustered, mode_of, replicas_of, shard_id
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
 from kvservice.protocol.modules import MODULES, module_line
@@ -330,6 +330,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_acl_denied_keys_total", "Commands refused because the user has no permission for a key."),
         Figure("acl_access_denied_channel", lambda r: r.node.permissions.log.counts[OF_CHANNEL],
                "redan_acl_denied_channels_total", "Commands refused because the user has no permission for a channel."),
+        Figure("acl_access_denied_tls_cert", lambda r: r.node.permissions.log.counts[CERTIFICATE],
+               "redan_acl_denied_certificates_total", "Client certificates that named no enabled user."),
     ],
     # The offset is the position in the log. A node that is removed or cut off says what a replica without a
     # master says, so that a client which looks for a writable node goes elsewhere.

@@ -20,6 +20,7 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -81,6 +82,7 @@ class UserFiles:
         self._permissions = permissions = replica.this_node.permissions
         self._table = replica.machine.tables.of(UserTable)
         self._aclfile = replica.config.aclfile
+        self._read_users = partial(read_users, replica.table, pubsub_default=replica.config.acl_pubsub_default)
         self._path = replica.config.data_dir / USERS_COPY
         self._kept = _read_kept(self._path)
         self._seen = self._kept.seen
@@ -97,9 +99,10 @@ class UserFiles:
         permissions.has_caught_up = self._is_caught_up
         if self._aclfile is not None:
             permissions.file = self
-            users = read_users(replica.table, self._aclfile, takes_damaged=True)
+            users = self._read_users(self._aclfile, takes_damaged=True)
         else:
-            users = FileUsers.of(replica.table, replica.config.acl_users.split("\n"), "acl_users")
+            lines = replica.config.acl_users.split("\n")
+            users = FileUsers.of(replica.table, lines, "acl_users", replica.config.acl_pubsub_default)
             # CONFIG REWRITE writes this line unasked, so it replaces only users that came from a file.
             if users.full == ONLY_DEFAULT and not self._seen:
                 users = FileUsers({}, {}, {})
@@ -231,11 +234,11 @@ class UserFiles:
             await asyncio.sleep(LOOK_SECONDS)
 
     async def _load_changed(self, path: Path) -> None:
-        users = await asyncio.to_thread(read_users, self._replica.table, path, takes_damaged=True)
+        users = await asyncio.to_thread(self._read_users, path, takes_damaged=True)
         if self._seen in map(fingerprint, users):
             self._in_file = users
             return
-        users = await asyncio.to_thread(read_users, self._replica.table, path)
+        users = await asyncio.to_thread(self._read_users, path)
         if not users.full:
             # A file that was emptied by mistake would let everybody in.
             raise BadUserFile(f"{path} has no users; ACL LOAD removes all of them")
@@ -307,7 +310,7 @@ class UserFiles:
 
     async def _load(self, path: Path) -> None:
         try:
-            users = await asyncio.to_thread(read_users, self._replica.table, path)
+            users = await asyncio.to_thread(self._read_users, path)
         except BadUserFile as error:
             raise RequestError(
                 f"{error}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"

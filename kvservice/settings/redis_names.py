@@ -25,7 +25,7 @@ _LEVELS_PRINTED: Final[Mapping[object, str]] = {
     "debug": "debug", "info": "notice", "warning": "warning", "error": "warning"
 }  # fmt: skip
 _FSYNC_PRINTED: Final[Mapping[object, str]] = {"always": "always", "interval": "everysec", "os": "no"}
-_WORDS: Final = frozenset({"yes", "no", "local", *_FSYNC_PRINTED.values()})
+_WORDS: Final = frozenset({"yes", "no", "local", "off", "CN", "resetchannels", "allchannels", *_FSYNC_PRINTED.values()})
 
 
 class ConfigSetError(Exception):
@@ -64,6 +64,7 @@ def _write_output_limit(config: Config) -> str:
 
 
 _PARAMETERS: Final = (
+    _plain("acl-pubsub-default"),
     _plain("acllog-max-len"),
     _plain("databases"),
     _plain("enable-debug-command"),
@@ -105,6 +106,7 @@ _PARAMETERS: Final = (
     RedisSetting("tls-key-file", "tls_key", lambda config: str(config.tls_key or "")),
     RedisSetting("tls-ca-cert-file", "tls_ca", lambda config: str(config.tls_ca or "")),
     _plain("tls-auth-clients"),
+    _plain("tls-auth-clients-user"),
     RedisSetting("aclfile", "aclfile", lambda config: str(config.aclfile or "")),
 )
 NO_NAMES: Final[Mapping[str, str]] = {}
@@ -161,7 +163,7 @@ def is_same(value: str, present: str) -> bool:
             return parse_size(value) == int(present)
         except ValueError:
             return False
-    return value == present or (present in _WORDS and value.lower() == present)
+    return value == present or (present in _WORDS and value.lower() == present.lower())
 
 
 def _read_output_limits(text: str, present: str) -> dict[str, object]:

@@ -134,6 +134,12 @@ def parse_choice(value: object) -> object:
     return value.strip().lower() if isinstance(value, str) else value
 
 
+def parse_certificate_field(value: object) -> object:
+    """Read tls_auth_clients_user. YAML turns its off into a boolean."""
+    word = parse_choice(value)
+    return "CN" if word == "cn" else "off" if word in ("no", "false") else word
+
+
 def parse_cluster_mode(value: object) -> object:
     """Read cluster_enabled. It was released as a switch, whose no is now called auto."""
     try:

@@ -3,8 +3,8 @@
 - Host must be an IP address, localhost or a configured name. This prevents DNS rebinding.
 - A cross-origin request from a browser is rejected, and no response has CORS headers.
 - A body must be declared as application/json. Browsers send that to another origin only if CORS allows it.
-- From another machine, keys and commands require a user with a password. This also holds with protected_mode
-  off, because the admin port is often open to scrapers and probes that cannot reach the other ports.
+- From another machine, keys and commands require a user with a password or a certificate. This also holds with
+  protected_mode off, because the admin port is often open to scrapers and probes that cannot reach the other ports.
 
 Leaves to the caller: checking the user's ACL permissions (node/acl/users).
 Reference: the Fetch standard (CORS-safelisted request headers, Sec-Fetch-Site).
@@ -22,8 +22,9 @@ from starlette.requests import Request
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, WrongPassword
 from kvservice.grpc.callers import authenticated, await_new_password
-from kvservice.http.admin import AUTHENTICATED
+from kvservice.http.admin import AUTHENTICATED, CERTIFICATE
 from kvservice.http.api.errors import HttpError
+from kvservice.node.acl.certificate_users import await_new_user, user_named_by
 from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
@@ -76,17 +77,21 @@ async def user_of(request: Request, replica: Replica) -> bytes:
         raise Loading  # users and their passwords are part of what is being loaded
     permissions, address = replica.this_node.permissions, address_of(request)
     authorization = request.headers.get("authorization")
-    if authorization is not None:
+    certificate_user = b""
+    if authorization is None:
+        certificate_user = user_named_by(replica.config, request.scope["state"].get(CERTIFICATE))
+        await await_new_user(permissions, replica.catch_up, certificate_user)
+    else:
         authorization = authorization.encode("latin-1").decode("utf-8", "replace")
         await await_new_password(permissions, replica.catch_up, authorization, address)
     try:
-        name = authenticated(permissions, authorization, address)
+        name = authenticated(permissions, authorization, address, certificate_user)
     except WrongPassword as error:
         await asyncio.sleep(error.delay_seconds)
         raise
     user = permissions.find(name)
     is_local = is_loopback(address) and not any(header in request.headers for header in PROXY_HEADERS)
-    if not is_local and (user is None or user.needs_no_password):
+    if not is_local and name != certificate_user and (user is None or user.needs_no_password):
         text = (
             "From other machines, keys and commands over HTTP need a password. "
             "Set requirepass, or sign in as a user who has a password."

@@ -10,12 +10,13 @@ Reference: the Redis documentation of ACL, "Use an external ACL file".
 from __future__ import annotations
 
 import re
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvservice.errors import RequestError
 from kvservice.node.acl.foreign import without_foreign
-from kvservice.node.acl.rules import BadRule, User, joined, names_first_argument
+from kvservice.node.acl.rules import NO_CHANNELS, BadRule, User, joined, names_first_argument
 from kvservice.protocol.table import CommandTable
 from kvservice.settings.written_text import read_lines
 from kvservice.state_machine.tables.users import Rules, fingerprint
@@ -45,10 +46,19 @@ class FileUsers(NamedTuple):
     """Without any rule about JSON and search."""
 
     @classmethod
-    def of(cls, table: CommandTable, lines: list[str], origin: str, *, takes_damaged: bool = False) -> FileUsers:
+    def of(
+        cls,
+        table: CommandTable,
+        lines: list[str],
+        origin: str,
+        pubsub_default: str = NO_CHANNELS,
+        *,
+        takes_damaged: bool = False,
+    ) -> FileUsers:
         """Do what ``users_of`` does, in each way."""
         levels = NEWEST_LEVEL, LEVEL_6, LEVEL_5
-        return cls(*[users_of(table, lines, origin, takes_damaged=takes_damaged, level=level) for level in levels])
+        read = partial(users_of, table, lines, origin, pubsub_default, takes_damaged=takes_damaged)
+        return cls(*[read(level=level) for level in levels])
 
     def at(self, level: int) -> Rules:
         """Return the users as a version of that feature level reads them."""
@@ -61,7 +71,9 @@ class FileUsers(NamedTuple):
         return next((users for users in self if fingerprint(users) == wanted), None)
 
 
-def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) -> FileUsers:
+def read_users(
+    table: CommandTable, path: Path, pubsub_default: str = NO_CHANNELS, *, takes_damaged: bool = False
+) -> FileUsers:
     """Return the users of a file. Raise BadUserFile. Blocks on the file."""
     try:
         lines = read_lines(path, FILE_BYTES_MAX)
@@ -69,11 +81,17 @@ def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) 
         raise BadUserFile(f"{path} cannot be read: {error.strerror}") from None
     except ValueError as error:
         raise BadUserFile(f"{path}: {error}") from None
-    return FileUsers.of(table, lines, str(path), takes_damaged=takes_damaged)
+    return FileUsers.of(table, lines, str(path), pubsub_default, takes_damaged=takes_damaged)
 
 
 def users_of(
-    table: CommandTable, lines: list[str], origin: str, *, takes_damaged: bool = False, level: int = NEWEST_LEVEL
+    table: CommandTable,
+    lines: list[str],
+    origin: str,
+    pubsub_default: str = NO_CHANNELS,
+    *,
+    takes_damaged: bool = False,
+    level: int = NEWEST_LEVEL,
 ) -> Rules:
     """Return the users of the lines of a file, which errors call ``origin``. Raise BadUserFile."""
     users: Rules = {}
@@ -86,16 +104,16 @@ def users_of(
                 raise BadRule("the line should start with the word user and a name")
             if words[1] in users:
                 raise BadRule(f"Duplicate user '{words[1].decode()}' found")
-            users[words[1]] = _rules_of(table, words[2:], takes_damaged, level)
+            users[words[1]] = _rules_of(table, words[2:], pubsub_default, takes_damaged, level)
         except BadRule as bad:
             raise BadUserFile(f"{origin}:{number}: {bad}") from None
     return users
 
 
-def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool, level: int) -> bytes:
+def _rules_of(table: CommandTable, words: list[bytes], pubsub_default: str, takes_damaged: bool, level: int) -> bytes:
     """Return the text to store for the rules of a line. Raise BadRule."""
     try:
-        user = user_of(table, words, level)
+        user = user_of(table, words, pubsub_default, level)
     except BadRule:
         text = b" ".join(words)
         is_known = _MISREAD.search(text) or any(names_first_argument(table, word) for word in words[:-1])
@@ -105,7 +123,9 @@ def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool, leve
     return user.text() if takes_damaged else user.stored_text()
 
 
-def user_of(table: CommandTable, words: list[bytes], level: int = NEWEST_LEVEL) -> User:
+def user_of(
+    table: CommandTable, words: list[bytes], pubsub_default: str = NO_CHANNELS, level: int = NEWEST_LEVEL
+) -> User:
     """Return the user that the words after its name describe. Raise BadRule."""
     if any(word.startswith(b"#") and len(word) != _HASH_RULE_BYTES for word in words):
         raise BadRule("a comment needs a line of its own; among rules, # begins a password hash of 64 characters")
@@ -113,7 +133,7 @@ def user_of(table: CommandTable, words: list[bytes], level: int = NEWEST_LEVEL) 
         rules = joined(words)
     except RequestError:
         raise BadRule("Unmatched parenthesis in selector definition") from None
-    user = User(table)
+    user = User(table, pubsub_default)
     for number, rule in enumerate(without_foreign(table, rules, level), start=1):
         try:
             user.apply(rule)

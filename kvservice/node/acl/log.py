@@ -17,6 +17,7 @@ SEARCHED_MAX: Final = 10
 ALIKE_SECONDS: Final = 60.0
 """The same denial within this time raises the count of its entry and adds no new one."""
 AUTH: Final = "auth"
+CERTIFICATE: Final = "tls-cert"
 
 
 class Refused:
@@ -27,7 +28,7 @@ class Refused:
     def __init__(self, number: int, reason: str, context: str, name: bytes, user: bytes) -> None:
         self.number = number
         self.reason = reason
-        """What was denied: command, key, channel, or auth for a wrong password."""
+        """What was denied: command, key, channel, auth for a wrong password, or tls-cert for an unknown name."""
         self.context = context
         """toplevel, multi or lua."""
         self.name = name

@@ -25,6 +25,8 @@ from replication.feature_level import LEVEL_6, OLDEST_LEVEL
 READ: Final = 1
 WRITE: Final = 2
 BOTH: Final = READ | WRITE
+NO_CHANNELS: Final = "resetchannels"
+"""The default of the setting acl_pubsub_default."""
 
 CATEGORIES: Final = (
     "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo", "stream",
@@ -72,7 +74,7 @@ def is_of_json_or_search(name: bytes) -> bool:
 class Selector:
     """A set of commands that is allowed on a set of keys and channels."""
 
-    def __init__(self, table: CommandTable) -> None:
+    def __init__(self, table: CommandTable, pubsub_default: str) -> None:
         self._table = table
         self.is_open = False
         """Whether +@all is in force, which also allows the commands that later versions add."""
@@ -85,7 +87,7 @@ class Selector:
         self.has_all_keys = False
         self.keys: PatternIndex[int] = PatternIndex()
         """The key patterns, each with the access that it grants."""
-        self.has_all_channels = False
+        self.has_all_channels = pubsub_default == "allchannels"
         self.channels: PatternIndex[None] = PatternIndex()
 
     def apply(self, rule: bytes) -> None:
@@ -258,8 +260,10 @@ def names_first_argument(table: CommandTable, rule: bytes) -> bool:
 class User:
     """One user."""
 
-    def __init__(self, table: CommandTable) -> None:
+    def __init__(self, table: CommandTable, pubsub_default: str = NO_CHANNELS) -> None:
         self._table = table
+        self.pubsub_default = pubsub_default
+        """The channels of a new selector, and after ``reset``. ``text`` names them, so stored rules never need it."""
         self.is_on = False
         self.needs_no_password = False
         self.checks_payloads = True
@@ -268,7 +272,7 @@ class User:
         """Password hashes."""
         self.is_damaged = False
         """Whether some of the stored rules were left out (see ``read_stored``)."""
-        self.selectors = [Selector(table)]
+        self.selectors = [Selector(table, pubsub_default)]
 
     @classmethod
     def read(cls, table: CommandTable, text: bytes) -> User:
@@ -334,11 +338,11 @@ class User:
             case b"clearselectors":
                 del self.selectors[1:]
             case b"reset":
-                self.__dict__.update(User(self._table).__dict__)
+                self.__dict__.update(User(self._table, self.pubsub_default).__dict__)
             case _ if rule[:1] in (b">", b"#", b"<", b"!"):
                 self._change_password(rule)
             case _ if rule[:1] == b"(" and rule[-1:] == b")":
-                selector = Selector(self._table)
+                selector = Selector(self._table, self.pubsub_default)
                 for inner in rule[1:-1].split():
                     selector.apply(inner)
                 self.selectors.append(selector)

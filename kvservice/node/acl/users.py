@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 from kvservice.errors import NoPermission, RedanError, WrongPassword
 from kvservice.node.acl.checks import COMMAND_AT, channels_lost, denial, sort_refusal, unwrapped
-from kvservice.node.acl.log import AUTH, AccessLog
+from kvservice.node.acl.log import AUTH, CERTIFICATE, AccessLog
 from kvservice.node.acl.prefixes import prefixes_of
 from kvservice.node.acl.rules import User, digest_of
 from kvservice.observability.logs import Event, Log
@@ -87,6 +87,8 @@ class Permissions:
         self.revision = users.revision
         self._is_in_step = True
         """Whether ``rules`` equals the table, so that a change of one user there is the only difference."""
+        self._has_early_certificates = False
+        """Whether a session may have an ``early_certificate``, so that even a new user can concern it."""
         self.expected = b""
         """The fingerprint of ``rules`` while they come from a file that the cluster has not loaded yet."""
         self.has_ignored_rules = False
@@ -123,14 +125,15 @@ class Permissions:
 
     def _user_changed(self, name: bytes) -> None:
         """Follow the table's change of one user, and leave the other users and their sessions alone."""
-        is_new = name != DEFAULT and name not in self.rules
+        is_unused = name != DEFAULT and name not in self.rules and not self._has_early_certificates
         if name in self._users.rules:
             self.rules[name] = self._users.rules[name]
         else:
             self.rules.pop(name, None)
         self.revision = self._users.revision
         self._known.pop(name, None)
-        self._changed([] if is_new else [session for session in self._sessions() if session.user == name])
+        sessions = [] if is_unused else self._sessions()
+        self._changed([session for session in sessions if name in (session.user, session.early_certificate)])
 
     def _changed(self, sessions: Sequence[Session]) -> None:
         """Apply new rules to the sessions that they concern."""
@@ -153,9 +156,13 @@ class Permissions:
         return self.rules.get(name, b"")
 
     def edited(self, name: bytes) -> User:
-        """Return a copy of a user for editing. A new user has no permissions."""
+        """Return a copy of a user for editing. A new user has no commands and no keys."""
         rules = self.rules_of(name) or (DEFAULT_RULES if name == DEFAULT else b"")
-        return User.read_stored(self._table, rules)
+        if not rules:
+            return User(self._table, self._config.acl_pubsub_default)
+        user = User.read_stored(self._table, rules)
+        user.pubsub_default = self._config.acl_pubsub_default
+        return user
 
     def find(self, name: bytes) -> User | None:
         """Return a user, or None if there is none of that name."""
@@ -176,6 +183,11 @@ class Permissions:
                 user.needs_no_password = False
         return user
 
+    def is_enabled(self, name: bytes) -> bool:
+        """Return whether a user exists and is on."""
+        user = self.find(name)
+        return user is not None and user.is_on
+
     @property
     def default(self) -> User:
         """The default user."""
@@ -195,10 +207,16 @@ class Permissions:
 
     def note_early(self, session: Session) -> None:
         """Mark a session that needed no password while this node was behind, and so may not have known of one."""
+        session.early_certificate = b""
         session.is_early = not self.has_caught_up() and session.user == DEFAULT and self.default.needs_no_password
 
     def came_too_early(self, session: Session) -> bool:
-        """Return whether a session that ``note_early`` marked should have been asked for a password."""
+        """Return whether a session that ``note_early`` marked should have been asked for a password.
+
+        The same holds for one that should have been logged in by its certificate.
+        """
+        if session.early_certificate and session.user == DEFAULT and self.is_enabled(session.early_certificate):
+            return True
         return session.is_early and not (self.default.is_on and self.default.needs_no_password)
 
     def represent(self, session: Session, name: bytes) -> None:
@@ -225,6 +243,21 @@ class Permissions:
         self.note_early(session)
         self._limit(session)
         return True
+
+    def log_in_by_certificate(self, session: Session, name: bytes) -> None:
+        """Authenticate a new session as the user of its certificate. As in Redis, it otherwise stays the default."""
+        if self.is_enabled(name):
+            session.user, session.authenticated, session.is_early = name, True, False
+            self._limit(session)
+            return
+        self.note_unknown_certificate(session, session.address, name)
+        if not self.has_caught_up():
+            session.early_certificate, self._has_early_certificates = name, True
+
+    def note_unknown_certificate(self, session: Session | None, address: str, name: bytes) -> None:
+        """Record that a certificate names no enabled user."""
+        client = f"addr={address}" if session is None else self._describe(session)
+        self.log.note(CERTIFICATE, "toplevel", b"", name, client)
 
     def note_failure(self, session: Session | None, address: str, name: bytes, command: bytes = b"AUTH") -> None:
         """Record a wrong password."""

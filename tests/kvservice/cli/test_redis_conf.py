@@ -200,11 +200,10 @@ def test_redis_conf_users_are_loaded_and_removed_when_their_line_is_deleted(tmp_
 
 
 def test_directives_of_newer_redis_versions_are_applied_or_reported_with_explanation() -> None:
-    text = "commandlog-slow-execution-max-len 7\nmaxmemory-policy allkeys-lrm\ntls-auth-clients-user CN"
+    text = "commandlog-slow-execution-max-len 7\nmaxmemory-policy allkeys-lrm"
     config, notes = load(text)
     assert (config.slowlog_max_len, config.maxmemory_policy) == (7, "allkeys-lru")
     assert "taken as allkeys-lru" in notes
-    assert "clients have to send AUTH" in notes
 
 
 @pytest.mark.tools
@@ -225,9 +224,9 @@ def test_redis_conf_port_0_is_rejected_even_with_address_in_environment() -> Non
 
 
 def test_loading_redis_conf_warns_of_directives_that_are_ignored_or_overridden() -> None:
-    text = "masterauth hunter2\nnewer-thing 1\nbind 127.0.0.1\nappendonly yes\nappendfsync no\nloadmodule x.so"
+    text = "masterauth hunter2\nlookahead 1\nbind 127.0.0.1\nappendonly yes\nappendfsync no\nloadmodule bloom.so"
     _, notes = load(text, resp_addr="127.0.0.2:1")
-    assert "not taken: masterauth, newer-thing, appendonly\n" in notes
+    assert "not taken: masterauth, lookahead, appendonly\n" in notes
     assert "port and bind: overridden by --resp-addr" in notes
     assert "redis.conf:5: appendfsync: not taken: only --fsync changes" in notes
     assert "there are no modules" in notes

@@ -160,7 +160,8 @@ async def user_from(host, replica, *headers):
 
 
 def replica_with(refusal=None, **settings):
-    permissions = Permissions(Config(**settings), TABLE, UserTable(), list, str)
+    config = Config(**settings)
+    permissions = Permissions(config, TABLE, UserTable(), list, str)
 
     def catch_up():
         caught_up = Pending()
@@ -168,7 +169,7 @@ def replica_with(refusal=None, **settings):
         return caught_up
 
     status, this_node = SimpleNamespace(refusal=refusal), SimpleNamespace(permissions=permissions)
-    return SimpleNamespace(status=status, this_node=this_node, catch_up=catch_up)
+    return SimpleNamespace(config=config, status=status, this_node=this_node, catch_up=catch_up)
 
 
 async def test_remote_http_client_is_served_only_with_password():

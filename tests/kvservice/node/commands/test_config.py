@@ -134,6 +134,7 @@ def test_config_get_returns_same_setting_names_as_redis(oracle: Oracle) -> None:
     ours = {name.decode() for name in Caller().map("CONFIG GET *") if isinstance(name, bytes)}
     assert set(answered) - ours == set()
     newer = {"set-max-listpack-entries", "set-max-listpack-value", "stream-idmp-duration", "stream-idmp-maxsize"}
+    newer.add("tls-auth-clients-user")
     assert ours - set(answered) <= {"close-on-oom", "flow-control", *newer, *SEARCH_DEFAULTS}
 
 
