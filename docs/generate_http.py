@@ -19,6 +19,9 @@ PERMISSIONS: Final = {
     "POST /v1/command": "that command",
     "POST /v1/line": "that command",
     "POST /v1/transaction": "its commands, and the reads that its conditions need",
+    "GET /v1/cluster": "INFO",
+    "GET /v1/members": "INFO",
+    "GET /v1/history": "INFO",
     "GET /v1/figures": "INFO",
     "GET /v1/activity": "SLOWLOG GET, CLIENT LIST",
     "GET /v1/backups": "LASTSAVE",
@@ -26,7 +29,7 @@ PERMISSIONS: Final = {
     "POST /v1/snapshots": "BGSAVE",
     "GET /v1/whoami": "any user",
 }
-"""Every route that is not open needs an entry. Handlers do not declare the commands that they run."""
+"""Every route needs an entry. Handlers do not declare the commands that they run."""
 
 
 def parts() -> dict[str, str]:
@@ -37,5 +40,5 @@ def parts() -> dict[str, str]:
         inputs = [route.types[part] for part in ("query", "body") if part in route.types]
         fields = ", ".join(f"`{field}`" for struct in inputs for field in struct.__struct_encode_fields__)
         summary = (route.handler.__doc__ or "").splitlines()[0]
-        table += f"| `{name}` | {summary} | {fields} | {'none' if route.is_open else PERMISSIONS[name]} |\n"
+        table += f"| `{name}` | {summary} | {fields} | {PERMISSIONS[name]} |\n"
     return {"routes": table}

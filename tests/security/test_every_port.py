@@ -33,7 +33,6 @@ LOGIN = f"AUTH {PASSWORD}\r\n".encode()
 PLANES = [name.removesuffix("_addr") for name in Config.model_fields if re.fullmatch(r"(?!advertise).*_addr", name)]
 OPEN_PATHS = [
     *(route.path for route in AdminPlane(None, None, None).application().routes),
-    *(route.path for route in ROUTES if route.is_open),
     *PAGES,
     "/openapi.json",
 ]

@@ -146,7 +146,7 @@ def test_open_http_requests_fail_when_their_user_loses_access(cluster, change):
     add_eve(other)
     with http_of(node) as http, ThreadPoolExecutor() as threads, ExitStack() as stack:
         unfinished = []
-        for route in (each for each in ROUTES if not each.is_open):
+        for route in ROUTES:
             peer = stack.enter_context(node.connect("admin"))
             query = "?key=k" if route.path in ("/v1/key", "/v1/expiry") else ""
             peer.sendall(

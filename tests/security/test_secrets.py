@@ -15,6 +15,7 @@ from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.waiting import until
+from tests.kvservice.http.api.calling import http_of
 from tests.security.doors import channel_of, fetch
 
 SECRETS = [f"hush-{name}" for name in ("default", "file", "set", "multi", "wrong", "next", "between-the-nodes")]
@@ -51,7 +52,9 @@ def test_passwords_and_their_hashes_never_appear_in_logs_or_diagnostics(tmp_path
         shown["activity"] = log_in_by_grpc_and_http(node, "filed", "hush-file").raise_for_status().text
         for line in ("SLOWLOG GET -1", "INFO everything", "ACL LOG", "CLIENT LIST"):
             shown[line] = caller.send([line.encode().split()])[0].decode()
-        shown |= {path: fetch(node.addresses["admin"], path)[1] for path in ("/metrics", "/v1/cluster")}
+        with http_of(node) as http:
+            http.auth = "filed", "hush-file"
+            shown |= {path: http.get(path).raise_for_status().text for path in ("/metrics", "/v1/cluster")}
         assert node.stop() == 0
     shown["log"] = node.log_path.read_text()
     shown["redan log"] = node.redan("log", str(node.data_dir))[1] + node.redan("log", str(node.data_dir), "--json")[1]

@@ -82,7 +82,7 @@ class WebApplication:
         guards.check_origin(request)
         if route.has_body:
             guards.check_json(request)
-        user = None if route.is_open else await guards.user_of(request, self._connections.replica)
+        user = await guards.user_of(request, self._connections.replica, is_status=route.is_status)
         request_id = request_id_of(request)
         query = query_of(request, route.types.get("query", Strict))
         bytes_max = body_bytes_max(self._connections.config) if route.has_body else UNUSED_BODY_BYTES_MAX
@@ -105,13 +105,10 @@ class WebApplication:
     def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
         return json_response(body, status, self._connections.this_node.buffers, guards.address_of(request))
 
-    def _open_session(self, request: Request, user: bytes | None) -> ApiSession:
+    def _open_session(self, request: Request, user: bytes) -> ApiSession:
         session = ApiSession(self._connections, guards.address_of(request), asyncio.get_running_loop())
         session.is_tls = request.scope["scheme"] == "https"
-        if user is None:
-            session.authenticated = False
-        else:
-            session.begin(user)
+        session.begin(user)
         self._sessions.add(session)
         return session
 

@@ -71,9 +71,12 @@ def check_json(request: Request) -> None:
         raise HttpError(415, "NOT_JSON", "Send the header 'Content-Type: application/json', as `curl --json` does.")
 
 
-async def user_of(request: Request, replica: Replica) -> bytes:
-    """Authenticate the request and return the user name. Raises NoAuthentication, WrongPassword, Loading, HttpError."""
-    if isinstance(replica.status.refusal, Loading):
+async def user_of(request: Request, replica: Replica, *, is_status: bool = False) -> bytes:
+    """Authenticate the request and return the user name. Raises NoAuthentication, WrongPassword, Loading, HttpError.
+
+    The status is also shown to a remote user without a password, and, as INFO is, while the node loads.
+    """
+    if isinstance(replica.status.refusal, Loading) and not is_status:
         raise Loading  # users and their passwords are part of what is being loaded
     permissions, address = replica.this_node.permissions, address_of(request)
     authorization = request.headers.get("authorization")
@@ -92,6 +95,8 @@ async def user_of(request: Request, replica: Replica) -> bytes:
     user = permissions.find(name)
     is_local = is_loopback(address) and not any(header in request.headers for header in PROXY_HEADERS)
     if not is_local and name != certificate_user and (user is None or user.needs_no_password):
+        if is_status:
+            return name  # A stranger's connection must not displace those that have authenticated.
         text = (
             "From other machines, keys and commands over HTTP need a password. "
             "Set requirepass, or sign in as a user who has a password."

@@ -74,7 +74,7 @@ def _operation(route: Route, schema_of: dict[Any, dict[str, Any]]) -> dict[str, 
         "tags": [route.tag],
         "summary": summary.removesuffix("."),
         "description": description,
-        "security": [] if route.is_open else [{name: []} for name in SECURITY_SCHEMES],
+        "security": [{name: []} for name in SECURITY_SCHEMES],
         "parameters": [*_query_parameters(route), *([IDEMPOTENCY_PARAMETER] if route.writes_keys else [])],
         "responses": {str(route.status): success, **errors},
     }
@@ -101,9 +101,7 @@ def _query_parameters(route: Route) -> list[dict[str, object]]:
 
 
 def _error_statuses(route: Route) -> list[int]:
-    statuses = [400, 403, 421]
-    if not route.is_open:
-        statuses += [401, 503, 504]
+    statuses = [400, 401, 403, 421, 503, 504]
     if route.has_body:
         statuses += [413, 415]
     if route.writes_keys:

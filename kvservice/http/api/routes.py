@@ -26,8 +26,8 @@ class Route:
     handler: Callable[..., Awaitable[Struct]]
     example: object = None
     """An example of the request body."""
-    is_open: bool = False
-    """Whether the route is available without a password, like /metrics."""
+    is_status: bool = False
+    """Whether the route also answers while the node loads, and to a remote user who needs no password."""
     status: int = 200
 
     @cached_property
@@ -62,9 +62,9 @@ ROUTES: Final = (
     Route("Commands", "POST", "/v1/command", commands.run_command, {"command": ["ECHO", "hello"]}),
     Route("Commands", "POST", "/v1/transaction", commands.run_transaction, _TRANSACTION),
     Route("Commands", "POST", "/v1/line", command_line.run_line, {"line": 'ECHO "hello world"'}),
-    Route("Cluster", "GET", "/v1/cluster", status.get_cluster, is_open=True),
-    Route("Cluster", "GET", "/v1/members", status.get_members, is_open=True),
-    Route("Cluster", "GET", "/v1/history", status.get_history, is_open=True),
+    Route("Cluster", "GET", "/v1/cluster", status.get_cluster, is_status=True),
+    Route("Cluster", "GET", "/v1/members", status.get_members, is_status=True),
+    Route("Cluster", "GET", "/v1/history", status.get_history, is_status=True),
     Route("Cluster", "GET", "/v1/figures", status.get_figures),
     Route("Cluster", "GET", "/v1/activity", status.get_activity),
     Route("Cluster", "GET", "/v1/backups", status.list_backups),

@@ -84,6 +84,7 @@ async def get_cluster(call: Call) -> ClusterState:
 
     Every node can answer, even without a leader. Times are Unix times in seconds.
     """
+    call.require(b"INFO")
     return call.vitals.cluster(is_tls=call.session.is_tls)
 
 
@@ -95,6 +96,7 @@ async def get_members(call: Call) -> MemberList:
 
 async def get_history(call: Call) -> History:
     """Get rates, latency and memory of the last hour."""
+    call.require(b"INFO")
     return call.vitals.history()
 
 

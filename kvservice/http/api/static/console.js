@@ -12,7 +12,7 @@ import { setNodeTime } from "./format.js";
 import { showIndexes, startIndexes } from "./indexes.js";
 import { showKeys, startKeys } from "./keys.js";
 import { showLocks, startLocks } from "./locks.js";
-import { drawNow, drawSilence } from "./now.js";
+import { drawLogin, drawNow, drawSilence } from "./now.js";
 import { drawShards } from "./shards.js";
 
 const CLUSTER_POLL_MS = 2000;
@@ -33,6 +33,7 @@ const PAGES = {
 
 let cluster = null;
 let visits = 0;
+let isRefused = false;
 
 async function pause(ms) {
   await new Promise((resolve) => setTimeout(resolve, ms));
@@ -44,18 +45,22 @@ async function showCluster() {
   try {
     cluster = await call("GET", url("cluster"), { timeoutMs: SILENCE_MS });
   } catch (error) {
-    drawSilence(error, cluster);
+    isRefused = error.needsUser;
+    if (isRefused) drawLogin(error);
+    else drawSilence(error, cluster);
     return;
   }
+  isRefused = false;
   setNodeTime(cluster.time);
   drawNow(cluster);
   drawShards(cluster);
 }
 
 async function showHistory() {
+  await answer;
+  if (isRefused) return false;
   // Ignore errors: the summary already shows when the node does not respond.
   const history = await call("GET", url("history")).catch(() => null);
-  await firstAnswer;
   if (history) drawCharts(history, cluster);
   return true;
 }
@@ -84,16 +89,19 @@ for (const link of document.querySelectorAll("nav a")) {
     scrollTo(0, 0);
   };
 }
-startAccount(showPage);
+startAccount(() => {
+  answer = showCluster();
+  showPage();
+});
 startKeys();
 startIndexes();
 startLocks();
 startCommands();
 addEventListener("hashchange", showPage);
-const firstAnswer = showCluster();
+let answer = showCluster();
 showPage();
-await firstAnswer;
+await answer;
 for (;;) {
   await pause(CLUSTER_POLL_MS);
-  await showCluster();
+  if (!isRefused) await showCluster();
 }

@@ -1,6 +1,7 @@
 // The Now page: the summary, alarms, nodes and events. The node supplies the text, as for `redan ctl status`.
 // During an outage, the other pages have the summary above them.
 
+import { refusal } from "./account.js";
 import { copyable } from "./dialogs.js";
 import { byId, draw, h, mono, shortened, soft, table } from "./dom.js";
 import { clock, count, duration, since, size } from "./format.js";
@@ -37,6 +38,14 @@ export function drawSilence(error, lastCluster) {
   drawVerdict("unknown", headline, [age, advice()], note);
   draw("outage", h("p", null, h("b", null, `${headline}. `), advice()));
   draw("quorum");
+}
+
+// The other pages say for themselves what the user may not see.
+export function drawLogin(error) {
+  drawVerdict("unknown", "Sign in to see the cluster's status", [], "");
+  for (const id of ["alarms", "shards-table"]) draw(id, refusal(error));
+  for (const id of ["outage", "quorum", "members", "events"]) draw(id);
+  byId("hour").hidden = true;
 }
 
 // Leads to the page that is open here.

@@ -21,7 +21,7 @@ from tests.kvservice.http.api.calling import command, refusal, url_of
 
 JSON = {"content-type": "application/json"}
 APP = ("app", "sécret")
-OPEN = {"/v1/cluster", "/v1/members", "/v1/history"}
+STATUS = {"/v1/cluster", "/v1/members", "/v1/history"}
 
 
 def allow(resp, rules):
@@ -100,10 +100,10 @@ def test_oversized_http_body_is_rejected_with_content_length_or_chunked(http, no
     assert refusal(http.post("/v1/command", content=chunks, headers=JSON)) == (413, "TOO_LARGE")
 
 
-def test_with_requirepass_only_cluster_status_routes_need_no_password(http, resp):
+def test_with_requirepass_every_route_needs_a_password(http, resp):
     resp.config_set("requirepass", "sécret")
     for path, answer in call_all(http):
-        assert answer.is_success if path in OPEN else refusal(answer) == (401, "NOAUTH"), path
+        assert refusal(answer) == (401, "NOAUTH"), path
     assert command(http, "PING", headers={"authorization": "Bearer sécret".encode()}).is_success
     assert command(http, "PING", auth=("default", "sécret")).is_success
 
@@ -115,10 +115,10 @@ def test_wrong_http_password_is_counted_once_and_not_logged(http, resp, node):
     assert "guessed" not in node.log_path.read_text()
 
 
-def test_http_user_without_permissions_can_use_only_public_routes_and_whoami(http, resp):
+def test_http_user_without_permissions_can_use_only_whoami(http, resp):
     allow(resp, "-@all")
     for path, answer in call_all(http, auth=APP, headers={"idempotency-key": "refused"}):
-        assert answer.is_success if path in {*OPEN, "/v1/whoami"} else refusal(answer) == (403, "NOPERM"), path
+        assert answer.is_success if path == "/v1/whoami" else refusal(answer) == (403, "NOPERM"), path
 
 
 def test_acl_key_patterns_apply_to_http_values_and_conditions_but_not_key_listing(http, resp):
@@ -149,7 +149,7 @@ def test_proxied_http_requests_need_password_even_without_protected_mode(http, r
     http.headers["x-forwarded-for"] = "127.0.0.1"
     allow(resp, "+@all")
     for path, answer in call_all(http):
-        assert answer.is_success if path in OPEN else refusal(answer) == (403, "DENIED"), path
+        assert answer.is_success if path in STATUS else refusal(answer) == (403, "DENIED"), path
     assert refusal(command(http, "PING", auth=("default", "anything"))) == (403, "DENIED")
     assert command(http, "PING", auth=APP).is_success
 

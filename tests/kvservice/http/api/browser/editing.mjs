@@ -355,3 +355,16 @@ test("a user signs in, has its own rights, and signs out", async () => {
   await press("Sign out");
   await sees(page, "This cluster requires a password");
 });
+
+test("with a password, the status is shown after signing in as a user who may run INFO", async () => {
+  await page.goto("/#now");
+  await sees(page, "Sign in to see the cluster's status");
+  await inspect(page, "status-without-login");
+  await press("Sign in");
+  await submit({ User: "reader", Password: "pä:ss" }, "Sign in");
+  await sees(page, "no permissions to run the 'info' command");
+  await press("Sign in");
+  await submit({ Password: "another" }, "Sign in");
+  await sees(page, "seen by n1");
+  await page.locator("#charts .chart").first().waitFor();
+});
