@@ -44,7 +44,7 @@ class Supervisor:
 
     def start(self) -> list[dict[str, object]]:
         """Start all nodes, and return the fields of each ``Node``."""
-        self._cluster.start(self._flags)
+        self._cluster.start([*self._cluster.secret_flags(self._config), *self._flags])
         self.leader()
         return [_describe(node, self._config) for node in self._cluster.nodes]
 

@@ -1,7 +1,8 @@
 """Implements RaftService, the RPCs that a node serves to other nodes.
 
-Guarantees: with a cluster secret, a call's proof is checked before its request is read (UNAUTHENTICATED). Nothing but
-the greeting is read until the greeting is accepted, and a refusal gives its reason (FAILED_PRECONDITION).
+Guarantees: with a cluster secret, a call's proof is checked before its request is read (UNAUTHENTICATED), and so is
+its address under `PortRules`. Nothing but the greeting is read until the greeting is accepted, and a refusal gives its
+reason (FAILED_PRECONDITION).
 Only one process of each member is accepted. A new incarnation is refused while another process of that name answers or
 keeps its stream open, because it may run on a copy of the data directory. Once it is accepted, its Exchange stream ends
 the previous one, and older incarnations are refused.
@@ -78,6 +79,19 @@ class PeerListener(Protocol):
         """Report that a stream to or from a peer has ended or was refused."""
 
 
+class PortRules(Protocol):
+    """Whom a port without a secret serves. Each method returns the reason for a refusal, or an empty string."""
+
+    def refusal_of_caller(self, caller: str) -> str:
+        """For any call. ``caller`` is an address in gRPC's notation."""
+
+    def refusal_of_newcomer(self) -> str:
+        """For Join."""
+
+    def refusal_of_member(self) -> str:
+        """For a call with a member's greeting."""
+
+
 class ForwardStream(Protocol):
     """The leader's side of one Forward stream."""
 
@@ -122,14 +136,15 @@ class PeerServicer:
         on_stream_ended: Callable[[str], None] = lambda _sender: None,
         on_defect: Callable[[BaseException], None] | None = None,
         on_refused: Callable[[str, str, str], None] = lambda _name, _address, _text: None,
-        on_claimed: Callable[[raft_pb2.Greeting, str], None] = lambda _greeting, _address: None,
+        on_claimed: Callable[[raft_pb2.Greeting], None] = lambda _greeting: None,
         secret: ClusterSecret | None = None,
+        rules: PortRules | None = None,
     ) -> None:
         # find: returns the incarnation of each process that answers at a peer's known addresses, by address.
         # on_greeted: called when an Exchange stream begins. on_stream_ended: called when one ends without a successor.
         # on_defect: called with an unexpected exception of the listener; by default the event loop's handler gets it.
         # on_refused: called with a refused caller's claimed name, its address and the reason.
-        # on_claimed: called with a greeting that takes this node for a member of another cluster, and its address.
+        # on_claimed: called with a greeting that takes this node for a member of another cluster.
         self._identity = identity
         self._introduce = introduce
         self._join = join
@@ -140,6 +155,7 @@ class PeerServicer:
         self._on_refused = on_refused
         self._on_claimed = on_claimed
         self._secret = secret
+        self._rules = rules
         self._unauthenticated = Unauthenticated(_expire)
         self.bytes_received = self.messages_received = 0
         """Bytes and messages received from peers so far. Snapshots are counted by their receiver."""
@@ -217,7 +233,7 @@ class PeerServicer:
     async def _exchange(self, raw: bytes, context: RawContext) -> None:
         first = _parsed(raft_pb2.ExchangeRequest, raw)
         if first is not None and self._identity.is_claimed_by(first.greeting):
-            self._on_claimed(first.greeting, context.peer())
+            self._on_claimed(first.greeting)
         attached = await self._require_attached(context)
         introduction = await self._accepted(context, first)
         sender, incarnation = introduction.name, introduction.incarnation
@@ -322,6 +338,8 @@ class PeerServicer:
         request = _parsed(raft_pb2.JoinRequest, raw)
         if request is None:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.JoinRequest")
+        if self._rules is not None and (refusal := self._rules.refusal_of_newcomer()):
+            await self._refuse_unproven(context, printable_name(request.name), Unproven(refusal), is_stream=False)
         try:
             response = await self._join(request)
         except RpcRefused as error:
@@ -356,11 +374,11 @@ class PeerServicer:
     # -- authentication ------------------------------------------------------------------------------------------------
 
     async def _require_proof(self, context: RawContext, is_stream: bool) -> bytes | None:
-        """Abort the call unless the caller proves that it knows the cluster secret; return this node's proof."""
-        if self._secret is None:
-            return None
+        """Abort the call unless the caller knows the cluster secret or needs none; return this node's proof."""
         try:
-            return self._secret.accept(context.invocation_metadata() or ())
+            if self._rules is not None and (refusal := self._rules.refusal_of_caller(context.peer())):
+                raise Unproven(refusal)
+            return None if self._secret is None else self._secret.accept(context.invocation_metadata() or ())
         except Unproven as error:
             await self._refuse_unproven(context, named_by(context.invocation_metadata() or ()), error, is_stream)
 
@@ -398,6 +416,8 @@ class PeerServicer:
         """Return the caller's greeting, or abort the call if it is refused."""
         try:
             peer = self._identity.accept(first.greeting if first is not None else raft_pb2.Greeting())
+            if self._rules is not None and (refusal := self._rules.refusal_of_member()):
+                raise GreetingRefused(refusal)
             if peer.incarnation > self._incarnations.get(peer.name, 0):
                 self._refuse_second_process(peer, await self._find(peer.name))
             self._remember_start(peer)

@@ -44,7 +44,6 @@ class ShardStream:
     def __init__(self) -> None:
         self.receiver: Receiver
         self.task: asyncio.Task[Any]
-        self.caller = ""
         self.queued_bytes = 0
         self.is_closed = False
         self._queue: deque[bytes] = deque()
@@ -149,7 +148,7 @@ class ShardStreams:
         await context.write(b"")
         stream, task = ShardStream(), asyncio.current_task()
         assert task is not None
-        stream.task, stream.caller = task, context.peer()
+        stream.task = task
         stream.receiver = self.accept(stream)
         try:
             await stream.carry(context)

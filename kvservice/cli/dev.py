@@ -46,6 +46,7 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
     cluster_dir = directory if directory is not None else Path(tempfile.mkdtemp(prefix="redan-dev-"))
     try:
         cluster = LocalCluster(cluster_dir, count, shards)
+        arguments = [*cluster.secret_flags(config), *arguments]
     except NoCluster as error:
         complain(error)
         return EXIT_FAILURE if isinstance(error, PortsTaken) else EXIT_USAGE

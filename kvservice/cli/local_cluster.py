@@ -4,8 +4,8 @@ Guarantees: all started processes have exited when ``stop`` returns; they get SI
     Nothing restarts by itself. A reused directory gets the same ports, because the members have stored them.
     No other local cluster chooses these ports until ``stop``.
 Leaves to the caller: printing, and signal handling (cli/dev).
-Layout: the directory holds cluster.json (the ports of each node), NAME/data and NAME/node.log. The nodes are
-    named n1, n2, …; with shards s0-n1, s0-n2, … s1-n1, …
+Layout: the directory holds cluster.json (the ports of each node), cluster-secret, NAME/data and NAME/node.log. The
+    nodes are named n1, n2, …; with shards s0-n1, s0-n2, … s1-n1, …
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import http.client
 import json
 import random
 import re
+import secrets
 import socket
 import subprocess
 import sys
@@ -24,6 +25,8 @@ from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
 
+from kvservice.cluster.peer_access import is_local_only
+from kvservice.settings.config import Config
 from persistence.portable import reuse_address
 
 HOST: Final = "127.0.0.1"
@@ -157,6 +160,19 @@ class LocalCluster:
         self.nodes = [LocalNode(name, directory / name, ports) for name, ports in by_name.items()]
         self.shards = _count_shards([node.name for node in self.nodes])
         """The number of shards; 0 for a cluster that is not prepared for them."""
+
+    def secret_flags(self, config: Config) -> list[str]:
+        """Return the flags for a secret of the directory, unless ``config`` decides on one. Raises NoCluster."""
+        if not is_local_only(config) or "cluster_secret" in config.model_fields_set:
+            return []
+        path = self.directory / "cluster-secret"
+        try:
+            path.touch(0o600)
+            if not path.read_bytes():
+                path.write_text(secrets.token_hex() + "\n")
+        except OSError as error:
+            raise NoCluster(f"{path} cannot be used: {error.strerror}") from error
+        return ["--cluster-secret-file", str(path)]
 
     def start(self, arguments: Sequence[str]) -> None:
         """Start all nodes. ``arguments`` are extra flags for ``redan serve``."""

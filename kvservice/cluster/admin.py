@@ -27,8 +27,10 @@ from kvservice.cluster.errors import (
     UnknownMember,
 )
 from kvservice.cluster.members import Members
+from kvservice.cluster.peer_access import refusal_of_addresses
 from kvservice.dispatch.batch import Batch
 from kvservice.errors import CommitTimeout, LeadershipLost, NotAppliedError, Overloaded, RedanError, ShuttingDown
+from kvservice.settings.config import Config
 from replication import errors as replication_errors
 from replication.core import membership
 from replication.core.leader import successor
@@ -51,13 +53,16 @@ _PASSING: Final = (Refusal.ALREADY_JOINT, Refusal.CHANGE_UNDER_WAY, Refusal.NO_M
 class Administration:
     """Carries out membership changes and leadership transfers on one node."""
 
-    def __init__(self, members: Members, node: Callable[[], Node]) -> None:
+    def __init__(self, config: Config, members: Members, node: Callable[[], Node]) -> None:
+        self._config = config
         self._members = members
         self._node = node
         """A getter, because the Raft node is created after the gRPC services."""
 
     async def add(self, name: str, peer_address: str) -> None:
         """Add a node as a learner, or change the address of a member that has moved."""
+        if refusal := await refusal_of_addresses(self._config, [peer_address]):
+            raise ChangeRefused(refusal)
         node = self._leading()
         if name in self._members and self._members.configuration.addresses.get(name) == peer_address:
             return

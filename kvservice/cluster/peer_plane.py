@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Final
-from urllib.parse import unquote
 
 import grpc
 
@@ -31,7 +30,7 @@ from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
 from kvservice.security.certificates import peer_tls
-from kvservice.security.protected_mode import is_loopback, is_own_address
+from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 from kvservice.sockets.listening import grpc_addresses
@@ -46,7 +45,7 @@ from replication.peer_channel import Dialer, PeerOptions
 from replication.peer_greeting import Introduction, NodeIdentity, too_old
 from replication.peer_secret import ClusterSecret, printable_name
 from replication.peer_server import PeerServer
-from replication.peer_servicer import Attached, ForwardStream, PeerServicer, RpcRefused
+from replication.peer_servicer import Attached, ForwardStream, PeerServicer, PortRules, RpcRefused
 from replication.peers import PeerEvent, Peers
 from replication.shard_streams import ShardStreams
 from replication.snapshot_receiver import SnapshotReceiver
@@ -64,7 +63,7 @@ REFUSED_LINES_MAX: Final = 128
 REFUSED_SECONDS: Final = 60.0
 OPEN_PORT_ADVICE: Final = (
     "Anyone who can reach the peer port can join, and then read and change all keys without a password. "
-    "Set cluster_secret or peer TLS, or bind peer_addr to 127.0.0.1 on a single node."
+    "Set cluster_secret or peer TLS, and then remove cluster_secret_optional."
 )
 
 log = Log("peers")
@@ -98,9 +97,10 @@ class PeerPlane:
         disk: Disk,
         directory_id: str,
         incarnation: int,
+        rules: PortRules | None = None,
     ) -> None:
         # snapshots: the snapshot directory. directory_id: the random id of the data directory. incarnation: increases
-        # with each start.
+        # with each start. rules: those of cluster/peer_access, if they apply.
         self._config = config
         self._members = members
         self._snapshots = snapshots
@@ -112,7 +112,7 @@ class PeerPlane:
         self._repair_receiver: SnapshotReceiver | None = None
         self._snapshots_sent = 0
         self.is_open = False
-        """Whether the port listens beyond loopback with neither a cluster secret nor TLS."""
+        """Whether the port serves other machines with neither a cluster secret nor TLS."""
         self.is_on_loopback = False
         """Whether only this machine can reach the port."""
         self.on_claimed: Callable[[Claim], None] = unconnected()
@@ -156,10 +156,11 @@ class PeerPlane:
             on_greeted=self._greeted,
             on_stream_ended=lambda sender: self.peers.stream_ended(sender),
             on_refused=self._log_refusal,
-            on_claimed=lambda greeting, caller: self.claimed(
-                Claim(greeting.cluster_id, printable_name(greeting.sender), greeting.peer_address), caller
+            on_claimed=lambda greeting: self.on_claimed(
+                Claim(greeting.cluster_id, printable_name(greeting.sender), greeting.peer_address)
             ),
             secret=secret,
+            rules=rules,
         )
         self.shard_streams = ShardStreams(self.dialer)
         self.servicer.serve_link = self.shard_streams.serve
@@ -187,7 +188,8 @@ class PeerPlane:
         self._advertise(ports)
         log.info(Event.LISTENING, plane="peer", address=self._server.address)
         self.is_on_loopback = all(map(is_loopback, addresses))
-        self.is_open = not (self._config.cluster_secret or peer_tls(self._config) or self.is_on_loopback)
+        is_protected = self._config.cluster_secret or peer_tls(self._config) or self.is_on_loopback
+        self.is_open = self._config.cluster_secret_optional and not is_protected
         if self.is_open:
             log.warning(Event.PEER_PORT_OPEN, address=self._server.address, text=OPEN_PORT_ADVICE)
 
@@ -229,7 +231,7 @@ class PeerPlane:
         """Let peers reach the node."""
         self._node = node
         self._receiver = SnapshotReceiver(self._snapshots, self._disk, node.snapshot_received)
-        self._administration = Administration(self._members, lambda: node)
+        self._administration = Administration(self._config, self._members, lambda: node)
         self.peers.attach(node)
         self.servicer.attach(Attached(node, self._receiver, forward, on_digest))
 
@@ -268,12 +270,6 @@ class PeerPlane:
 
     # -- requests from peers -------------------------------------------------------------------------------------------
 
-    def claimed(self, claim: Claim, caller: str) -> None:
-        """Pass on a claim, unless it may come from a stranger on another machine. ``caller`` is in gRPC's notation."""
-        address = unquote(caller.partition(":")[2])
-        if not self.is_open or self._config.cluster_secret_optional or is_own_address(address):
-            self.on_claimed(claim)
-
     def _introduce(self, request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
         identity, cluster_meta, node = self.identity, self._cluster_meta, self._node
         response = raft_pb2.IntroduceResponse(
@@ -311,6 +307,9 @@ class PeerPlane:
             raise RpcRefused(grpc.StatusCode.FAILED_PRECONDITION, text)
         if not node.is_leader:
             return self._not_the_leader()
+        if node.has_inherited_entries:
+            # One of them may set a password (cluster/peer_access).
+            raise RpcRefused(grpc.StatusCode.UNAVAILABLE, f"{self.identity.name} has not applied its log yet")
         try:
             name, address = parse_member_name(request.name), str(parse_reachable_address(request.peer_address))
         except ValueError as error:

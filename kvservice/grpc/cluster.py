@@ -68,7 +68,7 @@ class ClusterService:
         self._health = health
         self._members = members
         self._vitals = vitals
-        self._administration = Administration(members, self._node)
+        self._administration = Administration(replica.config, members, self._node)
 
     def _node(self) -> Node:
         """Return the Raft node. Raise Loading if Raft has not started yet."""

@@ -36,7 +36,14 @@ from kvservice.cluster.changed_settings import ChangedSettings
 from kvservice.cluster.client_requests import ClientRequests
 from kvservice.cluster.founding import Claim, Claims, refuse_beside_redis_files
 from kvservice.cluster.group import RaftGroup, Repairs
-from kvservice.cluster.opening import has_data, open_directory
+from kvservice.cluster.opening import has_data, open_directory, stored_cluster_meta
+from kvservice.cluster.peer_access import (
+    LocalOnly,
+    is_local_only,
+    peer_addresses,
+    refuse_other_machines,
+    shard_addresses,
+)
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.settings_record import SettingsRecord
 from kvservice.cluster.user_sync import UserSync
@@ -175,6 +182,7 @@ class Server:
         try:
             if not has_data(directory, self.disk):
                 refuse_beside_redis_files(self.config, [*filter(os.path.exists, self._redis_files)])
+            await refuse_other_machines(self.config, peer_addresses(self.config, stored_cluster_meta(directory)))
             await self._bind()
             if await self._has_recovered():
                 group = self.group
@@ -221,8 +229,9 @@ class Server:
         self.listener = Listener(self.connections, loop)
         self.lag = LoopLag()
         self.housekeeping = Housekeeping(parts, self.listener, self.lag, loop)
+        rules = LocalOnly(replica) if is_local_only(config) else None
         self.peers = peers = PeerPlane(
-            config, node.budget, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation
+            config, node.budget, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation, rules
         )
         self.claims = claims = Claims(directory, EVENT_LOOP)
         claims.count_voters = lambda: len(members.configuration.voters)
@@ -252,9 +261,9 @@ class Server:
         )
         self.shards: Shards = Shards(replica, peers.shard_streams, crash_point, platform.on_failed_duty)
         peers.shard_streams.accept = self.shards.links.accept
-        self.shards.links.on_claimed = lambda cluster_id, sender, caller: peers.claimed(
-            Claim(cluster_id, sender, ""), caller
-        )
+        self.shards.links.on_claimed = lambda cluster_id, sender: claims.received(Claim(cluster_id, sender, ""))
+        if rules is not None:
+            self.shards.links.refusal_of_newcomer = rules.refusal_of_newcomer
         roster = vitals.roster
         others = OtherMembers(
             users.await_nodes,
@@ -315,6 +324,10 @@ class Server:
     async def _recover(self) -> None:
         await self.group.open(self.planes.log_opened)
         await self.group.replay()
+        # The plan of a cluster that was restored or copied to this machine may have the addresses of the original.
+        if self.shards.links.is_in_own_plan and not self.peers.is_on_loopback:
+            plan = self.parts.this_node.shard_map.plan
+            await refuse_other_machines(self.config, shard_addresses(self.config, plan))
 
     async def _close_planes(self) -> None:
         """Close all servers, including those that never started."""

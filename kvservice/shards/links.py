@@ -87,8 +87,10 @@ class Links:
         self._waits_for_links = waits_for_links
         """Returns whether this node does not serve only because it has not reached the other shards yet."""
         self.on_opened: list[Callable[[Link], None]] = []
-        self.on_claimed: Callable[[str, str, str], None] = unconnected()
+        self.on_claimed: Callable[[str, str], None] = unconnected()
         """Called if another shard takes this node for one of another shard 0, with that cluster, and who calls."""
+        self.refusal_of_newcomer: Callable[[], str] = str
+        """Returns why no shard may register, or an empty string."""
         self._on_replaced = on_replaced
         """Called with the plan of a dialed shard, if that has another cluster in the place of this one."""
 
@@ -280,12 +282,15 @@ class Links:
             link.send(REPLACED, plan.encode())
         is_for_home = greeting.expected_number == self._number == HOME
         if is_for_home and greeting.expected_cluster_id and not link.knows_this_shard and plan is None:
-            self.on_claimed(greeting.expected_cluster_id, f"shard {greeting.number}", link.stream.caller)
+            self.on_claimed(greeting.expected_cluster_id, f"shard {greeting.number}")
         if problem := self._problem_with(greeting):
             link.send(REFUSAL, problem.encode())
         elif self._is_planned(link):
             self._admit(link)
         elif self._may_register(greeting):
+            if refusal := self.refusal_of_newcomer():
+                link.send(REFUSAL, refusal.encode())
+                return
             self._registering.append(link)
             words = (str(greeting.number), greeting.cluster_id, *greeting.addresses)
             command = [*self.registration(greeting.number), *map(str.encode, words)]

@@ -11,9 +11,6 @@ from typing import Protocol
 class Stream(Protocol):
     """One end of a stream. No method blocks, or calls the receiver."""
 
-    caller: str
-    """The address of the node that has dialed this one, in gRPC's notation; empty at the end that dials."""
-
     @property
     def queued_bytes(self) -> int:
         """The size of the messages that wait to be sent."""

@@ -77,7 +77,6 @@ class Routes:
 class End:
     """One end of a stream."""
 
-    caller = ""
     queued_bytes = 0
 
     def __init__(self, routes: Routes, party: Party) -> None:

@@ -53,6 +53,9 @@ LONG_ELECTION_TIMEOUT: Final = ("--election-timeout-ms", "2000")
 """Every member gets this first, so that a busy machine causes no election. The failover after a kill is as quick."""
 DEFAULT_ELECTION_TIMEOUT: Final = ("--election-timeout-ms", str(Config.model_fields["election_timeout_ms"].default))
 """Options for tests in which a node falls silent or is busy for long, and for tests of leases."""
+SECRET: Final = ("--cluster-secret", "the-secret-of-the-test-cluster")
+"""Nodes need one if they are on several machines, or if a node or a shard joins them once a password is set."""
+NO_SECRET: Final = ("--cluster-secret", "")
 
 
 class ClusterNode(NodeProcess):
@@ -100,9 +103,15 @@ class ClusterNode(NodeProcess):
 
 
 class ClusterProcesses:
-    """Nodes n1, n2, … that start a cluster together, on free ports or on the given ones."""
+    """Nodes n1, n2, … that start a cluster together, on free ports or on the given ones.
+
+    If the options give them a password and do not decide on a cluster secret, they get SECRET.
+    """
 
     def __init__(self, folder: Path, count: int, *options: str, ports: Sequence[int] = ()) -> None:
+        flags = " ".join(map(str, options))
+        if ("--requirepass" in flags or "--aclfile" in flags) and "--cluster-secret" not in flags:
+            options += SECRET
         self.folder = folder
         self.options = options
         names = [f"n{number + 1}" for number in range(count)]

@@ -25,7 +25,7 @@ from typing import Any, Final, Protocol
 
 import redis
 
-from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, SECRET, ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S
 
 CLONE_NEWNET: Final = 0x40000000
@@ -151,7 +151,7 @@ class NamespaceNode(ClusterNode):
     def __init__(self, name: str, folder: Path, links: NamespaceLinks, *options: str) -> None:
         self._namespace = links.namespace(name)
         address = f"{links.address(name)}:{PEER_PORT}"
-        super().__init__(name, folder, PEER_PORT, *DEFAULT_ELECTION_TIMEOUT, *options, "--peer-addr", address)
+        super().__init__(name, folder, PEER_PORT, *DEFAULT_ELECTION_TIMEOUT, *SECRET, *options, "--peer-addr", address)
         self.peer_address = address
 
     def launch(self) -> None:

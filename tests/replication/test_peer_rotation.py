@@ -101,7 +101,6 @@ def test_invalid_secret_or_tls_rotation_settings_are_rejected_at_startup(tmp_pat
         ("--requirepass-alternate hush", "requirepass_alternate needs requirepass"),
         (f"--cluster-secret-alternate {'hush' * 4}", "cluster_secret_alternate needs cluster_secret"),
         (f"--cluster-secret {'hush' * 4} --cluster-secret-alternate hush", "cluster_secret_alternate has 4 characters"),
-        ("--cluster-secret-optional yes", "cluster_secret_optional needs cluster_secret"),
         ("--peer-tls-optional yes", "peer_tls_optional needs peer_tls_ca"),
         (f"{tls} --peer-tls-ca-alternate {pems[1].key}", f"--peer-tls-ca-alternate: {pems[1].key} holds no certific"),
         (f"{tls} --peer-tls-optional yes", "--peer-tls-optional: without the compiled modules a node cannot serve"),

@@ -12,7 +12,9 @@ from tests.kvservice.http.api.calling import http_of
 from tests.security.recipes import found_in_documents, recipes
 
 
-def is_open(settings):
+def is_open_or_refused(settings):
+    if not settings.keys() & {"initial_cluster", "join", "home", "cluster_secret_optional", "peer_tls_optional"}:
+        return False  # a single node serves only its own machine
     addresses = settings.get("peer_addr", str(Config.model_fields["peer_addr"].default)).split(",")
     has_secret = settings.get("cluster_secret") or settings.get("cluster_secret_file")
     return not (
@@ -29,7 +31,7 @@ def test_every_documented_deployment_secures_peer_port_or_binds_it_to_loopback()
         "redan serve in docs/guides/cluster.md 1",
         "redan-1 in compose.yaml",
     } <= found.keys()
-    assert [name for name, settings in found.items() if is_open(settings)] == []
+    assert [name for name, settings in found.items() if is_open_or_refused(settings)] == []
 
 
 def test_helm_chart_enables_cluster_secret_and_no_documented_install_disables_it():
@@ -44,12 +46,12 @@ def test_helm_chart_enables_cluster_secret_and_no_documented_install_disables_it
 
 @pytest.mark.root
 @pytest.mark.skipif(not has_namespaces(), reason="an open port needs a network namespace, and root")
-@pytest.mark.parametrize("secret", ["", "a-secret-of-the-cluster"])
-def test_unprotected_peer_port_is_reported_in_log_web_console_and_cli_status(tmp_path, secret):
+@pytest.mark.parametrize("is_optional", ["yes", "no"])
+def test_unprotected_peer_port_is_reported_in_log_web_console_and_cli_status(tmp_path, is_optional):
     with (
         NamespaceLinks(["server"]) as links,
         inside(links.namespace("server")),
-        NodeProcess(tmp_path, "--peer-addr", "0.0.0.0:7401", "--cluster-secret", secret) as node,
+        NodeProcess(tmp_path, "--peer-addr", "0.0.0.0:7401", "--cluster-secret-optional", is_optional) as node,
         http_of(node) as http,
     ):
         code, status = node.redan("ctl", "status", "--endpoint", address_of(node, "grpc"))
@@ -59,4 +61,5 @@ def test_unprotected_peer_port_is_reported_in_log_web_console_and_cli_status(tmp
             any(alarm["kind"] == "peer_port_open" for alarm in http.get("/v1/cluster").json()["alarms"]),
             "is open to anyone" in status,
         )
-        assert reported == (not secret,) * 3
+        assert reported == (is_optional == "yes",) * 3
+        assert "rotation" not in status

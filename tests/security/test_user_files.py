@@ -10,7 +10,7 @@ import redis
 
 from kvservice.node.acl.file import BadUserFile, read_users
 from kvservice.node.commands.registry import TABLE
-from tests.harness.cluster_processes import ClusterProcesses, free_ports
+from tests.harness.cluster_processes import SECRET, ClusterProcesses, free_ports
 from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess
 from tests.harness.waiting import until
@@ -185,7 +185,7 @@ def test_node_enforces_previously_saved_passwords_before_it_has_loaded_its_log(t
 
 
 def test_joining_node_closes_unauthenticated_client_when_it_learns_of_password(tmp_path):
-    with ClusterProcesses(tmp_path, 1) as cluster:
+    with ClusterProcesses(tmp_path, 1, *SECRET) as cluster:
         [first] = cluster.running()
         assert first_words(first, "ACL SETUSER default >word") == [b"+OK"]
         first.pause()

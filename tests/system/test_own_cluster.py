@@ -13,7 +13,7 @@ import redis
 
 from kvservice.node.redis_files import REDIS_FILES
 from tests.harness.backups import back_up, endpoint_of, redan
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
+from tests.harness.cluster_processes import NO_SECRET, ClusterNode, ClusterProcesses, free_ports
 from tests.harness.links import NamespaceLinks, NamespaceNode
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
@@ -131,13 +131,13 @@ def test_single_node_of_shard_0_that_lost_its_disk_stops_serving_when_another_sh
 def test_first_node_waits_for_members_on_other_machines_and_believes_only_those_with_the_secret(
     has_secret: bool, tmp_path: Path
 ) -> None:
-    (secret := tmp_path / "secret").write_text("a secret that is long enough")
-    options = ("--cluster-secret-file", str(secret)) if has_secret else ()
+    options = () if has_secret else (*NO_SECRET, "--cluster-secret-optional", "yes")
     with NamespaceLinks(["n1", "n2"]) as links, ExitStack() as nodes:
         first = nodes.enter_context(NamespaceNode("n1", tmp_path / "n1", links, *options))
         nodes.enter_context(NamespaceNode("n2", tmp_path / "n2", links, "--join", first.peer_address, *options))
         first.kill()
         shutil.rmtree(first.data_dir)
+        first.add_options("--cluster-secret-optional", "no")
         first.launch()
         first.wait_for_events("quarantine_begun" if has_secret else "peer_refused")
         assert ways_of_entering(first) == ["comes back without its data" if has_secret else "founded it"]

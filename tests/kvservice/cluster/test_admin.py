@@ -23,6 +23,7 @@ from kvservice.cluster.errors import (
 from kvservice.cluster.errors import UnknownMember as UnknownMemberError
 from kvservice.cluster.members import Addresses, Members
 from kvservice.errors import CommitTimeout, LeadershipLost, NotAppliedError, Overloaded, ShuttingDown
+from kvservice.settings.config import Config
 from replication import errors as replication_errors
 from replication.core.membership import (
     ADD_LEARNER,
@@ -101,7 +102,7 @@ class Setting:
         self.members.met("n2", Addresses("n2:7401", "n2:6379", "n2:7400"))
         self.applied = {"n4": 10}
         self.members.applied_by = self.applied.__getitem__
-        self.admin = Administration(self.members, lambda: cast(Node, self.node))
+        self.admin = Administration(Config(cluster_secret_optional=True), self.members, lambda: cast(Node, self.node))
 
 
 @pytest.fixture
