@@ -159,7 +159,6 @@ class Importer:
                         loader.add(part)
                     loader.flush()
                 if has_indexes:
-                    self.display.say(indexes.RANKING)
                     self.display.say(indexes.UNKNOWN_DIALECT)
         return job.refused + job.evicted
 

@@ -22,7 +22,7 @@ from kvservice.migration.rewriting import INDEX_WRITES
 from kvservice.migration.shard_targets import ShardLoader
 from kvservice.migration.source import Pipeline, RefusedError, Source
 from kvservice.migration.target import Target
-from kvservice.search.defaults import BM25, DEFAULT_DIALECT, DEFAULT_SCORER, SEARCH_DEFAULTS
+from kvservice.search.defaults import DEFAULT_DIALECT, SEARCH_DEFAULTS
 from kvservice.search.definitions import parse_definition
 from redan_client import errors
 from replication.feature_level import LEVEL_6
@@ -31,10 +31,6 @@ NOT_UPGRADED: Final = "upgrade every member of the cluster, and import it again"
 HAS_SHARDS: Final = "a cluster with shards cannot have indexes"
 EXISTS: Final = "it exists already with another definition (--replace overwrites it)"
 NO_ALIASES: Final = "warning: the source does not show the aliases of its indexes; if it has any, run FT.ALIASADD again"
-RANKING: Final = (
-    f"Redis ranks every query with words, and Redan only those that ask; to rank all, run CONFIG SET {DEFAULT_SCORER} "
-    f"{BM25} on the cluster"
-)
 UNKNOWN_DIALECT: Final = f"if the source has changed {DEFAULT_DIALECT}, set it on the cluster too, with CONFIG SET"
 
 Infos = dict[bytes, Any]
@@ -77,11 +73,10 @@ class IndexCopier:
                 if not self._has_warned:
                     self._has_warned = True
                     self._display.say(NO_ALIASES)
-                    self._advise_on_settings()
+                    self._advise_on_dialect()
 
-    def _advise_on_settings(self) -> None:
-        """Name the settings with which queries answer as in the source. They would affect other indexes too."""
-        self._display.say(RANKING)
+    def _advise_on_dialect(self) -> None:
+        """Name the setting with which queries are read as in the source. It would affect other indexes too."""
         dialect = _default_dialect(self._source)
         if dialect is None:
             self._display.say(UNKNOWN_DIALECT)

@@ -5,14 +5,24 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from replication.feature_level import LEVEL_8
+
 DEFAULT_DIALECT: Final = "search-default-dialect"
 DEFAULT_SCORER: Final = "search-default-scorer"
 SEARCH_DEFAULTS: Final[Mapping[str, str]] = {DEFAULT_DIALECT: "1", DEFAULT_SCORER: ""}
-"""The values until CONFIG SET changes them. Without a default scorer, only a query that asks for it is ranked."""
+"""The stored values until CONFIG SET changes them."""
 
 DIALECTS: Final = (1, 2, 3)
 BM25: Final = "BM25STD"
 """Redis's name of the only scorer."""
+
+
+def default_scorer(stored: Mapping[str, str], level: int) -> str:
+    """Return the scorer of a query that names none; empty if such a query is not ranked.
+
+    Below level 8 a member may run a version that does not rank by default, and all members must page alike.
+    """
+    return stored.get(DEFAULT_SCORER) or (BM25 if level >= LEVEL_8 else "")
 
 
 def parse_default(name: str, value: str) -> str:

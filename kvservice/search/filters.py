@@ -6,6 +6,7 @@ Guarantees: each condition also pays for the operation that joins its result to 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -70,7 +71,10 @@ _DEPTH: Final = attrgetter("depth")
 class Word:
     """A word of a query that adds to the score, with its forms in each field."""
 
+    text: bytes
+    is_verbatim: bool
     forms: list[tuple[Column, list[bytes]]]
+    """Only a field with postings knows them in advance."""
 
 
 class WordGroup(NamedTuple):
@@ -296,7 +300,7 @@ class Column:
 
     def any_form(self, word: bytes, is_verbatim: bool) -> tuple[Filter, list[bytes]]:
         """Match the words with the same stem as one of a query, however short that is. Also return those words."""
-        if is_verbatim or not word or "NOSTEM" in self.field.flags:
+        if not self._is_stemmed(word, is_verbatim):
             return self.any_tag([word]), [word]
         stem = stem_of(word, self._index.schema.definition.language)
         if self.terms is None:
@@ -305,6 +309,25 @@ class Column:
         self._work.spend(len(others))
         forms = sorted({word, stem, *others} - {b""})
         return self.any_tag(forms), forms
+
+    def forms_in_cells(self, word: Word, rows: BitMap) -> Iterator[tuple[int, Counter[bytes]]]:
+        """Yield each of some rows that has a word, with how often it has each form. This needs no postings."""
+        text, work = word.text, self._work
+        if not text and "INDEXEMPTY" not in self.field.flags:
+            return
+        is_stemmed = self._is_stemmed(text, word.is_verbatim)
+        stem = stem_of(text, self._index.schema.definition.language)
+        for number in rows:
+            packed = self._index.cells[number]
+            work.spend(1 + len(packed) // SEARCHED_BYTES_PER_UNIT)
+            forms: Counter[bytes] = Counter()
+            for terms in terms_in(unpack(packed)[self.position] or b"", work):
+                forms.update(self._forms_among(text, stem, terms) if is_stemmed else [text] * terms.count(text))
+            if forms:
+                yield number, forms
+
+    def _is_stemmed(self, word: bytes, is_verbatim: bool) -> bool:
+        return bool(word) and not is_verbatim and "NOSTEM" not in self.field.flags
 
     def _forms_among(self, word: bytes, stem: bytes, terms: list[bytes]) -> list[bytes]:
         schema = self._index.schema

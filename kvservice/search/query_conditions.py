@@ -86,7 +86,7 @@ def parse_text(
         part_of_column, terms = column.any_form(word, is_verbatim)
         parts.append(part_of_column)
         forms.append((column, terms))
-    return any_of(parts)._replace(words=(Word(forms),))
+    return any_of(parts)._replace(words=(Word(word, is_verbatim, forms),))
 
 
 def _text_term(scanner: Scanner, spelled: bytes, columns: list[Column]) -> bytes:
@@ -112,7 +112,7 @@ def _phrase(scanner: Scanner, quoted: re.Match[bytes], columns: list[Column], st
         elif len(words) < PHRASE_HEAD_WORDS:
             # Redis OM for Node takes the stop word from this text.
             raise SearchError(f"Syntax error at offset {found.start()} near {shown(found[0])}")
-    scored = tuple(Word([(column, [word]) for column in columns]) for word in each(words))
+    scored = tuple(Word(word, is_verbatim=True, forms=[(column, [word]) for column in columns]) for word in each(words))
     return any_of([column.phrase(words) for column in columns])._replace(words=scored, needs_more_than_a_word=True)
 
 

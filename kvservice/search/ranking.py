@@ -11,7 +11,8 @@ its field to the frequency. The length is the number of words in all TEXT fields
 A word counts only for the rows that match every part of the query that it is in.
 
 Guarantees: nodes that have applied the same entries give the same scores. These depend neither on the numbers of rows,
-nor on whether a node has removed the keys that have expired by the log's time.
+nor on whether a node has removed the keys that have expired by the log's time. An index without the postings of
+words is scored from its cells. Only there, and only with ``may_estimate``, a rarity comes from a sample of the rows.
 """
 
 from __future__ import annotations
@@ -24,10 +25,9 @@ from typing import Final, NamedTuple
 import numpy as np
 from pyroaring import BitMap
 
-from kvservice.errors import RequestError
 from kvservice.search.content import View
 from kvservice.search.filters import AFTER_ALL, Column, Word, Words
-from kvservice.search.postings import ROWS_PER_UNIT, Numbered, bitmap_of, pieces_of, values_at
+from kvservice.search.postings import REPEATS_MAX, ROWS_PER_UNIT, Numbered, bitmap_of, pieces_of, values_at
 from kvservice.search.rows import TERM
 from kvservice.search.work import Work
 
@@ -37,6 +37,8 @@ B: Final = 0.75
 """From 0 to 1: how much less a word counts in a long text."""
 SCORED_PIECE: Final = 8192
 """So many rows are scored together."""
+SAMPLED_ROWS: Final = 1000
+"""Reading all cells for a rarity would let a narrow query time out on a large index."""
 UNITS_PER_PASS: Final = 5
 """What the calls of numpy for one pass over some rows cost, however few these are."""
 
@@ -50,8 +52,9 @@ class _Statistics(NamedTuple):
 class Scorer:
     """The scores for the words of one query."""
 
-    def __init__(self, view: View, words: Words, work: Work) -> None:
+    def __init__(self, view: View, words: Words, work: Work, *, may_estimate: bool = False) -> None:
         self._view, self._words, self._work = view, words, work
+        self._may_estimate = may_estimate
         self._rarities: dict[Word, float] = {}
 
     def scores(self, numbers: Numbered) -> Numbered:
@@ -73,12 +76,19 @@ class Scorer:
 
     def _rarity(self, word: Word) -> float:
         if word not in self._rarities:
-            rows, with_word = self._statistics.rows, BitMap()
+            rows = tested = self._statistics.rows
+            lacks_postings = any(column.terms is None for column, _forms in word.forms)
+            if lacks_postings and self._may_estimate and len(rows) > SAMPLED_ROWS:
+                self._work.spend(SAMPLED_ROWS)
+                tested = BitMap(rows[at * len(rows) // SAMPLED_ROWS] for at in range(SAMPLED_ROWS))
+            with_word = BitMap()
             for column, forms in word.forms:
                 if column.terms is None:
-                    raise RequestError("this node has too little memory to rank the words of the index; add memory")
-                with_word |= column.any_tag(forms).select(rows)
-            self._rarities[word] = log(1 + (len(rows) - len(with_word) + 0.5) / (len(with_word) + 0.5))
+                    with_word.update(number for number, _counts in column.forms_in_cells(word, tested))
+                else:
+                    with_word |= column.any_tag(forms).select(tested)
+            count = len(with_word) * len(rows) / len(tested)
+            self._rarities[word] = log(1 + (len(rows) - count + 0.5) / (count + 0.5))
         return self._rarities[word]
 
     def _scores_of_ascending(self, numbers: Numbered) -> Numbered:
@@ -115,6 +125,11 @@ class Scorer:
         """Return the frequency of a word for some ascending row numbers. It is 0 for those that are not in ``rows``."""
         frequencies = np.zeros(len(numbers))
         for column, forms in word.forms:
+            if column.terms is None:
+                for number, counts in column.forms_in_cells(word, rows):
+                    times = sum(min(count, 1 + REPEATS_MAX) for count in counts.values())
+                    frequencies[numbers.searchsorted(np.uint32(number))] += times * column.field.weight
+                continue
             for form in forms:
                 for times, found in self._occurrences(column, form, rows):
                     self._spend_pass(len(found))
@@ -129,7 +144,7 @@ class Scorer:
             return
         yield 1, found
         repeats = column.terms and column.terms.repeats
-        assert repeats is not None, "only TEXT fields have words, and the rarity was taken from their postings"
+        assert repeats is not None, "only TEXT fields have words"
         first = repeats.in_order.below(0.0, form + TERM)
         end = repeats.in_order.below(0.0, form + AFTER_ALL)
         for name in repeats.in_order.names(first, end - first):

@@ -166,7 +166,7 @@ def test_verify_allows_for_the_rounding_of_redis_and_for_no_other_change_of_a_nu
 def test_import_of_indexes_names_the_settings_that_give_the_answers_of_the_source(node, source, forbidden, advice):
     source.forbidden = {forbidden}
     code, _, said = node.redan("import", source.url, "--no-follow")
-    assert (code, advice in said, "CONFIG SET search-default-scorer BM25STD" in said) == (0, True, True)
+    assert (code, advice in said, "search-default-scorer" in said) == (0, True, False)
 
 
 def test_followed_server_gives_its_indexes_after_the_copy_and_at_the_switch(node, source, tmp_path):

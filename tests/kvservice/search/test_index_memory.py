@@ -157,10 +157,12 @@ def test_postings_of_words_never_count_towards_maxmemory_and_go_before_the_index
     node.work_in_background()
     assert not node.updater().index.has_words
     assert node.say("FT.SEARCH i sail LIMIT 0 0") == [301]
-    assert "too little memory to rank" in node.say("FT.SEARCH i sail WITHSCORES")
+    assert node.say("FT.SEARCH i sail NOCONTENT")[:2] == [301, b"k:new"]
+    scored = node.say("FT.SEARCH i sail WITHSCORES NOCONTENT")
     budget.update()
     node.work_in_background()
-    assert node.say("FT.SEARCH i sail WITHSCORES NOCONTENT")[:2] == [301, b"k:new"]
+    assert node.updater().index.has_words
+    assert node.say("FT.SEARCH i sail WITHSCORES NOCONTENT") == scored
     assert_indexes_equal_fresh_ones(node.machine)
 
 

@@ -1,4 +1,4 @@
-"""Scores equal a plain BM25, only a query that asks is ranked, and ranking waits for the whole cluster's upgrade."""
+"""Scores equal a plain BM25, every query with words is ranked, and ranking waits for the whole cluster's upgrade."""
 
 import json
 from itertools import pairwise
@@ -11,10 +11,11 @@ import pytest
 from kvservice.commands.search.reading import ViewJob
 from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
-from kvservice.search import ranking
+from kvservice.search import filters, ranking
+from kvservice.search.content import unpack
 from kvservice.search.defaults import DIALECTS
 from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.feature_level import LEVEL_6
+from replication.feature_level import LEVEL_6, LEVEL_7
 from tests.harness.sizes import sized
 from tests.kvservice.search.indexed_node import IndexedNode
 from tests.kvservice.search.test_index_users import FORMS
@@ -85,12 +86,16 @@ def random_query(rng, records, depth=4):
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-@pytest.mark.parametrize("key_type", ["HASH", "JSON"])
-def test_scores_equal_plain_bm25_of_the_matching_parts_over_keys_that_have_not_expired(dialect, key_type, monkeypatch):
+@pytest.mark.parametrize(("key_type", "has_postings"), [("HASH", True), ("JSON", True), ("HASH", False)])
+def test_scores_equal_plain_bm25_of_the_matching_parts_over_keys_that_have_not_expired(
+    dialect, key_type, has_postings, monkeypatch
+):
     monkeypatch.setattr(ranking, "SCORED_PIECE", 7)
     rng, records, root = Random(f"{dialect} {key_type}"), {}, "$." if key_type == "JSON" else ""
     schema = " ".join(f"{root}{name} AS {name} {kind}" for name, kind in SCHEMA.items())
     node = IndexedNode(f"FT.CREATE i ON {key_type} SCHEMA {schema}")
+    if not has_postings:
+        drop_postings(node)
     for _ in range(sized(15, 300)):
         for key in [f"k:{number}" for number in rng.sample(range(40), 4)]:
             texts = {name: rng.choices([*STEMS, "the"], k=rng.choice([1, 3, 20])) for name in WEIGHTS}
@@ -107,6 +112,8 @@ def test_scores_equal_plain_bm25_of_the_matching_parts_over_keys_that_have_not_e
         _total, *found = node.say(f"FT.SEARCH {query} NOCONTENT WITHSCORES LIMIT 0 99")
         scores = dict(zip(map(bytes.decode, found[::2]), found[1::2], strict=True))
         assert scores == pytest.approx(expected), query
+        assert node.updater().index.has_words == has_postings
+        assert node.say(f"FT.SEARCH {query} NOCONTENT LIMIT 0 99")[1:] == found[::2]
         assert [*scores] == sorted(scores, key=lambda key: (-scores[key], key))
         assert node.say(f"FT.SEARCH {query} NOCONTENT WITHSCORES LIMIT 1 2")[1:] == found[2:6]
         _total, *best = node.say(f"FT.AGGREGATE {query} ADDSCORES SORTBY 2 @__score DESC MAX 3 LOAD 1 @__key")
@@ -126,15 +133,42 @@ def keys_found(node, query):
     return [key for key in node.say(f"FT.SEARCH i {query} NOCONTENT") if isinstance(key, bytes)]
 
 
-@pytest.mark.parametrize("query", ASKING)
-def test_only_a_query_that_asks_is_ranked_and_sortby_comes_first(query):
+@pytest.mark.parametrize("query", ["oar", *ASKING])
+def test_query_with_words_is_ranked_unless_it_has_sortby(query):
     node = IndexedNode(*TEXTS)
-    assert keys_found(node, "oar") == BY_KEY
     assert keys_found(node, query) == BY_SCORE
     assert keys_found(node, f"{query} SORTBY t") == BY_KEY
 
 
-def test_default_scorer_and_dialect_apply_on_every_node_until_they_are_removed():
+def test_below_level_8_a_query_is_ranked_only_on_request_as_by_the_members_that_are_not_upgraded():
+    node = with_older_member(*TEXTS, level=LEVEL_7)
+    assert [keys_found(node, query) for query in ("oar", *ASKING)] == [BY_KEY, *[BY_SCORE] * len(ASKING)]
+    assert node.say("CONFIG GET search-default-scorer") == {b"search-default-scorer": b""}
+    assert node.say("CONFIG SET search-default-scorer bm25std") == "OK"
+    assert keys_found(node, "oar") == BY_SCORE
+
+
+def drop_postings(node):
+    node.say("FT.SEARCH i * LIMIT 0 0")
+    node.updater().wants_words = False
+    node.updater().index.drop_words()
+
+
+def test_without_postings_a_narrow_query_is_ranked_and_reads_only_a_sample_of_the_other_keys(monkeypatch):
+    node = IndexedNode(*TEXTS, *[f"HSET other:{number} s boats t z" for number in range(200)], "HSET c s boats t x")
+    query = "'@t:{x|y} (oar|boat)' DIALECT 2"
+    ranked = keys_found(node, query)
+    assert ranked == [b"b", b"a", b"c"]
+    drop_postings(node)
+    monkeypatch.setattr(ranking, "SAMPLED_ROWS", 10)
+    read = []
+    monkeypatch.setattr(filters, "unpack", lambda packed: read.append(packed) or unpack(packed))
+    assert keys_found(node, query) == ranked
+    assert not node.updater().index.has_words
+    assert 20 <= len(read) < 50
+
+
+def test_default_dialect_applies_on_every_node_until_it_is_removed():
     node = IndexedNode(*TEXTS, "CONFIG SET search-default-scorer bm25std search-default-dialect 2")
     other, query = IndexedNode(), "@t:{$p} PARAMS 2 p y"
     for entry in node.driver.log:
@@ -145,7 +179,7 @@ def test_default_scorer_and_dialect_apply_on_every_node_until_they_are_removed()
         assert each.say(f"FT.AGGREGATE i {query}") == [1, {}]
         assert "Syntax error" in each.say(f"FT.SEARCH i {query} DIALECT 1")
     assert node.say("CONFIG SET search-default-scorer '' search-default-dialect ''") == "OK"
-    assert keys_found(node, "oar") == BY_KEY
+    assert keys_found(node, "oar") == BY_SCORE
     assert "Syntax error" in node.say(f"FT.SEARCH i {query}")
 
 
@@ -154,9 +188,9 @@ def test_unsupported_default_of_queries_is_refused(setting):
     assert "must be one of" in IndexedNode().say(f"CONFIG SET search-default-{setting}")
 
 
-def with_older_member(*lines):
+def with_older_member(*lines, level=LEVEL_6):
     node = IndexedNode(*lines)
-    node.machine.reported_level = node.machine.tables.of(FeatureLevel).value = LEVEL_6
+    node.machine.reported_level = node.machine.tables.of(FeatureLevel).value = level
     node.client.is_trusted = True
     return node
 
