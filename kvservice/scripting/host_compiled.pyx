@@ -12,18 +12,23 @@ from kvservice.scripting.values import BAD_ARGUMENTS, NO_ARGUMENTS, as_tables, e
 
 
 cdef extern from "lua_host.h":
+    ctypedef struct lua_State
+
     ctypedef struct Limits:
         size_t used_bytes
+        size_t used_bytes_max
+        size_t collect_above_bytes
         int stop
 
     ctypedef struct State "Host":
         Limits limits
-        void* state
+        lua_State* state
 
     int host_open(State*, size_t, object sources, object services, object helpers) except -1
     object host_enter(State*, int, int, object text, double, object keys, object arguments, object call, object pause)
     void host_stop(State*)
     int host_close(State*, PyObject* pause) except -1
+    void lua_settop(lua_State*, int)
 
 
 # In the order of the first enum of lua_host.h.
@@ -66,6 +71,24 @@ cdef class CompiledHost:
 
     def stop(self):
         host_stop(&self.host)
+
+    def revive(self, int entry, list numbers not None, bint may_pause):
+        if self.is_entered or self.host.state == NULL:
+            raise RuntimeError("the Lua state is in use or closed")
+        cdef Limits* limits = &self.host.limits
+        cdef size_t most = limits.used_bytes_max
+        limits.stop = 0
+        # The error that has stopped a script is still on the stack.
+        lua_settop(self.host.state, 0)
+        # The state may be full, and the collector allocates too.
+        limits.used_bytes_max = 2 * most
+        self.is_entered = True
+        try:
+            host_enter(&self.host, entry, 0, b"", 0, numbers, [], None, pause if may_pause else bool)
+        finally:
+            self.is_entered = False
+            limits.used_bytes_max = most
+        limits.collect_above_bytes = (min(limits.used_bytes, most) + most) // 2
 
     def close(self, bint may_pause):
         if self.is_entered:

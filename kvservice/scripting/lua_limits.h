@@ -6,7 +6,7 @@
    strings, so the hook's interval shrinks as that memory grows, and whenever a pause comes late.
    Stopping: once `stop` is set, the allocator refuses everything and the hook raises a memory error at every
    instruction. Lua calls no xpcall handler for that kind of error, and a pcall gets no further than its next
-   instruction. A stopped state is only fit to be closed.
+   instruction. A stopped state must be closed, or revived (host_compiled.pyx).
 
    Lua raises errors with longjmp. Functions that say "may raise" must not be called while a local variable owns a
    Python reference. */

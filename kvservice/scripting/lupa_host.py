@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from sys import maxsize
 from time import monotonic
 from typing import Any, Final, NoReturn
 
@@ -82,6 +83,18 @@ class LupaHost:
     def stop(self) -> None:
         """End the running entry as soon as it continues."""
         self._is_stopped = True
+
+    def revive(self, entry: int, numbers: list[int], _may_pause: bool, /) -> None:
+        """Call an entry that frees memory, in one piece."""
+        most = self._memory_bytes_max
+        self._is_stopped, self._exception, self._first_arguments = False, None, ()
+        self._pause_at = float("inf")
+        # The state may be full, and the collector allocates too.
+        self._collect_above_bytes = maxsize
+        self._lua.set_max_memory(0)
+        self._enter(entry, 0, b"", 0, self._lua.table_from(numbers))
+        self._lua.set_max_memory(most + _RESERVE_BYTES, total=True)
+        self._collect_above_bytes = (min(self.used_bytes, most) + most) // 2
 
     def close(self, _may_pause: bool, /) -> None:
         """Free the state, in one piece."""

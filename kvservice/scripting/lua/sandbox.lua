@@ -1,7 +1,7 @@
 -- The environment of scripts and functions: what they can use, and how they are compiled and run.
 --
 -- Guarantees: a script reaches no file, process, module, bytecode or Python object, and leaves nothing behind for the
--- next one. Tables that all scripts share are behind empty read-only proxies.
+-- next one, except in its library's variables. Tables that all scripts share are behind empty read-only proxies.
 -- Leaves to the host (lua_host.h, or lupa_bridge.lua): the limits of time and memory, and converting values.
 -- Given: the sources of the Lua files by name, with the Redis version under `version`; and `host`: the calls to Python,
 -- and replacements for those of Lua's functions that the limits would not reach.
@@ -14,6 +14,7 @@ local error, type, select, pcall, xpcall, next, rawget, rawset = error, type, se
 local tostring, tonumber, unpack, setfenv, dump = tostring, tonumber, unpack, setfenv, string.dump
 local setmetatable, getmetatable, collectgarbage, abs = setmetatable, getmetatable, collectgarbage, math.abs
 local getinfo, floor, match, find, sub, concat = debug.getinfo, math.floor, string.match, string.find, string.sub, table.concat
+local getupvalue, raw_metatable, rawequal = debug.getupvalue, debug.getmetatable, rawequal
 
 local OWN = getinfo(1, 'S').source
 local READONLY = 'Attempt to modify a readonly table'
@@ -561,8 +562,9 @@ end
 -- What the library that is being loaded has registered: name, callback, description and flags of each, by
 -- position and by name. Else nil.
 local registered
--- The name of the function that is being called, if any. The others were checked when the library was loaded.
-local called
+-- The same for each library whose functions have been called, by the number of its source. The callbacks hold its
+-- variables.
+local started = {}
 
 local function register(name, callback, description, flags)
   if find(name, '^[%w_]+$') == nil then
@@ -628,8 +630,6 @@ function redis_while_loading.register_function(...)
   local count, name, callback = select('#', ...), ...
   if not registered then
     raise('redis.register_function can only be called on FUNCTION LOAD command')
-  elseif called and called ~= (type(name) == 'table' and (rawget(name, 'function_name') or called) or name) then
-    return
   elseif count == 1 then
     return register_named(name)
   elseif count ~= 2 then
@@ -651,8 +651,8 @@ local strict_environment = shared({redis = strict_redis, server = strict_redis},
 redis_while_loading = shared(joined(redis_while_loading, REPLICATION_FLAGS), missing_global)
 
 -- Returns true and what the library has registered, or false and its error.
-local function register_all(library, only)
-  registered, called = {}, only
+local function register_all(library)
+  registered = {}
   function_globals.redis, function_globals.server = redis_while_loading, redis_while_loading
   local ok, problem = xpcall(library, on_error)
   function_globals.redis, function_globals.server = redis_of_functions, redis_of_functions
@@ -683,18 +683,83 @@ local function load_strictly(number)
   return ok, result
 end
 
--- The library is loaded anew, so that its variables begin alike on every node and after every start.
 local function run_function(number, name, seed, keys, arguments)
   begin(seed)
-  local ok, functions = register_all(compiled_sources[number], name)
-  if not ok then
-    return finish(ok, functions)
+  local functions = started[number]
+  if not functions then
+    local ok, result = register_all(compiled_sources[number])
+    if not ok then
+      return finish(ok, result)
+    end
+    functions, started[number] = result, result
   end
   local callback = functions[name] and functions[name].callback
   if not callback then
     return false, {'ERR Function not found'}
   end
   return finish(xpcall(function() return (callback(keys, arguments)) end, on_error))
+end
+
+-- Whether two values have the same contents. `twins` has the pairs of tables and functions that were met before.
+local function is_alike(one, other, twins)
+  local kind = type(one)
+  if kind ~= type(other) then
+    return false
+  elseif kind ~= 'table' and kind ~= 'function' then
+    return one == other
+  elseif twins[one] ~= nil then
+    return rawequal(twins[one], other)
+  elseif rawequal(one, other) then
+    return true
+  end
+  twins[one] = other
+  if kind == 'function' then
+    local own, others = getinfo(one, 'Su'), getinfo(other, 'Su')
+    for position = 1, own.nups do
+      local _, value = getupvalue(one, position)
+      local _, other_value = getupvalue(other, position)
+      if not is_alike(value, other_value, twins) then
+        return false
+      end
+    end
+    return own.what == 'Lua' and own.linedefined == others.linedefined and own.nups == others.nups
+  end
+  for key, value in next, one do
+    if not is_alike(value, rawget(other, key), twins) then
+      return false
+    end
+  end
+  for key in next, other do
+    if rawget(one, key) == nil then
+      return false
+    end
+  end
+  return is_alike(raw_metatable(one), raw_metatable(other), twins)
+end
+
+-- The result is 1 if the variables of a library are certainly as its top level leaves them.
+local function is_unchanged(number)
+  begin(0)
+  local ok, fresh = register_all(compiled_sources[number])
+  local has_ended, are_alike = pcall(is_alike, fresh, started[number] or fresh, {})
+  return true, ok and has_ended and are_alike and 1 or 0
+end
+
+-- Frees everything except the libraries whose numbers are given, also after a script that was stopped anywhere.
+local function keep_only(_, _, _, numbers)
+  local kept_sources, kept_functions = {}, {}
+  for _, number in next, numbers do
+    kept_sources[number], kept_functions[number] = compiled_sources[number], started[number]
+  end
+  compiled_sources, started, registered = kept_sources, kept_functions, nil
+  script_globals.KEYS, script_globals.ARGV = nil, nil
+  function_globals.redis, function_globals.server = redis_of_functions, redis_of_functions
+  -- Each collection only halves Lua's buffer for concatenations.
+  repeat
+    local before = collectgarbage('count')
+    collectgarbage('collect')
+  until collectgarbage('count') > before - 1024
+  return true
 end
 
 -- Nobody needs the real globals any more. lupa looks for `debug` before each call, unprotected.
@@ -704,4 +769,4 @@ for name in next, globals do
 end
 globals.debug = false
 
-return {compile_script, compile_library, run_script, run_function, load_library, load_strictly}
+return {compile_script, compile_library, run_script, run_function, load_library, load_strictly, is_unchanged, keep_only}

@@ -98,9 +98,9 @@ def test_lua_function_receives_keys_and_arguments_and_can_call_commands(engine: 
     assert run(engine, calling, b"f", keys=(b"k",), call=b"v") == b"v"
 
 
-def test_function_library_local_variables_are_reset_for_each_call(engine: Engine) -> None:
+def test_function_library_local_variables_keep_their_values_between_calls(engine: Engine) -> None:
     counting = b"#!lua name=lib\nlocal n = 0 redis.register_function('f', function() n = n + 1 return n end)"
-    assert [run(engine, counting, b"f"), run(engine, counting, b"f")] == [1, 1]
+    assert [run(engine, counting, b"f"), run(engine, counting, b"f")] == [1, 2]
 
 
 def test_lua_function_error_includes_function_name_and_line(engine: Engine) -> None:
