@@ -87,16 +87,16 @@ WARNINGS: Final[Mapping[str, str]] = {
 }
 """Ignored directives that the user would expect to have an effect, each with its warning."""
 
-IGNORED: Final = frozenset(TUNING).difference(REFUSED, PRIORITIES) | {
+IGNORED: Final = frozenset(TUNING) | {
     # The files of Redis. Every write is in the log, whatever they say.
     "save", "appendonly", "appendfilename", "appenddirname", "dbfilename", "rdbchecksum", "rdb-version-check",
-    "stop-writes-on-bgsave-error", "aof-load-corrupt-tail-max-size",
+    "stop-writes-on-bgsave-error", "aof-load-truncated", "aof-load-corrupt-tail-max-size",
     # The process, its threads and its memory.
     "supervised", "pidfile", "always-show-logo", "set-proc-title", "disable-thp", "io-threads", "io-threads-do-reads",
     "server-cpulist", "server_cpulist", "bio-cpulist", "bio_cpulist", "bgsave-cpulist", "bgsave_cpulist",
     "aof-rewrite-cpulist", "aof_rewrite_cpulist", "active-defrag-cycle-us", "lookahead", "prefetch-batch-max-size",
     "hash-seed", "maxmemory-clients", "shutdown-on-sigint", "shutdown-on-sigterm", "list-max-ziplist-entries",
-    "list-max-ziplist-value", "lua-replicate-commands", "extended-redis-compatibility",
+    "list-max-ziplist-value", "lua-replicate-commands", "extended-redis-compatibility", "close-on-oom",
     # Sockets and TLS sessions.
     "tcp-backlog", "mptcp", "max-new-connections-per-cycle", "max-new-tls-connections-per-cycle", "rdma-bind",
     "rdma-completion-vector", "rdma-rx-size", "tls-dh-params-file", "tls-prefer-server-ciphers", "tls-session-caching",
@@ -116,6 +116,7 @@ IGNORED: Final = frozenset(TUNING).difference(REFUSED, PRIORITIES) | {
     "cluster-require-full-coverage", "cluster-allow-pubsubshard-when-down",
     "cluster-slot-migration-handoff-max-lag-bytes", "cluster-slot-migration-log-max-len",
     "cluster-slot-migration-write-pause-timeout", "slot-migration-max-failover-repl-bytes",
+    "replica-ignore-disk-write-errors", "propagation-error-behavior", "cluster-allow-replica-migration",
     # The threads and the garbage collection of search.
     "search-workers", "search-io-threads", "search-threads", "search-min-operation-workers", "search-gc-scan-size",
     "search-fork-gc-run-interval", "search-fork-gc-retry-interval", "search-fork-gc-clean-threshold",

@@ -14,35 +14,31 @@ from kvservice.keyspace.events import NOTIFY
 from kvservice.search.defaults import SEARCH_DEFAULTS
 
 TUNING: Final[Mapping[str, str]] = {
-    # Durability: every write is in the log, and snapshots follow the settings of this server, not save points.
-    "save": "", "appendonly": "yes", "no-appendfsync-on-rewrite": "no", "auto-aof-rewrite-percentage": "0",
-    "auto-aof-rewrite-min-size": "0", "aof-load-truncated": "yes", "aof-use-rdb-preamble": "yes",
-    "aof-timestamp-enabled": "yes", "aof-rewrite-incremental-fsync": "yes", "aof-disable-auto-gc": "no",
-    "rdbcompression": "yes", "rdb-save-incremental-fsync": "yes", "rdb-del-sync-files": "no",
-    "stop-writes-on-bgsave-error": "no", "sanitize-dump-payload": "yes",
+    # Files: every write is in the log, and snapshots follow the settings of this server, not save points.
+    "save": "", "no-appendfsync-on-rewrite": "no", "auto-aof-rewrite-percentage": "0", "auto-aof-rewrite-min-size": "0",
+    "aof-use-rdb-preamble": "yes", "aof-timestamp-enabled": "yes", "aof-rewrite-incremental-fsync": "yes",
+    "aof-disable-auto-gc": "no", "rdbcompression": "yes", "rdb-save-incremental-fsync": "yes",
+    "rdb-del-sync-files": "no", "sanitize-dump-payload": "yes",
     # One process, one event loop, ten housekeeping rounds a second.
     "hz": "10", "dynamic-hz": "no", "active-expire-effort": "1", "activerehashing": "no", "jemalloc-bg-thread": "no",
     "activedefrag": "no", "active-defrag-cycle-min": "0", "active-defrag-cycle-max": "0",
     "active-defrag-ignore-bytes": "0", "active-defrag-max-scan-fields": "0", "active-defrag-threshold-lower": "0",
     "active-defrag-threshold-upper": "0", "proc-title-template": "", "crash-log-enabled": "no",
-    "crash-memcheck-enabled": "no", "ignore-warnings": "", "close-on-oom": "no",
-    "shutdown-on-sigint": "default", "shutdown-on-sigterm": "default", "oom-score-adj": "no",
-    "oom-score-adj-values": "0 0 0",
+    "crash-memcheck-enabled": "no", "ignore-warnings": "", "shutdown-on-sigint": "default",
+    "shutdown-on-sigterm": "default", "oom-score-adj": "no", "oom-score-adj-values": "0 0 0",
     # Memory: deletes are in line, except that a flushed database is taken apart in slices.
     "maxmemory-eviction-tenacity": "10", "lazyfree-lazy-eviction": "no", "lazyfree-lazy-expire": "no",
     "lazyfree-lazy-server-del": "no", "lazyfree-lazy-user-del": "no", "lazyfree-lazy-user-flush": "yes",
-    # Raft replaces Redis's replication, and the failure detection and replica migration of Redis Cluster.
-    "replica-serve-stale-data": "no", "slave-serve-stale-data": "no", "replica-priority": "100",
-    "slave-priority": "100", "replica-lazy-flush": "no", "slave-lazy-flush": "no", "replica-ignore-maxmemory": "yes",
-    "slave-ignore-maxmemory": "yes", "replica-ignore-disk-write-errors": "no", "replica-announced": "yes",
-    "repl-backlog-size": "0", "repl-backlog-ttl": "0", "repl-timeout": "60", "repl-diskless-sync": "no",
-    "repl-diskless-sync-delay": "0", "repl-diskless-sync-max-replicas": "0", "repl-diskless-load": "disabled",
-    "repl-disable-tcp-nodelay": "no", "repl-ping-replica-period": "0", "repl-ping-slave-period": "0",
-    "propagation-error-behavior": "ignore", "min-replicas-max-lag": "0", "min-slaves-max-lag": "0",
-    "cluster-node-timeout": "0", "cluster-migration-barrier": "0", "cluster-allow-replica-migration": "no",
+    # Raft replaces Redis's replication, and the failure detection of Redis Cluster.
+    "replica-lazy-flush": "no", "slave-lazy-flush": "no", "repl-backlog-size": "0", "repl-backlog-ttl": "0",
+    "repl-timeout": "60", "repl-diskless-sync": "no", "repl-diskless-sync-delay": "0",
+    "repl-diskless-sync-max-replicas": "0", "repl-diskless-load": "disabled", "repl-disable-tcp-nodelay": "no",
+    "repl-ping-replica-period": "0", "repl-ping-slave-period": "0", "cluster-node-timeout": "0",
     "cluster-replica-validity-factor": "0", "cluster-slave-validity-factor": "0", "cluster-link-sendbuf-limit": "0",
+    # In Redis too, these have no effect without min-replicas-to-write or cluster-allow-replica-migration.
+    "min-replicas-max-lag": "0", "min-slaves-max-lag": "0", "cluster-migration-barrier": "0",
 }  # fmt: skip
-"""Settings that only tune a Redis server.
+"""Settings that only tune a Redis server. One that decides what is kept, answered or promoted belongs in FIXED.
 
 CONFIG SET accepts any valid value, because tools send them, but changes nothing: CONFIG GET still answers the value
 that is listed here.
@@ -77,7 +73,13 @@ FIXED: Final[Mapping[str, str]] = {
     "syslog-enabled": "no", "syslog-facility": "", "syslog-ident": "", "always-show-logo": "no", "set-proc-title": "no",
     "disable-thp": "no", "server_cpulist": "", "bio_cpulist": "", "bgsave_cpulist": "", "aof_rewrite_cpulist": "",
     "tcp-backlog": "511", "socket-mark-id": "0", "bind-source-addr": "",
-    "maxmemory-clients": "0",
+    "maxmemory-clients": "0", "close-on-oom": "no",
+    # What is kept, what replicas serve, and which of them is promoted.
+    "appendonly": "yes", "aof-load-truncated": "yes", "stop-writes-on-bgsave-error": "no", "replica-priority": "100",
+    "slave-priority": "100", "replica-announced": "yes", "replica-serve-stale-data": "no",
+    "slave-serve-stale-data": "no", "replica-ignore-maxmemory": "yes", "slave-ignore-maxmemory": "yes",
+    "replica-ignore-disk-write-errors": "no", "propagation-error-behavior": "ignore",
+    "cluster-allow-replica-migration": "no",
     # Options of modules, replication and TLS that Redan does not have.
     "enable-module-command": "no",
     "enable-protected-configs": "no", "masteruser": "", "masterauth": "", "tls-cluster": "no",
@@ -97,7 +99,20 @@ FIXED: Final[Mapping[str, str]] = {
 }  # fmt: skip
 """Settings that cannot change, or that would promise a missing feature. CONFIG SET accepts only the listed value."""
 
+_REASONS: Final[Mapping[str, str]] = {
+    "min-replicas-to-write min-slaves-to-write": "a write is answered when a majority of the members has it",
+    "appendonly": "the log cannot be turned off, because it replicates the writes (the setting fsync weakens syncs)",
+    "aof-load-truncated": "a torn last write was never acknowledged, and is always cut off",
+    "stop-writes-on-bgsave-error": "the log keeps all writes while snapshots fail",
+    "replica-priority slave-priority": "any voter may become the leader, and a node with read_replica never does",
+    "replica-announced": "Sentinel clients are told of every member",
+    "replica-serve-stale-data slave-serve-stale-data": "the setting read_mode decides whether reads may be stale",
+    "replica-ignore-maxmemory slave-ignore-maxmemory": "the leader evicts keys for all members",
+    "replica-ignore-disk-write-errors": "a member never acknowledges a write that it could not store",
+    "propagation-error-behavior": "members compare digests of their data to detect a divergence",
+    "cluster-allow-replica-migration": "a node stays in the shard that it has joined",
+}
 WHY: Final[Mapping[str, str]] = {
-    "min-replicas-to-write": "a write is answered when a majority of the members has it; only 0 is accepted",
+    name: f"{reason}; only {FIXED[name]} is accepted" for names, reason in _REASONS.items() for name in names.split()
 }
 """The error for another value, where Redis's own error would not explain the refusal."""

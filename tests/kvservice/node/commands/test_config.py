@@ -64,7 +64,7 @@ def test_config_set_accepts_every_value_returned_by_config_get() -> None:
     ("name", "value"),
     [
         ("save", "3000 5"), ("save", ""), ("save", "900 1 300 10"), ("repl-backlog-size", "10mb"), ("hz", "100"),
-        ("appendonly", "no"), ("activedefrag", "yes"),
+        ("activedefrag", "yes"),
         ("client-output-buffer-limit", "normal 256mb 0 0"), ("client-output-buffer-limit", "replica 1gb 512mb 60"),
     ],
 )  # fmt: skip
@@ -74,6 +74,27 @@ def test_config_set_accepts_and_ignores_redis_only_tuning_settings(name: str, va
     assert caller.answer([b"CONFIG", b"SET", b"timeout", b"7", name.encode(), value.encode()]) == OK
     assert caller.map(f"CONFIG GET {name}") == before
     assert caller.node.config.timeout == 7
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "appendonly no", "aof-load-truncated no", "stop-writes-on-bgsave-error yes", "replica-priority 0",
+        "replica-priority 10", "replica-announced no", "replica-serve-stale-data yes", "replica-ignore-maxmemory no",
+        "replica-ignore-disk-write-errors yes", "propagation-error-behavior panic",
+        "cluster-allow-replica-migration yes",
+    ],
+)  # fmt: skip
+def test_config_set_explains_why_it_rejects_a_setting_that_does_more_than_tune_redis(line: str) -> None:
+    caller, name = Caller(), line.split()[0]
+    assert caller.text(f"CONFIG SET timeout 7 {line}").endswith(f"; only {FIXED[name]} is accepted")
+    assert caller.node.config.timeout == 0
+
+
+def test_config_set_treats_both_names_of_a_replica_setting_alike() -> None:
+    for table in (TUNING, FIXED, WHY):
+        for name in [name for name in table if "slave" in name and name != "slaveof"]:
+            assert table[name.replace("slave", "replica")] == table[name]
 
 
 @pytest.mark.parametrize(
