@@ -51,7 +51,7 @@ not on this page does not exist in this version.
   `read` goes to the keys. A `node` command looks at or changes this node or connection only.
 - *Since* is the first version of Redis that had the command.
 
-Every command with subcommands also has HELP. CLUSTER needs [`cluster_enabled`](settings.md).
+Every command with subcommands also has HELP. CLUSTER needs the [cluster port](../guides/connect.md#cluster-clients).
 """
 
 

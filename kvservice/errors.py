@@ -28,6 +28,7 @@ Tree::
     ├── NotAppliedError         nothing was done, nothing will happen later: a retry is safe
     │   ├── NotLeader           another node is the leader; the hint names it
     │   ├── Moved               another shard owns the slot
+    │   ├── NotMaster           the cluster port of a follower sends writes to the leader
     │   ├── NoLeader            an election is under way
     │   │   └── CutOff          for some seconds
     │   ├── Loading             the node is loading its data
@@ -310,6 +311,14 @@ class Moved(NotAppliedError):
     def slot(self) -> int:
         """The slot, with which the text begins."""
         return int(self.text.partition(" ")[0])
+
+
+class NotMaster(NotAppliedError):
+    """A Redis Cluster client has sent a write to the cluster port of a follower."""
+
+    resp_prefix = "MOVED"
+    grpc_status = "UNAVAILABLE"
+    reason = "NOT_MASTER"
 
 
 class NoLeader(NotAppliedError):

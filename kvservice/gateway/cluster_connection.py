@@ -2,9 +2,12 @@
 
 The state machine refuses a command for another shard with ``Moved``, and knows only the slot. This class adds the
 address, wherever the refusal came from: admission, a command that ran after its slot had left, or a wait that ended.
+On a follower, writes are redirected to the leader (dispatch/replica_redirects).
 """
 
 from __future__ import annotations
+
+import asyncio
 
 from kvservice.errors import Moved
 from kvservice.gateway.connection import Connection
@@ -17,6 +20,19 @@ class ClusterConnection(Connection):
     """The session and asyncio protocol of one Redis Cluster client."""
 
     routing = Routing.REDIRECTED
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register the session."""
+        self.follow_leader()
+        super().connection_made(transport)
+
+    def follow_leader(self) -> None:
+        """Note whether this node is the leader. Call this whenever that may have changed."""
+        is_on_replica = not self._connections.replica.node.is_leader
+        if is_on_replica != self.is_on_replica:
+            self.is_on_replica, self.is_sent_to_master = is_on_replica, False
+            self.update_flags()
+            self.permissions_changed()
 
     def deliver(self, replies: list[Reply]) -> None:
         """Send replies. Hot path."""

@@ -2,8 +2,7 @@
 
 Guarantees: there are at most ``maxclients`` sessions, or fewer if the open-file limit requires it. A client over the
 limit takes the place of one that has not authenticated (gateway/logins), or else gets Redis's error and is
-disconnected. On shard 0 the cluster ports are bound at the start, but listen only once the cluster is prepared for
-shards. So they can be configured in advance, and preparing needs no restart.
+disconnected.
 Leaves to the caller: everything after the accept (gateway/connection).
 """
 
@@ -32,7 +31,6 @@ from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import accept_clients, bound
 from kvservice.sockets.open_files import clients_within_open_files
 from kvservice.sockets.unix_socket import listening_at
-from kvservice.state_machine.shard_plan import HOME
 
 BACKLOG: Final = 4096
 """The listen backlog. asyncio's default of 100 drops connections when thousands arrive at once."""
@@ -81,13 +79,11 @@ class Listener:
         """asyncio servers, used only without the compiled front."""
         self._handshakes: list[Handshakes] = []
         """One for each TLS port."""
-        self._unopened: dict[str, list[socket.socket]] = {}
-        """The sockets of the cluster ports, until they listen."""
-        self._opening: asyncio.Task[None] | None = None
         # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
         connections.replica.runner.on_answered.append(self._flush)
         connections.this_node.on_config_changed.append(self._config_changed)
         connections.replica.status.on_removed.append(self._removed)
+        connections.replica.status.on_leader_change.append(self._leader_changed)
         self._config_changed(frozenset())
 
     async def start(self, address: HostPort) -> int:
@@ -101,57 +97,23 @@ class Listener:
             self._unix_path = config.unixsocket
             await self._listen([unix], Connection)
         if config.resp_tls_addr is not None:
-            listeners = await self._bind("resp_tls", config.resp_tls_addr)
-            self._open("resp_tls", listeners)
-            self._listen_with_tls("resp_tls", listeners, Connection)
+            self._listen_with_tls("resp_tls", await self._open("resp_tls", config.resp_tls_addr), Connection)
         if config.sentinel_addr is not None:
-            listeners = await self._bind("sentinel", config.sentinel_addr)
-            self._open("sentinel", listeners)
-            await self._listen(listeners, SentinelConnection)
-        unopened = {}
-        for plane, wanted in (("cluster", config.cluster_addr), ("cluster_tls", config.cluster_tls_addr)):
-            if wanted is not None:
-                unopened[plane] = await self._bind(plane, wanted)
-        self._unopened = unopened
-        if config.shard != HOME:
-            self._open_cluster_ports()
-        elif unopened:
-            self._connections.this_node.shard_map.on_change.append(self._map_changed)
-            self._map_changed()
+            await self._listen(await self._open("sentinel", config.sentinel_addr), SentinelConnection)
+        if config.cluster_addr is not None:
+            await self._listen(await self._open("cluster", config.cluster_addr), ClusterConnection)
+        if config.cluster_tls_addr is not None:
+            listeners = await self._open("cluster_tls", config.cluster_tls_addr)
+            self._listen_with_tls("cluster_tls", listeners, ClusterConnection)
         return self.port
 
-    def _map_changed(self) -> None:
-        if self._connections.this_node.shard_map.plan is not None:
-            try:
-                self._open_cluster_ports()
-            except OSError as error:
-                # Another process has taken the port since it was bound. That is no reason to stop serving.
-                log.error(Event.LISTEN_FAILED, error=f"the cluster port cannot be used: {error.strerror}")
-                self._close_unopened()
-
-    def _open_cluster_ports(self) -> None:
-        for plane, listeners in [*self._unopened.items()]:
-            self._open(plane, listeners)
-            del self._unopened[plane]
-            if plane == "cluster_tls":
-                self._listen_with_tls(plane, listeners, ClusterConnection)
-            else:
-                self._opening = self._loop.create_task(self._listen(listeners, ClusterConnection))
-
-    def _close_unopened(self) -> None:
-        while self._unopened:
-            for listener in self._unopened.popitem()[1]:
-                listener.close()
-
-    async def _bind(self, plane: str, address: HostPort) -> list[socket.socket]:
+    async def _open(self, plane: str, address: HostPort) -> list[socket.socket]:
         listeners = await bound(f"{plane}_addr", address)
         self.addresses[plane] = address._replace(port=listeners[0].getsockname()[1])
-        return listeners
-
-    def _open(self, plane: str, listeners: list[socket.socket]) -> None:
         for listener in listeners:
             listener.listen(BACKLOG)
         log.info(Event.LISTENING, plane=plane, address=str(self.addresses[plane]))
+        return listeners
 
     async def _listen(self, listeners: list[socket.socket], kind: type[Connection]) -> None:
         for listener in listeners:
@@ -180,9 +142,6 @@ class Listener:
 
     async def stop(self) -> None:
         """Stop accepting connections. Existing sessions stay open."""
-        self._close_unopened()
-        if self._opening is not None:
-            await self._opening
         for server in self._servers:
             server.close()
         if self._gate is not None:
@@ -219,6 +178,11 @@ class Listener:
                         session.last_active_s = now_s
                     else:
                         session.close(after_replies=False)
+
+    def _leader_changed(self) -> None:
+        for session in self._sessions.values():
+            if isinstance(session, ClusterConnection):
+                session.follow_leader()
 
     def _removed(self, is_repeated: bool) -> None:
         """Close all connections. Later ones may still ask for INFO, and are closed when a command is refused."""

@@ -23,8 +23,6 @@ from kvservice.migration.source_memory import NoRoomError, SourceMemory
 class Follower(Protocol):
     """One way to copy and follow a server. Its methods raise MigrationError, OSError, and the loader's errors."""
 
-    is_of_cluster: bool
-    """Whether the source is a Redis Cluster with one shard. Set by ``begin``."""
     is_switching: bool
     """Set by the importer to request the switch, possibly from a signal handler."""
 

@@ -46,10 +46,6 @@ NO_FOLLOWING: Final = (
     "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
     "`redan ctl shard add`"
 )
-CLUSTER_MODE: Final = (
-    "warning: the nodes present themselves as a Redis Cluster, so some clients will use only database 0 and refuse "
-    "keys in different slots; for the programs of a standalone server, set cluster_enabled = never on every node"
-)
 
 
 REPEAT_WITH_FLUSH: Final = (
@@ -131,8 +127,6 @@ class Importer:
                     needed_bytes += memory_estimate.bytes_of_part(part)
             cluster = self._check_cluster(replays=replays)
             layout = cluster.layout
-            if len(sources) == 1:
-                self._warn_of_cluster_mode()
             if len(sources) > 1 or (replays and layout is not None and layout.has_several):
                 with self.display.bar("checking the slots", size_bytes) as advance:
                     slots = check_slots(sources, advance, replays=replays)
@@ -193,8 +187,6 @@ class Importer:
                     )
                 self.display.say("starting over, because the earlier import has no position to resume from")
                 job.flushes = True
-            if not follower.is_of_cluster:
-                self._warn_of_cluster_mode()
             spools = job.flushes and any(self._content())
             spool = stack.enter_context(TemporaryFile(prefix="redan-import-")) if spools else None
             parts = () if resumes else follower.first_copy(spool)
@@ -270,12 +262,6 @@ class Importer:
                 if not cluster.obstacle_to_indexes and self.target.index_names():
                     raise MigrationError("the cluster has indexes, which this import would drop; --flush allows that")
         return cluster
-
-    def _warn_of_cluster_mode(self) -> None:
-        """Warn that the programs of a standalone server will meet a Redis Cluster. A user without INFO is not told."""
-        with suppress(RedanError):
-            if b"cluster_enabled:1" in self.target.execute("INFO", "cluster"):
-                self.display.say(CLUSTER_MODE)
 
     def _content(self) -> tuple[int, int]:
         """Return how many keys and libraries the cluster has."""

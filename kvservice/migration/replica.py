@@ -77,7 +77,6 @@ class Replica:
         self._switch = Switch(source, display)
         self._is_done = self._has_seen_request = self._has_named_failover = False
         self._has_real_replica = False
-        self.is_of_cluster = False
         self.is_switching = False
         """Set by the caller to request the cutover, possibly from a signal handler."""
 
@@ -96,7 +95,6 @@ class Replica:
         """Ask the source to continue at the recorded offset, or else for a full synchronization."""
         fields = self._source.info()
         check_server(self._source, fields)
-        self.is_of_cluster = fields.get("cluster_enabled") == "1"
         self._watch_failover(fields)
         self._switch.note(fields)
         if fields.get("repl_backlog_active") == "0" and (size := fields.get("repl_backlog_size", "")).isdecimal():

@@ -69,7 +69,6 @@ class Scanner:
         self._warned: set[bytes] = set()
         self._copies = self._losses = 0
         self._is_connected = False
-        self.is_of_cluster = False
         self.is_switching = False
 
     def close(self) -> None:
@@ -85,7 +84,6 @@ class Scanner:
     def begin(self, recorded: Progress | None) -> bool:
         """Connect, and begin to track. An import never resumes: what changed while none ran is unknown."""
         self._connect()
-        self.is_of_cluster = self._fields.get("cluster_enabled") == "1"
         with suppress(RefusedError):
             if self._follows and self._reader.pipeline.ask("PUBSUB NUMSUB", SENTINEL_CHANNEL)[1]:
                 self._switch.note_sentinel()

@@ -1,9 +1,9 @@
 """All shards as a Redis Cluster client sees them: their slots, masters and replicas, and where a slot has moved.
 
-A cluster without shards is one shard with all slots. Once there is a plan, members are named by their cluster port,
-whichever port is asked. A member that has none is named by its plain port, which relays.
+A cluster without shards is one shard with all slots. Members are named by their cluster port, except on the plain port
+of a cluster without a plan. A member that has none is named by its plain port, which relays.
 
-Guarantees: every slot has a master, because some clients refuse a map with a gap. No redirection names this shard.
+Guarantees: every slot has a master, because some clients refuse a map with a gap. No redirection names this node.
 Leaves to the caller: formatting the replies of CLUSTER (node/commands/cluster).
 """
 
@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from kvservice.errors import Moved, NotAppliedError, Overloaded, ShardUnreachable
+from kvservice.errors import Moved, NotAppliedError, NotMaster, Overloaded, ShardUnreachable
 from kvservice.keyspace.slots import SLOTS
 from kvservice.node.availability import Health, Observer
-from kvservice.node.cluster_shape import Endpoint, endpoint_of, node_id, observer_of
+from kvservice.node.cluster_shape import Endpoint, address_for, endpoint_of, node_id, observer_of
 from kvservice.node.components import MemberView, Sighting
 from kvservice.node.shard_map import Report
 from kvservice.node.this_node import ThisNode
@@ -101,6 +101,15 @@ def redirection(node: ThisNode, session: Session, slot: int) -> NotAppliedError:
     return Moved(f"{slot} {host}:{port}")
 
 
+def redirection_to_master(node: ThisNode, session: Session, slot: int) -> NotMaster | None:
+    """Return the error that sends a cluster client to this shard's master; None if no other member serves as that."""
+    shard = _own_shard(node, session)
+    master = shard.master
+    if master.is_myself or not (shard.is_served and master.is_connected):
+        return None
+    return NotMaster(f"{slot} {master.endpoint.host}:{master.endpoint.port}")
+
+
 def _own_shard(node: ThisNode, session: Session) -> ShownShard:
     members = [(member, node.sighting_of(member.name)) for member in node.group.members()]
     return _shard_of(node, session, node.group.cluster_id, members, observer_of(node), node.config_epoch)
@@ -133,8 +142,11 @@ def _shard_of(
     names_cluster_port = node.shard_map.plan is not None or session.routing is Routing.REDIRECTED
     shown: dict[MemberView, ShownMember] = {}
     for member, seen in members:
-        plain = endpoint_of((names_cluster_port and member.cluster_address) or member.resp_address)
-        tls = endpoint_of((names_cluster_port and member.cluster_tls_address) or member.resp_tls_address)
+        addresses = (
+            (names_cluster_port and member.cluster_address) or member.resp_address,
+            (names_cluster_port and member.cluster_tls_address) or member.resp_tls_address,
+        )
+        plain, tls = (endpoint_of(address_for(node, session, member, address)) for address in addresses)
         endpoint = tls if session.is_tls else plain
         shown[member] = ShownMember(
             node_id(cluster_id, member.name),

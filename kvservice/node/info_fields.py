@@ -343,7 +343,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                                  "master_last_io_seconds_ago": -1, "master_sync_in_progress": 0,
                                  "slave_read_only": 1}.items()
         ),
-        Figure("connected_slaves", lambda r: len(replicas_of(r.node))),
+        Figure("connected_slaves", lambda r: len(replicas_of(r.node, r.session))),
         LabeledFigure("slave", "number", Reading.followers),
         *_always("no-failover", "master_failover_state"),
         Figure("master_replid", lambda r: shard_id(r.node.group) if r.node.group.cluster_id else r.node.run_id),

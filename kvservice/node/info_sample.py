@@ -155,7 +155,7 @@ class Reading:
                 "offset": offset,
                 "lag": 0,
             }
-            for number, ((host, port), offset, is_loading) in enumerate(replicas_of(self.node))
+            for number, ((host, port), offset, is_loading) in enumerate(replicas_of(self.node, self.session))
         }
 
     def members(self, *, is_voter: bool) -> str:

@@ -141,11 +141,13 @@ def parse_certificate_field(value: object) -> object:
 
 
 def parse_cluster_mode(value: object) -> object:
-    """Read cluster_enabled. It was released as a switch, whose no is now called auto."""
-    try:
-        return "yes" if parse_switch(value) else "auto"
-    except ValueError:
-        return parse_choice(value)
+    """Read cluster_enabled: any spelling of yes or no, or never."""
+    if parse_choice(value) == "auto":
+        raise ValueError(
+            "auto has been removed. For ordinary Redis clients, leave the setting out. For Redis Cluster clients, set "
+            "it to yes on every node before you upgrade, or give them a port of their own with cluster_addr"
+        )
+    return parse_switch_or_auto(value)
 
 
 def parse_switch_or_auto(value: object) -> object:

@@ -29,6 +29,7 @@ from redis.retry import Retry
 from kvservice.errors import OutcomeUnknownError
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, free_ports
 from tests.harness.process import POLL_S, TIMEOUT_S
+from tests.harness.shard_processes import CLUSTER_PORT
 
 PASSWORD: Final = "password-of-the-test"
 MARKED_KEY: Final = re.compile(rb"\r\n((lost|unknown):\S+)\r\n")
@@ -57,10 +58,11 @@ class Connection:
 
 
 class ProxiedCluster(ClusterProcesses):
-    """Three nodes with a password, and their proxies."""
+    """Three nodes with a password, and their proxies, which lead to the port ``plane``: resp or cluster."""
 
-    def __init__(self, folder: Path, *options: str) -> None:
-        self.folder = folder
+    def __init__(self, folder: Path, *options: str, plane: str = "resp") -> None:
+        self.folder, self._plane = folder, plane
+        options += CLUSTER_PORT if plane == "cluster" else ()
         self.options = ("--requirepass", PASSWORD, *DEFAULT_ELECTION_TIMEOUT, *options)
         ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
         members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
@@ -68,7 +70,7 @@ class ProxiedCluster(ClusterProcesses):
         self._listeners = {name: socket.create_server(("127.0.0.1", 0)) for name in ports}
         self.nodes = {}
         for name, port in ports.items():
-            own = ("--initial-cluster", members, "--advertise-resp-addr", address_of(self._listeners[name]))
+            own = ("--initial-cluster", members, f"--advertise-{plane}-addr", address_of(self._listeners[name]))
             self.nodes[name] = ClusterNode(name, folder / name, port, *own, *self.options)
         self.marked_keys: set[str] = set()
         """The keys whose reply was lost or replaced."""
@@ -163,7 +165,7 @@ class ProxiedCluster(ClusterProcesses):
     def _accept(self, listener: Any, nodes: Sequence[ClusterNode]) -> None:
         client, _ = listener.accept()
         node = next(node for node in nodes if node.is_running)
-        connection = Connection(client, node.connect(), node)
+        connection = Connection(client, node.connect(self._plane), node)
         self._connections.add(connection)
         for one in (connection.client, connection.server):
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

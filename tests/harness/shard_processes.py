@@ -23,6 +23,9 @@ from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.released.programs import TODAY, Program
 
+CLUSTER_PORT = ("--cluster-addr", "127.0.0.1:0")
+"""Options that give a node a port for Redis Cluster clients."""
+
 
 class ShardProcesses:
     """Shards 0, 1, … of ``nodes`` members each. If there are several shards, the slots are split evenly at the start.
@@ -38,7 +41,7 @@ class ShardProcesses:
         self.shards: dict[int, ClusterProcesses] = {}
         self._first_count = shards
         self._node_count = nodes
-        self._options = ("--cluster-addr", "127.0.0.1:0", *options)
+        self._options = (*CLUSTER_PORT, *options)
         self._stack = ExitStack()
 
     def __enter__(self) -> ShardProcesses:
@@ -94,13 +97,14 @@ class ShardProcesses:
         return said.getvalue()
 
     def prepare(self) -> None:
-        """Run ``redan ctl shard prepare``, and wait until the nodes of shard 0 listen on their cluster ports."""
+        """Run ``redan ctl shard prepare``, and wait until all nodes of shard 0 have the plan."""
         level = self._program.level
         for node in self[0].running():
             self[0].until(partial(node.has_said, "feature_level_reached", feature_level=level), "the level")
         self.shard_ctl("prepare")
         for node in self[0].running():
             wait_for_cluster_port(node)
+        self[0].until_all_applied()
 
     def rebalance(self, shards: int) -> None:
         """Spread the slots over shards 0 to ``shards - 1``, and wait until all their nodes show the same map."""
@@ -139,8 +143,8 @@ class ShardProcesses:
         return next(key for each in count() if self._owner_in(ranges, key := f"{prefix}:{each}") == number)
 
     def cluster_client(self) -> redis.RedisCluster:
-        """Return a cluster client, whose startup node is the non-cluster RESP port of the first running node."""
-        host, port = self.nodes()[0].addresses["resp"]
+        """Return a cluster client, whose startup node is the first running node."""
+        host, port = self.nodes()[0].addresses["cluster"]
         return redis.RedisCluster(host, port, socket_timeout=TIMEOUT_S)
 
     def _owner_in(self, ranges: list, key: str) -> int:
@@ -156,13 +160,10 @@ class ShardProcesses:
 
 
 def wait_for_cluster_port(node: ClusterNode) -> None:
-    """Wait until the node listens on its Redis Cluster port, and record that address.
-
-    A node of shard 0 opens the port only after ``ShardProcesses.prepare``.
-    """
+    """Wait until the node listens on its Redis Cluster port, and record that address."""
     deadline = time.monotonic() + TIMEOUT_S
     while "cluster" not in node.addresses:
-        assert time.monotonic() < deadline, "the cluster port does not listen; is the cluster prepared?"
+        assert time.monotonic() < deadline, "the cluster port does not listen"
         time.sleep(POLL_S)
         node.read_addresses()
 

@@ -17,18 +17,19 @@ from redis.cluster import LoadBalancingStrategy, RedisCluster
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, store
 from tests.harness.process import TIMEOUT_S
+from tests.harness.shard_processes import CLUSTER_PORT
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path, 3) as running:
+    with ClusterProcesses(tmp_path, 3, *CLUSTER_PORT) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
     """A cluster shared by many tests, each of which leaves all nodes running."""
-    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3) as running:
+    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *CLUSTER_PORT) as running:
         yield running
 
 
@@ -50,10 +51,10 @@ def increment(node: ClusterNode, key: bytes, request_id: str) -> int:
 
 
 def test_a_cluster_client_finds_the_leader_and_follows_it_after_a_failover(cluster: ClusterProcesses) -> None:
-    host, port = cluster.followers()[0].addresses["resp"]
+    host, port = cluster.followers()[0].addresses["cluster"]
     client: Any = RedisCluster(host=host, port=port, load_balancing_strategy=LoadBalancingStrategy.ROUND_ROBIN)
     leader = cluster.leader()
-    assert [node.port for node in client.get_primaries()] == [leader.addresses["resp"][1]]
+    assert [node.port for node in client.get_primaries()] == [leader.addresses["cluster"][1]]
     assert len(client.get_replicas()) == 2
     for number in range(100):
         assert client.set(f"k{number}", number)
@@ -61,12 +62,12 @@ def test_a_cluster_client_finds_the_leader_and_follows_it_after_a_failover(clust
     leader.kill()
     cluster.until(lambda: bool(client.set("after", "failover")), "a write after the failover")
     assert client.get("after") == b"failover"
-    assert [node.port for node in client.get_primaries()] != [leader.addresses["resp"][1]]
+    assert [node.port for node in client.get_primaries()] != [leader.addresses["cluster"][1]]
 
 
 def test_redis_cli_cluster_mode_writes_through_any_node_and_cluster_check_passes(lasting: ClusterProcesses) -> None:
     for node in lasting.nodes.values():
-        host, port = node.addresses["resp"]
+        host, port = node.addresses["cluster"]
         said = subprocess.run(
             ["redis-cli", "-c", "-h", host, "-p", str(port), "SET", "k", node.name],
             capture_output=True, text=True, timeout=TIMEOUT_S, check=True,
@@ -87,8 +88,7 @@ def test_every_node_reports_role_master_and_serves_wait_and_waitaof(lasting: Clu
         assert client.wait(2, 5000) == 2
         assert client.execute_command("WAITAOF", 1, 2, 5000) == [1, 2]
         role = client.execute_command("ROLE")
-        assert role[0] == b"master"
-        assert len(role[2]) == 2
+        assert (role[0], role[2]) == (b"master", [])
 
 
 def test_wait_returns_on_timeout_or_when_paused_replica_resumes(lasting: ClusterProcesses) -> None:

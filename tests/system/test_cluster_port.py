@@ -1,4 +1,4 @@
-"""The cluster port of real shards: redirections on every path, with TLS, with and without the compiled server."""
+"""The cluster port of real nodes: redirections on every path, with TLS, with and without the compiled server."""
 
 import socket
 import subprocess
@@ -7,10 +7,10 @@ from contextlib import closing
 import pytest
 
 from kvservice.keyspace.slots import slot_of
-from tests.harness.cluster_processes import free_ports
+from tests.harness.cluster_processes import ClusterProcesses, free_ports
 from tests.harness.oracle import Connection
 from tests.harness.process import NodeProcess
-from tests.harness.shard_processes import ShardProcesses, cluster_port_client
+from tests.harness.shard_processes import CLUSTER_PORT, ShardProcesses
 from tests.harness.tls_nodes import Certificates, tls_options
 from tests.security.doors import context_of
 
@@ -24,6 +24,7 @@ def certificates(tmp_path_factory):
 def cluster(tmp_path_factory, certificates):
     """Two shards. Shard 1 runs without compiled modules."""
     options = ("--fsync", "always", "--cluster-tls-addr", "127.0.0.1:0", *tls_options(certificates.good, "no"))
+    options += ("--cluster-enabled", "yes")
     with ShardProcesses(tmp_path_factory.mktemp("shards"), options=options) as shards:
         shards.prepare()
         with pytest.MonkeyPatch.context() as patch:
@@ -127,37 +128,69 @@ def test_moved_reply_names_new_leader_of_owning_shard(tmp_path):
             with closing(Client(node.connect("cluster"))) as client:
                 owner.until(lambda: client.say(f"GET {key}") == [expected], "the redirection to the new leader")
         with closing(Client(owner.followers()[0].connect("cluster"))) as client:
-            assert client.say(f"SET {key} 1") == ["+OK"], "a follower serves its own shard"
+            assert client.say(f"GET {key}", f"SET {key} 1") == ["$-1", expected], "a follower serves only reads"
 
 
-@pytest.mark.parametrize("compiled", ["yes", "no"])
-def test_port_for_cluster_clients_opens_once_sharding_is_enabled_and_again_after_restart(tmp_path, compiled):
+WRITES = (
+    "SET k 1", "INCR k", "DEL k", "HSET k f v", "LPUSH k v", "BLPOP k 0", "XADD k * f v", "GETEX k", "EXPIRE k 9",
+    "EVAL return 1 k", "FCALL f 1 k", "JSON.SET k $ 1", "WATCH k",
+)  # fmt: skip
+
+
+@pytest.fixture(scope="module", params=["yes", "no"], ids=["compiled", "python"])
+def unsharded(request, tmp_path_factory):
+    """Three nodes without shards."""
+    nodes = ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *CLUSTER_PORT)
+    for node in nodes.nodes.values():
+        node.environment["REDAN_COMPILED"] = request.param
+    with nodes:
+        yield nodes
+
+
+def on_cluster_port(node):
+    return closing(Client(node.connect("cluster")))
+
+
+def moved_to(node):
+    return "-MOVED {} {}:{}".format(slot_of(b"k"), *node.addresses["cluster"])
+
+
+def test_cluster_port_of_follower_redirects_every_kind_of_write_to_the_leader(unsharded):
+    leader, follower = unsharded.leader(), unsharded.followers()[0]
+    assert follower.client().set("k", "old"), "the plain port forwards"
+    for line in WRITES:
+        with on_cluster_port(follower) as client:
+            assert client.say("GET k") + client.say(line) == ["$3\r\nold", moved_to(leader)], line
+    with on_cluster_port(follower) as client:
+        _, queued, executed = client.say("MULTI", "SET k 1", "EXEC")
+        assert (queued, executed.split()[0]) == (moved_to(leader), "-EXECABORT")
+        assert client.say("PUBLISH news m", "SPUBLISH k m", "PING") == [":0", ":0", "+PONG"]
+    assert leader.client().get("k") == b"old"
+
+
+def test_read_does_not_overtake_a_redirected_write_unless_the_client_has_sent_readonly(unsharded):
+    leader, follower = unsharded.leader(), unsharded.followers()[0]
+    leader.client().set("k", "old")
+    with on_cluster_port(follower) as client:
+        assert client.say("SET k new", "GET k") + client.say("GET k") == [moved_to(leader)] * 3
+        assert client.say("READONLY", "SET k new", "GET k") == ["+OK", moved_to(leader), "$3\r\nold"]
+
+
+def test_open_connections_to_the_cluster_port_follow_a_change_of_leader(unsharded):
+    old, new = unsharded.leader(), unsharded.followers()[0]
+    with on_cluster_port(old) as of_old, on_cluster_port(new) as of_new:
+        assert of_old.say("SET k 1") + of_new.say("SET k 1") == ["+OK", moved_to(old)]
+        unsharded.ctl("transfer", new.name)
+        unsharded.until(lambda: of_old.say("SET k 2") == [moved_to(new)], "the former leader to redirect")
+        assert of_new.say("SET k 3", "GET k") == ["+OK", "$1\r\n3"]
+
+
+def test_node_does_not_start_if_its_cluster_port_is_in_use(tmp_path):
     [port] = free_ports(1)
     node = NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}")
-    node.environment = {} if compiled == "yes" else {"REDAN_COMPILED": "no"}
-    with node:
-        with pytest.raises(ConnectionRefusedError):
-            socket.create_connection(("127.0.0.1", port))
-        prepare(node)
-        assert cluster_port_client(node).set("key", "value")
-        assert node.stop() == 0
-        assert "cluster" in node.start().addresses
-        assert cluster_port_client(node).get("key") == b"value"
-
-
-def test_node_keeps_serving_when_its_port_for_cluster_clients_is_already_in_use(tmp_path):
-    [port] = free_ports(1)
-    with (
-        NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}") as node,
-        socket.create_server(("127.0.0.1", port)),
-    ):
-        prepare(node)
-        node.wait_for_events("listen_failed")
-        assert node.client().set("key", "value")
-        assert node.stop() == 0
-
-
-def prepare(node):
-    node.wait_for_events("feature_level_reached")
-    code, said = node.redan("ctl", "shard", "prepare", "--endpoint", "{}:{}".format(*node.addresses["grpc"]))
-    assert code == 0, said
+    with socket.create_server(("127.0.0.1", port)):
+        node.launch()
+        try:
+            node.wait_for_events("listen_failed")
+        finally:
+            node.kill()

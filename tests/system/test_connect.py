@@ -258,7 +258,7 @@ def test_client_libraries_with_documented_settings_lose_or_repeat_no_write_on_fa
     rows = table()
     expected_to_repeat = {f"{library}/defaults" for library, row in rows.items() if row.repeats} | {"Lettuce-6"}
     names = [*rows, *SENTINEL_CLIENTS, *expected_to_repeat, "rueidis/defaults"]
-    with ProxiedCluster(tmp_path, "--cluster-enabled", "never") as cluster, started(cluster, names) as clients:
+    with ProxiedCluster(tmp_path) as cluster, started(cluster, names) as clients:
         assert fail_over(cluster, clients) == expected_to_repeat
     for client in clients:
         assert client.unknown_error.partition(": ")[0] == rows[client.library.removesuffix("-6")].error, client.name
@@ -269,7 +269,7 @@ def test_client_libraries_with_documented_settings_lose_or_repeat_no_write_on_fa
 @pytest.mark.usefixtures("_installed")
 def test_client_libraries_with_documented_settings_fail_over_when_leader_host_vanishes(tmp_path: Path) -> None:
     names = [*table(), *SENTINEL_CLIENTS]
-    with ProxiedCluster(tmp_path, "--cluster-enabled", "never") as cluster, started(cluster, names) as clients:
+    with ProxiedCluster(tmp_path) as cluster, started(cluster, names) as clients:
         assert fail_over(cluster, clients, silently=True) == set()
 
 
@@ -277,14 +277,14 @@ def test_client_libraries_with_documented_settings_fail_over_when_leader_host_va
 @pytest.mark.tools
 @pytest.mark.root
 @pytest.mark.usefixtures("_installed")
-@pytest.mark.parametrize("cluster_enabled", ["never", "no"])
+@pytest.mark.parametrize("cluster_enabled", ["no", "yes"])
 def test_client_libraries_fail_over_when_leader_is_partitioned_from_its_peers(
     tmp_path: Path, cluster_enabled: str
 ) -> None:
     """With -s, this prints each client's time without service."""
     if not (which("haproxy") and has_namespaces()):
         pytest.skip("needs HAProxy, and root for network namespaces")
-    names = [*table(), *SENTINEL_CLIENTS] if cluster_enabled == "never" else CLUSTER_CLIENTS
+    names = [*table(), *SENTINEL_CLIENTS] if cluster_enabled == "no" else CLUSTER_CLIENTS
     with ReachableCluster(tmp_path, "--cluster-enabled", cluster_enabled, password=PASSWORD) as cluster:
         nodes = cluster.leader_first()
         cluster.addresses = ["127.0.0.1:6379", *("{}:{}".format(*node.addresses["resp"]) for node in nodes)]
@@ -317,7 +317,7 @@ def test_client_libraries_fail_over_when_leader_is_partitioned_from_its_peers(
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
 def test_cluster_mode_client_libraries_find_new_leader_after_failover(tmp_path: Path) -> None:
-    with ProxiedCluster(tmp_path) as cluster, started(cluster, CLUSTER_CLIENTS) as clients:
+    with ProxiedCluster(tmp_path, plane="cluster") as cluster, started(cluster, CLUSTER_CLIENTS) as clients:
         assert fail_over(cluster, clients) <= {"Lettuce-6/cluster"}  # The page warns that 6.6 repeats writes.
 
 
@@ -326,7 +326,7 @@ def test_cluster_mode_client_libraries_find_new_leader_after_failover(tmp_path: 
 @pytest.mark.usefixtures("_installed")
 def test_the_standalone_client_of_glide_cannot_fail_over_between_addresses(tmp_path: Path) -> None:
     names = ["valkey-glide/all-nodes", "valkey-glide/static"]
-    with ProxiedCluster(tmp_path, "--cluster-enabled", "never") as cluster, started(cluster, names) as clients:
+    with ProxiedCluster(tmp_path) as cluster, started(cluster, names) as clients:
         standard, static = clients
         assert "Primary conflict" in standard.result(standard.send("plain"))
         static.write()
@@ -348,7 +348,7 @@ echo var_export($client->get('key'), true), ' ', $client->incr('key'), ' ', $cli
 def test_predis_reads_and_writes_through_the_sentinel_port(tmp_path: Path) -> None:
     if not Path("/usr/share/php/Predis").exists():
         pytest.skip("make client-tools installs Predis")
-    with ClusterProcesses(tmp_path, 3, "--cluster-enabled", "never", "--sentinel-addr", "127.0.0.1:0") as cluster:
+    with ClusterProcesses(tmp_path, 3, "--sentinel-addr", "127.0.0.1:0") as cluster:
         sentinels = ["tcp://{}:{}".format(*node.addresses["sentinel"]) for node in cluster.running()]
         ran = subprocess.run(["php", "-r", PREDIS, *sentinels], capture_output=True, text=True, check=False)
     assert ran.stdout == "NULL 1 1", ran.stderr

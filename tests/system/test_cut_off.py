@@ -13,7 +13,7 @@ from tests.harness.relays import RelayCluster
 
 pytestmark = pytest.mark.slow
 
-SOON = ("--cut-off-after-ms", "2000", "--cluster-enabled", "never")
+SOON = ("--cut-off-after-ms", "2000")
 
 
 def connection_after(node, *lines):

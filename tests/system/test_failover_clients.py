@@ -26,6 +26,7 @@ from kvservice.errors import OutcomeUnknownError
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, REDIS_ERRORS, ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.harness.resp2 import encode_command
+from tests.harness.shard_processes import CLUSTER_PORT
 
 CALLERS_PER_NODE: Final = 6
 PAUSE_S: Final = 0.004
@@ -223,8 +224,8 @@ def test_graceful_leader_shutdown_causes_no_errors_for_clients_of_other_nodes(tm
 
 
 def test_cluster_client_with_retries_sees_no_error_during_failover(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as cluster:
-        host, port = cluster.followers()[0].addresses["resp"]
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *CLUSTER_PORT) as cluster:
+        host, port = cluster.followers()[0].addresses["cluster"]
         client: Any = RedisCluster(host=host, port=port, retry=Retry(ExponentialBackoff(cap=0.2, base=0.01), 20))
         for number in range(3 * SOME):
             if number == SOME:

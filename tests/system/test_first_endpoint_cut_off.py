@@ -14,6 +14,7 @@ from redan_client import Client
 from tests.harness.links import cut_off
 from tests.harness.process import ROOT, TIMEOUT_S
 from tests.harness.relays import RelayCluster
+from tests.harness.shard_processes import CLUSTER_PORT, cluster_port_client
 
 OLDER_PYTHON = ROOT / "build" / "user-tools" / "arq" / "bin" / "python"
 """It has redis-py 5."""
@@ -21,7 +22,7 @@ OLDER_PYTHON = ROOT / "build" / "user-tools" / "arq" / "bin" / "python"
 
 @pytest.fixture
 def cluster(tmp_path):
-    with RelayCluster(tmp_path, 3, "--cut-off-after-ms", "2000") as running:
+    with RelayCluster(tmp_path, 3, "--cut-off-after-ms", "2000", *CLUSTER_PORT) as running:
         yield running
 
 
@@ -38,7 +39,7 @@ def test_tools_and_clients_skip_a_first_endpoint_that_is_cut_off(cluster, tmp_pa
     assert session.run([b"SET", b"k", b"new"])
     with Client(endpoints) as client:
         assert client.get("k", read_mode="stale") == b"new"
-    with redis.RedisCluster(startup_nodes=[ClusterNode(*nodes[0].addresses["resp"])]) as client:
+    with redis.RedisCluster(startup_nodes=[ClusterNode(*nodes[0].addresses["cluster"])]) as client:
         assert client.incr("count") == 1
     for line, expected in {
         "ctl exec GET k": "new",
@@ -54,8 +55,8 @@ def test_follower_flags_a_peer_that_it_hears_but_that_is_cut_off_from_the_leader
     leader, (lost, other) = cluster.leader(), cluster.followers()
 
     def flags():
-        nodes = other.client().execute_command("CLUSTER NODES")
-        return nodes.get("{}:{}".format(*lost.addresses["resp"]), {}).get("flags")
+        nodes = cluster_port_client(other).execute_command("CLUSTER NODES")
+        return nodes.get("{}:{}".format(*lost.addresses["cluster"]), {}).get("flags")
 
     cluster.until(lambda: flags() == "slave", "the followers to meet")
     cluster.links.cut(leader.name, lost.name)

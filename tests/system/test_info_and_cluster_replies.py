@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from redis.exceptions import ClusterDownError
+from redis.exceptions import ClusterDownError, ResponseError
 
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, store
+from tests.harness.shard_processes import CLUSTER_PORT, cluster_port_client
 from tests.harness.waiting import until
 
 NAMED = {
@@ -20,12 +21,12 @@ NAMED = {
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT) as running:
+    with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *CLUSTER_PORT) as running:
         yield running
 
 
 def said(node: ClusterNode, *command: str) -> Any:
-    client: Any = node.client()
+    client: Any = cluster_port_client(node) if "cluster" in node.addresses else node.client()
     return client.execute_command(*command)
 
 
@@ -88,13 +89,13 @@ def test_info_and_cluster_commands_report_correct_roles_on_leader_follower_and_l
         assert int(shape["cluster_stats_messages_sent"]) > 0 < int(shape["cluster_stats_messages_received"])
         members = said(node, "CLUSTER NODES")
         flags = {address: entry["flags"] for address, entry in members.items()}
-        own, leading = ("{}:{}".format(*one.addresses["resp"]) for one in (node, leader))
+        own, leading = ("{}:{}".format(*one.addresses["cluster"]) for one in (node, leader))
         assert len(flags) == 4
         assert "master" in flags[leading]
         assert "myself" in flags[own]
         assert members[own]["node_id"] == said(node, "CLUSTER", "MYID").decode()
         [[first, last, master, *replicas]] = said(node, "CLUSTER", "SLOTS")
-        assert (first, last, master[1], len(replicas)) == (0, 16383, leader.addresses["resp"][1], 3)
+        assert (first, last, master[1], len(replicas)) == (0, 16383, leader.addresses["cluster"][1], 3)
 
 
 def test_cluster_shards_and_nodes_report_member_health_and_replication_offset(cluster: ClusterProcesses) -> None:
@@ -102,7 +103,7 @@ def test_cluster_shards_and_nodes_report_member_health_and_replication_offset(cl
     stopped, other = cluster.followers()
     store(other.client(), "k", "v")
     cluster.until_all_applied()
-    ports = {node.name: node.addresses["resp"][1] for node in cluster.nodes.values()}
+    ports = {node.name: node.addresses["cluster"][1] for node in cluster.nodes.values()}
     for node in cluster.nodes.values():
         cluster.until(lambda node=node: there(node) == {*ports.values()}, "all to be there")  # type: ignore[misc]
     index = raft_of(other)["raft_applied_index"]
@@ -160,12 +161,29 @@ def test_node_without_leader_reports_candidate_role_and_cluster_state_fail(clust
     assert names(fields["raft_voters"]) == {"n1", "n2", "n3"}
     shape = said(node, "CLUSTER INFO")
     assert (shape["cluster_state"], shape["cluster_slots_ok"]) == ("fail", "0")
-    cluster.until(lambda: there(node) == {node.addresses["resp"][1]}, "nobody else to be there")
+    cluster.until(lambda: there(node) == {node.addresses["cluster"][1]}, "nobody else to be there")
     with pytest.raises(ClusterDownError):
         said(node, "CLUSTER", "COUNTKEYSINSLOT", "0")
     assert said(node, "CLUSTER", "MYID")
     assert said(node, "PING")
     assert said(node, "ROLE")[0] == b"master"
+
+
+def test_plain_port_of_every_node_answers_as_one_standalone_server(cluster: ClusterProcesses) -> None:
+    for node in cluster.running():
+        cluster.until(lambda: len(said(node, "ROLE")[2]) == 2, "the cluster port to name the others")  # noqa: B023
+        others = {each.addresses["cluster"][1] for each in cluster.running() if each is not node}
+        assert {int(port) for _host, port, _offset in said(node, "ROLE")[2]} == others
+        client: Any = node.client()
+        fields = client.info("everything")
+        assert (fields["redis_mode"], fields["cluster_enabled"], fields["role"]) == ("standalone", 0, "master")
+        assert (fields["connected_slaves"], "slave0" in fields, client.role()[2]) == (0, False, [])
+        assert names(fields["raft_voters"]) == {"n1", "n2", "n3"}
+        for subcommand in ("INFO", "SLOTS", "NODES", "SHARDS"):
+            with pytest.raises(ResponseError, match="cluster support disabled"):
+                client.execute_command("CLUSTER", subcommand)
+        with client.pipeline(transaction=False) as pipeline:
+            assert pipeline.set("k", "v").wait(2, 0).execute() == [True, 2]
 
 
 def test_single_node_reports_itself_as_standalone_master_without_replicas(tmp_path: Path) -> None:

@@ -138,7 +138,7 @@ def test_the_largest_value_survives_snapshot_backup_export_import_and_slot_move(
 @pytest.mark.parametrize("options", [(), CHART], ids=["default", "chart"])
 def test_laravel_drains_a_backlog_of_18000_due_jobs(tmp_path, options):
     program = Path(__file__).parent / "packages" / "laravel_queue.php"
-    with ClusterProcesses(tmp_path, 3, *options, *PATIENT, "--cluster-enabled", "never") as cluster:
+    with ClusterProcesses(tmp_path, 3, *options, *PATIENT) as cluster:
         follower = cluster.followers()[0]
         host, port = follower.addresses["resp"]
         assert subprocess.check_output(["php", program, host, str(port), "18000"], text=True) == "18000\n"

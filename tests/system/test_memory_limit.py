@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.skipif(not Path("/proc/self/statu
 LIMIT_MB = 1024
 POD = (
     *("--process-memory-max", f"{LIMIT_MB}mb", "--maxmemory", "512mb", "--script-memory-max", "64mb"),
-    *("--query-buffer-bytes-max", "64mb", "--output-buffer-bytes-max", "64mb", "--cluster-enabled", "never"),
+    *("--query-buffer-bytes-max", "64mb", "--output-buffer-bytes-max", "64mb"),
 )
 NEVER_BUSY = ("--busy-reply-threshold", "0")
 LOAD_SECONDS = 10

@@ -16,12 +16,6 @@ PYTHON_OF_MEM0: Final = str(PACKAGES / "mem0" / "bin" / "python")
 pytestmark = pytest.mark.timeout(420)
 
 
-@pytest.fixture(autouse=True, params=["default", pytest.param("never", marks=pytest.mark.nightly)])
-def cluster_enabled(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    if request.param != "default":
-        monkeypatch.setenv("REDAN_CLUSTER_ENABLED", request.param)
-
-
 def needs(folder: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(not (PACKAGES / folder).exists(), reason=f"make all-user-tools installs {folder}")
 

@@ -16,7 +16,7 @@ QUESTIONS = ("MASTER mymaster", "REPLICAS mymaster", "SENTINELS mymaster")
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ClusterProcesses(tmp_path, 3, "--fsync", "os", "--cluster-enabled", "never") as running:
+    with ClusterProcesses(tmp_path, 3, "--fsync", "os", "--sentinel-addr", "127.0.0.1:0") as running:
         yield running
 
 
@@ -43,23 +43,31 @@ def test_every_node_acts_as_standalone_sentinel_and_publishes_switch_master(clus
     assert sentinel.discover_master("mymaster") == ("127.0.0.1", port_of(old))
     sentinel.master_for("mymaster").set("k", "v")
     by_name, by_pattern = raw(port_of(living[0]), 2).pubsub(), raw(port_of(living[1])).pubsub()
+    of_program = raw(port_of(living[1])).pubsub()
+    on_sentinel_port = raw(living[0].addresses["sentinel"][1]).pubsub()
     by_name.subscribe("+switch-master")
-    by_pattern.psubscribe("*")
-    assert all(each.get_message(timeout=30)["data"] == 1 for each in (by_name, by_pattern))
+    by_pattern.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+    by_pattern.parse_response()
+    subscribers = (by_name, by_pattern, on_sentinel_port, of_program)
+    for subscriber in subscribers[1:]:
+        subscriber.psubscribe("*")
+    assert all(each.get_message(timeout=30)["data"] == 1 for each in subscribers)
     publisher = old.client()
     publisher.publish("+switch-master", "mymaster 127.0.0.1 1 127.0.0.2 2")
     publisher.eval("redis.call('PUBLISH', '+reboot', 'master mymaster 127.0.0.2 2')", 0)
     publisher.publish("+switch-master", "an application's own")
-    for subscriber in (by_name, by_pattern):
+    for subscriber in subscribers:
         assert subscriber.get_message(timeout=30)["data"] == "an application's own", "forged messages are dropped"
 
     old.kill()
 
     new = cluster.leader()
-    for subscriber in (by_name, by_pattern):
+    for subscriber in (by_name, by_pattern, on_sentinel_port):
         message = subscriber.get_message(timeout=30)
         assert message["channel"] == "+switch-master"
         assert message["data"].startswith(f"mymaster 127.0.0.1 {port_of(old)} 127.0.0.1 ")
+    new.client().publish("orders", "{}")
+    assert of_program.get_message(timeout=30)["channel"] == "orders", "a program gets only what was published"
     assert sentinel.discover_master("mymaster") == ("127.0.0.1", port_of(new))
     assert sentinel.master_for("mymaster").get("k") == b"v"
     other = next(node for node in living if node is not new)

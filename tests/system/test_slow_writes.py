@@ -21,7 +21,7 @@ OPTIONS = ("--snapshot-every-bytes", "16mb")
 
 @pytest.mark.parametrize(("write", "nodes"), [("command", 3), ("script", 1), ("in-the-entry", 1)])
 def test_nodes_restart_from_snapshot_after_slow_writes_that_hardly_grow_the_log(tmp_path, write, nodes):
-    with ClusterProcesses(tmp_path, nodes, *OPTIONS, "--cluster-enabled", "never") as cluster:
+    with ClusterProcesses(tmp_path, nodes, *OPTIONS) as cluster:
         members, counts = cluster.running(), []
         with cluster.leader().client() as client:
             client.zadd("zset", {number: number for number in range(SIZE)})

@@ -48,7 +48,7 @@ def check_parts(send, node, owner, key):
 
 
 def test_parts_follow_the_time_of_commands_at_the_leader_and_through_a_follower(tmp_path):
-    with ClusterProcesses(tmp_path, 3, "--cluster-enabled", "never") as cluster:
+    with ClusterProcesses(tmp_path, 3) as cluster:
         leader = cluster.leader()
         for node in (leader, cluster.followers()[0]):
             for send in (by_redis, by_grpc):

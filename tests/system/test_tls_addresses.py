@@ -26,6 +26,7 @@ def cluster(tmp_path_factory):
     pems = certificate(folder, "node", authority(folder, "ca", days=365), days=29)
     options = [
         *("--resp-tls-addr", "127.0.0.1:0", "--grpc-tls-addr", "127.0.0.1:0", "--election-timeout-ms", "1500"),
+        *("--cluster-addr", "127.0.0.1:0", "--cluster-tls-addr", "127.0.0.1:0"),
         *("--tls-cert", pems.certificate, "--tls-key", pems.key, "--tls-auth-clients", "no"),
         *("--peer-tls-cert", pems.certificate, "--peer-tls-key", pems.key, "--peer-tls-ca", pems.authority),
     ]
@@ -40,15 +41,15 @@ def ports_of(cluster, plane):
     return [node.addresses[plane][1] for node in cluster.running()]
 
 
-@pytest.mark.parametrize("plane", ["resp", "resp_tls"])
+@pytest.mark.parametrize("plane", ["cluster", "cluster_tls"])
 def test_cluster_slots_and_nodes_list_tls_ports_only_to_tls_clients(cluster, plane):
     host, port = cluster.followers()[0].addresses[plane]
-    tls = {**REDIS_TLS, "ssl_ca_certs": str(cluster.folder / "ca.pem")} if plane == "resp_tls" else {}
+    tls = {**REDIS_TLS, "ssl_ca_certs": str(cluster.folder / "ca.pem")} if plane == "cluster_tls" else {}
     with redis.Redis(host, port, protocol=3, **tls) as client:
         [slots], [shard], nodes = (client.execute_command("CLUSTER", name) for name in ("SLOTS", "SHARDS", "NODES"))
     assert {member[1] for member in slots[2:]} == set(ports_of(cluster, plane))
     assert all(f":{port}@".encode() in nodes for port in ports_of(cluster, plane))
-    both = set(zip(ports_of(cluster, "resp"), ports_of(cluster, "resp_tls"), strict=True))
+    both = set(zip(ports_of(cluster, "cluster"), ports_of(cluster, "cluster_tls"), strict=True))
     assert {(member[b"port"], member[b"tls-port"]) for member in shard[b"nodes"]} == both
     with redis.RedisCluster(host, port, **tls) as client:
         assert client.set("key", plane)

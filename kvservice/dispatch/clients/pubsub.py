@@ -35,6 +35,7 @@ from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import GONE_SECONDS, DeadNodes
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.keyspace.slots import slot_of
+from kvservice.node.master_switches import MessageFor
 from kvservice.protocol.encoding import encode_command, encode_resp2, encode_resp3
 from kvservice.protocol.glob import literal_start
 from kvservice.protocol.name_indexes import PatternIndex
@@ -498,13 +499,15 @@ class PubSub:
                 self._timers.soon(self.send_messages)
             self._messages.append((kind, channel, message))
 
-    def announce(self, channel: bytes, message: bytes, is_tls: bool) -> None:
-        """Send a message of this node, which is not in the log, to the subscribers that use TLS or to the others."""
+    def announce(self, channel: bytes, message_for: MessageFor) -> None:
+        """Send messages of this node, which are not in the log and can differ between subscribers."""
         self.send_messages()
-        audiences = [([b"message"], self._subscribers.get(CHANNEL + channel, {}))]
-        audiences += [([b"pmessage", pattern], sessions) for pattern, sessions in self._patterns.matching(channel)]
-        for head, sessions in audiences:
-            self._send([each for each in sessions if each.is_tls == is_tls], [[*head, channel, message]])
+        audiences = [([b"message"], channel, self._subscribers.get(CHANNEL + channel, {}))]
+        audiences += [([b"pmessage", each], each, sessions) for each, sessions in self._patterns.matching(channel)]
+        for head, subscription, sessions in audiences:
+            for session in [*sessions]:
+                if (message := message_for(session, subscription)) is not None:
+                    self._send([session], [[*head, channel, message]])
 
     def _subscribed_prefixes(self, head: bytes | None, channels: list[bytes]) -> tuple[bytes, ...]:
         """Return the prefixes of the keys whose notifications have a subscriber here (tables/notifications)."""

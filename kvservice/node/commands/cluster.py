@@ -1,8 +1,7 @@
 """CLUSTER, ASKING, READONLY and READWRITE: how Redis Cluster clients discover the members.
 
-A single node answers like a Redis server without cluster mode, so clients use it as one server with all its databases.
-So does the plain port of any node with ``cluster_enabled = never``. Otherwise cluster clients see the shards of
-node/cluster_layout. A shard's master is its leader, and they follow it after a failover.
+The plain port answers like a Redis server without cluster mode, unless ``cluster_enabled`` is set. On the cluster port,
+clients see the shards of node/cluster_layout. A shard's master is its leader, and they follow it after a failover.
 
 Each node reports the members of its shard as it sees them, and those of another shard as its link to that shard does
 (node/availability). CLUSTER INFO says ``fail`` only if this shard has no leader, because some clients use no slot at
@@ -204,9 +203,26 @@ def myshardid(call: ServerCall, _args: Args) -> Reply:
     return shard_id(call.node.group).encode()
 
 
-def accepted(call: ServerCall, _args: Args) -> Reply:
-    """Answer OK: every node reads and writes, so that nothing is to be turned on."""
+@command("asking", "fast", since="3.0.0", categories="connection", needs_connection=True)
+def asking(call: ServerCall, _args: Args) -> Reply:
+    """Has no effect; accepted for Redis Cluster clients."""
     _check_enabled(call)
+    return OK
+
+
+@command("readonly", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True)
+def readonly(call: ServerCall, _args: Args) -> Reply:
+    """Lets a follower's cluster port serve the connection's reads, even after it has redirected a write."""
+    _check_enabled(call)
+    call.session.reads_replicas, call.session.is_sent_to_master = True, False
+    return OK
+
+
+@command("readwrite", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True)
+def readwrite(call: ServerCall, _args: Args) -> Reply:
+    """Ends the effect of READONLY."""
+    _check_enabled(call)
+    call.session.reads_replicas = False
     return OK
 
 
@@ -348,20 +364,6 @@ command.add(
 def keyslot(_call: ServerCall, args: Args) -> Reply:
     """Returns the slot of a key."""
     return slot_of(args[2])
-
-
-command.add(
-    accepted, "asking", "fast", since="3.0.0", categories="connection", needs_connection=True,
-    summary="Has no effect; accepted for Redis Cluster clients.",
-)  # fmt: skip
-command.add(
-    accepted, "readonly", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True,
-    summary="Has no effect; accepted for Redis Cluster clients.",
-)  # fmt: skip
-command.add(
-    accepted, "readwrite", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True,
-    summary="Has no effect; accepted for Redis Cluster clients.",
-)  # fmt: skip
 
 
 def _asked(call: ServerCall, slot: int, command: Args) -> Pending:

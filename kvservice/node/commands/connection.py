@@ -196,4 +196,5 @@ def forget_settings(session: Session) -> None:
     session.no_evict = False
     session.no_touch = False
     session.expects_debugger = False
+    session.reads_replicas = False
     session.update_flags()

@@ -164,8 +164,9 @@ def _with_master(call: ServerCall, answer: Callable[[Shape], Reply]) -> Reply | 
     send SENTINELS or MASTERS, and go on because those need the leader.
     """
     node, session = call.node, call.session
+    session.has_asked_sentinel = True
     if (observer := observer_of(node)).is_isolated:
-        members = _reachable(members_for(node, is_tls=session.is_tls))
+        members = _reachable(members_for(node, session))
         others = [(each, node.sighting_of(each.name)) for each in members if each.name != node.config.name]
         if (voter := observer.master_among(others, session.id)) is not None:
             return answer(Shape(voter, [each for each in members if each is not voter]))
@@ -175,12 +176,13 @@ def _with_master(call: ServerCall, answer: Callable[[Shape], Reply]) -> Reply | 
 def _with_leader(call: ServerCall, answer: Callable[[Shape], Reply], without_leader: Reply = None) -> Reply | Pending:
     """Answer as soon as the leader and its address are known; if they stay unknown, by default with an error."""
     node, session = call.node, call.session
-    if (shape := known_shape(node, is_tls=session.is_tls)) is not None:
+    session.has_asked_sentinel = True
+    if (shape := known_shape(node, session)) is not None:
         return answer(shape)
     pending = Pending()
 
     def poll(times_left: int) -> None:
-        if (shape := known_shape(node, is_tls=session.is_tls)) is not None:
+        if (shape := known_shape(node, session)) is not None:
             pending.resolve(answer(shape))
         elif times_left <= 0 or session.is_closed or not node.group.is_master:
             pending.resolve(ErrorReply(NoLeader()) if without_leader is None else without_leader)

@@ -115,7 +115,7 @@ def role(call: ServerCall, _args: Args) -> Reply:
         return [b"slave", b"", 0, b"connect", -1]
     replicas: list[Reply] = [
         [endpoint.host.encode(), b"%d" % endpoint.port, b"%d" % offset]
-        for endpoint, offset, _ in replicas_of(call.node)
+        for endpoint, offset, _ in replicas_of(call.node, call.session)
     ]
     return [b"master", call.node.consensus.applied_index, replicas]
 

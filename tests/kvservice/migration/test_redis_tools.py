@@ -85,16 +85,3 @@ def test_migrate_command_moves_keys_from_redis_cluster_to_redan(node, tmp_path):
             source(f"MIGRATE 127.0.0.1 {node.port} text 0 5000")
     assert {key: node("TYPE", key) for key in node("KEYS *")} == keys
     assert (node("GET text"), node("LRANGE list 0 -1"), node("PTTL expiring") > 0) == ("Riga", ["a", "b", "c"], True)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("options", [(), ("--cluster-enabled", "never")])
-def test_warning_is_shown_at_startup_and_during_import_if_cluster_enabled_is_not_set(tmp_path, source, options):
-    fill(source)
-    source("SAVE")
-    with ClusterProcesses(tmp_path, 2, *options) as cluster, closing(Node(cluster.leader())) as node:
-        for arguments in ([tmp_path / "dump.rdb"], [source.url, "--no-follow"]):
-            ended = node.redan("import", *arguments, "--flush")
-            assert (ended.code, "set cluster_enabled = never" in ended.said) == (0, not options)
-        events = [line["event"] for line in cluster.leader().events()]
-    assert events.count("cluster_mode_not_chosen") == (not options)

@@ -21,7 +21,7 @@ UP, SILENT = Sighting(True, 1), Sighting(False, 1)
 def caller_of(name, leader, *, is_cut_off=False, read_mode="linearizable", others=UP, **sightings):
     caller = follower(*MEMBERS)
     node = caller.node
-    node.config, node.consensus.leader_id = Config(name=name, read_mode=read_mode), leader
+    node.config, node.consensus.leader_id = Config(name=name, read_mode=read_mode, cluster_enabled=True), leader
     node.group.is_cut_off = is_cut_off
     node.group.sightings = {member.name: others for member in MEMBERS} | sightings
     return caller

@@ -31,7 +31,7 @@ def report(caller, number, *members, leader="n2"):
 
 def caller_of_shard_0(*states, goal=bytes(HALF) + b"\1" * HALF, **settings):
     """Return a client of the only node of shard 0, which has given the upper half of the slots to shard 1."""
-    node = FakeThisNode(Config(**settings))
+    node = FakeThisNode(Config(**{"cluster_enabled": True, **settings}))
     node.group.cluster_id, node.group.all_members = "id0", [member("n1", "s0")]
     states = (ShardState.ACTIVE, ShardState.ACTIVE, *states)
     shards = tuple(Shard(number, f"id{number}", (), state) for number, state in enumerate(states))
@@ -109,8 +109,8 @@ def test_moved_never_redirects_to_own_shard(goal, error):
 
 
 @pytest.mark.parametrize(("routing", "is_cluster"), [(Routing.RELAYED, False), (Routing.REDIRECTED, True)])
-def test_only_dedicated_port_reports_cluster_mode_when_cluster_enabled_is_set_to_never(routing, is_cluster):
-    caller = caller_of_shard_0(cluster_enabled="never")
+def test_only_dedicated_port_reports_cluster_mode_unless_cluster_enabled_is_set(routing, is_cluster):
+    caller = caller_of_shard_0(cluster_enabled=False)
     caller.session.routing = routing
     assert caller.map("HELLO")[b"mode"] == (b"cluster" if is_cluster else b"standalone")
     assert f"cluster_enabled:{is_cluster:d}" in caller.text("INFO cluster")

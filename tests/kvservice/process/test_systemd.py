@@ -112,7 +112,7 @@ def test_documented_systemd_setup_runs_two_shards_on_one_cpu_core_each(tmp_path:
         ctl("prepare")
         ctl("rebalance", "--shards", "2")
         assert [each["goal_slots"] for each in json.loads(ctl("list", "-o", "json"))["shards"]] == [8192, 8192]
-        with redis.RedisCluster("127.0.0.1", ports["6379"], socket_timeout=TIMEOUT_S) as client:
+        with redis.RedisCluster("127.0.0.1", ports["6390"], socket_timeout=TIMEOUT_S) as client:
             assert all(client.set(key, key) for key in "abc")
             assert {client.get_node_from_key(key).port for key in "abc"} == {ports["6390"], ports["6490"]}
         for number, process in instances.items():

@@ -26,8 +26,13 @@ def test_every_choice_ignores_case():
 
 
 def test_cluster_enabled_keeps_the_spellings_of_a_switch():
-    assert {value_of("cluster_enabled", no) for no in ("no", "Off", False, 0)} == {Config().cluster_enabled} == {"auto"}
+    assert {value_of("cluster_enabled", no) for no in ("no", "Off", False, 0)} == {Config().cluster_enabled} == {"no"}
     assert {value_of("cluster_enabled", yes) for yes in ("true", "on", True, 1)} == {"yes"}
+
+
+def test_cluster_enabled_auto_is_refused_with_the_upgrade_step():
+    with pytest.raises(ValueError, match=r"auto has been removed.*set it to yes on every node before you upgrade"):
+        Config(cluster_enabled="Auto")
 
 
 @pytest.mark.parametrize("field", REDIS_WORDS)

@@ -32,8 +32,8 @@ def leader(*members: MemberView) -> Caller:
 
 
 def follower(*members: MemberView) -> Caller:
-    """Return a client of n1, a follower that sees n2 and n3 as up and n4 as down."""
-    node = FakeThisNode()
+    """Return a client of n1, a follower in cluster mode that sees n2 and n3 as up and n4 as down."""
+    node = FakeThisNode(Config(cluster_enabled=True))
     node.group.cluster_id = "c0ffee"
     node.group.all_members = list(members) or [LEADER, FOLLOWER, UNMET, LEARNER]
     node.group.sightings = {"n2": Sighting(True, 11), "n3": Sighting(True, 5), "n4": Sighting(False, 4)}
@@ -65,7 +65,7 @@ def test_single_node_reports_standalone_mode_and_rejects_cluster_commands(line: 
     assert fields_of(caller.text("INFO"))["cluster_enabled"] == "0"
 
 
-def test_node_with_peers_reports_cluster_mode() -> None:
+def test_node_in_cluster_mode_reports_it() -> None:
     caller = follower()
     assert caller.map("HELLO 3")[b"mode"] == b"cluster"
     told = fields_of(caller.text("INFO"))
@@ -84,18 +84,9 @@ def test_single_node_reports_cluster_mode_if_cluster_enabled_is_set() -> None:
     assert (first, last, host) == (0, 16383, b"127.0.0.1")
 
 
-@pytest.mark.parametrize(
-    ("setting", "alone", "with_others"),
-    [
-        ("no", False, True),
-        ("yes", True, True),
-        ("never", False, False),
-        (" Never ", False, False),
-        (False, False, True),
-    ],
-)
-def test_info_hello_config_and_cluster_info_agree_on_cluster_mode(setting: str, alone: bool, with_others: bool) -> None:
-    for caller, is_cluster in ((Caller(), alone), (follower(), with_others)):
+@pytest.mark.parametrize(("setting", "is_cluster"), [("no", False), ("yes", True), (" Never ", False), (False, False)])
+def test_info_hello_config_and_cluster_info_agree_on_cluster_mode(setting: str, is_cluster: bool) -> None:
+    for caller in (Caller(), follower()):
         caller.node.config = Config(cluster_enabled=setting)
         mode, word = ("cluster", "yes") if is_cluster else ("standalone", "no")
         told = fields_of(caller.text("INFO"))
@@ -235,6 +226,15 @@ def test_role_and_info_on_leader_list_connected_followers_as_replicas() -> None:
     assert (told["role"], told["connected_slaves"]) == ("master", "2")
     assert told["slave0"] == "ip=node2.example,port=7002,state=online,offset=9,lag=0"
     assert told["slave1"] == "ip=::1,port=7003,state=send_bulk,offset=5,lag=0"
+
+
+@pytest.mark.parametrize("caller_of", [leader, follower])
+def test_role_and_info_name_no_replicas_by_default(caller_of) -> None:
+    caller = caller_of()
+    caller.node.config = Config()
+    assert caller.array("ROLE") == [b"master", 10, []]
+    told = fields_of(caller.text("INFO replication"))
+    assert (told["role"], told["connected_slaves"], "slave0" in told) == ("master", "0", False)
 
 
 def test_follower_reports_master_role_because_it_accepts_writes() -> None:

@@ -10,6 +10,7 @@ import pytest
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.node.components import MemberView
 from kvservice.protocol.reply import Pending, Reply
+from kvservice.protocol.session import Routing
 from tests.harness.cluster_processes import free_ports
 from tests.harness.oracle import REDIS_SERVER, TIMEOUT_S, Oracle
 from tests.harness.resp2 import bulk_of, encode_reply, parts_of
@@ -24,6 +25,7 @@ KEYS = ("foo", "{foo}1", "{foo}2")
 def caller() -> Caller:
     """A caller of one of two nodes, with three keys in a slot and one in another."""
     caller = Caller()
+    caller.session.routing = Routing.REDIRECTED
     caller.node.group.all_members.append(MemberView("n2", True, "127.0.0.1:7002", "127.0.0.1:7202"))
     for key in (*KEYS, "bar"):
         caller.say(f"SET {key} 1")

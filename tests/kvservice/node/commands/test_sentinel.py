@@ -8,6 +8,7 @@ from kvservice.node.components import Sighting
 from kvservice.node.master_switches import MasterSwitches
 from kvservice.protocol.reply import NULL_ARRAY, Pending
 from kvservice.settings.config import Config
+from tests.harness.server_plane import FakeSession
 from tests.kvservice.node.commands.test_cluster import FOLLOWER, LEADER, follower, leader
 
 
@@ -88,7 +89,14 @@ def test_sentinel_ckquorum_requires_majority_of_voters():
 def test_leader_change_publishes_switch_master_once_for_plain_and_tls_clients():
     first, second = LEADER._replace(resp_tls_address="a:1"), FOLLOWER._replace(resp_tls_address="b:2")
     node, published = follower(first, second._replace(resp_address="", resp_tls_address="")).node, []
-    switches = MasterSwitches(node, lambda *message: published.append(message))
+    plain, with_tls = FakeSession(1), FakeSession(2)
+    with_tls.is_tls = True
+
+    def announce(channel, message_for):
+        published.extend(filter(None, (message_for(session, channel) for session in (plain, with_tls))))
+        assert message_for(plain, b"*") is None, "a pattern of a program that is no Sentinel client"
+
+    switches = MasterSwitches(node, announce)
     for leader_id in (None, "n1", None, "n1", "n2"):
         node.consensus.leader_id = leader_id
         switches.check()
@@ -96,7 +104,28 @@ def test_leader_change_publishes_switch_master_once_for_plain_and_tls_clients():
     node.group.all_members = [first, second]
     switches.check()
     switches.check()
-    assert published == [
-        (b"+switch-master", b"mymaster 127.0.0.1 7001 node2.example 7002", False),
-        (b"+switch-master", b"mymaster a 1 b 2", True),
-    ]
+    assert published == [b"mymaster 127.0.0.1 7001 node2.example 7002", b"mymaster a 1 b 2"]
+
+
+@pytest.mark.parametrize(
+    ("advertised", "chosen", "reached_at", "named"),
+    [
+        ("127.0.0.1", None, "10.0.0.5", "10.0.0.5"),
+        ("0.0.0.0", None, "10.0.0.5", "10.0.0.5"),
+        ("[::]", None, "[fd00::5]", "fd00::5"),
+        ("127.0.0.1", None, "127.0.0.1", "127.0.0.1"),
+        ("127.0.0.1", "127.0.0.1:7001", "10.0.0.5", "127.0.0.1"),
+        ("node1.example", None, "10.0.0.5", "node1.example"),
+    ],
+)
+def test_remote_client_is_not_sent_to_its_own_machine(advertised, chosen, reached_at, named):
+    caller = leader(LEADER._replace(resp_address=f"{advertised}:7001"))
+    caller.node.config = Config(cluster_enabled=True, advertise_resp_addr=chosen)
+    caller.session.local_address = f"{reached_at}:7001"
+    hosts = {
+        caller.say("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")[0],
+        caller.map("SENTINEL MASTER mymaster")[b"ip"],
+        caller.array("CLUSTER SLOTS")[0][2][0],
+        caller.array("CLUSTER SHARDS")[0][b"nodes"][0][b"endpoint"],
+    }
+    assert hosts == {named.encode()}
