@@ -28,6 +28,8 @@ class Node:
     host: str
     port: int
     """The port for Redis clients."""
+    cluster_port: int = field(kw_only=True)
+    """The port for Redis Cluster clients."""
     grpc_address: str
     http_url: str
     log_path: Path
@@ -65,16 +67,14 @@ class Cluster:
     """Starts nodes on free ports of this machine, and waits until they are ready.
 
     ``settings`` are those of docs/reference/settings.md, as in ``Cluster(3, maxmemory="100mb")``.
-    ``cluster_enabled`` is "never" unless you set it. ``timeout`` limits each wait, in seconds. The nodes and their
-    files are removed by ``close``, or when this process ends in any way.
+    ``timeout`` limits each wait, in seconds. The nodes and their files are removed by ``close``, or when this process
+    ends in any way.
     """
 
     def __init__(self, nodes: int = 3, *, timeout: float = 60.0, **settings: str | int | float | Path) -> None:
         if nodes < 1:
             raise ValueError(f"nodes must be at least 1, got {nodes}")
-        flags = [
-            f"--{name.replace('_', '-')}={value}" for name, value in {"cluster_enabled": "never", **settings}.items()
-        ]
+        flags = [f"--{name.replace('_', '-')}={value}" for name, value in settings.items()]
         self._lock = Lock()
         # In a session of its own, it survives a signal to the process group of the tests, and can clean up.
         self._supervisor = subprocess.Popen(

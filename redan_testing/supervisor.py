@@ -95,6 +95,7 @@ def _describe(node: LocalNode, config: Config) -> dict[str, object]:
         "name": node.name,
         "host": HOST,
         "port": node.ports["resp"],
+        "cluster_port": node.ports["cluster"],
         "grpc_address": f"{HOST}:{node.ports['grpc']}",
         "http_url": f"http://{HOST}:{node.ports['admin']}",
         "log_path": str(node.log_path),

@@ -40,7 +40,7 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
     is_stored = directory is not None and (directory / "cluster.json").exists()
     nodes = (count or (1 if shards or is_stored else NODES)) * (shards or 1)
     try:
-        config = checked_settings(arguments, nodes, has_shards=bool(shards))
+        config = checked_settings(arguments, nodes)
     except ConfigError as error:
         return report_problems(error.problems)
     cluster_dir = directory if directory is not None else Path(tempfile.mkdtemp(prefix="redan-dev-"))
@@ -138,7 +138,7 @@ def _row(node: LocalNode) -> tuple[str, ...]:
         node.name,
         f"pid {node.pid}",
         f"redis {HOST}:{ports['resp']}",
-        *([f"cluster {HOST}:{ports['cluster']}"] if "cluster" in ports else []),
+        f"cluster {HOST}:{ports['cluster']}",
         f"gRPC {HOST}:{ports['grpc']}",
         f"console http://{HOST}:{ports['admin']}/",
     )

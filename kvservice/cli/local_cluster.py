@@ -30,8 +30,7 @@ from kvservice.settings.config import Config
 from persistence.portable import reuse_address
 
 HOST: Final = "127.0.0.1"
-LISTENERS: Final = ("resp", "grpc", "peer", "admin")
-WITH_SHARDS: Final = (*LISTENERS, "cluster")
+LISTENERS: Final = ("resp", "grpc", "peer", "admin", "cluster")
 FIRST_PORTS: Final = {
     "resp": 7001, "grpc": 7101, "peer": 7201, "admin": 7301, "cluster": 7501, "resp-tls": 7601, "grpc-tls": 7701
 }  # fmt: skip
@@ -233,29 +232,41 @@ def _ports_of_all(
         ]
         if taken:
             raise PortsTaken(f"{directory} holds a cluster whose addresses are in use: {', '.join(taken)}")
+        if lacking := [of_node for of_node in ports.values() if "cluster" not in of_node]:
+            for of_node, port in zip(lacking, _spare_ports(len(lacking), reserved), strict=True):
+                of_node["cluster"] = port
+            _store_ports(ports_file, ports)
         return ports
     names = [f"n{number + 1}" for number in range(count or (1 if shards else NODES))]
     if shards:
         names = [f"s{shard}-{name}" for shard in range(shards) for name in names]
-    listeners = (*(WITH_SHARDS if shards else LISTENERS), *tls_listeners)
+    listeners = (*LISTENERS, *tls_listeners)
     ports = {name: {each: FIRST_PORTS[each] + place for each in listeners} for place, name in enumerate(names)}
     if not _reserve([each.port for each in _flat(ports)], reserved):
         free = iter(_spare_ports(len(names) * len(listeners), reserved))
         ports = {name: {listener: next(free) for listener in listeners} for name in ports}
-    try:
-        directory.mkdir(parents=True, exist_ok=True)
-        ports_file.write_text(json.dumps(ports, indent=2) + "\n")
-    except OSError as error:
-        raise NoCluster(f"{directory} cannot be used: {error.strerror}") from error
+    _store_ports(ports_file, ports)
     return ports
 
 
+def _store_ports(ports_file: Path, ports: Mapping[str, Mapping[str, int]]) -> None:
+    """Raises NoCluster."""
+    try:
+        ports_file.parent.mkdir(parents=True, exist_ok=True)
+        ports_file.write_text(json.dumps(ports, indent=2) + "\n")
+    except OSError as error:
+        raise NoCluster(f"{ports_file.parent} cannot be used: {error.strerror}") from error
+
+
 def _stored_ports(ports_file: Path) -> dict[str, dict[str, int]]:
-    """Read what ``_ports_of_all`` wrote. Raises NoCluster."""
+    """Read what ``_store_ports`` wrote. Raises NoCluster."""
     try:
         ports: dict[str, dict[str, int]] = json.loads(ports_file.read_text())
-        listeners = WITH_SHARDS if _count_shards(ports) else LISTENERS
-        return {name: {listener: int(stored[listener]) for listener in listeners} for name, stored in ports.items()}
+        # A directory of 0.6.0 has cluster ports only if it has shards.
+        return {
+            name: {each: int(stored[each]) for each in LISTENERS if each != "cluster" or each in stored}
+            for name, stored in ports.items()
+        }
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise NoCluster(f"{ports_file} cannot be read: {error!r}; name another --dir") from error
 

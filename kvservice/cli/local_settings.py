@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kvservice.cli.local_cluster import FIRST_PORTS, LISTENERS, WITH_SHARDS, LocalNode
+from kvservice.cli.local_cluster import FIRST_PORTS, LISTENERS, LocalNode
 from kvservice.cli.settings_parser import parse, serve_parser
 from kvservice.security.certificates import check_certificates
 from kvservice.settings.config import SETTINGS, Config
@@ -17,9 +17,9 @@ OWN_FLAGS: Final = ("--nodes", "--shards", "--dir")
 """Those of `redan dev`."""
 
 
-def checked_settings(arguments: Sequence[str], nodes: int, *, has_shards: bool = False) -> Config:
+def checked_settings(arguments: Sequence[str], nodes: int) -> Config:
     """Return the settings of a node with these extra flags, but not with its real ports. Raises ConfigError."""
-    node = LocalNode("n1", Path("n1"), {one: FIRST_PORTS[one] for one in (WITH_SHARDS if has_shards else LISTENERS)})
+    node = LocalNode("n1", Path("n1"), {one: FIRST_PORTS[one] for one in LISTENERS})
     # Without a list of members, any name and peer address are valid. The flag also overrides the environment.
     flags = [*node.own_flags(), "--initial-cluster", "", *arguments]
     loaded, _ = parse(serve_parser(), flags, os.environ, OWN_FLAGS)

@@ -137,3 +137,16 @@ def test_starting_test_cluster_and_running_sync_neither_fork_nor_import_modules_
             assert replies.read(int(replies.readline()[1:])).startswith(b"REDIS")
     assert (tmp_path / "hooked").exists()
     assert not (tmp_path / "forked").exists()
+
+
+def test_nodes_are_one_standalone_server_and_have_a_port_for_cluster_clients() -> None:
+    with Cluster(2) as cluster:
+        leader = cluster.leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        with (
+            redis.from_url(follower.redis_url) as plain,
+            redis.RedisCluster(follower.host, follower.cluster_port) as client,
+        ):
+            assert client.set("k", "v")
+            assert [node.port for node in client.get_primaries()] == [leader.cluster_port]
+            assert (plain.info()["redis_mode"], plain.get("k")) == ("standalone", b"v")

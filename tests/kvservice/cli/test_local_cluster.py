@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,7 +18,7 @@ from tests.harness.cluster_processes import free_ports
 @pytest.fixture(autouse=True)
 def _own_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep away from the usual ports, which a `redan dev` of another test may take as soon as they are released."""
-    first, *spare = free_ports(26)
+    first, *spare = free_ports(32)
     monkeypatch.setattr(local_cluster, "FIRST_PORTS", dict.fromkeys(local_cluster.FIRST_PORTS, first))
     monkeypatch.setattr(local_cluster, "SPARE_PORTS", spare)
 
@@ -74,7 +75,7 @@ def test_dev_command_rejects_directory_that_cannot_be_created(
 def test_dev_cluster_reuses_shard_layout_from_existing_directory(tmp_path: Path) -> None:
     first = stopped(tmp_path, 2, 2)
     assert [(node.name, node.shard) for node in first.nodes] == [("s0-n1", 0), ("s0-n2", 0), ("s1-n1", 1), ("s1-n2", 1)]
-    assert len({port for node in first.nodes for port in node.ports.values()}) == 4 * (len(LISTENERS) + 1)
+    assert len({port for node in first.nodes for port in node.ports.values()}) == 4 * len(LISTENERS)
     again = stopped(tmp_path, None)
     assert (again.shards, [node.ports for node in again.nodes]) == (2, [node.ports for node in first.nodes])
     with pytest.raises(NoCluster, match="holds a cluster with 2 shards, and --shards says 3"):
@@ -88,7 +89,24 @@ def test_dev_cluster_keeps_ports_reserved_while_no_node_listens_on_them(tmp_path
         assert not set(ports(stopped(tmp_path / "b", 3))) & set(ports(first))
         with pytest.raises(PortsTaken, match="in use"):
             stopped(tmp_path / "a", 3)
-        with pytest.raises(PortsTaken, match="cannot reserve 16 ports"):
+        with pytest.raises(PortsTaken, match="cannot reserve 20 ports"):
             stopped(tmp_path / "c", 4)
         socket.create_server((HOST, first.nodes[0].ports["resp"])).close()
     assert ports(stopped(tmp_path / "a", 3)) == ports(first)
+
+
+def test_directory_without_cluster_ports_gets_them_once_and_keeps_its_other_ports(tmp_path: Path) -> None:
+    first = LocalCluster(tmp_path, 2)
+    first.stop()
+    old = {node.name: {each: port for each, port in node.ports.items() if each != "cluster"} for node in first.nodes}
+    (tmp_path / "cluster.json").write_text(json.dumps(old))
+    starts = []
+    for _ in range(2):
+        cluster = LocalCluster(tmp_path, None)
+        cluster.stop()
+        starts.append({node.name: node.ports for node in cluster.nodes})
+    assert (
+        starts[0]
+        == starts[1]
+        == {name: {**ports, "cluster": starts[0][name]["cluster"]} for name, ports in old.items()}
+    )
