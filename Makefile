@@ -267,7 +267,7 @@ user-tools: clients ## Tools: Install third-party packages, such as Django, into
 	@.ci/install/user_tools
 
 .PHONY: all-user-tools
-all-user-tools: user-tools ## Tools: Also install LangGraph, mem0, RedisVL and Redis OM for Node
+all-user-tools: user-tools ## Tools: Also install LangGraph, mem0, RedisVL, Redis OM for Node, Centrifuge and Dapr
 	@.ci/install/user_tools nightly
 
 .PHONY: http2-tools

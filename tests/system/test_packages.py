@@ -25,6 +25,8 @@ PYTHON: Final = PACKAGES / "venv" / "bin" / "python"
 PYTHON_OF_ARQ: Final = PACKAGES / "arq" / "bin" / "python"
 JARS: Final = PACKAGES / "jars"
 JARS_OF_REDISSON: Final = PACKAGES / "clients" / "java"
+CENTRIFUGE: Final = PACKAGES / "frameworks" / "centrifuge_broker"
+DAPR: Final = PACKAGES / "frameworks" / "dapr_stores"
 END_S: Final = 240
 """The time that a program may take to finish its work on a busy machine."""
 ROUNDS: Final = 2
@@ -41,10 +43,11 @@ class Program:
     def __init__(self, folder: Path, address: tuple[str, int], runtime: str, name: str, *arguments: str) -> None:
         self.name = " ".join([name, *arguments])
         jars = JARS_OF_REDISSON if name.startswith("Redisson") else JARS
+        source = [] if name.endswith(".go") else [str(PROGRAMS / name)]  # A compiled program is its own runtime.
         self._output = folder / f"{self.name}.txt"
         with self._output.open("wb") as output:
             self.running = subprocess.Popen(
-                [runtime, str(PROGRAMS / name), address[0], str(address[1]), *arguments],
+                [runtime, *source, address[0], str(address[1]), *arguments],
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,
@@ -79,10 +82,13 @@ def started(program: Program) -> Iterator[Program]:
             program.running.kill()
 
 
-def work_through_a_failover(folder: Path, runtime: str, *programs: tuple[str, ...], rounds: int = ROUNDS) -> set[str]:
+def work_through_a_failover(
+    folder: Path, runtime: str, *programs: tuple[str, ...], rounds: int = ROUNDS, plane: str = "resp"
+) -> set[str]:
     """Run programs concurrently on a follower, and kill the leader. Return the commands that the other nodes ran."""
-    with ClusterProcesses(folder, 3) as cluster, ExitStack() as stack:
-        leader, address = cluster.leader(), cluster.followers()[0].addresses["resp"]
+    options = () if plane == "resp" else (f"--{plane}-addr", "127.0.0.1:0")
+    with ClusterProcesses(folder, 3, *options) as cluster, ExitStack() as stack:
+        leader, address = cluster.leader(), cluster.followers()[0].addresses[plane]
         working = [stack.enter_context(started(Program(folder, address, runtime, *program))) for program in programs]
 
         def work_on() -> None:
@@ -147,7 +153,7 @@ def test_bullmq_runs_every_job_across_failover(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(not (PACKAGES / "node_modules").exists(), reason="make user-tools installs the packages for Node")
 def test_bullmq_lists_workers_connected_to_all_three_nodes(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3, "--cluster-enabled", "never", "--client-scope", "cluster") as cluster:
+    with ClusterProcesses(tmp_path, 3) as cluster:
         ports = [str(node.addresses["resp"][1]) for node in cluster.running()]
         command = [which("node") or "node", str(PROGRAMS / "listed_workers.mjs"), *ports]
         output = subprocess.check_output(command, env={**os.environ, "PACKAGES": str(PACKAGES)}, timeout=END_S)
@@ -190,3 +196,17 @@ def test_huey_locks_expire_across_failover(tmp_path: Path) -> None:
 def test_redisson_cache_entries_expire_or_persist_as_set_across_failover(tmp_path: Path) -> None:
     ran = work_through_a_failover(tmp_path, which("java") or "java", ("RedissonCaches.java",))
     assert {"hpexpire", "hpersist", "hpttl"} <= ran
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not CENTRIFUGE.exists(), reason="make all-user-tools builds the programs for Go")
+@pytest.mark.parametrize(("mode", "plane"), [("standalone", "resp"), ("sentinel", "resp"), ("cluster", "cluster")])
+def test_centrifuge_keeps_each_publication_once_across_failover(tmp_path: Path, mode: str, plane: str) -> None:
+    work_through_a_failover(tmp_path, str(CENTRIFUGE), ("centrifuge_broker.go", mode), rounds=MANY_ROUNDS, plane=plane)
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not DAPR.exists(), reason="make all-user-tools builds the programs for Go")
+@pytest.mark.parametrize("mode", ["standalone", "sentinel"])
+def test_dapr_keeps_its_locks_and_state_across_failover(tmp_path: Path, mode: str) -> None:
+    work_through_a_failover(tmp_path, str(DAPR), ("dapr_stores.go", mode), rounds=MANY_ROUNDS)
