@@ -52,6 +52,8 @@ FILES = ("peer_tls_cert", "peer_tls_key", "peer_tls_ca", "tls_cert", "tls_key", 
 GROWN = ("shards", "removeShards", "peerTls", "clientTls", "users", "console", "service", "backup", "restore")
 # Choices that pass the schema, so that templates/_settings.tpl can refuse them with the step to take.
 REMOVED_CHOICES = {"cluster_enabled": ("auto",)}
+# What YAML makes of these choices when they have no quotes.
+YAML_BOOLEANS = {"yes": True, "no": False, "off": False}
 # Whole numbers beyond this lose digits on their way through YAML's floats.
 EXACT_MAX = 2**53 - 1
 
@@ -108,11 +110,11 @@ def schema_of(setting: Setting) -> dict[str, Any]:
                 **described,
             }
         case "choice":
-            # Unlike a pattern, a list lets Helm name the allowed values. YAML reads a plain yes or no as a boolean.
-            is_switch = "yes" in setting.choices
-            words = dict.fromkeys([*setting.choices, *["no"] * is_switch, *REMOVED_CHOICES.get(setting.field, ())])
-            spellings = [*words, *map(str.upper, words), *map(str.capitalize, words)]
-            return {"enum": [*spellings, *[True, False] * is_switch], **described}
+            # Unlike a pattern, a list lets Helm name the allowed values. It refuses a list with duplicates.
+            words = [*setting.choices, *REMOVED_CHOICES.get(setting.field, ())]
+            spellings = [spell(word) for spell in (str, str.lower, str.upper, str.capitalize) for word in words]
+            booleans = [boolean for word, boolean in YAML_BOOLEANS.items() if word in words]
+            return {"enum": list(dict.fromkeys([*spellings, *booleans])), **described}
     return {"type": "string", **described}
 
 
