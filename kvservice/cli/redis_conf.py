@@ -97,6 +97,19 @@ class _Translation:
             self._check_variables(config, self._last["bind"], (*_PLAIN_PORTS, *_TLS_PORTS))
         if not int(self._last["port"].value):
             self._check_variables(config, self._last["port"], _PLAIN_PORTS)
+        if self._text("aclfile", ""):
+            self._check_password(config)
+
+    def _check_password(self, config: Config) -> None:
+        """Refuse a `requirepass` that Redis ignores because of the aclfile, if it would be one more way to log in."""
+        from kvservice.cli.redis_conf_users import has_other_password  # imported late, because it needs all commands
+
+        is_from_here = config.requirepass and config.requirepass == self._text("requirepass", "")
+        if is_from_here and config.aclfile and has_other_password(config.aclfile, config.requirepass):
+            raise self._last["requirepass"].refusal(
+                "Redis ignores it beside an aclfile, whose user default does not have this password; remove this "
+                "line, and add the password to that user if clients use it"
+            )
 
     def _check_variables(self, config: Config, directive: Directive, fields: tuple[str, ...]) -> None:
         """Refuse to open ports that a directive closes only because the variables of the image name every address."""

@@ -117,6 +117,12 @@ IGNORED: Final = frozenset(TUNING) | {
     "cluster-slot-migration-handoff-max-lag-bytes", "cluster-slot-migration-log-max-len",
     "cluster-slot-migration-write-pause-timeout", "slot-migration-max-failover-repl-bytes",
     "replica-ignore-disk-write-errors", "propagation-error-behavior", "cluster-allow-replica-migration",
+    # Settings for the developers of Redis and Valkey, which CONFIG GET * leaves out.
+    "key-load-delay", "rdb-key-save-delay", "loading-process-events-interval-bytes", "use-exit-on-panic",
+    "watchdog-period", "debug-context", "enable-debug-assert", "lazyexpire-nested-arbitrary-keys", "repl-rdb-channel",
+    "cluster-ping-interval", "cluster-message-gossip-perc", "cluster-slot-migration-max-archived-tasks",
+    "cluster-slot-migration-sync-buffer-drain-timeout", "io-threads-always-active", "min-io-threads-avoid-copy-reply",
+    "min-string-size-avoid-copy-reply", "min-string-size-avoid-copy-reply-threaded",
     # The threads and the garbage collection of search.
     "search-workers", "search-io-threads", "search-threads", "search-min-operation-workers", "search-gc-scan-size",
     "search-fork-gc-run-interval", "search-fork-gc-retry-interval", "search-fork-gc-clean-threshold",

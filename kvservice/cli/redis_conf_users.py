@@ -3,11 +3,12 @@
 Guarantees: no user may do more than in Redis, and no password opens more. An error never quotes a rule.
 """
 
+from pathlib import Path
 from typing import NamedTuple
 
 from kvservice.cli.redis_conf_syntax import Directive
-from kvservice.node.acl.file import file_text, user_of
-from kvservice.node.acl.rules import BadRule, digest_of
+from kvservice.node.acl.file import BadUserFile, file_text, read_users, user_of
+from kvservice.node.acl.rules import BadRule, User, digest_of
 from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
 from kvservice.node.commands.registry import TABLE
 
@@ -47,3 +48,13 @@ def declared_users(lines: list[Directive], requirepass: str, pubsub_default: str
         except BadRule as bad:
             raise line.refusal(str(bad)) from None
     return DeclaredUsers(file_text(users).decode(), users == {DEFAULT: DEFAULT_RULES}, overrides_password)
+
+
+def has_other_password(aclfile: Path, requirepass: str) -> bool:
+    """Return whether the default user of an ACL file can log in, but not with this password. Blocks on the file."""
+    try:
+        rules = read_users(TABLE, aclfile, takes_damaged=True).full.get(DEFAULT, DEFAULT_RULES)
+    except BadUserFile:
+        return False  # the node does not start with such a file
+    user = User.read_stored(TABLE, rules)
+    return user.is_on and not user.needs_no_password and digest_of(requirepass.encode()) not in user.passwords

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from kvservice.cli.redis_conf_directives import IGNORED, PEER_TLS, PRIORITIES, R
 from kvservice.node.config_names import FIXED, TUNING
 from kvservice.settings.config import Config
 from kvservice.settings.sources import ConfigError
-from tests.harness.oracle import REDIS_7_0, REDIS_8_8, Connection, Oracle
+from tests.harness.oracle import NEWER_SERVERS, REDIS_7_0, REDIS_8_8, Connection, Oracle, Server
 from tests.harness.process import NodeProcess
 from tests.harness.resp2 import bulk_of, parts_of
 
@@ -97,6 +98,33 @@ def test_variables_of_the_image_do_not_open_a_port_without_tls_beside_port_0() -
     text, local = f"{TLS}port 0\nprotected-mode no", "127.0.0.1:6379"
     assert "redis.conf:5: port: REDAN_GRPC_ADDR would serve" in refusal(text, IMAGE, resp_addr=local)
     assert load(text, IMAGE, resp_addr=local, grpc_addr="127.0.0.1:7400").resp_tls_addr
+
+
+def test_requirepass_does_not_open_a_default_user_to_which_the_aclfile_gives_other_passwords() -> None:
+    text, users = "requirepass hunter2\naclfile users.acl", Path("users.acl")
+    for rules in ("on >other +@all", "on +@all"):
+        users.write_text(f"user default {rules}")
+        said = refusal(text)
+        assert "redis.conf:1: requirepass: Redis ignores it beside an aclfile" in said
+        assert "hunter2" not in said
+        assert load(text, requirepass="chosen").requirepass == "chosen"
+    for line in ("user default on >other >hunter2", "user default on nopass", "user default off", "user app on >other"):
+        users.write_text(line)
+        assert load(text).requirepass == "hunter2"
+
+
+@pytest.mark.tools
+@pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
+def test_default_of_every_setting_that_a_server_leaves_out_of_config_get_is_accepted(server: Server) -> None:
+    # Such a setting is found only by its exact name, which is among the strings of the program.
+    words = sorted(set(re.findall(rb"\0([a-z]+(?:-[a-z0-9]+)+)(?=\0)", server.path.read_bytes())))
+    with Oracle(server=server) as oracle:
+        listed, *replies = oracle.send([[b"CONFIG", b"GET", word] for word in (b"*", *words)])
+    shown = {bulk_of(name) for name in parts_of(listed)[::2]}
+    pairs = [[bulk_of(part) for part in parts_of(reply)] for reply in replies]
+    hidden = [b'%b "%b"' % tuple(pair) for pair in pairs if pair and pair[0] not in shown]
+    assert hidden
+    assert load(b"\n".join(hidden).decode()) == load("hz 10")
 
 
 def test_tls_lines_apply_to_a_tls_port_that_a_flag_opens() -> None:
