@@ -19,14 +19,14 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from kvservice.dispatch.connections import Connections
-from kvservice.errors import OutcomeUnknownError
+from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.health.monitor import Vitals
 from kvservice.http.api import guards
 from kvservice.http.api.call import Call
 from kvservice.http.api.decoding import body_bytes_max, body_of, query_of, received, request_id_of
-from kvservice.http.api.errors import HttpError, failure_of, headers_of, status_of
+from kvservice.http.api.errors import HttpError, error_of_request, failure_of, headers_of, status_of
 from kvservice.http.api.pages import page_for
 from kvservice.http.api.routes import ROUTES, Route
 from kvservice.http.api.sending import json_response
@@ -97,7 +97,12 @@ class WebApplication:
                 arguments = {name: part for name, part in parts.items() if name in route.types}
                 call = Call(self._connections.replica, self._vitals, session, request_id)
                 handler = session.task = asyncio.ensure_future(route.handler(call, **arguments))
-                return self._json(request, await _while_wanted(request, handler), route.status)
+                try:
+                    result = await _while_wanted(request, handler)
+                except RedanError as error:
+                    only_reads = route.method == "GET" or call.has_only_read
+                    raise error_of_request(error, is_evicted=session.is_evicted, only_reads=only_reads) from None
+                return self._json(request, result, route.status)
         finally:
             self._sessions.discard(session)
             session.forget()

@@ -25,6 +25,8 @@ class Call:
         self.vitals = vitals
         self.session = session
         self._request_id = request_id
+        self.has_only_read = True
+        """Whether all commands that ``run`` has sent are reads of keys."""
 
     def select(self, db: int) -> None:
         """Select the database. Raises InvalidField, NoPermission."""
@@ -41,6 +43,8 @@ class Call:
 
     async def run(self, *command: bytes) -> Reply:
         """Run a command and return its reply, or raise its error. Writes are deduplicated by Idempotency-Key."""
+        spec = self.replica.table.spec_for(list(command))
+        self.has_only_read &= spec.is_data and not spec.is_write
         [reply] = await self.session.run([self.session.once(list(command), self._request_id, IDEMPOTENCY_KEY)])
         return succeeded(reply)
 

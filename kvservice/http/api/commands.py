@@ -16,7 +16,7 @@ from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.http.api.call import Call
 from kvservice.http.api.decoding import ARGUMENTS_MAX
-from kvservice.http.api.errors import HttpError, failure_of, status_of
+from kvservice.http.api.errors import HttpError, failure_of, reply_too_large, status_of
 from kvservice.http.api.sending import LargeReply
 from kvservice.http.api.values import Bytes, Database, Digest, Strict, Version, from_json, reply_to_json
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -110,7 +110,8 @@ async def reply_of(call: Call, args: Args) -> Reply:
 
 def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
     """Return the error to report. A failed script is marked as possibly applied: as in Redis, its writes stay."""
-    if call.replica.table.spec_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
+    spec = call.replica.table.spec_for(args)
+    if spec.is_script and spec.is_write and not isinstance(error, (ScriptMissing, ScriptStopped)):
         return HttpError(status_of(error), failure_of(error).error.code, error.text, "unknown")
     return error
 
@@ -163,5 +164,5 @@ def _converted(call: Call, reply: Reply) -> Any:
     size_bytes, bytes_max = size_of(reply), call.config.output_buffer_bytes_max
     if size_bytes > bytes_max + HEAD_BYTES:
         text = f"The command ran, but its reply has more than {bytes_max} bytes (output-buffer-bytes-max)."
-        raise HttpError(400, "REPLY_TOO_LARGE", text, "unknown")
+        raise reply_too_large(text)
     return LargeReply(reply) if size_bytes > SLICE_BYTES else reply_to_json(reply)

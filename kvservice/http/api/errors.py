@@ -1,6 +1,7 @@
 """Maps errors to HTTP responses: a status, a code, a message, and whether the write was applied.
 
 Guarantees: 503 is returned only if nothing was applied, because proxies and HTTP libraries retry on that status.
+The error of a request that only reads says that nothing was applied.
 Reference: RFC 9110, section 15; the error tree in kvservice/errors.
 """
 
@@ -11,12 +12,18 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, OutOfMemory, RedanError, RequestError
+from kvservice.grpc.session import SessionEnded
 from kvservice.grpc.status import outcome_of, text_of
 from kvservice.state_machine.defects import InternalError
 from redan.kv.v1 import kv_pb2
 
 STATUS_OF_GRPC: Final = {"UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403, "NOT_FOUND": 404, "ALREADY_EXISTS": 409}
 """The status of a RequestError by its gRPC code. All other request errors are 400."""
+REPLY_TOO_LARGE: Final = "REPLY_TOO_LARGE"
+NO_ROOM_FOR_REPLY: Final = (
+    "The command ran, but its reply does not fit into the memory for client buffers (output-buffer-bytes-max, "
+    "process-memory-max). Ask for less."
+)
 
 
 class HttpError(RedanError):
@@ -50,6 +57,25 @@ class Failure(Struct):
 def no_such_key() -> HttpError:
     """Return the error for a key that does not exist."""
     return HttpError(404, "NO_SUCH_KEY", "The key does not exist. It may have expired or been deleted.")
+
+
+def reply_too_large(text: str) -> HttpError:
+    """Return the error for a command that has run, and whose reply cannot be sent."""
+    return HttpError(400, REPLY_TOO_LARGE, text, "unknown")
+
+
+def error_of_request(error: RedanError, *, is_evicted: bool, only_reads: bool) -> RedanError:
+    """Return what to report for a failed request: the limit that its reply has met, and no doubt about a read."""
+    if is_evicted and isinstance(error, SessionEnded):
+        error = reply_too_large(NO_ROOM_FOR_REPLY)
+    elif error.reason == REPLY_TOO_LARGE:
+        error = reply_too_large(text_of(error))
+    failure = failure_of(error).error
+    if not only_reads or failure.applied == "no":
+        return error
+    if isinstance(error, SessionEnded):
+        return HttpError(503, "TRYAGAIN", "The node ended the request, which has changed nothing.")
+    return HttpError(status_of(error), failure.code, failure.message.removeprefix("outcome: "))
 
 
 def failure_of(error: RedanError) -> Failure:

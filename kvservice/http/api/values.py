@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 
 from kvservice.commands.internal.txn import DIGEST_DIGITS
 from kvservice.grpc.commands import MS_MAX
-from kvservice.http.api.errors import HttpError, failure_of
+from kvservice.http.api.errors import failure_of, reply_too_large
 from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import ByProtocol, ErrorReply, MapReply, NullArray, PairsReply, Reply, Status, Verbatim
 
@@ -81,7 +81,7 @@ def reply_to_json(reply: Reply, depth: int = 0) -> object:
     """Convert a reply to JSON data. A map becomes a list of pairs, because its keys may be binary. Raises HttpError."""
     if depth > DEPTH_MAX:
         text = f"The command ran, but its reply is nested more than {DEPTH_MAX} levels deep."
-        raise HttpError(400, "REPLY_TOO_LARGE", text, "unknown")
+        raise reply_too_large(text)
     match reply:
         case bytes() if type(reply) is bytes:
             return to_json(reply)

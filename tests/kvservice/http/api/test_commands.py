@@ -7,9 +7,10 @@ from http.client import HTTPConnection
 
 import pytest
 
-from kvservice.errors import CommitTimeout, LeadershipLost
+from kvservice.errors import CommitTimeout, LeadershipLost, OutcomeUnknownError
+from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.http.api.decoding import ARGUMENTS_MAX, VALUES_MAX
-from kvservice.http.api.errors import failure_of, status_of
+from kvservice.http.api.errors import error_of_request, failure_of, status_of
 from kvservice.http.api.routes import ROUTES
 from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
@@ -90,6 +91,41 @@ def test_http_reports_script_that_fails_after_writing_as_possibly_applied(http, 
     commands = [["EVAL", "redis.call('SET', 'k', 'x') error('late')", 0], ["INCR", "k"]]
     replies = http.post("/v1/transaction", json={"commands": commands}).json()["replies"]
     assert [reply["error"]["applied"] for reply in replies] == ["unknown", "no"]
+
+
+def test_http_reports_failed_read_only_script_as_not_applied(http):
+    assert refusal(command(http, "EVAL_RO", "error('late')", 0)) == (400, "ERR")
+
+
+@pytest.mark.parametrize("count", [3, 60])
+def test_oversized_http_reply_names_its_limit_and_leaves_only_a_write_in_doubt(tmp_path, count):
+    limits = [word for name in ("output-buffer", "query-buffer", "value") for word in (f"--{name}-bytes-max", "1mb")]
+    read = ["LRANGE", "k", 0, -1]
+    with ClusterProcesses(tmp_path, 2, *limits) as cluster, cluster.leader().client() as client:
+        for _ in range(count):
+            client.rpush("k", "v" * 500_000)
+        for node in cluster.running():
+            with http_of(node) as http:
+                answers = [
+                    ("no", command(http, *read)),
+                    ("no", command(http, "EVAL_RO", "return redis.call(unpack(ARGV))", 0, *read)),
+                    ("no", transaction(http, commands=[read])),
+                    ("unknown", command(http, "EVAL", "return redis.call(unpack(ARGV))", 0, *read)),
+                    ("unknown", transaction(http, commands=[["INCR", "n"], read])),
+                ]
+                if count > 3:
+                    # A page has no limit of its own, and is dropped from the client buffers.
+                    answers.append(("no", http.get("/v1/key?key=k")))
+            for applied, answer in answers:
+                assert refusal(answer, applied) == (400, "REPLY_TOO_LARGE"), answer.request.content
+                assert "output-buffer-bytes-max" in answer.json()["error"]["message"]
+
+
+@pytest.mark.parametrize("error", [*OutcomeUnknownError.__subclasses__(), OutcomeUnknownError])
+def test_no_http_error_leaves_a_read_in_doubt(error):
+    raised = error(2, 1) if error is ReplyTooLarge else error("outcome: no reply")
+    assert failure_of(error_of_request(raised, is_evicted=False, only_reads=True)).error.applied == "no"
+    assert failure_of(error_of_request(raised, is_evicted=False, only_reads=False)).error.applied == "unknown"
 
 
 @pytest.mark.parametrize("error", [CommitTimeout(), LeadershipLost()])
