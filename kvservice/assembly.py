@@ -30,6 +30,7 @@ from kvservice.cluster.voter_memory import VoterMemory
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.key_upkeep import KeyUpkeep
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
+from kvservice.dispatch.partial_notifications import EarlierSubscribers
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError
 from kvservice.node.commands.registry import TABLE
@@ -89,6 +90,7 @@ class Parts:
         self.this_node.shutdown = platform.shutdown
         # Admits the commands of all sessions, and hands them to the replica.
         self.connections = Connections(self.replica)
+        EarlierSubscribers(machine, self.this_node, self.replica.timers)
         self.replica.begin_incarnation(config.name, platform.incarnation)
         self.members = Members(config.name, Addresses(""))
         self.upkeep = KeyUpkeep(self.replica)

@@ -48,6 +48,18 @@ def literal_start(pattern: bytes) -> bytes:
     return bytes(pattern if special is None else pattern[: special.span()[0]])
 
 
+def may_match_after(pattern: bytes, start: bytes) -> bool:
+    """Return whether a pattern matches the start of a name, so that the rest of the name decides."""
+    tokens = _TOKEN.finditer(pattern)
+    for at in range(len(start)):
+        token = next(tokens, None)
+        if token is not None and token.lastgroup == "stars":
+            return True
+        if token is None or not matcher(token[0])(start[at : at + 1]):
+            return False
+    return True
+
+
 @lru_cache(maxsize=256)
 def matcher(pattern: bytes, ignore_case: bool = False, limits_stars: bool = True) -> Matches:
     """Return a function that tests whether a name matches ``pattern``. ``limits_stars`` applies STARS_MAX."""

@@ -13,6 +13,7 @@ from kvservice.protocol.encoding import encode_commands
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterNode
 from tests.harness.oracle import Connection
+from tests.harness.process import TIMEOUT_S
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 from tests.kvservice.http.api.calling import url_of
 
@@ -203,3 +204,20 @@ def test_element_popped_for_client_of_another_shard_survives_restart_of_owning_s
             is_delivered = Connection(worker).receive().endswith(b"job\r\n")
         with cluster_port_client(owner) as client:
             cluster[1].until(lambda: client.llen(key) == (not is_delivered), "the job to be in one place")
+
+
+def test_subscriber_of_notifications_gets_an_error_when_the_cluster_is_prepared_for_shards(tmp_path):
+    with ShardProcesses(tmp_path, options=("--notify-keyspace-events", "KEA")) as cluster:
+        client = cluster[0].leader().client()
+        subscribers = {pattern: client.pubsub() for pattern in ("*", "__keyevent@0__:*", "news.*")}
+        for pattern, subscriber in subscribers.items():
+            subscriber.psubscribe(pattern)
+            assert subscriber.get_message(timeout=TIMEOUT_S)["type"] == "psubscribe"
+        cluster.prepare()
+        late = client.pubsub()
+        late.psubscribe("*")
+        for subscriber in (subscribers["*"], subscribers["__keyevent@0__:*"], late):
+            with pytest.raises(redis.ResponseError, match="keyspace notifications cover only one"):
+                subscriber.get_message(timeout=TIMEOUT_S)
+        client.publish("news.today", "x")
+        assert subscribers["news.*"].get_message(timeout=TIMEOUT_S)["data"] == b"x"

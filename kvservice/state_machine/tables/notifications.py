@@ -48,6 +48,14 @@ class NotificationTable:
         """Timestamp of the entry since which events have been enabled; NEVER_MS while they are disabled."""
         self.on_use: Callable[[], None] = unconnected()
         """Called when any of these may have changed."""
+        self.on_letters: list[Callable[[], None]] = []
+        """Called when an entry has set ``letters``."""
+
+    @property
+    def channel_starts(self) -> list[bytes]:
+        """How the channels begin on which events are published now."""
+        forms = ((BY_KEY, OF_KEY), (BY_EVENT, OF_EVENT)) if classes_of(self.letters) else ()
+        return [form.partition(b"%")[0] for letter, form in forms if letter in self.letters]
 
     @property
     def is_needed(self) -> bool:
@@ -58,6 +66,8 @@ class NotificationTable:
         """Set ``notify-keyspace-events``, from the entry with this timestamp on."""
         self.letters = letters
         self._settle(stamp_ms)
+        for listener in self.on_letters:
+            listener()
 
     def watch(self, watched_ms: int, stamp_ms: int) -> None:
         """Turn the history on or renew it, or turn it off with 0, from the entry with this timestamp on."""
