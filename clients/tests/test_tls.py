@@ -119,10 +119,12 @@ def test_every_client_writes_over_tls_as_a_named_user(
 
 
 def test_every_client_is_logged_in_by_its_certificate(tmp_path: Path, made: Certificates) -> None:
-    users = f"user default off\nuser good on ~* +@all\nuser {USER} on >secret ~* +@all"
+    users = "user default off\nuser good on ~* +@all"
     options = (*tls_options(made.good), "--tls-auth-clients-user", "CN", "--acl-users", users)
+    variables = Case().variables(made)
+    del variables["REDAN_USER"], variables["REDAN_PASSWORD"]
     with NodeProcess(tmp_path, *options) as node:
-        run_all_until("set .*:1$", node, tmp_path, **Case(user="", password="").variables(made))
+        run_all_until("set .*:1$", node, tmp_path, **variables)
 
 
 @pytest.mark.parametrize("case", first_in_ci(REFUSED.values()), ids=REFUSED)
