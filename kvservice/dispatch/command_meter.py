@@ -86,7 +86,7 @@ class CommandMeter:
 
     def log(self, args: Args, microseconds: int, session: Session) -> None:
         """Add a command to the slow log as its client sent it, if it reached the threshold."""
-        self._stats.slowlog.note(as_one_command(self._machine.table, args), microseconds, session)
+        self._stats.slowlog.note(as_one_command(self._machine.table, args), microseconds, session.author_of(args))
 
     def count_failures(self) -> None:
         """Move the failures that the machine has collected into the statistics."""

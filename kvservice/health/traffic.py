@@ -51,15 +51,14 @@ def traffic_of(stats: Stats) -> Traffic:
         (spec, counts) for spec, counts in stats.public_commands() if spec.needs_leader and spec.counts_as is None
     ]
     timed = [counts for spec, counts in public if spec.blocking is None]
-    forwarded = _summed(counts.forwarded_buckets for counts in timed if counts.forwarded)
     return Traffic(
-        reads=sum(counts.calls - counts.forwarded for spec, counts in public if not spec.is_write),
-        writes=sum(counts.calls - counts.forwarded for spec, counts in public if spec.is_write),
+        reads=sum(counts.calls for spec, counts in public if not spec.is_write),
+        writes=sum(counts.calls for spec, counts in public if spec.is_write),
         evicted=stats.evicted_keys,
         refused=stats.errors.get("OOM", 0),
         errors=stats.error_replies,
-        ran=_less(_summed(counts.buckets for counts in timed), forwarded),
-        forwarded=forwarded,
+        ran=_summed(counts.buckets for counts in timed),
+        forwarded=_summed([stats.forwarded_buckets]),
     )
 
 

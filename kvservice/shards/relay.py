@@ -34,6 +34,7 @@ from kvservice.errors import (
     ShuttingDown,
 )
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.protocol.authors import encode_authors
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.session import Hold, Session
@@ -279,6 +280,7 @@ class Relay:
             self.replica.this_node.permissions.revision,
             self.replica.timers.now() - sender.since_s if sender.blocks else 0.0,
             asks_for_work=True,
+            authors=encode_authors(session, [session.author_of(None)]),
         )
 
     def _reply_received(self, link: Link, payload: bytes) -> None:

@@ -50,6 +50,8 @@ class Request(msgspec.Struct, array_like=True):
     """How long a blocking command has waited already."""
     asks_for_work: bool = False
     """Whether the response is to have ``work_ns``. Nodes of 0.5.0 neither know this field nor could decode that one."""
+    authors: bytes = b""
+    """The client, for the owner's logs (protocol/authors). Nodes of 0.6.0 neither send nor read it."""
 
 
 class Response(msgspec.Struct, array_like=True):

@@ -37,6 +37,7 @@ from kvservice.errors import (
     Unblocked,
 )
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.protocol.authors import decode_author
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
@@ -76,10 +77,17 @@ class RelayedSession(CollectingSession[OnReplies]):
         self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
         self.due_s = replica.timers.now() + request.seconds
         self.waited_s = request.waited_s
+        self._authors = request.authors
         replica.this_node.permissions.represent(self, request.user)
         self.update_flags()
         if request.user:
             replica.this_node.calls[self.id] = self
+
+    def author_of(self, _args: Args | None, /) -> Session:
+        """Return the client, as its node has described it."""
+        if self.caller is not None:
+            return self.caller.author_of(None)
+        return decode_author(self._authors, 0, self, self._connections.replica.timers.now())
 
     def complete(self, submission: OnReplies, replies: list[Reply]) -> None:
         """Pass on the replies."""

@@ -1,4 +1,4 @@
-"""MONITOR and the debug log: a line for each command that this node's clients send.
+"""MONITOR and the debug log: a line for each command that this node's clients send, or that it runs for another node.
 
 While either is on, the fast paths are off and commands are admitted one by one (dispatch/connections). Scripts
 run on the leader, so the commands that they call are shown there, whichever node their client is connected to.
@@ -81,13 +81,14 @@ class Monitors:
 
         Monitors do not see refused commands, and see queued commands just before their EXEC.
         """
-        if log in self.readers and session.address:
-            self._log(session, args, answer)
-        if not self.sessions or not session.address or answer is QUEUED or isinstance(answer, ErrorReply):
+        client = session.author_of(args) if session.address else session
+        if log in self.readers and client.address:
+            self._log(client, args, answer)
+        if not self.sessions or not client.address or answer is QUEUED or isinstance(answer, ErrorReply):
             return
         queued = transaction.commands if transaction is not None and args[0].upper() == b"EXEC" else []
         db = session.db
-        address = f"{'unix:' if session.is_unix else ''}{session.address}"
+        address = f"{'unix:' if client.is_unix else ''}{client.address}"
         for each in [shown for command in (*queued, args) for shown in client_commands(self._table, command)]:
             # Redis shows a command when it has run: SELECT in the database that it chose.
             if each[0].upper() == b"SELECT":

@@ -19,7 +19,7 @@ Reference: Raft thesis, section 6.2.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -30,13 +30,14 @@ from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
 from kvservice.errors import Busy, NoLeader, RequestError
+from kvservice.protocol.authors import decode_author
 from kvservice.protocol.backlog import Backlog
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.lanes import Lane
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
-from kvservice.protocol.session import REMOTE, RoutedCall
+from kvservice.protocol.session import REMOTE, RoutedCall, Session
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
 from redan.raft.v1 import raft_pb2
@@ -74,11 +75,14 @@ class LongAnswer:
 class ReceivedCall:
     """A forwarded call, and what has become of its commands."""
 
-    __slots__ = ("db", "id", "parts", "returned")
+    __slots__ = ("authors", "db", "id", "parts", "returned", "shared_commands")
 
-    def __init__(self, call_id: int, db: int) -> None:
+    def __init__(self, call_id: int, db: int, authors: bytes = b"") -> None:
         self.id = call_id
         self.db = db
+        self.authors = authors
+        self.shared_commands: Sequence[Args] = ()
+        """Its commands until they are answered, if they are from several clients."""
         self.parts: dict[int, RoutedCall] = {}
         """By arrival time, the parts that the router has taken and not given back. These may have been applied."""
         self.returned = 0
@@ -169,6 +173,19 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         received = self._received.get(call.arrived_ns)
         return (origin, received.id) if origin and received is not None else None
 
+    def author_of(self, args: Args | None, /) -> Session:
+        """Return the client that has sent a pending command, or the running one, as its node has described it."""
+        replica = self._stream.replica
+        if not self.is_shared:
+            return decode_author(self.backlog.newest.authors, 0, self, replica.timers.now())
+        if args is None and (running := replica.router.scripts.running_script) is not None:
+            args = running[0]
+        for _count, received in self.waiting:
+            for at, each in enumerate(received.shared_commands):
+                if each is args:
+                    return decode_author(received.authors, at, self, replica.timers.now())
+        return self
+
     def run(self, call: raft_pb2.ForwardCall) -> None:
         """Run a call. Raises CallDamaged."""
         try:
@@ -185,7 +202,9 @@ class RemoteSession(CollectingSession[ReceivedCall]):
             self._stream.reports_reads = True
             self.on_script_reads = partial(self._stream.report, self.remote_id)
         self._stream.replica.this_node.permissions.represent(self, call.user)
-        received = self.backlog.newest = ReceivedCall(call.call_id, call.db)
+        received = self.backlog.newest = ReceivedCall(call.call_id, call.db, call.authors)
+        if self.is_shared:
+            received.shared_commands = commands
         self.waiting.append((len(commands), received))
         if not self.holds:
             self.backlog.taken = received
@@ -207,6 +226,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
             self._stream.returned(submission.id)
         # The parts refer to this session. In that cycle, their arguments would wait for the garbage collector.
         submission.parts.clear()
+        submission.shared_commands = ()
         if not self.waiting:
             self._stream.forget(self)
 

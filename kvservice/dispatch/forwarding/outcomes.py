@@ -138,7 +138,7 @@ class SentCalls:
                 waiting.replies = _unknown(waiting)
             answered.append((call_id, waiting))
         machine.replay(payload[done:], db)
-        # This node's calls are counted when they are answered.
+        # The leader has counted this node's calls.
         machine.failures.clear()
         machine.called.clear()
         return answered

@@ -12,6 +12,7 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.forwarding.arriving_reply import ArrivingReply
 from kvservice.errors import NotAppliedError
 from kvservice.node.client_buffers import ClientBuffers
+from kvservice.protocol.authors import encode_authors
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_codec import decode_replies
@@ -148,7 +149,8 @@ class PendingCall:
             flags |= TRACKS_SCRIPTS
         elif session.is_shared:
             flags |= IS_SHARED
-        message = raft_pb2.ForwardCall(call_id=call_id, session_id=session.id, db=call.db, flags=flags)
+        authors = encode_authors(session, session.authors_of(call.commands))
+        message = raft_pb2.ForwardCall(call_id=call_id, session_id=session.id, db=call.db, flags=flags, authors=authors)
         if session.forbids is not None:
             message.user = session.user
         return message

@@ -151,6 +151,13 @@ class SharedSession(Session):
                     return group.sessions()[at]
         return self
 
+    def authors_of(self, commands: list[Args], /) -> list[Session]:
+        """Return the connection of each command of a pending call. Hot path."""
+        for group in reversed(self.groups):
+            if group.commands is commands:
+                return group.sessions()
+        return [*map(self.author_of, commands)]
+
     def close(self, after_replies: bool = True) -> None:
         """Close the connections after a bug, because it is not known which of their replies are lost."""
         self.is_closed = True

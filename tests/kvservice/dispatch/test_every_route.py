@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from array import array
+from collections import Counter
 from contextlib import ExitStack, closing
 from functools import cache, cached_property, partial
 from itertools import count, islice, product
@@ -329,6 +330,31 @@ def test_command_behaves_same_on_leader_follower_and_other_shard(spec) -> None:
                         name: (found[name], expected.get(name)) for name in found if found[name] != expected.get(name)
                     }
                     assert not differences, f"{kind.__name__} {form.__name__} {call!r:.200}: {differences!r:.600}"
+
+
+def counts_of(kind, form, writes, call) -> Counter:
+    """Return what all nodes together add to INFO commandstats and errorstats for a call."""
+    route, counts = route_of(kind), Counter()
+    route.prepare(writes)
+    for node in route.nodes:
+        node.replica.stats.reset()
+    form(route, call)
+    for node in route.nodes:
+        for spec, its in node.replica.stats.public_commands():
+            counts.update({spec.name: its.calls, f"{spec.name} failed": its.failed + its.rejected})
+        counts.update(node.replica.stats.errors)
+    return +counts
+
+
+@pytest.mark.parametrize("spec", SPECS, ids=lambda spec: spec.name)
+def test_all_nodes_together_count_a_command_as_one_node_does(spec) -> None:
+    for writes, call in islice(scenarios(spec), CALLS):
+        if spec.blocking is not None and outcome(Leader, in_multi, spec, writes, call)["reply"] is None:
+            continue
+        for kind, form in product((Follower, FollowerWithBatches, Relay), (alone, in_multi, in_a_script)):
+            if applies(kind, form, spec, call):
+                found, expected = counts_of(kind, form, writes, call), counts_of(Leader, form, writes, call)
+                assert found == expected, f"{kind.__name__} {form.__name__} {call!r:.200}"
 
 
 @pytest.mark.parametrize("spec", SPECS, ids=lambda spec: spec.name)

@@ -289,10 +289,11 @@ def test_client_list_shows_queued_transaction_commands(node: FakeNode, peer: Pee
     assert b" flags=x " in line
 
 
-def test_follower_counts_errors_inside_forwarded_transaction() -> None:
+def test_only_the_leader_counts_errors_inside_forwarded_transaction() -> None:
     cluster = cluster_led_by_n1()
     follower = cluster.nodes["n2"]
     follower.send(follower.peer(), "MULTI", "APPEND k text", "INCR k", "EXEC")
     cluster.settle()
-    assert follower.stats.errors == {"ERR": 1}
-    assert [spec.name for spec, counts in follower.stats.public_commands() if counts.failed] == ["incr"]
+    leader = cluster.nodes["n1"]
+    assert (leader.stats.errors, follower.stats.errors) == ({"ERR": 1}, {})
+    assert [spec.name for spec, counts in leader.stats.public_commands() if counts.failed] == ["incr"]

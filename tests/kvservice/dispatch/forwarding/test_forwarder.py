@@ -89,15 +89,18 @@ def test_command_larger_than_forwarding_queue_limit_is_sent_alone() -> None:
     assert other.taken() == [5000]
 
 
-def test_forwarded_commands_are_counted_on_node_that_received_them() -> None:
+def test_forwarded_commands_are_counted_only_on_node_that_ran_them() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k v", "INCR k", "NOSUCH")
     n2.send(peer, "GET k")
     cluster.settle()
-    counts = {spec.name: (stats.calls, stats.failed) for spec, stats in n2.stats.public_commands()}
-    assert counts == {"set": (1, 0), "incr": (1, 1), "get": (1, 0)}
+    counts = [
+        {spec.name: (stats.calls, stats.failed) for spec, stats in node.stats.public_commands()}
+        for node in (cluster.nodes["n1"], n2)
+    ]
+    assert counts == [{"set": (1, 0), "incr": (1, 1), "get": (1, 0)}, {}]
 
 
 # -- waiting -----------------------------------------------------------------------------------------------------------
