@@ -21,8 +21,8 @@ The tables show each setting's name in a TOML file. The flag and the environment
 - A host name in a listen address binds every address that it resolves to, and `[::]` binds all of the machine's.
 - In a `.env` file, put single quotes around a value that contains `$` or a backslash.
 - A secret can be read from a file instead. Add `_file` to its name, as in `--requirepass-file`.
-- The last column gives the name under which `CONFIG SET` changes the setting on a running node. If it is empty, a
-  change needs a restart.
+- The last column gives the name under which `CONFIG SET` [changes the setting](node.md#what-config-set-changes)
+  while the nodes run. If it is empty, a change needs a restart.
 
 `notify-keyspace-events`, `search-default-dialect`, `search-default-scorer` and the size limits of compact encodings,
 such as `hash-max-listpack-entries`, are not listed here. They are

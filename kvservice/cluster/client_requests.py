@@ -1,7 +1,7 @@
-"""Carries CLIENT commands to the other members of this shard, and runs theirs (node/commands/other_nodes).
+"""Carries CLIENT commands and CONFIG SET to this shard's other members, and runs theirs (node/commands/other_nodes).
 
 Guarantees: a member that is down, or too old to know the request, is left out. One that does not answer delays the
-replies by MEMBER_SECONDS. Only the commands in ``SUBCOMMANDS`` run for a peer, and only on this node's own clients.
+replies by MEMBER_SECONDS. Only the commands that a node passes on run for a peer, and only on this node.
 Leaves to the caller: checking the permissions of the user. The peer port has checked who the peer is.
 """
 
@@ -18,7 +18,8 @@ from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.errors import RequestError
-from kvservice.node.commands.other_nodes import MEMBER_SECONDS, no_answer
+from kvservice.node.commands.other_nodes import MEMBER_SECONDS, NOT_FOR_PEERS, no_answer
+from kvservice.node.setting_overrides import SENT_TO_PEERS
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies
 from kvservice.protocol.table import Args
@@ -33,7 +34,7 @@ class ClientRequests:
     """Implements ``OtherMembers.ask``, and answers the same request from other members."""
 
     def __init__(self, members: Members, peers: PeerPlane, run: Callable[[Args], Pending]) -> None:
-        # run: runs a CLIENT command on this node's own clients.
+        # run: runs a command on this node only.
         self._run_here = run
         self._members = members
         self._peers = peers
@@ -74,9 +75,15 @@ class ClientRequests:
         return encode_for_peer(await self._run(args), "")
 
     async def _run(self, args: Args) -> list[Reply]:
-        if len(args) < 2 or args[0].upper() != b"CLIENT" or args[1].upper() not in SUBCOMMANDS:
-            return [ErrorReply(RequestError("this command does not run for another node"))]
+        if not _runs_for_peer(args):
+            return [ErrorReply(RequestError(NOT_FOR_PEERS))]
         reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         pending = self._run_here(args)
         pending.then(lambda found: None if reply.done() else reply.set_result(found))
         return [await reply]
+
+
+def _runs_for_peer(args: Args) -> bool:
+    if args[:2] == [b"CONFIG", b"SET"]:
+        return SENT_TO_PEERS.issuperset(name.decode("latin-1") for name in args[2::2])
+    return len(args) > 1 and args[0].upper() == b"CLIENT" and args[1].upper() in SUBCOMMANDS

@@ -14,11 +14,12 @@ from kvservice.commands.internal.settings import CHANGE
 from kvservice.errors import RedanError
 from kvservice.keyspace.events import NOTIFY, letters_of
 from kvservice.node.config_names import DECIDED_BY_LEADER, REPLICATED_ONLY
+from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.search.defaults import SEARCH_DEFAULTS, parse_default
 from kvservice.settings.config import Config
-from replication.feature_level import LEVEL_3, LEVEL_7
+from replication.feature_level import LEVEL_3, LEVEL_7, LEVEL_8
 
 CLUSTER_WIDE: Final[Mapping[str, str]] = {
     name: name.replace("-", "_") for name in sorted({*DECIDED_BY_LEADER, *REPLICATED_ONLY})
@@ -48,6 +49,8 @@ def _stored(name: str, value: object) -> str:
 
 def level_needed(name: str, value: str) -> int:
     """Return the feature level below which a member would fail to apply a value, or would ignore it."""
+    if name in APPLIED_BY_EACH_NODE or name == PERCENTILES:
+        return LEVEL_8
     if name in SEARCH_DEFAULTS:
         return LEVEL_7
     return LEVEL_3 if (name, value) == ("busy-reply-threshold", "0") else SHARED_LEVEL

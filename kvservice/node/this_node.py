@@ -30,9 +30,9 @@ from kvservice.node.components import (
     Sighting,
     SnapshotsPort,
 )
-from kvservice.node.config_names import DECIDED_BY_LEADER
 from kvservice.node.disk_state import DiskState
 from kvservice.node.memory_budget import MemoryBudget
+from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SettingOverrides
 from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
@@ -41,7 +41,6 @@ from kvservice.protocol.session import Kind, Session
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
-from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
@@ -128,8 +127,7 @@ class ThisNode:
         self.cluster_settings.on_change = self._follow_cluster
         self._shard_table = machine.context.tables.of(ShardTable)
         self.shard_map = ShardMap(self._shard_table, self._shard_report)
-        self._own_settings: dict[str, object] = {}
-        """This node's own values of the fields that the cluster overrides."""
+        self._overrides = SettingOverrides(config)
         self._preferred_settings: Mapping[str, str] = {}
 
     def prefer_settings(self, values: Mapping[str, str]) -> None:
@@ -139,24 +137,16 @@ class ThisNode:
 
     def decided_settings(self) -> dict[str, str]:
         """Return the cluster-wide settings that override the defaults and this node's own values."""
-        values = {**self.cluster_settings.values, **self._preferred_settings}
+        values = dict(self.cluster_settings.values)
+        for name, value in self._preferred_settings.items():
+            if name in values or name not in APPLIED_BY_EACH_NODE:
+                values[name] = value
         return {name: value for name, value in values.items() if value}
 
     def _follow_cluster(self) -> None:
-        """Apply the cluster-wide settings, and restore the node's own value where the cluster no longer sets one."""
-        decided, config, changes = self.decided_settings(), self.config, dict[str, object]()
-        for name in sorted(DECIDED_BY_LEADER):
-            field = REDIS_SETTINGS[name].field
-            if name in decided:
-                self._own_settings.setdefault(field, getattr(config, field))
-                changes[field] = decided[name]
-            elif field in self._own_settings:
-                changes[field] = self._own_settings.pop(field)
-        if not changes:
-            return
-        before = {field: getattr(config, field) for field in changes}
-        config.change(changes)
-        if changed := frozenset(field for field, old in before.items() if getattr(config, field) != old):
+        if (percentiles := self.cluster_settings.values.get(PERCENTILES)) is not None:
+            self.stats.percentiles = tuple(map(float, percentiles.split()))
+        if changed := self._overrides.follow(self.decided_settings()):
             self.config_changed(changed)
 
     def open_sessions(self) -> list[Session]:

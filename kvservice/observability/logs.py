@@ -90,6 +90,10 @@ class Event(StrEnum):
         "settings_applied",
         "The cluster has taken these settings, which had changed since this node's last start.",
     )
+    SETTINGS_CONFLICT = (
+        "settings_conflict",
+        "A size limit from `CONFIG SET` conflicts with this node's other limits, so the node keeps its present one.",
+    )
     SETTINGS_RECORD_FAILED = (
         "settings_record_failed",
         "META cannot be written, so the next start may give the cluster this node's changed settings again.",

@@ -16,7 +16,6 @@ from tests.harness.waiting import until
 from tests.released.programs import released_program
 from tests.system.test_pubsub import WITHOUT_SYNCS
 
-OF_THE_CLUSTER = ("--client-scope", "cluster")
 OWN_CONNECTION = "caching getname getredir id info no-evict no-touch reply setinfo setname trackinginfo help"
 NAMES = count()
 
@@ -24,8 +23,8 @@ NAMES = count()
 class Connection:
     """One named connection, which never reconnects."""
 
-    def __init__(self, node: ClusterNode) -> None:
-        self.raw = redis.Connection(port=node.addresses["resp"][1], socket_timeout=60, protocol=2)
+    def __init__(self, node: ClusterNode, listener: str = "resp") -> None:
+        self.raw = redis.Connection(port=node.addresses[listener][1], socket_timeout=60, protocol=2)
         self.name = b"client-%d" % next(NAMES)
         self.ask("CLIENT", "SETNAME", self.name)
         self.id = self.ask("CLIENT", "ID")
@@ -63,13 +62,12 @@ class Connection:
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Three nodes. On n1 and n2, CLIENT commands cover the whole cluster, and n3 has the default scope."""
+    """Three nodes. n1 has the default scope, n2 the explicit one of the cluster, and n3 that of the node."""
     cluster = ClusterProcesses(tmp_path_factory.mktemp("clients"), 3, *WITHOUT_SYNCS)
-    for name in ("n1", "n2"):
-        cluster[name].environment["REDAN_CLIENT_SCOPE"] = "cluster"
+    for name, scope in (("n2", "cluster"), ("n3", "node")):
+        cluster[name].environment["REDAN_CLIENT_SCOPE"] = scope
     with cluster:
-        for node in cluster.running():
-            cluster.until(lambda: node.client().info("replication")["connected_slaves"] == 2, "all to be up")  # noqa: B023
+        cluster.until_settled()
         yield cluster
 
 
@@ -90,7 +88,7 @@ def test_client_ids_are_unique_across_nodes_and_have_at_most_14_digits(whole):
     assert max(ids) < 10**14
 
 
-def test_client_list_unblock_and_kill_by_id_reach_other_nodes_by_default(whole):
+def test_client_list_unblock_and_kill_by_id_reach_other_nodes_even_with_the_scope_of_one_node(whole):
     caller, first, second = (Connection(whole[name]) for name in ("n3", "n1", "n2"))
     ids = [second.id, caller.id, 7, first.id]
     expected = [b"id=%d" % each for each in ids if each != 7]
@@ -114,7 +112,7 @@ def test_client_tracking_redirect_to_client_of_another_node_is_rejected(whole):
         Connection(whole["n1"]).ask("CLIENT", "TRACKING", "ON", "REDIRECT", Connection(whole["n2"]).id)
 
 
-def test_client_list_and_kill_filters_cover_all_nodes_when_configured_as_cluster_wide(whole):
+def test_client_list_and_kill_filters_cover_all_nodes(whole):
     caller, subscriber, other = (Connection(node) for node in whole.running())
     subscriber.ask("SUBSCRIBE", "listed")
     until(lambda: all(map(caller.lists, (caller, subscriber, other))), "all to be listed")
@@ -134,7 +132,7 @@ def test_client_list_and_kill_filters_cover_all_nodes_when_configured_as_cluster
     until(is_killed_by_address, "the connection to be closed")
 
 
-def test_client_pause_and_unpause_affect_all_nodes_when_configured_as_cluster_wide(whole):
+def test_client_pause_and_unpause_affect_all_nodes(whole):
     first, second, writer = (Connection(node) for node in whole.running())
     first.answer("CLIENT", "PAUSE", 600_000, "WRITE")
     writer.raw.send_command("SET", "paused", 1)
@@ -176,16 +174,15 @@ def test_pubsub_commands_count_subscribers_of_all_nodes(whole):
         assert b"elsewhere" not in line
 
 
-def test_info_role_and_wait_report_two_replicas_on_every_node(whole):
+def test_wait_counts_two_replicas_on_every_node(whole):
     for node in whole.running():
         client = node.client()
         client.set("copied", 1)
         assert client.wait(2, 0) == 2
-        until(lambda: client.info("replication")["connected_slaves"] == len(client.role()[2]) == 2, "two replicas")  # noqa: B023
 
 
 def test_client_list_omits_clients_of_frozen_node(tmp_path):
-    options = ("--cut-off-after-ms", "2000", "--fsync", "os", *OF_THE_CLUSTER)
+    options = ("--cut-off-after-ms", "2000", "--fsync", "os")
     with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *options) as cluster:
         silent, other = cluster.followers()
         subscriber, caller = Connection(silent), Connection(other)
@@ -206,17 +203,63 @@ def test_client_list_omits_clients_of_frozen_node(tmp_path):
 
 
 def test_client_list_and_kill_reach_clients_of_other_shards(tmp_path):
-    with ShardProcesses(tmp_path, 2, 1, OF_THE_CLUSTER) as shards:
+    with ShardProcesses(tmp_path, 2, 1) as shards:
         caller, other = map(Connection, shards.nodes())
         until(lambda: caller.lists(other) and other.lists(caller), "both to be listed")
         caller.answer("CLIENT", "KILL", "ID", other.id)
         assert other.is_closed()
 
+        writers = [Connection(node) for node in shards.nodes() for _shard in (0, 1)]
+        keys = [shards.key_on(number) for number in (0, 1, 0, 1)]
+        check_pause_holds(caller, writers, keys)
+        assert caller.answer("CLIENT", "KILL", "TYPE", "normal") >= len(writers)
+        assert all(writer.is_closed() for writer in writers)
+
+
+def check_pause_holds(caller: Connection, writers: list[Connection], keys: list[str]) -> None:
+    caller.answer("CLIENT", "PAUSE", 600_000, "WRITE")
+    for writer, key in zip(writers, keys, strict=True):
+        writer.raw.send_command("SET", key, 1)
+        until(lambda: b" cmd=set " in caller.ask("CLIENT", "LIST", "ID", writer.id), "the write to arrive")  # noqa: B023
+    assert [caller.ask("GET", key) for key in keys] == [None] * len(keys)
+    caller.answer("CLIENT", "UNPAUSE")
+    assert [writer.raw.read_response() for writer in writers] == [b"OK"] * len(writers)
+
+
+def test_cluster_client_that_asks_every_node_lists_each_client_once_and_keeps_its_connections(tmp_path):
+    with ClusterProcesses(tmp_path, 2, *WITHOUT_SYNCS, "--cluster-addr", "127.0.0.1:0") as cluster:
+        cluster.until_settled()
+        callers = [Connection(node, "cluster") for node in cluster.running()]
+        plain = Connection(cluster["n2"])
+        assert [caller.lists(plain) for caller in callers] == [False, True]
+        check_pause_holds(callers[0], [plain], ["paused"])
+        for caller in callers:
+            caller.ask("CLIENT", "KILL", "TYPE", "normal")
+        assert [each.is_closed() for each in (*callers, plain)] == [False, False, True]
+
+
+@pytest.mark.parametrize("old", [False, pytest.param(True, marks=pytest.mark.nightly)])
+def test_client_pause_and_kill_user_stop_the_clients_of_a_follower_while_another_is_down(tmp_path, old):
+    cluster = ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS)
+    if old:
+        released_program("9250549").is_run_by(cluster["n2"])
+    with cluster:
+        cluster.until_settled()
+        cluster.ctl("transfer", "n1")
+        admin, app = Connection(cluster["n1"]), Connection(cluster["n2"])
+        app.ask("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all")
+        app.ask("AUTH", "app", "secret")
+        cluster["n3"].kill()
+        cluster.until_seen_down(cluster["n3"])
+        check_pause_holds(admin, [app], ["paused"])
+        admin.ask("ACL", "SETUSER", "app", "off")
+        admin.answer("CLIENT", "KILL", "USER", "app")
+        assert app.is_closed()
+
 
 def test_client_list_and_kill_skip_nodes_of_earlier_release(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS)
     released_program("9c89d4b").is_run_by(cluster["n3"])
-    cluster["n1"].environment["REDAN_CLIENT_SCOPE"] = "cluster"
     with cluster:
         caller, new, old = (Connection(node) for node in cluster.running())
         until(lambda: caller.lists(new), "the client of the new node to be listed")

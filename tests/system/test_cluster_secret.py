@@ -67,7 +67,7 @@ def test_member_with_wrong_cluster_secret_is_rejected_and_rejoins_with_correct_o
             store(leader.client(), f"meanwhile-{number}", "2")
         strayed.read_addresses()
         with strayed.client() as client:
-            assert client.config_set("maxclients", 1000)  # the process is alive
+            assert client.config_get("maxclients")  # the process is alive
             with pytest.raises(redis.RedisError, match=r"CLUSTERDOWN|no leader"):
                 client.get("before-0")
         assert not strayed.has_said("node_ready")

@@ -154,7 +154,9 @@ def list_(call: ServerCall, args: Args) -> Reply | Pending:
         own = _lines(call, args, (session for session in sessions.values() if kind_of(session) == kind))
     else:
         raise RequestError(SYNTAX_ERROR)
-    return ask_others(call, args, lambda replies: _joined([own, *replies])) if covers_cluster(call) else own
+    if not covers_cluster(call, is_repeatable=False):
+        return own
+    return ask_others(call, args, lambda replies: _joined([own, *replies]))
 
 
 def _joined(lists: list[Reply]) -> Verbatim:
@@ -169,7 +171,9 @@ def _in_order_of(ids: list[int], found: Verbatim) -> Verbatim:
 
 def _on_all_nodes(call: ServerCall, args: Args) -> Reply | Pending:
     """Pass on a command that has succeeded here, if it is to cover the cluster."""
-    return ask_others(call, args, lambda replies: first_error(replies) or OK) if covers_cluster(call) else OK
+    if not covers_cluster(call, is_repeatable=True):
+        return OK
+    return ask_others(call, args, lambda replies: first_error(replies) or OK)
 
 
 def _switch(word: bytes) -> bool:
@@ -205,7 +209,8 @@ def pause(call: ServerCall, args: Args) -> Reply | Pending:
     if mode not in (b"WRITE", b"ALL"):
         raise RequestError("CLIENT PAUSE mode must be WRITE or ALL")
     call.service.pause(timeout_ms, mode == b"WRITE")
-    return after_earlier_writes(call, _on_all_nodes(call, args), has_asked_others=covers_cluster(call))
+    has_asked_others = covers_cluster(call, is_repeatable=True)
+    return after_earlier_writes(call, _on_all_nodes(call, args), has_asked_others=has_asked_others)
 
 
 @command("client|reply on_off_skip<ON | OFF | SKIP>", _OPEN, since="3.2.0")

@@ -56,6 +56,10 @@ class KillFilter:
         self.age_min_s: int | None = None
         self.spares_caller = True
 
+    def spares_connections_of(self, caller: Session) -> bool:
+        """Return whether the filter leaves the caller's connections to other nodes open."""
+        return self.address is not None or self.user not in (None, caller.user)
+
     def matches(self, session: Session, caller: Session, now_s: float) -> bool:
         """Return whether a session matches; ``now_s`` is the loop's time."""
         return not (
@@ -89,7 +93,7 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
     has_writes = call.service.earlier_writes.await_sessions(each for each in doomed if each is not call.session)
     names_one = old_form or chosen.id is not None
     if chosen.id is None:
-        is_asking = covers_cluster(call)
+        is_asking = covers_cluster(call, is_repeatable=chosen.spares_connections_of(call.session))
     else:
         is_asking = chosen.id not in call.node.sessions and has_other_nodes(call)
     if not is_asking or (names_one and doomed):

@@ -2,9 +2,10 @@
 
 Guarantees: CONFIG GET answers every name that Redis knows, with a value that is true of this server. CONFIG SET changes
 all settings or none. It accepts whatever CONFIG GET returns, because tools write back what they read, and settings that
-have no meaning here (node/config_names). Settings that must be equal on all nodes are changed by a log entry, and then
-override a node's own values until those change (cluster/changed_settings). Until every member can read that entry, a
-cluster refuses to change the settings that the leader applies for all, because they would change with every leader.
+have no meaning here (node/config_names). Settings are changed by a log entry, and then override a node's own values
+until those change (cluster/changed_settings). Until every member can read that entry, a cluster refuses to change the
+settings that the leader applies for all, because they would change with every leader. What is not stored is passed on
+to the nodes that are up (node/setting_overrides), except the paths of TLS files, which belong to one machine.
 Leaves to the caller: acting on changed settings (``config_changed``).
 Reference: the Redis command pages of CONFIG; texts of redis-server 7.
 """
@@ -22,8 +23,10 @@ from kvservice.keyspace.events import NOTIFY, letters_of, shown
 from kvservice.keyspace.lazy_free import reset_freed_count
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.cluster_wide import SHARED_LEVEL, change_for_cluster, level_needed
+from kvservice.node.commands.other_nodes import NOT_FOR_PEERS, ask_others, covers_cluster
 from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING, WHY
 from kvservice.node.ports import ServerCall
+from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SENT_TO_PEERS, stored_value
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -41,9 +44,8 @@ from kvservice.settings.redis_names import (
     redis_settings,
 )
 from kvservice.settings.values import format_switch, parse_size
-from replication.feature_level import LEVEL_7
+from replication.feature_level import LEVEL_7, LEVEL_8
 
-PERCENTILES: Final = "latency-tracking-info-percentiles"
 TLS_FILES: Final = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file")
 
 OF_THE_CLUSTER: Final = (
@@ -57,8 +59,8 @@ HELP: Final = """
 GET <pattern> [<pattern> ...]
     Return the settings whose names match, and their values.
 SET <name> <value> [<name> <value> ...]
-    Change settings while the node runs: all of them or none. What has to be the same on all nodes, such as maxmemory,
-    is changed for the whole cluster and kept; an empty value lets the settings of each node count again.
+    Change settings while the node runs: all of them or none. All but the TLS files are changed on every node. All but
+    those, loglevel and protected-mode are kept; an empty value lets the settings of each node count again.
 RESETSTAT
     Set the counters of INFO to zero.
 REWRITE
@@ -116,7 +118,7 @@ class _Wanted:
         seen: set[str] = set()
         for name, value in pairs:
             name = OLD_NAMES.get(name, name)
-            is_ended = is_shared and not value and name in DECIDED_BY_LEADER
+            is_ended = not value and name in REDIS_SETTINGS and _is_for_cluster(node, name)
             if name in REDIS_SETTINGS and not is_ended:
                 settings.append((name, value))
                 continue
@@ -139,20 +141,25 @@ class _Wanted:
             change_redis_settings(tried, settings, OLD_LEADERS if has_others and not is_shared else NO_NAMES)
         except ConfigSetError as refused:
             raise RequestError(str(refused)) from refused
-        if is_shared:
-            for name, _value in settings:
-                if name in self.of_cluster:
-                    raise _refusal(name, "duplicate parameter")
-                if name in DECIDED_BY_LEADER:
-                    self.of_cluster[name] = REDIS_SETTINGS[name].write(tried)
+        for name, _value in settings:
+            if name in self.of_cluster:
+                raise _refusal(name, "duplicate parameter")
+            if _is_for_cluster(node, name):
+                self.of_cluster[name] = stored_value(name, tried)
         if any(value and level_needed(name, value) > node.machine.level for name, value in self.of_cluster.items()):
             raise NewerVersionNeeded
         self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
+        self.for_peers = [pair for pair in pairs if pair[0] in SENT_TO_PEERS and pair[0] not in self.of_cluster]
 
     def _read(self, name: str, value: str) -> None:
         if name == PERCENTILES:
-            self._percentiles = _read_percentiles(value)
+            percentiles = _read_percentiles(value)
+            if _is_for_cluster(self._node, name):
+                # To the cluster, an empty value means that it has none.
+                self.of_cluster[name] = " ".join(map(str, percentiles)) or " "
+            else:
+                self._percentiles = percentiles
         elif name in SEARCH_DEFAULTS:
             choice = _read_search_default(name, value)
             if self._node.machine.level >= LEVEL_7:
@@ -169,7 +176,7 @@ class _Wanted:
             raise RequestError(f"Unknown option or number of arguments for CONFIG SET - '{name}'")
 
     def change_node(self) -> Reply:
-        """Change the settings that belong to this node only."""
+        """Change this node's settings, apart from those that the cluster stores."""
         node = self._node
         try:
             changed = change_redis_settings(node.config, self._of_node)
@@ -182,6 +189,16 @@ class _Wanted:
         if changed:
             node.config_changed(changed)
         return OK
+
+
+def _is_for_cluster(node: ThisNode, name: str) -> bool:
+    """Return whether CONFIG SET stores a setting that a node can also have by itself in the cluster."""
+    if name in DECIDED_BY_LEADER:
+        return node.machine.level >= SHARED_LEVEL
+    if node.machine.level < LEVEL_8 or (name not in APPLIED_BY_EACH_NODE and name != PERCENTILES):
+        return False
+    # The node's own value would have no effect beside a stored one.
+    return node.config.client_scope != "node" or name in node.cluster_settings.values
 
 
 def _load_tls(node: ThisNode, config: Config, names: list[str]) -> ClientTls | None:
@@ -290,18 +307,38 @@ def rewrite(_call: ServerCall, _args: Args) -> Reply:
 def set_(call: ServerCall, args: Args) -> Reply | Pending:
     """Changes settings while the node runs.
 
-    It changes all of them or none. Cluster-wide settings go first, through the log.
+    It changes all of them or none. Those for the cluster go first, through the log.
     """
     if len(args) % 2:
         raise RequestError(SYNTAX_ERROR)
     texts = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
     wanted = _Wanted(call.node, [(name.lower(), value) for name, value in zip(texts[::2], texts[1::2], strict=True)])
     if not wanted.of_cluster:
-        return wanted.change_node()
+        return _change_nodes(call, wanted)
     pending = Pending()
 
     def ended(error: RedanError | None) -> None:
-        pending.resolve(wanted.change_node() if error is None else ErrorReply(error))
+        reply = _change_nodes(call, wanted) if error is None else ErrorReply(error)
+        if isinstance(reply, Pending):
+            reply.then(pending.resolve)
+        else:
+            pending.resolve(reply)
 
     change_for_cluster(call.node, wanted.of_cluster, call.service.after, ended)
     return pending
+
+
+def _change_nodes(call: ServerCall, wanted: _Wanted) -> Reply | Pending:
+    """Change the settings that the cluster does not store, here and then on the other nodes."""
+    reply = wanted.change_node()
+    if isinstance(reply, ErrorReply) or not wanted.for_peers or not covers_cluster(call, is_repeatable=True):
+        return reply
+
+    def combine(replies: list[Reply]) -> Reply:
+        # A node of 0.6.0 takes no CONFIG SET from a peer, and is left out like one that is down.
+        errors = [each for each in replies if isinstance(each, ErrorReply) and NOT_FOR_PEERS not in str(each.cause)]
+        return errors[0] if errors else OK
+
+    return ask_others(
+        call, [b"CONFIG", b"SET", *(_encode(text) for pair in wanted.for_peers for text in pair)], combine
+    )

@@ -1,7 +1,7 @@
-"""Lets CLIENT LIST, KILL, UNBLOCK, PAUSE and UNPAUSE reach the clients of other nodes.
+"""Lets CLIENT LIST, KILL, UNBLOCK, PAUSE and UNPAUSE, and CONFIG SET, reach other nodes.
 
-A command that names a client by its id always looks for it in the whole cluster. The others cover all nodes if
-``client_scope`` is ``cluster``. The caller's node has checked the permissions, and asks the other members of its shard
+A command that names a client by its id always looks for it in the whole cluster. For the others, ``client_scope``
+decides. The caller's node has checked the permissions, and asks the other members of its shard
 (cluster/client_requests) and one node of each other shard, which asks its own members.
 
 Guarantees: the replies of other nodes come within ``WAIT_SECONDS``. Nodes that are known to be down, and those of
@@ -15,12 +15,14 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import OutcomeUnknownError
+from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, Plane
 from replication.feature_level import LEVEL_5
 
 ASK_SHARD: Final = b"REDAN.CLIENTS"
+NOT_FOR_PEERS: Final = "this command does not run for another node"
 MEMBER_SECONDS: Final = 1.0
 """How long the members of a shard have to answer."""
 WAIT_SECONDS: Final = MEMBER_SECONDS + 0.5
@@ -38,9 +40,16 @@ def has_other_nodes(call: ServerCall) -> bool:
     return not call.session.is_for_peer and (len(call.node.group.members()) > 1 or bool(_other_shards(call)))
 
 
-def covers_cluster(call: ServerCall) -> bool:
-    """Return whether a command that names no client id applies to other nodes too."""
-    return call.node.config.client_scope == "cluster" and has_other_nodes(call)
+def covers_cluster(call: ServerCall, *, is_repeatable: bool) -> bool:
+    """Return whether a command that names no client id applies to other nodes too.
+
+    A Redis Cluster client sends a command to every node. ``is_repeatable`` is False if it would then list clients
+    several times, or close its own connections to the other nodes.
+    """
+    scope = call.node.config.client_scope
+    if scope == "auto" and not is_repeatable and is_clustered(call.node, call.session):
+        return False
+    return scope != "node" and has_other_nodes(call)
 
 
 def _other_shards(call: ServerCall) -> list[int]:
@@ -50,7 +59,7 @@ def _other_shards(call: ServerCall) -> list[int]:
 
 
 def ask_others(call: ServerCall, args: Args, combine: Callable[[list[Reply]], Reply]) -> Pending:
-    """Run a CLIENT command on all other nodes. ``combine`` gets their replies, and an error for each silent one."""
+    """Run a command on all other nodes. ``combine`` gets their replies, and an error for each silent one."""
     pending, replies = Pending(), list[Reply]()
     missing = {call.node.shard_map.number, *_other_shards(call)}
 
@@ -99,7 +108,7 @@ def after_earlier_writes(call: ServerCall, reply: Reply | Pending, *, has_asked_
 
 def no_answer(who: str) -> ErrorReply:
     """Return what stands for the reply of a node or shard that has not answered."""
-    return ErrorReply(OutcomeUnknownError(f"{who} did not answer, so the command may not have reached its clients"))
+    return ErrorReply(OutcomeUnknownError(f"{who} did not answer, so the command may not have reached it"))
 
 
 def first_error(replies: list[Reply]) -> ErrorReply | None:
@@ -114,7 +123,7 @@ def total(replies: list[Reply]) -> int:
 
 @command.internal(ASK_SHARD, -3, "stale", level=5)
 def ask_this_shard(call: ServerCall, args: Args) -> Pending:
-    """Run a CLIENT command on all members of this shard, for a node of another shard, and return their replies."""
+    """Run a command on all members of this shard, for a node of another shard, and return their replies."""
     pending = Pending()
     call.node.members.ask(args[1:], True, pending.resolve)
     return pending

@@ -136,7 +136,8 @@ def test_monitor_connecting_between_two_batched_scripts_sees_the_second(new_node
 
 
 def test_slowlog_names_client_of_each_batched_script(new_node):
-    node = new_node()
+    # Through the log, CONFIG SET would take effect after the first script.
+    node = new_node(client_scope="node")
     clients = {name: node.connect() for name in (b"a", b"b", b"c")}
     for name, client in clients.items():
         client.connection.name, client.connection.address = name, "127.0.0.1:1"

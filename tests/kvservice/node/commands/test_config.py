@@ -42,7 +42,7 @@ def test_config_get_supports_every_setting_that_common_tools_use(name: str) -> N
 @pytest.mark.parametrize("name", sorted(FIXED))
 def test_config_set_of_immutable_setting_accepts_only_its_current_value(name: str) -> None:
     caller = Caller()
-    assert caller.answer([b"CONFIG", b"SET", name.encode(), FIXED[name].encode()]) == caller.say("CONFIG SET timeout 0")
+    assert caller.answer([b"CONFIG", b"SET", name.encode(), FIXED[name].encode()]) == OK
     reason = WHY.get(name, "can't set immutable config")
     refused = f"-ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
     assert caller.text(f"CONFIG SET {name} another-value") == refused
@@ -221,6 +221,7 @@ def test_config_set_replicates_cluster_wide_settings_in_one_log_entry() -> None:
     [[entry]] = caller.service.asked
     assert set(zip(entry[1::2], entry[2::2], strict=True)) == {
         (b"maxmemory", b"2097152"), (b"maxmemory-policy", b"allkeys-lru"), (b"hash-max-listpack-entries", b"1024"),
+        (b"timeout", b"7"),
     }  # fmt: skip
     assert caller.node.config.timeout == 7
     told = caller.map("CONFIG GET maxmemory hash-max-listpack-entries hash-max-ziplist-entries")
