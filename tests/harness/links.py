@@ -24,6 +24,8 @@ from types import TracebackType
 from typing import Any, Final, Protocol
 
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, SECRET, ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S
@@ -163,6 +165,10 @@ class NamespaceNode(ClusterNode):
         """Return a connected socket with a timeout, made in the namespace of the node."""
         with inside(self._namespace):
             return super().connect(plane)
+
+    def client(self) -> redis.Redis:
+        """Return a Redis client that never retries a command, for a thread whose namespace reaches the node."""
+        return redis.Redis(*self.addresses["resp"], socket_timeout=TIMEOUT_S, retry=Retry(NoBackoff(), 0))
 
 
 class NamespaceCluster(ClusterProcesses):

@@ -59,6 +59,10 @@ class NodeProcess:
         assert self._process is not None
         return self._process.pid
 
+    def add_options(self, *options: str) -> None:
+        """Give the node more options from its next start on. They override earlier ones."""
+        self._options += options
+
     def start(self) -> NodeProcess:
         """Start the node and wait until it is ready; raises RuntimeError with its log if it exits first."""
         self.launch()

@@ -7,7 +7,9 @@ from contextlib import ExitStack
 import grpc
 import pytest
 
+from kvservice.cli.local_cluster import LocalCluster
 from kvservice.process.server import EXIT_USAGE
+from kvservice.settings.config import Config
 from redan.raft.v1 import raft_pb2
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import NO_SECRET, SECRET, ClusterProcesses
@@ -175,3 +177,17 @@ def test_node_without_a_secret_adds_members_only_on_its_own_machine(tmp_path, li
         own = ("--name", "n3", "--peer-addr", f"{links.address('n1')}:7411")
         with NodeProcess(tmp_path, *own, "--join", node.peer_address):
             pass
+
+
+def test_local_cluster_keeps_a_private_secret_of_its_own_unless_the_settings_decide(tmp_path):
+    cluster = LocalCluster(tmp_path, 1)
+    try:
+        for decided in ({"cluster_secret": SECRET[1]}, {"cluster_secret": ""}, {"cluster_secret_optional": True}):
+            assert cluster.secret_flags(Config(**decided)) == []
+        path = tmp_path / "cluster-secret"
+        assert cluster.secret_flags(Config()) == ["--cluster-secret-file", str(path)]
+        secret = path.read_text()
+        cluster.secret_flags(Config())
+        assert (path.read_text(), path.stat().st_mode & 0o777) == (secret, 0o600)
+    finally:
+        cluster.stop()

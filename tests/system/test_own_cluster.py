@@ -140,6 +140,7 @@ def test_first_node_waits_for_members_on_other_machines_and_believes_only_those_
         first.add_options("--cluster-secret-optional", "no")
         first.launch()
         first.wait_for_events("quarantine_begun" if has_secret else "peer_refused")
+        first.wait_for_events("cluster_entered")
         assert ways_of_entering(first) == ["comes back without its data" if has_secret else "founded it"]
         assert not first.has_said("cluster_mistaken")
 
