@@ -61,8 +61,6 @@ def assert_cluster_clients_are_sent_to_the_tls_port(pods):
     first, second = pods.pods
     with shop_at(pods, first) as shop:
         options = shop.connection_pool.connection_kwargs
-        ranges = shop.execute_command("CLUSTER", "SLOTS")
-    assert {tuple(master[:2]) for _, _, master in ranges} == {(pods.name_of(pod).encode(), 6391) for pod in pods.pods}
     addresses = {pods.name_of(pod): pod.address for pod in pods.pods}
     kept = (
         "username",
@@ -80,6 +78,8 @@ def assert_cluster_clients_are_sent_to_the_tls_port(pods):
         address_remap=lambda to: (addresses.get(to[0], to[0]), to[1]),
         **{name: options[name] for name in kept},
     ) as client:
+        masters = {tuple(each["primary"]) for each in client.cluster_slots().values()}
+        assert masters == {(pods.name_of(pod), 6391) for pod in pods.pods}
         assert [client.get(key).decode() for key in KEYS] == KEYS
         assert len({client.get_node_from_key(key).host for key in KEYS}) == 2
 

@@ -90,7 +90,12 @@ def settings_shown(example: Path, secrets_in: str, folder: Path) -> list[str]:
         quote = shown[name][1][:1]
         shown[name] = (shown[name][0], f"{quote}{secret}{quote}")
         del shown[name[: -len("_file")]]
-    return [f"{name}{between}{value}" for name, (between, value) in shown.items() if name not in REMOVED]
+    return [f"{name}{between}{value}" for name, (between, value) in shown.items() if not is_removed(name, value)]
+
+
+def is_removed(name: str, value: str) -> bool:
+    """Return whether the changelog lists a setting as removed, or this value of it, as in `setting = value`."""
+    return bool({name, "{} = {}".format(name.removeprefix("REDAN_").lower(), value.strip('"'))} & REMOVED)
 
 
 def help_of(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:

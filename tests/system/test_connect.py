@@ -55,7 +55,7 @@ COMMANDS: Final = {
 """By the libraries that a program has. A client is named after its library, with a variant after a slash.
 Lettuce-6 is the version that Spring Session brings."""
 SENTINEL_CLIENTS: Final = [f"{library}/sentinel" for library in ("redis-py", "ioredis", "go-redis", "Lettuce")]
-CLUSTER_CLIENTS: Final = ["Lettuce/cluster", "Lettuce-6/cluster", "phpredis/cluster", "valkey-glide/cluster", "rueidis"]
+CLUSTER_CLIENTS: Final = ["Lettuce/cluster", "Lettuce-6/cluster", "phpredis/cluster", "valkey-glide/cluster"]
 
 
 @pytest.fixture
@@ -284,7 +284,7 @@ def test_client_libraries_fail_over_when_leader_is_partitioned_from_its_peers(
     """With -s, this prints each client's time without service."""
     if not (which("haproxy") and has_namespaces()):
         pytest.skip("needs HAProxy, and root for network namespaces")
-    names = [*table(), *SENTINEL_CLIENTS] if cluster_enabled == "no" else CLUSTER_CLIENTS
+    names = [*table(), *SENTINEL_CLIENTS] if cluster_enabled == "no" else [*CLUSTER_CLIENTS, "rueidis"]
     with ReachableCluster(tmp_path, "--cluster-enabled", cluster_enabled, password=PASSWORD) as cluster:
         nodes = cluster.leader_first()
         cluster.addresses = ["127.0.0.1:6379", *("{}:{}".format(*node.addresses["resp"]) for node in nodes)]

@@ -82,7 +82,7 @@ def test_transfer_to_a_follower_that_is_behind_is_obeyed_and_it_is_ready_once_it
 )
 def test_no_slowed_write_is_applied_after_the_command_that_stops_its_client(tmp_path, stop, scope):
     # Flow control waits for the faster follower only. The other one must keep its clients however far it falls behind.
-    options = ("--client-scope", scope, "--cluster-enabled", "never", "--cut-off-after-ms", "0")
+    options = ("--client-scope", scope, "--cut-off-after-ms", "0")
     with ClusterProcesses(tmp_path, 3, *options) as cluster, ExitStack() as stack:
         leader, followers = cluster.leader(), cluster.followers()
         reader = leader.client()
