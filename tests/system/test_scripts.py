@@ -159,3 +159,21 @@ def test_deeply_nested_script_reply_through_follower_crashes_no_node(tmp_path: P
                 assert reply.startswith(b"*2" if levels == b"200" else b"-UNKNOWN the command was executed"), reply[:80]
             assert connection.send([[b"GET", b"runs"]]) == [b"$1\r\n%d\r\n" % count]
         assert len(cluster.running()) == 3
+
+
+def test_library_variable_counts_the_calls_through_all_nodes_until_the_leader_changes(
+    cluster: ClusterProcesses,
+) -> None:
+    first = cluster.leader()
+    first.client().function_load(
+        "#!lua name=ids\nlocal last = 0\n"
+        "redis.register_function('next_id', function() last = last + 1 return last end)\n"
+        "redis.register_function{function_name='last_id', callback=function() return last end, flags={'no-writes'}}"
+    )
+    for leader in (first, cluster.followers()[0], first):
+        if leader is not cluster.leader():
+            cluster.ctl("transfer", leader.name, at=leader)
+        clients: list[Any] = [node.client() for node in cluster.running()]
+        assert [client.fcall("next_id", 0) for client in clients] == [1, 2, 3]
+        assert clients[0].pipeline().fcall("next_id", 0).fcall("next_id", 0).execute() == [4, 5]
+        assert [client.fcall_ro("last_id", 0) for client in clients] == [5, 5, 5]
