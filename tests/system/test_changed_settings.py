@@ -21,7 +21,7 @@ SPECIAL = {
     "maxmemory-policy": ("allkeys-lru", "noeviction"),
     "notify-keyspace-events": ("xE", "lK"),
     "search-default-dialect": ("2", "3"),
-    "search-default-scorer": ("BM25STD", ""),
+    "search-default-scorer": ("BM25STD", "BM25STD"),  # the only one
 }
 FIRST, SECOND = ({name: SPECIAL.get(name, ("7", "8"))[at] for name in NAMES} for at in (0, 1))
 

@@ -32,7 +32,7 @@ from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
-from kvservice.search.defaults import SEARCH_DEFAULTS, parse_default
+from kvservice.search.defaults import DEFAULT_SCORER, SEARCH_DEFAULTS, default_scorer, parse_default
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.settings.redis_names import (
@@ -46,6 +46,8 @@ from kvservice.settings.redis_names import (
 from kvservice.settings.values import format_switch, parse_size
 from replication.feature_level import LEVEL_7, LEVEL_8
 
+PERCENTILES_MAX: Final = 8
+"""Redis has no bound; this is more than any dashboard shows."""
 TLS_FILES: Final = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file")
 
 OF_THE_CLUSTER: Final = (
@@ -99,6 +101,7 @@ def current_settings(node: ThisNode, session: Session) -> dict[str, str]:
     decided = node.decided_settings()
     shared = {name: decided.get(name, default) for name, default in REPLICATED_ONLY.items()}
     shared[NOTIFY] = shown(shared[NOTIFY])
+    shared[DEFAULT_SCORER] = default_scorer(decided, node.machine.level)
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
     values["maxmemory"] = str(node.budget.maxmemory)
     values["cluster-enabled"] = format_switch(is_clustered(node, session))
@@ -276,8 +279,9 @@ def _read_percentiles(text: str) -> tuple[float, ...]:
         raise _refusal(PERCENTILES, f"{PERCENTILES} parameters should be floating point values") from error
     if not all(0 <= percentile <= 100 for percentile in percentiles):
         raise _refusal(PERCENTILES, f"{PERCENTILES} parameters should sit between [0.0,100.0]")
-    # Redis has no bound; eight percentiles are more than any dashboard shows.
-    return percentiles[:8]
+    if len(percentiles) > PERCENTILES_MAX:
+        raise _refusal(PERCENTILES, f"at most {PERCENTILES_MAX} percentiles are tracked")
+    return percentiles
 
 
 @command("config|resetstat", _ADMIN, since="2.0.0")

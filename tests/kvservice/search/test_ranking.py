@@ -138,6 +138,7 @@ def test_query_with_words_is_ranked_unless_it_has_sortby(query):
     node = IndexedNode(*TEXTS)
     assert keys_found(node, query) == BY_SCORE
     assert keys_found(node, f"{query} SORTBY t") == BY_KEY
+    assert node.say("CONFIG GET search-default-scorer") == {b"search-default-scorer": b"BM25STD"}
 
 
 def test_below_level_8_a_query_is_ranked_only_on_request_as_by_the_members_that_are_not_upgraded():

@@ -91,6 +91,12 @@ def test_config_set_explains_why_it_rejects_a_setting_that_does_more_than_tune_r
     assert caller.node.config.timeout == 0
 
 
+def test_config_set_rejects_more_percentiles_than_are_tracked() -> None:
+    command = [b"CONFIG", b"SET", b"latency-tracking-info-percentiles"]
+    assert Caller().answer([*command, b"1 2 3 4 5 6 7 8"]) == OK
+    assert "at most 8" in str(Caller().answer([*command, b"1 2 3 4 5 6 7 8 9"]))
+
+
 def test_config_set_treats_both_names_of_a_replica_setting_alike() -> None:
     for table in (TUNING, FIXED, WHY):
         for name in [name for name in table if "slave" in name and name != "slaveof"]:
