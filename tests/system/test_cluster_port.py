@@ -168,6 +168,11 @@ def test_cluster_port_of_follower_redirects_every_kind_of_write_to_the_leader(un
     assert leader.client().get("k") == b"old"
 
 
+def test_cluster_port_without_shards_takes_keys_of_several_slots_and_other_databases(unsharded):
+    with on_cluster_port(unsharded.leader()) as client:
+        assert client.say("SELECT 1", "MSET a 1 b 2", "EXISTS a b") == ["+OK", "+OK", ":2"]
+
+
 def test_read_does_not_overtake_a_redirected_write_unless_the_client_has_sent_readonly(unsharded):
     leader, follower = unsharded.leader(), unsharded.followers()[0]
     leader.client().set("k", "old")
