@@ -1,8 +1,7 @@
 # syntax=docker/dockerfile:1
 # Build: docker build -t redan .
-# Run:   docker run --read-only --tmpfs /tmp -p 6379:6379 -p 7400:7400 -v redan:/data \
-#            -e REDAN_REQUIREPASS=… -e REDAN_CLUSTER_SECRET=… redan
-# Without the cluster secret (16 characters or more), any container on the same network can join and read all keys.
+# Run:   docker run --read-only --tmpfs /tmp -p 6379:6379 -p 7400:7400 -v redan:/data -e REDAN_REQUIREPASS=… redan
+# Redis Cluster clients use the port 6390. Containers that form a cluster also need REDAN_CLUSTER_SECRET.
 # Three nodes and Prometheus: compose.yaml. With TLS and users: compose/tls.yaml, compose/users.yaml.
 #
 # The first stage builds Redan, and the second contains only what it needs to run. A node writes only to /data.
@@ -47,12 +46,14 @@ RUN apt-get update \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin redan \
     && install --directory --owner 10001 --group 10001 --mode 0750 /data
 COPY --from=build /opt/redan /opt/redan
+# The cluster port has no host of its own, so that it is never open where REDAN_RESP_ADDR is not.
 ENV PATH=/opt/redan/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     PYTHONSAFEPATH=1 \
     PYTHONUNBUFFERED=1 \
     REDAN_DATA_DIR=/data \
     REDAN_RESP_ADDR=[::]:6379 \
+    REDAN_CLUSTER_ADDR=6390 \
     REDAN_GRPC_ADDR=[::]:7400 \
     REDAN_PEER_ADDR=[::]:7401 \
     REDAN_ADMIN_ADDR=[::]:7402
@@ -68,8 +69,8 @@ LABEL org.opencontainers.image.title="Redan" \
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# The last three are for TLS: REDAN_RESP_TLS_ADDR, REDAN_GRPC_TLS_ADDR and REDAN_ADMIN_TLS_ADDR open them.
-EXPOSE 6379 7400 7401 7402 6380 7443 7444
+# The last four are for TLS: REDAN_RESP_TLS_ADDR and its like for CLUSTER, GRPC and ADMIN open them.
+EXPOSE 6379 6390 7400 7401 7402 6380 6391 7443 7444
 STOPSIGNAL SIGTERM
 # http.client ignores HTTP_PROXY, so the check reaches the node even if the container has a proxy.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \

@@ -6,6 +6,11 @@
 #   REDISCLI_AUTH=$(cat redan-password) redis-cli -p 6380 SET greeting hello      # any node: 6379, 6380, 6381
 #   docker compose exec redan-1 redan ctl status --password-file /run/secrets/password
 #
+# Redis Cluster clients use redan-1:6390, redan-2:6391 and redan-3:6392, and the nodes send them on to these addresses.
+# Containers in this network know the names. For clients on this machine, add to /etc/hosts:
+#
+#   127.0.0.1 redan-1 redan-2 redan-3
+#
 # The console is at http://localhost:7402/. compose/tls.yaml adds TLS, and compose/users.yaml adds users.
 # The ports are published only on 127.0.0.1. `docker compose down` keeps the data, unless you add --volumes.
 
@@ -35,9 +40,6 @@ x-settings: &settings
   REDAN_REQUIREPASS_FILE: /run/secrets/password
   REDAN_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
   REDAN_CLUSTER_NAME: compose
-  # The nodes answer as one standalone Redis server. For Redis Cluster clients, use "yes" and "node".
-  REDAN_CLUSTER_ENABLED: never
-  REDAN_CLIENT_SCOPE: cluster
   REDAN_ADMIN_HOSTS: redan-1,redan-2,redan-3
   REDAN_MAXMEMORY: 512mb
   REDAN_SHUTDOWN_DELAY_SECONDS: "2"
@@ -45,19 +47,19 @@ x-settings: &settings
 services:
   redan-1:
     <<: *node
-    environment: {<<: *settings, REDAN_NAME: redan-1}
+    environment: {<<: *settings, REDAN_NAME: redan-1, REDAN_CLUSTER_ADDR: "6390"}
     volumes: ["redan-1:/data"]
-    ports: ["127.0.0.1:6379:6379", "127.0.0.1:7400:7400", "127.0.0.1:7402:7402"]
+    ports: ["127.0.0.1:6379:6379", "127.0.0.1:6390:6390", "127.0.0.1:7400:7400", "127.0.0.1:7402:7402"]
   redan-2:
     <<: *node
-    environment: {<<: *settings, REDAN_NAME: redan-2}
+    environment: {<<: *settings, REDAN_NAME: redan-2, REDAN_CLUSTER_ADDR: "6391"}
     volumes: ["redan-2:/data"]
-    ports: ["127.0.0.1:6380:6379", "127.0.0.1:7410:7400", "127.0.0.1:7412:7402"]
+    ports: ["127.0.0.1:6380:6379", "127.0.0.1:6391:6391", "127.0.0.1:7410:7400", "127.0.0.1:7412:7402"]
   redan-3:
     <<: *node
-    environment: {<<: *settings, REDAN_NAME: redan-3}
+    environment: {<<: *settings, REDAN_NAME: redan-3, REDAN_CLUSTER_ADDR: "6392"}
     volumes: ["redan-3:/data"]
-    ports: ["127.0.0.1:6381:6379", "127.0.0.1:7420:7400", "127.0.0.1:7422:7402"]
+    ports: ["127.0.0.1:6381:6379", "127.0.0.1:6392:6392", "127.0.0.1:7420:7400", "127.0.0.1:7422:7402"]
   prometheus:
     image: prom/prometheus:v3.5.0
     read_only: true

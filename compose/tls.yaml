@@ -12,11 +12,12 @@
 
 x-tls: &tls
   volumes: ["./redan-tls:/run/secrets/tls:ro"]
-  environment:
+  environment: &settings
     # Only the container itself reaches the ports without TLS, as its health check does.
     REDAN_RESP_ADDR: 127.0.0.1:6379
     REDAN_GRPC_ADDR: 127.0.0.1:7400
     REDAN_ADMIN_ADDR: 127.0.0.1:7402
+    REDAN_CLUSTER_ADDR: ""
     REDAN_RESP_TLS_ADDR: "[::]:6380"
     REDAN_GRPC_TLS_ADDR: "[::]:7443"
     REDAN_ADMIN_TLS_ADDR: "[::]:7444"
@@ -33,13 +34,16 @@ x-tls: &tls
 services:
   redan-1:
     <<: *tls
-    ports: !override ["127.0.0.1:6379:6380", "127.0.0.1:7400:7443", "127.0.0.1:7402:7444"]
+    environment: {<<: *settings, REDAN_CLUSTER_TLS_ADDR: "[::]:6390"}
+    ports: !override ["127.0.0.1:6379:6380", "127.0.0.1:6390:6390", "127.0.0.1:7400:7443", "127.0.0.1:7402:7444"]
   redan-2:
     <<: *tls
-    ports: !override ["127.0.0.1:6380:6380", "127.0.0.1:7410:7443", "127.0.0.1:7412:7444"]
+    environment: {<<: *settings, REDAN_CLUSTER_TLS_ADDR: "[::]:6391"}
+    ports: !override ["127.0.0.1:6380:6380", "127.0.0.1:6391:6391", "127.0.0.1:7410:7443", "127.0.0.1:7412:7444"]
   redan-3:
     <<: *tls
-    ports: !override ["127.0.0.1:6381:6380", "127.0.0.1:7420:7443", "127.0.0.1:7422:7444"]
+    environment: {<<: *settings, REDAN_CLUSTER_TLS_ADDR: "[::]:6392"}
+    ports: !override ["127.0.0.1:6381:6380", "127.0.0.1:6392:6392", "127.0.0.1:7420:7443", "127.0.0.1:7422:7444"]
   prometheus:
     volumes:
       - ./compose/prometheus-tls.yml:/etc/prometheus/prometheus.yml:ro

@@ -80,7 +80,7 @@ def test_helm_chart_rejects_invalid_shard_values(values, words):
     assert (code, words in text) == (1, True), text
 
 
-def test_unsharded_helm_release_has_no_sharding_settings_except_role_label_and_cluster_port():
+def test_unsharded_helm_release_has_no_sharding_settings_except_role_label():
     def texts(value):
         """Yield all keys and values, but not the scripts."""
         if isinstance(value, dict | list):
@@ -90,8 +90,8 @@ def test_unsharded_helm_release_has_no_sharding_settings_except_role_label_and_c
             yield str(value)
 
     objects = manifests("--set", "backup.enabled=true,snapshots.enabled=true,monitoring.podMonitor.enabled=true")
-    found = {(each["kind"], text) for each in objects for text in texts(each) if re.search("shard|639|/role", text)}
-    assert found == {("StatefulSet", "redan/role"), ("NetworkPolicy", "6390")}
+    found = {(each["kind"], text) for each in objects for text in texts(each) if re.search("shard|/role", text)}
+    assert found == {("StatefulSet", "redan/role")}
 
 
 def test_helm_hook_rejects_second_shard_while_a_pod_does_not_listen_on_redis_cluster_port(monkeypatch):
@@ -198,9 +198,7 @@ def test_helm_hooks_scale_release_to_two_shards_and_back_without_losing_keys(tmp
 
         assert pods.execute(*prepare_job()).returncode == 0
         assert hook("pre-upgrade", "shards=2") == (0, "")
-        with redis.RedisCluster(
-            first.address, 6390, password=PASSWORD, address_remap=lambda to: (first.address, to[1])
-        ) as client:
+        with pods.cluster_client(first) as client:
             assert client.get(keys[0]) == keys[0].encode(), "cluster clients can be tried with one shard"
         [second] = pods.scale_shards(2)
         # Helm waits for this before it runs the hook.
@@ -212,11 +210,9 @@ def test_helm_hooks_scale_release_to_two_shards_and_back_without_losing_keys(tmp
         with redis.Redis(second.address, 6390, password=PASSWORD) as client:
             places = {tuple(master[:2]) for _, _, master in client.execute_command("CLUSTER", "SLOTS")}
         assert places == {(pods.name_of(pod).encode(), 6390) for pod in pods.pods}
-        with urllib.request.urlopen(f"http://{second.address}:7402/metrics", timeout=30) as answer:
-            samples = [line for line in answer.read().decode().splitlines() if not line.startswith("#")]
+        samples = [line for line in fetched(second, "/metrics").splitlines() if not line.startswith("#")]
         assert all('shard="1"' in line for line in samples)
-        with urllib.request.urlopen(f"http://{second.address}:7402/v1/cluster", timeout=30) as answer:
-            shown = json.load(answer)["shards"]
+        shown = json.loads(fetched(second, "/v1/cluster"))["shards"]
         assert (shown["own"], shown["shards"][1]["slots"]) == (1, 8192)
         assert "This is shard 0, with 8,192 slots; 2 shards are active." in ctl(pods, "status")
 
@@ -249,22 +245,26 @@ def test_helm_hooks_scale_release_to_two_shards_and_back_without_losing_keys(tmp
         assert first.starts == 1
 
 
+def fetched(pod, path):
+    request = urllib.request.Request(
+        f"http://{pod.address}:7402{path}", headers={"Authorization": f"Bearer {PASSWORD}"}
+    )
+    with urllib.request.urlopen(request, timeout=30) as answer:
+        return answer.read().decode()
+
+
 def assert_no_trace_of_shards(pods):
     [pod] = pods.pods
-    with pytest.raises(ConnectionRefusedError):
-        socket.create_connection((pod.address, 6390), 30)
     shown = [
         ctl(pods, "status"),
         ctl(pods, "status", "-o", "json"),
         pod.log_path.read_text(),
         *pod.client().info("all"),
+        *(fetched(pod, path) for path in ("/metrics", "/v1/cluster", "/v1/members")),
     ]
-    for path in ("/metrics", "/v1/cluster", "/v1/members"):
-        with urllib.request.urlopen(f"http://{pod.address}:7402{path}", timeout=30) as answer:
-            shown.append(answer.read().decode())
     # The name of the test is in the paths, and Redis has a field for shard channels.
     text = "\n".join(shown).replace(str(pods.folder), "").replace("pubsubshard_channels", "")
-    assert re.findall(r".{0,40}(?:shard|outbox|plan_stuck|:6390\b).{0,40}", text, re.IGNORECASE) == []
+    assert re.findall(r".{0,40}(?:shard|outbox|plan_stuck).{0,40}", text, re.IGNORECASE) == []
 
 
 def prepare_job():

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from helm.redan.files import start
-from tests.helm.charts import one
+from tests.helm.charts import one, pod_spec_of
 from tests.helm.pods import PodSet, ctl
 
 DOMAIN = "peers.example"
@@ -56,6 +56,17 @@ def test_helm_pod_considers_data_directory_initialized_only_if_it_has_a_wal_segm
     assert start.has_log(tmp_path)
 
 
+@pytest.mark.parametrize("variable", ["REDAN_CLUSTER_SECRET", "REDAN_CLUSTER_SECRET_FILE"])
+def test_helm_pod_does_without_cluster_secret_only_if_values_disable_it_and_supply_none(variable: str) -> None:
+    def is_optional(values: str) -> bool:
+        (container,) = pod_spec_of(one("StatefulSet", "--set", values))["containers"]
+        return "--cluster-secret-optional" in container["args"]
+
+    assert (is_optional("clusterSecret.enabled=false"), is_optional("auth.enabled=false")) == (True, False)
+    assert start.secret_variables({}) == {"REDAN_CLUSTER_SECRET_OPTIONAL": "yes"}
+    assert start.secret_variables({variable: "from extraEnvFrom"}) == {}
+
+
 @pytest.mark.timeout(600)
 def test_helm_pods_bootstrap_cluster_scale_up_and_survive_volume_loss(tmp_path: Path) -> None:
     options = ("--set", "snapshots.enabled=true")
@@ -64,6 +75,9 @@ def test_helm_pods_bootstrap_cluster_scale_up_and_survive_volume_loss(tmp_path: 
         pods.wait_until_ready()
         assert pods.pods[0].client().set("kept", "yes")
         assert pods.pods[2].client().get("kept") == b"yes"
+        assert pods.pods[2].client().info("cluster") == {"cluster_enabled": 0}
+        with pods.cluster_client(pods.pods[2]) as client:
+            assert (client.get("kept"), client.incr("count")) == (b"yes", 1)
 
         # Run the command of the nightly snapshot CronJob.
         (container,) = one("CronJob", *options)["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]

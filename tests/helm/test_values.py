@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -12,9 +11,22 @@ import pytest
 import yaml
 
 from helm.redan import generate
+from kvservice.settings.config import SETTINGS
 from kvservice.settings.sources import load_config
-from tests.helm.charts import CHART, CI_FILES, HELMS, NAMESPACE, RELEASE, ci_options, node_files, ran, rendered, tool
-from tests.released.releases import HERE, LATEST
+from tests.helm.charts import (
+    CHART,
+    CI_FILES,
+    HELMS,
+    NAMESPACE,
+    RELEASE,
+    ci_options,
+    node_files,
+    ran,
+    released_chart,
+    rendered,
+    reusing_chart,
+    tool,
+)
 
 BOUNDS = ("script_memory_max", "query_buffer_bytes_max", "output_buffer_bytes_max")
 
@@ -51,6 +63,9 @@ def refusal(helm: str, *options: str) -> str:
         ("restore.existingClaim=x", ("restore needs replicaCount=1",)),
         ("restore.toIndex=5", ("need restore.existingClaim",)),
         ("settings.fsync=sometimes", ("fsync", "always")),
+        ("settings.cluster_enabled=auto", ("Set settings.cluster_enabled=no", "first set it to yes")),
+        ("settings.cluster_enabled=Auto", ("Set settings.cluster_enabled=no",)),
+        ("service.respPort=6390", ("service.respPort and service.clusterPort", "another port")),
         ("settings.databases=0", ("databases", "1")),
         ("persistence.retention.whenScaled=Keep", ("whenScaled", "Retain")),
         ("persistence.size=lots", ("size",)),
@@ -81,11 +96,63 @@ def test_helm_chart_rejects_enabling_both_service_monitor_and_pod_monitor(helm: 
 
 @pytest.mark.parametrize("helm", HELMS)
 def test_helm_chart_renders_identically_with_reused_values_of_latest_release(helm: str, tmp_path: Path) -> None:
-    chart = shutil.copytree(CHART, tmp_path / "redan")
-    shutil.copyfile(HERE / LATEST / "chart-values.yaml", chart / "values.yaml")
-    for options in ((), ci_options("tls-only-values.yaml")):
-        again = ran(tool(helm), "template", RELEASE, str(chart), "--namespace", NAMESPACE, *options)
-        assert again == (0, rendered(helm, *options))
+    chart = reusing_chart(tmp_path)
+    for options in ((), ci_options("tls-only-values.yaml"), ci_options("one-node-values.yaml")):
+        assert rendered(helm, *options, chart=chart) == rendered(helm, *options)
+
+
+@pytest.mark.parametrize("helm", HELMS)
+def test_helm_chart_renders_with_every_values_file_of_latest_release(helm: str, tmp_path: Path) -> None:
+    released = released_chart(tmp_path)
+    for file in (released / "values.yaml", *released.glob("ci/*.yaml")):
+        rendered(helm, "--values", str(file))
+
+
+def test_helm_schema_accepts_every_setting_and_choice_of_latest_release(tmp_path: Path) -> None:
+    released, today = (
+        json.loads((chart / "values.schema.json").read_text())["properties"]["settings"]["properties"]
+        for chart in (released_chart(tmp_path), CHART)
+    )
+    assert released.keys() - today.keys() == set()
+    lost = {
+        (name, choice) for name in released for choice in released[name].get("enum", ())
+        if choice not in today[name]["enum"]
+    }  # fmt: skip
+    assert lost == set()
+
+
+@pytest.mark.parametrize(
+    ("written", "expected"),
+    [
+        ("{}", ("no", "auto")),
+        ("{cluster_enabled: never, client_scope: cluster}", ("never", "cluster")),
+        ("{cluster_enabled: no}", ("no", "auto")),
+        ("{cluster_enabled: 'No'}", ("no", "auto")),
+        ("{cluster_enabled: yes, client_scope: node}", ("yes", "node")),
+    ],
+)
+def test_helm_upgrade_accepts_client_settings_of_latest_release(
+    written: str, expected: tuple[str, str], tmp_path: Path
+) -> None:
+    (tmp_path / "values.yaml").write_text(f"settings: {written}")
+    for chart in (CHART, reusing_chart(tmp_path)):
+        files = node_files("--values", str(tmp_path / "values.yaml"), chart=chart)
+        (tmp_path / "redan.toml").write_text(files["redan.toml"])
+        config = load_config({}, {"REDAN_CONFIG": str(tmp_path / "redan.toml")}).config
+        assert (config.cluster_enabled, config.client_scope) == expected
+
+
+def test_helm_passes_every_choice_to_the_node_when_it_is_written_without_quotes(tmp_path: Path) -> None:
+    offered = json.loads((CHART / "values.schema.json").read_text())["properties"]["settings"]["properties"]
+    choices = {name: SETTINGS[name].choices for name in offered if "enum" in offered[name]}
+    assert "tls_auth_clients_user" in choices
+    for number in range(max(map(len, choices.values()))):
+        chosen = {name: words[number % len(words)] for name, words in choices.items()}
+        values = tmp_path / f"values-{number}.yaml"
+        values.write_text("settings:\n" + "".join(f"  {name}: {word}\n" for name, word in chosen.items()))
+        (tmp_path / "redan.toml").write_text(node_files("--values", str(values))["redan.toml"])
+        config = load_config({}, {}, tmp_path / "redan.toml").config
+        assert {name: getattr(config, name) for name in chosen} == chosen
 
 
 def test_generated_helm_values_table_and_schema_are_up_to_date() -> None:
@@ -176,6 +243,7 @@ def test_helm_install_notes_explain_how_to_connect_and_warn_of_unsafe_values() -
     assert "There is no password" in alone
     assert "anyone who can reach the peer port can join" in alone
     assert "can join" not in text
+    assert "Redis Cluster clients use the port 6390" in text
     assert "can join" not in notes("--set", "clusterSecret.enabled=false,peerTls.existingSecret=pems")
     assert "the data is lost when the pod is deleted" in alone
     assert "get secret" not in alone

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
+import redis
 import yaml
 
 from kvservice.settings.config import Config
@@ -75,13 +76,25 @@ def test_compose_nodes_differ_only_in_name_ports_and_volume() -> None:
         (volume,) = left.pop("volumes")
         assert volume["target"] == "/data"
         volumes.add(volume["source"])
+        cluster_port = left["environment"].pop("REDAN_CLUSTER_ADDR")
+        assert {port["target"] for port in service["ports"]} == {6379, int(cluster_port), 7400, ADMIN_PORT}
         ports += left.pop("ports")
         rest.add(json.dumps(left, sort_keys=True))
     assert len(volumes) == 3
     assert len(rest) == 1
     assert len({port["published"] for port in ports}) == len(ports)
     assert {port["host_ip"] for port in ports} == {"127.0.0.1"}
-    assert {port["target"] for port in ports} == {6379, 7400, ADMIN_PORT}
+
+
+@pytest.mark.parametrize(("overlays", "variable"), [((), "REDAN_CLUSTER_ADDR"), (OVERLAYS, "REDAN_CLUSTER_TLS_ADDR")])
+def test_compose_publishes_cluster_ports_under_the_addresses_that_nodes_report(
+    overlays: tuple[str, ...], variable: str
+) -> None:
+    assert f"127.0.0.1 {' '.join(nodes())}\n" in (ROOT / "compose.yaml").read_text()
+    for name in nodes():
+        service = composed(*overlays)["services"][name]
+        port = service["environment"][variable].rpartition(":")[2]
+        assert (port, int(port)) in {(each["published"], each["target"]) for each in service["ports"]}
 
 
 def test_compose_node_settings_are_valid_and_list_all_members() -> None:
@@ -171,7 +184,17 @@ def test_compose_cluster_keeps_serving_after_leader_stops(tmp_path: Path, links:
         for name, container in running.items():
             wait_until(container, partial(found[name].is_healthy, container))
         first, *others = found
-        assert ask(first, "SET", "k", "v1") == "OK"
+        assert "cluster_enabled:0" in ask(first, "INFO", "cluster")
+        cluster_ports = {name: int(service["environment"]["REDAN_CLUSTER_ADDR"]) for name, service in nodes().items()}
+
+        def place_of(reported: tuple[str, int]) -> tuple[str, int]:
+            assert reported in cluster_ports.items()
+            return found[reported[0]].address, reported[1]
+
+        with inside(client):
+            seed = place_of((first, cluster_ports[first]))
+            with redis.RedisCluster(*seed, password=PASSWORD, address_remap=place_of) as cluster:
+                assert cluster.set("k", "v1")
         assert [ask(name, "GET", "k") for name in others] == ["v1", "v1"]
         ctl_status = ("redan", "ctl", "status", "--password-file", "/run/secrets/password")
         wait_until(running[first], lambda: running[first].execute(*ctl_status).returncode == 0)
@@ -204,7 +227,11 @@ def assert_tls_and_users_hold(folder: Path, client: str, node: ComposedNode, con
     assert fetched(client, node.address, ADMIN_PORT, "/livez") == ""
     ctl_status = ("redan", "ctl", "status", "--password-file", "/run/secrets/password")
     wait_until(container, lambda: container.execute(*ctl_status).returncode == 0)
-    assert {port["target"] for port in composed(*OVERLAYS)["services"][node.name]["ports"]} == {6380, 7443, 7444}
+    service = composed(*OVERLAYS)["services"][node.name]
+    cluster_port = service["environment"]["REDAN_CLUSTER_TLS_ADDR"].rpartition(":")[2]
+    assert {port["target"] for port in service["ports"]} == {6380, int(cluster_port), 7443, 7444}
+    assert as_shop("-p", cluster_port, "CLUSTER", "SLOTS").count(f"{node.name}\n{cluster_port}\n") == 1
+    assert "Connection refused" in redis_cli(client, node.address, "-p", "6390", "PING")
 
 
 @pytest.mark.parametrize(("overlays", "port"), [((), ADMIN_PORT), (OVERLAYS, 7444)], ids=["plain", "tls and users"])

@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Final
 
 import pytest
+import redis
 
-from tests.harness.links import NamespaceLinks, has_namespaces
+from tests.harness.links import NamespaceLinks, has_namespaces, inside
 from tests.helm.charts import NAMESPACE, RELEASE
 from tests.image.containers import Container, Mount, Security, answers, built_image, redis_cli, wait_until
 from tests.image.pods import PASSWORD, Pod
@@ -79,7 +80,8 @@ def test_docker_image_declares_user_entrypoint_stop_signal_volume_and_ports() ->
     assert (config["Entrypoint"], config["Cmd"]) == (["env", "--block-signal=TERM", "redan"], ["serve"])
     assert config["StopSignal"] == "SIGTERM"
     assert config["Volumes"] == {"/data": {}}
-    assert set(config["ExposedPorts"]) == {f"{port}/tcp" for port in (6379, 7400, 7401, 7402, 6380, 7443, 7444)}
+    ports = (6379, 6390, 7400, 7401, 7402, 6380, 6391, 7443, 7444)
+    assert set(config["ExposedPorts"]) == {f"{port}/tcp" for port in ports}
 
 
 def test_docker_image_labels_match_project_metadata_and_base_image() -> None:
@@ -127,8 +129,31 @@ def test_docker_image_user_can_write_only_to_data_volume() -> None:
 def test_docker_container_without_password_denies_external_clients(tmp_path: Path, links: NamespaceLinks) -> None:
     with of_docker(tmp_path, links, **BEHIND_A_PROXY) as container:
         wait_until(container, lambda: is_healthy(container))
-        answer = redis_cli(links.namespace("client"), links.address(POD), "PING")
-        assert "DENIED Redis is running in protected mode" in answer
+        for port in ("6379", "6390"):
+            answer = redis_cli(links.namespace("client"), links.address(POD), "-p", port, "PING")
+            assert "DENIED Redis is running in protected mode" in answer
+
+
+def test_docker_container_serves_standalone_and_cluster_clients_with_only_a_password(
+    tmp_path: Path, links: NamespaceLinks
+) -> None:
+    ask = partial(redis_cli, links.namespace("client"), links.address(POD), password=PASSWORD)
+    with of_docker(tmp_path, links, REDAN_REQUIREPASS=PASSWORD) as container:
+        wait_until(container, lambda: ask("SET", "k", "v") == "OK")
+        assert "cluster_enabled:0" in ask("INFO", "cluster")
+        with (
+            inside(links.namespace("client")),
+            redis.RedisCluster(links.address(POD), 6390, password=PASSWORD) as client,
+        ):
+            assert client.get("k") == b"v"
+
+
+def test_docker_container_keeps_cluster_port_on_loopback_with_its_redis_port(
+    tmp_path: Path, links: NamespaceLinks
+) -> None:
+    with of_docker(tmp_path, links, REDAN_RESP_ADDR="127.0.0.1:6379") as container:
+        wait_until(container, lambda: redis_cli(links.namespace(POD), "127.0.0.1", "-p", "6390", "PING") == "PONG")
+        assert "Connection refused" in redis_cli(links.namespace("client"), links.address(POD), "-p", "6390", "PING")
 
 
 @pytest.mark.parametrize("recipe", docker_runs())
@@ -146,7 +171,7 @@ def test_node_without_cluster_secret_cannot_join_documented_docker_container(
         wait_until(container, lambda: ask("SET", "k", "private") == "OK")
         with of_docker(tmp_path / "neighbour", links, "client", REDAN_NAME="n2", **joining) as neighbour:
             assert neighbour.wait() == 2
-            assert "it has no cluster secret, and this node has one" in neighbour.log()
+            assert "cluster_secret" in neighbour.log()
 
 
 def test_docker_container_restart_keeps_acknowledged_writes(tmp_path: Path, links: NamespaceLinks) -> None:

@@ -17,6 +17,7 @@ from tests.kubernetes.namespace import ROOT
 from tests.kubernetes.steps import RELEASED, STEPS
 
 HOME = ROOT / "build" / "kubernetes"
+UPGRADES = {"upgrade", "upgrade-with-file"}
 
 
 def parse_arguments(words: list[str]) -> argparse.Namespace:
@@ -36,8 +37,8 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
         parser.error(f"--kubeconfig: {arguments.kubeconfig} is not a file")
     elif ":" not in (arguments.image or ""):
         parser.error("--kubeconfig needs --image NAME:TAG, an image that the cluster has or can pull")
-    elif "upgrade" in arguments.steps and ":" not in (arguments.released_image or ""):
-        parser.error("the step upgrade needs --released-image NAME:TAG; give it, or name the other steps")
+    elif UPGRADES & {*arguments.steps} and ":" not in (arguments.released_image or ""):
+        parser.error("an upgrade needs --released-image NAME:TAG; give it, or name the other steps")
     return arguments
 
 
@@ -60,7 +61,7 @@ def image_archive(tag: str, *commit: str) -> Path:
 def run_in_new_cluster(steps: list[str]) -> None:
     """Replace this process by one that starts a cluster, runs the drill in it, and takes it down."""
     tag = sources.digest()[:12]
-    archives = [image_archive(tag), *([image_archive(RELEASED, RELEASED)] if "upgrade" in steps else [])]
+    archives = [image_archive(tag), *([image_archive(RELEASED, RELEASED)] if UPGRADES & {*steps} else [])]
     drill = [sys.executable, "-m", "tests.kubernetes", *steps, f"--kubeconfig={HOME}/state/kubeconfig"]
     drill += [f"--image=redan:{tag}", f"--released-image=redan:{RELEASED}"]
     cluster = Path(__file__).with_name("cluster")

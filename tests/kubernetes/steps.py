@@ -9,7 +9,7 @@ import time
 
 from tests.kubernetes.drill import Drill
 from tests.kubernetes.namespace import ROOT, SECONDS_MAX, expect, wait_until
-from tests.kubernetes.release import NODES, QUICK, Release, documented, image_values, is_ready
+from tests.kubernetes.release import NODES, QUICK, WAIT, Release, documented, image_values, is_ready
 
 RELEASED = "9250549"
 STEPS = {}
@@ -312,15 +312,34 @@ def restore(drill: Drill) -> None:
     drill.delete_namespaces()
 
 
-@step
-def upgrade(drill: Drill) -> None:
+def install_released(drill: Drill) -> Release:
     drill.delete_namespaces()
     release = drill.new_release()
     unpack = f"git -C {shlex.quote(str(ROOT))} archive --prefix released/ {RELEASED} helm/redan | tar --extract"
     release.namespace.run(unpack)
     release.install(drill.released_image, 3, "released/helm/redan")
+    return release
+
+
+@step
+def upgrade(drill: Drill) -> None:
+    release = install_released(drill)
     with drill.under_writes(f"upgrade the chart and the image from {RELEASED}"):
         release.upgrade(image_values(drill.image))
+        release.wait_until_healthy(3)
+    with drill.under_writes("helm test"):
+        release.namespace.run("helm test keys")
+
+
+@step
+def upgrade_with_file(drill: Drill) -> None:
+    release = install_released(drill)
+    release.namespace.run("helm get values keys --all --output yaml >values.yaml")
+    command = f"helm upgrade keys helm/redan --values values.yaml {image_values(drill.image)} {WAIT}"
+    with drill.under_writes(f"upgrade from {RELEASED} with a file of all its values; a removed one is refused"):
+        refused = release.namespace.attempt(f"{command} --set settings.cluster_enabled=auto")
+        expect("Set settings.cluster_enabled=no" in refused.stderr, f"auto was not refused: {refused.stderr}")
+        release.namespace.run(command)
         release.wait_until_healthy(3)
     with drill.under_writes("helm test"):
         release.namespace.run("helm test keys")

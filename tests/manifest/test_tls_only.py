@@ -5,6 +5,7 @@ This is a single test because its steps share three nodes.
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import socket
@@ -51,18 +52,18 @@ def wait_for_login(client: redis.Redis) -> None:
             time.sleep(0.5)
 
 
-def status_of(pod: Pod, context: ssl.SSLContext, server_name: str, host: str, path: str) -> int:
+def status_of(pod: Pod, context: ssl.SSLContext, server_name: str, host: str, path: str, **headers: str) -> int:
     with closing(http.client.HTTPConnection(host, 7444)) as connection:
         connection.sock = context.wrap_socket(
             socket.create_connection((pod.address, 7444), 30), server_hostname=server_name
         )
-        connection.request("GET", path)
+        connection.request("GET", path, headers=headers)
         with connection.getresponse() as response:
             return response.status
 
 
 def assert_only_tls_is_offered(pods: PodSet) -> None:
-    for port in (6379, 7400, 7402):
+    for port in (6379, 6390, 7400, 7402):
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((pods.pods[0].address, port), 30)
 
@@ -80,9 +81,11 @@ def assert_monitor_and_console_get_in(pods: PodSet, namespace: Namespace) -> Non
     (pods.folder / "monitor.pem").write_bytes(b"".join(own))
     context.load_cert_chain(pods.folder / "monitor.pem")
     assert status_of(pod, context, tls["serverName"], pod.address, endpoint["path"]) == 200
+    assert status_of(pod, context, pods.domain, pods.domain, "/v1/cluster") == 401
+    login = {"Authorization": "Basic " + base64.b64encode(b"operator:operator-password").decode()}
     for name in ("keys-redan-admin", "keys-redan-admin.shop.svc", pods.domain, pods.name_of(pod), "keys.example.com"):
-        assert status_of(pod, context, name, name, "/v1/cluster") == 200
-    assert status_of(pod, context, tls["serverName"], "other.example.com", "/v1/cluster") == 421
+        assert status_of(pod, context, name, name, "/v1/cluster", **login) == 200
+    assert status_of(pod, context, tls["serverName"], "other.example.com", "/v1/cluster", **login) == 421
 
 
 def assert_users_follow_their_secret(pods: PodSet, namespace: Namespace) -> None:
