@@ -1,7 +1,8 @@
-"""The settings that are equal on all nodes, by their Redis names, and how a node changes them for its cluster.
+"""The settings that the cluster can store, by their Redis names, and how a node changes them for its cluster.
 
-The leader applies some of them for all, and goes by its own settings while the cluster has no value. The others decide
-what an entry does or a query answers, so only the cluster's value counts (state_machine/tables/cluster_settings).
+The leader applies some of them for all, and each node applies some for itself. They go by their own settings while the
+cluster has no value. The others decide what an entry does or a query answers, so only the cluster's value counts
+(state_machine/tables/cluster_settings).
 """
 
 from __future__ import annotations
@@ -10,11 +11,11 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from kvservice.commands.internal.settings import CHANGE
+from kvservice.commands.internal.settings import CHANGE, ONLY_STORED
 from kvservice.errors import RedanError
 from kvservice.keyspace.events import NOTIFY, letters_of
 from kvservice.node.config_names import DECIDED_BY_LEADER, REPLICATED_ONLY
-from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES
+from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, fields_of, stored_value
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.search.defaults import SEARCH_DEFAULTS, parse_default
@@ -23,8 +24,8 @@ from replication.feature_level import LEVEL_3, LEVEL_7, LEVEL_8
 
 CLUSTER_WIDE: Final[Mapping[str, str]] = {
     name: name.replace("-", "_") for name in sorted({*DECIDED_BY_LEADER, *REPLICATED_ONLY})
-}
-"""Each setting with its field of ``Config``."""
+} | {name: fields_of(name)[0] for name in sorted(APPLIED_BY_EACH_NODE)}
+"""Each setting with its field of ``Config``, or the first of several."""
 SHARED_LEVEL: Final = 2
 """The feature level from which cluster-wide settings are part of the replicated state."""
 POLL_SECONDS: Final = 0.002
@@ -34,10 +35,14 @@ POLLS_MAX: Final = 500
 
 def given_values(config: Config) -> dict[str, str | None]:
     """Return each setting as the cluster would store it; None if no flag, variable or file has given it."""
-    return {
-        name: _stored(name, getattr(config, field)) if field in config.model_fields_set else None
-        for name, field in CLUSTER_WIDE.items()
-    }
+    return {name: _given(name, config) for name in CLUSTER_WIDE}
+
+
+def _given(name: str, config: Config) -> str | None:
+    if name in APPLIED_BY_EACH_NODE:
+        return None if config.model_fields_set.isdisjoint(fields_of(name)) else stored_value(name, config)
+    field = CLUSTER_WIDE[name]
+    return _stored(name, getattr(config, field)) if field in config.model_fields_set else None
 
 
 def _stored(name: str, value: object) -> str:
@@ -56,10 +61,11 @@ def level_needed(name: str, value: str) -> int:
     return LEVEL_3 if (name, value) == ("busy-reply-threshold", "0") else SHARED_LEVEL
 
 
-def has_values(node: ThisNode, values: Mapping[str, str]) -> bool:
-    """Return whether these are the cluster's values, as far as this node has applied the log."""
+def has_values(node: ThisNode, values: Mapping[str, str], *, stores_all: bool = False) -> bool:
+    """Return whether ``change_for_cluster`` has taken effect, as far as this node has applied the log."""
     here = node.cluster_settings.values
-    return all(here.get(name, "") == value for name, value in values.items())
+    skipped = set() if stores_all else APPLIED_BY_EACH_NODE - here.keys()
+    return all(here.get(name, "") == value for name, value in values.items() if name not in skipped)
 
 
 def change_for_cluster(
@@ -67,22 +73,37 @@ def change_for_cluster(
     values: Mapping[str, str],
     after: Callable[[float, Callable[[], None]], object],
     then: Callable[[RedanError | None], None],
+    *,
+    stores_all: bool = False,
 ) -> None:
     """Change valid settings through the log; an empty value removes the cluster's.
 
+    A setting that may differ between nodes only replaces a value that the cluster has, unless ``stores_all``.
     ``then`` gets the error, or None once this node has the values or somebody has changed them again.
     """
+    replacing = {} if stores_all else {name: values[name] for name in values if name in APPLIED_BY_EACH_NODE}
+    storing = {name: values[name] for name in values if name not in replacing}
+    commands = [
+        [CHANGE, *(text.encode() for pair in part.items() for text in pair), *option]
+        for part, option in ((storing, []), (replacing, [ONLY_STORED]))
+        if part
+    ]
+    found: list[Reply] = []
 
     def answered(replies: list[Reply]) -> None:
-        if isinstance(replies[0], ErrorReply):
-            then(replies[0].cause)
+        found.append(replies[0])
+        if len(found) < len(commands):
+            return
+        if errors := [reply.cause for reply in found if isinstance(reply, ErrorReply)]:
+            then(errors[0])
         else:
             settle(POLLS_MAX)
 
     def settle(polls_left: int) -> None:
-        if polls_left and not has_values(node, values):
+        if polls_left and not has_values(node, values, stores_all=stores_all):
             after(POLL_SECONDS, partial(settle, polls_left - 1))
         else:
             then(None)
 
-    node.shards.change_shared([CHANGE, *(text.encode() for pair in values.items() for text in pair)], answered)
+    for command in commands:
+        node.shards.change_shared(command, answered)

@@ -96,6 +96,26 @@ def test_timeout_that_is_set_on_one_node_closes_idle_clients_of_another(tmp_path
 
 
 @pytest.mark.slow
+def test_changed_flag_replaces_config_set_and_otherwise_stays_with_its_node(tmp_path):
+    with ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster:
+        cluster.until_settled()
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        config_set(leader, {"timeout": "500"})
+        restart(follower, {"timeout": "600", "maxclients": "700"})
+        follower.wait_for_events("settings_applied")
+        until_all_have(cluster.running(), {"timeout": "600"})
+        assert has(follower, {"maxclients": "700"})
+        assert not has(leader, {"maxclients": "700"})
+
+        config_set(leader, {"timeout": "800"})
+        restart(follower, {"timeout": "600", "maxclients": "700"})
+        follower.client().delete("x")
+        assert has(follower, {"timeout": "800"})
+        restart(follower, {})
+        until_all_have(cluster.running(), {"timeout": "0"})
+
+
+@pytest.mark.slow
 def test_log_level_can_be_changed_without_a_leader(tmp_path):
     with ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster:
         cluster.until_settled()
@@ -154,6 +174,7 @@ def test_config_set_leaves_out_a_member_of_the_last_release_and_is_stored_after_
         assert has(one, CHANGED)
         assert has(other, CHANGED)
         assert has(old, {"timeout": "0"})
+        config_set(one, {"loglevel": "notice"})  # until_settled reads the logs
         assert old.stop() == 0
         TODAY.is_run_by(old)
         old.start()

@@ -1,7 +1,7 @@
 """The internal commands that change cluster-wide settings, and what the default of ``maxmemory`` follows.
 
-In the log: REDAN.SETTINGS <name> <value> …; an empty value unsets the setting. REDAN.VOTER.MEMORY <name> <bytes> …
-replaces state_machine/tables/voter_memory.
+In the log: REDAN.SETTINGS <name> <value> … [XX]; an empty value unsets the setting, and XX skips the names that have no
+value. REDAN.VOTER.MEMORY <name> <bytes> … replaces state_machine/tables/voter_memory.
 
 Leaves to the caller: validating names and values (node/commands/config).
 """
@@ -15,10 +15,12 @@ from kvservice.commands.internal.shared_state import change_settings, check_is_h
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
 from replication.feature_level import LEVEL_8
 
 CHANGE: Final = b"REDAN.SETTINGS"
+ONLY_STORED: Final = b"XX"
 VOTER_MEMORY: Final = b"REDAN.VOTER.MEMORY"
 
 command = CommandGroup()
@@ -27,7 +29,12 @@ command = CommandGroup()
 @command.internal(CHANGE, -3, "write", level=2)
 def _change(context: Context, args: Args) -> Reply:
     check_is_home(context)
-    change_settings(context, args[1:])
+    words = args[1:]
+    if len(words) % 2 and words[-1] == ONLY_STORED and context.tables.level >= LEVEL_8:
+        stored = context.tables.of(ClusterSettings).values
+        pairs = zip(words[:-1:2], words[1::2], strict=True)
+        words = [word for pair in pairs if pair[0].decode() in stored for word in pair]
+    change_settings(context, words)
     note_change(context)
     return OK
 

@@ -328,7 +328,7 @@ def set_(call: ServerCall, args: Args) -> Reply | Pending:
         else:
             pending.resolve(reply)
 
-    change_for_cluster(call.node, wanted.of_cluster, call.service.after, ended)
+    change_for_cluster(call.node, wanted.of_cluster, call.service.after, ended, stores_all=True)
     return pending
 
 

@@ -21,7 +21,7 @@ from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
 from replication.core.membership import Configuration
 from replication.errors import NotLeading
-from replication.feature_level import LEVEL_6, LEVEL_7
+from replication.feature_level import LEVEL_6, LEVEL_7, LEVEL_8
 from tests.kvservice.fake_node import FakeNode
 
 OLD = {"maxmemory-policy": "allkeys-lru"}
@@ -117,3 +117,12 @@ def test_changed_setting_waits_for_its_feature_level_and_delays_no_other(directo
     node.machine.tables.of(FeatureLevel).raise_to(LEVEL_7)
     node.fire_timers()
     assert stored_by(node) == {"lfu-log-factor": "3", "search-default-dialect": "2"}
+
+
+def test_changed_setting_that_may_differ_between_nodes_only_replaces_a_stored_value(directory: DataDir) -> None:
+    starting(directory, {}, tcp_keepalive=9)
+    stored = {"timeout": "5", "tcp-keepalive": "7"}
+    node = starting(directory, stored, level=LEVEL_8, timeout=6, maxclients=70, lfu_log_factor=3)
+    assert stored_by(node) == {"timeout": "6", "lfu-log-factor": "3"}
+    assert (node.config.timeout, node.config.maxclients) == (6, 70)
+    assert node.config.tcp_keepalive == SETTINGS["tcp_keepalive"].default

@@ -86,6 +86,8 @@ def test_lowering_tracking_table_limit_invalidates_oldest_keys_gradually(
     peer = tracking_client(node)
     node.run(peer, *[f"GET {number}" for number in range(20)])
     node.send(node.peer(), "CONFIG SET tracking-table-max-keys 1")
+    node.turn()
+    node.commit()
     assert node.connections.tracking.counts()[0] == 15
     node.turn()
     assert peer.taken() == [invalidation(str(number)) for number in range(19)]
