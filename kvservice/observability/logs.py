@@ -45,12 +45,6 @@ class Event(StrEnum):
         return event
 
     NODE_STARTING = "node_starting", "The process has read its settings and is starting."
-    CLUSTER_MODE_NOT_CHOSEN = (
-        "cluster_mode_not_chosen",
-        "`cluster_enabled` has no value, so these nodes [present themselves as a Redis "
-        "Cluster](../guides/cluster.md#what-clients-see). Some programs then use only database 0, or "
-        "stall after a failover.",
-    )
     COMPILED_MODULES_MISSING = (
         "compiled_modules_missing",
         "Slower Python code is used instead of these compiled `modules`. Install a C compiler and the headers that "
@@ -62,8 +56,7 @@ class Event(StrEnum):
     LISTENING = "listening", "A port is open."
     LISTEN_FAILED = (
         "listen_failed",
-        "An address is in use, or does not belong to this machine. Exit code 1, except for a cluster port that opens "
-        "after `shard prepare`.",
+        "An address is in use, or does not belong to this machine. Exit code 1.",
     )
     ACCEPT_FAILED = "accept_failed", "No file descriptor is left for a new client, which waits until one is free."
     BUFFERS_FULL = (

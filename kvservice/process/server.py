@@ -53,7 +53,6 @@ from kvservice.health.monitor import Vitals
 from kvservice.health.timeouts import check_timeouts
 from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
-from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.cluster_wide import given_values
 from kvservice.node.components import OtherMembers
 from kvservice.node.redis_files import possible_redis_files
@@ -383,9 +382,6 @@ class Server:
         node = self.replica.node
         keys = sum(database.key_count for database in self.machine.databases)
         log.info(Event.NODE_READY, term=node.term, index=node.applied_index, leader=node.leader_id, keys=keys)
-        if "cluster_enabled" not in self.config.model_fields_set and is_clustered(self.replica.this_node):
-            advice = "set cluster_enabled = never for ordinary Redis clients, or yes for Redis Cluster clients"
-            log.warning(Event.CLUSTER_MODE_NOT_CHOSEN, advice=advice)
 
     def _config_changed(self, fields: frozenset[str]) -> None:
         set_level(self.config.log_level)

@@ -298,6 +298,6 @@ def _explain(detail: Mapping[str, Any], chosen: Mapping[str, Given]) -> str:
         return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}, written as 64kb, 16mb, 1gb"
     if meant := REDIS_WORDS.get(setting.field, {}).get(str(detail["input"])):
         return f"{given.where}: {shown} is Redis's word; write {meant}. {setting.field} takes {setting.allowed}"
-    if setting.kind in EXPLAINED_KINDS:
+    if setting.kind in EXPLAINED_KINDS or (setting.choices and detail["type"] == "value_error"):
         return f"{given.where}: {shown} is refused: {reason}"
     return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}"

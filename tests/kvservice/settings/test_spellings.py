@@ -30,9 +30,15 @@ def test_cluster_enabled_keeps_the_spellings_of_a_switch():
     assert {value_of("cluster_enabled", yes) for yes in ("true", "on", True, 1)} == {"yes"}
 
 
-def test_cluster_enabled_auto_is_refused_with_the_upgrade_step():
-    with pytest.raises(ValueError, match=r"auto has been removed.*set it to yes on every node before you upgrade"):
-        Config(cluster_enabled="Auto")
+@pytest.mark.parametrize("source", ["flag", "variable", "file"])
+def test_cluster_enabled_auto_is_refused_with_the_upgrade_step(capsys, monkeypatch, tmp_path, source):
+    file = tmp_path / "redan.toml"
+    file.write_text('cluster_enabled = "auto"')
+    if source == "variable":
+        monkeypatch.setenv("REDAN_CLUSTER_ENABLED", "Auto")
+    flags = {"flag": ["--cluster-enabled", "auto"], "variable": [], "file": ["--config", str(file)]}[source]
+    assert run_command(["config", "print", *flags]) == 2
+    assert "set it to yes on every node before you upgrade" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("field", REDIS_WORDS)
