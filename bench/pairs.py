@@ -3,7 +3,7 @@
 Usage: python -m bench.pairs [--rounds N] [--nodes N] [--keys N] [--load "KIND CLIENTS PIPELINE AMOUNT"]… TREE TREE….
 A tree is a checkout; the interpreter is the one of its .venv if it has one. KIND is set, get or script (AMOUNT requests
 by redis-benchmark), or redan or redan-pipeline (the Go client: Set, or batches of 100; AMOUNT seconds). One client that
-waits for each reply is ``--load "set 1 1 500"``. The kind redan-password is redan with `requirepass` on the leader.
+waits for each reply is ``--load "set 1 1 500"``. The kind redan-password is redan with `requirepass`.
 redan-ids adds a request id to each Set, and redan-client uses the Go client package of each tree, which does so too.
 
 What a host does to a machine of its own lasts for minutes and changes rates by a quarter, so medians of runs that

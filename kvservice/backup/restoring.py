@@ -31,6 +31,7 @@ from kvservice.backup.errors import DamageError, UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.store import open_private
 from kvservice.cluster import cluster_meta as meta_format
+from kvservice.cluster.settings_record import record_of_restore
 from kvservice.commands.internal import shard_copies
 from kvservice.commands.internal.backups import RESTORED
 from kvservice.protocol.encoding import encode_command
@@ -96,9 +97,8 @@ async def restore(
             wal.close(seal=False)
         cluster_id = salt.hex() if seed is None else shard_copies.restored_id(archive.catalog.cluster_id, seed)
         cluster_meta = meta_format.ClusterMeta(cluster_id, alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
-        await asyncio.to_thread(
-            write_meta, path, disk, Meta(name.encode(), salt, True, meta_format.encode(cluster_meta))
-        )
+        meta = Meta(name.encode(), salt, True, meta_format.encode(cluster_meta), settings=record_of_restore())
+        await asyncio.to_thread(write_meta, path, disk, meta)
     return Restored(cluster_meta.cluster_id, last.index, last.stamp_ms)
 
 

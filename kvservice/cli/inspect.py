@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from kvservice.commands.internal.request_ids import ONCE
-from kvservice.commands.internal.users import USER, USERS
+from kvservice.commands.internal.users import DEFAULT_USER, USER, USERS
 from kvservice.protocol.encoding import decode_commands
 from kvservice.settings.printable import printable_json
 from kvservice.state_machine.tables.request_ids import as_sent
@@ -50,9 +50,9 @@ def commands_of(payload: bytes) -> Iterator[LoggedCommand]:
 
 def _without_passwords(arguments: list[bytes]) -> list[bytes]:
     """Redact the password hashes in ACL rules, because a short password can be recovered from its hash."""
-    if arguments[:1] not in ([USER], [USERS]):
+    if arguments[:1] not in ([USER], [USERS], [DEFAULT_USER]):
         return arguments
-    return [re.sub(rb" #[0-9a-f]{64}", b" #(redacted)", argument) for argument in arguments]
+    return [re.sub(rb"[0-9a-f]{64}", b"(redacted)", argument) for argument in arguments]
 
 
 def quote(argument: bytes) -> str:

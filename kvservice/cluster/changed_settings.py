@@ -16,7 +16,7 @@ from typing import Final
 from kvservice.cluster.settings_record import SettingsRecord
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import OutcomeUnknownError, RedanError
-from kvservice.node.cluster_wide import change_for_cluster, has_values, level_needed
+from kvservice.node.cluster_wide import CLUSTER_WIDE, change_for_cluster, has_values, level_needed
 from kvservice.node.config_names import REPLICATED_ONLY
 from kvservice.observability.logs import Event, Log
 from kvservice.state_machine.shard_plan import HOME
@@ -41,7 +41,7 @@ class ChangedSettings:
         replica.this_node.prefer_settings(self._values())
 
     def _values(self) -> dict[str, str]:
-        return {name: self._record.given[name] or "" for name in self._record.changed}
+        return {name: self._record.given[name] or "" for name in self._record.changed if name in CLUSTER_WIDE}
 
     def start(self) -> None:
         """Submit the changed settings, if there are any."""

@@ -441,8 +441,7 @@ def _of_passwords(facts: Facts) -> Iterator[Alarm]:
     )
     if protected and unprotected:
         title = f"Clients need a password on {protected}, but not on {unprotected}"
-        text = "Every node serves all keys, and CONFIG SET requirepass changes only one node, until it restarts. "
-        text += "Give all nodes the same requirepass in their settings."
+        text = "Every node serves all keys. Give all nodes the same requirepass in their settings."
         yield _alarm("password_missing", "", title, text)
 
 

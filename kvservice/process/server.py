@@ -273,7 +273,7 @@ class Server:
             roster.has_serving_member,
         )
         parts.join(group=view, members=others, shards=self.shards.others)
-        self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready(), platform.on_failed_duty)
+        self.user_files = UserFiles(replica, record, lambda: not self.reasons_not_ready(), platform.on_failed_duty)
 
     def _repairs(self) -> Repairs | None:
         return self.group.repairs if self.is_started else None
@@ -358,6 +358,7 @@ class Server:
         self.housekeeping.start()
         self.shards.start()
         self.changed_settings.start()
+        self.user_files.begin_serving()
         self.is_started = True
         self.claims.watch(self.parts.members.cluster_id)
         # Some modules are loaded only when the ports and the log are opened.

@@ -5,12 +5,14 @@ copy of the newest users in its data directory, and uses that copy until the app
 
 ``USERS`` also has a fingerprint of the aclfile as this node last read it. Only a change of that file replaces the
 cluster's users. So neither a restart nor a failover brings back an old file's users, or undoes ACL SETUSER. The setting
-``acl_users`` is like an aclfile that is read only at startup.
+``acl_users`` is like an aclfile that is read only at startup. cluster/settings_record decides whether the file has
+changed between two starts, so a node that joins or has lost its disk takes the cluster's users.
 
 A file's rules about JSON and search are left out below the feature level of their commands, as earlier versions did. At
 that level the file is loaded again, unless that would undo a change of the users. Then an alarm tells the operator.
 
-Guarantees: an invalid aclfile prevents a start, and changes nothing on a running node.
+Guarantees: an invalid aclfile prevents a start, and changes nothing on a running node. A file that has lost its last
+user removes the users, but does not let everybody in.
 Layout of ``USERS``: the fields of ``Kept`` in MessagePack. The file may be deleted.
 """
 
@@ -28,17 +30,22 @@ import aiofiles
 import aiofiles.os
 import msgspec
 
-from kvservice.commands.internal.users import ALWAYS, IF_NEW, USER, USERS
+from kvservice.cluster.settings_record import SettingsRecord
+from kvservice.commands.internal.users import ALWAYS, DEFAULT_USER, IF_NEW, USER, USERS
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import CommitTimeout, RedanError, RequestError
 from kvservice.node.acl.file import BadUserFile, FileUsers, file_text, read_users, readable, user_of
+from kvservice.node.acl.required import Required
 from kvservice.node.acl.rules import User
 from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
 from kvservice.node.duties import OnFailure
+from kvservice.node.shared_password import shares_password
 from kvservice.observability.logs import Event, Log
+from kvservice.process.password_settings import PasswordSettings
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.admin_reset import ResetRequest, read_requests
+from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 from persistence.data_dir import USERS_COPY
 from persistence.disk import RealDisk
@@ -47,6 +54,8 @@ from persistence.portable import sync_file
 from replication.feature_level import LEVEL_6, NEWEST_LEVEL
 
 ONLY_DEFAULT: Final = {DEFAULT: DEFAULT_RULES}
+FILE_USERS: Final = "acl_users"
+"""The name under which cluster/settings_record has the users of the file."""
 LOOK_SECONDS: Final = 1.0
 RESET_LOOK_SECONDS: Final = 2.0
 """Short for an operator who waits, and adds only one wake-up a second to an idle node."""
@@ -69,14 +78,19 @@ class Kept(msgspec.Struct):
     rules: Rules = {}
     seen: bytes = b""
     """Fingerprint of the users in the aclfile."""
+    required: bytes = b""
 
 
 class UserFiles:
     """Keeps the users of one node and its files in step."""
 
-    def __init__(self, replica: Replica, is_ready: Callable[[], bool], on_failed_duty: OnFailure) -> None:
+    def __init__(
+        self, replica: Replica, record: SettingsRecord, is_ready: Callable[[], bool], on_failed_duty: OnFailure
+    ) -> None:
         """Read both files, before anything listens. Raise BadUserFile. Blocks on files."""
         self._replica = replica
+        self._record = record
+        self._is_new = record.is_new
         self._is_ready = is_ready
         self._on_failed_duty = on_failed_duty
         self._permissions = permissions = replica.this_node.permissions
@@ -87,6 +101,8 @@ class UserFiles:
         self._kept = _read_kept(self._path)
         self._seen = self._kept.seen
         self._has_caught_up = False
+        self._has_started = False
+        """Whether the cluster has what has changed since the last start."""
         self._changed = asyncio.Event()
         self._using_aclfile = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -94,9 +110,10 @@ class UserFiles:
         """A file that cannot be removed must not undo later changes of its user."""
         self._at_start: FileUsers | None = None
         """The users of an aclfile that changed while the node was stopped."""
-        permissions.use(self._kept.rules, self._kept.revision)
+        permissions.use(self._kept.rules, self._kept.revision, self._kept.required)
         permissions.on_revision[self._changed.set] = None
         permissions.has_caught_up = self._is_caught_up
+        permissions.follows_leader = lambda: not (replica.status.node.leader_id is None or replica.status.is_cut_off)
         if self._aclfile is not None:
             permissions.file = self
             users = self._read_users(self._aclfile, takes_damaged=True)
@@ -109,14 +126,51 @@ class UserFiles:
             elif users.at_level_5 == ONLY_DEFAULT and not self._seen:
                 self._seen = fingerprint(users.at_level_5)
         self._in_file = users
-        if users.full and self._seen not in map(fingerprint, users):
+        self._passwords = PasswordSettings(replica.this_node, record, users.full, self._commit)
+        self._compare_with_last_start(users)
+        record.write()
+
+    def _compare_with_last_start(self, users: FileUsers) -> None:
+        record, is_unseen = self._record, self._seen not in map(fingerprint, users)
+        if users.full and is_unseen and record.lacks(FILE_USERS):
+            record.note_changed([FILE_USERS])
+        record.compare({FILE_USERS: _recorded(users.full)})
+        if FILE_USERS in record.changed and is_unseen:
             self._at_start = users
-            permissions.expect(users.full)
+            if users.full or self._kept.revision:
+                self._permissions.expect(users.full or self._without_file())
+            return
+        record.note_applied([FILE_USERS])
+        if users.full and is_unseen:
+            # The copy is missing or old. Until the log is read, the file is better than no users.
+            self._seen = fingerprint(users.full)
+            if not self._kept.revision:
+                self._permissions.use(users.full, 0, b"")
+
+    def _without_file(self) -> Rules:
+        """Return the users that are left when the file has none: ``default`` too, unless a password protects it."""
+        rules = self._permissions.rules_of(DEFAULT) if self._table.revision == 0 else self._table.rules.get(DEFAULT)
+        return {DEFAULT: rules} if rules and not self._permissions.required.is_on else {}
+
+    def begin_serving(self) -> None:
+        """Take the cluster's users if the node has just joined. Call it after that of the settings record."""
+        self._passwords.begin_serving()
+        if self._is_new and self._at_start is not None and self._has_joined():
+            self._record.note_applied([FILE_USERS])
+            self._seen = fingerprint(self._at_start.full)
+            if self._table.revision:
+                self._permissions.use_table()
+            else:
+                self._permissions.use(self._at_start.full, 0, b"")
+
+    def _has_joined(self) -> bool:
+        return self._record.has_joined or self._replica.config.shard != HOME
 
     def start(self) -> None:
         """Start maintaining the copy, and watching the aclfile and the requests of `redan reset-admin`."""
         self._spawn(self._restarting("users_copy", self._keep))
         self._spawn(self._forget_lost_copy())
+        self._spawn(self._restarting("password", self._give_first_password))
         self._spawn(self._restarting("aclfile", lambda: self._watch(self._aclfile)))
         self._spawn(self._restarting("admin_resets", self._watch_resets))
 
@@ -149,10 +203,22 @@ class UserFiles:
         assert isinstance(reply, int)
         return reply
 
+    async def _commit(self, command: Args) -> int:
+        """Do what ``_change`` does for DEFAULT_USER, and wait until this node has applied it. Raise RedanError."""
+        table, before = self._table, (command[1], command[3])
+        if is_changed := await self._change(command):
+            await _until_applied(lambda: (table.rules.get(DEFAULT, b""), table.required) != before)
+        return is_changed
+
     async def _until_everywhere(self) -> None:
         is_everywhere = asyncio.Event()
         self._replica.this_node.members.await_nodes(self._permissions.revision, lambda _ended: is_everywhere.set())
         await is_everywhere.wait()
+
+    async def _give_first_password(self) -> None:
+        while not self._is_caught_up() or self._passwords.has_changed:  # noqa: ASYNC110 - readiness has no event
+            await asyncio.sleep(POLL_SECONDS)
+        await self._passwords.give_first()
 
     # -- redan reset-admin ---------------------------------------------------------------------------------------------
 
@@ -160,8 +226,8 @@ class UserFiles:
         done = self._resets_done
         while True:
             await asyncio.sleep(RESET_LOOK_SECONDS)
-            # The users of a changed aclfile would undo a reset, so they go first.
-            if not self._is_ready() or self._at_start is not None:
+            # A changed aclfile or password would undo a reset, so they go first.
+            if not self._is_ready() or self._at_start is not None or self._permissions.awaits_settings(DEFAULT):
                 continue
             requests = await asyncio.to_thread(read_requests, self._replica.config.data_dir)
             done.intersection_update(requests)
@@ -176,7 +242,11 @@ class UserFiles:
     async def _reset(self, request: ResetRequest) -> bool:
         """Return whether the user was reset; not if another change of it came first. Raise RedanError."""
         rules = user_of(self._replica.table, [b"on", b"#" + request.password_hash, b"~*", b"&*", b"+@all"]).text()
-        if not await self._change([USER, request.user, self._permissions.rules_of(request.user), rules]):
+        permissions = self._permissions
+        command = [USER, request.user, permissions.rules_of(request.user), rules]
+        if request.user == DEFAULT and permissions.required.is_on and shares_password(self._replica.this_node):
+            command = [DEFAULT_USER, *command[2:], permissions.stored_required, Required(is_on=True).encode()]
+        if not await self._change(command):
             return False
         log.warning(Event.ADMIN_RESET, user=request.user.decode("utf-8", "replace"))
         await _until_applied(lambda: self._permissions.rules_of(request.user) == rules)
@@ -194,12 +264,13 @@ class UserFiles:
             await asyncio.sleep(LOOK_SECONDS)
         await asyncio.sleep(AHEAD_SECONDS)
         if self._permissions.revision > self._table.revision and not self._permissions.expected:
-            self._permissions.use(self._table.rules, self._table.revision)
+            self._permissions.use_table()
 
     async def _keep(self) -> None:
         while await self._changed.wait():
             self._changed.clear()
-            kept = Kept(self._permissions.revision, dict(self._permissions.rules), self._seen)
+            permissions = self._permissions
+            kept = Kept(permissions.revision, dict(permissions.rules), self._seen, permissions.stored_required)
             if kept != self._kept and not self._permissions.expected:
                 try:
                     await _replace(self._path, msgspec.msgpack.encode(kept))
@@ -211,16 +282,16 @@ class UserFiles:
     # -- the aclfile ---------------------------------------------------------------------------------------------------
 
     async def _watch(self, path: Path | None) -> None:
-        while not self._is_ready():  # noqa: ASYNC110 - readiness has no event
+        while not self._is_caught_up():  # noqa: ASYNC110 - readiness has no event
             await asyncio.sleep(POLL_SECONDS)
         before = done = None
         said = ""
-        while path is not None or self._at_start is not None or self._reduced() is not None:
+        while path is not None or not self._has_started or self._reduced() is not None:
             stamp = None if path is None else await _stamp_of(path)
             try:
                 async with self._using_aclfile:
-                    if self._at_start is not None:
-                        await self._load_users(self._at_start, IF_NEW)
+                    if not self._has_started:
+                        await self._apply_start()
                     elif path is not None and done != stamp == before:
                         # The file has not changed for a second, so no editor is in the middle of writing it.
                         await self._load_changed(path)
@@ -233,22 +304,44 @@ class UserFiles:
             before = stamp
             await asyncio.sleep(LOOK_SECONDS)
 
+    async def _apply_start(self) -> None:
+        """Give the cluster the file and the passwords, if they have changed. Raise RedanError."""
+        if self._is_new and self._has_joined() and self._table.revision:
+            # Only a cluster that has never had a user or a password takes those of a new node.
+            self._at_start = None
+            await asyncio.to_thread(self._record.write)
+        # If a password moves between the setting and the file, its new place comes first.
+        if self._replica.config.requirepass:
+            await self._passwords.apply_changed()
+        if self._at_start is not None:
+            await self._load_users(self._at_start, IF_NEW)
+        await self._passwords.apply_changed()
+        self._has_started = True
+
     async def _load_changed(self, path: Path) -> None:
         users = await asyncio.to_thread(self._read_users, path, takes_damaged=True)
-        if self._seen in map(fingerprint, users):
+        if self._seen in map(fingerprint, users) or not (users.full or self._in_file.full):
             self._in_file = users
             return
         users = await asyncio.to_thread(self._read_users, path)
-        if not users.full:
-            # A file that was emptied by mistake would let everybody in.
-            raise BadUserFile(f"{path} has no users; ACL LOAD removes all of them")
         await self._load_users(users, IF_NEW)
 
     async def _load_users(self, users: FileUsers, when: bytes) -> None:
         # The file is not new if another node has loaded it at an earlier level.
         loaded = users.with_fingerprint(self._table.loaded) if when == IF_NEW else None
-        await self._propose(loaded or users.at(self._replica.machine.level), when)
+        if users.full or when == ALWAYS:
+            await self._propose(loaded or users.at(self._replica.machine.level), when)
+        else:
+            await self._propose(self._without_file(), when)
+            self._seen = fingerprint({})
         self._in_file = users
+        await self._note_read(users.full)
+
+    async def _note_read(self, users: Rules) -> None:
+        """Record the users that the file has now, so that they are no change at the next start."""
+        self._record.note_value(FILE_USERS, _recorded(users))
+        self._record.note_applied([FILE_USERS])
+        await asyncio.to_thread(self._record.write)
 
     def _reduced(self) -> Rules | None:
         """Return the users of the file as they were loaded, if some of its rules were left out then."""
@@ -278,10 +371,11 @@ class UserFiles:
         """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
         if (level := self._replica.machine.level) < NEWEST_LEVEL:
             await asyncio.to_thread(_check_level, self._replica.table, users, level)
+        await self._passwords.keep_login(users)
         revision = await self._change([USERS, when, *(word for user in users.items() for word in user)])
         await _until_applied(lambda: self._table.revision >= revision)
         self._seen, self._at_start = fingerprint(users), None
-        self._permissions.use(self._table.rules, self._table.revision)
+        self._permissions.use_table()
         log.info(Event.USERS_LOADED, users=len(users))
 
     def load(self) -> Pending:
@@ -329,6 +423,11 @@ class UserFiles:
             raise RequestError(f"There was an error trying to save the ACLs. {path}: {why}") from None
         self._seen = fingerprint(users)
         self._changed.set()
+        await self._note_read(users)
+
+
+def _recorded(users: Rules) -> str | None:
+    return fingerprint(users).decode() if users else None
 
 
 async def _until_applied(is_applied: Callable[[], bool]) -> None:

@@ -46,8 +46,8 @@ class ProtectedMode(RequestError):  # noqa: N818 - named as the rest of the tree
 
 
 def denies(config: Config, address: str) -> bool:
-    """Return whether a client at ``address`` (host:port, or [host]:port) is refused."""
-    return config.protected_mode and not config.requirepass and not is_loopback(address)
+    """Return whether a client at ``address`` (host:port, or [host]:port) is refused while no password is needed."""
+    return config.protected_mode and not is_loopback(address)
 
 
 def is_loopback(address: str) -> bool:

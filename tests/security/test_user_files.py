@@ -94,7 +94,6 @@ def test_cluster_users_are_replaced_by_aclfile_change_or_acl_load_but_not_by_res
         nodes[0].kill()
         (nodes[0].data_dir / "USERS").unlink(missing_ok=True)
         nodes[0].start()
-        nodes[0].wait_for_events("users_loaded")
         all_have("app", "later")
         with admin(nodes[1]) as client:
             assert client.acl_load()
@@ -137,11 +136,10 @@ def test_rules_about_json_and_search_take_effect_at_their_level_or_raise_an_alar
         until(lambda: not has_alarm())
 
 
-def test_emptied_or_invalid_aclfile_leaves_users_unchanged(tmp_path, aclfile):
+def test_invalid_aclfile_leaves_users_unchanged(tmp_path, aclfile):
     with NodeProcess(tmp_path, "--aclfile", str(aclfile)) as node, admin(node) as client:
-        for count, text in enumerate(["", "user admin off\nuser b +nothing"], start=1):
-            aclfile.write_text(text)
-            node.wait_for_events("users_not_loaded", count)
+        aclfile.write_text("user admin off\nuser b +nothing")
+        node.wait_for_events("users_not_loaded")
         with pytest.raises(redis.ResponseError, match=r"users.acl:2: .* no change to the previously active ACL rules"):
             client.acl_load()
         assert names(node) == {"default", "admin", "app"}

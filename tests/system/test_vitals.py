@@ -232,11 +232,17 @@ def test_maxmemory_that_does_not_fit_the_memory_limit_raises_an_alarm_until_it_i
 def test_password_on_only_some_members_raises_an_alarm_that_ignores_members_of_an_old_release(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     released_program("510fe46").is_run_by(cluster["n3"])
-    with cluster, cluster["n1"].client() as first, cluster["n2"].client() as second:
+
+    def restart_first(**environment):
+        cluster["n1"].kill()
+        cluster["n1"].environment = environment
+        cluster["n1"].start()
+
+    with cluster:
         answer_when(cluster["n2"], "cluster", knows_all)
-        assert first.config_set("requirepass", "a-long-password")
+        restart_first(REDAN_REQUIREPASS="a-long-password")
         [alarm] = alarms_of(cluster["n2"], "password_missing")
         assert alarm["title"] == "Clients need a password on n1, but not on n2"
-        assert second.config_set("requirepass", "a-long-password")
+        restart_first()
         ended = {"event": "alarm_ended", "alarm": "password_missing"}
         cluster.until(lambda: any(ended.items() <= line.items() for line in cluster["n2"].events()), "the alarm's end")

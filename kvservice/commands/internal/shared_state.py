@@ -19,6 +19,7 @@ from kvservice.state_machine.tables.notifications import NotificationTable
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
+from replication.feature_level import LEVEL_8
 
 
 def check_is_home(context: Context) -> None:
@@ -55,7 +56,9 @@ def copy_shared(context: Context, encoded: bytes) -> None:
     ours, theirs = context.tables.of(UserTable), UserTable()
     for record in records:
         theirs.load(record)
-    if (ours.revision, ours.rules) != (theirs.revision, theirs.rules):
+    if theirs.required and context.tables.level < LEVEL_8:
+        raise PlanRefused(f"the cluster's password needs feature level {LEVEL_8} on this shard too")
+    if (ours.revision, ours.rules, ours.required) != (theirs.revision, theirs.rules, theirs.required):
         ours.take(theirs)
     if values != (present := context.tables.of(ClusterSettings).values):
         pairs = (dict.fromkeys(present, "") | values).items()

@@ -4,6 +4,9 @@ In the log: REDAN.USER <name> <old rules> <new rules>; empty new rules remove th
 user's rules have changed meanwhile, it changes nothing and answers 0, and the caller retries. So neither of two
 concurrent changes is lost.
 
+REDAN.DEFAULT.USER <old rules> <new rules> <old required> <new required> is the same for the default user together with
+its passwords from ``requirepass``.
+
 REDAN.USERS ALWAYS|IFNEW [<name> <rules> …] replaces all users by those of an ACL file, and answers the revision. IFNEW
 does nothing if the same users were loaded last, because every node sends it when its copy of the file changes.
 """
@@ -20,6 +23,7 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.users import UserTable, fingerprint
 
 USER: Final = b"REDAN.USER"
+DEFAULT_USER: Final = b"REDAN.DEFAULT.USER"
 USERS: Final = b"REDAN.USERS"
 ALWAYS: Final = b"ALWAYS"
 IF_NEW: Final = b"IFNEW"
@@ -31,6 +35,15 @@ command = CommandGroup()
 def _user(context: Context, args: Args) -> Reply:
     check_is_home(context)
     is_changed = context.tables.of(UserTable).replace(*map(bytes, args[1:]))
+    if is_changed:
+        note_change(context)
+    return int(is_changed)
+
+
+@command.internal(DEFAULT_USER, 5, "write", level=8)
+def _default_user(context: Context, args: Args) -> Reply:
+    check_is_home(context)
+    is_changed = context.tables.of(UserTable).replace_default(*map(bytes, args[1:]))
     if is_changed:
         note_change(context)
     return int(is_changed)

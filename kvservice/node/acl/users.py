@@ -4,10 +4,10 @@ Every client is the user ``default`` until it authenticates. An unrestricted use
 sessions is None, and their commands take the fast path. Changed rules apply at once to every open session of
 every protocol (``_apply_to``).
 
-The default user has the passwords ``requirepass`` and ``requirepass_alternate`` in addition to those that ACL SETUSER
-gave it.
+The default user also has the passwords of node/acl/required: the cluster's, or this node's own while it has none.
 
-Guarantees: passwords are compared by their hashes, in constant time.
+Guarantees: passwords are compared by their hashes, in constant time. A session that has logged in while the node was
+starting or cut off ends when the node learns that its password was removed.
 Leaves to the caller: calling ``forbids`` (dispatch/admission).
 """
 
@@ -18,11 +18,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
 from typing import Final, Protocol
+from weakref import WeakKeyDictionary
 
 from kvservice.errors import NoPermission, RedanError, WrongPassword
 from kvservice.node.acl.checks import COMMAND_AT, channels_lost, denial, sort_refusal, unwrapped
 from kvservice.node.acl.log import AUTH, CERTIFICATE, AccessLog
 from kvservice.node.acl.prefixes import prefixes_of
+from kvservice.node.acl.required import ChangedPasswords, Required
 from kvservice.node.acl.rules import User, digest_of
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Pending
@@ -30,12 +32,12 @@ from kvservice.protocol.session import Kind, Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from kvservice.state_machine.tables.subscriptions import PATTERN
+from kvservice.state_machine.tables.users import DEFAULT as DEFAULT
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 from replication.wiring import unconnected
 
 log = Log("authentication")
 
-DEFAULT: Final = b"default"
 DEFAULT_RULES: Final = b"on nopass sanitize-payload ~* &* +@all"
 """The rules of the default user until they are changed."""
 FAILURES_FREE: Final = 3
@@ -85,8 +87,14 @@ class Permissions:
         self.rules: Rules = dict(users.rules)
         """The newest users that this node knows. They are newer than the replicated table while the log is replayed."""
         self.revision = users.revision
+        self.stored_required = users.required
+        """The newest replicated passwords from ``requirepass`` that this node knows."""
+        self._at_start: ChangedPasswords | None = None
+        """None once the node has caught up, and the cluster has its changed password settings."""
         self._is_in_step = True
         """Whether ``rules`` equals the table, so that a change of one user there is the only difference."""
+        self._early_passwords: WeakKeyDictionary[Session, tuple[bytes, ...]] = WeakKeyDictionary()
+        """For each session that logged in while this node was behind, the hashes of the passwords it may have used."""
         self._has_early_certificates = False
         """Whether a session may have an ``early_certificate``, so that even a new user can concern it."""
         self.expected = b""
@@ -100,28 +108,53 @@ class Permissions:
         """Called with the sessions to which changed rules have been applied (dispatch/earlier_writes)."""
         self.has_caught_up: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether the node has caught up with its leader at some time since it started."""
+        self.follows_leader: Callable[[], bool] = unconnected(lambda: True)
+        """Returns whether the node has a leader, and is not cut off."""
         users.on_use = self._table_changed
 
-    def use(self, rules: Rules, revision: int) -> None:
+    def use(self, rules: Rules, revision: int, required: bytes) -> None:
         """Check clients against these users until the replicated table reaches this revision."""
         self.rules, self.revision, self.expected = dict(rules), revision, b""
+        self.stored_required = required
         self._is_in_step = rules is self._users.rules
         self._known.clear()
         self._changed(self._sessions())
 
     def expect(self, rules: Rules) -> None:
         """Check clients against the users of a file until the cluster has loaded them."""
-        self.use(rules, self.revision)
+        self.use(rules, self.revision, self.stored_required)
         self.expected, self._is_in_step = fingerprint(rules), False
+
+    def use_table(self) -> None:
+        """Check clients against the replicated table."""
+        self.use(self._users.rules, self._users.revision, self._users.required)
+
+    def prefer_settings(self, changed: ChangedPasswords | None) -> None:
+        """Go by this node's changed password settings, or with None by the cluster's passwords alone."""
+        if changed is not self._at_start:
+            self._at_start = changed
+            self._default_changed()
+
+    def awaits_settings(self, name: bytes) -> bool:
+        """Return whether a file or setting of this node is on its way into the log, and would undo a user's change."""
+        return bool(self.expected or (name == DEFAULT and self._at_start and self._at_start.names))
+
+    def _default_changed(self) -> None:
+        self._known.pop(DEFAULT, None)
+        self._changed([session for session in self._sessions() if session.user == DEFAULT])
 
     def _table_changed(self, name: bytes | None) -> None:
         users = self._users
         if name is not None and self._is_in_step:
             self._user_changed(name)
         elif users.revision >= self.revision and self.expected in (b"", users.loaded):
-            self.use(users.rules, users.revision)
+            self.use_table()
         else:
             self._is_in_step = False
+            if users.revision >= self.revision and users.required != self.stored_required:
+                # A file that is still expected does not replace these.
+                self.stored_required = users.required
+                self._default_changed()
 
     def _user_changed(self, name: bytes) -> None:
         """Follow the table's change of one user, and leave the other users and their sessions alone."""
@@ -130,7 +163,7 @@ class Permissions:
             self.rules[name] = self._users.rules[name]
         else:
             self.rules.pop(name, None)
-        self.revision = self._users.revision
+        self.revision, self.stored_required = self._users.revision, self._users.required
         self._known.pop(name, None)
         sessions = [] if is_unused else self._sessions()
         self._changed([session for session in sessions if name in (session.user, session.early_certificate)])
@@ -176,12 +209,26 @@ class Permissions:
             user = self._known[name] = self.edited(name)
             if user.is_damaged:
                 log.warning(Event.USER_RULES_DAMAGED, user=name.decode("utf-8", "replace"))
-            if name == DEFAULT and self._config.requirepass:
-                configured = filter(None, (self._config.requirepass, self._config.requirepass_alternate))
-                digests = [digest_of(password.encode("utf-8", "surrogateescape")) for password in configured]
-                user.passwords = dict.fromkeys(digests) | user.passwords
-                user.needs_no_password = False
+            if name == DEFAULT:
+                self._apply_settings(user).add_to(user)
         return user
+
+    @property
+    def required(self) -> Required:
+        """The passwords from ``requirepass`` that are in force on this node."""
+        return self._apply_settings(self.edited(DEFAULT))
+
+    def _apply_settings(self, default: User) -> Required:
+        """Remove the passwords that a changed setting replaces; return the required ones."""
+        own = Required.of(self._config)
+        if not self.stored_required:
+            return own
+        stored = Required.decode(self.stored_required)
+        if self._at_start is None:
+            return stored
+        wanted = self._at_start.apply(own, stored, default)
+        # The log that the node replays may pass through a time without a password.
+        return wanted if wanted.is_on else own
 
     def is_enabled(self, name: bytes) -> bool:
         """Return whether a user exists and is on."""
@@ -205,17 +252,27 @@ class Permissions:
         self.note_early(session)
         self._limit(session)
 
-    def note_early(self, session: Session) -> None:
-        """Mark a session that needed no password while this node was behind, and so may not have known of one."""
+    def note_early(self, session: Session, password: bytes | None = None) -> None:
+        """Mark a session that began while this node was behind, and so may not have known the current passwords."""
+        if self._early_passwords:
+            self._early_passwords.pop(session, None)
+        if not (self.has_caught_up() and self.follows_leader()):
+            if password is not None:
+                self._early_passwords[session] = (digest_of(password),)
+            elif session.kind is Kind.CALL and (user := self.find(session.user)) is not None:
+                self._early_passwords[session] = tuple(user.passwords)
         session.early_certificate = b""
         session.is_early = not self.has_caught_up() and session.user == DEFAULT and self.default.needs_no_password
 
     def came_too_early(self, session: Session) -> bool:
-        """Return whether a session that ``note_early`` marked should have been asked for a password.
+        """Return whether a session that ``note_early`` marked should have been asked for a password, or another.
 
         The same holds for one that should have been logged in by its certificate.
         """
         if session.early_certificate and session.user == DEFAULT and self.is_enabled(session.early_certificate):
+            return True
+        used, user = self._early_passwords.get(session, ()), self.find(session.user)
+        if user and not user.needs_no_password and any(digest not in user.passwords for digest in used):
             return True
         return session.is_early and not (self.default.is_on and self.default.needs_no_password)
 
@@ -240,7 +297,7 @@ class Permissions:
             return False
         session.user = name
         session.authenticated = True
-        self.note_early(session)
+        self.note_early(session, password)
         self._limit(session)
         return True
 

@@ -17,13 +17,15 @@ from typing import Final
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.internal.users import USER
-from kvservice.errors import Overloaded, RedanError, RequestError
+from kvservice.commands.internal.users import DEFAULT_USER, USER
+from kvservice.errors import NewerVersionNeeded, Overloaded, RedanError, RequestError
 from kvservice.node.acl.checks import denial
+from kvservice.node.acl.required import Required
 from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.commands.other_nodes import WRITES_REMAIN, has_other_nodes
 from kvservice.node.ports import ServerCall
+from kvservice.node.shared_password import NOT_SHARED, shares_password
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
 from kvservice.protocol.table import Args, Plane, leaf
 
@@ -34,6 +36,8 @@ ATTEMPTS_MAX: Final = 400
 BITS: Final = 256
 BITS_MAX: Final = 4096
 LOG_COUNT: Final = 10
+REMOVING_PASSWORDS: Final = (b"nopass", b"resetpass", b"reset")
+"""The rules that remove passwords without naming one."""
 
 HELP: Final = """
 CAT [<category>]
@@ -66,20 +70,23 @@ AWAIT_USERS: Final = b"REDAN.USERS.AWAIT"
 ASK_AGAIN: Final = b"ask again"
 """The answer of a node or shard whose stopped clients still have writes under way. 0.5.0 takes it for a yes."""
 
+Edit = Callable[[User], Required | None]
+"""Changes a stored user. For the default user it returns the passwords from ``requirepass``, if it concerns them."""
+
 command = CommandGroup("server", plane=Plane.SERVER)
 
 
 class Change:
     """One change of a user, made by a compare-and-set in the log."""
 
-    def __init__(self, call: ServerCall, name: bytes, change: Callable[[User], None] | None) -> None:
+    def __init__(self, call: ServerCall, name: bytes, change: Edit | None) -> None:
         # change: None removes the user.
         self._call = call
         self._permissions = call.node.permissions
         self._name = name
         self._change = change
         self._attempts = 0
-        self._wanted = b""
+        self._wanted = (b"", b"")
         self._is_applied = False
         """Whether this node has had the wanted rules since the attempt began. Another change may follow at once."""
         self._is_new = False
@@ -92,25 +99,44 @@ class Change:
     def begin(self) -> Pending:
         """Start the change; the reply is 1, or 0 if there was no user to delete. Raise RedanError."""
         permissions = self._permissions
-        if permissions.expected:
-            # The users of the aclfile are on their way into the log, and would undo the change.
+        if permissions.awaits_settings(self._name):
             permissions.on_revision[self._rules_changed] = None
-            self._wait_for(lambda: not permissions.expected, self._again)
+            self._wait_for(lambda: not permissions.awaits_settings(self._name), self._again)
             return self.pending
-        before = permissions.rules_of(self._name)
+        node = self._call.node
+        is_shared = self._name == DEFAULT and shares_password(node)
+        rules, required = self._stored()
         if self._change is not None:
             user = permissions.edited(self._name)
-            self._change(user)
-            user.check_level(self._call.node.machine.level)
+            left = self._change(user)
+            user.check_level(node.machine.level)
+            if not is_shared and left not in (None, permissions.required):
+                raise NewerVersionNeeded(NOT_SHARED)
             try:
-                self._wanted = user.stored_text()
+                self._wanted = user.stored_text(), left.encode() if is_shared and left is not None else required
             except BadRule as bad:
                 raise RequestError(f"Error in ACL SETUSER: {bad}") from None
-        self._is_new = not before and self._name != DEFAULT
-        self._is_applied, self._version = before == self._wanted, permissions.version
+        self._is_new = not rules and self._name != DEFAULT
+        self._is_applied, self._version = (rules, required) == self._wanted, permissions.version
         permissions.on_revision[self._rules_changed] = None
-        self._call.node.shards.change_shared([USER, self._name, before, self._wanted], self._answered)
+        if is_shared:
+            node.shards.change_shared([DEFAULT_USER, rules, self._wanted[0], required, self._wanted[1]], self._answered)
+        else:
+            node.shards.change_shared([USER, self._name, rules, self._wanted[0]], self._answered)
         return self.pending
+
+    def begin_or_fail(self) -> Pending:
+        """Do what ``begin`` does, with an error as the reply."""
+        try:
+            self.begin()
+        except RedanError as error:
+            self._end(ErrorReply(error))
+        return self.pending
+
+    def _stored(self) -> tuple[bytes, bytes]:
+        """Return the user's rules and its passwords from ``requirepass``, as they are replicated."""
+        permissions = self._permissions
+        return permissions.rules_of(self._name), permissions.stored_required if self._name == DEFAULT else b""
 
     def _answered(self, replies: list[Reply]) -> None:
         [reply] = replies
@@ -139,7 +165,7 @@ class Change:
         self._call.service.after(WAIT_SECONDS, lambda: self._give_up() if self._waiting is waiting else None)
 
     def _rules_changed(self) -> None:
-        self._is_applied |= self._permissions.rules_of(self._name) == self._wanted
+        self._is_applied |= self._stored() == self._wanted
         if self._waiting is not None and self._waiting[0]():
             # Deferred, because a command is being applied.
             self._call.service.after(0, self._waiting[1])
@@ -149,11 +175,8 @@ class Change:
         self._attempts += 1
         if self._attempts >= ATTEMPTS_MAX:
             self._give_up()
-            return
-        try:
-            self.begin()
-        except RedanError as error:
-            self._end(ErrorReply(error))
+        else:
+            self.begin_or_fail()
 
     def _give_up(self) -> None:
         self._end(ErrorReply(Overloaded("the user is being changed by others")))
@@ -161,6 +184,17 @@ class Change:
     def _end(self, reply: Reply) -> None:
         self._permissions.on_revision.pop(self._rules_changed, None)
         self.pending.resolve(reply)
+
+
+def set_password(call: ServerCall, password: str) -> Pending:
+    """Do CONFIG SET requirepass for the cluster. As in Redis, it replaces the default user's passwords."""
+
+    def change(user: User) -> Required:
+        user.passwords.clear()
+        user.needs_no_password |= not password
+        return call.node.permissions.required.with_password(password)
+
+    return Change(call, DEFAULT, change).begin_or_fail()
 
 
 def _without_password(rule: bytes) -> bytes:
@@ -323,8 +357,15 @@ def setuser(call: ServerCall, args: Args) -> Reply | Pending:
     if not name or any(byte in b" \0\t\n\r\v\f" for byte in name):
         raise RequestError("Usernames can't contain spaces or null characters")
     rules = [_without_password(bytes(rule)) for rule in joined(args[3:])]
+
+    def change(user: User) -> Required | None:
+        if name == DEFAULT and any(rule[:1] == b"!" or rule.lower() in REMOVING_PASSWORDS for rule in rules):
+            return call.node.permissions.required.follow(user, rules)
+        user.follow(rules)
+        return None
+
     pending = Pending()
-    Change(call, name, lambda user: user.follow(rules)).begin().then(
+    Change(call, name, change).begin().then(
         lambda reply: pending.resolve(reply if isinstance(reply, ErrorReply) else OK)
     )
     return pending

@@ -21,12 +21,15 @@ from kvservice.errors import NewerVersionNeeded, RedanError, RequestError
 from kvservice.keyspace.encoding_limits import RANGES, THRESHOLDS
 from kvservice.keyspace.events import NOTIFY, letters_of, shown
 from kvservice.keyspace.lazy_free import reset_freed_count
+from kvservice.node.acl.required import REQUIREPASS
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.cluster_wide import SHARED_LEVEL, change_for_cluster, level_needed
+from kvservice.node.commands.acl import set_password
 from kvservice.node.commands.other_nodes import NOT_FOR_PEERS, ask_others, covers_cluster
 from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING, WHY
 from kvservice.node.ports import ServerCall
 from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SENT_TO_PEERS, stored_value
+from kvservice.node.shared_password import check_own_password, is_new_password, shares_password, shown_password
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -103,6 +106,7 @@ def current_settings(node: ThisNode, session: Session) -> dict[str, str]:
     shared[NOTIFY] = shown(shared[NOTIFY])
     shared[DEFAULT_SCORER] = default_scorer(decided, node.machine.level)
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
+    values[REQUIREPASS] = shown_password(node)
     values["maxmemory"] = str(node.budget.maxmemory)
     values["cluster-enabled"] = format_switch(is_clustered(node, session))
     return values | {old: values[name] for old, name in OLD_NAMES.items()}
@@ -115,12 +119,16 @@ class _Wanted:
         self._node = node
         self.of_cluster: dict[str, str] = {}
         """Cluster-wide values; an empty one removes an earlier value."""
+        self.password: str | None = None
+        """The cluster's new password; an empty one lets everybody in."""
         self._percentiles: tuple[float, ...] | None = None
         is_shared = node.machine.level >= SHARED_LEVEL
         settings: list[tuple[str, str]] = []
         seen: set[str] = set()
         for name, value in pairs:
             name = OLD_NAMES.get(name, name)
+            if name == REQUIREPASS and not self._takes_password(value):
+                continue
             is_ended = not value and name in REDIS_SETTINGS and _is_for_cluster(node, name)
             if name in REDIS_SETTINGS and not is_ended:
                 settings.append((name, value))
@@ -154,6 +162,16 @@ class _Wanted:
         self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
         self.for_peers = [pair for pair in pairs if pair[0] in SENT_TO_PEERS and pair[0] not in self.of_cluster]
+
+    def _takes_password(self, password: str) -> bool:
+        """Note a new password for the cluster; return whether it is new. Raise NewerVersionNeeded."""
+        if not is_new_password(self._node, password):
+            return False
+        if shares_password(self._node):
+            self.password = password
+        else:
+            check_own_password(self._node)
+        return True
 
     def _read(self, name: str, value: str) -> None:
         if name == PERCENTILES:
@@ -317,18 +335,27 @@ def set_(call: ServerCall, args: Args) -> Reply | Pending:
         raise RequestError(SYNTAX_ERROR)
     texts = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
     wanted = _Wanted(call.node, [(name.lower(), value) for name, value in zip(texts[::2], texts[1::2], strict=True)])
-    if not wanted.of_cluster:
+    if not wanted.of_cluster and wanted.password is None:
         return _change_nodes(call, wanted)
     pending = Pending()
 
     def ended(error: RedanError | None) -> None:
-        reply = _change_nodes(call, wanted) if error is None else ErrorReply(error)
+        if error is None and wanted.password is not None:
+            set_password(call, wanted.password).then(finish)
+        else:
+            finish(OK if error is None else ErrorReply(error))
+
+    def finish(outcome: Reply) -> None:
+        reply = outcome if isinstance(outcome, ErrorReply) else _change_nodes(call, wanted)
         if isinstance(reply, Pending):
             reply.then(pending.resolve)
         else:
             pending.resolve(reply)
 
-    change_for_cluster(call.node, wanted.of_cluster, call.service.after, ended, stores_all=True)
+    if wanted.of_cluster:
+        change_for_cluster(call.node, wanted.of_cluster, call.service.after, ended, stores_all=True)
+    else:
+        ended(None)
     return pending
 
 

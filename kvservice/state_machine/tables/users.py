@@ -11,12 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from hashlib import sha256
+from typing import Final
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
 from replication.wiring import unconnected
 
 Rules = dict[bytes, bytes]
 """Rules by user name."""
+DEFAULT: Final = b"default"
 
 
 def fingerprint(rules: Rules) -> bytes:
@@ -34,6 +36,8 @@ class UserTable:
         """Counts changes, so that a node can tell which of two copies is newer."""
         self.loaded = b""
         """Fingerprint of the users that were last loaded from a file."""
+        self.required = b""
+        """The default user's passwords from ``requirepass`` (node/acl/required); empty while each node uses its own."""
         self._digest = 0
         """The sum of the checksums of the users' records."""
         self.on_use: Callable[[bytes | None], None] = unconnected()
@@ -55,6 +59,13 @@ class UserTable:
         self.on_use(name)
         return True
 
+    def replace_default(self, before: bytes, rules: bytes, required_before: bytes, required: bytes) -> bool:
+        """Do what ``replace`` does, for the rules of the default user together with ``required``."""
+        if (self.rules.get(DEFAULT, b""), self.required) != (before, required_before):
+            return False
+        self.required = required
+        return self.replace(DEFAULT, before, rules)
+
     def replace_all(self, rules: Rules) -> None:
         """Replace all users with those of an ACL file."""
         self.rules, self.loaded = rules, fingerprint(rules)
@@ -65,12 +76,16 @@ class UserTable:
     @property
     def digest(self) -> int:
         """A checksum of the table's content."""
-        return self._digest + (checksum_of([self.revision, self.loaded]) if self.revision else 0)
+        return self._digest + (checksum_of(self._last_record()) if self.revision else 0)
 
     def records(self) -> list[Record]:
         """Return one record for each user, then the revision: a table that is half loaded counts as old."""
         users: list[Record] = [[name, rules] for name, rules in self.rules.items()]
-        return [*users, [self.revision, self.loaded]] if self.revision else users
+        return [*users, self._last_record()] if self.revision else users
+
+    def _last_record(self) -> Record:
+        # Below feature level 8 there is no third element, which older versions could not read.
+        return [self.revision, self.loaded, self.required] if self.required else [self.revision, self.loaded]
 
     def load(self, record: Record) -> None:
         """Add a record of a snapshot."""
@@ -81,13 +96,16 @@ class UserTable:
             case [int(revision), bytes(loaded)] if revision > 0:
                 self.revision, self.loaded = revision, loaded
                 self.on_use(None)
+            case [int(revision), bytes(loaded), bytes(required)] if required:
+                self.required = required
+                self.load([revision, loaded])
             case _:
                 raise ValueError("no user")
 
     def take(self, other: UserTable) -> None:
         """Replace the content with that of another table."""
         self.rules, self.revision, self.loaded = other.rules, other.revision, other.loaded
-        self._digest = other._digest
+        self.required, self._digest = other.required, other._digest
         self.on_use(None)
 
 

@@ -12,6 +12,7 @@ from random import Random
 import pytest
 
 from kvservice.keyspace.value_types import type_of
+from kvservice.node.acl.required import Required
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.protocol.reply import ErrorReply
@@ -19,6 +20,7 @@ from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
+from kvservice.state_machine.tables.users import UserTable
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.stored import stored_items
 from tests.kvservice.state_machine.log_entries import LOGGED, EntriesOfLevel4, words
@@ -31,7 +33,7 @@ SHARD_SEEDS = (6, 7)
 INDEX_SEED = 8
 """This log keeps an index and an alias, which random entries flush before they use them."""
 CLOCK_SEED = 20
-"""This log's time is set back again and again."""
+"""This log's time is set back again and again, and it has the other commands of level 8."""
 IMPORT_SEED = 18
 """In this log an import gets a batch of each kind, which few random logs achieve."""
 SEEDS = (*range(6), *SHARD_SEEDS, CLOCK_SEED, INDEX_SEED, IMPORT_SEED)
@@ -114,6 +116,9 @@ def compared(seed):
         if seed == CLOCK_SEED and number % 25 == 10:
             commands = [words("REDAN.NEEDS.NEWER.VERSION.8 8"), words("REDAN.TIME.AHEAD 6000")]
             commands.append(words(f"REDAN.VOTER.MEMORY n1 {number} n2 1000"))
+            users = running.machine.tables.of(UserTable)
+            rules, required = users.rules.get(b"default", b""), Required().with_password(str(number)).encode()
+            commands.append([b"REDAN.DEFAULT.USER", rules, b"on ~* +@all", users.required, required])
         elif seed == CLOCK_SEED and number % 25 == 20:
             commands, stamp_ms = [words(f"REDAN.TIME.BACK {stamp_ms} {stamp_ms - 6000}")], stamp_ms - 6000
         replies, expected = running.apply(stamp_ms, commands)

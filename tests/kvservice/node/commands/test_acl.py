@@ -57,7 +57,7 @@ def test_concurrent_acl_setuser_calls_for_one_user_all_take_effect():
 def test_acl_setuser_times_out_if_users_cached_on_node_never_match_the_replicated_ones():
     node = FakeNode()
     peer, permissions = node.peer(), node.replica.this_node.permissions
-    permissions.use({b"a": b"off"}, 99)
+    permissions.use({b"a": b"off"}, 99, b"")
     assert node.run(peer, "ACL SETUSER a on") == []
     node.fire_timers()
     assert "being changed by others" in texts(peer.taken())[0]
@@ -104,7 +104,7 @@ def test_cached_acl_rules_stay_in_sync_with_replicated_users_under_random_change
                 table.take(loaded_from(node.machine).tables.of(UserTable))
             case 2:
                 # The node's copy of the users is ahead of its log by one change.
-                permissions.use({b"c": b"on"}, table.revision + 2)
+                permissions.use({b"c": b"on"}, table.revision + 2, b"")
                 table.replace(name, table.rules.get(name, b""), rules)
                 assert permissions.rules == {b"c": b"on"}
                 table.replace(name, table.rules.get(name, b""), rules)
