@@ -19,6 +19,7 @@ import redis
 from kvservice.cli.program import run_command
 from kvservice.keyspace.slots import slot_of
 from redan_client import Client, Settings
+from tests.harness.cluster_processes import SECRET
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 from tests.released.releases import DATABASES, HERE, unpack
 from tests.system.test_connect import COMMANDS, JAVA, PACKAGES
@@ -114,7 +115,7 @@ def contents(node, only=None):
 )
 def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
     # On a busy machine, moving a batch of slots can take longer than the usual 2 s, after which they answer TRYAGAIN.
-    cluster = ShardProcesses(tmp_path, options=("--leader-wait-ms", "20000", "--cluster-enabled", "yes"))
+    cluster = ShardProcesses(tmp_path, options=("--leader-wait-ms", "20000", "--cluster-enabled", "yes", *SECRET))
     folder = cluster.folder_of(0) / "n1"
     folder.mkdir(parents=True)
     unpack(HERE / "b11048f" / "one-node-stopped.tar.gz", folder)
