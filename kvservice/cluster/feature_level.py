@@ -64,6 +64,8 @@ class Levels:
         self._own = allowed_level(own, replica.config.feature_level_max)
         self._is_asked = False
         self._seen = OLDEST_LEVEL
+        self.is_held = False
+        """Whether this node proposes no change, so that the old version can take over if its start is refused."""
 
     def check(self, node: Node) -> None:
         """On the leader, raise the level and change the number of databases as far as all members allow."""
@@ -71,7 +73,7 @@ class Levels:
         if reached != self._seen:
             self._seen = reached
             log.info(Event.FEATURE_LEVEL_REACHED, feature_level=reached)
-        if node.is_leader and not self._is_asked and (commands := self._changes(node.raft.peers)):
+        if node.is_leader and not (self._is_asked or self.is_held) and (commands := self._changes(node.raft.peers)):
             self._is_asked = True
             self._replica.client.ask(0, commands, self._answered)
 

@@ -60,7 +60,9 @@ class LocalOnly:
 
     def _has_password(self) -> bool:
         permissions = self._replica.this_node.permissions
-        if not (permissions.default.is_on and permissions.default.needs_no_password):
+        default = permissions.default
+        # A new setting reaches the users only after the start.
+        if self._replica.config.requirepass or not (default.is_on and default.needs_no_password):
             return True
         return any(user is not None and user.passwords for user in map(permissions.find, permissions.names))
 

@@ -307,9 +307,6 @@ class PeerPlane:
             raise RpcRefused(grpc.StatusCode.FAILED_PRECONDITION, text)
         if not node.is_leader:
             return self._not_the_leader()
-        if node.has_inherited_entries:
-            # One of them may set a password (cluster/peer_access).
-            raise RpcRefused(grpc.StatusCode.UNAVAILABLE, f"{self.identity.name} has not applied its log yet")
         try:
             name, address = parse_member_name(request.name), str(parse_reachable_address(request.peer_address))
         except ValueError as error:
@@ -322,6 +319,9 @@ class PeerPlane:
         if name == members.name or (known not in (None, address) and progress is not None and progress.is_active):
             text = f"a member named {name} lives at {known or members.own.peer}: choose another name"
             raise RpcRefused(grpc.StatusCode.FAILED_PRECONDITION, text)
+        if node.has_inherited_entries:
+            # One of them may set a password (cluster/peer_access).
+            raise RpcRefused(grpc.StatusCode.UNAVAILABLE, f"{self.identity.name} has not applied its log yet")
         try:
             await self._administration.add(name, address)
         except NotTheLeader:

@@ -227,7 +227,7 @@ class Event(StrEnum):
     SNAPSHOT_NOT_SENT = "snapshot_not_sent", "A snapshot transfer failed, and will be retried."
     PEER_PORT_OPEN = (
         "peer_port_open",
-        "The peer port listens beyond loopback with neither `cluster_secret` nor TLS, so anyone can join.",
+        "`cluster_secret_optional` is set with neither a secret nor TLS, so anyone who reaches the peer port can join.",
     )
     PEER_REFUSED = (
         "peer_refused",

@@ -261,8 +261,7 @@ class Server:
         self.shards: Shards = Shards(replica, peers.shard_streams, crash_point, platform.on_failed_duty)
         peers.shard_streams.accept = self.shards.links.accept
         self.shards.links.on_claimed = lambda cluster_id, sender: claims.received(Claim(cluster_id, sender, ""))
-        if rules is not None:
-            self.shards.links.refusal_of_newcomer = rules.refusal_of_newcomer
+        self.shards.links.refusal_of_newcomer = rules.refusal_of_newcomer if rules is not None else lambda: ""
         roster = vitals.roster
         others = OtherMembers(
             users.await_nodes,
@@ -327,6 +326,7 @@ class Server:
         if self.shards.links.is_in_own_plan and not self.peers.is_on_loopback:
             plan = self.parts.this_node.shard_map.plan
             await refuse_other_machines(self.config, shard_addresses(self.config, plan))
+        await self.group.settle()
 
     async def _close_planes(self) -> None:
         """Close all servers, including those that never started."""

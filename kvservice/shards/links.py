@@ -89,7 +89,7 @@ class Links:
         self.on_opened: list[Callable[[Link], None]] = []
         self.on_claimed: Callable[[str, str], None] = unconnected()
         """Called if another shard takes this node for one of another shard 0, with that cluster, and who calls."""
-        self.refusal_of_newcomer: Callable[[], str] = str
+        self.refusal_of_newcomer: Callable[[], str] = unconnected(str)
         """Returns why no shard may register, or an empty string."""
         self._on_replaced = on_replaced
         """Called with the plan of a dialed shard, if that has another cluster in the place of this one."""
