@@ -116,7 +116,9 @@ MULTIPLYING = {
 @pytest.mark.parametrize("kind", MULTIPLYING)
 @pytest.mark.parametrize("form", ["alone", "behind the writes of its keys", "in their transaction", "in a script"])
 def test_sort_whose_result_would_not_fit_is_refused(kind, form):
-    node, call = IndexedNode(**SMALL_NODE), MULTIPLYING[kind].encode().split()
+    call = MULTIPLYING[kind].encode().split()
+    # A stored result of so few elements is limited to 65 MiB, so its node must have less room than that.
+    node = IndexedNode(**SMALL_NODE | ({"process_memory_max": 128 * MB} if b"STORE" in call else {}))
     writes = [line.encode().split() for line in REPEATING]
     if form == "in a script":
         # Lua unpacks at most 8,000 values.
