@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import shutil
+from contextlib import ExitStack
 
 import grpc
 import httpx
@@ -104,6 +105,8 @@ def test_replaced_password_works_on_no_node_or_port_and_returns_with_no_join_or_
         until(lambda: run(cluster["n1"], "old", "SET", "k", "v"), ignoring=(redis.RedisError,))
         run(cluster["n1"], "old", "CONFIG", "SET", "requirepass", "new")
         assert [accepts(node, one) for node in cluster.running() for one in ("old", "new")] == [False, True] * 2
+        for node in cluster.running():
+            run(node, "new", "SAVE")  # so that the new nodes get the password in a snapshot
         cluster["n3"].start()
         cluster["n2"].kill()
         cluster.lose_disk(cluster["n2"])
@@ -112,6 +115,22 @@ def test_replaced_password_works_on_no_node_or_port_and_returns_with_no_join_or_
         cluster.joining("n5").start()
         for node in cluster.running():
             assert accepted(node, (OPEN, "old", "new")) == {"new"}, node.name
+
+
+def test_cached_grpc_login_ends_with_its_password_on_every_node(tmp_path):
+    with cluster_with(tmp_path, 3, requirepass="old") as cluster, ExitStack() as channels:
+        stubs = [
+            kv_pb2_grpc.KVServiceStub(channels.enter_context(channel_of(node.addresses["grpc"])))
+            for node in cluster.running()
+        ]
+
+        def codes():
+            request, login = kv_pb2.GetRequest(key=b"k"), [("authorization", "Bearer old")]
+            return {stub.Get.future(request, TIMEOUT_S, login).code() for stub in stubs}
+
+        assert [codes() for _ in range(3)] == [{grpc.StatusCode.OK}] * 3
+        run(cluster["n2"], "old", "ACL", "SETUSER", "default", "resetpass", ">new")
+        assert codes() == {grpc.StatusCode.UNAUTHENTICATED}
 
 
 def test_login_with_replaced_password_on_a_joining_node_ends_when_the_node_catches_up(tmp_path):
@@ -250,3 +269,19 @@ def test_old_file_brings_no_user_back_at_a_join_a_restart_or_without_the_nodes_c
         old.write_text(CONTRACTOR)
         second.start()
         until(lambda: accepted(cluster["n1"], logins) == {"contractor:word"})
+
+
+def test_new_shard_takes_the_clusters_password_and_users_instead_of_its_own(tmp_path):
+    (old := tmp_path / "old.acl").write_text(STAFF + CONTRACTOR)
+    with ShardProcesses(tmp_path, 1, options=SECRET) as cluster:
+        [home] = cluster.nodes()
+        cluster.prepare()
+        run(home, None, "ACL", "SETUSER", "staff", "on", ">word", "+@all")
+        run(home, None, "CONFIG", "SET", "requirepass", "new")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("REDAN_ACLFILE", str(old))
+            patch.setenv("REDAN_REQUIREPASS", "old")
+            cluster.start(1)
+        run(cluster.nodes()[1], "new", "ACL", "SETUSER", "other")  # answered once a file's users are in the log
+        for node in cluster.nodes():
+            assert accepted(node, (OPEN, "old", "new", "staff:word", "contractor:word")) == {"new", "staff:word"}

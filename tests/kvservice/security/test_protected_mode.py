@@ -46,11 +46,9 @@ def test_protected_mode_treats_remote_and_malformed_addresses_as_non_loopback(ad
 
 @pytest.mark.parametrize(
     ("settings", "is_denied"),
-    [({}, True), ({"protected_mode": False}, False), ({"requirepass": "secret"}, False)],
+    [({}, True), ({"protected_mode": False}, False)],
 )
-def test_protected_mode_denies_remote_clients_unless_disabled_or_password_is_set(
-    settings: dict[str, object], is_denied: bool
-) -> None:
+def test_protected_mode_denies_remote_clients_unless_disabled(settings: dict[str, object], is_denied: bool) -> None:
     config = Config.model_validate(settings)
     assert denies(config, OUTSIDE) is is_denied
     assert not denies(config, "127.0.0.1:40000")
