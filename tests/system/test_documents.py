@@ -126,9 +126,9 @@ def test_examples_in_guides_print_documented_output(tmp_path: Path, page: str) -
 
 
 def blocks_of_security() -> list[str]:
-    """Return the code blocks of the security guide: create a user, deny scripts, the aclfile, TLS, and reset-admin."""
+    """Return the code blocks of the security guide: a user, scripts, the aclfile, TLS, certificates, reset-admin."""
     blocks = (ROOT / "docs/guides/security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
-    assert len(blocks) == 5, "a new block of the page needs a test"
+    assert len(blocks) == 6, "a new block of the page needs a test"
     return [block.strip() for block in blocks]
 
 
@@ -206,3 +206,22 @@ def test_security_docs_example_enables_tls_for_every_client_type(tmp_path: Path)
             typed(ports.sub(lambda port: str(node.addresses[planes[port[0]]][1]), line), tmp_path) for line in clients
         )
     assert (pong, "leader" in status, json.loads(readiness)["ready"]) == ("PONG", True, True)
+
+
+@needs("redis-cli")
+def test_security_docs_example_logs_in_by_certificate(tmp_path: Path) -> None:
+    signer = authority(tmp_path, "ca")
+    for name in ("node", "reports"):
+        certificate(tmp_path, name, signer)
+    (tmp_path / "ca.pem").rename(tmp_path / "ca.crt")
+    options = ["--resp-tls-addr", "127.0.0.1:0", "--grpc-tls-addr", "127.0.0.1:0", "--tls-auth-clients-user", "CN"]
+    for flag, file in (("--tls-cert", "node.crt"), ("--tls-key", "node.key"), ("--tls-ca", "ca.crt")):
+        options += [flag, str(tmp_path / file)]
+    create, *reads = blocks_of_security()[4].splitlines()
+    with NodeProcess(tmp_path, *options) as node, node.client() as client:
+        client.set("order:1", "paid")
+        typed(create.replace("redis-cli", f"redis-cli -p {node.addresses['resp'][1]}"), tmp_path)
+        client.config_set("requirepass", "a-long-password")
+        ports = {"6380": str(node.addresses["resp_tls"][1]), "7410": str(node.addresses["grpc_tls"][1])}
+        said = [typed(re.sub("|".join(ports), lambda port: ports[port[0]], line), tmp_path) for line in reads]
+    assert ["paid" in text for text in said] == [True, True]
