@@ -19,6 +19,7 @@ import redis
 import yaml
 
 from kvservice.settings.config import Config
+from kvservice.settings.sources import load_config
 from tests.harness.links import NamespaceLinks, has_namespaces, inside
 from tests.helm.charts import program
 from tests.image.composed import FILES, PASSWORD, ComposedNode, composed, nodes, read
@@ -99,12 +100,8 @@ def test_compose_publishes_cluster_ports_under_the_addresses_that_nodes_report(
 
 def test_compose_node_settings_are_valid_and_list_all_members() -> None:
     for service in nodes().values():
-        told = {
-            name.removeprefix("REDAN_").lower(): value
-            for name, value in service["environment"].items()
-            if name not in FILES
-        }
-        assert [member.name for member in Config.model_validate(told).initial_cluster] == list(nodes())
+        told = {name: value for name, value in service["environment"].items() if name not in FILES}
+        assert [member.name for member in load_config({}, told).config.initial_cluster] == list(nodes())
 
 
 def test_compose_services_run_read_only_without_capabilities() -> None:
