@@ -12,7 +12,7 @@ from tests.harness.backups import redan, restored
 from tests.harness.manual import commands, shell
 from tests.harness.waiting import until
 from tests.helm.charts import node_files
-from tests.helm.pods import PodSet
+from tests.helm.pods import PASSWORD, PodSet
 from tests.helm.test_recover import restart_all
 from tests.released.releases import BEFORE_NEWEST_LEVEL, LEVELS, level_of
 from tests.system.test_runbooks import KEYS, damage_entry, fill, keys_of
@@ -48,7 +48,8 @@ def test_helm_runbooks_work_for_postponing_upgrade_resetting_password_and_undoin
         log = execute(pod, "Undo a mistake without a backup", tmp_path)
     [index] = re.findall(r"(\d+) term=.*\n.*FLUSHALL", log)
     with restored(pod.volume / "redan", tmp_path, "--if-empty", "--to-index", int(index) - 1) as node:
-        assert keys_of(node) == set(KEYS)
+        # The restored node has no password of its own, so that of the release stays.
+        assert set(node.client(password=PASSWORD).keys()) == set(KEYS)
 
 
 def test_helm_pods_rebuild_cluster_from_only_surviving_node_even_if_its_log_is_damaged(tmp_path):
