@@ -49,7 +49,7 @@ def test_helm_runbooks_work_for_postponing_upgrade_resetting_password_and_undoin
     [index] = re.findall(r"(\d+) term=.*\n.*FLUSHALL", log)
     with restored(pod.volume / "redan", tmp_path, "--if-empty", "--to-index", int(index) - 1) as node:
         # The restored node has no password of its own, so that of the release stays.
-        assert set(node.client(password=PASSWORD).keys()) == set(KEYS)
+        assert set(redis.Redis(port=node.addresses["resp"][1], password=PASSWORD).keys()) == set(KEYS)
 
 
 def test_helm_pods_rebuild_cluster_from_only_surviving_node_even_if_its_log_is_damaged(tmp_path):
