@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
@@ -185,6 +186,7 @@ class Replaying:
         loop = asyncio.get_running_loop()
         config = Config()
         replica = Replica(config, TABLE, new_machine(), Stats(config), loop.call_soon, loop.call_later)
+        Connections(replica)
         self.machine = replica.machine
         raft = recovery.new_raft("n1", end, 0)
         self.node = Node(
