@@ -8,8 +8,8 @@ Leaves to the caller: not serving an empty database beside them (cluster/foundin
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -29,15 +29,18 @@ def possible_redis_files(data_dir: Path, configured: Sequence[Path]) -> list[Pat
     return [*dict.fromkeys(path.absolute() for path in paths)]
 
 
-def refuse_backup_by_file(files: Sequence[Path]) -> None:
-    """Raise RequestError while one of the files exists."""
-    for path in filter(os.path.exists, files):
-        raise RequestError(
-            f"{path.name} is a file of Redis, which Redan does not renew, so a copy of it is no backup. Move it out of "
-            "its directory, and take backups with `redan backup` or `redis-cli --rdb`"
-        )
+def refusal_of_backup(files: Mapping[Path, int]) -> RequestError:
+    """Return the error for a backup job while some of the files exist."""
+    return RequestError(
+        f"{next(iter(files)).name} is a file of Redis, which Redan does not renew, so a copy of it is no backup. Move "
+        "it out of its directory, and take backups with `redan backup` or `redis-cli --rdb`"
+    )
 
 
-def last_written_s(files: Sequence[Path]) -> int:
-    """Return when the newest of the files was written, in seconds since 1970; 0 if none exists."""
-    return int(max(map(os.path.getmtime, filter(os.path.exists, files)), default=0))
+def existing_files(paths: Sequence[Path]) -> dict[Path, int]:
+    """Return when each of the files that exist was written, in seconds since 1970. Blocks on the disk."""
+    found = {}
+    for path in paths:
+        with suppress(OSError):
+            found[path] = int(path.stat().st_mtime)
+    return found

@@ -10,7 +10,7 @@ Leaves to the caller: replacing the placeholders with the real components (assem
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from secrets import token_hex
 from time import monotonic, time
@@ -115,8 +115,8 @@ class ThisNode:
         """Begins a graceful shutdown."""
         self.failed_duties: dict[str, float] = {}
         """When each periodic duty last raised an exception, on the monotonic clock."""
-        self.redis_files: Sequence[Path] = ()
-        """Where a Redis that this node has replaced would have its data (node/redis_files)."""
+        self.find_redis_files: Callable[[Callable[[Mapping[Path, int]], None]], None] = lambda then: then({})
+        """Reports the data files of a Redis that this node has replaced (node/redis_files), without blocking."""
         self.must_save_at_shutdown = False
         """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
         self.send_rdb: Callable[[Session], Pending] = unconnected(_refuse_rdb)

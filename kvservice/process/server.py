@@ -22,7 +22,7 @@ import os
 import random
 import secrets
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from time import monotonic, time_ns
 from typing import Final
@@ -55,7 +55,7 @@ from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.cluster_wide import given_values
 from kvservice.node.components import OtherMembers
-from kvservice.node.redis_files import possible_redis_files
+from kvservice.node.redis_files import existing_files, possible_redis_files
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
@@ -180,7 +180,7 @@ class Server:
         self.peers.may_found = not is_unreadable
         try:
             if not has_data(directory, self.disk):
-                refuse_beside_redis_files(self.config, [*filter(os.path.exists, self._redis_files)])
+                refuse_beside_redis_files(self.config, [*existing_files(self._redis_files)])
             await refuse_other_machines(self.config, peer_addresses(self.config, stored_cluster_meta(directory)))
             await self._bind()
             if await self._has_recovered():
@@ -236,7 +236,7 @@ class Server:
         claims.count_voters = lambda: len(members.configuration.voters)
         claims.stop_serving = self._stop_as_claimed
         peers.on_claimed = claims.received
-        node.redis_files = self._redis_files
+        node.find_redis_files = self._find_redis_files
         view = GroupView(replica, members, peers.liveness)
         users = UserSync(replica, members, peers)
         requests = ClientRequests(members, peers, self.connections.node_commands.run_for_peer)
@@ -273,6 +273,10 @@ class Server:
         )
         parts.join(group=view, members=others, shards=self.shards.others)
         self.user_files = UserFiles(replica, record, lambda: not self.reasons_not_ready(), platform.on_failed_duty)
+
+    def _find_redis_files(self, then: Callable[[Mapping[Path, int]], None]) -> None:
+        search = asyncio.get_running_loop().run_in_executor(None, existing_files, self._redis_files)
+        search.add_done_callback(lambda found: None if found.cancelled() else then(found.result()))
 
     def _repairs(self) -> Repairs | None:
         return self.group.repairs if self.is_started else None

@@ -92,6 +92,7 @@ async def use(client: redis.asyncio.Redis) -> None:
             while (await client.info("persistence"))["rdb_bgsave_in_progress"] or await client.dbsize() > 251:
                 await asyncio.sleep(0.01)
     await client.info("server")
+    await client.lastsave()
     await client.config_set("maxmemory", "1gb")
     await client.flushall()
 

@@ -9,17 +9,18 @@ Reference: the Redis command pages of the server group; texts of redis-server 7.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.errors import NoPermission, RequestError
+from kvservice.errors import NoPermission, RedanError, RequestError
 from kvservice.node.cluster_shape import replicas_of
 from kvservice.node.ports import ServerCall
-from kvservice.node.redis_files import last_written_s, refuse_backup_by_file
+from kvservice.node.redis_files import refusal_of_backup
 from kvservice.protocol.modules import module_replies
-from kvservice.protocol.reply import OK, Pending, Reply, Status
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Status
 from kvservice.protocol.session import CONNECTION, Session
 from kvservice.protocol.table import Args, KeysAfter, KeySpec, Plane
 
@@ -35,51 +36,69 @@ _NO_MODULES: Final = "there are no modules; write functions in Lua"
 command = CommandGroup("server", plane=Plane.SERVER)
 
 
-def _refuse_backup_job(call: ServerCall) -> None:
+def _with_redis_files(call: ServerCall, answer: Callable[[Mapping[Path, int]], Reply | Pending]) -> Reply | Pending:
+    """Answer a possible backup job once it is known which files of Redis exist."""
     # The console and the HTTP API take their snapshots with these commands too.
-    if call.session.kind is CONNECTION:
-        refuse_backup_by_file(call.node.redis_files)
+    if call.session.kind is not CONNECTION:
+        return answer({})
+    pending = Pending()
+
+    def found(files: Mapping[Path, int]) -> None:
+        try:
+            reply = answer(files)
+        except RedanError as error:
+            reply = ErrorReply(error)
+        if isinstance(reply, Pending):
+            reply.then(pending.resolve)
+        else:
+            pending.resolve(reply)
+
+    call.node.find_redis_files(found)
+    return pending
+
+
+def _take_snapshot(call: ServerCall, what: str, started: Status | None = None) -> Reply | Pending:
+    """Start a snapshot, and answer ``started`` at once, or else its outcome."""
+
+    def start(files: Mapping[Path, int]) -> Reply | Pending:
+        if files:
+            raise refusal_of_backup(files)
+        if call.node.snapshots.in_progress:
+            raise RequestError(f"Background {what} already in progress")
+        outcome = call.node.save()
+        return outcome if started is None else started
+
+    return _with_redis_files(call, start)
 
 
 @command("save", "admin noscript no_async_loading no_multi", since="1.0.0")
-def save(call: ServerCall, _args: Args) -> Pending:
+def save(call: ServerCall, _args: Args) -> Reply | Pending:
     """Takes a snapshot and waits for it.
 
     Other commands keep running meanwhile.
     """
-    _refuse_backup_job(call)
-    if call.node.snapshots.in_progress:
-        raise RequestError("Background save already in progress")
-    return call.node.save()
+    return _take_snapshot(call, "save")
 
 
 @command("bgsave [SCHEDULE@3.2.2]", _SAVING, since="1.0.0")
-def bgsave(call: ServerCall, args: Args) -> Reply:
+def bgsave(call: ServerCall, args: Args) -> Reply | Pending:
     """Starts a snapshot in the background."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
         raise RequestError(SYNTAX_ERROR)
-    _refuse_backup_job(call)
     # SCHEDULE waits for a rewrite of the AOF in Redis, never for another save; there is no such rewrite here.
-    if call.node.snapshots.in_progress:
-        raise RequestError("Background save already in progress")
-    call.node.save()
-    return Status(b"Background saving started")
+    return _take_snapshot(call, "save", Status(b"Background saving started"))
 
 
 @command("bgrewriteaof", _SAVING, since="1.0.0")
-def bgrewriteaof(call: ServerCall, _args: Args) -> Reply:
+def bgrewriteaof(call: ServerCall, _args: Args) -> Reply | Pending:
     """Starts a snapshot, after which the log is compacted."""
-    _refuse_backup_job(call)
-    if call.node.snapshots.in_progress:
-        raise RequestError("Background append only file rewriting already in progress")
-    call.node.save()
-    return Status(b"Background append only file rewriting started")
+    return _take_snapshot(call, "append only file rewriting", Status(b"Background append only file rewriting started"))
 
 
 @command("lastsave", "loading stale fast", since="1.0.0", categories="admin dangerous", tips="nondeterministic_output")
-def lastsave(call: ServerCall, _args: Args) -> Reply:
+def lastsave(call: ServerCall, _args: Args) -> Reply | Pending:
     """Returns the time of the last save."""
-    return last_written_s(call.node.redis_files) or call.node.snapshots.last_saved_s
+    return _with_redis_files(call, lambda files: max(files.values(), default=call.node.snapshots.last_saved_s))
 
 
 @command(
