@@ -117,6 +117,8 @@ class ThisNode:
         """When each periodic duty last raised an exception, on the monotonic clock."""
         self.find_redis_files: Callable[[Callable[[Mapping[Path, int]], None]], None] = lambda then: then({})
         """Reports the data files of a Redis that this node has replaced (node/redis_files), without blocking."""
+        self.fixed_lastsave_s = 0
+        """What LASTSAVE answers while there were such files at the start or at the last attempt to save; else 0."""
         self.must_save_at_shutdown = False
         """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
         self.send_rdb: Callable[[Session], Pending] = unconnected(_refuse_rdb)

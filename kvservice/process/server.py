@@ -237,6 +237,7 @@ class Server:
         claims.stop_serving = self._stop_as_claimed
         peers.on_claimed = claims.received
         node.find_redis_files = self._find_redis_files
+        node.fixed_lastsave_s = max(existing_files(self._redis_files).values(), default=0)
         view = GroupView(replica, members, peers.liveness)
         users = UserSync(replica, members, peers)
         requests = ClientRequests(members, peers, self.connections.node_commands.run_for_peer)

@@ -14,7 +14,9 @@ from typing import Final
 from kvservice.commands.base.declare import REFUSED
 from kvservice.protocol.table import CommandSpec, CommandTable
 
-_NAMES: Final = frozenset({"asking", "command", "lolwut", "readonly", "readwrite", "replconf", "replicaof", "slaveof"})
+_NAMES: Final = frozenset(
+    {"asking", "command", "lastsave", "lolwut", "readonly", "readwrite", "replconf", "replicaof", "slaveof"}
+)
 _SUBCOMMANDS: Final = {
     "acl": "cat dryrun genpass getuser list users whoami",
     "client": "caching getname getredir id no-evict setinfo setname trackinginfo",

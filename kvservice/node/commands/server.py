@@ -9,7 +9,7 @@ Reference: the Redis command pages of the server group; texts of redis-server 7.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -36,16 +36,20 @@ _NO_MODULES: Final = "there are no modules; write functions in Lua"
 command = CommandGroup("server", plane=Plane.SERVER)
 
 
-def _with_redis_files(call: ServerCall, answer: Callable[[Mapping[Path, int]], Reply | Pending]) -> Reply | Pending:
-    """Answer a possible backup job once it is known which files of Redis exist."""
-    # The console and the HTTP API take their snapshots with these commands too.
-    if call.session.kind is not CONNECTION:
-        return answer({})
-    pending = Pending()
+def _take_snapshot(call: ServerCall, what: str, started: Status | None = None) -> Reply | Pending:
+    """Start a snapshot unless a file of Redis exists, and answer ``started`` at once, or else the outcome."""
+    node, pending = call.node, Pending()
+
+    def start() -> Reply | Pending:
+        if node.snapshots.in_progress:
+            raise RequestError(f"Background {what} already in progress")
+        outcome = node.save()
+        return outcome if started is None else started
 
     def found(files: Mapping[Path, int]) -> None:
+        node.fixed_lastsave_s = (node.fixed_lastsave_s or node.snapshots.last_saved_s) if files else 0
         try:
-            reply = answer(files)
+            reply = ErrorReply(refusal_of_backup(files)) if files else start()
         except RedanError as error:
             reply = ErrorReply(error)
         if isinstance(reply, Pending):
@@ -53,22 +57,11 @@ def _with_redis_files(call: ServerCall, answer: Callable[[Mapping[Path, int]], R
         else:
             pending.resolve(reply)
 
-    call.node.find_redis_files(found)
+    # The console and the HTTP API take their snapshots with these commands too, and are no backup jobs.
+    if call.session.kind is not CONNECTION:
+        return start()
+    node.find_redis_files(found)
     return pending
-
-
-def _take_snapshot(call: ServerCall, what: str, started: Status | None = None) -> Reply | Pending:
-    """Start a snapshot, and answer ``started`` at once, or else its outcome."""
-
-    def start(files: Mapping[Path, int]) -> Reply | Pending:
-        if files:
-            raise refusal_of_backup(files)
-        if call.node.snapshots.in_progress:
-            raise RequestError(f"Background {what} already in progress")
-        outcome = call.node.save()
-        return outcome if started is None else started
-
-    return _with_redis_files(call, start)
 
 
 @command("save", "admin noscript no_async_loading no_multi", since="1.0.0")
@@ -96,9 +89,9 @@ def bgrewriteaof(call: ServerCall, _args: Args) -> Reply | Pending:
 
 
 @command("lastsave", "loading stale fast", since="1.0.0", categories="admin dangerous", tips="nondeterministic_output")
-def lastsave(call: ServerCall, _args: Args) -> Reply | Pending:
+def lastsave(call: ServerCall, _args: Args) -> Reply:
     """Returns the time of the last save."""
-    return _with_redis_files(call, lambda files: max(files.values(), default=call.node.snapshots.last_saved_s))
+    return call.node.fixed_lastsave_s or call.node.snapshots.last_saved_s
 
 
 @command(
