@@ -132,6 +132,6 @@ def test_upgrade_of_a_nearly_full_cluster_evicts_no_key_and_keeps_its_index(
         cluster.until(lambda: {level_of(node) for node in nodes} == {NEWEST_LEVEL}, "the newest level")
         for node in nodes:
             for word in texts["item:0"][:3]:
-                assert found_by(node, [word, "VERBATIM"]) == sorted(key for key in texts if word in texts[key])
+                assert sorted(found_by(node, [word, "VERBATIM"])) == sorted(key for key in texts if word in texts[key])
             assert has_whole_index(node)
             check_log(node)

@@ -66,8 +66,8 @@ def test_redis_commander_lists_shows_and_changes_keys(tmp_path):
         leader, node, [port] = cluster.leader(), cluster.followers()[0], free_ports(1)
         options = ["--redis-host", "127.0.0.1", "--redis-port", str(node.addresses["resp"][1]), "--nosave", "--noload"]
         with serving(cluster, port, "node", COMMANDER, *options, "--address", "127.0.0.1", "--port", str(port)) as web:
-            # It connects anew as a cluster client, under another name.
-            cluster.until(lambda: '"C:' in web.get("/connections").text, "a connection")
+            # "R:" begins the name of a standalone server.
+            cluster.until(lambda: '"R:' in web.get("/connections").text, "a connection")
             [connection] = web.get("/connections").json()["connections"]
             name = connection["conId"]
             for count in before_and_after_a_failover(cluster, leader):
@@ -75,7 +75,5 @@ def test_redis_commander_lists_shows_and_changes_keys(tmp_path):
                     lambda: "PONG" in web.post(f"/apiv2/exec/{name}", data={"cmd": "PING"}).text, "a connection"
                 )
                 web.post(f"/apiv2/exec/{name}", data={"cmd": f"HSET profile visits {count}"}).raise_for_status()
-                if leader.is_running:
-                    # It lists the keys of the master that it knew at its start (docs/reference/differences.md).
-                    assert "profile" in web.get(f"/apiv2/keystree/{name}").text
+                assert "profile" in web.get(f"/apiv2/keystree/{name}").text
                 assert web.get(f"/apiv2/key/{name}/profile").json()["data"] == {"visits": str(count)}
