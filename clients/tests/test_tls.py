@@ -17,7 +17,7 @@ from clients.tests.soaks import BUILT, LANGUAGES, STEP, Soak, skip_without, soak
 from clients.tests.test_leader_kill import FEW, assert_all_there, assert_coordinated
 from kvservice.grpc.front_server import is_built
 from redan_client import AsyncClient, NotAppliedError, Settings, Tls
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import SECRET, ClusterProcesses
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 from tests.harness.sizes import first_in_ci, sized
 from tests.harness.tls_nodes import (
@@ -188,7 +188,7 @@ def test_clients_keep_using_follower_over_tls_when_leader_tls_address_is_unusabl
     skip_without(*LANGUAGES)
     with dead_end() as (nowhere, first_bytes):
         options = (*tls_options(made.good), "--advertise-grpc-tls-addr", nowhere) if told == "unusable" else ()
-        with ClusterProcesses(tmp_path, 1, *options) as cluster:
+        with ClusterProcesses(tmp_path, 1, *SECRET, *options) as cluster:
             add_user(cluster["n1"])
             follower = cluster.joining("n2", *tls_options(made.good)).start()
             with soaks([address_of(follower)], tmp_path, "soak", **Case().variables(made)) as running:
