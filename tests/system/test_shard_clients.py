@@ -172,8 +172,11 @@ def test_bullmq_runs_every_job_once_while_its_queue_moves_between_shards(tmp_pat
     kinds = "plain", "cluster"
     slots = [str(slot_of(kind.encode())) for kind in kinds]
     with ShardProcesses(tmp_path, shards=2, options=("--leader-wait-ms", "20000")) as cluster, ExitStack() as stack:
-        address = cluster[0]["n1"].addresses["resp"]
-        queues = [QueueProgram(tmp_path, address, "node", "job_queues.mjs", kind) for kind in kinds]
+        addresses = cluster[0]["n1"].addresses
+        queues = [
+            QueueProgram(tmp_path, addresses[plane], "node", "job_queues.mjs", kind)
+            for kind, plane in zip(kinds, ("resp", "cluster"), strict=True)
+        ]
         for queue in queues:
             stack.enter_context(started(queue))
         for target in ("0", "1", "0", "1"):
