@@ -17,6 +17,14 @@ the list soak:tokens and increments NAME:counter. It prints:
     lock TOKEN VALUE   the transaction was answered with VALUE; `lost` instead if the lock was not held any more
     failed TEXT        something failed for good; the program goes on
 
+With `calls` it gets only the addresses, and makes one call for each line of its input:
+
+    increment KEY            increments by one
+    pipeline WORDS;WORDS;…   sends one pipeline of these commands, each of which replies with an integer
+
+For each it prints one line, with a word for each command: the integer, or `unknown:REASON`, `not_applied:REASON` or
+`rejected:REASON`, by the class of the error.
+
 More variables say how it connects; the bare stubs of Java and Rust ignore them:
 
     REDAN_USER              the ACL user
