@@ -88,6 +88,7 @@ class Backend:
             node=self.config.name,
             term=replica.node.term,
             index=index or replica.machine.index,
+            feature_level=replica.machine.level,
         )
 
     async def read(self, context: CallContext, request: Read, args: Args) -> Reply:

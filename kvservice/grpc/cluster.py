@@ -180,7 +180,11 @@ class ClusterService:
     def _header(self) -> kv_pb2.ResponseHeader:
         replica, members = self._replica, self._members
         return kv_pb2.ResponseHeader(
-            cluster_id=members.cluster_id, node=members.name, term=replica.node.term, index=replica.machine.index
+            cluster_id=members.cluster_id,
+            node=members.name,
+            term=replica.node.term,
+            index=replica.machine.index,
+            feature_level=replica.machine.level,
         )
 
     @contextmanager

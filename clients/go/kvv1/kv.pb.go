@@ -627,7 +627,9 @@ type ResponseHeader struct {
 	// Index of a log entry. A call that only reads reflects every write up to this index, and perhaps later ones, so a
 	// Watch that begins after it misses no change. For a call that may write, such as EVAL or a batch with a write, it
 	// is the entry that the node had reached when it answered, which may have later writes too.
-	Index         uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	Index uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	// The feature level of the cluster, which never falls. Servers before 0.7.0 leave it at 0.
+	FeatureLevel  uint32 `protobuf:"varint,5,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -686,6 +688,13 @@ func (x *ResponseHeader) GetTerm() uint64 {
 func (x *ResponseHeader) GetIndex() uint64 {
 	if x != nil {
 		return x.Index
+	}
+	return 0
+}
+
+func (x *ResponseHeader) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
 	}
 	return 0
 }
@@ -869,7 +878,9 @@ type SetRequest struct {
 	// Whether to return the previous string. If true, the key must hold a string or not exist.
 	ReturnPrevious bool `protobuf:"varint,8,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -989,6 +1000,13 @@ func (x *SetRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *SetRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
+}
+
 type isSetRequest_Expiry interface {
 	isSetRequest_Expiry()
 }
@@ -1093,7 +1111,9 @@ type DeleteRequest struct {
 	// The keys, at least one.
 	Keys [][]byte `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1147,6 +1167,13 @@ func (x *DeleteRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *DeleteRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // Reports how many keys were removed.
@@ -1341,7 +1368,9 @@ type ExpireRequest struct {
 	// The condition on the current expiry time. Cannot be combined with persist.
 	Condition ExpireCondition `protobuf:"varint,6,opt,name=condition,proto3,enum=redan.kv.v1.ExpireCondition" json:"condition,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1436,6 +1465,13 @@ func (x *ExpireRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *ExpireRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 type isExpireRequest_Expiry interface {
@@ -1657,7 +1693,9 @@ type IncrementRequest struct {
 	// The amount to add; 1 by default.
 	Delta *int64 `protobuf:"varint,3,opt,name=delta,proto3,oneof" json:"delta,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1718,6 +1756,13 @@ func (x *IncrementRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *IncrementRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The integer after the addition.
@@ -2005,7 +2050,9 @@ type MultiSetRequest struct {
 	// Whether to write only if none of the keys exists.
 	IfAllAbsent bool `protobuf:"varint,3,opt,name=if_all_absent,json=ifAllAbsent,proto3" json:"if_all_absent,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2066,6 +2113,13 @@ func (x *MultiSetRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *MultiSetRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // Reports whether several strings were stored.
@@ -2565,7 +2619,9 @@ type HashSetRequest struct {
 	// Whether to write only if the field does not exist. Requires exactly one entry.
 	IfAbsent bool `protobuf:"varint,4,opt,name=if_absent,json=ifAbsent,proto3" json:"if_absent,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2633,6 +2689,13 @@ func (x *HashSetRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *HashSetRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The result of HashSet.
@@ -2947,7 +3010,9 @@ type HashDeleteRequest struct {
 	// The fields, at least one.
 	Fields [][]byte `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3008,6 +3073,13 @@ func (x *HashDeleteRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *HashDeleteRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // Reports how many fields were removed.
@@ -3077,7 +3149,9 @@ type HashIncrementRequest struct {
 	// The amount to add; 1 by default.
 	Delta *int64 `protobuf:"varint,4,opt,name=delta,proto3,oneof" json:"delta,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3145,6 +3219,13 @@ func (x *HashIncrementRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *HashIncrementRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The integer after the addition.
@@ -3378,7 +3459,9 @@ type HashExpireRequest struct {
 	// The condition on each field's current expiry time. Cannot be combined with persist.
 	Condition ExpireCondition `protobuf:"varint,7,opt,name=condition,proto3,enum=redan.kv.v1.ExpireCondition" json:"condition,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3480,6 +3563,13 @@ func (x *HashExpireRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *HashExpireRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 type isHashExpireRequest_Expiry interface {
@@ -3766,7 +3856,9 @@ type HashSetWithExpiryRequest struct {
 	// The condition for the write, which is about the fields: none of them exists, or all of them exist.
 	Condition SetCondition `protobuf:"varint,7,opt,name=condition,proto3,enum=redan.kv.v1.SetCondition" json:"condition,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3870,6 +3962,13 @@ func (x *HashSetWithExpiryRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *HashSetWithExpiryRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
+}
+
 type isHashSetWithExpiryRequest_Expiry interface {
 	isHashSetWithExpiryRequest_Expiry()
 }
@@ -3968,7 +4067,9 @@ type HashGetAndExpireRequest struct {
 	//	*HashGetAndExpireRequest_Persist
 	Expiry isHashGetAndExpireRequest_Expiry `protobuf_oneof:"expiry"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4065,6 +4166,13 @@ func (x *HashGetAndExpireRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *HashGetAndExpireRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
+}
+
 type isHashGetAndExpireRequest_Expiry interface {
 	isHashGetAndExpireRequest_Expiry()
 }
@@ -4155,7 +4263,9 @@ type HashGetAndDeleteRequest struct {
 	// The fields, at least one.
 	Fields [][]byte `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4216,6 +4326,13 @@ func (x *HashGetAndDeleteRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *HashGetAndDeleteRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The values of the removed fields.
@@ -4287,7 +4404,9 @@ type ListPushRequest struct {
 	// Whether to write only if the list exists.
 	IfPresent bool `protobuf:"varint,5,opt,name=if_present,json=ifPresent,proto3" json:"if_present,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4364,6 +4483,13 @@ func (x *ListPushRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *ListPushRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
+}
+
 // Reports how long the list is.
 type ListPushResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4436,7 +4562,9 @@ type ListPopRequest struct {
 	// retry returns the element that was popped.
 	Wait *durationpb.Duration `protobuf:"bytes,5,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4511,6 +4639,13 @@ func (x *ListPopRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *ListPopRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The values that were taken.
@@ -4596,7 +4731,9 @@ type ListMoveRequest struct {
 	// retry returns the element that was popped.
 	Wait *durationpb.Duration `protobuf:"bytes,6,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4678,6 +4815,13 @@ func (x *ListMoveRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *ListMoveRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The value that was moved.
@@ -5003,7 +5147,9 @@ type ListTrimRequest struct {
 	// Position of the last value to keep; the end of the list by default.
 	Stop *int64 `protobuf:"varint,4,opt,name=stop,proto3,oneof" json:"stop,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5073,6 +5219,13 @@ func (x *ListTrimRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *ListTrimRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
+}
+
 // The result of ListTrim.
 type ListTrimResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5129,7 +5282,9 @@ type SetAddRequest struct {
 	// The members, at least one.
 	Members [][]byte `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5190,6 +5345,13 @@ func (x *SetAddRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SetAddRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // Reports how many members were added.
@@ -5257,7 +5419,9 @@ type SetRemoveRequest struct {
 	// The members, at least one.
 	Members [][]byte `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5318,6 +5482,13 @@ func (x *SetRemoveRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SetRemoveRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // Reports how many members were removed.
@@ -5788,7 +5959,9 @@ type SetPopRequest struct {
 	// The maximum number to pop; 1 by default.
 	Count uint32 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5849,6 +6022,13 @@ func (x *SetPopRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SetPopRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The members that were taken.
@@ -5920,7 +6100,9 @@ type SetCombineRequest struct {
 	// The consistency of the read, if the result is returned.
 	ReadMode ReadMode `protobuf:"varint,14,opt,name=read_mode,json=readMode,proto3,enum=redan.kv.v1.ReadMode" json:"read_mode,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5995,6 +6177,13 @@ func (x *SetCombineRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SetCombineRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The combined set.
@@ -6128,7 +6317,9 @@ type SortedSetAddRequest struct {
 	// The condition, which is checked for each member.
 	Condition ScoreCondition `protobuf:"varint,4,opt,name=condition,proto3,enum=redan.kv.v1.ScoreCondition" json:"condition,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6198,6 +6389,13 @@ func (x *SortedSetAddRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *SortedSetAddRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
+}
+
 // The result of SortedSetAdd.
 type SortedSetAddResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6265,7 +6463,9 @@ type SortedSetIncrementRequest struct {
 	// The amount to add; 1 by default.
 	Delta *float64 `protobuf:"fixed64,4,opt,name=delta,proto3,oneof" json:"delta,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6333,6 +6533,13 @@ func (x *SortedSetIncrementRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SortedSetIncrementRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The score after the addition.
@@ -6609,7 +6816,9 @@ type SortedSetRemoveRequest struct {
 	//	*SortedSetRemoveRequest_Text
 	Range isSortedSetRemoveRequest_Range `protobuf_oneof:"range"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6704,6 +6913,13 @@ func (x *SortedSetRemoveRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SortedSetRemoveRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 type isSortedSetRemoveRequest_Range interface {
@@ -7496,7 +7712,9 @@ type SortedSetPopRequest struct {
 	// retry returns the element that was popped.
 	Wait *durationpb.Duration `protobuf:"bytes,5,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7571,6 +7789,13 @@ func (x *SortedSetPopRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SortedSetPopRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The members that were taken.
@@ -7703,7 +7928,9 @@ type ExecuteRequest struct {
 	ReadMode ReadMode `protobuf:"varint,14,opt,name=read_mode,json=readMode,proto3,enum=redan.kv.v1.ReadMode" json:"read_mode,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above. Reads need none and ignore
 	// it.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7764,6 +7991,13 @@ func (x *ExecuteRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *ExecuteRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The reply to a command. If the command fails, the call fails with that error.
@@ -7830,6 +8064,10 @@ type PipelineRequest struct {
 	Database uint32 `protobuf:"varint,2,opt,name=database,proto3" json:"database,omitempty"`
 	// The commands, at most 10,000.
 	Commands []*Command `protobuf:"bytes,3,rep,name=commands,proto3" json:"commands,omitempty"`
+	// Whether the stream stops at the first command that may be sent again, so that no later command overtakes it.
+	Ordered bool `protobuf:"varint,4,opt,name=ordered,proto3" json:"ordered,omitempty"`
+	// Only in a retry: the time since the first attempt of these commands was sent. See request ids above.
+	RequestAge *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	// The consistency of the reads. A batch that writes ignores READ_MODE_STALE.
 	ReadMode      ReadMode `protobuf:"varint,14,opt,name=read_mode,json=readMode,proto3,enum=redan.kv.v1.ReadMode" json:"read_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -7883,6 +8121,20 @@ func (x *PipelineRequest) GetDatabase() uint32 {
 func (x *PipelineRequest) GetCommands() []*Command {
 	if x != nil {
 		return x.Commands
+	}
+	return nil
+}
+
+func (x *PipelineRequest) GetOrdered() bool {
+	if x != nil {
+		return x.Ordered
+	}
+	return false
+}
+
+func (x *PipelineRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
 	}
 	return nil
 }
@@ -8109,7 +8361,9 @@ type TxnRequest struct {
 	// Commands to run if any comparison is false, at most 10,000. Their request ids must be empty.
 	Failure []*Command `protobuf:"bytes,4,rep,name=failure,proto3" json:"failure,omitempty"`
 	// Unique id of the transaction, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8177,6 +8431,13 @@ func (x *TxnRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *TxnRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // Reports which commands were run.
@@ -9172,7 +9433,9 @@ type DeleteRangeRequest struct {
 	// FAILED_PRECONDITION and the reason RANGE_TOO_LONG if there are more than 100,000.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9251,6 +9514,13 @@ func (x *DeleteRangeRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *DeleteRangeRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 type isDeleteRangeRequest_Keys interface {
@@ -9347,7 +9617,9 @@ type CompareAndSwapRequest struct {
 	//	*CompareAndSwapRequest_LeaseId
 	Expiry isCompareAndSwapRequest_Expiry `protobuf_oneof:"expiry"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9460,6 +9732,13 @@ func (x *CompareAndSwapRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *CompareAndSwapRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
+}
+
 type isCompareAndSwapRequest_Expiry interface {
 	isCompareAndSwapRequest_Expiry()
 }
@@ -9562,7 +9841,9 @@ type LeaseGrantRequest struct {
 	// The TTL of the lease, counted from its creation or last renewal: from one second to 30 days.
 	Ttl *durationpb.Duration `protobuf:"bytes,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9609,6 +9890,13 @@ func (x *LeaseGrantRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *LeaseGrantRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // A new lease.
@@ -9782,7 +10070,9 @@ type LeaseRevokeRequest struct {
 	// The lease id.
 	LeaseId uint64 `protobuf:"varint,1,opt,name=lease_id,json=leaseId,proto3" json:"lease_id,omitempty"`
 	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
-	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Only in a retry: the time since the first attempt was sent. See request ids above.
+	RequestAge    *durationpb.Duration `protobuf:"bytes,13,opt,name=request_age,json=requestAge,proto3" json:"request_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9829,6 +10119,13 @@ func (x *LeaseRevokeRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *LeaseRevokeRequest) GetRequestAge() *durationpb.Duration {
+	if x != nil {
+		return x.RequestAge
+	}
+	return nil
 }
 
 // The result of LeaseRevoke.
@@ -10911,13 +11208,14 @@ var File_redan_kv_v1_kv_proto protoreflect.FileDescriptor
 
 const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\n" +
-	"\x14redan/kv/v1/kv.proto\x12\vredan.kv.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"m\n" +
+	"\x14redan/kv/v1/kv.proto\x12\vredan.kv.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x92\x01\n" +
 	"\x0eResponseHeader\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\x04R\x05index\"\xa7\x01\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\x12#\n" +
+	"\rfeature_level\x18\x05 \x01(\rR\ffeatureLevel\"\xa7\x01\n" +
 	"\n" +
 	"GetRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
@@ -10934,7 +11232,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"collection\x18\x05 \x01(\v2\x12.redan.kv.v1.ValueR\n" +
 	"collectionB\b\n" +
-	"\x06_value\"\xff\x02\n" +
+	"\x06_value\"\xbb\x03\n" +
 	"\n" +
 	"SetRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
@@ -10947,18 +11245,22 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\tcondition\x18\a \x01(\x0e2\x19.redan.kv.v1.SetConditionR\tcondition\x12'\n" +
 	"\x0freturn_previous\x18\b \x01(\bR\x0ereturnPrevious\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06expiry\"\x8a\x01\n" +
 	"\vSetResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\bR\aapplied\x12\x1f\n" +
 	"\bprevious\x18\x03 \x01(\fH\x00R\bprevious\x88\x01\x01B\v\n" +
-	"\t_previous\"^\n" +
+	"\t_previous\"\x9a\x01\n" +
 	"\rDeleteRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"_\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"_\n" +
 	"\x0eDeleteResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\x04R\adeleted\"s\n" +
@@ -10968,7 +11270,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\tread_mode\x18\x0e \x01(\x0e2\x15.redan.kv.v1.ReadModeR\breadMode\"[\n" +
 	"\x0eExistsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\"\xa8\x02\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"\xe4\x02\n" +
 	"\rExpireRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12-\n" +
@@ -10977,7 +11279,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\apersist\x18\x05 \x01(\bH\x00R\apersist\x12:\n" +
 	"\tcondition\x18\x06 \x01(\x0e2\x1c.redan.kv.v1.ExpireConditionR\tcondition\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06expiry\"_\n" +
 	"\x0eExpireResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
@@ -10990,13 +11294,15 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\vTtlResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x16\n" +
 	"\x06exists\x18\x02 \x01(\bR\x06exists\x12+\n" +
-	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\x84\x01\n" +
+	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\xc0\x01\n" +
 	"\x10IncrementRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x19\n" +
 	"\x05delta\x18\x03 \x01(\x03H\x00R\x05delta\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06_delta\"^\n" +
 	"\x11IncrementResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
@@ -11013,13 +11319,15 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\alookups\x18\x02 \x03(\v2\x13.redan.kv.v1.LookupR\alookups\"2\n" +
 	"\bKeyValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xa1\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xdd\x01\n" +
 	"\x0fMultiSetRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12/\n" +
 	"\aentries\x18\x02 \x03(\v2\x15.redan.kv.v1.KeyValueR\aentries\x12\"\n" +
 	"\rif_all_absent\x18\x03 \x01(\bR\vifAllAbsent\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"a\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"a\n" +
 	"\x10MultiSetResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\bR\aapplied\"\xd0\x01\n" +
@@ -11057,14 +11365,16 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"FieldValue\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\fR\x05field\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xad\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xe9\x01\n" +
 	"\x0eHashSetRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x121\n" +
 	"\aentries\x18\x03 \x03(\v2\x17.redan.kv.v1.FieldValueR\aentries\x12\x1b\n" +
 	"\tif_absent\x18\x04 \x01(\bR\bifAbsent\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"\\\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"\\\n" +
 	"\x0fHashSetResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
 	"\x05added\x18\x02 \x01(\x04R\x05added\"\x8a\x01\n" +
@@ -11082,23 +11392,27 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\tread_mode\x18\x0e \x01(\x0e2\x15.redan.kv.v1.ReadModeR\breadMode\"|\n" +
 	"\x12HashGetAllResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x121\n" +
-	"\aentries\x18\x02 \x03(\v2\x17.redan.kv.v1.FieldValueR\aentries\"x\n" +
+	"\aentries\x18\x02 \x03(\v2\x17.redan.kv.v1.FieldValueR\aentries\"\xb4\x01\n" +
 	"\x11HashDeleteRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
 	"\x06fields\x18\x03 \x03(\fR\x06fields\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"c\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"c\n" +
 	"\x12HashDeleteResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\x04R\adeleted\"\x9e\x01\n" +
+	"\adeleted\x18\x02 \x01(\x04R\adeleted\"\xda\x01\n" +
 	"\x14HashIncrementRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
 	"\x05field\x18\x03 \x01(\fR\x05field\x12\x19\n" +
 	"\x05delta\x18\x04 \x01(\x03H\x00R\x05delta\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06_delta\"b\n" +
 	"\x15HashIncrementResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
@@ -11114,7 +11428,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x10HashScanResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x121\n" +
 	"\aentries\x18\x02 \x03(\v2\x17.redan.kv.v1.FieldValueR\aentries\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xc4\x02\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x80\x03\n" +
 	"\x11HashExpireRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
@@ -11124,7 +11438,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\apersist\x18\x06 \x01(\bH\x00R\apersist\x12:\n" +
 	"\tcondition\x18\a \x01(\x0e2\x1c.redan.kv.v1.ExpireConditionR\tcondition\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06expiry\"c\n" +
 	"\x12HashExpireResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
@@ -11139,7 +11455,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"q\n" +
 	"\x0fHashTtlResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12)\n" +
-	"\x04ttls\x18\x02 \x03(\v2\x15.redan.kv.v1.FieldTtlR\x04ttls\"\xe4\x02\n" +
+	"\x04ttls\x18\x02 \x03(\v2\x15.redan.kv.v1.FieldTtlR\x04ttls\"\xa0\x03\n" +
 	"\x18HashSetWithExpiryRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x121\n" +
@@ -11149,11 +11465,13 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\bkeep_ttl\x18\x06 \x01(\bH\x00R\akeepTtl\x127\n" +
 	"\tcondition\x18\a \x01(\x0e2\x19.redan.kv.v1.SetConditionR\tcondition\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06expiry\"j\n" +
 	"\x19HashSetWithExpiryResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
-	"\aapplied\x18\x02 \x01(\bR\aapplied\"\x8e\x02\n" +
+	"\aapplied\x18\x02 \x01(\bR\aapplied\"\xca\x02\n" +
 	"\x17HashGetAndExpireRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
@@ -11162,20 +11480,24 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\texpire_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\bexpireAt\x12\x1a\n" +
 	"\apersist\x18\x06 \x01(\bH\x00R\apersist\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06expiry\"~\n" +
 	"\x18HashGetAndExpireResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12-\n" +
-	"\alookups\x18\x02 \x03(\v2\x13.redan.kv.v1.LookupR\alookups\"~\n" +
+	"\alookups\x18\x02 \x03(\v2\x13.redan.kv.v1.LookupR\alookups\"\xba\x01\n" +
 	"\x17HashGetAndDeleteRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
 	"\x06fields\x18\x03 \x03(\fR\x06fields\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"~\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"~\n" +
 	"\x18HashGetAndDeleteResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12-\n" +
-	"\alookups\x18\x02 \x03(\v2\x13.redan.kv.v1.LookupR\alookups\"\xbd\x01\n" +
+	"\alookups\x18\x02 \x03(\v2\x13.redan.kv.v1.LookupR\alookups\"\xf9\x01\n" +
 	"\x0fListPushRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
@@ -11184,10 +11506,12 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"if_present\x18\x05 \x01(\bR\tifPresent\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"_\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"_\n" +
 	"\x10ListPushResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x16\n" +
-	"\x06length\x18\x02 \x01(\x04R\x06length\"\xcc\x01\n" +
+	"\x06length\x18\x02 \x01(\x04R\x06length\"\x88\x02\n" +
 	"\x0eListPopRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12&\n" +
@@ -11195,12 +11519,14 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\rR\x05count\x12-\n" +
 	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"}\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"}\n" +
 	"\x0fListPopResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x15\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x12\x16\n" +
 	"\x06values\x18\x03 \x03(\fR\x06valuesB\x06\n" +
-	"\x04_key\"\xa9\x02\n" +
+	"\x04_key\"\xe5\x02\n" +
 	"\x0fListMoveRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\fR\x06source\x12 \n" +
@@ -11210,7 +11536,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x0fdestination_end\x18\x05 \x01(\x0e2\x14.redan.kv.v1.ListEndR\x0edestinationEnd\x12-\n" +
 	"\x04wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"l\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"l\n" +
 	"\x10ListMoveResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x19\n" +
 	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x88\x01\x01B\b\n" +
@@ -11231,32 +11559,38 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\tread_mode\x18\x0e \x01(\x0e2\x15.redan.kv.v1.ReadModeR\breadMode\"a\n" +
 	"\x12ListLengthResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x16\n" +
-	"\x06length\x18\x02 \x01(\x04R\x06length\"\x96\x01\n" +
+	"\x06length\x18\x02 \x01(\x04R\x06length\"\xd2\x01\n" +
 	"\x0fListTrimRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x03R\x05start\x12\x17\n" +
 	"\x04stop\x18\x04 \x01(\x03H\x00R\x04stop\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\a\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\a\n" +
 	"\x05_stop\"G\n" +
 	"\x10ListTrimResponse\x123\n" +
-	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"v\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"\xb2\x01\n" +
 	"\rSetAddRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
 	"\amembers\x18\x03 \x03(\fR\amembers\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"[\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"[\n" +
 	"\x0eSetAddResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
-	"\x05added\x18\x02 \x01(\x04R\x05added\"y\n" +
+	"\x05added\x18\x02 \x01(\x04R\x05added\"\xb5\x01\n" +
 	"\x10SetRemoveRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
 	"\amembers\x18\x03 \x03(\fR\amembers\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"b\n" +
 	"\x11SetRemoveResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aremoved\x18\x02 \x01(\x04R\aremoved\"\x90\x01\n" +
@@ -11286,16 +11620,18 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x0fSetScanResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\amembers\x18\x02 \x03(\fR\amembers\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"r\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xae\x01\n" +
 	"\rSetPopRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\rR\x05count\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"_\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"_\n" +
 	"\x0eSetPopResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
-	"\amembers\x18\x02 \x03(\fR\amembers\"\x86\x02\n" +
+	"\amembers\x18\x02 \x03(\fR\amembers\"\xc2\x02\n" +
 	"\x11SetCombineRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x127\n" +
@@ -11303,7 +11639,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\vdestination\x18\x04 \x01(\fH\x00R\vdestination\x88\x01\x01\x122\n" +
 	"\tread_mode\x18\x0e \x01(\x0e2\x15.redan.kv.v1.ReadModeR\breadMode\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\x0e\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\x0e\n" +
 	"\f_destination\"y\n" +
 	"\x12SetCombineResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
@@ -11311,24 +11649,28 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\amembers\x18\x03 \x03(\fR\amembers\"<\n" +
 	"\fScoredMember\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\fR\x06member\x12\x14\n" +
-	"\x05score\x18\x02 \x01(\x01R\x05score\"\xd2\x01\n" +
+	"\x05score\x18\x02 \x01(\x01R\x05score\"\x8e\x02\n" +
 	"\x13SortedSetAddRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x123\n" +
 	"\aentries\x18\x03 \x03(\v2\x19.redan.kv.v1.ScoredMemberR\aentries\x129\n" +
 	"\tcondition\x18\x04 \x01(\x0e2\x1b.redan.kv.v1.ScoreConditionR\tcondition\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"e\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"e\n" +
 	"\x14SortedSetAddResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
-	"\achanged\x18\x02 \x01(\x04R\achanged\"\xa5\x01\n" +
+	"\achanged\x18\x02 \x01(\x04R\achanged\"\xe1\x01\n" +
 	"\x19SortedSetIncrementRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
 	"\x06member\x18\x03 \x01(\fR\x06member\x12\x19\n" +
 	"\x05delta\x18\x04 \x01(\x01H\x00R\x05delta\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06_delta\"g\n" +
 	"\x1aSortedSetIncrementResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
@@ -11351,7 +11693,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\fmin_excluded\x18\x03 \x01(\bR\vminExcluded\x12!\n" +
 	"\fmax_excluded\x18\x04 \x01(\bR\vmaxExcludedB\x06\n" +
 	"\x04_minB\x06\n" +
-	"\x04_max\"\x95\x02\n" +
+	"\x04_max\"\xd1\x02\n" +
 	"\x16SortedSetRemoveRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
@@ -11360,7 +11702,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x05score\x18\x05 \x01(\v2\x17.redan.kv.v1.ScoreRangeH\x00R\x05score\x12,\n" +
 	"\x04text\x18\x06 \x01(\v2\x16.redan.kv.v1.TextRangeH\x00R\x04text\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\a\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\a\n" +
 	"\x05range\"h\n" +
 	"\x17SortedSetRemoveResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
@@ -11409,7 +11753,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x05range\"c\n" +
 	"\x16SortedSetCountResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\"\xc3\x01\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"\xff\x01\n" +
 	"\x13SortedSetPopRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x18\n" +
@@ -11417,7 +11761,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\rR\x05count\x12-\n" +
 	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"\x9f\x01\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"\x9f\x01\n" +
 	"\x14SortedSetPopResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x15\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x123\n" +
@@ -11426,20 +11772,25 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\aCommand\x12\x12\n" +
 	"\x04args\x18\x01 \x03(\fR\x04args\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\tR\trequestId\"\x93\x01\n" +
+	"request_id\x18\x02 \x01(\tR\trequestId\"\xcf\x01\n" +
 	"\x0eExecuteRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x12\n" +
 	"\x04args\x18\x02 \x03(\fR\x04args\x122\n" +
 	"\tread_mode\x18\x0e \x01(\x0e2\x15.redan.kv.v1.ReadModeR\breadMode\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"p\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"p\n" +
 	"\x0fExecuteResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12(\n" +
-	"\x05value\x18\x02 \x01(\v2\x12.redan.kv.v1.ValueR\x05value\"\xae\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x12.redan.kv.v1.ValueR\x05value\"\x84\x02\n" +
 	"\x0fPipelineRequest\x12\x19\n" +
 	"\bbatch_id\x18\x01 \x01(\x04R\abatchId\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\rR\bdatabase\x120\n" +
-	"\bcommands\x18\x03 \x03(\v2\x14.redan.kv.v1.CommandR\bcommands\x122\n" +
+	"\bcommands\x18\x03 \x03(\v2\x14.redan.kv.v1.CommandR\bcommands\x12\x18\n" +
+	"\aordered\x18\x04 \x01(\bR\aordered\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\x122\n" +
 	"\tread_mode\x18\x0e \x01(\x0e2\x15.redan.kv.v1.ReadModeR\breadMode\"\x8e\x01\n" +
 	"\x10PipelineResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x19\n" +
@@ -11453,7 +11804,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"lock_token\x18\x05 \x01(\x04H\x00R\tlockToken\x12\x1a\n" +
 	"\aversion\x18\x06 \x01(\x04H\x00R\aversion\x122\n" +
 	"\x06result\x18\x04 \x01(\x0e2\x1a.redan.kv.v1.CompareResultR\x06resultB\b\n" +
-	"\x06target\"\xd7\x01\n" +
+	"\x06target\"\x93\x02\n" +
 	"\n" +
 	"TxnRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12.\n" +
@@ -11461,7 +11812,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\asuccess\x18\x03 \x03(\v2\x14.redan.kv.v1.CommandR\asuccess\x12.\n" +
 	"\afailure\x18\x04 \x03(\v2\x14.redan.kv.v1.CommandR\afailure\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"\x8c\x01\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"\x8c\x01\n" +
 	"\vTxnResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x1c\n" +
 	"\tsucceeded\x18\x02 \x01(\bR\tsucceeded\x12*\n" +
@@ -11524,18 +11877,20 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\rRangeResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x121\n" +
 	"\aentries\x18\x02 \x03(\v2\x17.redan.kv.v1.RangeEntryR\aentries\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xb6\x01\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xf2\x01\n" +
 	"\x12DeleteRangeRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x18\n" +
 	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x12-\n" +
 	"\x05range\x18\x03 \x01(\v2\x15.redan.kv.v1.KeyRangeH\x00R\x05range\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\x06\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\x06\n" +
 	"\x04keys\"d\n" +
 	"\x13DeleteRangeResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\x04R\adeleted\"\xe5\x02\n" +
+	"\adeleted\x18\x02 \x01(\x04R\adeleted\"\xa1\x03\n" +
 	"\x15CompareAndSwapRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1f\n" +
@@ -11546,7 +11901,9 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\bkeep_ttl\x18\a \x01(\bH\x00R\akeepTtl\x12\x1b\n" +
 	"\blease_id\x18\b \x01(\x04H\x00R\aleaseId\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAgeB\b\n" +
 	"\x06expiryB\v\n" +
 	"\t_expectedB\b\n" +
 	"\x06_value\"\x92\x01\n" +
@@ -11555,11 +11912,13 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\aswapped\x18\x02 \x01(\bR\aswapped\x12\x1d\n" +
 	"\acurrent\x18\x03 \x01(\fH\x00R\acurrent\x88\x01\x01B\n" +
 	"\n" +
-	"\b_current\"_\n" +
+	"\b_current\"\x9b\x01\n" +
 	"\x11LeaseGrantRequest\x12+\n" +
 	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"\x91\x01\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"\x91\x01\n" +
 	"\x12LeaseGrantResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x19\n" +
 	"\blease_id\x18\x02 \x01(\x04R\aleaseId\x12+\n" +
@@ -11568,11 +11927,13 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\blease_id\x18\x01 \x01(\x04R\aleaseId\"z\n" +
 	"\x16LeaseKeepAliveResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12+\n" +
-	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"N\n" +
+	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\x8a\x01\n" +
 	"\x12LeaseRevokeRequest\x12\x19\n" +
 	"\blease_id\x18\x01 \x01(\x04R\aleaseId\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x0f \x01(\tR\trequestId\"d\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\x12:\n" +
+	"\vrequest_age\x18\r \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"requestAge\"d\n" +
 	"\x13LeaseRevokeResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\x04R\adeleted\"\x85\x01\n" +
@@ -11941,292 +12302,323 @@ var file_redan_kv_v1_kv_proto_depIdxs = []int32{
 	150, // 4: redan.kv.v1.SetRequest.ttl:type_name -> google.protobuf.Duration
 	151, // 5: redan.kv.v1.SetRequest.expire_at:type_name -> google.protobuf.Timestamp
 	2,   // 6: redan.kv.v1.SetRequest.condition:type_name -> redan.kv.v1.SetCondition
-	10,  // 7: redan.kv.v1.SetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 8: redan.kv.v1.DeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 9: redan.kv.v1.ExistsRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 10: redan.kv.v1.ExistsResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 11: redan.kv.v1.ExpireRequest.ttl:type_name -> google.protobuf.Duration
-	151, // 12: redan.kv.v1.ExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
-	3,   // 13: redan.kv.v1.ExpireRequest.condition:type_name -> redan.kv.v1.ExpireCondition
-	10,  // 14: redan.kv.v1.ExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 15: redan.kv.v1.TtlRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 16: redan.kv.v1.TtlResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 17: redan.kv.v1.TtlResponse.ttl:type_name -> google.protobuf.Duration
-	10,  // 18: redan.kv.v1.IncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 19: redan.kv.v1.MultiGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 20: redan.kv.v1.MultiGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	26,  // 21: redan.kv.v1.MultiGetResponse.lookups:type_name -> redan.kv.v1.Lookup
-	28,  // 22: redan.kv.v1.MultiSetRequest.entries:type_name -> redan.kv.v1.KeyValue
-	10,  // 23: redan.kv.v1.MultiSetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 24: redan.kv.v1.ScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 25: redan.kv.v1.ScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	32,  // 26: redan.kv.v1.ScanResponse.entries:type_name -> redan.kv.v1.ScanEntry
-	0,   // 27: redan.kv.v1.ScanStreamRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 28: redan.kv.v1.ScanStreamResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	32,  // 29: redan.kv.v1.ScanStreamResponse.entries:type_name -> redan.kv.v1.ScanEntry
-	36,  // 30: redan.kv.v1.HashSetRequest.entries:type_name -> redan.kv.v1.FieldValue
-	10,  // 31: redan.kv.v1.HashSetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 32: redan.kv.v1.HashGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 33: redan.kv.v1.HashGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	26,  // 34: redan.kv.v1.HashGetResponse.lookups:type_name -> redan.kv.v1.Lookup
-	0,   // 35: redan.kv.v1.HashGetAllRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 36: redan.kv.v1.HashGetAllResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	36,  // 37: redan.kv.v1.HashGetAllResponse.entries:type_name -> redan.kv.v1.FieldValue
-	10,  // 38: redan.kv.v1.HashDeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 39: redan.kv.v1.HashIncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 40: redan.kv.v1.HashScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 41: redan.kv.v1.HashScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	36,  // 42: redan.kv.v1.HashScanResponse.entries:type_name -> redan.kv.v1.FieldValue
-	150, // 43: redan.kv.v1.HashExpireRequest.ttl:type_name -> google.protobuf.Duration
-	151, // 44: redan.kv.v1.HashExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
-	3,   // 45: redan.kv.v1.HashExpireRequest.condition:type_name -> redan.kv.v1.ExpireCondition
-	10,  // 46: redan.kv.v1.HashExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 47: redan.kv.v1.HashTtlRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	150, // 48: redan.kv.v1.FieldTtl.ttl:type_name -> google.protobuf.Duration
-	10,  // 49: redan.kv.v1.HashTtlResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	52,  // 50: redan.kv.v1.HashTtlResponse.ttls:type_name -> redan.kv.v1.FieldTtl
-	36,  // 51: redan.kv.v1.HashSetWithExpiryRequest.entries:type_name -> redan.kv.v1.FieldValue
-	150, // 52: redan.kv.v1.HashSetWithExpiryRequest.ttl:type_name -> google.protobuf.Duration
-	151, // 53: redan.kv.v1.HashSetWithExpiryRequest.expire_at:type_name -> google.protobuf.Timestamp
-	2,   // 54: redan.kv.v1.HashSetWithExpiryRequest.condition:type_name -> redan.kv.v1.SetCondition
-	10,  // 55: redan.kv.v1.HashSetWithExpiryResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 56: redan.kv.v1.HashGetAndExpireRequest.ttl:type_name -> google.protobuf.Duration
-	151, // 57: redan.kv.v1.HashGetAndExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
-	10,  // 58: redan.kv.v1.HashGetAndExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	26,  // 59: redan.kv.v1.HashGetAndExpireResponse.lookups:type_name -> redan.kv.v1.Lookup
-	10,  // 60: redan.kv.v1.HashGetAndDeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	26,  // 61: redan.kv.v1.HashGetAndDeleteResponse.lookups:type_name -> redan.kv.v1.Lookup
-	4,   // 62: redan.kv.v1.ListPushRequest.end:type_name -> redan.kv.v1.ListEnd
-	10,  // 63: redan.kv.v1.ListPushResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	4,   // 64: redan.kv.v1.ListPopRequest.end:type_name -> redan.kv.v1.ListEnd
-	150, // 65: redan.kv.v1.ListPopRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 66: redan.kv.v1.ListPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	4,   // 67: redan.kv.v1.ListMoveRequest.source_end:type_name -> redan.kv.v1.ListEnd
-	4,   // 68: redan.kv.v1.ListMoveRequest.destination_end:type_name -> redan.kv.v1.ListEnd
-	150, // 69: redan.kv.v1.ListMoveRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 70: redan.kv.v1.ListMoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 71: redan.kv.v1.ListRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 72: redan.kv.v1.ListRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 73: redan.kv.v1.ListLengthRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 74: redan.kv.v1.ListLengthResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 75: redan.kv.v1.ListTrimResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 76: redan.kv.v1.SetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 77: redan.kv.v1.SetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 78: redan.kv.v1.SetContainsRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 79: redan.kv.v1.SetContainsResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 80: redan.kv.v1.SetMembersRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 81: redan.kv.v1.SetMembersResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 82: redan.kv.v1.SetScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 83: redan.kv.v1.SetScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 84: redan.kv.v1.SetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	5,   // 85: redan.kv.v1.SetCombineRequest.operation:type_name -> redan.kv.v1.SetOperation
-	0,   // 86: redan.kv.v1.SetCombineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 87: redan.kv.v1.SetCombineResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	86,  // 88: redan.kv.v1.SortedSetAddRequest.entries:type_name -> redan.kv.v1.ScoredMember
-	6,   // 89: redan.kv.v1.SortedSetAddRequest.condition:type_name -> redan.kv.v1.ScoreCondition
-	10,  // 90: redan.kv.v1.SortedSetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 91: redan.kv.v1.SortedSetIncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	91,  // 92: redan.kv.v1.SortedSetRemoveRequest.rank:type_name -> redan.kv.v1.RankRange
-	92,  // 93: redan.kv.v1.SortedSetRemoveRequest.score:type_name -> redan.kv.v1.ScoreRange
-	93,  // 94: redan.kv.v1.SortedSetRemoveRequest.text:type_name -> redan.kv.v1.TextRange
-	10,  // 95: redan.kv.v1.SortedSetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 96: redan.kv.v1.SortedSetScoreRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 97: redan.kv.v1.SortedSetScoreResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	97,  // 98: redan.kv.v1.SortedSetScoreResponse.lookups:type_name -> redan.kv.v1.ScoreLookup
-	0,   // 99: redan.kv.v1.SortedSetRankRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 100: redan.kv.v1.SortedSetRankResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	91,  // 101: redan.kv.v1.SortedSetRangeRequest.rank:type_name -> redan.kv.v1.RankRange
-	92,  // 102: redan.kv.v1.SortedSetRangeRequest.score:type_name -> redan.kv.v1.ScoreRange
-	93,  // 103: redan.kv.v1.SortedSetRangeRequest.text:type_name -> redan.kv.v1.TextRange
-	0,   // 104: redan.kv.v1.SortedSetRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 105: redan.kv.v1.SortedSetRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	86,  // 106: redan.kv.v1.SortedSetRangeResponse.entries:type_name -> redan.kv.v1.ScoredMember
-	92,  // 107: redan.kv.v1.SortedSetCountRequest.score:type_name -> redan.kv.v1.ScoreRange
-	93,  // 108: redan.kv.v1.SortedSetCountRequest.text:type_name -> redan.kv.v1.TextRange
-	0,   // 109: redan.kv.v1.SortedSetCountRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 110: redan.kv.v1.SortedSetCountResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 111: redan.kv.v1.SortedSetPopRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 112: redan.kv.v1.SortedSetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	86,  // 113: redan.kv.v1.SortedSetPopResponse.entries:type_name -> redan.kv.v1.ScoredMember
-	0,   // 114: redan.kv.v1.ExecuteRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 115: redan.kv.v1.ExecuteResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	115, // 116: redan.kv.v1.ExecuteResponse.value:type_name -> redan.kv.v1.Value
-	107, // 117: redan.kv.v1.PipelineRequest.commands:type_name -> redan.kv.v1.Command
-	0,   // 118: redan.kv.v1.PipelineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 119: redan.kv.v1.PipelineResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	115, // 120: redan.kv.v1.PipelineResponse.values:type_name -> redan.kv.v1.Value
-	7,   // 121: redan.kv.v1.Compare.result:type_name -> redan.kv.v1.CompareResult
-	112, // 122: redan.kv.v1.TxnRequest.compare:type_name -> redan.kv.v1.Compare
-	107, // 123: redan.kv.v1.TxnRequest.success:type_name -> redan.kv.v1.Command
-	107, // 124: redan.kv.v1.TxnRequest.failure:type_name -> redan.kv.v1.Command
-	10,  // 125: redan.kv.v1.TxnResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	115, // 126: redan.kv.v1.TxnResponse.values:type_name -> redan.kv.v1.Value
-	152, // 127: redan.kv.v1.Value.null:type_name -> google.protobuf.NullValue
-	116, // 128: redan.kv.v1.Value.array:type_name -> redan.kv.v1.ArrayValue
-	116, // 129: redan.kv.v1.Value.set:type_name -> redan.kv.v1.ArrayValue
-	117, // 130: redan.kv.v1.Value.map:type_name -> redan.kv.v1.MapValue
-	120, // 131: redan.kv.v1.Value.error:type_name -> redan.kv.v1.CommandError
-	119, // 132: redan.kv.v1.Value.verbatim:type_name -> redan.kv.v1.Verbatim
-	115, // 133: redan.kv.v1.ArrayValue.values:type_name -> redan.kv.v1.Value
-	118, // 134: redan.kv.v1.MapValue.entries:type_name -> redan.kv.v1.MapEntry
-	115, // 135: redan.kv.v1.MapEntry.key:type_name -> redan.kv.v1.Value
-	115, // 136: redan.kv.v1.MapEntry.value:type_name -> redan.kv.v1.Value
-	8,   // 137: redan.kv.v1.CommandError.outcome:type_name -> redan.kv.v1.Outcome
-	121, // 138: redan.kv.v1.RangeRequest.range:type_name -> redan.kv.v1.KeyRange
-	0,   // 139: redan.kv.v1.RangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 140: redan.kv.v1.RangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	124, // 141: redan.kv.v1.RangeResponse.entries:type_name -> redan.kv.v1.RangeEntry
-	121, // 142: redan.kv.v1.DeleteRangeRequest.range:type_name -> redan.kv.v1.KeyRange
-	10,  // 143: redan.kv.v1.DeleteRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 144: redan.kv.v1.CompareAndSwapRequest.ttl:type_name -> google.protobuf.Duration
-	151, // 145: redan.kv.v1.CompareAndSwapRequest.expire_at:type_name -> google.protobuf.Timestamp
-	10,  // 146: redan.kv.v1.CompareAndSwapResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 147: redan.kv.v1.LeaseGrantRequest.ttl:type_name -> google.protobuf.Duration
-	10,  // 148: redan.kv.v1.LeaseGrantResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 149: redan.kv.v1.LeaseGrantResponse.ttl:type_name -> google.protobuf.Duration
-	10,  // 150: redan.kv.v1.LeaseKeepAliveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 151: redan.kv.v1.LeaseKeepAliveResponse.ttl:type_name -> google.protobuf.Duration
-	10,  // 152: redan.kv.v1.LeaseRevokeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 153: redan.kv.v1.LeaseGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 154: redan.kv.v1.LeaseGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 155: redan.kv.v1.LeaseGetResponse.remaining:type_name -> google.protobuf.Duration
-	150, // 156: redan.kv.v1.LeaseGetResponse.ttl:type_name -> google.protobuf.Duration
-	137, // 157: redan.kv.v1.LeaseGetResponse.keys:type_name -> redan.kv.v1.KeyPlace
-	0,   // 158: redan.kv.v1.LeaseListRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 159: redan.kv.v1.LeaseListResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	150, // 160: redan.kv.v1.LockRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 161: redan.kv.v1.LockResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 162: redan.kv.v1.UnlockResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 163: redan.kv.v1.LockGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 164: redan.kv.v1.LockGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	121, // 165: redan.kv.v1.WatchRequest.range:type_name -> redan.kv.v1.KeyRange
-	122, // 166: redan.kv.v1.WatchRequest.start:type_name -> redan.kv.v1.WatchPosition
-	150, // 167: redan.kv.v1.WatchRequest.progress_interval:type_name -> google.protobuf.Duration
-	9,   // 168: redan.kv.v1.KeyChange.kind:type_name -> redan.kv.v1.ChangeKind
-	10,  // 169: redan.kv.v1.WatchResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	148, // 170: redan.kv.v1.WatchResponse.changes:type_name -> redan.kv.v1.KeyChange
-	122, // 171: redan.kv.v1.WatchResponse.next:type_name -> redan.kv.v1.WatchPosition
-	11,  // 172: redan.kv.v1.KVService.Get:input_type -> redan.kv.v1.GetRequest
-	13,  // 173: redan.kv.v1.KVService.Set:input_type -> redan.kv.v1.SetRequest
-	15,  // 174: redan.kv.v1.KVService.Delete:input_type -> redan.kv.v1.DeleteRequest
-	17,  // 175: redan.kv.v1.KVService.Exists:input_type -> redan.kv.v1.ExistsRequest
-	19,  // 176: redan.kv.v1.KVService.Expire:input_type -> redan.kv.v1.ExpireRequest
-	21,  // 177: redan.kv.v1.KVService.Ttl:input_type -> redan.kv.v1.TtlRequest
-	23,  // 178: redan.kv.v1.KVService.Increment:input_type -> redan.kv.v1.IncrementRequest
-	25,  // 179: redan.kv.v1.KVService.MultiGet:input_type -> redan.kv.v1.MultiGetRequest
-	29,  // 180: redan.kv.v1.KVService.MultiSet:input_type -> redan.kv.v1.MultiSetRequest
-	31,  // 181: redan.kv.v1.KVService.Scan:input_type -> redan.kv.v1.ScanRequest
-	34,  // 182: redan.kv.v1.KVService.ScanStream:input_type -> redan.kv.v1.ScanStreamRequest
-	123, // 183: redan.kv.v1.KVService.Range:input_type -> redan.kv.v1.RangeRequest
-	126, // 184: redan.kv.v1.KVService.DeleteRange:input_type -> redan.kv.v1.DeleteRangeRequest
-	128, // 185: redan.kv.v1.KVService.CompareAndSwap:input_type -> redan.kv.v1.CompareAndSwapRequest
-	37,  // 186: redan.kv.v1.KVService.HashSet:input_type -> redan.kv.v1.HashSetRequest
-	39,  // 187: redan.kv.v1.KVService.HashGet:input_type -> redan.kv.v1.HashGetRequest
-	41,  // 188: redan.kv.v1.KVService.HashGetAll:input_type -> redan.kv.v1.HashGetAllRequest
-	43,  // 189: redan.kv.v1.KVService.HashDelete:input_type -> redan.kv.v1.HashDeleteRequest
-	45,  // 190: redan.kv.v1.KVService.HashIncrement:input_type -> redan.kv.v1.HashIncrementRequest
-	47,  // 191: redan.kv.v1.KVService.HashScan:input_type -> redan.kv.v1.HashScanRequest
-	49,  // 192: redan.kv.v1.KVService.HashExpire:input_type -> redan.kv.v1.HashExpireRequest
-	51,  // 193: redan.kv.v1.KVService.HashTtl:input_type -> redan.kv.v1.HashTtlRequest
-	54,  // 194: redan.kv.v1.KVService.HashSetWithExpiry:input_type -> redan.kv.v1.HashSetWithExpiryRequest
-	56,  // 195: redan.kv.v1.KVService.HashGetAndExpire:input_type -> redan.kv.v1.HashGetAndExpireRequest
-	58,  // 196: redan.kv.v1.KVService.HashGetAndDelete:input_type -> redan.kv.v1.HashGetAndDeleteRequest
-	60,  // 197: redan.kv.v1.KVService.ListPush:input_type -> redan.kv.v1.ListPushRequest
-	62,  // 198: redan.kv.v1.KVService.ListPop:input_type -> redan.kv.v1.ListPopRequest
-	64,  // 199: redan.kv.v1.KVService.ListMove:input_type -> redan.kv.v1.ListMoveRequest
-	66,  // 200: redan.kv.v1.KVService.ListRange:input_type -> redan.kv.v1.ListRangeRequest
-	68,  // 201: redan.kv.v1.KVService.ListLength:input_type -> redan.kv.v1.ListLengthRequest
-	70,  // 202: redan.kv.v1.KVService.ListTrim:input_type -> redan.kv.v1.ListTrimRequest
-	72,  // 203: redan.kv.v1.KVService.SetAdd:input_type -> redan.kv.v1.SetAddRequest
-	74,  // 204: redan.kv.v1.KVService.SetRemove:input_type -> redan.kv.v1.SetRemoveRequest
-	76,  // 205: redan.kv.v1.KVService.SetContains:input_type -> redan.kv.v1.SetContainsRequest
-	78,  // 206: redan.kv.v1.KVService.SetMembers:input_type -> redan.kv.v1.SetMembersRequest
-	80,  // 207: redan.kv.v1.KVService.SetScan:input_type -> redan.kv.v1.SetScanRequest
-	82,  // 208: redan.kv.v1.KVService.SetPop:input_type -> redan.kv.v1.SetPopRequest
-	84,  // 209: redan.kv.v1.KVService.SetCombine:input_type -> redan.kv.v1.SetCombineRequest
-	87,  // 210: redan.kv.v1.KVService.SortedSetAdd:input_type -> redan.kv.v1.SortedSetAddRequest
-	89,  // 211: redan.kv.v1.KVService.SortedSetIncrement:input_type -> redan.kv.v1.SortedSetIncrementRequest
-	94,  // 212: redan.kv.v1.KVService.SortedSetRemove:input_type -> redan.kv.v1.SortedSetRemoveRequest
-	96,  // 213: redan.kv.v1.KVService.SortedSetScore:input_type -> redan.kv.v1.SortedSetScoreRequest
-	99,  // 214: redan.kv.v1.KVService.SortedSetRank:input_type -> redan.kv.v1.SortedSetRankRequest
-	101, // 215: redan.kv.v1.KVService.SortedSetRange:input_type -> redan.kv.v1.SortedSetRangeRequest
-	103, // 216: redan.kv.v1.KVService.SortedSetCount:input_type -> redan.kv.v1.SortedSetCountRequest
-	105, // 217: redan.kv.v1.KVService.SortedSetPop:input_type -> redan.kv.v1.SortedSetPopRequest
-	108, // 218: redan.kv.v1.KVService.Execute:input_type -> redan.kv.v1.ExecuteRequest
-	110, // 219: redan.kv.v1.KVService.Pipeline:input_type -> redan.kv.v1.PipelineRequest
-	113, // 220: redan.kv.v1.KVService.Txn:input_type -> redan.kv.v1.TxnRequest
-	130, // 221: redan.kv.v1.KVService.LeaseGrant:input_type -> redan.kv.v1.LeaseGrantRequest
-	132, // 222: redan.kv.v1.KVService.LeaseKeepAlive:input_type -> redan.kv.v1.LeaseKeepAliveRequest
-	134, // 223: redan.kv.v1.KVService.LeaseRevoke:input_type -> redan.kv.v1.LeaseRevokeRequest
-	136, // 224: redan.kv.v1.KVService.LeaseGet:input_type -> redan.kv.v1.LeaseGetRequest
-	139, // 225: redan.kv.v1.KVService.LeaseList:input_type -> redan.kv.v1.LeaseListRequest
-	141, // 226: redan.kv.v1.KVService.Lock:input_type -> redan.kv.v1.LockRequest
-	143, // 227: redan.kv.v1.KVService.Unlock:input_type -> redan.kv.v1.UnlockRequest
-	145, // 228: redan.kv.v1.KVService.LockGet:input_type -> redan.kv.v1.LockGetRequest
-	147, // 229: redan.kv.v1.KVService.Watch:input_type -> redan.kv.v1.WatchRequest
-	12,  // 230: redan.kv.v1.KVService.Get:output_type -> redan.kv.v1.GetResponse
-	14,  // 231: redan.kv.v1.KVService.Set:output_type -> redan.kv.v1.SetResponse
-	16,  // 232: redan.kv.v1.KVService.Delete:output_type -> redan.kv.v1.DeleteResponse
-	18,  // 233: redan.kv.v1.KVService.Exists:output_type -> redan.kv.v1.ExistsResponse
-	20,  // 234: redan.kv.v1.KVService.Expire:output_type -> redan.kv.v1.ExpireResponse
-	22,  // 235: redan.kv.v1.KVService.Ttl:output_type -> redan.kv.v1.TtlResponse
-	24,  // 236: redan.kv.v1.KVService.Increment:output_type -> redan.kv.v1.IncrementResponse
-	27,  // 237: redan.kv.v1.KVService.MultiGet:output_type -> redan.kv.v1.MultiGetResponse
-	30,  // 238: redan.kv.v1.KVService.MultiSet:output_type -> redan.kv.v1.MultiSetResponse
-	33,  // 239: redan.kv.v1.KVService.Scan:output_type -> redan.kv.v1.ScanResponse
-	35,  // 240: redan.kv.v1.KVService.ScanStream:output_type -> redan.kv.v1.ScanStreamResponse
-	125, // 241: redan.kv.v1.KVService.Range:output_type -> redan.kv.v1.RangeResponse
-	127, // 242: redan.kv.v1.KVService.DeleteRange:output_type -> redan.kv.v1.DeleteRangeResponse
-	129, // 243: redan.kv.v1.KVService.CompareAndSwap:output_type -> redan.kv.v1.CompareAndSwapResponse
-	38,  // 244: redan.kv.v1.KVService.HashSet:output_type -> redan.kv.v1.HashSetResponse
-	40,  // 245: redan.kv.v1.KVService.HashGet:output_type -> redan.kv.v1.HashGetResponse
-	42,  // 246: redan.kv.v1.KVService.HashGetAll:output_type -> redan.kv.v1.HashGetAllResponse
-	44,  // 247: redan.kv.v1.KVService.HashDelete:output_type -> redan.kv.v1.HashDeleteResponse
-	46,  // 248: redan.kv.v1.KVService.HashIncrement:output_type -> redan.kv.v1.HashIncrementResponse
-	48,  // 249: redan.kv.v1.KVService.HashScan:output_type -> redan.kv.v1.HashScanResponse
-	50,  // 250: redan.kv.v1.KVService.HashExpire:output_type -> redan.kv.v1.HashExpireResponse
-	53,  // 251: redan.kv.v1.KVService.HashTtl:output_type -> redan.kv.v1.HashTtlResponse
-	55,  // 252: redan.kv.v1.KVService.HashSetWithExpiry:output_type -> redan.kv.v1.HashSetWithExpiryResponse
-	57,  // 253: redan.kv.v1.KVService.HashGetAndExpire:output_type -> redan.kv.v1.HashGetAndExpireResponse
-	59,  // 254: redan.kv.v1.KVService.HashGetAndDelete:output_type -> redan.kv.v1.HashGetAndDeleteResponse
-	61,  // 255: redan.kv.v1.KVService.ListPush:output_type -> redan.kv.v1.ListPushResponse
-	63,  // 256: redan.kv.v1.KVService.ListPop:output_type -> redan.kv.v1.ListPopResponse
-	65,  // 257: redan.kv.v1.KVService.ListMove:output_type -> redan.kv.v1.ListMoveResponse
-	67,  // 258: redan.kv.v1.KVService.ListRange:output_type -> redan.kv.v1.ListRangeResponse
-	69,  // 259: redan.kv.v1.KVService.ListLength:output_type -> redan.kv.v1.ListLengthResponse
-	71,  // 260: redan.kv.v1.KVService.ListTrim:output_type -> redan.kv.v1.ListTrimResponse
-	73,  // 261: redan.kv.v1.KVService.SetAdd:output_type -> redan.kv.v1.SetAddResponse
-	75,  // 262: redan.kv.v1.KVService.SetRemove:output_type -> redan.kv.v1.SetRemoveResponse
-	77,  // 263: redan.kv.v1.KVService.SetContains:output_type -> redan.kv.v1.SetContainsResponse
-	79,  // 264: redan.kv.v1.KVService.SetMembers:output_type -> redan.kv.v1.SetMembersResponse
-	81,  // 265: redan.kv.v1.KVService.SetScan:output_type -> redan.kv.v1.SetScanResponse
-	83,  // 266: redan.kv.v1.KVService.SetPop:output_type -> redan.kv.v1.SetPopResponse
-	85,  // 267: redan.kv.v1.KVService.SetCombine:output_type -> redan.kv.v1.SetCombineResponse
-	88,  // 268: redan.kv.v1.KVService.SortedSetAdd:output_type -> redan.kv.v1.SortedSetAddResponse
-	90,  // 269: redan.kv.v1.KVService.SortedSetIncrement:output_type -> redan.kv.v1.SortedSetIncrementResponse
-	95,  // 270: redan.kv.v1.KVService.SortedSetRemove:output_type -> redan.kv.v1.SortedSetRemoveResponse
-	98,  // 271: redan.kv.v1.KVService.SortedSetScore:output_type -> redan.kv.v1.SortedSetScoreResponse
-	100, // 272: redan.kv.v1.KVService.SortedSetRank:output_type -> redan.kv.v1.SortedSetRankResponse
-	102, // 273: redan.kv.v1.KVService.SortedSetRange:output_type -> redan.kv.v1.SortedSetRangeResponse
-	104, // 274: redan.kv.v1.KVService.SortedSetCount:output_type -> redan.kv.v1.SortedSetCountResponse
-	106, // 275: redan.kv.v1.KVService.SortedSetPop:output_type -> redan.kv.v1.SortedSetPopResponse
-	109, // 276: redan.kv.v1.KVService.Execute:output_type -> redan.kv.v1.ExecuteResponse
-	111, // 277: redan.kv.v1.KVService.Pipeline:output_type -> redan.kv.v1.PipelineResponse
-	114, // 278: redan.kv.v1.KVService.Txn:output_type -> redan.kv.v1.TxnResponse
-	131, // 279: redan.kv.v1.KVService.LeaseGrant:output_type -> redan.kv.v1.LeaseGrantResponse
-	133, // 280: redan.kv.v1.KVService.LeaseKeepAlive:output_type -> redan.kv.v1.LeaseKeepAliveResponse
-	135, // 281: redan.kv.v1.KVService.LeaseRevoke:output_type -> redan.kv.v1.LeaseRevokeResponse
-	138, // 282: redan.kv.v1.KVService.LeaseGet:output_type -> redan.kv.v1.LeaseGetResponse
-	140, // 283: redan.kv.v1.KVService.LeaseList:output_type -> redan.kv.v1.LeaseListResponse
-	142, // 284: redan.kv.v1.KVService.Lock:output_type -> redan.kv.v1.LockResponse
-	144, // 285: redan.kv.v1.KVService.Unlock:output_type -> redan.kv.v1.UnlockResponse
-	146, // 286: redan.kv.v1.KVService.LockGet:output_type -> redan.kv.v1.LockGetResponse
-	149, // 287: redan.kv.v1.KVService.Watch:output_type -> redan.kv.v1.WatchResponse
-	230, // [230:288] is the sub-list for method output_type
-	172, // [172:230] is the sub-list for method input_type
-	172, // [172:172] is the sub-list for extension type_name
-	172, // [172:172] is the sub-list for extension extendee
-	0,   // [0:172] is the sub-list for field type_name
+	150, // 7: redan.kv.v1.SetRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 8: redan.kv.v1.SetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 9: redan.kv.v1.DeleteRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 10: redan.kv.v1.DeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 11: redan.kv.v1.ExistsRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 12: redan.kv.v1.ExistsResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 13: redan.kv.v1.ExpireRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 14: redan.kv.v1.ExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
+	3,   // 15: redan.kv.v1.ExpireRequest.condition:type_name -> redan.kv.v1.ExpireCondition
+	150, // 16: redan.kv.v1.ExpireRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 17: redan.kv.v1.ExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 18: redan.kv.v1.TtlRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 19: redan.kv.v1.TtlResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 20: redan.kv.v1.TtlResponse.ttl:type_name -> google.protobuf.Duration
+	150, // 21: redan.kv.v1.IncrementRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 22: redan.kv.v1.IncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 23: redan.kv.v1.MultiGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 24: redan.kv.v1.MultiGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	26,  // 25: redan.kv.v1.MultiGetResponse.lookups:type_name -> redan.kv.v1.Lookup
+	28,  // 26: redan.kv.v1.MultiSetRequest.entries:type_name -> redan.kv.v1.KeyValue
+	150, // 27: redan.kv.v1.MultiSetRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 28: redan.kv.v1.MultiSetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 29: redan.kv.v1.ScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 30: redan.kv.v1.ScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	32,  // 31: redan.kv.v1.ScanResponse.entries:type_name -> redan.kv.v1.ScanEntry
+	0,   // 32: redan.kv.v1.ScanStreamRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 33: redan.kv.v1.ScanStreamResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	32,  // 34: redan.kv.v1.ScanStreamResponse.entries:type_name -> redan.kv.v1.ScanEntry
+	36,  // 35: redan.kv.v1.HashSetRequest.entries:type_name -> redan.kv.v1.FieldValue
+	150, // 36: redan.kv.v1.HashSetRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 37: redan.kv.v1.HashSetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 38: redan.kv.v1.HashGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 39: redan.kv.v1.HashGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	26,  // 40: redan.kv.v1.HashGetResponse.lookups:type_name -> redan.kv.v1.Lookup
+	0,   // 41: redan.kv.v1.HashGetAllRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 42: redan.kv.v1.HashGetAllResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	36,  // 43: redan.kv.v1.HashGetAllResponse.entries:type_name -> redan.kv.v1.FieldValue
+	150, // 44: redan.kv.v1.HashDeleteRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 45: redan.kv.v1.HashDeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 46: redan.kv.v1.HashIncrementRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 47: redan.kv.v1.HashIncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 48: redan.kv.v1.HashScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 49: redan.kv.v1.HashScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	36,  // 50: redan.kv.v1.HashScanResponse.entries:type_name -> redan.kv.v1.FieldValue
+	150, // 51: redan.kv.v1.HashExpireRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 52: redan.kv.v1.HashExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
+	3,   // 53: redan.kv.v1.HashExpireRequest.condition:type_name -> redan.kv.v1.ExpireCondition
+	150, // 54: redan.kv.v1.HashExpireRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 55: redan.kv.v1.HashExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 56: redan.kv.v1.HashTtlRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	150, // 57: redan.kv.v1.FieldTtl.ttl:type_name -> google.protobuf.Duration
+	10,  // 58: redan.kv.v1.HashTtlResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	52,  // 59: redan.kv.v1.HashTtlResponse.ttls:type_name -> redan.kv.v1.FieldTtl
+	36,  // 60: redan.kv.v1.HashSetWithExpiryRequest.entries:type_name -> redan.kv.v1.FieldValue
+	150, // 61: redan.kv.v1.HashSetWithExpiryRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 62: redan.kv.v1.HashSetWithExpiryRequest.expire_at:type_name -> google.protobuf.Timestamp
+	2,   // 63: redan.kv.v1.HashSetWithExpiryRequest.condition:type_name -> redan.kv.v1.SetCondition
+	150, // 64: redan.kv.v1.HashSetWithExpiryRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 65: redan.kv.v1.HashSetWithExpiryResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 66: redan.kv.v1.HashGetAndExpireRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 67: redan.kv.v1.HashGetAndExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
+	150, // 68: redan.kv.v1.HashGetAndExpireRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 69: redan.kv.v1.HashGetAndExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	26,  // 70: redan.kv.v1.HashGetAndExpireResponse.lookups:type_name -> redan.kv.v1.Lookup
+	150, // 71: redan.kv.v1.HashGetAndDeleteRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 72: redan.kv.v1.HashGetAndDeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	26,  // 73: redan.kv.v1.HashGetAndDeleteResponse.lookups:type_name -> redan.kv.v1.Lookup
+	4,   // 74: redan.kv.v1.ListPushRequest.end:type_name -> redan.kv.v1.ListEnd
+	150, // 75: redan.kv.v1.ListPushRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 76: redan.kv.v1.ListPushResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	4,   // 77: redan.kv.v1.ListPopRequest.end:type_name -> redan.kv.v1.ListEnd
+	150, // 78: redan.kv.v1.ListPopRequest.wait:type_name -> google.protobuf.Duration
+	150, // 79: redan.kv.v1.ListPopRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 80: redan.kv.v1.ListPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	4,   // 81: redan.kv.v1.ListMoveRequest.source_end:type_name -> redan.kv.v1.ListEnd
+	4,   // 82: redan.kv.v1.ListMoveRequest.destination_end:type_name -> redan.kv.v1.ListEnd
+	150, // 83: redan.kv.v1.ListMoveRequest.wait:type_name -> google.protobuf.Duration
+	150, // 84: redan.kv.v1.ListMoveRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 85: redan.kv.v1.ListMoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 86: redan.kv.v1.ListRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 87: redan.kv.v1.ListRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 88: redan.kv.v1.ListLengthRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 89: redan.kv.v1.ListLengthResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 90: redan.kv.v1.ListTrimRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 91: redan.kv.v1.ListTrimResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 92: redan.kv.v1.SetAddRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 93: redan.kv.v1.SetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 94: redan.kv.v1.SetRemoveRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 95: redan.kv.v1.SetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 96: redan.kv.v1.SetContainsRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 97: redan.kv.v1.SetContainsResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 98: redan.kv.v1.SetMembersRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 99: redan.kv.v1.SetMembersResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 100: redan.kv.v1.SetScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 101: redan.kv.v1.SetScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 102: redan.kv.v1.SetPopRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 103: redan.kv.v1.SetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	5,   // 104: redan.kv.v1.SetCombineRequest.operation:type_name -> redan.kv.v1.SetOperation
+	0,   // 105: redan.kv.v1.SetCombineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	150, // 106: redan.kv.v1.SetCombineRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 107: redan.kv.v1.SetCombineResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	86,  // 108: redan.kv.v1.SortedSetAddRequest.entries:type_name -> redan.kv.v1.ScoredMember
+	6,   // 109: redan.kv.v1.SortedSetAddRequest.condition:type_name -> redan.kv.v1.ScoreCondition
+	150, // 110: redan.kv.v1.SortedSetAddRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 111: redan.kv.v1.SortedSetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 112: redan.kv.v1.SortedSetIncrementRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 113: redan.kv.v1.SortedSetIncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	91,  // 114: redan.kv.v1.SortedSetRemoveRequest.rank:type_name -> redan.kv.v1.RankRange
+	92,  // 115: redan.kv.v1.SortedSetRemoveRequest.score:type_name -> redan.kv.v1.ScoreRange
+	93,  // 116: redan.kv.v1.SortedSetRemoveRequest.text:type_name -> redan.kv.v1.TextRange
+	150, // 117: redan.kv.v1.SortedSetRemoveRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 118: redan.kv.v1.SortedSetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 119: redan.kv.v1.SortedSetScoreRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 120: redan.kv.v1.SortedSetScoreResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	97,  // 121: redan.kv.v1.SortedSetScoreResponse.lookups:type_name -> redan.kv.v1.ScoreLookup
+	0,   // 122: redan.kv.v1.SortedSetRankRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 123: redan.kv.v1.SortedSetRankResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	91,  // 124: redan.kv.v1.SortedSetRangeRequest.rank:type_name -> redan.kv.v1.RankRange
+	92,  // 125: redan.kv.v1.SortedSetRangeRequest.score:type_name -> redan.kv.v1.ScoreRange
+	93,  // 126: redan.kv.v1.SortedSetRangeRequest.text:type_name -> redan.kv.v1.TextRange
+	0,   // 127: redan.kv.v1.SortedSetRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 128: redan.kv.v1.SortedSetRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	86,  // 129: redan.kv.v1.SortedSetRangeResponse.entries:type_name -> redan.kv.v1.ScoredMember
+	92,  // 130: redan.kv.v1.SortedSetCountRequest.score:type_name -> redan.kv.v1.ScoreRange
+	93,  // 131: redan.kv.v1.SortedSetCountRequest.text:type_name -> redan.kv.v1.TextRange
+	0,   // 132: redan.kv.v1.SortedSetCountRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 133: redan.kv.v1.SortedSetCountResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 134: redan.kv.v1.SortedSetPopRequest.wait:type_name -> google.protobuf.Duration
+	150, // 135: redan.kv.v1.SortedSetPopRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 136: redan.kv.v1.SortedSetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	86,  // 137: redan.kv.v1.SortedSetPopResponse.entries:type_name -> redan.kv.v1.ScoredMember
+	0,   // 138: redan.kv.v1.ExecuteRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	150, // 139: redan.kv.v1.ExecuteRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 140: redan.kv.v1.ExecuteResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	115, // 141: redan.kv.v1.ExecuteResponse.value:type_name -> redan.kv.v1.Value
+	107, // 142: redan.kv.v1.PipelineRequest.commands:type_name -> redan.kv.v1.Command
+	150, // 143: redan.kv.v1.PipelineRequest.request_age:type_name -> google.protobuf.Duration
+	0,   // 144: redan.kv.v1.PipelineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 145: redan.kv.v1.PipelineResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	115, // 146: redan.kv.v1.PipelineResponse.values:type_name -> redan.kv.v1.Value
+	7,   // 147: redan.kv.v1.Compare.result:type_name -> redan.kv.v1.CompareResult
+	112, // 148: redan.kv.v1.TxnRequest.compare:type_name -> redan.kv.v1.Compare
+	107, // 149: redan.kv.v1.TxnRequest.success:type_name -> redan.kv.v1.Command
+	107, // 150: redan.kv.v1.TxnRequest.failure:type_name -> redan.kv.v1.Command
+	150, // 151: redan.kv.v1.TxnRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 152: redan.kv.v1.TxnResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	115, // 153: redan.kv.v1.TxnResponse.values:type_name -> redan.kv.v1.Value
+	152, // 154: redan.kv.v1.Value.null:type_name -> google.protobuf.NullValue
+	116, // 155: redan.kv.v1.Value.array:type_name -> redan.kv.v1.ArrayValue
+	116, // 156: redan.kv.v1.Value.set:type_name -> redan.kv.v1.ArrayValue
+	117, // 157: redan.kv.v1.Value.map:type_name -> redan.kv.v1.MapValue
+	120, // 158: redan.kv.v1.Value.error:type_name -> redan.kv.v1.CommandError
+	119, // 159: redan.kv.v1.Value.verbatim:type_name -> redan.kv.v1.Verbatim
+	115, // 160: redan.kv.v1.ArrayValue.values:type_name -> redan.kv.v1.Value
+	118, // 161: redan.kv.v1.MapValue.entries:type_name -> redan.kv.v1.MapEntry
+	115, // 162: redan.kv.v1.MapEntry.key:type_name -> redan.kv.v1.Value
+	115, // 163: redan.kv.v1.MapEntry.value:type_name -> redan.kv.v1.Value
+	8,   // 164: redan.kv.v1.CommandError.outcome:type_name -> redan.kv.v1.Outcome
+	121, // 165: redan.kv.v1.RangeRequest.range:type_name -> redan.kv.v1.KeyRange
+	0,   // 166: redan.kv.v1.RangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 167: redan.kv.v1.RangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	124, // 168: redan.kv.v1.RangeResponse.entries:type_name -> redan.kv.v1.RangeEntry
+	121, // 169: redan.kv.v1.DeleteRangeRequest.range:type_name -> redan.kv.v1.KeyRange
+	150, // 170: redan.kv.v1.DeleteRangeRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 171: redan.kv.v1.DeleteRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 172: redan.kv.v1.CompareAndSwapRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 173: redan.kv.v1.CompareAndSwapRequest.expire_at:type_name -> google.protobuf.Timestamp
+	150, // 174: redan.kv.v1.CompareAndSwapRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 175: redan.kv.v1.CompareAndSwapResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 176: redan.kv.v1.LeaseGrantRequest.ttl:type_name -> google.protobuf.Duration
+	150, // 177: redan.kv.v1.LeaseGrantRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 178: redan.kv.v1.LeaseGrantResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 179: redan.kv.v1.LeaseGrantResponse.ttl:type_name -> google.protobuf.Duration
+	10,  // 180: redan.kv.v1.LeaseKeepAliveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 181: redan.kv.v1.LeaseKeepAliveResponse.ttl:type_name -> google.protobuf.Duration
+	150, // 182: redan.kv.v1.LeaseRevokeRequest.request_age:type_name -> google.protobuf.Duration
+	10,  // 183: redan.kv.v1.LeaseRevokeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 184: redan.kv.v1.LeaseGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 185: redan.kv.v1.LeaseGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 186: redan.kv.v1.LeaseGetResponse.remaining:type_name -> google.protobuf.Duration
+	150, // 187: redan.kv.v1.LeaseGetResponse.ttl:type_name -> google.protobuf.Duration
+	137, // 188: redan.kv.v1.LeaseGetResponse.keys:type_name -> redan.kv.v1.KeyPlace
+	0,   // 189: redan.kv.v1.LeaseListRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 190: redan.kv.v1.LeaseListResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 191: redan.kv.v1.LockRequest.wait:type_name -> google.protobuf.Duration
+	10,  // 192: redan.kv.v1.LockResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	10,  // 193: redan.kv.v1.UnlockResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 194: redan.kv.v1.LockGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 195: redan.kv.v1.LockGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	121, // 196: redan.kv.v1.WatchRequest.range:type_name -> redan.kv.v1.KeyRange
+	122, // 197: redan.kv.v1.WatchRequest.start:type_name -> redan.kv.v1.WatchPosition
+	150, // 198: redan.kv.v1.WatchRequest.progress_interval:type_name -> google.protobuf.Duration
+	9,   // 199: redan.kv.v1.KeyChange.kind:type_name -> redan.kv.v1.ChangeKind
+	10,  // 200: redan.kv.v1.WatchResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	148, // 201: redan.kv.v1.WatchResponse.changes:type_name -> redan.kv.v1.KeyChange
+	122, // 202: redan.kv.v1.WatchResponse.next:type_name -> redan.kv.v1.WatchPosition
+	11,  // 203: redan.kv.v1.KVService.Get:input_type -> redan.kv.v1.GetRequest
+	13,  // 204: redan.kv.v1.KVService.Set:input_type -> redan.kv.v1.SetRequest
+	15,  // 205: redan.kv.v1.KVService.Delete:input_type -> redan.kv.v1.DeleteRequest
+	17,  // 206: redan.kv.v1.KVService.Exists:input_type -> redan.kv.v1.ExistsRequest
+	19,  // 207: redan.kv.v1.KVService.Expire:input_type -> redan.kv.v1.ExpireRequest
+	21,  // 208: redan.kv.v1.KVService.Ttl:input_type -> redan.kv.v1.TtlRequest
+	23,  // 209: redan.kv.v1.KVService.Increment:input_type -> redan.kv.v1.IncrementRequest
+	25,  // 210: redan.kv.v1.KVService.MultiGet:input_type -> redan.kv.v1.MultiGetRequest
+	29,  // 211: redan.kv.v1.KVService.MultiSet:input_type -> redan.kv.v1.MultiSetRequest
+	31,  // 212: redan.kv.v1.KVService.Scan:input_type -> redan.kv.v1.ScanRequest
+	34,  // 213: redan.kv.v1.KVService.ScanStream:input_type -> redan.kv.v1.ScanStreamRequest
+	123, // 214: redan.kv.v1.KVService.Range:input_type -> redan.kv.v1.RangeRequest
+	126, // 215: redan.kv.v1.KVService.DeleteRange:input_type -> redan.kv.v1.DeleteRangeRequest
+	128, // 216: redan.kv.v1.KVService.CompareAndSwap:input_type -> redan.kv.v1.CompareAndSwapRequest
+	37,  // 217: redan.kv.v1.KVService.HashSet:input_type -> redan.kv.v1.HashSetRequest
+	39,  // 218: redan.kv.v1.KVService.HashGet:input_type -> redan.kv.v1.HashGetRequest
+	41,  // 219: redan.kv.v1.KVService.HashGetAll:input_type -> redan.kv.v1.HashGetAllRequest
+	43,  // 220: redan.kv.v1.KVService.HashDelete:input_type -> redan.kv.v1.HashDeleteRequest
+	45,  // 221: redan.kv.v1.KVService.HashIncrement:input_type -> redan.kv.v1.HashIncrementRequest
+	47,  // 222: redan.kv.v1.KVService.HashScan:input_type -> redan.kv.v1.HashScanRequest
+	49,  // 223: redan.kv.v1.KVService.HashExpire:input_type -> redan.kv.v1.HashExpireRequest
+	51,  // 224: redan.kv.v1.KVService.HashTtl:input_type -> redan.kv.v1.HashTtlRequest
+	54,  // 225: redan.kv.v1.KVService.HashSetWithExpiry:input_type -> redan.kv.v1.HashSetWithExpiryRequest
+	56,  // 226: redan.kv.v1.KVService.HashGetAndExpire:input_type -> redan.kv.v1.HashGetAndExpireRequest
+	58,  // 227: redan.kv.v1.KVService.HashGetAndDelete:input_type -> redan.kv.v1.HashGetAndDeleteRequest
+	60,  // 228: redan.kv.v1.KVService.ListPush:input_type -> redan.kv.v1.ListPushRequest
+	62,  // 229: redan.kv.v1.KVService.ListPop:input_type -> redan.kv.v1.ListPopRequest
+	64,  // 230: redan.kv.v1.KVService.ListMove:input_type -> redan.kv.v1.ListMoveRequest
+	66,  // 231: redan.kv.v1.KVService.ListRange:input_type -> redan.kv.v1.ListRangeRequest
+	68,  // 232: redan.kv.v1.KVService.ListLength:input_type -> redan.kv.v1.ListLengthRequest
+	70,  // 233: redan.kv.v1.KVService.ListTrim:input_type -> redan.kv.v1.ListTrimRequest
+	72,  // 234: redan.kv.v1.KVService.SetAdd:input_type -> redan.kv.v1.SetAddRequest
+	74,  // 235: redan.kv.v1.KVService.SetRemove:input_type -> redan.kv.v1.SetRemoveRequest
+	76,  // 236: redan.kv.v1.KVService.SetContains:input_type -> redan.kv.v1.SetContainsRequest
+	78,  // 237: redan.kv.v1.KVService.SetMembers:input_type -> redan.kv.v1.SetMembersRequest
+	80,  // 238: redan.kv.v1.KVService.SetScan:input_type -> redan.kv.v1.SetScanRequest
+	82,  // 239: redan.kv.v1.KVService.SetPop:input_type -> redan.kv.v1.SetPopRequest
+	84,  // 240: redan.kv.v1.KVService.SetCombine:input_type -> redan.kv.v1.SetCombineRequest
+	87,  // 241: redan.kv.v1.KVService.SortedSetAdd:input_type -> redan.kv.v1.SortedSetAddRequest
+	89,  // 242: redan.kv.v1.KVService.SortedSetIncrement:input_type -> redan.kv.v1.SortedSetIncrementRequest
+	94,  // 243: redan.kv.v1.KVService.SortedSetRemove:input_type -> redan.kv.v1.SortedSetRemoveRequest
+	96,  // 244: redan.kv.v1.KVService.SortedSetScore:input_type -> redan.kv.v1.SortedSetScoreRequest
+	99,  // 245: redan.kv.v1.KVService.SortedSetRank:input_type -> redan.kv.v1.SortedSetRankRequest
+	101, // 246: redan.kv.v1.KVService.SortedSetRange:input_type -> redan.kv.v1.SortedSetRangeRequest
+	103, // 247: redan.kv.v1.KVService.SortedSetCount:input_type -> redan.kv.v1.SortedSetCountRequest
+	105, // 248: redan.kv.v1.KVService.SortedSetPop:input_type -> redan.kv.v1.SortedSetPopRequest
+	108, // 249: redan.kv.v1.KVService.Execute:input_type -> redan.kv.v1.ExecuteRequest
+	110, // 250: redan.kv.v1.KVService.Pipeline:input_type -> redan.kv.v1.PipelineRequest
+	113, // 251: redan.kv.v1.KVService.Txn:input_type -> redan.kv.v1.TxnRequest
+	130, // 252: redan.kv.v1.KVService.LeaseGrant:input_type -> redan.kv.v1.LeaseGrantRequest
+	132, // 253: redan.kv.v1.KVService.LeaseKeepAlive:input_type -> redan.kv.v1.LeaseKeepAliveRequest
+	134, // 254: redan.kv.v1.KVService.LeaseRevoke:input_type -> redan.kv.v1.LeaseRevokeRequest
+	136, // 255: redan.kv.v1.KVService.LeaseGet:input_type -> redan.kv.v1.LeaseGetRequest
+	139, // 256: redan.kv.v1.KVService.LeaseList:input_type -> redan.kv.v1.LeaseListRequest
+	141, // 257: redan.kv.v1.KVService.Lock:input_type -> redan.kv.v1.LockRequest
+	143, // 258: redan.kv.v1.KVService.Unlock:input_type -> redan.kv.v1.UnlockRequest
+	145, // 259: redan.kv.v1.KVService.LockGet:input_type -> redan.kv.v1.LockGetRequest
+	147, // 260: redan.kv.v1.KVService.Watch:input_type -> redan.kv.v1.WatchRequest
+	12,  // 261: redan.kv.v1.KVService.Get:output_type -> redan.kv.v1.GetResponse
+	14,  // 262: redan.kv.v1.KVService.Set:output_type -> redan.kv.v1.SetResponse
+	16,  // 263: redan.kv.v1.KVService.Delete:output_type -> redan.kv.v1.DeleteResponse
+	18,  // 264: redan.kv.v1.KVService.Exists:output_type -> redan.kv.v1.ExistsResponse
+	20,  // 265: redan.kv.v1.KVService.Expire:output_type -> redan.kv.v1.ExpireResponse
+	22,  // 266: redan.kv.v1.KVService.Ttl:output_type -> redan.kv.v1.TtlResponse
+	24,  // 267: redan.kv.v1.KVService.Increment:output_type -> redan.kv.v1.IncrementResponse
+	27,  // 268: redan.kv.v1.KVService.MultiGet:output_type -> redan.kv.v1.MultiGetResponse
+	30,  // 269: redan.kv.v1.KVService.MultiSet:output_type -> redan.kv.v1.MultiSetResponse
+	33,  // 270: redan.kv.v1.KVService.Scan:output_type -> redan.kv.v1.ScanResponse
+	35,  // 271: redan.kv.v1.KVService.ScanStream:output_type -> redan.kv.v1.ScanStreamResponse
+	125, // 272: redan.kv.v1.KVService.Range:output_type -> redan.kv.v1.RangeResponse
+	127, // 273: redan.kv.v1.KVService.DeleteRange:output_type -> redan.kv.v1.DeleteRangeResponse
+	129, // 274: redan.kv.v1.KVService.CompareAndSwap:output_type -> redan.kv.v1.CompareAndSwapResponse
+	38,  // 275: redan.kv.v1.KVService.HashSet:output_type -> redan.kv.v1.HashSetResponse
+	40,  // 276: redan.kv.v1.KVService.HashGet:output_type -> redan.kv.v1.HashGetResponse
+	42,  // 277: redan.kv.v1.KVService.HashGetAll:output_type -> redan.kv.v1.HashGetAllResponse
+	44,  // 278: redan.kv.v1.KVService.HashDelete:output_type -> redan.kv.v1.HashDeleteResponse
+	46,  // 279: redan.kv.v1.KVService.HashIncrement:output_type -> redan.kv.v1.HashIncrementResponse
+	48,  // 280: redan.kv.v1.KVService.HashScan:output_type -> redan.kv.v1.HashScanResponse
+	50,  // 281: redan.kv.v1.KVService.HashExpire:output_type -> redan.kv.v1.HashExpireResponse
+	53,  // 282: redan.kv.v1.KVService.HashTtl:output_type -> redan.kv.v1.HashTtlResponse
+	55,  // 283: redan.kv.v1.KVService.HashSetWithExpiry:output_type -> redan.kv.v1.HashSetWithExpiryResponse
+	57,  // 284: redan.kv.v1.KVService.HashGetAndExpire:output_type -> redan.kv.v1.HashGetAndExpireResponse
+	59,  // 285: redan.kv.v1.KVService.HashGetAndDelete:output_type -> redan.kv.v1.HashGetAndDeleteResponse
+	61,  // 286: redan.kv.v1.KVService.ListPush:output_type -> redan.kv.v1.ListPushResponse
+	63,  // 287: redan.kv.v1.KVService.ListPop:output_type -> redan.kv.v1.ListPopResponse
+	65,  // 288: redan.kv.v1.KVService.ListMove:output_type -> redan.kv.v1.ListMoveResponse
+	67,  // 289: redan.kv.v1.KVService.ListRange:output_type -> redan.kv.v1.ListRangeResponse
+	69,  // 290: redan.kv.v1.KVService.ListLength:output_type -> redan.kv.v1.ListLengthResponse
+	71,  // 291: redan.kv.v1.KVService.ListTrim:output_type -> redan.kv.v1.ListTrimResponse
+	73,  // 292: redan.kv.v1.KVService.SetAdd:output_type -> redan.kv.v1.SetAddResponse
+	75,  // 293: redan.kv.v1.KVService.SetRemove:output_type -> redan.kv.v1.SetRemoveResponse
+	77,  // 294: redan.kv.v1.KVService.SetContains:output_type -> redan.kv.v1.SetContainsResponse
+	79,  // 295: redan.kv.v1.KVService.SetMembers:output_type -> redan.kv.v1.SetMembersResponse
+	81,  // 296: redan.kv.v1.KVService.SetScan:output_type -> redan.kv.v1.SetScanResponse
+	83,  // 297: redan.kv.v1.KVService.SetPop:output_type -> redan.kv.v1.SetPopResponse
+	85,  // 298: redan.kv.v1.KVService.SetCombine:output_type -> redan.kv.v1.SetCombineResponse
+	88,  // 299: redan.kv.v1.KVService.SortedSetAdd:output_type -> redan.kv.v1.SortedSetAddResponse
+	90,  // 300: redan.kv.v1.KVService.SortedSetIncrement:output_type -> redan.kv.v1.SortedSetIncrementResponse
+	95,  // 301: redan.kv.v1.KVService.SortedSetRemove:output_type -> redan.kv.v1.SortedSetRemoveResponse
+	98,  // 302: redan.kv.v1.KVService.SortedSetScore:output_type -> redan.kv.v1.SortedSetScoreResponse
+	100, // 303: redan.kv.v1.KVService.SortedSetRank:output_type -> redan.kv.v1.SortedSetRankResponse
+	102, // 304: redan.kv.v1.KVService.SortedSetRange:output_type -> redan.kv.v1.SortedSetRangeResponse
+	104, // 305: redan.kv.v1.KVService.SortedSetCount:output_type -> redan.kv.v1.SortedSetCountResponse
+	106, // 306: redan.kv.v1.KVService.SortedSetPop:output_type -> redan.kv.v1.SortedSetPopResponse
+	109, // 307: redan.kv.v1.KVService.Execute:output_type -> redan.kv.v1.ExecuteResponse
+	111, // 308: redan.kv.v1.KVService.Pipeline:output_type -> redan.kv.v1.PipelineResponse
+	114, // 309: redan.kv.v1.KVService.Txn:output_type -> redan.kv.v1.TxnResponse
+	131, // 310: redan.kv.v1.KVService.LeaseGrant:output_type -> redan.kv.v1.LeaseGrantResponse
+	133, // 311: redan.kv.v1.KVService.LeaseKeepAlive:output_type -> redan.kv.v1.LeaseKeepAliveResponse
+	135, // 312: redan.kv.v1.KVService.LeaseRevoke:output_type -> redan.kv.v1.LeaseRevokeResponse
+	138, // 313: redan.kv.v1.KVService.LeaseGet:output_type -> redan.kv.v1.LeaseGetResponse
+	140, // 314: redan.kv.v1.KVService.LeaseList:output_type -> redan.kv.v1.LeaseListResponse
+	142, // 315: redan.kv.v1.KVService.Lock:output_type -> redan.kv.v1.LockResponse
+	144, // 316: redan.kv.v1.KVService.Unlock:output_type -> redan.kv.v1.UnlockResponse
+	146, // 317: redan.kv.v1.KVService.LockGet:output_type -> redan.kv.v1.LockGetResponse
+	149, // 318: redan.kv.v1.KVService.Watch:output_type -> redan.kv.v1.WatchResponse
+	261, // [261:319] is the sub-list for method output_type
+	203, // [203:261] is the sub-list for method input_type
+	203, // [203:203] is the sub-list for extension type_name
+	203, // [203:203] is the sub-list for extension extendee
+	0,   // [0:203] is the sub-list for field type_name
 }
 
 func init() { file_redan_kv_v1_kv_proto_init() }

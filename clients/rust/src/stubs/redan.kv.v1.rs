@@ -16,6 +16,9 @@ pub struct ResponseHeader {
     /// is the entry that the node had reached when it answered, which may have later writes too.
     #[prost(uint64, tag = "4")]
     pub index: u64,
+    /// The feature level of the cluster, which never falls. Servers before 0.7.0 leave it at 0.
+    #[prost(uint32, tag = "5")]
+    pub feature_level: u32,
 }
 /// Asks for the string at a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -74,6 +77,9 @@ pub struct SetRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// When the key expires. If absent, the key does not expire, and any previous expiry time is removed.
     #[prost(oneof = "set_request::Expiry", tags = "4, 5, 6, 9")]
     pub expiry: ::core::option::Option<set_request::Expiry>,
@@ -122,6 +128,9 @@ pub struct DeleteRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Reports how many keys were removed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -171,6 +180,9 @@ pub struct ExpireRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// The new expiry time; one of these is required.
     #[prost(oneof = "expire_request::Expiry", tags = "3, 4, 5")]
     pub expiry: ::core::option::Option<expire_request::Expiry>,
@@ -243,6 +255,9 @@ pub struct IncrementRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The integer after the addition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -309,6 +324,9 @@ pub struct MultiSetRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Reports whether several strings were stored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -432,6 +450,9 @@ pub struct HashSetRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The result of HashSet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -507,6 +528,9 @@ pub struct HashDeleteRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Reports how many fields were removed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -536,6 +560,9 @@ pub struct HashIncrementRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The integer after the addition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -601,6 +628,9 @@ pub struct HashExpireRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// The new expiry time; one of these is required.
     #[prost(oneof = "hash_expire_request::Expiry", tags = "4, 5, 6")]
     pub expiry: ::core::option::Option<hash_expire_request::Expiry>,
@@ -686,6 +716,9 @@ pub struct HashSetWithExpiryRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// The new expiry time; one of these is required.
     #[prost(oneof = "hash_set_with_expiry_request::Expiry", tags = "4, 5, 6")]
     pub expiry: ::core::option::Option<hash_set_with_expiry_request::Expiry>,
@@ -731,6 +764,9 @@ pub struct HashGetAndExpireRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// The new expiry time; one of these is required.
     #[prost(oneof = "hash_get_and_expire_request::Expiry", tags = "4, 5, 6")]
     pub expiry: ::core::option::Option<hash_get_and_expire_request::Expiry>,
@@ -776,6 +812,9 @@ pub struct HashGetAndDeleteRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The values of the removed fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -808,6 +847,9 @@ pub struct ListPushRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Reports how long the list is.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -843,6 +885,9 @@ pub struct ListPopRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The values that were taken.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -884,6 +929,9 @@ pub struct ListMoveRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The value that was moved.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -965,6 +1013,9 @@ pub struct ListTrimRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The result of ListTrim.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -988,6 +1039,9 @@ pub struct SetAddRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Reports how many members were added.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1014,6 +1068,9 @@ pub struct SetRemoveRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Reports how many members were removed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1125,6 +1182,9 @@ pub struct SetPopRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The members that were taken.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1157,6 +1217,9 @@ pub struct SetCombineRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The combined set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1199,6 +1262,9 @@ pub struct SortedSetAddRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The result of SortedSetAdd.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1228,6 +1294,9 @@ pub struct SortedSetIncrementRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The score after the addition.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1296,6 +1365,9 @@ pub struct SortedSetRemoveRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// The range; not together with members.
     #[prost(oneof = "sorted_set_remove_request::Range", tags = "4, 5, 6")]
     pub range: ::core::option::Option<sorted_set_remove_request::Range>,
@@ -1502,6 +1574,9 @@ pub struct SortedSetPopRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The members that were taken.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1542,6 +1617,9 @@ pub struct ExecuteRequest {
     /// it.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The reply to a command. If the command fails, the call fails with that error.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1565,6 +1643,12 @@ pub struct PipelineRequest {
     /// The commands, at most 10,000.
     #[prost(message, repeated, tag = "3")]
     pub commands: ::prost::alloc::vec::Vec<Command>,
+    /// Whether the stream stops at the first command that may be sent again, so that no later command overtakes it.
+    #[prost(bool, tag = "4")]
+    pub ordered: bool,
+    /// Only in a retry: the time since the first attempt of these commands was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// The consistency of the reads. A batch that writes ignores READ_MODE_STALE.
     #[prost(enumeration = "ReadMode", tag = "14")]
     pub read_mode: i32,
@@ -1632,6 +1716,9 @@ pub struct TxnRequest {
     /// Unique id of the transaction, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Reports which commands were run.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1847,6 +1934,9 @@ pub struct DeleteRangeRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// Which keys; one of these is required.
     #[prost(oneof = "delete_range_request::Keys", tags = "2, 3")]
     pub keys: ::core::option::Option<delete_range_request::Keys>,
@@ -1892,6 +1982,9 @@ pub struct CompareAndSwapRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
     /// When the key expires. If absent, the key does not expire, and any previous expiry time is removed.
     #[prost(oneof = "compare_and_swap_request::Expiry", tags = "5, 6, 7, 8")]
     pub expiry: ::core::option::Option<compare_and_swap_request::Expiry>,
@@ -1937,6 +2030,9 @@ pub struct LeaseGrantRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// A new lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1977,6 +2073,9 @@ pub struct LeaseRevokeRequest {
     /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
     #[prost(string, tag = "15")]
     pub request_id: ::prost::alloc::string::String,
+    /// Only in a retry: the time since the first attempt was sent. See request ids above.
+    #[prost(message, optional, tag = "13")]
+    pub request_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The result of LeaseRevoke.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -120,16 +120,18 @@ CHANGE_KIND_FLUSHED: ChangeKind
 CHANGE_KIND_SWAPPED: ChangeKind
 
 class ResponseHeader(_message.Message):
-    __slots__ = ("cluster_id", "node", "term", "index")
+    __slots__ = ("cluster_id", "node", "term", "index", "feature_level")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node: str
     term: int
     index: int
-    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., term: _Optional[int] = ..., index: _Optional[int] = ...) -> None: ...
+    feature_level: int
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., term: _Optional[int] = ..., index: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("database", "key", "versioning", "read_mode")
@@ -158,7 +160,7 @@ class GetResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., type: _Optional[str] = ..., collection: _Optional[_Union[Value, _Mapping]] = ...) -> None: ...
 
 class SetRequest(_message.Message):
-    __slots__ = ("database", "key", "value", "ttl", "expire_at", "keep_ttl", "lease_id", "condition", "return_previous", "request_id")
+    __slots__ = ("database", "key", "value", "ttl", "expire_at", "keep_ttl", "lease_id", "condition", "return_previous", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -169,6 +171,7 @@ class SetRequest(_message.Message):
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     value: bytes
@@ -179,7 +182,8 @@ class SetRequest(_message.Message):
     condition: SetCondition
     return_previous: bool
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., keep_ttl: _Optional[bool] = ..., lease_id: _Optional[int] = ..., condition: _Optional[_Union[SetCondition, str]] = ..., return_previous: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., keep_ttl: _Optional[bool] = ..., lease_id: _Optional[int] = ..., condition: _Optional[_Union[SetCondition, str]] = ..., return_previous: _Optional[bool] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SetResponse(_message.Message):
     __slots__ = ("header", "applied", "previous")
@@ -192,14 +196,16 @@ class SetResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., applied: _Optional[bool] = ..., previous: _Optional[bytes] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ("database", "keys", "request_id")
+    __slots__ = ("database", "keys", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
     __slots__ = ("header", "deleted")
@@ -228,7 +234,7 @@ class ExistsResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., count: _Optional[int] = ...) -> None: ...
 
 class ExpireRequest(_message.Message):
-    __slots__ = ("database", "key", "ttl", "expire_at", "persist", "condition", "request_id")
+    __slots__ = ("database", "key", "ttl", "expire_at", "persist", "condition", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     TTL_FIELD_NUMBER: _ClassVar[int]
@@ -236,6 +242,7 @@ class ExpireRequest(_message.Message):
     PERSIST_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     ttl: _duration_pb2.Duration
@@ -243,7 +250,8 @@ class ExpireRequest(_message.Message):
     persist: bool
     condition: ExpireCondition
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., condition: _Optional[_Union[ExpireCondition, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., condition: _Optional[_Union[ExpireCondition, str]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ExpireResponse(_message.Message):
     __slots__ = ("header", "applied")
@@ -274,16 +282,18 @@ class TtlResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., exists: _Optional[bool] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
-    __slots__ = ("database", "key", "delta", "request_id")
+    __slots__ = ("database", "key", "delta", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     DELTA_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     delta: int
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., delta: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., delta: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class IncrementResponse(_message.Message):
     __slots__ = ("header", "value")
@@ -326,16 +336,18 @@ class KeyValue(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class MultiSetRequest(_message.Message):
-    __slots__ = ("database", "entries", "if_all_absent", "request_id")
+    __slots__ = ("database", "entries", "if_all_absent", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     IF_ALL_ABSENT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     entries: _containers.RepeatedCompositeFieldContainer[KeyValue]
     if_all_absent: bool
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., if_all_absent: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., if_all_absent: _Optional[bool] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class MultiSetResponse(_message.Message):
     __slots__ = ("header", "applied")
@@ -416,18 +428,20 @@ class FieldValue(_message.Message):
     def __init__(self, field: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class HashSetRequest(_message.Message):
-    __slots__ = ("database", "key", "entries", "if_absent", "request_id")
+    __slots__ = ("database", "key", "entries", "if_absent", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     IF_ABSENT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     entries: _containers.RepeatedCompositeFieldContainer[FieldValue]
     if_absent: bool
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ..., if_absent: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ..., if_absent: _Optional[bool] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class HashSetResponse(_message.Message):
     __slots__ = ("header", "added")
@@ -476,16 +490,18 @@ class HashGetAllResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ...) -> None: ...
 
 class HashDeleteRequest(_message.Message):
-    __slots__ = ("database", "key", "fields", "request_id")
+    __slots__ = ("database", "key", "fields", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     FIELDS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     fields: _containers.RepeatedScalarFieldContainer[bytes]
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class HashDeleteResponse(_message.Message):
     __slots__ = ("header", "deleted")
@@ -496,18 +512,20 @@ class HashDeleteResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., deleted: _Optional[int] = ...) -> None: ...
 
 class HashIncrementRequest(_message.Message):
-    __slots__ = ("database", "key", "field", "delta", "request_id")
+    __slots__ = ("database", "key", "field", "delta", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     FIELD_FIELD_NUMBER: _ClassVar[int]
     DELTA_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     field: bytes
     delta: int
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., field: _Optional[bytes] = ..., delta: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., field: _Optional[bytes] = ..., delta: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class HashIncrementResponse(_message.Message):
     __slots__ = ("header", "value")
@@ -544,7 +562,7 @@ class HashScanResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class HashExpireRequest(_message.Message):
-    __slots__ = ("database", "key", "fields", "ttl", "expire_at", "persist", "condition", "request_id")
+    __slots__ = ("database", "key", "fields", "ttl", "expire_at", "persist", "condition", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     FIELDS_FIELD_NUMBER: _ClassVar[int]
@@ -553,6 +571,7 @@ class HashExpireRequest(_message.Message):
     PERSIST_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     fields: _containers.RepeatedScalarFieldContainer[bytes]
@@ -561,7 +580,8 @@ class HashExpireRequest(_message.Message):
     persist: bool
     condition: ExpireCondition
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., condition: _Optional[_Union[ExpireCondition, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., condition: _Optional[_Union[ExpireCondition, str]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class HashExpireResponse(_message.Message):
     __slots__ = ("header", "applied")
@@ -600,7 +620,7 @@ class HashTtlResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., ttls: _Optional[_Iterable[_Union[FieldTtl, _Mapping]]] = ...) -> None: ...
 
 class HashSetWithExpiryRequest(_message.Message):
-    __slots__ = ("database", "key", "entries", "ttl", "expire_at", "keep_ttl", "condition", "request_id")
+    __slots__ = ("database", "key", "entries", "ttl", "expire_at", "keep_ttl", "condition", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
@@ -609,6 +629,7 @@ class HashSetWithExpiryRequest(_message.Message):
     KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     entries: _containers.RepeatedCompositeFieldContainer[FieldValue]
@@ -617,7 +638,8 @@ class HashSetWithExpiryRequest(_message.Message):
     keep_ttl: bool
     condition: SetCondition
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., keep_ttl: _Optional[bool] = ..., condition: _Optional[_Union[SetCondition, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., keep_ttl: _Optional[bool] = ..., condition: _Optional[_Union[SetCondition, str]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class HashSetWithExpiryResponse(_message.Message):
     __slots__ = ("header", "applied")
@@ -628,7 +650,7 @@ class HashSetWithExpiryResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., applied: _Optional[bool] = ...) -> None: ...
 
 class HashGetAndExpireRequest(_message.Message):
-    __slots__ = ("database", "key", "fields", "ttl", "expire_at", "persist", "request_id")
+    __slots__ = ("database", "key", "fields", "ttl", "expire_at", "persist", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     FIELDS_FIELD_NUMBER: _ClassVar[int]
@@ -636,6 +658,7 @@ class HashGetAndExpireRequest(_message.Message):
     EXPIRE_AT_FIELD_NUMBER: _ClassVar[int]
     PERSIST_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     fields: _containers.RepeatedScalarFieldContainer[bytes]
@@ -643,7 +666,8 @@ class HashGetAndExpireRequest(_message.Message):
     expire_at: _timestamp_pb2.Timestamp
     persist: bool
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class HashGetAndExpireResponse(_message.Message):
     __slots__ = ("header", "lookups")
@@ -654,16 +678,18 @@ class HashGetAndExpireResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., lookups: _Optional[_Iterable[_Union[Lookup, _Mapping]]] = ...) -> None: ...
 
 class HashGetAndDeleteRequest(_message.Message):
-    __slots__ = ("database", "key", "fields", "request_id")
+    __slots__ = ("database", "key", "fields", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     FIELDS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     fields: _containers.RepeatedScalarFieldContainer[bytes]
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class HashGetAndDeleteResponse(_message.Message):
     __slots__ = ("header", "lookups")
@@ -674,20 +700,22 @@ class HashGetAndDeleteResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., lookups: _Optional[_Iterable[_Union[Lookup, _Mapping]]] = ...) -> None: ...
 
 class ListPushRequest(_message.Message):
-    __slots__ = ("database", "key", "values", "end", "if_present", "request_id")
+    __slots__ = ("database", "key", "values", "end", "if_present", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     IF_PRESENT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     values: _containers.RepeatedScalarFieldContainer[bytes]
     end: ListEnd
     if_present: bool
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., end: _Optional[_Union[ListEnd, str]] = ..., if_present: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., end: _Optional[_Union[ListEnd, str]] = ..., if_present: _Optional[bool] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ListPushResponse(_message.Message):
     __slots__ = ("header", "length")
@@ -698,20 +726,22 @@ class ListPushResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., length: _Optional[int] = ...) -> None: ...
 
 class ListPopRequest(_message.Message):
-    __slots__ = ("database", "keys", "end", "count", "wait", "request_id")
+    __slots__ = ("database", "keys", "end", "count", "wait", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     end: ListEnd
     count: int
     wait: _duration_pb2.Duration
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., end: _Optional[_Union[ListEnd, str]] = ..., count: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., end: _Optional[_Union[ListEnd, str]] = ..., count: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ListPopResponse(_message.Message):
     __slots__ = ("header", "key", "values")
@@ -724,7 +754,7 @@ class ListPopResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., key: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ListMoveRequest(_message.Message):
-    __slots__ = ("database", "source", "destination", "source_end", "destination_end", "wait", "request_id")
+    __slots__ = ("database", "source", "destination", "source_end", "destination_end", "wait", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_FIELD_NUMBER: _ClassVar[int]
@@ -732,6 +762,7 @@ class ListMoveRequest(_message.Message):
     DESTINATION_END_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     source: bytes
     destination: bytes
@@ -739,7 +770,8 @@ class ListMoveRequest(_message.Message):
     destination_end: ListEnd
     wait: _duration_pb2.Duration
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., source: _Optional[bytes] = ..., destination: _Optional[bytes] = ..., source_end: _Optional[_Union[ListEnd, str]] = ..., destination_end: _Optional[_Union[ListEnd, str]] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., source: _Optional[bytes] = ..., destination: _Optional[bytes] = ..., source_end: _Optional[_Union[ListEnd, str]] = ..., destination_end: _Optional[_Union[ListEnd, str]] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ListMoveResponse(_message.Message):
     __slots__ = ("header", "value")
@@ -790,18 +822,20 @@ class ListLengthResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., length: _Optional[int] = ...) -> None: ...
 
 class ListTrimRequest(_message.Message):
-    __slots__ = ("database", "key", "start", "stop", "request_id")
+    __slots__ = ("database", "key", "start", "stop", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     STOP_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     start: int
     stop: int
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., start: _Optional[int] = ..., stop: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., start: _Optional[int] = ..., stop: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ListTrimResponse(_message.Message):
     __slots__ = ("header",)
@@ -810,16 +844,18 @@ class ListTrimResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class SetAddRequest(_message.Message):
-    __slots__ = ("database", "key", "members", "request_id")
+    __slots__ = ("database", "key", "members", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     members: _containers.RepeatedScalarFieldContainer[bytes]
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., members: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., members: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SetAddResponse(_message.Message):
     __slots__ = ("header", "added")
@@ -830,16 +866,18 @@ class SetAddResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., added: _Optional[int] = ...) -> None: ...
 
 class SetRemoveRequest(_message.Message):
-    __slots__ = ("database", "key", "members", "request_id")
+    __slots__ = ("database", "key", "members", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     members: _containers.RepeatedScalarFieldContainer[bytes]
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., members: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., members: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SetRemoveResponse(_message.Message):
     __slots__ = ("header", "removed")
@@ -914,16 +952,18 @@ class SetScanResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[bytes]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class SetPopRequest(_message.Message):
-    __slots__ = ("database", "key", "count", "request_id")
+    __slots__ = ("database", "key", "count", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     count: int
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., count: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., count: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SetPopResponse(_message.Message):
     __slots__ = ("header", "members")
@@ -934,20 +974,22 @@ class SetPopResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class SetCombineRequest(_message.Message):
-    __slots__ = ("database", "keys", "operation", "destination", "read_mode", "request_id")
+    __slots__ = ("database", "keys", "operation", "destination", "read_mode", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     OPERATION_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_FIELD_NUMBER: _ClassVar[int]
     READ_MODE_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     operation: SetOperation
     destination: bytes
     read_mode: ReadMode
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., operation: _Optional[_Union[SetOperation, str]] = ..., destination: _Optional[bytes] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., operation: _Optional[_Union[SetOperation, str]] = ..., destination: _Optional[bytes] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SetCombineResponse(_message.Message):
     __slots__ = ("header", "count", "members")
@@ -968,18 +1010,20 @@ class ScoredMember(_message.Message):
     def __init__(self, member: _Optional[bytes] = ..., score: _Optional[float] = ...) -> None: ...
 
 class SortedSetAddRequest(_message.Message):
-    __slots__ = ("database", "key", "entries", "condition", "request_id")
+    __slots__ = ("database", "key", "entries", "condition", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     entries: _containers.RepeatedCompositeFieldContainer[ScoredMember]
     condition: ScoreCondition
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[ScoredMember, _Mapping]]] = ..., condition: _Optional[_Union[ScoreCondition, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[ScoredMember, _Mapping]]] = ..., condition: _Optional[_Union[ScoreCondition, str]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SortedSetAddResponse(_message.Message):
     __slots__ = ("header", "changed")
@@ -990,18 +1034,20 @@ class SortedSetAddResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., changed: _Optional[int] = ...) -> None: ...
 
 class SortedSetIncrementRequest(_message.Message):
-    __slots__ = ("database", "key", "member", "delta", "request_id")
+    __slots__ = ("database", "key", "member", "delta", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     DELTA_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     member: bytes
     delta: float
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., member: _Optional[bytes] = ..., delta: _Optional[float] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., member: _Optional[bytes] = ..., delta: _Optional[float] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SortedSetIncrementResponse(_message.Message):
     __slots__ = ("header", "score")
@@ -1044,7 +1090,7 @@ class TextRange(_message.Message):
     def __init__(self, min: _Optional[bytes] = ..., max: _Optional[bytes] = ..., min_excluded: _Optional[bool] = ..., max_excluded: _Optional[bool] = ...) -> None: ...
 
 class SortedSetRemoveRequest(_message.Message):
-    __slots__ = ("database", "key", "members", "rank", "score", "text", "request_id")
+    __slots__ = ("database", "key", "members", "rank", "score", "text", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -1052,6 +1098,7 @@ class SortedSetRemoveRequest(_message.Message):
     SCORE_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     members: _containers.RepeatedScalarFieldContainer[bytes]
@@ -1059,7 +1106,8 @@ class SortedSetRemoveRequest(_message.Message):
     score: ScoreRange
     text: TextRange
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., members: _Optional[_Iterable[bytes]] = ..., rank: _Optional[_Union[RankRange, _Mapping]] = ..., score: _Optional[_Union[ScoreRange, _Mapping]] = ..., text: _Optional[_Union[TextRange, _Mapping]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., members: _Optional[_Iterable[bytes]] = ..., rank: _Optional[_Union[RankRange, _Mapping]] = ..., score: _Optional[_Union[ScoreRange, _Mapping]] = ..., text: _Optional[_Union[TextRange, _Mapping]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SortedSetRemoveResponse(_message.Message):
     __slots__ = ("header", "removed")
@@ -1170,20 +1218,22 @@ class SortedSetCountResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., count: _Optional[int] = ...) -> None: ...
 
 class SortedSetPopRequest(_message.Message):
-    __slots__ = ("database", "keys", "highest", "count", "wait", "request_id")
+    __slots__ = ("database", "keys", "highest", "count", "wait", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     HIGHEST_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     highest: bool
     count: int
     wait: _duration_pb2.Duration
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., highest: _Optional[bool] = ..., count: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., highest: _Optional[bool] = ..., count: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class SortedSetPopResponse(_message.Message):
     __slots__ = ("header", "key", "entries")
@@ -1204,16 +1254,18 @@ class Command(_message.Message):
     def __init__(self, args: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class ExecuteRequest(_message.Message):
-    __slots__ = ("database", "args", "read_mode", "request_id")
+    __slots__ = ("database", "args", "read_mode", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     ARGS_FIELD_NUMBER: _ClassVar[int]
     READ_MODE_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     args: _containers.RepeatedScalarFieldContainer[bytes]
     read_mode: ReadMode
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., args: _Optional[_Iterable[bytes]] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., args: _Optional[_Iterable[bytes]] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ExecuteResponse(_message.Message):
     __slots__ = ("header", "value")
@@ -1224,16 +1276,20 @@ class ExecuteResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., value: _Optional[_Union[Value, _Mapping]] = ...) -> None: ...
 
 class PipelineRequest(_message.Message):
-    __slots__ = ("batch_id", "database", "commands", "read_mode")
+    __slots__ = ("batch_id", "database", "commands", "ordered", "request_age", "read_mode")
     BATCH_ID_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    ORDERED_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     READ_MODE_FIELD_NUMBER: _ClassVar[int]
     batch_id: int
     database: int
     commands: _containers.RepeatedCompositeFieldContainer[Command]
+    ordered: bool
+    request_age: _duration_pb2.Duration
     read_mode: ReadMode
-    def __init__(self, batch_id: _Optional[int] = ..., database: _Optional[int] = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ...) -> None: ...
+    def __init__(self, batch_id: _Optional[int] = ..., database: _Optional[int] = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., ordered: _Optional[bool] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ...) -> None: ...
 
 class PipelineResponse(_message.Message):
     __slots__ = ("header", "batch_id", "values")
@@ -1262,18 +1318,20 @@ class Compare(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., exists: _Optional[bool] = ..., value: _Optional[bytes] = ..., lock_token: _Optional[int] = ..., version: _Optional[int] = ..., result: _Optional[_Union[CompareResult, str]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
-    __slots__ = ("database", "compare", "success", "failure", "request_id")
+    __slots__ = ("database", "compare", "success", "failure", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     COMPARE_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     compare: _containers.RepeatedCompositeFieldContainer[Compare]
     success: _containers.RepeatedCompositeFieldContainer[Command]
     failure: _containers.RepeatedCompositeFieldContainer[Command]
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., compare: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., success: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., failure: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., compare: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., success: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., failure: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class TxnResponse(_message.Message):
     __slots__ = ("header", "succeeded", "values")
@@ -1412,18 +1470,20 @@ class RangeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[RangeEntry, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class DeleteRangeRequest(_message.Message):
-    __slots__ = ("database", "prefix", "range", "limit", "request_id")
+    __slots__ = ("database", "prefix", "range", "limit", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     prefix: bytes
     range: KeyRange
     limit: int
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class DeleteRangeResponse(_message.Message):
     __slots__ = ("header", "deleted")
@@ -1434,7 +1494,7 @@ class DeleteRangeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., deleted: _Optional[int] = ...) -> None: ...
 
 class CompareAndSwapRequest(_message.Message):
-    __slots__ = ("database", "key", "expected", "value", "ttl", "expire_at", "keep_ttl", "lease_id", "request_id")
+    __slots__ = ("database", "key", "expected", "value", "ttl", "expire_at", "keep_ttl", "lease_id", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
@@ -1444,6 +1504,7 @@ class CompareAndSwapRequest(_message.Message):
     KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
     expected: bytes
@@ -1453,7 +1514,8 @@ class CompareAndSwapRequest(_message.Message):
     keep_ttl: bool
     lease_id: int
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., expected: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., keep_ttl: _Optional[bool] = ..., lease_id: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., expected: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., keep_ttl: _Optional[bool] = ..., lease_id: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class CompareAndSwapResponse(_message.Message):
     __slots__ = ("header", "swapped", "current")
@@ -1466,12 +1528,14 @@ class CompareAndSwapResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., swapped: _Optional[bool] = ..., current: _Optional[bytes] = ...) -> None: ...
 
 class LeaseGrantRequest(_message.Message):
-    __slots__ = ("ttl", "request_id")
+    __slots__ = ("ttl", "request_id", "request_age")
     TTL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     ttl: _duration_pb2.Duration
     request_id: str
-    def __init__(self, ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class LeaseGrantResponse(_message.Message):
     __slots__ = ("header", "lease_id", "ttl")
@@ -1498,12 +1562,14 @@ class LeaseKeepAliveResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class LeaseRevokeRequest(_message.Message):
-    __slots__ = ("lease_id", "request_id")
+    __slots__ = ("lease_id", "request_id", "request_age")
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     lease_id: int
     request_id: str
-    def __init__(self, lease_id: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, lease_id: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class LeaseRevokeResponse(_message.Message):
     __slots__ = ("header", "deleted")
