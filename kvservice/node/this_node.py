@@ -115,7 +115,9 @@ class ThisNode:
         """Begins a graceful shutdown."""
         self.failed_duties: dict[str, float] = {}
         """When each periodic duty last raised an exception, on the monotonic clock."""
-        self.find_redis_files: Callable[[Callable[[Mapping[Path, int]], None]], None] = lambda then: then({})
+        self.find_redis_files: Callable[[Callable[[Mapping[Path, int]], None]], None] = unconnected(
+            lambda then: then({})
+        )
         """Reports the data files of a Redis that this node has replaced (node/redis_files), without blocking."""
         self.fixed_lastsave_s = 0
         """What LASTSAVE answers while there were such files at the start or at the last attempt to save; else 0."""
