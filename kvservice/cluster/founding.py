@@ -23,6 +23,7 @@ from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import POLL_SECONDS, REMIND_SECONDS, BootstrapRefused
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.rescued import Rescue
@@ -132,15 +133,21 @@ class Claims:
         """Take a claim."""
         if claim.peer_address:
             self._latest = claim
-        if self._is_founded and self.late is None and self.count_voters() < ESTABLISHED_VOTERS:
+        if self._is_founded and self.late is None and not self._is_established():
             log.error(Event.CLUSTER_MISTAKEN, text=f"{claim}, so this node has lost its disk; it stops serving")
             self.late = claim
             self.stop_serving()
 
+    def _is_established(self) -> bool:
+        # After a restart, the later changes of members are applied only once there is a leader.
+        latest = meta_format.decode(self._directory.cluster_meta).latest
+        return max(self.count_voters(), len(latest.voters)) >= ESTABLISHED_VOTERS
+
     def watch(self, cluster_id: str) -> None:
         """Note that the node has read its log, and begins to serve this cluster."""
         self._is_founded = self._directory.meta.founding.cluster_id == cluster_id
-        if self._latest is not None:
+        # The peer port opens before the node knows its cluster. Until then, its own members seem to claim it.
+        if self._latest is not None and self._latest.cluster_id != cluster_id:
             self.received(self._latest)
 
     async def answer(

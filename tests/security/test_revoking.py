@@ -268,7 +268,9 @@ def test_old_file_brings_no_user_back_at_a_join_a_restart_or_without_the_nodes_c
             (second.data_dir / "USERS").unlink(missing_ok=True)
         old.write_text(CONTRACTOR)
         second.start()
-        until(lambda: accepted(cluster["n1"], logins) == {"contractor:word"})
+        # Not by logging in as the user who goes, whose connection may be closed before the reply.
+        until(lambda: accepted(cluster["n1"], ["contractor:word"]))
+        assert accepted(cluster["n1"], logins) == {"contractor:word"}
 
 
 def test_new_shard_takes_the_clusters_password_and_users_instead_of_its_own(tmp_path):
