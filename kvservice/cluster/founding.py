@@ -23,7 +23,6 @@ from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import POLL_SECONDS, REMIND_SECONDS, BootstrapRefused
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.rescued import Rescue
@@ -126,6 +125,8 @@ class Claims:
         self._is_founded = False
         self.late: Claim | None = None
         """The claim that has stopped this node."""
+        self.voters_before_start = 0
+        """A restart goes through the earlier configurations again, and reaches the last only once there is a leader."""
         self.count_voters: Callable[[], int] = unconnected()
         self.stop_serving: Callable[[], None] = unconnected()
 
@@ -139,9 +140,7 @@ class Claims:
             self.stop_serving()
 
     def _is_established(self) -> bool:
-        # After a restart, the later changes of members are applied only once there is a leader.
-        latest = meta_format.decode(self._directory.cluster_meta).latest
-        return max(self.count_voters(), len(latest.voters)) >= ESTABLISHED_VOTERS
+        return max(self.count_voters(), self.voters_before_start) >= ESTABLISHED_VOTERS
 
     def watch(self, cluster_id: str) -> None:
         """Note that the node has read its log, and begins to serve this cluster."""

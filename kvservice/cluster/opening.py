@@ -166,6 +166,7 @@ async def cluster_meta_of(
     found = stored_cluster_meta(directory)
     if found is not None and not is_abandoned(directory, found):
         refuse_other_members(config, directory, found)
+        claims.voters_before_start = len(found.latest.voters)
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
