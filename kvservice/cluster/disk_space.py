@@ -3,6 +3,7 @@
 Only a new snapshot lets a node delete its log and its old snapshot. So the *room* of a disk is its free space less the
 next snapshot, the reserve (persistence/reserve) and a margin for the writes between two measurements.
 
+- Only with free space for four times what the next snapshot needs may the log grow beyond its shortest interval.
 - With room for less than two more margins, the node keeps one snapshot instead of two, and takes a new one whenever
   that frees space.
 - Without room, the disk is *full*. The leader refuses writes that add data if its own disk is full, or if the voters
@@ -47,6 +48,8 @@ AMPLE_BYTES: Final = 2 << 30
 AMPLE_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 5.0
 """The intervals between measurements of a disk with ample room, with and without writes."""
+SPARE_FACTOR: Final = 4
+"""The disk alarm rises below a factor of two, which a longer log must not cause even while the snapshot is written."""
 SETTLE_SECONDS: Final = 1.0
 """Space that is being freed is missing from a measurement, so a snapshot loses its space only after this long."""
 SHRUNK_SHARE: Final = 32
@@ -151,8 +154,9 @@ class DiskSpace:
                     if usage.total and newest_index == snapshots.last_index and not snapshots.is_finishing:
                         self._act_on(usage)
                     # The alarm looks further ahead: nothing old is dropped until the next regular snapshot is complete.
-                    ahead = usage.largest_snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes
+                    ahead = usage.largest_snapshot + snapshots.interval_bytes_min + 2 * config.wal_segment_bytes
                     state.figures = DiskFigures(usage.free, usage.total, max(ahead, state.needed_bytes))
+                    snapshots.has_spare_space = usage.free >= SPARE_FACTOR * state.figures.needed_bytes
         finally:
             self._is_measuring = False
         self._spawn(snapshots.trim())

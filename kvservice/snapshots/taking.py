@@ -3,6 +3,10 @@
 States: idle → scanning (SLICE_SECONDS per event-loop turn) → writing (the thread finishes the file) → idle. The slices
 get longer if the log grows so fast that the next snapshot would be due before this one ends.
 
+A snapshot costs in proportion to the data, so by default the log may grow in proportion too before the next one, as
+with Redis's ``auto-aof-rewrite-percentage``. A load then costs the same for each GiB. The log takes only spare disk
+space for that, so a volume needs no more room than with a fixed interval.
+
 A command like ZUNIONSTORE takes a few bytes of log and may run for seconds, so the size of the log does not bound the
 time of a restart. An *early* snapshot is taken when the writes since the last one have run for too long. It is kept
 beside the regular ones and does not postpone the next, so backups and restores reach as far back as the settings say.
@@ -46,17 +50,21 @@ from persistence.wal import WalStats
 from replication.feature_level import OLDEST_LEVEL
 from replication.retention import KEPT_BYTES
 
+AUTO_BYTES_MIN: Final = 256 << 20
+AUTO_SHARE: Final = 2
+"""With ``snapshot_every_bytes = auto``, the interval is the memory of the keys divided by this, or the minimum. The log
+of two intervals is kept, which is then as large as the data."""
 SLICE_SECONDS: Final = 0.001
 FACTOR_MAX: Final = 32
 """By how much a slice can grow."""
 DOUBLINGS: Final = 4
-"""How often it doubles while the log grows by ``snapshot_every_bytes``."""
+"""How often it doubles while the log grows by one interval."""
 SLICE_KEYS: Final = 500
 PAUSE_SECONDS: Final = 0.001
 """Between slices, so that commands get the larger part of the loop."""
 KEPT: Final = 2
 REPLAY_BYTES_PER_SECOND: Final = 8 << 20
-"""Writes may run for a second for so many bytes of ``snapshot_every_bytes`` and of data before an early snapshot.
+"""Writes may run for a second for so many bytes of the shortest interval and of data before an early snapshot.
 
 The data counts because a snapshot of more data costs more, and should therefore be taken less often.
 """
@@ -124,7 +132,8 @@ class Snapshots:
         self.is_suspended = False
         """Whether new snapshots are blocked because the keys are about to be replaced."""
         self.keeps_one = False
-        """Whether the disk is too full for a second snapshot. cluster/disk_space sets this and the next two."""
+        """Whether the disk is too full for a second snapshot. cluster/disk_space sets this and the next three."""
+        self.has_spare_space = False
         self.is_needed_for_space = False
         self.log_room_bytes = KEPT_BYTES
         """How much log the disk can hold for peers."""
@@ -195,6 +204,20 @@ class Snapshots:
         return self._machine.key_changes - self._key_changes_at_last
 
     @property
+    def interval_bytes_min(self) -> int:
+        """By how much the log grows between two snapshots if the disk has no space to spare; 0 for no limit."""
+        configured = self._config.snapshot_every_bytes
+        return AUTO_BYTES_MIN if configured is None else configured
+
+    @property
+    def interval_bytes(self) -> int:
+        """By how much the log may grow before the next snapshot; 0 for no limit."""
+        if self._config.snapshot_every_bytes is not None or not self.has_spare_space:
+            return self.interval_bytes_min
+        # Data that was deleted since makes the next snapshot cheaper.
+        return max(AUTO_BYTES_MIN, min(self.memory_bytes_at_last, self._machine.memory.used_bytes) // AUTO_SHARE)
+
+    @property
     def is_finishing(self) -> bool:
         """Whether the running snapshot is written, and is taking the place of older ones."""
         return self._writer is not None and self._writer.stats.file_bytes > 0
@@ -219,7 +242,7 @@ class Snapshots:
         config = self._config
         grown = self._wal_stats.appended_bytes - self._bytes_at_last
         seconds = self._loop.time() - self._last_started
-        by_bytes = 0 < config.snapshot_every_bytes <= grown
+        by_bytes = 0 < self.interval_bytes <= grown
         by_time = 0 < config.snapshot_every_seconds <= seconds and self.changes_since_last > 0
         for_space = self.is_needed_for_space and (self.last_ok or seconds >= RETRY_SECONDS)
         if by_bytes or by_time or for_space:
@@ -228,9 +251,9 @@ class Snapshots:
             self._start(is_early=True)
 
     def _is_replay_too_long(self) -> bool:
-        if not self._config.snapshot_every_bytes or not self.changes_since_last:
+        if not self.interval_bytes_min or not self.changes_since_last:
             return False
-        size_bytes = self._config.snapshot_every_bytes + self._machine.memory.used_bytes
+        size_bytes = self.interval_bytes_min + self._machine.memory.used_bytes
         seconds_max = max(REPLAY_SECONDS_MIN, size_bytes / REPLAY_BYTES_PER_SECOND)
         return (self._machine.write_ns - self._write_ns_at_last) / 1e9 >= seconds_max
 
@@ -341,7 +364,7 @@ class Snapshots:
 
     def slice_seconds(self) -> float:
         """Return how long the next slice may take."""
-        every_bytes, grown = self._config.snapshot_every_bytes, self._wal_stats.appended_bytes - self._bytes_at_last
+        every_bytes, grown = self.interval_bytes, self._wal_stats.appended_bytes - self._bytes_at_last
         return SLICE_SECONDS * self._factor.for_backlog(DOUBLINGS * grown // every_bytes if every_bytes else 0)
 
     def _is_finished_by_slice(self, walk: SnapshotWalk, writer: SnapshotWriter, deadline: float) -> bool:

@@ -97,14 +97,15 @@ class Setting:
         self.now_s = 0.0
         self.state = DiskState()
         self.log, self.fitness, self.spawn, self.broadcast = Mock(), Mock(), Mock(), Mock()
-        replica = Mock(config=SimpleNamespace(wal_segment_bytes=10, snapshot_every_bytes=30))
+        replica = Mock(config=SimpleNamespace(wal_segment_bytes=10))
         replica.this_node.disk, replica.machine.memory.used_bytes = self.state, 640
         self.config = replica.config
         stats = SimpleNamespace(appended_bytes=0, bytes_on_disk=10, is_waiting_for_space=False)
         self.wal = Mock(stats=stats, active_first_index=1, bytes_from=lambda _index: 100)
         self.snapshots = Mock(
-            last_index=5, memory_bytes_at_last=640, last_ok=True, is_finishing=False, in_progress=False
-        )
+            last_index=5, memory_bytes_at_last=640, last_ok=True, is_finishing=False, in_progress=False,
+            interval_bytes_min=30,
+        )  # fmt: skip
         disk = RealDisk()
         disk.reserve = self.reserve = Mock(
             size_bytes=0, is_open_to_snapshots=False, measure=lambda: (META_BYTES + 500, 0)
@@ -192,9 +193,15 @@ def test_measurement_tells_newest_older_and_unfinished_snapshots_apart(node, tmp
 
 @pytest.mark.parametrize(("every_bytes", "needed"), [(30, 400), (5000, 5220)])
 async def test_reported_need_for_space_covers_admission_and_the_next_regular_snapshot(node, every_bytes, needed):
-    node.config.snapshot_every_bytes = every_bytes
+    node.snapshots.interval_bytes_min = every_bytes
     await node.measure()
     assert node.state.figures == DiskFigures(1000, 1600, needed)
+
+
+@pytest.mark.parametrize(("free", "is_spare"), [(1599, False), (1600, True)])
+async def test_log_may_grow_with_the_data_only_far_from_the_disk_alarm(node, free, is_spare):
+    await node.measure(free=free)
+    assert (node.state.figures.needed_bytes, node.snapshots.has_spare_space) == (400, is_spare)
 
 
 @pytest.mark.parametrize(("free", "limit"), [(1000, 350), (AMPLE_BYTES + 400, None)])

@@ -18,6 +18,7 @@ from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.settings.config import Config
+from kvservice.snapshots import taking
 from kvservice.snapshots.replay import free_keys, load_snapshot
 from kvservice.snapshots.taking import SLICE_SECONDS, Snapshots
 from kvservice.state_machine.machine import Machine
@@ -175,6 +176,32 @@ async def test_recovery_fails_if_all_snapshots_are_corrupt_and_log_is_purged() -
         node.disk.flip(file.path, len(node.disk.content(file.path)) - 10)
     with pytest.raises(Damaged):
         await node.loaded()
+
+
+async def snapshots_during_load(node: FakeNode, keys: range) -> int:
+    before = node.snapshots.taken
+    for number in keys:
+        node.write(f"SET k{number} {'v' * 50_000}")
+        node.snapshots.start_if_due()
+        await until(lambda: not node.snapshots.in_progress)
+    return node.snapshots.taken - before
+
+
+@pytest.mark.parametrize(
+    ("settings", "has_spare_space", "counts"),
+    [({}, True, range(1, 3)), ({}, False, [10]), ({"snapshot_every_bytes": 200_000}, True, [10])],
+)
+async def test_snapshot_interval_grows_with_the_data_by_default_if_the_disk_has_space(
+    monkeypatch: pytest.MonkeyPatch, settings: dict[str, int], has_spare_space: bool, counts: range
+) -> None:
+    monkeypatch.setattr(taking, "AUTO_BYTES_MIN", 200_000)
+    node = FakeNode(**settings)
+    node.snapshots.has_spare_space = has_spare_space
+    assert await snapshots_during_load(node, range(8)) == 2
+    await snapshots_during_load(node, range(8, 40))
+    assert await snapshots_during_load(node, range(40, 80)) in counts
+    node.write("FLUSHALL")
+    assert await snapshots_during_load(node, range(4)) >= 1
 
 
 async def test_snapshot_starts_when_log_has_grown_by_configured_number_of_bytes() -> None:
