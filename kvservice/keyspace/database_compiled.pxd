@@ -108,7 +108,7 @@ cdef inline int store(object db, object saver, Pending* pending, Found* found, o
         db.store(found.slot, key, value)
         return 0
     if saver is not None:
-        saver.save_before(found.slot)
+        saver.save_before(found.slot, key)
     if found.value != NULL:
         pending.size_bytes -= freed_bytes
     else:
@@ -128,7 +128,7 @@ cdef inline int remove(object db, object saver, Pending* pending, Found* found, 
         db.remove(found.slot, key)
         return 0
     if saver is not None:
-        saver.save_before(found.slot)
+        saver.save_before(found.slot, key)
     if found.has_expiry:
         remove_expiry(db, None, pending, found, key)
     pending.keys -= 1

@@ -60,6 +60,12 @@ class DictExpiryTimes(dict[bytes, int]):
         copy.update(self)
         return copy
 
+    def free(self, keys: int) -> None:
+        """Free some keys of a dropped table, of which only ``len`` may be used afterwards."""
+        del self._heap[-2 * keys :]
+        for _ in range(min(keys, len(self))):
+            self.popitem()
+
     def earliest_ms(self) -> int:
         """Return the earliest time; NEVER_MS if there is no key."""
         return self._heap[0][0] if self._has_heap() else min(self.values(), default=NEVER_MS)

@@ -10,6 +10,7 @@ cdef struct Entry:
 cdef class ExpiryTimes:
     cdef Entry* _entries
     cdef uint32_t* _cells
+    cdef long long* _groups  # the earliest time of each group of blocks; NULL in a table of one group
     cdef long long _earliest_ms
     cdef uint32_t count
     cdef uint32_t _end  # the entries from here to ``_capacity`` were never used
@@ -29,3 +30,6 @@ cdef class ExpiryTimes:
     cdef void _time_added(self, uint32_t position) noexcept
     cdef void _time_removed(self, uint32_t position) noexcept
     cdef long long _earliest_in(self, uint32_t header) noexcept
+    cdef int _reset_groups(self) except -1
+    cdef long long _earliest_in_group(self, uint32_t first) noexcept
+    cdef uint32_t _next_due(self, uint32_t position, long long now_ms) noexcept

@@ -5,8 +5,8 @@ Layout: an array of entries (key, time), and a hash table of 32-bit cells with l
 position in its low bits, and the rest of the key's hash above them, so that a probe rarely reads another key. The entry
 of a deleted key is reused for the next new one. Positions, and so the order of iteration, never depend on hashes.
 
-Every 64th entry is the header of a block, and caches the block's earliest time. A search for expired keys therefore
-skips most of a slot that has a million keys.
+Every 64th entry is the header of a block, and caches the block's earliest time. A large table also caches that of
+every 64 blocks. A search for expired keys therefore skips most of a slot that has millions of keys.
 """
 
 cimport cython
@@ -19,6 +19,7 @@ from libc.string cimport memcmp, memcpy, memset
 
 cdef enum:
     BLOCK = 64
+    GROUP = 64 * BLOCK
     CELLS_MIN = 8
     KEYS_MAX = 1 << 30
 
@@ -44,6 +45,7 @@ cdef class ExpiryTimes:
             Py_XDECREF(self._entries[position].key)
         PyMem_Free(self._entries)
         PyMem_Free(self._cells)
+        PyMem_Free(self._groups)
 
     # -- for compiled callers
 
@@ -157,6 +159,7 @@ cdef class ExpiryTimes:
             if memory == NULL:
                 raise MemoryError
             self._entries, self._capacity = <Entry*>memory, <uint32_t>capacity
+            self._reset_groups()
         # At most 80 % of the cells are used. Their number never falls, so every position fits into the mask.
         cdef size_t cells = <size_t>self._mask + 1
         if 10 * (self._used_cells + keys) <= 8 * cells:
@@ -183,6 +186,8 @@ cdef class ExpiryTimes:
         cdef long long time_ms = self._entries[position].time_ms
         cdef Entry* header = &self._entries[position - position % BLOCK]
         header.time_ms = min(header.time_ms, time_ms)
+        if self._groups != NULL:
+            self._groups[position // GROUP] = min(self._groups[position // GROUP], time_ms)
         self._earliest_ms = min(self._earliest_ms, time_ms)
 
     cdef void _time_removed(self, uint32_t position) noexcept:
@@ -190,6 +195,8 @@ cdef class ExpiryTimes:
         cdef Entry* header = &self._entries[position - position % BLOCK]
         if header.time_ms == time_ms:
             header.time_ms = UNKNOWN
+        if self._groups != NULL and self._groups[position // GROUP] == time_ms:
+            self._groups[position // GROUP] = UNKNOWN
         if self._earliest_ms == time_ms:
             self._earliest_ms = UNKNOWN
 
@@ -204,34 +211,72 @@ cdef class ExpiryTimes:
                     entries[header].time_ms = min(entries[header].time_ms, entries[position].time_ms)
         return entries[header].time_ms
 
+    cdef int _reset_groups(self) except -1:
+        """Give the groups of a new capacity their earliest times, all unknown."""
+        cdef size_t number, count = (<size_t>self._capacity + GROUP - 1) // GROUP
+        if count > 1:
+            PyMem_Free(self._groups)
+            self._groups = <long long*>PyMem_Malloc(count * sizeof(long long))
+            if self._groups == NULL:
+                raise MemoryError
+            for number in range(count):
+                self._groups[number] = UNKNOWN
+        return 0
+
+    cdef long long _earliest_in_group(self, uint32_t first) noexcept:
+        """Return the earliest time of the group that begins at a position."""
+        if self._groups != NULL and self._groups[first // GROUP] != UNKNOWN:
+            return self._groups[first // GROUP]
+        cdef long long time_ms = LLONG_MAX
+        cdef uint32_t header = first, end = min(first + GROUP, self._end)
+        while header < end:
+            time_ms = min(time_ms, self._earliest_in(header))
+            header += BLOCK
+        if self._groups != NULL:
+            self._groups[first // GROUP] = time_ms
+        return time_ms
+
+    cdef uint32_t _next_due(self, uint32_t position, long long now_ms) noexcept:
+        """Return the first position from this one on whose key has expired; at least ``_end`` if there is none."""
+        while position < self._end:
+            if self._groups != NULL and position % GROUP == 0 and self._earliest_in_group(position) > now_ms:
+                position += GROUP
+            elif position % BLOCK == 0 and self._earliest_in(position) > now_ms:
+                position += BLOCK
+            elif self._entries[position].key == NULL or self._entries[position].time_ms > now_ms:
+                position += 1
+            else:
+                break
+        return position
+
     def earliest_ms(self):
         """Return the earliest time; NEVER_MS if there is no key."""
-        cdef uint32_t header = 0
+        cdef uint32_t first = 0
         if self._earliest_ms == UNKNOWN:
             self._earliest_ms = LLONG_MAX
-            while header < self._end:
-                self._earliest_ms = min(self._earliest_ms, self._earliest_in(header))
-                header += BLOCK
+            while first < self._end:
+                self._earliest_ms = min(self._earliest_ms, self._earliest_in_group(first))
+                first += GROUP
         return self._earliest_ms
 
     def due(self, long long now_ms, Py_ssize_t limit):
         """Return up to ``limit`` keys that have expired by ``now_ms``."""
         cdef list keys = []
         cdef uint32_t position = 0
-        while position < self._end and len(keys) < limit:
-            if position % BLOCK == 0 and self._earliest_in(position) > now_ms:
-                position += BLOCK
-                continue
-            if self._entries[position].key != NULL and self._entries[position].time_ms <= now_ms:
-                keys.append(<object>self._entries[position].key)
+        while len(keys) < limit:
+            position = self._next_due(position, now_ms)
+            if position >= self._end:
+                break
+            keys.append(<object>self._entries[position].key)
             position += 1
         return keys
 
     def count_due(self, long long now_ms):
         """Return how many keys have expired by ``now_ms``."""
-        cdef uint32_t position, count = 0
-        for position in range(self._end):
-            count += self._entries[position].key != NULL and self._entries[position].time_ms <= now_ms
+        cdef uint32_t position = self._next_due(0, now_ms), count = 0
+        while position < self._end:
+            count += 1
+            position = self._next_due(position + 1, now_ms)
         return count
 
     # -- many keys at once
@@ -267,7 +312,18 @@ cdef class ExpiryTimes:
             Py_XINCREF(self._entries[position].key)
         copy.count, copy._end, copy._capacity, copy._first_free = self.count, self._end, self._end, self._first_free
         copy._mask, copy._used_cells, copy._earliest_ms = self._mask, self._used_cells, self._earliest_ms
+        copy._reset_groups()
         return copy
+
+    def free(self, uint32_t keys):
+        """Free some keys of a dropped table, of which only ``len`` may be used afterwards."""
+        while keys and self._end:
+            self._end -= 1
+            if self._entries[self._end].key != NULL:
+                Py_XDECREF(self._entries[self._end].key)
+                self._entries[self._end].key = NULL
+                self.count -= 1
+                keys -= 1
 
     # -- as a dict
 

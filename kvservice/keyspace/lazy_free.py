@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, cast
 
 from kvservice.keyspace.database import Database
+from kvservice.keyspace.expiry_times import ExpiryTimes
 from kvservice.keyspace.values import FREED_IN_PARTS, Value
 from kvservice.structures import LARGE_BYTES, Collection
 from kvservice.structures.sharing import is_last_shared
@@ -152,6 +153,9 @@ def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
             del expires[-SLOTS_PER_KEY:]
             budget -= 1
             continue
+        if len(expires[-1] or ()) > budget and not is_last_shared(expires):
+            cast("ExpiryTimes", expires[-1]).free(budget)
+            return 0
         budget -= len(expires.pop() or ()) + (len(expires) % SLOTS_PER_KEY == 0)
     while budget > 0 and values:
         if not any(values[-SLOTS_PER_KEY:]):

@@ -95,8 +95,8 @@ class Walk(Protocol):
     def reply(self) -> Reply:
         """Return the reply of the completed read."""
 
-    def save_before(self, slot: int) -> None:
-        """Save what the read still needs from a slot, because the slot is about to change."""
+    def save_before(self, slot: int, key: bytes) -> None:
+        """Save what the read still needs of a key that is about to change."""
 
 
 class Blocking(NamedTuple):

@@ -2,7 +2,8 @@
 
 A walk encodes the keys slot by slot, copy-on-write: before a slot that it has not reached changes, it takes a shallow
 copy (state_machine/snapshot_slot). So the snapshot shows the state at the start of the walk, and the first write to a
-slot of 60 keys takes a few microseconds longer.
+slot of 60 keys takes a few microseconds longer. A large slot (one hash tag) is copied in up to 65,536 parts, one for
+each list of its index (keyspace/large_slots).
 
 Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, expiries,
 others]: ``expiries`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
@@ -13,8 +14,8 @@ Chunks with answers (the replies stored for request ids, oldest first) follow th
 Chunks with records of tables (state_machine/tables/registry) come last and have a fourth element: [[code, record], …].
 Version 1 wrote [parts, {database: number of keys} or nil]; that is read too.
 
-Guarantees: loading gives the same keys in the same order inside each slot. A chunk is at most a little over 256 KiB,
-unless a single string or answer is larger. FLUSHALL or SWAPDB during the walk does not affect it.
+Guarantees: loading gives the same keys, and except in a large slot in the same order. A chunk is at most a little over
+256 KiB, unless a single string or answer is larger. FLUSHALL or SWAPDB during the walk does not affect it.
 Leaves to the caller: calling ``save_before`` ahead of every change; checksums and compression (persistence/snapshot).
 Cost (1 million keys of 16 bytes with values of 64, one core): 0.5 s to encode, at most 0.9 ms a slice of 1,000 keys; a
 write takes 9 us longer if it copies a slot; 0.4 s to load, 1.1 s with a TTL on every key.
@@ -25,12 +26,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import google_crc32c
 import msgspec
 
 from kvservice.keyspace.database import NO_VALUES, Database, TooFewDatabases
+from kvservice.keyspace.expiry_times import ExpiryTimes
+from kvservice.keyspace.large_slots import LargeSlotWalk, walks_of
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import Value
@@ -62,6 +65,8 @@ NOTHING: Final[dict[bytes, Value]] = {}
 Part = tuple[int, int, Plain, list[int | None] | None, list[Other] | None]
 
 End = tuple[dict[int, int], ChainState | None]
+
+Which = TypeVar("Which")
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(tuple[list[Part], list[Answer], End | None])
@@ -117,14 +122,17 @@ class SnapshotWalk:
         self._records = ((code, record) for code, records in tables for record in records)
         self._next_record = next(self._records, None)
         self._captured = [
-            (db.index, list(db.values), list(db.expires)) for db in databases if db.values is not NO_VALUES
+            (db.index, list(db.values), list(db.expires), walks_of(db.large_slots, db.values))
+            for db in databases
+            if db.values is not NO_VALUES
         ]
-        """The dicts of each database by slot. Saved slots are removed, so that flushed keys can be freed."""
+        """The dicts of each database by slot, and the walks of its large slots. Saved slots are removed, so that
+        flushed keys can be freed."""
         self._free_lazily = {db.index: db.free_lazily for db in databases}
         self._is_saved = bytearray(SLOTS)
         self._next_slot = self._copied_slots = 0
         self._kept: deque[SnapshotSlot] = deque()
-        self._key_counts = {index: 0 for index, _values, _expires in self._captured}
+        self._key_counts = {index: 0 for index, _values, _expires, _walks in self._captured}
         self.is_finished = self.is_abandoned = False
         self.on_many_copied: Callable[[], None] = lambda: None
         """Called again and again while writes copy slots faster than they are encoded; never by ``next_slice``."""
@@ -137,19 +145,32 @@ class SnapshotWalk:
         """Return how many keys are encoded so far."""
         return sum(self._key_counts.values())
 
-    def save_before(self, slot: int) -> None:
-        """Copy a slot unless it is saved already; call it before a key in the slot changes. Hot path."""
+    def save_before(self, slot: int, key: bytes) -> None:
+        """Copy a key and its neighbours unless it is saved already; call it before the key changes. Hot path."""
         if self._is_saved[slot]:
             return
-        self._is_saved[slot] = 1
-        for index, values, expires in self._captured:
-            if values[slot]:
+        kept = len(self._kept)
+        self._copy(slot, LargeSlotWalk.take_around, key)
+        if self._is_saved[slot] or len(self._kept) > kept:
+            self._copied_slots += 1
+            if self._copied_slots % MANY_SLOTS == 0 and len(self._kept) > len(self._captured):
+                self.on_many_copied()
+
+    def _copy(self, slot: int, take: Callable[[LargeSlotWalk, Which], Sequence[bytes]], which: Which) -> None:
+        """Copy a slot of every database. Where it is large, copy only the keys that ``take`` returns."""
+        is_whole = True
+        for index, values, expires, walks in self._captured:
+            if slot in walks:
+                if keys := take(walks[slot], which):
+                    self._kept.append(SnapshotSlot(index, slot, *_some(keys, values[slot], expires[slot]), self._level))
+                if not walks[slot].is_done:
+                    is_whole = False
+                    continue
+                del walks[slot]
+            elif values[slot]:
                 self._kept.append(SnapshotSlot(index, slot, values[slot], expires[slot], self._level))
-                values[slot] = NOTHING
-                expires[slot] = None
-        self._copied_slots += 1
-        if self._copied_slots % MANY_SLOTS == 0 and len(self._kept) > len(self._captured):
-            self.on_many_copied()
+            values[slot], expires[slot] = NOTHING, None
+        self._is_saved[slot] = is_whole
 
     def abandon(self) -> None:
         """Free the old values and keep no more, even within a command. ``next_slice`` then raises MemoryError."""
@@ -194,17 +215,18 @@ class SnapshotWalk:
         return encoded
 
     def _pass_slots(self, budget: int) -> int:
-        """Skip empty slots, or copy the next slot if it has keys; return the number of slots passed."""
+        """Skip empty slots, or copy the next slot or a part of it; return the number of slots visited."""
         first = self._next_slot
         end = min(first + PASSED_MAX, SLOTS)
         if self._captured:
             end = min(end, first + -(-budget // len(self._captured)))
-            end = min([next(compress(range(first, end), values[first:end]), end) for _, values, _ in self._captured])
+            end = min([next(compress(range(first, end), values[first:end]), end) for _, values, _, _ in self._captured])
         if end == first:
-            self.save_before(first)
-            end = first + 1
-        else:
-            self._is_saved[first:end] = ONES[: end - first]
+            self._copy(first, LargeSlotWalk.take_next, budget)
+            self._next_slot += self._is_saved[first]
+            # A part whose keys were all copied before has still been searched for.
+            return 1 if self._kept or self._is_saved[first] else budget
+        self._is_saved[first:end] = ONES[: end - first]
         self._next_slot = end
         return end - first
 
@@ -247,6 +269,16 @@ class SnapshotWalk:
         if not continues:
             self._key_counts[kept.db] += len(values)
         return elements
+
+
+def _some(
+    keys: Sequence[bytes], values: dict[bytes, Value], expiries: ExpiryTimes | None
+) -> tuple[dict[bytes, Value], ExpiryTimes]:
+    """Return the values and expiry times of some keys of a slot."""
+    times = ExpiryTimes()
+    if expiries:
+        times.load(keys, [*map(expiries.get, keys)])
+    return dict(zip(keys, map(values.__getitem__, keys), strict=True)), times
 
 
 class SnapshotLoader:

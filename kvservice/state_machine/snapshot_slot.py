@@ -1,4 +1,4 @@
-"""A copy of one slot as it was at the start of a snapshot (state_machine/snapshot), handed out in parts.
+"""A copy of a slot, or of some of its keys, at the start of a snapshot (state_machine/snapshot), handed out in parts.
 
 Immutable values are shared and the others are copied. The copy of a collection shares its blocks, so copying a million
 elements takes 2 ms.

@@ -188,7 +188,7 @@ class Speculation:
             held.clear()
         self._reply = None
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, key: bytes) -> None:
         """Keep nothing."""
 
     def changed(self, index: int, key: bytes) -> None:

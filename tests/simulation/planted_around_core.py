@@ -165,7 +165,7 @@ def snapshots_have_no_members() -> Planted:
 def snapshots_are_not_of_one_moment() -> Planted:
     """Keys that change while a snapshot is written are not saved before."""
 
-    def save_nothing(_walk: SnapshotWalk, _slot: int) -> None:
+    def save_nothing(_walk: SnapshotWalk, _slot: int, _key: bytes) -> None:
         return None
 
     with patch.object(SnapshotWalk, "save_before", save_nothing):

@@ -191,5 +191,5 @@ class LongRead:
         """Return the reply."""
         return self._reply
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, key: bytes) -> None:
         """Do nothing: the read works on copies."""

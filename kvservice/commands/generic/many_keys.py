@@ -1,7 +1,7 @@
 """EXISTS and TOUCH of very many keys, in steps. MGET builds on this (commands/strings/strings).
 
 Guarantees: the reply shows the keys as they were when the read began.
-Leaves to the caller: calling ``save_before`` for each slot that is about to change (dispatch/slicing/long_reads).
+Leaves to the caller: calling ``save_before`` for each key that is about to change (dispatch/slicing/long_reads).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvservice.state_machine.context import Context
 from kvservice.structures.untracked import untracked
 
 
-def _frozen(value: Value) -> Value:
+def _frozen(value: Value | None) -> Value | None:
     """Return a value, or a copy if it is a string that can change in place."""
     return value.copy() if isinstance(value, (bytearray, PagedString)) else value
 
@@ -30,28 +30,29 @@ class ManyKeys:
         ctx.db.require_logged_expiries()
         self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
         self._is_expired = ctx.clock.copy().is_expired
-        self._kept: set[int] = set()
-        """The slots that were copied because they changed after the read began."""
+        self._kept: dict[bytes, Value | None] = untracked({})
+        """What the keys that have changed since held when the read began."""
         self._next = 1
         self._live = 0
         self.used: Sequence[bytes] = ()
 
-    def save_before(self, slot: int) -> None:
-        """Copy a slot that is about to change."""
-        if slot in self._kept:
-            return
-        self._kept.add(slot)
-        expiries = self._expires[slot]
-        self._expires[slot] = expiries and expiries.copy()
-        self._values[slot] = untracked({key: _frozen(value) for key, value in self._values[slot].items()})
+    def save_before(self, slot: int, key: bytes) -> None:
+        """Keep the value of a key that is about to change."""
+        if key not in self._kept:
+            expiries = self._expires[slot]
+            is_due = expiries is not None and key in expiries and self._is_expired(expiries[key])
+            self._kept[key] = None if is_due else _frozen(self._values[slot].get(key))
 
     def step(self, budget_keys: int) -> bool:
         """Look up the next keys."""
         self.used = keys = self._args[self._next : self._next + budget_keys]
         self._next += len(keys)
-        values, expires, is_expired = self._values, self._expires, self._is_expired
+        values, expires, is_expired, kept = self._values, self._expires, self._is_expired, self._kept
         found: list[Value | None] = []
         for key in keys:
+            if key in kept:
+                found.append(kept[key])
+                continue
             slot = slot_of(key)
             expiries = expires[slot]
             is_due = expiries is not None and key in expiries and is_expired(expiries[key])

@@ -14,13 +14,15 @@ from __future__ import annotations
 
 import re
 from binascii import crc32
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
+from kvservice.keyspace.large_slots import walks_of
 from kvservice.keyspace.pausing import PIECE, each, each_of, pause
 from kvservice.keyspace.slots import SLOTS, key_in_slot
 from kvservice.keyspace.value_types import type_of
@@ -30,6 +32,7 @@ from kvservice.protocol.table import Args, CheckedAs, Walk
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import check_no_moves
 from kvservice.state_machine.tables.shards import ShardTable
+from kvservice.structures.untracked import untracked
 
 SCAN_OWNED: Final = b"REDAN.SCAN"
 AT_ONCE_KEYS: Final = 5_000
@@ -140,9 +143,15 @@ def keys(ctx: Context, args: Args) -> Reply:
     if is_literal(pattern):
         return [pattern] if db.get(pattern) is not None else []
     ctx.expect(db.key_count)
-    live = each_of(key for slot in db.filled_slots() for key in db.live_keys(slot))
+    live = each_of(key for slot in db.filled_slots() for some in _live_pieces(db, slot) for key in some)
     matching: Iterable[bytes] = live if pattern == b"*" else filter(matcher(pattern), live)
     return [*matching]
+
+
+def _live_pieces(db: Database, slot: int) -> Iterator[list[bytes]]:
+    stored = iter(db.values[slot])
+    while some := [*islice(stored, AT_ONCE_KEYS)]:
+        yield db.live_among(slot, some)
 
 
 def begin_scan(ctx: Context, args: Args) -> Walk | None:
@@ -210,28 +219,35 @@ class Listing:
     def __init__(self, ctx: Context, pattern: bytes) -> None:
         ctx.db.require_logged_expiries()
         self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
+        self._walks = walks_of(ctx.db.large_slots, self._values)
         self._is_expired = ctx.clock.copy().is_expired
         self._matches = None if pattern == b"*" else matcher(pattern)
         self._slot = 0
         self._early: dict[int, list[bytes]] = {}
         """The matches of slots that changed before the read reached them."""
-        self._found: list[bytes] = []
+        self._found: list[bytes] = untracked([])
         self.used: Sequence[bytes] = ()
 
-    def save_before(self, slot: int) -> None:
-        """Read a slot early, because it is about to change."""
-        if slot >= self._slot and slot not in self._early:
-            self._early[slot] = self._matching(slot)
+    def save_before(self, slot: int, key: bytes) -> None:
+        """Read a slot early, or the part of a large one with this key, because it is about to change."""
+        if slot in self._walks:
+            self._found += self._matching(slot, self._walks[slot].take_around(key))
+        elif slot >= self._slot and slot not in self._early:
+            self._early[slot] = self._matching(slot, self._values[slot])
 
     def step(self, budget_keys: int) -> bool:
         """Read the next slots."""
         while self._slot < SLOTS and budget_keys > 0:
             slot = self._slot
+            if slot in self._walks:
+                self._found += self._matching(slot, self._walks[slot].take_next(budget_keys))
+                self._slot += self._walks[slot].is_done
+                break
             if size := len(self._values[slot]):
                 budget_keys -= size
             if size or slot in self._early:
                 early = self._early.pop(slot, None)
-                self._found += self._matching(slot) if early is None else early
+                self._found += self._matching(slot, self._values[slot]) if early is None else early
             self._slot += 1
         return self._slot == SLOTS
 
@@ -239,8 +255,8 @@ class Listing:
         """Return the keys."""
         return list(self._found)
 
-    def _matching(self, slot: int) -> list[bytes]:
-        found, expiries, is_expired = list(self._values[slot]), self._expires[slot], self._is_expired
+    def _matching(self, slot: int, keys: Iterable[bytes]) -> list[bytes]:
+        found, expiries, is_expired = list(keys), self._expires[slot], self._is_expired
         if self._matches is not None:
             found = list(filter(self._matches, found))
         return [key for key in found if key not in expiries or not is_expired(expiries[key])] if expiries else found
@@ -257,7 +273,7 @@ class LongScan:
         self._found: list[Reply] = []
         self.used: Sequence[bytes] = ()
 
-    def save_before(self, _slot: int) -> None:
+    def save_before(self, _slot: int, _key: bytes) -> None:
         """Save nothing: SCAN promises only the keys that exist throughout."""
 
     def step(self, budget_keys: int) -> bool:

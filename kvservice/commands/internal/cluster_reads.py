@@ -24,13 +24,15 @@ command = CommandGroup()
 def count_in_slot(ctx: Context, args: Args) -> Reply:
     """Return the number of unexpired keys in a slot of the database."""
     db, slot = ctx.db, int(args[1])
-    expiries = db.expiry_times(slot)
-    return len(db.values[slot]) - sum(map(db.is_expired, expiries.values()))
+    if not (expiries := db.expires[slot]):
+        return len(db.values[slot])
+    db.require_logged_expiries()
+    return len(db.values[slot]) - expiries.count_due(db.clock.expired_ms)
 
 
 @command.internal(KEYS_IN_SLOT, 3, "readonly", level=1)
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
-    """Return up to a given number of unexpired keys of a slot, the oldest first."""
+    """Return up to a given number of unexpired keys of a slot."""
     db, slot = ctx.db, int(args[1])
     expiries = db.expiry_times(slot)
     live = (key for key in db.values[slot] if key not in expiries or not db.is_expired(expiries[key]))

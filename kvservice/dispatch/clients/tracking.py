@@ -272,7 +272,7 @@ class Tracking:
     def swapped(self, _left: Database, _right: Database) -> None:
         """Do nothing on SWAPDB, as in Redis."""
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, key: bytes) -> None:
         """Do nothing: tracking needs no copy of a slot before it changes."""
 
     def _invalidate_readers(self, key: bytes) -> None:

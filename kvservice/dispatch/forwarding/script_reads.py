@@ -105,5 +105,5 @@ class ForwardedReads:
     def swapped(self, _left: Database, _right: Database) -> None:
         """Do nothing on SWAPDB, as in Redis."""
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, key: bytes) -> None:
         """Do nothing: no copy of a slot is needed."""

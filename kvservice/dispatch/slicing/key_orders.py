@@ -36,7 +36,7 @@ class KeyOrders:
         self._is_reader = False
         self._is_building = False
 
-    def save_before(self, _slot: int) -> None:
+    def save_before(self, _slot: int, _key: bytes) -> None:
         """Save nothing: the index follows the current keys."""
 
     def let_wait(self, call: Call) -> bool:

@@ -29,6 +29,7 @@ from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.pausing import each_of
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from kvservice.structures.untracked import untracked
 from replication.wiring import unconnected
 
 if TYPE_CHECKING:
@@ -71,6 +72,11 @@ class _OfDatabase:
         self.keys: OrderedDict[bytes, KeyVersion] = OrderedDict()
         """Least recently read first."""
         self.bytes_used = self.digest = 0
+
+    def put(self, noted: KeyVersion) -> None:
+        """Store a version, without changing the sums."""
+        self.keys[noted.key] = untracked(noted)
+        untracked(self.keys)
 
 
 class VersionTable:
@@ -139,7 +145,8 @@ class VersionTable:
         self._set_back_ms += by_ms
         for of_database in [*self._databases.values()]:
             for noted in each_of([noted for noted in of_database.keys.values() if noted.noted_ms > to_ms]):
-                of_database.keys[noted.key] = earlier = noted._replace(noted_ms=to_ms)
+                earlier = noted._replace(noted_ms=to_ms)
+                of_database.put(earlier)
                 of_database.digest += earlier.digest - noted.digest
                 self.due_ms = min(self.due_ms, _due_ms(earlier))
 
@@ -177,7 +184,7 @@ class VersionTable:
             self._databases[noted.db] = _OfDatabase()
             self._databases_changed()
         of_database = self._databases[noted.db]
-        of_database.keys[noted.key] = noted
+        of_database.put(noted)
         of_database.bytes_used += KEY_BYTES + len(noted.key)
         of_database.digest += noted.digest
         self.due_ms = min(self.due_ms, _due_ms(noted))
@@ -193,7 +200,7 @@ class VersionTable:
 
     # -- called by the databases --------------------------------------------------------------------------------------
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, key: bytes) -> None:
         """Do nothing. The table acts as a saver only because a database reports changes only while it has one."""
 
     def changed(self, index: int, key: bytes) -> None:

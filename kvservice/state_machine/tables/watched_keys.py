@@ -84,7 +84,7 @@ class WatchTable:
         """Like ``is_broken``, without looking at each key for one that has expired but is still stored."""
         return name in self._watches and self._watches[name].is_broken
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, key: bytes) -> None:
         """Do nothing. The table acts as a saver only so that a write needs one check for all listeners."""
 
     # -- watching -----------------------------------------------------------------------------------------------------

@@ -79,7 +79,7 @@ class Listener:
         self.filled_keys: dict[bytes, None] = {}
         self.events: list[tuple[bytes, ...]] = []
 
-    def save_before(self, slot):
+    def save_before(self, slot, _key):
         pass
 
     def changed(self, _index, key):

@@ -291,7 +291,7 @@ def test_key_that_expires_during_snapshot_is_saved_before_it_is_removed(ticker: 
     saved: list[int] = []
 
     class Saver:
-        def save_before(self, slot: int) -> None:
+        def save_before(self, slot: int, _key: bytes) -> None:
             saved.append(slot)
 
     node.machine.snapshot = Saver()

@@ -31,7 +31,7 @@ class Saver:
         self.db = db
         self.kept: dict[int, dict[bytes, object]] = {}
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, _key: bytes) -> None:
         self.kept.setdefault(slot, dict(self.db.values[slot]))
 
 
@@ -140,7 +140,7 @@ class Watch:
         self.interest.prefixes[0].update({b"{t}under:": None, b"{u": None, b"{t}a much longer prefix": None})
         self.told: set[bytes] = set()
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, _key: bytes) -> None:
         pass
 
     def changed(self, _index: int, key: bytes) -> None:

@@ -25,7 +25,7 @@ WAITS = (("BLMOVE @ out LEFT RIGHT 0", "LPUSH @ #"), ("XREADGROUP GROUP g c BLOC
 
 
 class RunningSnapshot:
-    def save_before(self, slot):
+    def save_before(self, slot, _key):
         pass
 
 

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from kvservice.keyspace.database import NO_EXPIRY_TIMES, NO_VALUES, Clock, Database, TooFewDatabases
 from kvservice.keyspace.expiry import expire_slice
+from kvservice.keyspace.large_slots import WALKED_KEYS_MIN
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import VALUE_TYPES, VALUE_TYPES_BY_CODE, ValueType, register
 from kvservice.keyspace.values import Value
@@ -64,7 +65,7 @@ def write(ours: InProcess, walk: SnapshotWalk | None, line: str) -> None:
     spec = ours.table.find(args[0])
     if walk is not None and spec is not None:
         for key in spec.keys_of(args):
-            walk.save_before(slot_of(key))
+            walk.save_before(slot_of(key), key)
     ours.run(*args)
 
 
@@ -105,12 +106,15 @@ def test_keys_loaded_from_snapshot_are_actively_expired(ours: InProcess) -> None
     assert ours.say("EXISTS dead soon later") == 1
 
 
-def test_snapshot_splits_large_slot_into_chunks_and_keeps_key_order(ours: InProcess) -> None:
-    for number in range(10_000):
+@pytest.mark.parametrize(("keys", "ordered"), [(WALKED_KEYS_MIN - 1, list), (10_000, sorted)])
+def test_snapshot_splits_large_slot_into_chunks_and_keeps_key_order_unless_it_is_walked(
+    ours: InProcess, keys: int, ordered: Any
+) -> None:
+    for number in range(keys):
         ours.run(b"SET", b"{tag}%d" % number, b"%d" % number, b"PX", b"%d" % (1000 + number))
     chunks = chunks_of(SnapshotWalk(ours.databases), 500)
     assert len(chunks) > 15
-    assert state_of(loaded(chunks, ours.clock)) == state_of(ours.databases)
+    assert [*map(ordered, state_of(loaded(chunks, ours.clock)))] == [*map(ordered, state_of(ours.databases))]
 
 
 def test_snapshot_chunk_size_is_limited_in_bytes(ours: InProcess) -> None:
@@ -215,7 +219,7 @@ def test_snapshot_supports_new_data_type_once_it_is_registered(ours: InProcess) 
         ours.context.db.values[slot_of(b"h")][b"h"] = value
         ours.context.db.key_count = 1
         walk = SnapshotWalk(ours.databases)
-        walk.save_before(slot_of(b"h"))
+        walk.save_before(slot_of(b"h"), b"h")
         fields[b"late"] = b"1"
         assert ours.say("OBJECT ENCODING h") == b"listpack"
         frozen = [part for chunk in chunks_of(walk) for part in msgspec.msgpack.decode(chunk)[0]]

@@ -7,7 +7,6 @@ import weakref
 
 import pytest
 
-from kvservice.keyspace.slots import SLOTS
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
@@ -59,8 +58,9 @@ def test_garbage_collector_visits_few_keys_of_database_or_snapshot(ours: InProce
     # The sorted index lists the last key of each of its blocks.
     assert keys_that_the_collector_visits(db) < KEYS // 50
     walk, loaded = SnapshotWalk(ours.databases), InProcess()
-    for slot in range(SLOTS):
-        walk.save_before(slot)
+    for slot in db.filled_slots():
+        for key in db.values[slot]:
+            walk.save_before(slot, key)
     assert keys_that_the_collector_visits(walk) < KEYS // 50
     loader = SnapshotLoader(loaded.databases, RequestIdTable(), StateTables())
     while (chunk := walk.next_slice(500)) is not None:

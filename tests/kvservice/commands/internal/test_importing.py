@@ -159,7 +159,7 @@ class Saver:
         self._db = db
         self.slots: dict[int, object] = {}
 
-    def save_before(self, slot: int) -> None:
+    def save_before(self, slot: int, _key: bytes) -> None:
         self.slots.setdefault(slot, (list(self._db.values[slot]), dict(self._db.expires[slot] or {})))
 
 

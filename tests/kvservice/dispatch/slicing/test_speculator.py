@@ -168,7 +168,7 @@ def test_running_snapshot_keeps_collection_as_it_was_before_precomputed_write(no
     peer, database = node.peer(), node.machine.databases[0]
 
     class Saver:
-        def save_before(self, _slot: int) -> None:
+        def save_before(self, _slot: int, _key: bytes) -> None:
             saved.append(len(database.get(b"set")))
 
     node.machine.snapshot = Saver()

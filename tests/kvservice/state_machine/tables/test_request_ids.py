@@ -217,7 +217,7 @@ def test_running_snapshot_saves_keys_before_write_with_idempotency_key_changes_t
     saved: list[int] = []
 
     class Saver:
-        def save_before(self, slot: int) -> None:
+        def save_before(self, slot: int, _key: bytes) -> None:
             saved.append(slot)
 
     replica.machine.snapshot = Saver()
