@@ -119,6 +119,12 @@ def test_benchmark_of_waits_has_figures_for_every_job_on_redis_and_redan(tmp_pat
     assert all(figure > 0 for row in table["rows"] for figure in row[1:])
 
 
+def test_benchmark_of_growth_has_every_step_with_and_without_a_hash_tag(tmp_path: Path) -> None:
+    [table] = ran([sys.executable, "-m", "bench.waits.growth", "--keys", "10000"], tmp_path)["tables"]
+    steps = ("load", "snapshot", "KEYS", "FLUSHALL")
+    assert [row[1:3] for row in table["rows"]] == [[tag, step] for tag in ("no", "yes") for step in steps]
+
+
 @pytest.mark.parametrize("name", ["pipe-geoadd", "multi", "json-burst"])
 def test_job_of_the_benchmark_of_waits_fails_if_its_writes_are_refused(name: str) -> None:
     skip_without_bench_tools()
