@@ -67,9 +67,10 @@ class FirstPage:
         order = Order(lambda numbers: -values(numbers)) if is_descending else Order(values)
         has_ties_by_key = are_exact and len(page.keys) == 1 and self._query.nearest is None
         unsure = BitMap()
-        if self._index.schema.definition.is_on_json and not are_exact and name != KEY:
-            # Null and booleans come before all texts, but the index has them as missing, "0" and "1".
-            unsure = where(matches, lambda numbers: _may_be_no_text(values(numbers)), self._work)
+        if self._index.schema.definition.is_on_json and name != KEY and name not in self._computed:
+            # Null comes first, and booleans come before all texts, but the index has them as missing, "0" and "1".
+            is_unsure = np.isnan if are_exact else _may_be_no_text
+            unsure = where(matches, lambda numbers: is_unsure(values(numbers)), self._work)
         count = page.offset + page.size
         return unsure | may_be_first(self._index, matches - unsure, count, order, has_ties_by_key, self._work)
 

@@ -98,7 +98,9 @@ class Loader:
         column = schema.columns.get(source)
         if column is not None and schema.fields[column].kind == NUMERIC:
             numbers = index.postings[column].first
-            return lambda row, _properties: numbers[row]
+            if not schema.definition.is_on_json:
+                return lambda row, _properties: numbers[row]
+            return lambda row, _properties: self._without_number(row, column) if isnan(numbers[row]) else numbers[row]
         path = source if column is None else schema.fields[column].path
         self._paths_bytes += len(path)
         if self._paths_bytes > PATHS_BYTES_MAX:
@@ -111,6 +113,14 @@ class Loader:
         self._work.spend(len(path))
         parsed = parse_path(path)
         return lambda row, _properties: self._of_document(row, parsed, is_sorted)
+
+    def _without_number(self, row: int, column: int) -> Value:
+        """Return null if a NUMERIC field has a match, and otherwise NaN. The index has no number for either."""
+        document = self._index.value_of(row)
+        assert isinstance(document, Document)
+        self._work.spend(UNITS_PER_DOCUMENT)
+        [texts] = matches_in(document, [self._index.schema.paths(self._work)[column]], self._work)
+        return None if texts else nan
 
     def _of_hash(self, row: int, field: bytes, is_folded: bool) -> Value:
         value = self._index.value_of(row)

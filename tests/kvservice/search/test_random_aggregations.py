@@ -59,6 +59,7 @@ def random_record(rng, is_json):
     choices["any"] = NUMBERS + TEXTS
     if is_json:
         choices = {name: each if each is NUMBERS else [*each, *ARRAYS_OF_TEXTS, None] for name, each in choices.items()}
+        choices["n"] = choices["sn"] = [*NUMBERS, None, [], [None], [None, 3]]
         choices["any"] += OTHERS
         choices["st"] += True, False
     return {name: rng.choice(values) for name, values in choices.items() if name == "n" or rng.random() < 0.8}
@@ -82,7 +83,8 @@ class Model:
                 continue
             value = stored = record[name]
             if kind.startswith("NUMERIC"):
-                properties[name] = Property(float(value))
+                numbers = [each for each in (value if isinstance(value, list) else [value]) if each is not None]
+                properties[name] = Property(float(numbers[0])) if numbers else NULL
             elif not self.is_json:
                 properties[name] = Property(
                     (value.casefold() if name in FOLDED and not is_loaded else str(value)).encode()
