@@ -1,7 +1,8 @@
 """The implementation and output of the commands declared in cli/backup.
 
-Guarantees: exit codes are 0 success, 1 failure, 2 usage, 3 damage. Results go to standard output, progress and warnings
-    to standard error. SIGTERM acts like Ctrl-C. A closed output pipe does not abort a backup or a restore.
+Guarantees: exit codes are 0 success, 1 failure, 2 usage, 3 damage, 4 a printed log with a gap. Results go to standard
+    output, progress and warnings to standard error. SIGTERM acts like Ctrl-C. A closed output pipe does not abort a
+    backup or a restore.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from kvservice.backup.verifying import verify
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection
 from kvservice.cli.ctl import table
-from kvservice.cli.settings import EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.settings import EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_PARTIAL, EXIT_USAGE
 from kvservice.migration.display import Display
 from kvservice.settings.printable import printable, printable_json
 from persistence.data_dir import META
@@ -252,13 +253,18 @@ async def print_log(shard: int, first_index: int, since_ms: int, archive: Archiv
     archive = newest_archive((await _load_all(archive))[0], shard, None)
     catalog = archive.catalog
     files = [file for file in catalog.log if file.last_index >= first_index and file.last_stamp_ms >= since_ms]
-    for gap in catalog.gaps:
+    # The snapshot that ends a gap shows whether all of it is too early.
+    earlier_index = max([first_index - 1, *(one.index for one in catalog.snapshots if one.stamp_ms < since_ms)])
+    gaps = [gap for gap in catalog.gaps if gap.last_index > earlier_index]
+    for gap in gaps:
         report.warn(f"gap: {gap} were never archived")
     async for _file, entries in archive.read_log(files, first_index - 1):
         for term, index, kind, stamp_ms, payload in map(astuple, entries):
             if stamp_ms >= since_ms:
                 print(*text_lines(ENTRY_KIND_NAMES.get(kind, str(kind)), index, term, stamp_ms, payload), sep="\n")
     _require_intact(archive, catalog.problems(), report)
+    if gaps:
+        raise typer.Exit(EXIT_PARTIAL)
 
 
 async def _load(archive: Archive) -> Catalog:

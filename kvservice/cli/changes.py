@@ -2,7 +2,8 @@
 
 Guarantees: each change is printed immediately, on one line. After a failover the stream resumes without missing or
     repeating a change. While no node responds, the command prints a warning and retries. Exit codes: 0 when interrupted
-    or after --limit changes; 1 if the requested changes are older than the history that the node keeps.
+    or after --limit changes; 1 if the requested changes are older than the history that the node keeps; 4 instead of 0
+    if a value was too long to be shown.
 Leaves to the caller: choosing a node and resuming the stream (redan_client).
 """
 
@@ -10,6 +11,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -21,6 +23,7 @@ from kvservice.cli.ctl import Output
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, escaped, with_client
 from kvservice.cli.ranges import From, To, range_arguments, value_cell
+from kvservice.cli.settings import EXIT_PARTIAL
 from kvservice.cli.typed import Escapes
 from kvservice.settings.printable import printable
 
@@ -67,8 +70,10 @@ def watch(
     if after is not None and place is None:
         refuse(f"--after must be INDEX:PLACE, the index and place fields of the --json output, not {after!r}")
     format_line = _json_line if json_lines or output == "json" else _text_line
+    is_partial = False
 
     def follow(client: Client) -> None:
+        nonlocal is_partial
         from redan_client import NotAppliedError, OutcomeUnknownError, Position
 
         position = None if place is None else Position(int(place[1]), int(place[2]) + 1)
@@ -78,16 +83,24 @@ def watch(
                 try:
                     for change in changes:
                         print(format_line(change, previous), flush=True)
+                        if not is_partial and _lacks_value(change):
+                            is_partial = True
+                            complain("a value is too long for a watch; `redan ctl get` reads the current one")
                         shown += 1
                         if shown == limit:
                             return
                 except (NotAppliedError, OutcomeUnknownError) as error:
                     complain(f"no node is responding, retrying: {error}")
 
-    try:
+    with suppress(KeyboardInterrupt):
         with_client(connection, timeout, database, follow)
-    except KeyboardInterrupt:
-        return
+    if is_partial:
+        raise typer.Exit(EXIT_PARTIAL)
+
+
+def _lacks_value(change: Change) -> bool:
+    lacks_new = change.kind == "stored" and change.type == "string" and change.value is None
+    return lacks_new or (change.previous_type == "string" and change.previous_value is None)
 
 
 def _text_line(change: Change, previous: bool) -> str:

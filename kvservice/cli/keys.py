@@ -1,9 +1,10 @@
 """`redan ctl get|put|del|scan|show`: reads and writes keys on any node, through the Python gRPC client.
 
 Guarantees: exit codes are 0 success, 1 failure (including a key that `get` does not find and a `put` whose condition is
-    false), 2 usage. A retried write is applied once. Arguments are the raw bytes that the shell passed. `-o json`
-    prints one lossless JSON document: bytes that are not UTF-8 are in base64, and an `…_encoding` field says so. Tables
-    show such bytes and terminal control characters as escapes.
+    false), 2 usage, 4 a table that was cut. Other formats are never cut unless --limit asks for it. A retried write is
+    applied once. Arguments are the raw bytes that the shell passed. `-o json` prints one lossless JSON document: bytes
+    that are not UTF-8 are in base64, and an `…_encoding` field says so. Tables show such bytes and terminal control
+    characters as escapes.
 Leaves to the caller: leader discovery and retries (redan_client). grpc is imported only when a command runs.
 """
 
@@ -29,7 +30,7 @@ from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, table
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.settings import EXIT_FAILURE, EXIT_PARTIAL
 from kvservice.cli.typed import Escapes, typed
 from kvservice.settings.printable import printable
 
@@ -38,6 +39,18 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
+Listed = TypeVar("Listed", "Entry", "RangeEntry")
+TABLE_ROWS: Final = 1000
+"""The default limit of a table, which a person reads, and which is formatted in memory."""
+Limit = Annotated[
+    int | None,
+    typer.Option(
+        "--limit",
+        metavar="N",
+        min=0,
+        help=f"Show at most N results; 0 for all. Without it, only a table is cut, at {TABLE_ROWS}, with exit code 4.",
+    ),
+]
 _LATIN: Final = {code: f"\\u{code:04x}" for code in (*range(0x80, 0xA1), 0xAD)}
 """Unprintable characters below U+0100 get a four-digit escape, so that they cannot be mistaken for raw bytes."""
 Database = Annotated[int, typer.Option("--database", metavar="N", min=0, max=2**31, help="Database number.")]
@@ -224,19 +237,19 @@ def scan(
         typer.Argument(metavar="PATTERN", help="Glob that keys must match, such as 'user:*'.", show_default=False),
     ] = "",
     values: Annotated[bool, typer.Option("--values", help="Also show string values.")] = False,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Show at most N keys; 0 for all.")] = 1000,
+    limit: Limit = None,
     database: Database = 0,
     output: ValueOutput = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List keys."""
+    listing = Listing(limit, output)
 
     def read(client: Client) -> list[Entry]:
         entries = client.scan(os.fsencode(match), with_values=values)
-        return list(islice(entries, limit + 1) if limit else entries)
+        return listing.with_values(client, listing.cut(entries, "keys"))
 
-    found = with_client(connection, timeout, database, read)
-    shown = found[:limit] if limit else found
+    shown = with_client(connection, timeout, database, read)
     if output == "json":
         print(json.dumps([_entry_as_json(entry, values) for entry in shown], indent=2))
     elif output == "raw":
@@ -246,8 +259,7 @@ def scan(
         print(table(("KEY", "VALUE"), rows))
     else:
         print(table(("KEY",), [(escaped(entry.key),) for entry in shown]))
-    if len(found) > len(shown):
-        complain(f"there are more than {limit} keys; --limit 0 lists all")
+    listing.end()
 
 
 @app.command(epilog=examples("redan ctl show queue --limit 10"))
@@ -255,20 +267,18 @@ def scan(
 def show(
     connection: Connection,
     key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
-    limit: Annotated[
-        int, typer.Option("--limit", metavar="N", min=0, help="Show at most N elements; 0 for all.")
-    ] = 1000,
+    limit: Limit = None,
     escapes: Escapes = False,
     database: Database = 0,
     output: ValueOutput = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show the value of a key of any type; exit code 1 if it does not exist."""
-    name = argument_bytes(key, escapes)
+    name, listing = argument_bytes(key, escapes), Listing(limit, output)
     kind, headings, elements = with_client(
-        connection, timeout, database, lambda client: _content_of(client, name, limit + 1 if limit else 0)
+        connection, timeout, database, lambda client: _content_of(client, name, listing.count_to_read)
     )
-    shown = elements[:limit] if limit else elements
+    shown = listing.cut(elements, "elements")
     if output == "json":
         columns = [heading.lower() for heading in headings]
         document = [_element_as_json(columns, element) for element in shown]
@@ -280,8 +290,53 @@ def show(
         print(table(headings, rows))
     if kind == "none":
         raise typer.Exit(EXIT_FAILURE)
-    if len(elements) > len(shown):
-        complain(f"there are more than {limit} elements; --limit 0 shows all")
+    listing.end()
+
+
+class Listing:
+    """Decides what a command that lists results leaves out, and reports it."""
+
+    def __init__(self, limit: int | None, output: str) -> None:
+        self._is_table = output == "table"
+        self._has_own_limit = limit is not None
+        self._limit = (TABLE_ROWS if self._is_table else 0) if limit is None else limit
+        self._notes: list[str] = []
+        self._is_partial = False
+
+    @property
+    def count_to_read(self) -> int:
+        """One more than is shown, which tells whether there are more; 0 for all."""
+        return self._limit and self._limit + 1
+
+    def cut(self, results: Iterable[T], noun: str) -> list[T]:
+        """Return the results to show."""
+        found = [*islice(results, self.count_to_read or None)]
+        if 0 < self._limit < len(found):
+            found.pop()
+            self._notes.append(f"there are more than {self._limit} {noun}; --limit 0 lists all")
+            self._is_partial |= not self._has_own_limit
+        return found
+
+    def with_values(self, client: Client, entries: list[Listed]) -> list[Listed]:
+        """Read the values that did not fit into the node's pages, unless they are for a table."""
+        if not self._is_table:
+            return [
+                entry._replace(value=client.get_many(entry.key)[0], value_omitted=False)
+                if entry.value_omitted
+                else entry
+                for entry in entries
+            ]
+        if any(entry.value_omitted for entry in entries):
+            self._notes.append("some values are too long for a table; -o raw and -o json show them")
+            self._is_partial = True
+        return entries
+
+    def end(self) -> None:
+        """Say what was left out, and exit with EXIT_PARTIAL unless the user has asked for that."""
+        for note in self._notes:
+            complain(note)
+        if self._is_partial:
+            raise typer.Exit(EXIT_PARTIAL)
 
 
 def _delete_prefix(client: Client, prefix: bytes) -> int:
@@ -374,10 +429,7 @@ def print_raw(rows: Iterable[Iterable[bytes | float | None]]) -> None:
 
 
 def print_raw_entries(entries: Sequence[Entry | RangeEntry], with_values: bool) -> None:
-    """Print keys, each followed by its value if asked. Exit if a value is left out, because it would look empty."""
-    if with_values and (omitted := [entry.key for entry in entries if entry.value_omitted]):
-        complain(f"the value of {escaped(omitted[0])} is too long for a listing; read it with `redan ctl get`")
-        raise typer.Exit(EXIT_FAILURE)
+    """Print keys, each followed by its value if asked."""
     print_raw((entry.key, entry.value) if with_values else (entry.key,) for entry in entries)
 
 

@@ -24,7 +24,7 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, read_password, refuse
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.settings import EXIT_FAILURE, EXIT_PARTIAL
 from kvservice.settings.written_text import bare
 
 if TYPE_CHECKING:
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from kvservice.migration.source import Source
     from kvservice.migration.target import Target
 
-EXIT_PARTIAL: Final = 4
 SOURCE_PASSWORD_VARIABLE: Final = "REDANCTL_SOURCE_PASSWORD"
 ATTEMPT_SECONDS: Final = 10.0
 """Timeout of one attempt, after which the client tries another node."""

@@ -1,7 +1,7 @@
 """The `redan` command line, except for the part that starts a server (kvservice.cli.settings).
 
-Guarantees: exit codes are 0 success, 1 failure, 2 invalid usage or settings, 3 data directory damaged or in use, 4 an
-    import that skipped keys. `restore` creates a data directory, and only `recover` modifies its data; without `--yes`
+Guarantees: exit codes are 0 success, 1 failure, 2 invalid usage or settings, 3 data directory damaged or in use, 4
+    something was left out. `restore` creates a data directory, and only `recover` modifies its data; without `--yes`
     it only truncates a torn tail. A closed output pipe (`redan log DIR | head`) ends a command quietly.
 Leaves to the caller: kvservice.__main__ dispatches `redan serve` itself, to avoid this module's imports.
 """
@@ -24,6 +24,7 @@ from kvservice.cli.settings import (
     EXIT_CLEAN,
     EXIT_DATA_DIRECTORY,
     EXIT_FAILURE,
+    EXIT_PARTIAL,
     EXIT_USAGE,
     config_print_command,
     serve_command,
@@ -249,13 +250,16 @@ def log(
     from persistence.disk import RealDisk
     from persistence.errors import DiskFailed, StorageError
     from persistence.log_reading import read_log
-    from replication.storage import decode_record
+    from replication.storage import ENTRY_KIND_NAMES, decode_record
 
     _require_directory(directory)
     write = json_lines if as_json else text_lines
+    oldest_index = 0
     try:
         for _, _, record in read_log(directory / "wal", RealDisk()):
             entry = decode_record(record)
+            if not oldest_index and entry.kind in ENTRY_KIND_NAMES.values():
+                oldest_index = entry.index
             if entry.index >= first_index:
                 for line in write(entry.kind, entry.index, entry.term, entry.stamp_ms, entry.payload):
                     print(line)
@@ -267,6 +271,9 @@ def log(
         sys.stdout.flush()
         complain(error)
         raise typer.Exit(EXIT_FAILURE if isinstance(error, DiskFailed) else EXIT_DATA_DIRECTORY) from error
+    if 0 < first_index < oldest_index:
+        complain(f"the log begins at entry {oldest_index}; the entries from {first_index} up to that one are compacted")
+        raise typer.Exit(EXIT_PARTIAL)
 
 
 @app.command("help", epilog=examples("redan help", "redan help ctl put"))

@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvservice.cli.app import App
-from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import table
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import (
     Database,
     KeyTimeout,
+    Limit,
+    Listing,
     ValueOutput,
     argument_bytes,
     as_json,
@@ -29,7 +30,7 @@ from kvservice.cli.typed import Escapes
 from kvservice.settings.printable import printable
 
 if TYPE_CHECKING:
-    from redan_client import RangeEntry
+    from redan_client import Client, RangeEntry
 
 
 From = Annotated[str | None, typer.Option("--from", metavar="KEY", help="Range start, inclusive.", show_default=False)]
@@ -50,23 +51,20 @@ def range_(
     end: To = None,
     reverse: Annotated[bool, typer.Option("--reverse", help="List in descending order.")] = False,
     keys_only: Annotated[bool, typer.Option("--keys-only", help="Do not show values.")] = False,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Show at most N keys; 0 for all.")] = 1000,
+    limit: Limit = None,
     escapes: Escapes = False,
     database: Database = 0,
     output: ValueOutput = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List keys in order."""
-    keys = range_arguments(prefix, start, end, escapes)
-    found = with_client(
-        connection,
-        timeout,
-        database,
-        lambda client: list(
-            client.range(**keys, limit=limit + 1 if limit else 0, reverse=reverse, keys_only=keys_only)
-        ),
-    )
-    shown = found[:limit] if limit else found
+    keys, listing = range_arguments(prefix, start, end, escapes), Listing(limit, output)
+
+    def read(client: Client) -> list[RangeEntry]:
+        entries = client.range(**keys, limit=listing.count_to_read, reverse=reverse, keys_only=keys_only)
+        return listing.with_values(client, listing.cut(entries, "keys"))
+
+    shown = with_client(connection, timeout, database, read)
     if output == "json":
         print(json.dumps([_as_json(entry, keys_only) for entry in shown], indent=2))
     elif output == "raw":
@@ -75,8 +73,7 @@ def range_(
         print(table(("KEY",), [(escaped(entry.key),) for entry in shown]))
     else:
         print(table(("KEY", "VALUE"), [(escaped(entry.key), value_cell(entry.type, entry.value)) for entry in shown]))
-    if len(found) > len(shown):
-        complain(f"there are more than {limit} keys; --limit 0 lists all")
+    listing.end()
 
 
 def range_arguments(prefix: str | None, start: str | None, end: str | None, escapes: bool) -> dict[str, Any]:

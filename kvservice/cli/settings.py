@@ -18,6 +18,8 @@ EXIT_CLEAN: Final = 0
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_DATA_DIRECTORY: Final = 3
+EXIT_PARTIAL: Final = 4
+"""The command has run to its end, but has left something out, which it names."""
 
 
 def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:

@@ -240,6 +240,8 @@ def test_backup_reports_purged_log_entries_as_gap(tmp_path: Path) -> None:
         until(lambda: not oldest.exists(), "the purge of the log")
         assert "gap: no node has all of entries" in back_up(target, node)
         [gap] = listed(target)["gaps"]
+        assert "were never archived" in redan("backups", "log", target, "--from", gap["last_index"], code=4)
+        redan("backups", "log", target, "--from", gap["last_index"] + 1)
         assert "were never archived" in redan("backups", "verify", target)
         arguments = ("restore", target, "--data-dir", tmp_path / "new", "--to-index")
         assert "in a gap" in redan(*arguments, gap["first_index"], code=2)

@@ -10,6 +10,7 @@ import pytest
 
 from kvservice.cli.keys import as_json, escaped
 from kvservice.cli.program import run_command
+from kvservice.grpc.scan import PAGE_BYTES
 from tests.kvservice.cli.terminal import Terminal
 from tests.kvservice.grpc.local_node import serving
 
@@ -200,3 +201,44 @@ def test_cli_put_rejects_invalid_ttl_and_prints_allowed_range(ttl: str, capsys: 
     assert run_command(["ctl", "put", "k", "v", "--ttl", ttl]) == 2
     said = " ".join(capsys.readouterr().err.replace("│", " ").split())
     assert f"'{ttl}' is out of range; it must be from 1ms to 3652500d" in said
+
+
+FILLINGS = {
+    "scan": [b"MSET", *(b"k%d" % (number // 2) for number in range(3000))],
+    "range": [b"MSET", *(b"k%d" % (number // 2) for number in range(3000))],
+    "show list": [b"RPUSH", b"list", *(b"%d" % number for number in range(1500))],
+    "show set": [b"SADD", b"set", *(b"%d" % number for number in range(1500))],
+    "show hash": [b"HSET", b"hash", *(b"%d" % number for number in range(3000))],
+    "show zset": [b"ZADD", b"zset", *(b"%d" % number for number in range(3000))],
+    "show stream": [b"XADD", b"stream", b"*", *(b"%d" % number for number in range(3000))],
+}
+
+
+@pytest.mark.parametrize("command", FILLINGS)
+async def test_cli_cuts_only_tables_and_then_exits_with_code_4(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with serving() as (node, client):
+        await client.execute(*FILLINGS[command])
+        terminal, words = Terminal(node.api.address, capsys), command.split()
+        document = await terminal.json(*words)
+        assert len(document["elements"] if words[0] == "show" else document) == 1500
+        raw = await terminal.run(*words, "-o", "raw")
+        assert len(raw.splitlines()) in (1500, 3000, 4500)
+        assert "more than 1000" in await terminal.run(*words, code=4)
+        for limit in (1000, 1500):
+            assert len((await terminal.run(*words, "--limit", str(limit))).splitlines()) == 1 + limit
+
+
+@pytest.mark.parametrize("command", ["scan --values", "range"])
+async def test_cli_reads_values_that_do_not_fit_into_a_page_except_for_a_table(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    value = "v" * (PAGE_BYTES + 1)
+    async with serving() as (node, client):
+        await client.execute(b"SETRANGE", b"k", b"0", value[: len(value) // 2].encode())
+        await client.execute(b"APPEND", b"k", value[len(value) // 2 :].encode())
+        terminal, words = Terminal(node.api.address, capsys), command.split()
+        assert [entry["value"] == value for entry in await terminal.json(*words)] == [True]
+        assert len(await terminal.run(*words, "-o", "raw")) == len(f"k\n{value}\n")
+        assert "too long for a table" in await terminal.run(*words, code=4)

@@ -264,3 +264,13 @@ def test_cli_truncates_long_argument_list_in_printed_raft_log_and_shows_its_leng
 def test_cli_prints_dash_for_raft_log_entry_without_timestamp() -> None:
     assert stamp(0) == "-"
     assert stamp(1) == "1970-01-01T00:00:00.001Z"
+
+
+@pytest.mark.parametrize(("options", "code"), [([], 0), (["--from", "7"], 0), (["--from", "6"], 4)])
+def test_cli_log_exits_with_code_4_if_requested_entries_are_compacted(
+    options: list[str], code: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    write_log(tmp_path / "late", [[commands_entry(7, [b"SET", b"a", b"1"])]])
+    assert run_command(["log", str(tmp_path / "late"), *options]) == code
+    shown = capsys.readouterr()
+    assert ('SET "a" "1"' in shown.out, "the log begins at entry 7" in shown.err) == (True, bool(code))

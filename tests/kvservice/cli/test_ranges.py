@@ -76,6 +76,18 @@ async def test_cli_watch_prints_key_changes_after_given_log_position(capsys: pyt
         assert (shown[0]["index"], shown[0]["place"]) == (int(seen.split(":")[0]) + 1, 0)
 
 
+async def test_cli_watch_exits_with_code_4_after_a_value_that_is_too_long(capsys: pytest.CaptureFixture[str]) -> None:
+    async with serving() as (node, client):
+        stream = client.kv.Watch(kv_pb2.WatchRequest(prefix=b""))
+        await stream.read()
+        await client.execute(b"SET", b"x", b"1")
+        response = await stream.read()
+        assert isinstance(response, kv_pb2.WatchResponse)
+        await client.execute(b"SET", b"x", bytes(1024 * 1024 + 1))
+        options = ("--after", f"{response.changes[0].index}:0", "--limit", "1", "--json")
+        assert "too long for a watch" in await Terminal(node.api.address, capsys).run("watch", "x", *options, code=4)
+
+
 async def test_cli_watch_fails_when_log_at_its_start_position_is_compacted(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"SET", b"x", b"1")
