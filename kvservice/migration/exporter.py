@@ -45,7 +45,6 @@ NEEDS_JSON: Final = (
     "it has JSON documents, so only a server with a JSON module loads it: Redis 8, Redis Stack, or Valkey with "
     "valkey-json"
 )
-NO_INDEXES: Final = "the definitions of indexes are not in the file; create them again with FT.CREATE"
 
 
 def export(
@@ -63,8 +62,6 @@ def export(
         display.say(LOADED_BY[writer.version])
     if writer.has_documents:
         display.say(NEEDS_JSON)
-    if writer.has_indexes:
-        display.say(NO_INDEXES)
     return writer.reported
 
 

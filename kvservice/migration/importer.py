@@ -29,8 +29,9 @@ from kvservice.migration.errors import CannotResumeError, MigrationError
 from kvservice.migration.files import Files
 from kvservice.migration.following import Follower, following
 from kvservice.migration.loader import Loader, release_deadlines
-from kvservice.migration.rdb_reader import INDEXES, Library
+from kvservice.migration.rdb_reader import Library, Refusal
 from kvservice.migration.record import Progress
+from kvservice.migration.scanner import Scanner
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.slot_checks import check_slots, missing_range
 from kvservice.migration.source import RefusedError, Source, naming
@@ -62,7 +63,7 @@ NO_RECORD: Final = (
 )
 NOTHING_LEFT: Final = "nothing is left: the cluster has every write of the source; point your clients at it"
 LOOK_FIRST: Final = "the source has no more writes; look at the listed keys before you move your clients"
-CREATE_INDEXES: Final = f"warning: {INDEXES.reason}; create them again with FT.CREATE after the import"
+MISSING_FILE: Final = "no file has a key in them; if these are the files of a Redis Cluster, one primary's is missing"
 HOW_TO_END: Final = "`redan import --release-deadlines` ends it"
 
 
@@ -126,30 +127,25 @@ class Importer:
                     replays |= isinstance(part, list)
                     needed_bytes += memory_estimate.bytes_of_part(part)
             cluster = self._check_cluster(replays=replays)
-            layout = cluster.layout
+            layout, gap = cluster.layout, None
             if len(sources) > 1 or (replays and layout is not None and layout.has_several):
                 with self.display.bar("checking the slots", size_bytes) as advance:
                     slots = check_slots(sources, advance, replays=replays)
-                if len(sources) > 1 and (gap := missing_range(slots)):
-                    self.display.say(
-                        f"warning: no file has a key in the slots {gap[0]} to {gap[-1]}; if these are the files of a "
-                        "Redis Cluster, the file of a primary is missing"
-                    )
+                gap = missing_range(slots) if len(sources) > 1 else None
             # A replay begins with an empty cluster, so all that it can replace is the library of an earlier file.
             job = _Job(replays, self.replaces or (replays and len(sources) > 1), self.flushes, needed_bytes)
             with self._loading(cluster, job) as loader, self.display.bar("importing", size_bytes) as advance:
-                libraries: set[Library] = set()
+                if gap:
+                    loader.add(Refusal(None, b"slots %d to %d" % (gap[0], gap[-1]), MISSING_FILE))
+                shared: set[Library | Refusal] = set()
                 has_indexes = False
                 for files in sources:
                     for part in files.read(advance):
                         has_indexes = has_indexes or indexes.is_about_indexes(part)
-                        if part is INDEXES:
-                            self.display.say(CREATE_INDEXES)
-                            continue
-                        if isinstance(part, Library):
-                            if part in libraries:
-                                continue  # every primary of a Redis Cluster has the same ones
-                            libraries.add(part)
+                        if isinstance(part, Library) or (isinstance(part, Refusal) and part.database is None):
+                            if part in shared:
+                                continue  # every primary of a Redis Cluster has the same libraries and indexes
+                            shared.add(part)
                         loader.add(part)
                     loader.flush()
                 if has_indexes:
@@ -192,13 +188,13 @@ class Importer:
             parts = () if resumes else follower.first_copy(spool)
             copier = indexes.IndexCopier(
                 source, self.target, self.display, obstacle=cluster.obstacle_to_indexes, replaces=job.replaces,
-                follows=follows,
+                follows=follows, scans=isinstance(follower, Scanner),
             )  # fmt: skip
             with self._loading(cluster, job) as loader:
                 # The source is let go before the import ends its record, which may wait long for the cluster.
                 with connections:
                     for part in parts:
-                        if part is not INDEXES:
+                        if not indexes.is_definition(part):
                             loader.add(part)
                     loader.flush()
                     stack.close()

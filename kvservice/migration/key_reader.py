@@ -22,12 +22,12 @@ from typing import Any, Final, NamedTuple
 from kvservice.commands.generic.dump import FOOTER_BYTES
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
-from kvservice.migration.rdb_reader import KEY_METADATA, Library, Part, RdbReader, Refusal, shown
+from kvservice.migration.rdb_reader import KEY_METADATA, Library, Part, RdbReader, Refusal, can_read, shown
 from kvservice.migration.source import CHANGES, CLOSED, Pipeline, RefusedError, Source, change_count, check_server
 from kvservice.migration.source_memory import SourceMemory
 from kvservice.rdb import file as rdb
 from kvservice.rdb.strings import encoded_length
-from kvservice.rdb.versions import VALKEY_9
+from kvservice.rdb.versions import VALKEY_9, unknown_in
 
 SCAN_KEYS: Final = 1000
 """The source takes about a millisecond for this many."""
@@ -52,6 +52,7 @@ ANY_KEY: Final = b"\0"
 """No key pattern of an ACL but * covers this name."""
 STRING_HEAD, STRING_FOOTER = b"\0", (9).to_bytes(2, "little") + bytes(8)
 """What surrounds a string in a payload of Redis 6. Nothing here reads the checksum."""
+HEADER_VERSION_MAX: Final = 999
 NO_KEY, NO_EXPIRY = -2, -1
 
 
@@ -367,11 +368,14 @@ def parts_of(database: int, dumps: Sequence[Dump]) -> Iterator[Part]:
     """Yield the keys that exist as the parts of an RDB file, in which a large collection is divided."""
     existing = [(key, payload, expiry_ms) for key, payload, expiry_ms in dumps if payload]
     for version, group in groupby(existing, lambda dump: int.from_bytes(dump[1][-FOOTER_BYTES:-8], "little")):
-        header = (b"VALKEY%03d" if version >= VALKEY_9 else b"REDIS%04d") % version
+        header = (b"VALKEY%03d" if version >= VALKEY_9 else b"REDIS%04d") % min(version, HEADER_VERSION_MAX)
         content: list[bytes | memoryview] = [header, b"%c%b" % (rdb.DATABASE, encoded_length(database))]
         for key, payload, expiry_ms in group:
             if payload[0] == KEY_METADATA:
                 yield Refusal(database, key, "a module has attached data to the key; Redan has no modules")
+                continue
+            if not can_read(payload[0], version):
+                yield Refusal(database, key, f"it has {unknown_in(payload[0], version)}")
                 continue
             if expiry_ms is not None:
                 content.append(b"%c%b" % (rdb.EXPIRY_MS, expiry_ms.to_bytes(8, "little")))

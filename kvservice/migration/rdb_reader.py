@@ -1,26 +1,32 @@
 """Splits an RDB file into parts that are each small enough for one call to the cluster.
 
-Values are not decoded here. A piece of a large collection is a record of the same type with a smaller element count.
-Guarantees: every key is yielded, as data or as a refusal. Corruption raises MigrationError, at the latest after the
-last key. Memory use does not depend on the size of the file or of a collection, except that a stream's consumer groups
-are read in one piece.
-Reference: rdb/file; rdb.h of Redis 8.8 and of Valkey 9.1.
+Values are not decoded here, except that a hash with a template becomes a plain one.
+A piece of a large collection is a record of the same type with a smaller element count.
+Guarantees: every key is yielded, as data or as a refusal. A file of any version is read up to the first unknown type or
+opcode, which MigrationError names. Corruption raises it too, at the latest after the last key. Memory use does not
+depend on the size of the file or of a collection, except that a stream's consumer groups are read in one piece, and the
+templates of hashes are kept.
+Reference: rdb/file; rdb.h of Redis 8.8 and of Valkey 9.1; rdb.cpp of KeyDB.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvservice.commands.generic.dump import crc64
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
+from kvservice.migration.index_state import Item, saved_indexes
 from kvservice.rdb import file as rdb
+from kvservice.rdb import hash_templates
 from kvservice.rdb.file import Skip, counted, fixed, sequence, skip_length, skip_string
-from kvservice.rdb.strings import BadPayload, CutShort, byte_at, encoded_length, length_at, string_at
-from kvservice.rdb.values import ARRAY, MODULE, ZIPMAP
-from kvservice.rdb.versions import NEWER_TYPES, REDIS_8_8, VALKEY_9, own_type
+from kvservice.rdb.listpack import texts_of_listpack
+from kvservice.rdb.strings import BadPayload, CutShort, byte_at, encoded_length, encoded_string, length_at, string_at
+from kvservice.rdb.values import ARRAY, HASH, MODULE, ZIPMAP
+from kvservice.rdb.versions import NEWER_TYPES, OPCODE_MIN, REDIS_8_10, VALKEY_9, own_type, unknown_in
 
 BATCH_BYTES: Final = 256 * 1024
 """Measured uncompressed, because this many compressed bytes can hold ten million list elements."""
@@ -31,7 +37,6 @@ PIECE_BYTES: Final = 128 * 1024
 
 HEADER_BYTES: Final = 9
 HEADER: Final = re.compile(rb"(REDIS|VALKEY)(\d+)")
-VERSIONS_MAX: Final = {b"REDIS": REDIS_8_8, b"VALKEY": VALKEY_9}
 CHECKSUM_SINCE: Final = 5
 KEY_METADATA = SLOT_IMPORT = 0xF3
 """One opcode with two meanings: the first in Redis, the second in Valkey."""
@@ -74,13 +79,18 @@ class Refusal(NamedTuple):
     """None if the item is not a key."""
     key: bytes
     reason: str
+    is_definition: bool = False
+    """Whether it is the definition of an index, which a running server can be asked for."""
 
 
 Part = Keys | Piece | Library | Refusal
 
-INDEXES: Final = Refusal(None, b"indexes", "the definitions of indexes cannot be read from a file")
-"""Stands for the state of a search module. It is not listed, because a running server can be asked for them."""
-_SEARCH_MODULES: Final = ("ft_index0", "Vk-Search")
+MEMBER_EXPIRY: Final = b"keydb-subexpire-key"
+"""KeyDB writes this auxiliary field after a key, for each member that EXPIREMEMBER has given a time."""
+NO_MEMBER_EXPIRY: Final = "the expiry times of its members (KeyDB's EXPIREMEMBER), so they never expire"
+NO_DEFINITION: Final = "an index: its definition cannot be read from a file; FT.CREATE creates it"
+UNKNOWN_DETAILS: Final = "aliases, synonyms, PHONETIC and TEMPORARY cannot be read, if there are any"
+_REDISEARCH, _VALKEY_SEARCH = "ft_index0", "Vk-Search"
 _EMPTY_STATE: Final = re.compile(rb"\x81.{8}\x02.(?:\x02\x00)?\x00", re.DOTALL)
 """A module's id and when it is loaded, and then nothing or a count of 0. Redis Stack writes that into every file."""
 _EMPTY_STATE_BYTES: Final = 14
@@ -91,6 +101,9 @@ _IGNORED: Final[dict[int, Skip]] = {
 }
 _OPCODES: Final = frozenset({rdb.END, rdb.DATABASE, rdb.FUNCTIONS, rdb.MODULE_STATE, rdb.AUXILIARY, *_IGNORED})
 """Those that are records of their own, and not part of a key."""
+_TYPES: Final = frozenset({*rdb.VALUES, *hash_templates.TYPES, ARRAY, ZIPMAP})
+"""Those whose end can be found."""
+_MODULE_VERSION_MASK: Final = 1023
 _MODULE_FIELDS: Final[dict[int, Skip]] = {1: skip_length, 2: skip_length, 3: fixed(4), 4: fixed(8), 5: skip_string}
 _ARRAY_VALUES: Final[dict[int, Skip]] = {0: skip_string, 1: fixed(8), 2: fixed(8), 3: skip_string}
 """By tag: a string, an integer, a float and a short string."""
@@ -99,7 +112,7 @@ _MODULE_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01
 
 def is_rdb(buffer: Buffer) -> bool:
     """Return whether an RDB file begins at the buffer's position."""
-    return buffer.peek(HEADER_BYTES).startswith(tuple(VERSIONS_MAX))
+    return buffer.peek(HEADER_BYTES).startswith((b"REDIS", b"VALKEY"))
 
 
 class RdbReader:
@@ -113,6 +126,10 @@ class RdbReader:
         self._database = 0
         self._server = b""
         self._version = 0
+        self._templates: dict[int, list[bytes]] = {}
+        """The encoded field names for each id."""
+        self._last: Keys | bytes | None = None
+        """The last key, or the batch that ends with it, until its members' expiry times have been listed."""
         self.stream_database = 0
         """The database selected at the start of the replication stream. A source that is a replica sends no SELECT."""
 
@@ -148,22 +165,24 @@ class RdbReader:
         header = HEADER.fullmatch(self._take(fixed(HEADER_BYTES)))
         if header is None or not int(header[2]):
             raise MigrationError("it is not an RDB file: its header has no version")
-        self._server, version = header[1], int(header[2])
-        if version > VERSIONS_MAX[self._server]:
-            raise MigrationError(
-                f"it has RDB version {version}, which is newer than Redan supports (up to {VERSIONS_MAX[self._server]})"
-            )
-        self._version = version
+        self._server, self._version = header[1], int(header[2])
+
+    def _is_record(self, mark: int) -> bool:
+        """Return whether a byte begins a record that is not a key."""
+        if self._server == b"VALKEY":
+            return mark in _OPCODES or mark == SLOT_IMPORT
+        return mark in _OPCODES or (mark == hash_templates.TEMPLATE and self._version >= REDIS_8_10)
 
     def _records(self) -> Iterator[Part]:
         buffer = self._buffer
         while True:
             count, size, end = rdb.skip_common_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
             if count:
-                yield Keys(self._database, self._take(fixed(end - buffer.at)), count, size)
+                self._last = Keys(self._database, self._take(fixed(end - buffer.at)), count, size)
+                yield self._last
                 continue
             mark = self._next_byte()
-            if mark not in _OPCODES and (self._server, mark) != (b"VALKEY", SLOT_IMPORT):
+            if not self._is_record(mark):
                 yield from self._key()
                 continue
             self._take(fixed(1))
@@ -184,6 +203,14 @@ class RdbReader:
             name, value = self._string(), self._string()
             if name == b"repl-stream-db" and re.fullmatch(rb"\d{1,9}", value):
                 self.stream_database = int(value)
+            elif name == MEMBER_EXPIRY and self._last is not None:
+                yield Refusal(self._database, _last_key(self._last), NO_MEMBER_EXPIRY)
+                self._last = None
+        elif mark == hash_templates.TEMPLATE:
+            template_id = self._length()
+            if template_id in self._templates:
+                raise BadPayload
+            self._templates[template_id] = self._counted_strings()
         elif mark == SLOT_IMPORT:
             job = self._string()
             self._take(counted(skip_length, skip_length))
@@ -200,13 +227,23 @@ class RdbReader:
                 self._take(fixed(4))
                 self._module_fields()
             kind = self._take(fixed(1))[0]
-        written_kind, kind = kind, own_type(kind, self._version)
+        # A file with the header of Redis has its types, whatever the version.
+        version = min(self._version, VALKEY_9 - 1) if self._server == b"REDIS" else self._version
+        written_kind, kind = kind, own_type(kind, version)
+        if not can_read(written_kind, version):
+            raise self._unknown(written_kind, offset)
         name = self._take(skip_string)
-        head, key = head + bytes((kind,)) + name, string_at(name, 0)[0]
+        head += bytes((HASH if kind in hash_templates.TYPES else kind,)) + name
+        self._last = key = string_at(name, 0)[0]
         if has_metadata:
             yield Refusal(self._database, key, "what a module has attached to the key; Redan has no modules")
         if kind in rdb.ELEMENTS:
-            yield from self._collection(head, kind, key)
+            if kind in rdb.PREFIXES:
+                head += self._take(rdb.PREFIXES[kind])
+            elements = (self._take(rdb.ELEMENTS[kind]) for _ in range(self._length()))
+            yield from self._collection(head, kind, key, elements)
+        elif kind in hash_templates.TYPES:
+            yield from self._collection(head, HASH, key, self._fields_of_template(kind))
         elif kind == MODULE and not self._buffer.parse(_is_document_at):
             yield Refusal(self._database, key, _lacking(self._module()))
         elif kind in rdb.VALUES:
@@ -216,22 +253,48 @@ class RdbReader:
         elif kind == ARRAY:
             self._array()
             yield Refusal(self._database, key, "an array (ARSET), which Redan does not have")
-        elif kind == ZIPMAP:
+        else:
             self._take(skip_string)
             yield Refusal(self._database, key, "a hash in the format of Redis 2.4; save the file with a newer server")
-        else:
-            raise MigrationError(
-                f"it is damaged or too new: the key {shown(key[:100])} at byte {offset} has the unknown "
-                f"type {written_kind}"
-            )
 
-    def _collection(self, head: bytes, kind: int, key: bytes) -> Iterator[Part]:
+    def _unknown(self, number: int, offset: int) -> MigrationError:
+        place = "the record"
+        if number < OPCODE_MIN:
+            # Only the bytes at hand are read, because a length after an unknown byte may be anything.
+            with suppress(BadPayload):
+                place = f"the key {shown(string_at(self._buffer.content, self._buffer.at)[0][:100])}"
+        return MigrationError(
+            f"it is damaged or too new: {place} at byte {offset} has {unknown_in(number, self._version)}"
+        )
+
+    def _counted_strings(self) -> list[bytes]:
+        return [self._take(skip_string) for _ in range(self._length())]
+
+    def _fields_of_template(self, kind: int) -> Iterator[bytes]:
+        """Read a hash that has a template, and yield its fields as a plain hash encodes them."""
+        names = None
+        if kind in hash_templates.IN_PAYLOADS:
+            form = self._length()
+            if form == hash_templates.PACKED_NAMES:
+                names = [*map(encoded_string, texts_of_listpack(self._string()))]
+            elif form == hash_templates.COUNTED_NAMES:
+                names = self._counted_strings()
+        values = None
+        if kind in (hash_templates.LISTPACK, hash_templates.LISTPACK_BY_ID):
+            template_id, values = hash_templates.id_and_values(self._string())
+            if kind == hash_templates.LISTPACK_BY_ID:
+                names = self._templates.get(template_id)
+        elif kind == hash_templates.ARRAY_BY_ID:
+            names = self._templates.get(self._length())
+        if not names or (values is not None and len(values) != len(names)):
+            raise BadPayload
+        for at, name in enumerate(names):
+            yield name + (self._take(skip_string) if values is None else encoded_string(values[at]))
+
+    def _collection(self, head: bytes, kind: int, key: bytes, source: Iterable[bytes]) -> Iterator[Part]:
         elements: list[bytes] = []
         size, is_first, is_newer = 0, True, kind in NEWER_TYPES
-        if kind in rdb.PREFIXES:
-            head += self._take(rdb.PREFIXES[kind])
-        for _ in range(self._length()):
-            element = self._take(rdb.ELEMENTS[kind])
+        for element in source:
             element_bytes = rdb.expanded_bytes(kind, element)
             if elements and size + element_bytes > PIECE_BYTES:
                 yield Piece(self._database, key, _record(head, elements), is_first, is_last=False, is_newer=is_newer)
@@ -248,11 +311,15 @@ class RdbReader:
 
     def _module_state(self) -> Iterator[Refusal]:
         is_empty = _EMPTY_STATE.match(self._buffer.peek(_EMPTY_STATE_BYTES))
-        name = self._module()
+        identifier = self._length()
+        name = _module_name(identifier)
+        items = [*self._module_items()] if name == _REDISEARCH else []
+        if name != _REDISEARCH:
+            self._module_fields()
         if is_empty:
             return
-        if name in _SEARCH_MODULES:
-            yield INDEXES
+        if name in (_REDISEARCH, _VALKEY_SEARCH):
+            yield from _refusals_of_indexes(items, identifier & _MODULE_VERSION_MASK)
         else:
             yield Refusal(None, name.encode(), "state of a module; Redan has no modules")
 
@@ -260,8 +327,17 @@ class RdbReader:
         """Skip what a module has written; return the name of its type."""
         identifier = self._length()
         self._module_fields()
-        # A module type id is nine 6-bit letters followed by a 10-bit version.
-        return "".join(_MODULE_LETTERS[identifier >> shift & 63] for shift in range(58, 9, -6))
+        return _module_name(identifier)
+
+    def _module_items(self) -> Iterator[Item]:
+        while tag := self._length():
+            if _MODULE_FIELDS.get(tag) is skip_length:
+                yield self._length()
+            elif _MODULE_FIELDS.get(tag) is skip_string:
+                yield self._string()
+            else:
+                self._tagged(_MODULE_FIELDS, tag)
+                yield None
 
     def _module_fields(self) -> None:
         while tag := self._length():
@@ -280,6 +356,34 @@ class RdbReader:
         if tag not in skips:
             raise BadPayload
         self._take(skips[tag])
+
+
+def _last_key(last: Keys | bytes) -> bytes:
+    # With these limits no value is decoded.
+    return rdb.keys_in(last.records, last.key_count, -1, 0)[1][-1][1] if isinstance(last, Keys) else last
+
+
+def _module_name(identifier: int) -> str:
+    # A module type id is nine 6-bit letters followed by a 10-bit version.
+    return "".join(_MODULE_LETTERS[identifier >> shift & 63] for shift in range(58, 9, -6))
+
+
+def can_read(rdb_type: int, version: int) -> bool:
+    """Return whether the reader gets past a value of a type."""
+    return own_type(rdb_type, version) in _TYPES
+
+
+def _refusals_of_indexes(items: list[Item], version: int) -> Iterator[Refusal]:
+    indexes = saved_indexes(items, version)
+    if indexes is None:
+        yield Refusal(None, b"indexes", NO_DEFINITION, is_definition=True)
+        yield Refusal(None, b"indexes", f"their {UNKNOWN_DETAILS}")
+    for name, options, aliases in indexes or ():
+        yield Refusal(None, name, NO_DEFINITION, is_definition=True)
+        for option in options:
+            yield Refusal(None, name, f"an index: {option}, which Redan does not support")
+        for alias in aliases:
+            yield Refusal(None, alias, f"an alias of the index {shown(name)}; FT.ALIASADD adds it")
 
 
 def _is_document_at(content: bytes, at: int) -> tuple[bool, int]:

@@ -6,8 +6,8 @@ of version 10 that is followed by HPEXPIREAT commands.
 A snapshot is ordered by slot, so the file may select the same database many times, which Redis accepts.
 
 Guarantees: the file has the function libraries, and the keys and fields that were unexpired at the snapshot's time,
-each with its deadline. A stream that loses anything is reported. Memory use is one chunk plus the largest collection,
-whose length must be written before its elements.
+each with its deadline. Indexes are reported, and so is a stream that loses anything. Memory use is one chunk plus the
+largest collection, whose length must be written before its elements.
 Leaves to the caller: writing ``header`` again at the end, because the version is known only then.
 """
 
@@ -51,6 +51,7 @@ STREAM_LOSS: Final = (
     "--rdb with --for redis keeps both"
 )
 VALKEY_LIBRARY: Final = re.compile(rb"\bserver\s*\.\s*register_function\b")
+NO_INDEXES: Final = "an index or alias, which the file cannot hold; create it again with FT.CREATE or FT.ALIASADD"
 ONLY_FOR_VALKEY: Final = "exported, but Redis refuses the whole file until this library says `redis` for `server`"
 
 
@@ -86,7 +87,7 @@ class RdbWriter:
         self._last: tuple[int, bytes, int | None, Any] | None = None
         """(database, key, expiry time, value) of the last key, held back because more pieces of it may follow."""
         self.keys = self.libraries = self.reported = 0
-        self.has_documents = self.has_indexes = False
+        self.has_documents = False
         self._write(b"%c%b" % (rdb.AUXILIARY, encoded_strings([b"ctime", b"%d" % (stamp_ms // 1000)])))
 
     @property
@@ -121,7 +122,9 @@ class RdbWriter:
                     self._write_key(*self._last)
                 self._last = database, key, expiry_ms, value
         for code, record in records:
-            self.has_indexes |= code == TABLE_FORMATS[IndexTable].code
+            if code == TABLE_FORMATS[IndexTable].code:
+                self.reported += 1
+                self._report(Refusal(None, record[0], NO_INDEXES))
             if code == TABLE_FORMATS[Libraries].code and self._is_first:
                 self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
                 self.libraries += 1

@@ -12,12 +12,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, payload_of, restored
+from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, payload_of, restored, version_of
 from kvservice.commands.internal.held_deadlines import held, held_field, hold_fields
 from kvservice.commands.streams.producers import content_id
 from kvservice.errors import RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
-from kvservice.rdb import expiring_hashes
+from kvservice.rdb import expiring_hashes, hash_templates
+from kvservice.rdb.file import VALUES
+from kvservice.rdb.versions import own_type
 from kvservice.structures import ExpiringHash
 from kvservice.structures.expiring_hash import DEADLINE_MAX_MS
 
@@ -259,7 +261,14 @@ def _restore(args: Command, times: Times) -> list[Command]:
     options = [word for word in args[4:] if word.upper() != b"ABSTTL"]
     word = b"PX" if options == args[4:] else b"PXAT"
     expiry_time = _expiry_time(word, args[2], times) if int(args[2]) else b"0"
-    payload = _with_our_fields(args[3], times) if args[3][0] in expiring_hashes.TYPES else _with_our_version(args[3])
+    # Redis 8.10 replicates HIMPORT as a RESTORE without a checksum.
+    body, version = args[3][:-FOOTER_BYTES], version_of(args[3])
+    rdb_type = own_type(body[0], version)
+    if rdb_type in expiring_hashes.TYPES or rdb_type in hash_templates.IN_PAYLOADS:
+        payload = _with_our_fields(payload_of(body, version), times)
+    else:
+        # With its own version, the cluster's error names an unknown type.
+        payload = payload_of(body, None if rdb_type in VALUES else version)
     return [[b"RESTORE", args[1], expiry_time, payload, b"ABSTTL", *options]]
 
 

@@ -40,6 +40,10 @@ LARGE_BYTES: Final = 1024 * 1024
 REST_FACTOR: Final = 4
 """Until the switch, a large key and the poll of the streams rest this many times as long as they have taken."""
 LARGE_WARNINGS_MAX: Final = 10
+WRITTEN_MEANWHILE: Final = (
+    "the source was written to or saved during the scan, which is no snapshot, so keys that changed may be outdated or "
+    "missing; stop the writers and import again, or check with --verify"
+)
 STABLE_SECONDS: Final = 60.0
 """After this long in sync, a lost connection no longer counts as one in a row."""
 
@@ -169,10 +173,7 @@ class Scanner:
         if CHANGES not in self._fields:
             self._display.say("warning: the source's INFO does not show whether it was written to during the scan")
         elif change_count(self._reader.info()) != changes:
-            self._display.say(
-                "warning: the source was written to or saved during the scan, which is no snapshot, so keys that "
-                "changed may be outdated or missing; stop the writers and import again, or check with --verify"
-            )
+            yield Refusal(None, b"SCAN", WRITTEN_MEANWHILE)
 
     def _scan(self, databases: Sequence[int], title: str) -> Iterator[Part]:
         counts = key_counts(self._fields)

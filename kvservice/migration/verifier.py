@@ -29,7 +29,7 @@ from kvservice.migration.exporter import write_file
 from kvservice.migration.files import Files
 from kvservice.migration.indexes import index_differences
 from kvservice.migration.key_reader import KeyReader, key_counts, parts_of
-from kvservice.migration.rdb_reader import INDEXES, Part, Refusal
+from kvservice.migration.rdb_reader import Part, Refusal
 from kvservice.migration.rdb_writer import Format
 from kvservice.migration.shard_targets import read_layout
 from kvservice.migration.source import Source, change_count, naming
@@ -133,16 +133,14 @@ class _Comparison:
         summarizer = Summarizer()
         insert = f"INSERT INTO summaries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, {side})"
         for part in parts:
-            if part is INDEXES:
-                self._display.say(f"warning: {INDEXES.reason}, so they are not compared")
-            elif isinstance(part, Refusal):
+            if isinstance(part, Refusal):
                 self._unreadable.add((part.database, part.key))
                 self._display.refusal(part)
             else:
                 self._rows += self._table.executemany(insert, summarizer.summaries(part)).rowcount
 
     def compare_indexes(self, source: Source, target: Target) -> None:
-        for difference in index_differences(source, target, self._display):
+        for difference in index_differences(source, target):
             self._different_indexes += 1
             self._display.refusal(difference)
 

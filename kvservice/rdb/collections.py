@@ -19,7 +19,7 @@ from typing import Any, Final
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import compact
-from kvservice.rdb import expiring_hashes
+from kvservice.rdb import expiring_hashes, hash_templates
 from kvservice.rdb.listpack import NO_LIMIT, intset_of, listpack_from, listpack_of
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.streams import stream_of, stream_pieces
@@ -190,6 +190,18 @@ def _collection_in_python(body: bytes, limits: EncodingLimits) -> Collection:
         value.encoding = _encoding(value, limits.zset_max_listpack_entries, longest)
         if value.encoding == SMALL:
             value = _without_negative_zero(value)
+    return value
+
+
+def hash_of_template(body: bytes, limits: EncodingLimits) -> Hash:
+    """Return the hash in a payload's body of rdb/hash_templates. Raise BadPayload."""
+    value, count = Hash(), 0
+    for fields in paced(hash_templates.fields_of(body)):
+        count += len(fields)
+        value.extend(fields)
+    if not count or len(value) != count:
+        raise BadPayload
+    value.encoding = _encoding(value, limits.hash_max_listpack_entries, limits.hash_max_listpack_value)
     return value
 
 

@@ -17,12 +17,12 @@ from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from kvservice.documents.limits import DOCUMENT_BYTES_MAX
-from kvservice.rdb import expiring_hashes, streams
+from kvservice.rdb import expiring_hashes, hash_templates, streams
 from kvservice.rdb import values as types
 from kvservice.rdb.documents import CBOR_GROWTH_MAX
 from kvservice.rdb.file import TEXT_DOCUMENT, expiry_at, skip_length, skip_string, string_bytes
 from kvservice.rdb.listpack import texts_of_listpack
-from kvservice.rdb.strings import BadPayload, byte_at, bytes_at, length_at, string_at
+from kvservice.rdb.strings import BadPayload, byte_at, bytes_at, encoded_length, length_at, string_at
 from kvservice.rdb.ziplist import texts_of_ziplist
 from kvservice.structures import idempotence, stream_nodes
 from kvservice.structures.streams import CONSUMER_BYTES, DELIVERY_BYTES, EMPTY_BYTES, GROUP_BYTES, ID_BYTES
@@ -224,6 +224,24 @@ def bytes_of_collection(rdb_type: int, body: bytes) -> int:
     """Estimate the memory for reading a collection. The first byte of ``body``, and any after it ends, are ignored."""
     layout = LAYOUTS.get(rdb_type)
     return 0 if layout is None else _meter(body, 0).of_value(layout)
+
+
+def bytes_of_template_hash(body: bytes) -> int:
+    """Estimate the memory for reading a body of rdb/hash_templates, whose names are all read before its values."""
+    name, packed = Part(Kind.TEXT, HASH_BYTES + OBJECT_BYTES, copies=2), Part(Kind.LISTPACK, HASH_BYTES)
+    packed_names = Part(Kind.LISTPACK, HASH_BYTES + OBJECT_BYTES, copies=2)
+    with suppress(BadPayload):
+        form, at = length_at(body, 1)
+        has_packed_names = form == hash_templates.PACKED_NAMES
+        if body[0] == hash_templates.LISTPACK:
+            return _meter(body, 0).of_value((_LENGTH, packed_names if has_packed_names else _counted(name), packed))
+        if not has_packed_names:
+            return _meter(body, 0).of_value((_LENGTH, _counted(name, name)))
+        # Only the listpack tells how many values follow, so all strings up to the end are measured.
+        at = skip_string(body, at)
+        values = body[:1] + encoded_length(len(body) - at) + body[at:]
+        return _meter(body, 0).of_value((_LENGTH, packed_names)) + bytes_of_collection(types.SET, values)
+    return 0
 
 
 def bytes_of_records(records: bytes, string_bytes_max: int) -> int:

@@ -213,7 +213,7 @@ def test_import_rejects_files_with_overlapping_slots_before_changing_data(
 
 
 @pytest.mark.nightly
-def test_import_warns_when_file_of_one_redis_cluster_primary_is_missing(node: Node, tmp_path: Path) -> None:
+def test_import_lists_slots_when_file_of_one_redis_cluster_primary_is_missing(node: Node, tmp_path: Path) -> None:
     paths = []
     for first, last in RANGES:
         with redis_server(folder := tmp_path / str(first)) as primary:
@@ -222,9 +222,8 @@ def test_import_warns_when_file_of_one_redis_cluster_primary_is_missing(node: No
             primary("SAVE")
         paths.append(folder / "dump.rdb")
     whole, partial = (node.redan("import", *some, "--flush") for some in (paths, paths[::2]))
-    assert (whole.code, partial.code) == (0, 0)
-    assert "is missing" not in whole.said
-    first, last = map(int, re.search(r"no file has a key in the slots (\d+) to (\d+)", partial.said).groups())
+    assert (whole.code, partial.code) == (0, 4)
+    first, last = map(int, re.search(r'"slots (\d+) to (\d+)": no file has', partial.listed).groups())
     assert first <= RANGES[1][0] < RANGES[1][1] <= last
 
 

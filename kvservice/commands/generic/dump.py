@@ -2,9 +2,9 @@
 
 Layout of a payload: a type byte, the value (rdb/strings, rdb/collections), RDB version (2 bytes),
 CRC-64/Redis of all before it (8 bytes), both little endian. The version written is the oldest that has the type: for
-most values 10, which Redis 7.0 and everything after it restores. Payloads of Redis up to 8.8 and of Valkey 9 are read,
-and below feature level 3 those up to Redis 7.2. Documents (rdb/documents) need level 6; below it, they fail as
-the values of other modules do.
+most values 10, which Redis 7.0 and everything after it restores. A payload of any version is read if its type is known.
+Below feature level 8 only those up to Redis 8.8 and of Valkey 9 are, and below level 3 those up to Redis 7.2. Documents
+(rdb/documents) need level 6; below it, they fail as the values of other modules do.
 
 Guarantees: RESTORE accepts or raises RequestError, whatever the payload; no length in it is trusted beyond what the
 payload can hold.
@@ -41,16 +41,18 @@ from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
-from kvservice.rdb.collections import body_pieces, collection_of
+from kvservice.rdb import hash_templates
+from kvservice.rdb.collections import body_pieces, collection_of, hash_of_template
 from kvservice.rdb.documents import CBOR_GROWTH_MAX, document_pieces, is_document, read_document, text_bytes_max
-from kvservice.rdb.footprint import bytes_of_collection
+from kvservice.rdb.file import VALUES
+from kvservice.rdb.footprint import bytes_of_collection, bytes_of_template_hash
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.strings import LZF, BadPayload, byte_at, encoded_in_pieces, encoded_string, length_at, string_at
 from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
-from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, version_for
+from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, unknown_in, version_for
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection, Document
-from replication.feature_level import LEVEL_3, LEVEL_4, LEVEL_6, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, LEVEL_4, LEVEL_6, LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
 
 WHOLE_STRING_BYTES_MAX: Final = 32 * 1024 * 1024
 """A longer string is dumped and restored in pieces. What RESTORE does depends on this, so it must not change."""
@@ -98,11 +100,11 @@ def _pieces_of(text: bytes) -> Iterator[bytes]:
     return (text[at : at + PIECE_BYTES] for at in range(0, len(text), PIECE_BYTES))
 
 
-def payload_of(body: bytes) -> bytes:
-    """Return ``body`` with the version and the checksum appended."""
+def payload_of(body: bytes, version: int | None = None) -> bytes:
+    """Return ``body`` with a version, by default the oldest that has its type, and the checksum appended."""
     payload = Payload()
     payload.add(body)
-    return payload.close()
+    return payload.close(version)
 
 
 class Payload:
@@ -117,34 +119,39 @@ class Payload:
         self._pieces.append(piece)
         self._checksum = int(crc64(piece, self._checksum))
 
-    def close(self) -> bytes:
+    def close(self, version: int | None = None) -> bytes:
         """Return the payload with version and checksum."""
         rdb_type = next((piece[0] for piece in self._pieces if piece), STRING)
-        self.add(version_for(rdb_type).to_bytes(2, "little"))
+        self.add((version or version_for(rdb_type)).to_bytes(2, "little"))
         return b"".join((*self._pieces, self._checksum.to_bytes(8, "little")))
 
 
-def _version_of(payload: bytes) -> int:
+def version_of(payload: bytes) -> int:
+    """Return the RDB version in a payload's footer."""
     return int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
 
 
-def _is_newer(version: int) -> bool:
-    return REDIS_7_2 < version <= REDIS_8_8 or version == VALKEY_9
+def _level_of_version(version: int) -> int:
+    if version <= REDIS_7_2:
+        return OLDEST_LEVEL
+    return LEVEL_3 if version <= REDIS_8_8 or version == VALKEY_9 else LEVEL_8
+
+
+def _is_intact(payload: bytes) -> bool:
+    checksum = int.from_bytes(payload[-8:], "little")
+    return len(payload) >= FOOTER_BYTES and int(crc64(memoryview(payload)[:-8])) == checksum
 
 
 def body_of_payload(payload: bytes, level: int = NEWEST_LEVEL) -> bytes:
     """Return a payload without its footer. Raise RequestError if the version or the checksum is wrong."""
-    version = _version_of(payload)
-    if len(payload) < FOOTER_BYTES or not (version <= REDIS_7_2 or (_is_newer(version) and level >= LEVEL_3)):
-        raise RequestError(BAD_CHECKSUM)
-    if int(crc64(memoryview(payload)[:-8])) != int.from_bytes(payload[-8:], "little"):
+    if _level_of_version(version_of(payload)) > level or not _is_intact(payload):
         raise RequestError(BAD_CHECKSUM)
     return payload[:-FOOTER_BYTES]
 
 
 def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) -> Value:
     """Return the value of a payload, as a cluster of some feature level reads it. Raise RequestError."""
-    body, version = body_of_payload(payload, level), _version_of(payload)
+    body, version = body_of_payload(payload, level), version_of(payload)
     try:
         rdb_type = own_type(byte_at(body, 0), version)
         if rdb_type == STRING:
@@ -154,8 +161,12 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
             return PagedString(text[at : at + PIECE_BYTES] for at in paced(range(0, len(text), PIECE_BYTES)))
         if level >= LEVEL_6 and is_document(body):
             return read_document(body)
-        if rdb_type in LACKING_TYPES and _is_newer(version):
+        if rdb_type in LACKING_TYPES and version > REDIS_7_2:
             raise RequestError(f"{BAD_FORMAT}: {LACKING_TYPES[rdb_type]}")
+        if rdb_type in hash_templates.IN_PAYLOADS:
+            return hash_of_template(body, limits)
+        if rdb_type not in VALUES and _level_of_version(version) == LEVEL_8:
+            raise RequestError(f"{BAD_FORMAT}: {unknown_in(body[0], version)}")
         return collection_of(body if rdb_type == body[0] else bytes((rdb_type,)) + body[1:], limits, level)
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
@@ -194,8 +205,11 @@ def _bytes_restored(args: Args) -> int:
         length = _length_unpacked(args) or len(payload)
         # A long string is copied into pages.
         return 2 * length if length > WHOLE_STRING_BYTES_MAX else length
+    rdb_type = own_type(payload[0], version_of(payload))
+    if rdb_type in hash_templates.IN_PAYLOADS:
+        return bytes_of_template_hash(payload[:-FOOTER_BYTES])
     with suppress(BadPayload):
-        return bytes_of_collection(own_type(payload[0], _version_of(payload)), payload)
+        return bytes_of_collection(rdb_type, payload)
     return 0
 
 
@@ -232,8 +246,11 @@ def dump(ctx: Context, args: Args) -> Reply:
 
 def level_of(args: Args) -> int:
     """Return the feature level that the payload of a RESTORE needs."""
-    kind, version = args[3][:1], _version_of(args[3])
-    if _is_newer(version) or (kind and kind[0] in NEWER_TYPES):
+    kind, level = args[3][:1], _level_of_version(version_of(args[3]))
+    # The end of a damaged payload nearly always looks like a later version.
+    if level == LEVEL_8 and _is_intact(args[3]):
+        return LEVEL_8
+    if level == LEVEL_3 or (kind and kind[0] in NEWER_TYPES):
         return LEVEL_3
     return COLLECTIONS_LEVEL if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
 

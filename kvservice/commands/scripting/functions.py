@@ -39,7 +39,7 @@ from kvservice.state_machine.slot_check import check_no_moves
 from kvservice.state_machine.tables.functions import Library
 from kvservice.state_machine.tables.libraries import KeptLibrary, Libraries, record_of
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 
 KEEP: Final = b"REDAN.LIBRARY.KEEP"
 FLAG_ORDER: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
@@ -231,9 +231,9 @@ def _described(kept: KeptLibrary, with_code: bool) -> Reply:
     return fields | {b"library_code": kept.source} if with_code else fields
 
 
-def sources_of(payload: bytes) -> list[bytes]:
+def sources_of(payload: bytes, level: int = NEWEST_LEVEL) -> list[bytes]:
     """Return the sources of the libraries in a payload. Raise RequestError."""
-    body = body_of_payload(payload)
+    body = body_of_payload(payload, max(level, LEVEL_3))
     sources: list[bytes] = []
     at = 0
     bytes_left = max(SOURCES_BYTES_MAX, len(body))
@@ -266,7 +266,7 @@ def restore(ctx: Context, args: Args) -> Work:
     if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
         raise RequestError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
     _check_no_moves(ctx)
-    sources = sources_of(args[2])
+    sources = sources_of(args[2], ctx.tables.level)
     for source in sources:
         check_level(source, ctx.tables.level)
 

@@ -36,20 +36,26 @@ class SearchSource(ThreadingTCPServer):
         self.indexes = {name: it["info"] for name, it in INFOS.items()}
         self.payloads = {case.name: case.as_cbor for case in DUMPS}
         """What a scan finds."""
+        self.snapshot = SNAPSHOT.read_bytes()
         self.forbidden = set()
         self._offset = 0
 
     def replicate(self, commands):
-        self._offset += len(logged(commands))
-        self._replica.sendall(logged(commands))
+        self.send(logged(commands))
+
+    def send(self, stream):
+        self._offset += len(stream)
+        self._replica.sendall(stream)
 
     def answer(self, peer, words):
         if words[0] in self.forbidden:
             peer.sendall(b"-NOPERM this user has no permissions\r\n")
         elif words == ["CONFIG", "GET", "search-default-dialect"]:
             peer.sendall(encoded([b"search-default-dialect", b"2"]))
+        elif words == ["INFO", "modules"]:
+            peer.sendall(encoded(b"search_number_of_indexes:%d\r\n" % len(self.indexes)))
         elif words[0] == "PSYNC":
-            self._replica, snapshot = peer, SNAPSHOT.read_bytes()
+            self._replica, snapshot = peer, self.snapshot
             peer.sendall(b"+FULLRESYNC history 0\r\n$%d\r\n%b" % (len(snapshot), snapshot))
         elif words[:2] != ["REPLCONF", "ACK"]:
             peer.sendall(encoded(self._reply_to(*words[:2])))

@@ -19,6 +19,8 @@ from tests.kvservice.rdb.test_documents import body_of, record_of
 pytestmark = pytest.mark.slow
 
 EXPECTED = json.loads(SNAPSHOT.with_suffix(".expected.json").read_text())["databases"]["0"]
+SAVED_NAMES = ["boats", "fleet", "ports"]
+"""The two indexes in the snapshot, and an alias."""
 
 
 @pytest.fixture
@@ -32,6 +34,10 @@ def check_documents(node):
     for key, expected in EXPECTED.items():
         assert (node("TYPE", key), node("PEXPIRETIME", key)) == (expected["type"], expected["pexpiretime"])
         assert expected["type"] == "hash" or node("JSON.GET", key) == expected["value"]
+
+
+def names_in(listed):
+    return [line.split('"')[1] for line in listed.splitlines()]
 
 
 def with_filter():
@@ -63,12 +69,12 @@ def test_replayed_drop_of_an_index_deletes_keys_only_if_a_replica_would(replicat
 
 @pytest.mark.parametrize("kind", ["rdb", "aof"])
 def test_documents_of_a_file_are_imported_and_exported_without_indexes(node, tmp_path, kind):
-    code, listed, said = node.redan("import", SNAPSHOT)
-    assert (code, listed, "create them again" in said) == (0, "", True)
+    code, listed, _ = node.redan("import", SNAPSHOT)
+    assert (code, names_in(listed)) == (4, SAVED_NAMES)
     check_documents(node)
     node("FT.CREATE i SCHEMA t TAG")
-    code, _, said = node.redan("export", f"--{kind}", tmp_path / "out")
-    assert (code, "JSON module" in said, "indexes are not in the file" in said) == (0, True, True)
+    code, listed, said = node.redan("export", f"--{kind}", tmp_path / "out")
+    assert (code, "JSON module" in said, names_in(listed)) == (4, True, ["i"])
     assert node.redan("import", tmp_path / "out", "--flush").code == 0
     check_documents(node)
 
@@ -76,10 +82,10 @@ def test_documents_of_a_file_are_imported_and_exported_without_indexes(node, tmp
 def test_verify_compares_the_values_of_documents_and_not_the_order_of_names(node):
     node.redan("import", SNAPSHOT)
     node('JSON.SET nested $ {"a":1e100,"z":[1,"x",null,{"y":false}]}')
-    assert node.redan("import", SNAPSHOT, "--verify")[:2] == (0, "")
+    assert names_in(node.redan("import", SNAPSHOT, "--verify").listed) == SAVED_NAMES
     node("JSON.SET nested $.z[0] true")
     code, listed, _ = node.redan("import", SNAPSHOT, "--verify")
-    assert (code, listed.partition(" (")[0]) == (4, 'db0 "nested": the content differs')
+    assert (code, listed.splitlines()[-1].partition(" (")[0]) == (4, 'db0 "nested": the content differs')
 
 
 def test_document_past_a_limit_is_listed_and_empty_search_state_is_not(node, tmp_path):
@@ -165,8 +171,8 @@ def test_verify_allows_for_the_rounding_of_redis_and_for_no_other_change_of_a_nu
 )
 def test_import_of_indexes_names_the_settings_that_give_the_answers_of_the_source(node, source, forbidden, advice):
     source.forbidden = {forbidden}
-    code, _, said = node.redan("import", source.url, "--no-follow")
-    assert (code, advice in said, "search-default-scorer" in said) == (0, True, False)
+    _, listed, said = node.redan("import", source.url, "--no-follow")
+    assert (names_in(listed), advice in said, "search-default-scorer" in said) == (["fleet"], True, False)
 
 
 def test_followed_server_gives_its_indexes_after_the_copy_and_at_the_switch(node, source, tmp_path):
@@ -182,7 +188,7 @@ def test_followed_server_gives_its_indexes_after_the_copy_and_at_the_switch(node
         )
         source.indexes["late"] = source.indexes["COSINE"] = source.indexes.pop("L2")
         following.terminate()
-        following.ends_with(4, "not imported: 1\n")
+        following.ends_with(4, "not imported: 2\n")
         assert following.said.count("FILTER") == 1
     assert sorted(node("FT._LIST")) == ["COSINE", "i", "late", "o"]
     assert creation_words(node("FT.INFO COSINE")) == creation_words(node("FT.INFO late"))
@@ -191,7 +197,8 @@ def test_followed_server_gives_its_indexes_after_the_copy_and_at_the_switch(node
 
 def test_scan_copies_documents_and_indexes_and_verify_compares_them(node, source):
     source.forbidden = {"PSYNC"}
-    assert node.redan("import", source.url, "--no-follow")[:2] == (0, "")
+    code, listed, _ = node.redan("import", source.url, "--no-follow")
+    assert (code, listed.count("in a scan its aliases, synonyms")) == (4, len(INFOS))
     assert node("DBSIZE") == len(source.payloads)
     assert node.redan("import", source.url, "--verify")[:2] == (0, "")
     run(node, "FT.DROPINDEX L2; FT.ALTER o SCHEMA ADD d TAG; FT.CREATE mine SCHEMA t TAG")
@@ -199,25 +206,31 @@ def test_scan_copies_documents_and_indexes_and_verify_compares_them(node, source
     listed = f'"L2": an index: only in the source\n{only_here}"o": an index: the definition differs\n'
     assert node.redan("import", source.url, "--verify")[:2] == (4, listed)
     assert '"o": an index: it exists already' in node.redan("import", source.url, "--no-follow").listed
-    assert node.redan("import", source.url, "--no-follow", "--replace").code == 0
+    assert "exists already" not in node.redan("import", source.url, "--no-follow", "--replace").listed
     assert node.redan("import", source.url, "--verify").listed == only_here
 
 
 @pytest.mark.parametrize("command", ["FT._LIST", "FT.INFO"])
-def test_missing_permission_for_the_indexes_of_the_source_only_warns(node, source, command):
+def test_missing_permission_for_the_indexes_of_the_source_is_listed(node, source, command):
     source.forbidden = {command}
-    code, _, said = node.redan("import", source.url, "--no-follow")
-    assert (code, f"indexes are not imported, because the source refuses {command}" in said) == (0, True)
+    for option, action in (("--no-follow", "imported"), ("--verify", "compared")):
+        code, listed, _ = node.redan("import", source.url, option)
+        assert (code, f'"indexes": not {action}, because the source refuses {command}' in listed) == (4, True)
+
+
+def test_missing_permission_is_not_listed_if_the_source_counts_no_indexes(node, source):
+    source.forbidden, source.indexes = {"FT._LIST", "PSYNC"}, {}
+    assert node.redan("import", source.url, "--no-follow")[:2] == (0, "")
 
 
 @pytest.mark.parametrize("rule", ["-@search", "-ft.create"])
-def test_missing_permission_for_the_indexes_of_the_cluster_only_warns(node, source, tmp_path, rule):
+def test_missing_permission_for_the_indexes_of_the_cluster_is_listed(node, source, tmp_path, rule):
     node("ACL SETUSER mover reset on >secret ~* +@all", rule)
     (tmp_path / "password").write_text("secret")
     with Following(tmp_path, node, source.url, "--user=mover", f"--password-file={tmp_path}/password") as following:
         following.until_it_says("in sync")
         following.terminate()
-        following.ends_with(0, "indexes are not imported, because the cluster refuses")
+        following.ends_with(4, '"indexes": not imported, because the cluster refuses')
 
 
 def test_cluster_with_shards_takes_documents_and_lists_indexes(source, tmp_path):

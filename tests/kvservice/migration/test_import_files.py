@@ -198,7 +198,6 @@ WRONG_FILES = {
     "it is truncated": RDB[:30_000],
     "checksum": RDB.replace(b"price", b"prize"),
     "gunzip": gzip.compress(RDB),
-    "RDB version 99, which is newer": b"REDIS0099" + RDB[9:],
     'the key "k" at byte 9 has the unknown type 60': b"REDIS0012\x3c\x01k",
     "not an RDB file, an append-only file": b"# redis.conf\nport 6379\n",
     "ends inside a record": logged("SET a 1")[:-3],

@@ -102,10 +102,10 @@ def test_rdb_reader_rejects_corrupted_or_truncated_file() -> None:
                 list(RdbReader(Buffer(BytesIO(damaged).read)).parts())
 
 
-def test_rdb_reader_accepts_file_without_checksum_but_rejects_unknown_version() -> None:
+def test_rdb_reader_accepts_file_without_checksum_but_rejects_header_without_version() -> None:
     body = b"REDIS0010\xfe\x01\xfd" + (1000).to_bytes(4, "little") + b"\xf9\x07\x00\x01k\xc0\x05\xff"
     assert list(read_file(body + bytes(8))) == [Key(1, b"k", 1_000_000, b"\x00\xc0\x05")]
-    for wrong in (b"REDIS0015", b"REDIS0000", b"REDISxxxx", b"VALKEY081"):
+    for wrong in (b"REDIS0000", b"REDISxxxx"):
         with pytest.raises(MigrationError):
             list(read_file(wrong + body[9:] + bytes(8)))
 

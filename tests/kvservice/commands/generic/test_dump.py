@@ -148,7 +148,9 @@ def test_restore_command_accepts_or_cleanly_rejects_any_payload(body: bytes) -> 
     assert reply == Status(b"OK") or (isinstance(reply, ErrorReply) and reply.text.endswith(BAD_FORMAT.encode()))
 
 
-@pytest.mark.parametrize(("level", "newer"), [(2, []), (3, [12, 13, 14, 80])])
+@pytest.mark.parametrize(
+    ("level", "newer"), [(2, []), (3, [12, 13, 14, 80]), (7, [12, 13, 14, 80]), (8, [*range(100)])]
+)
 def test_restore_command_accepts_rdb_versions_newer_than_redis_7_2_once_all_nodes_are_upgraded(
     level: int, newer: list[int]
 ) -> None:
