@@ -1,7 +1,7 @@
 // Package redan is the client of the key-value service Redan.
 //
 // It finds the leader, and retries what is safe: reads, requests that were not applied, and writes with an unknown
-// outcome, because each write carries a request id and is applied only once.
+// outcome, because each write carries a request id and is applied at most once.
 package redan
 
 import (
@@ -252,6 +252,12 @@ func (c *Client) newID() string {
 
 type answer interface{ GetHeader() *kvv1.ResponseHeader }
 
+// identified is a request that can have a request id.
+type identified interface {
+	proto.Message
+	GetRequestId() string
+}
+
 // method is a method of the service, such as kvv1.KVServiceClient.HashGet.
 type method[Q any, R answer] func(kvv1.KVServiceClient, context.Context, Q, ...grpc.CallOption) (R, error)
 
@@ -295,10 +301,20 @@ func await[Q any, R answer](
 func invokeWithin[Q any, R answer](
 	ctx context.Context, c *Client, attempts *attempts, runsOnce bool, call method[Q, R], request Q,
 ) (R, error) {
+	withID, hasID := any(request).(identified)
+	hasID = hasID && withID.GetRequestId() != ""
+	var sent time.Time // when the first attempt of unknown outcome began
 	for {
+		isRepeat := hasID && attempts.unknown != nil
 		address := c.find(ctx, attempts)
-		connection, failure := c.connect(ctx, address, attempts.mayWait, attempts.probe(time.Now()))
+		connection, failure := c.connectToWrite(ctx, address, attempts.mayWait, isRepeat, attempts.probe(time.Now()))
 		if failure == nil {
+			if isRepeat {
+				message, age := withID.ProtoReflect(), ageSince(sent).ProtoReflect()
+				message.Set(message.Descriptor().Fields().ByName("request_age"), protoreflect.ValueOfMessage(age))
+			} else {
+				sent = time.Now()
+			}
 			limited, cancel := context.WithTimeout(c.authorized(ctx), attempts.limit(time.Now()))
 			response, err := call(kvv1.NewKVServiceClient(connection), limited, request)
 			cancel()
@@ -310,7 +326,8 @@ func invokeWithin[Q any, R answer](
 				return response, nil
 			}
 		}
-		if err := c.pause(ctx, attempts, address, failure, runsOnce); err != nil {
+		mayRepeat := runsOnce && (!hasID || isCoveredByID(failure))
+		if err := c.pause(ctx, attempts, address, failure, mayRepeat); err != nil {
 			var none R
 			return none, err
 		}
@@ -324,9 +341,7 @@ func (c *Client) pause(ctx context.Context, attempts *attempts, address string, 
 		failure.cause, told.cause = context.Cause(ctx), context.Cause(ctx)
 		return told
 	}
-	if address != "" && isNodeAtFault(failure) {
-		c.routes.failed(address, time.Now())
-	}
+	c.avoidIfAtFault(address, failure)
 	pause, again := attempts.pauseAfter(failure, time.Now(), runsOnce)
 	if !again {
 		return told
@@ -339,6 +354,12 @@ func (c *Client) pause(ctx context.Context, attempts *attempts, address string, 
 	case <-ctx.Done():
 		failure.cause, told.cause = context.Cause(ctx), context.Cause(ctx)
 		return told
+	}
+}
+
+func (c *Client) avoidIfAtFault(address string, failure *Error) {
+	if address != "" && isNodeAtFault(failure) {
+		c.routes.failed(address, time.Now())
 	}
 }
 
@@ -396,6 +417,23 @@ func (c *Client) connect(ctx context.Context, address string, mayWait bool, limi
 	return connection, nil
 }
 
+// connectToWrite is like connect. isRepeat means that the call has a write that may have been applied. It then fails
+// unless the cluster heeds request_age: any other may have forgotten the id, and would apply the write again.
+func (c *Client) connectToWrite(
+	ctx context.Context, address string, mayWait, isRepeat bool, limit time.Duration,
+) (*connection, *Error) {
+	if isRepeat && !c.routes.heedsRequestAge() {
+		if _, failure := c.statusAt(ctx, address, limit); failure != nil { // the level may have risen
+			return nil, ofRead(failure)
+		}
+		if !c.routes.heedsRequestAge() {
+			text := "below feature level 8, the cluster could apply the write twice"
+			return nil, &Error{Code: codes.FailedPrecondition, Message: text, outcome: ErrRejected}
+		}
+	}
+	return c.connect(ctx, address, mayWait, limit)
+}
+
 func (c *Client) statusAt(ctx context.Context, address string, limit time.Duration) (*clusterv1.StatusResponse, *Error) {
 	connection, failure := c.connections.checkout(address, false)
 	if failure != nil {
@@ -411,7 +449,7 @@ func (c *Client) askStatus(
 ) (*clusterv1.StatusResponse, *Error) {
 	limited, cancel := context.WithTimeout(c.authorized(ctx), limit)
 	defer cancel()
-	status, err := clusterv1.NewClusterServiceClient(connection).Status(limited, &clusterv1.StatusRequest{})
+	status, err := clusterv1.NewClusterServiceClient(connection.ClientConn).Status(limited, &clusterv1.StatusRequest{})
 	if err != nil {
 		failure := errorOfCall(err)
 		if connection.isGiven {
@@ -421,12 +459,14 @@ func (c *Client) askStatus(
 		return nil, &Error{Code: codes.Unavailable, Message: text, outcome: ErrNotApplied}
 	}
 	clusterID := status.GetClusterId()
-	connection.clusterID.Store(&clusterID)
 	if connection.isGiven {
 		c.routes.adopt(clusterID)
 	} else if !c.routes.isOwn(clusterID) {
+		connection.isMisrouted.Store(true)
 		return nil, otherCluster(connection.address, clusterID, ErrNotApplied)
 	}
+	connection.clusterID.Store(&clusterID)
+	c.routes.learnedLevel(status.GetHeader())
 	return status, nil
 }
 

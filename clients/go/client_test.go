@@ -33,6 +33,9 @@ type node struct {
 
 	mutex    sync.Mutex
 	ids      []string // request ids of the writes that came
+	aged     []bool   // whether each Increment or message of a pipeline had a request_age
+	ordered  []bool   // of each message of a pipeline
+	named    []string // the cluster ids that calls of KVService have named
 	calls    int
 	token    string
 	failures []error // the answers to the first calls
@@ -47,7 +50,8 @@ type node struct {
 	statusFailure error
 	statusCalls   atomic.Int32
 	shardIDs      []string
-	clusterID     string       // in the header of Increment
+	clusterID     string // in the header of Increment
+	level         atomic.Uint32
 	received      atomic.Int32 // calls of KVService
 	held          atomic.Int32 // how many more of them are never answered
 }
@@ -69,10 +73,12 @@ func (n *node) next(ctx context.Context, id string) error {
 }
 
 func (n *node) Increment(ctx context.Context, request *kvv1.IncrementRequest) (*kvv1.IncrementResponse, error) {
+	n.aged = append(n.aged, request.GetRequestAge().AsDuration() > 0)
 	if err := n.next(ctx, request.GetRequestId()); err != nil {
 		return nil, err
 	}
-	return &kvv1.IncrementResponse{Header: &kvv1.ResponseHeader{Term: n.term, ClusterId: n.clusterID}, Value: 7}, nil
+	header := &kvv1.ResponseHeader{Term: n.term, ClusterId: n.clusterID, FeatureLevel: n.level.Load()}
+	return &kvv1.IncrementResponse{Header: header, Value: 7}, nil
 }
 
 func (n *node) Get(ctx context.Context, _ *kvv1.GetRequest) (*kvv1.GetResponse, error) {
@@ -91,7 +97,9 @@ func (n *node) Execute(ctx context.Context, request *kvv1.ExecuteRequest) (*kvv1
 
 func (n *node) Status(context.Context, *clusterv1.StatusRequest) (*clusterv1.StatusResponse, error) {
 	n.statusCalls.Add(1)
-	return n.status(), n.statusFailure
+	status := n.status()
+	status.Header = &kvv1.ResponseHeader{ClusterId: status.GetClusterId(), FeatureLevel: n.level.Load()}
+	return status, n.statusFailure
 }
 
 func (n *node) ListShards(context.Context, *shardv1.ListShardsRequest) (*shardv1.ListShardsResponse, error) {
@@ -107,6 +115,9 @@ func (n *node) arrived(ctx context.Context, method string) error {
 	if !strings.Contains(method, "KVService") {
 		return nil
 	}
+	n.mutex.Lock()
+	n.named = append(n.named, metadata.ValueFromIncomingContext(ctx, "redan-cluster-id")...)
+	n.mutex.Unlock()
 	isHeld := n.held.Add(-1) >= 0
 	n.received.Add(1)
 	if isHeld {
@@ -128,6 +139,7 @@ func (n *node) Pipeline(stream grpc.BidiStreamingServer[kvv1.PipelineRequest, kv
 		}
 		n.mutex.Lock()
 		n.batches = append(n.batches, keys)
+		n.aged, n.ordered = append(n.aged, request.GetRequestAge().AsDuration() > 0), append(n.ordered, request.GetOrdered())
 		n.calls++
 		var failure error
 		if len(n.failures) > 0 {
@@ -166,6 +178,7 @@ func serveAt(t *testing.T, address string) *node {
 		t.Fatal(err)
 	}
 	one := &node{address: listener.Addr().String()}
+	one.level.Store(8)
 	one.status = func() *clusterv1.StatusResponse { return leading(one, one) }
 	unary := func(ctx context.Context, request any, call *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 		if err := one.arrived(ctx, call.FullMethod); err != nil {
@@ -309,6 +322,7 @@ func TestPermanentErrorIsNotRetried(t *testing.T) {
 		"wrong password":   {wrongToken, redan.ErrUnauthenticated},
 		"out of memory":    {outOfMemory, redan.ErrNotApplied},
 		"reply not kept":   {refusal(codes.ResourceExhausted, "REPLY_NOT_KEPT", "unknown"), redan.ErrOutcomeUnknown},
+		"id forgotten":     {refusal(codes.FailedPrecondition, "REQUEST_ID_EXPIRED", "unknown"), redan.ErrOutcomeUnknown},
 		"no such call":     {status.Error(codes.Unimplemented, ""), redan.ErrRejected},
 		"message too long": {status.Error(codes.ResourceExhausted, ""), redan.ErrOutcomeUnknown},
 	} {
@@ -473,31 +487,6 @@ func commandError(reason string, outcome kvv1.Outcome) *kvv1.Value {
 	return &kvv1.Value{Kind: &kvv1.Value_Error{Error: &kvv1.CommandError{Reason: reason, Outcome: outcome}}}
 }
 
-func TestPipelineRetriesOnlyCommandsWithTransientErrors(t *testing.T) {
-	one := serve(t)
-	ok := &kvv1.Value{Kind: &kvv1.Value_Status{Status: "OK"}}
-	one.values = [][]*kvv1.Value{{
-		ok,
-		commandError("NO_LEADER", kvv1.Outcome_OUTCOME_NOT_APPLIED),
-		commandError("WRONG_TYPE", kvv1.Outcome_OUTCOME_REJECTED),
-		commandError("LEADERSHIP_LOST", kvv1.Outcome_OUTCOME_UNKNOWN),
-	}}
-	pipeline := clientOf(t, []string{one.address}).Pipeline()
-	for _, key := range []string{"a", "b", "c", "d"} {
-		pipeline.Set(key, nil)
-	}
-	results, err := pipeline.Execute(t.Context())
-	if !errors.Is(err, redan.ErrRejected) || !errors.Is(results[2].Err, redan.ErrRejected) {
-		t.Fatal(err, results)
-	}
-	if results[0].Value != "OK" || results[1].Value != "OK" || results[3].Value != "OK" {
-		t.Fatal(results)
-	}
-	if !slices.Equal(one.batches[1], []string{"b", "d"}) || one.ids[1] != one.ids[4] || one.ids[3] != one.ids[5] {
-		t.Fatal(one.batches, one.ids)
-	}
-}
-
 func TestPipelineResendsUnansweredCommandsInOrder(t *testing.T) {
 	one := serve(t)
 	one.failures = []error{nil, connection}
@@ -567,28 +556,6 @@ func TestOutcomeOfALostBatchStaysUnknownIfTheRetryIsRejected(t *testing.T) {
 	}
 	if one.calls != 2 {
 		t.Fatal(one.calls)
-	}
-}
-
-func TestUnsentCommandsFailWithTheErrorThatEndedThePipeline(t *testing.T) {
-	one := serve(t)
-	pipeline := clientOf(t, []string{one.address}).Pipeline()
-	const count = 10_000 // what one stream carries
-	for range count {
-		pipeline.Increment("n", 1)
-	}
-	for range count / 500 { // messages
-		lost := commandError("LEADERSHIP_LOST", kvv1.Outcome_OUTCOME_UNKNOWN)
-		one.values = append(one.values, slices.Repeat([]*kvv1.Value{lost}, 500))
-	}
-	results, err := pipeline.Command("CONFIG", "RESETSTAT").Execute(t.Context()) // never sent, and not repeatable
-	if len(results) != count+1 || !errors.Is(err, redan.ErrOutcomeUnknown) || one.calls != count/500 {
-		t.Fatal(len(results), err, one.calls)
-	}
-	for at, result := range results {
-		if !errors.Is(result.Err, redan.ErrOutcomeUnknown) {
-			t.Fatal(at, result)
-		}
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
@@ -30,8 +31,9 @@ const (
 	waitingCallsMax = 500
 )
 
-// connection is one connection to a node. At an address that the caller did not give, it connects only once, because
-// gRPC would reconnect to whatever is at the address then.
+// connection is one connection to a node. At an address that the caller did not give, each call names its cluster,
+// and a node of another cluster refuses it. A node of 0.6.0 does not, so such a connection also connects only once: gRPC
+// would reconnect to whatever is at the address then.
 type connection struct {
 	*grpc.ClientConn
 	address string
@@ -40,11 +42,30 @@ type connection struct {
 	calls        atomic.Int32
 	hasConnected atomic.Bool
 	isMisrouted  atomic.Bool            // another cluster has answered on it
-	clusterID    atomic.Pointer[string] // what Status returned on it
+	clusterID    atomic.Pointer[string] // of the client's own cluster, once Status has returned it
 }
 
 // release makes room for another call.
 func (c *connection) release() { c.calls.Add(-1) }
+
+// Invoke makes a unary call that names its cluster.
+func (c *connection) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
+	return c.ClientConn.Invoke(c.withClusterID(ctx), method, request, response, options...)
+}
+
+// NewStream begins a stream that names its cluster.
+func (c *connection) NewStream(
+	ctx context.Context, kind *grpc.StreamDesc, method string, options ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	return c.ClientConn.NewStream(c.withClusterID(ctx), kind, method, options...)
+}
+
+func (c *connection) withClusterID(ctx context.Context) context.Context {
+	if c.isGiven {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, "redan-cluster-id", *c.clusterID.Load())
+}
 
 // check fails if another cluster has answered, as when a proxy has changed its target.
 func (c *connection) check(header *kvv1.ResponseHeader) *Error {
@@ -57,7 +78,8 @@ func (c *connection) check(header *kvv1.ResponseHeader) *Error {
 }
 
 func otherCluster(address, clusterID string, outcome error) *Error {
-	return &Error{Code: codes.Unavailable, Message: address + " leads to another cluster, " + clusterID, outcome: outcome}
+	text := address + " leads to another cluster, " + clusterID
+	return &Error{Code: codes.Unavailable, Reason: "WRONG_CLUSTER", Message: text, outcome: outcome}
 }
 
 // isSpent reports whether a new connection has to take its place.

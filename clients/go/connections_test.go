@@ -132,8 +132,28 @@ func TestResponseOfAnotherClusterOnACheckedConnectionIsRejected(t *testing.T) {
 	proxy := serve(t)
 	proxy.clusterID = "theirs"
 	one := serve(t).of("ours", proxy)
-	_, err := clientOf(t, []string{one.address}, redan.WithoutRequestIDs()).Increment(t.Context(), "n", 1)
-	same(t, errors.Is(err, redan.ErrOutcomeUnknown), true)
+	_, err := clientOf(t, []string{one.address}).Increment(t.Context(), "n", 1)
+	same(t, []any{errors.Is(err, redan.ErrOutcomeUnknown), one.calls, proxy.calls}, []any{true, 0, 1})
+}
+
+func TestEachCallToADiscoveredAddressNamesItsCluster(t *testing.T) {
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			leader := serve(t)
+			one := serve(t).of("ours", leader.of("ours", leader))
+			call(t.Context(), clientOf(t, []string{one.address}))
+			same(t, leader.named, []string{"ours"})
+		})
+	}
+}
+
+func TestCallThatAnotherClusterRefusesGoesToAGivenAddress(t *testing.T) {
+	proxy := serve(t)
+	proxy.failures = []error{refusal(codes.FailedPrecondition, "WRONG_CLUSTER", "not_applied")}
+	one := serve(t).of("ours", proxy)
+	_, err := clientOf(t, []string{one.address}).Increment(t.Context(), "n", 1)
+	check(t, err)
+	same(t, []int{one.calls, proxy.calls, len(one.named)}, []int{1, 1, 0})
 }
 
 func TestWaitingCallsHoldUpNeitherShortCallsNorEachOther(t *testing.T) {

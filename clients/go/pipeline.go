@@ -1,12 +1,15 @@
 package redan
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/redan-kv/redan/clients/go/kvv1"
@@ -21,7 +24,7 @@ const (
 )
 
 // Pipeline collects commands that are sent together, which is by far the fastest way to send many. It is not atomic.
-// Its commands run in order, except that a retried command may run after the commands that follow it.
+// Its commands run in order, also if some are retried. If a retry would break that order, the pipeline fails instead.
 type Pipeline struct {
 	client *Client
 	queued []queued
@@ -30,7 +33,6 @@ type Pipeline struct {
 
 type queued struct {
 	command   *kvv1.Command
-	runsOnce  bool
 	onlyReads bool
 }
 
@@ -109,7 +111,7 @@ func (p *Pipeline) Command(args ...any) *Pipeline {
 		return p
 	}
 	one := queued{command: &kvv1.Command{Args: words}, onlyReads: onlyReads(words[0])}
-	if one.runsOnce = p.client.options.requestIDs && isDataCommand(words[0]); one.runsOnce {
+	if !one.onlyReads && isDataCommand(words[0]) {
 		one.command.RequestId = p.client.newID()
 	}
 	p.queued = append(p.queued, one)
@@ -124,25 +126,26 @@ func (p *Pipeline) Execute(ctx context.Context) ([]Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	sending := &batches{
-		queued: all, results: make([]Result, len(all)), waiting: make([]int, len(all)), unknown: map[int]*Error{},
-	}
-	for position := range all {
-		sending.waiting[position] = position
-	}
+	sending := &batches{queued: all, results: make([]Result, len(all)), unknown: map[int]*Error{}}
 	c := p.client
 	attempts := newAttempts(&c.options, time.Now())
-	for len(sending.waiting) > 0 {
-		before := len(sending.waiting)
+	for sending.next < len(all) {
+		before := sending.next
 		address := c.find(ctx, attempts)
 		failure := c.send(ctx, address, sending, attempts)
-		if len(sending.waiting) < before {
+		if sending.next > before {
 			attempts = newAttempts(&c.options, time.Now()) // the time limit is one for going on
 		}
-		if failure != nil && c.pause(ctx, attempts, address, failure, sending.runsOnce()) != nil {
-			sending.gaveUp(failure)
-			break
+		if failure == nil {
+			continue
 		}
+		if !sending.mayResend() {
+			c.avoidIfAtFault(address, failure)
+		} else if c.pause(ctx, attempts, address, failure, true) == nil {
+			continue
+		}
+		sending.gaveUp(failure)
+		break
 	}
 	var first error
 	for position, result := range sending.results {
@@ -156,94 +159,110 @@ func (p *Pipeline) Execute(ctx context.Context) ([]Result, error) {
 	return sending.results, first
 }
 
-// batches are commands on their way.
+// batches are commands on their way. To keep their order, only the whole rest is ever sent again.
 type batches struct {
 	queued  []queued
 	results []Result
-	// waiting are the positions of the commands to send, in order.
-	waiting []int
-	// unknown is the last unknown outcome of each command that had one.
+	// next is the position of the first command whose result is not final.
+	next int
+	// sentUpTo is the position of the first command that was never sent.
+	sentUpTo int
+	// isOvertaken means that a write after next has run, as in another shard or on a node of 0.6.0.
+	isOvertaken bool
+	// unknown is the last unknown outcome of each write that had one, until its result is final.
 	unknown map[int]*Error
+	// sent is no later than when any of those writes was first sent.
+	sent time.Time
 }
 
-// runsOnce reports whether all that has no result may be sent again.
-func (b *batches) runsOnce() bool {
-	for _, position := range b.waiting {
-		if !b.queued[position].runsOnce {
+// mayResend reports whether the rest would run in order, and each of its writes once.
+func (b *batches) mayResend() bool {
+	for position, unknown := range b.unknown {
+		if b.queued[position].command.GetRequestId() == "" || !isCoveredByID(unknown) {
 			return false
 		}
 	}
-	return true
+	return !b.isOvertaken
 }
 
-// messages returns the positions of the commands of each message of the next stream.
-func (b *batches) messages() [][]int {
-	var messages [][]int
-	begin, size := 0, 0
-	for at, position := range b.waiting {
-		length := proto.Size(b.queued[position].command)
-		if at > begin && (at-begin >= commandsPerMessage || size+length > bytesPerMessage) {
-			messages, begin, size = append(messages, b.waiting[begin:at]), at, 0
+// messages returns the commands of each message of the next stream.
+func (b *batches) messages() [][]*kvv1.Command {
+	var messages [][]*kvv1.Command
+	var commands []*kvv1.Command
+	size := 0
+	end := len(b.queued)
+	if len(b.unknown) > 0 {
+		end = b.sentUpTo // the stream has an age, for which new writes could be refused
+	}
+	for _, one := range b.queued[b.next:end] {
+		length := proto.Size(one.command)
+		if len(commands) > 0 && (len(commands) >= commandsPerMessage || size+length > bytesPerMessage) {
+			messages, commands, size = append(messages, commands), nil, 0
 			if len(messages) == messagesPerStream {
 				return messages
 			}
 		}
-		size += length
+		commands, size = append(commands, one.command), size+length
 	}
-	return append(messages, b.waiting[begin:])
+	return append(messages, commands)
 }
 
-// answered takes the results of one message; it returns the positions to send again, and why.
-func (b *batches) answered(positions []int, response *kvv1.PipelineResponse) (again []int, why *Error) {
-	for at, position := range positions {
-		value := valueOf(response.GetValues()[at])
-		failed, is := value.(*Error)
-		if !is {
-			b.results[position] = Result{Value: value}
-			continue
-		}
-		b.failed(position, failed)
-		if isSafe(failed, b.queued[position].runsOnce) {
-			again, why = append(again, position), failed
-		}
+// answered takes the result of one command; it returns the command's error if a retry may fix it.
+func (b *batches) answered(position int, value any) *Error {
+	failure, hasFailed := value.(*Error)
+	if !hasFailed {
+		b.results[position] = Result{Value: value}
+	} else if b.failed(position, failure); mayPass(failure) {
+		return failure
 	}
-	return again, why
+	mayHaveWritten := !b.queued[position].onlyReads && !(hasFailed && failure.outcome == ErrNotApplied)
+	if position == b.next {
+		delete(b.unknown, position)
+		b.next++
+	} else if mayHaveWritten {
+		b.isOvertaken = true
+	}
+	return nil
 }
 
-// send sends a part of what waits over one stream; it returns why some of it has to be sent again, nil if nothing has.
+// send sends a part of the rest over one stream; it returns why some of it has to be sent again, nil if nothing has.
 func (c *Client) send(ctx context.Context, address string, b *batches, attempts *attempts) *Error {
-	connection, failure := c.connect(ctx, address, true, attempts.probe(time.Now()))
+	isRepeat := len(b.unknown) > 0
+	connection, failure := c.connectToWrite(ctx, address, true, isRepeat, attempts.probe(time.Now()))
 	if failure != nil {
 		return failure // nothing was sent
 	}
 	defer connection.release()
 	limited, cancel := context.WithTimeout(c.authorized(ctx), attempts.limit(time.Now()))
 	defer cancel()
-	messages := b.messages()
+	if !isRepeat {
+		b.sent = time.Now()
+	}
+	messages, position := b.messages(), b.next
+	b.sentUpTo = max(b.sentUpTo, position+len(slices.Concat(messages...)))
 	stream, err := kvv1.NewKVServiceClient(connection).Pipeline(limited)
 	if err != nil {
-		return b.broke(errorOfCall(err), messages)
+		return b.broke(errorOfCall(err), position, messages)
 	}
-	go func() {
-		for id, positions := range messages {
+	go func(sent time.Time) {
+		for id, commands := range messages {
 			request := &kvv1.PipelineRequest{
 				BatchId: uint64(id), Database: c.options.database, ReadMode: c.options.readMode, //nolint:gosec // below 20
+				Commands: commands, Ordered: true,
 			}
-			for _, position := range positions {
-				request.Commands = append(request.Commands, b.queued[position].command)
+			if isRepeat {
+				request.RequestAge = ageSince(sent)
 			}
 			if stream.Send(request) != nil {
 				return // Recv tells why
 			}
 		}
 		_ = stream.CloseSend()
-	}()
-	var again []int
+	}(b.sent)
 	var why *Error
-	sent := 0
-	for at, positions := range messages {
+	for at, commands := range messages {
 		response, err := stream.Recv()
-		if err == nil && len(response.GetValues()) != len(positions) {
+		if err == nil && len(response.GetValues()) != len(commands) {
 			err = io.ErrUnexpectedEOF
 		}
 		failure := connection.check(response.GetHeader())
@@ -251,43 +270,46 @@ func (c *Client) send(ctx context.Context, address string, b *batches, attempts 
 			failure = errorOfCall(err)
 		}
 		if failure != nil {
-			b.waiting = append(again, b.waiting[sent:]...)
-			return b.broke(failure, messages[at:])
+			return b.broke(failure, position, messages[at:])
 		}
-		repeated, reason := b.answered(positions, response)
-		again = append(again, repeated...)
-		if reason != nil {
-			why = reason
+		c.routes.answered(response.GetHeader())
+		for _, value := range response.GetValues() {
+			why = cmp.Or(why, b.answered(position, valueOf(value)))
+			position++
 		}
-		sent += len(positions)
 	}
-	b.waiting = append(again, b.waiting[sent:]...)
 	return why
 }
 
 // failed notes what a command that was sent failed with.
 func (b *batches) failed(position int, why *Error) {
 	b.results[position] = Result{Err: afterUnknown(b.unknown[position], why)}
-	if why.outcome == ErrOutcomeUnknown {
+	if why.outcome == ErrOutcomeUnknown && !b.queued[position].onlyReads {
 		b.unknown[position] = why
 	}
 }
 
-// broke notes that a stream ended before these messages were answered.
-func (b *batches) broke(failure *Error, messages [][]int) *Error {
-	for _, positions := range messages {
-		for _, position := range positions {
-			b.failed(position, failure)
-		}
+// broke notes that a stream ended before these messages were answered, whose commands begin at position.
+func (b *batches) broke(failure *Error, position int, messages [][]*kvv1.Command) *Error {
+	for at := range slices.Concat(messages...) {
+		b.failed(position+at, failure)
 	}
 	return failure
 }
 
-// gaveUp fails each command that was never sent with why.
+// gaveUp completes the results of the rest.
 func (b *batches) gaveUp(why *Error) {
-	for _, position := range b.waiting {
-		if b.results[position].Err == nil {
-			b.results[position] = Result{Err: why}
+	if b.next < b.sentUpTo {
+		text := "an earlier command of the pipeline failed"
+		why = &Error{Code: codes.Aborted, Reason: "EARLIER_COMMAND_FAILED", Message: text, outcome: ErrNotApplied}
+	}
+	for position := b.next; position < len(b.results); position++ {
+		failure, hasFailed := b.results[position].Err.(*Error) //nolint:errorlint // it is made here
+		if position >= b.sentUpTo {
+			b.results[position].Err = why
+		} else if b.isOvertaken && hasFailed && mayPass(failure) {
+			text := failure.Message + "; it was not retried, because a later write has run"
+			b.results[position].Err = &Error{Code: codes.Aborted, Reason: "OUT_OF_ORDER", Message: text, outcome: ErrOutcomeUnknown}
 		}
 	}
 }

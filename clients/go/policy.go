@@ -6,7 +6,20 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
 )
+
+// levelOfRequestAge is the first feature level at which a cluster refuses a retry whose id it may have forgotten.
+const levelOfRequestAge = 8
+
+// ageSince returns the request_age of a retry, given when the first attempt of unknown outcome began.
+func ageSince(sent time.Time) *durationpb.Duration {
+	return durationpb.New(time.Since(sent).Truncate(time.Millisecond) + time.Millisecond)
+}
+
+// isCoveredByID reports whether a request id keeps a retry from applying a write again. It does not if the write may
+// have been applied in another cluster.
+func isCoveredByID(unknown *Error) bool { return unknown.Reason != "WRONG_CLUSTER" }
 
 // mayPass reports whether the same request may succeed a little later.
 func mayPass(err *Error) bool {
@@ -16,6 +29,8 @@ func mayPass(err *Error) bool {
 	case "REPLY_NOT_KEPT": // the write was done, and its long reply is gone
 		return false
 	case "SCRIPT_FAILED_AFTER_WRITES": // a repetition gets the same error
+		return false
+	case "REQUEST_ID_EXPIRED", "OUT_OF_ORDER": // a repetition comes too late
 		return false
 	}
 	switch err.outcome {
@@ -57,7 +72,7 @@ func afterUnknown(unknown, err *Error) *Error {
 	return &Error{
 		Code:     unknown.Code,
 		Reason:   unknown.Reason,
-		Message:  fmt.Sprintf("%s; it was repeated, and failed: %s: %s", unknown.Message, said, err.Message),
+		Message:  fmt.Sprintf("%s; its retry failed: %s: %s", unknown.Message, said, err.Message),
 		Metadata: unknown.Metadata,
 		outcome:  ErrOutcomeUnknown,
 		cause:    err.cause,
@@ -65,9 +80,9 @@ func afterUnknown(unknown, err *Error) *Error {
 }
 
 // ofRead returns the error to report for a request that only reads and failed: a read is never applied, whatever the
-// outcome of the call.
+// outcome of the call. OUT_OF_ORDER stays unknown, because it is about the writes of the pipeline.
 func ofRead(err *Error) *Error {
-	if err.outcome != ErrOutcomeUnknown {
+	if err.outcome != ErrOutcomeUnknown || err.Reason == "OUT_OF_ORDER" {
 		return err
 	}
 	told := *err
@@ -78,7 +93,8 @@ func ofRead(err *Error) *Error {
 // isNodeAtFault reports whether another node should be asked next.
 func isNodeAtFault(err *Error) bool {
 	switch err.Reason {
-	case "NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER", "REMOVED", "DIVERGED", "SHARD_UNREACHABLE":
+	case "NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER", "REMOVED", "DIVERGED", "SHARD_UNREACHABLE",
+		"WRONG_CLUSTER":
 		return true
 	case "":
 		return lostCall(err.Code)

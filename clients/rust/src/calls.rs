@@ -73,6 +73,9 @@ pub trait Method: Clone + Send + Sync + Sized + 'static {
     fn request_id(&mut self) -> Option<&mut String> {
         None
     }
+
+    /// Sets the age of a retry, if the request has a request id.
+    fn set_request_age(&mut self, _age: prost_types::Duration) {}
 }
 
 /// A request that has a read mode.
@@ -105,6 +108,10 @@ macro_rules! methods {
     (id Identified) => {
         fn request_id(&mut self) -> Option<&mut String> {
             Some(&mut self.request_id)
+        }
+
+        fn set_request_age(&mut self, age: prost_types::Duration) {
+            self.request_age = Some(age);
         }
     };
     (id $kind:ident) => {};

@@ -20,11 +20,12 @@ use tonic::{
 use crate::{
     calls::{Call, Method},
     connections::{Connection, Connections},
-    error::{CONNECTION_ENDED, Error},
-    policy::{Attempts, Repetition, Settings, is_node_at_fault, random},
+    error::{CONNECTION_ENDED, Error, Failure},
+    policy::{Attempts, Repetition, Settings, age_since, is_covered_by_id, is_node_at_fault, of_read, random},
     routes::Routes,
     stubs::{
         cluster::{StatusRequest, StatusResponse, cluster_service_client::ClusterServiceClient},
+        kv::Outcome,
         shard::{ListShardsRequest, shard_service_client::ShardServiceClient},
     },
     transport::Transport,
@@ -232,21 +233,29 @@ impl Client {
         repetition: Repetition,
         waits: Duration,
     ) -> Result<Q::Response, Error> {
-        let mut runs_once = matches!(repetition, Repetition::Reads | Repetition::Harmless);
+        let is_idempotent = matches!(repetition, Repetition::Reads | Repetition::Harmless);
+        let mut has_id = false;
         if let (Repetition::Identified, Some(place)) = (repetition, request.request_id()) {
             *place = self.new_id();
-            runs_once = !place.is_empty();
+            has_id = !place.is_empty();
         }
         // The commands that may be done twice include all that block.
         let may_wait = !waits.is_zero() || repetition == Repetition::Doubles;
         let mut attempts = self.attempts(repetition == Repetition::Reads, waits);
+        let mut sent = Instant::now(); // when the first attempt of unknown outcome began
         loop {
             let address = self.find(&attempts).await;
             let attempt = async {
-                let connection = self.connection(&address, may_wait, self.probe(&attempts)).await?;
+                let is_repeat = has_id && attempts.had_unknown();
+                let connection = self.connection_to_write(&address, may_wait, is_repeat, self.probe(&attempts)).await?;
+                if is_repeat {
+                    request.set_request_age(age_since(sent));
+                } else {
+                    sent = Instant::now();
+                }
                 let limit = attempts.limit();
-                let sent = Q::send(connection.kv(), self.request(request.clone(), Some(limit)));
-                let response = within(&address, limit, sent).await?;
+                let call = Q::send(connection.kv(), self.request(&connection, request.clone(), Some(limit)));
+                let response = within(&address, limit, call).await?;
                 connection.check(Q::header(&response))?;
                 Ok(response)
             };
@@ -257,6 +266,7 @@ impl Client {
                 }
                 Err(error) => error,
             };
+            let runs_once = is_idempotent || (has_id && is_covered_by_id(&error));
             self.pause(&mut attempts, &address, error, runs_once).await?;
         }
     }
@@ -273,10 +283,14 @@ impl Client {
         error: Error,
         runs_once: bool,
     ) -> Result<(), Error> {
-        if is_node_at_fault(&error) {
+        self.avoid_if_at_fault(address, &error);
+        attempts.pause(error, runs_once).await
+    }
+
+    pub(crate) fn avoid_if_at_fault(&self, address: &str, error: &Error) {
+        if is_node_at_fault(error) {
             self.routes().failed(address, Instant::now());
         }
-        attempts.pause(error, runs_once).await
     }
 
     /// Returns the node to ask: the leader, if any reachable node knows it.
@@ -322,6 +336,25 @@ impl Client {
         Ok(connection)
     }
 
+    /// Like `connection`; `is_repeat` means that the call has a write that may have been applied. It then fails unless
+    /// the cluster heeds `request_age`: any other may have forgotten the id, and would apply the write again.
+    pub(crate) async fn connection_to_write(
+        &self,
+        address: &str,
+        may_wait: bool,
+        is_repeat: bool,
+        limit: Duration,
+    ) -> Result<Arc<Connection>, Error> {
+        if is_repeat && !self.routes().heeds_request_age() {
+            self.status_at(address, limit).await.map_err(of_read)?; // the level may have risen
+            if !self.routes().heeds_request_age() {
+                let text = "below feature level 8, the cluster could apply the write twice";
+                return Err(Error::new(Outcome::Rejected, Failure::new(Code::FailedPrecondition, text)));
+            }
+        }
+        self.connection(address, may_wait, limit).await
+    }
+
     async fn status_at(&self, address: &str, limit: Duration) -> Result<StatusResponse, Error> {
         let connection = self.shared.connections.checkout(address, false)?;
         self.ask_status(&connection, limit).await
@@ -331,18 +364,19 @@ impl Client {
     pub(crate) async fn ask_status(&self, connection: &Connection, limit: Duration) -> Result<StatusResponse, Error> {
         let address = &connection.address;
         let mut stub = ClusterServiceClient::new(connection.channel.clone());
-        let status = match within(address, limit, stub.status(self.request(StatusRequest {}, Some(limit)))).await {
+        let status = match within(address, limit, stub.status(self.authorized(StatusRequest {}, Some(limit)))).await {
             Err(error) if !connection.is_given && error.reason() != CONNECTION_ENDED => {
                 return Err(Error::unsent(format!("{address} did not name its cluster: {error}")));
             }
             answered => answered?,
         };
-        *connection.cluster_id() = Some(status.cluster_id.clone());
         if connection.is_given {
             self.routes().adopt(&status.cluster_id);
         } else if !self.routes().is_own(&status.cluster_id) {
-            return Err(Error::unsent(connection.of_other_cluster(&status.cluster_id)));
+            return Err(connection.reject_cluster(&status.cluster_id, Outcome::NotApplied));
         }
+        *connection.cluster_id() = Some(status.cluster_id.clone());
+        status.header.as_ref().inspect(|header| self.routes().learned_level(header));
         Ok(status)
     }
 
@@ -350,7 +384,7 @@ impl Client {
     pub(crate) async fn learn_shards(&self, address: &str, limit: Duration) {
         let Ok(connection) = self.connection(address, false, limit).await else { return };
         let mut stub = ShardServiceClient::new(connection.channel.clone());
-        let request = self.request(ListShardsRequest {}, Some(limit));
+        let request = self.request(&connection, ListShardsRequest {}, Some(limit));
         if let Ok(listed) = within(address, limit, stub.list_shards(request)).await {
             self.routes().learned_shards(listed.shards.into_iter().map(|shard| shard.cluster_id).collect());
         }
@@ -364,8 +398,19 @@ impl Client {
         }
     }
 
+    /// Returns a request for any call but Status. At an address that the caller did not give, it names its cluster.
+    pub(crate) fn request<M>(&self, connection: &Connection, message: M, limit: Option<Duration>) -> Request<M> {
+        let mut request = self.authorized(message, limit);
+        if !connection.is_given
+            && let Some(id) = connection.cluster_id().as_deref().and_then(|id| id.parse().ok())
+        {
+            request.metadata_mut().insert("redan-cluster-id", id);
+        }
+        request
+    }
+
     /// Returns a request with what proves who asks, and with its time limit, if it has one: the server heeds it too.
-    pub(crate) fn request<M>(&self, message: M, limit: Option<Duration>) -> Request<M> {
+    fn authorized<M>(&self, message: M, limit: Option<Duration>) -> Request<M> {
         let mut request = Request::new(message);
         if let Some(limit) = limit {
             request.set_timeout(limit);

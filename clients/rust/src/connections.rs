@@ -3,8 +3,9 @@
 //! Short calls share one connection to a node. Calls that may wait have others, as many as they need, because a call
 //! queues behind all others once its connection has no free stream.
 //!
-//! At an address that the caller did not give, a connection connects only once, because tonic would reconnect to
-//! whatever is at the address then.
+//! At an address that the caller did not give, each call names its cluster, and a node of another cluster refuses it. A
+//! node of 0.6.0 does not, so such a connection also connects only once: tonic would reconnect to whatever is at the
+//! address then.
 
 use std::{
     collections::HashMap,
@@ -26,8 +27,8 @@ use tonic::{
 };
 
 use crate::{
-    error::Error,
-    stubs::kv::{ResponseHeader, kv_service_client::KvServiceClient},
+    error::{Error, WRONG_CLUSTER},
+    stubs::kv::{Outcome, ResponseHeader, kv_service_client::KvServiceClient},
     transport::Transport,
 };
 
@@ -46,7 +47,7 @@ pub(crate) struct Connection {
     pub address: String,
     pub is_given: bool,
     pub channel: Channel,
-    /// What Status returned on it.
+    /// The id of the client's own cluster, once Status has returned it.
     cluster_id: Mutex<Option<String>>,
     /// Whether a new connection has to take its place.
     is_spent: Arc<AtomicBool>,
@@ -70,13 +71,14 @@ impl Connection {
         if self.is_given || answered.is_empty() || self.cluster_id().as_deref() == Some(answered) {
             return Ok(());
         }
-        self.is_spent.store(true, Ordering::Relaxed);
-        Err(Error::lost(Code::Unavailable, self.of_other_cluster(answered)))
+        Err(self.reject_cluster(answered, Outcome::Unknown))
     }
 
-    /// Returns the text of the error for an answer of another cluster.
-    pub fn of_other_cluster(&self, answered: &str) -> String {
-        format!("{} leads to another cluster, {answered}", self.address)
+    /// Ends the use of a connection on which another cluster has answered, and returns the error of that call.
+    pub fn reject_cluster(&self, answered: &str, outcome: Outcome) -> Error {
+        self.is_spent.store(true, Ordering::Relaxed);
+        let text = format!("{} leads to another cluster, {answered}", self.address);
+        Error::with_reason(outcome, Code::Unavailable, WRONG_CLUSTER, text)
     }
 }
 

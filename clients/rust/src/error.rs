@@ -19,6 +19,8 @@ const NOT_GRPC: [&str; 2] = ["frame with invalid size", "HTTP/2 was not negotiat
 const WRONG_PORT: &str =
     "this is not the gRPC port of a node (7400 by default); it may be its Redis port or its admin port";
 pub(crate) const CONNECTION_ENDED: &str = "CONNECTION_ENDED";
+pub(crate) const OUT_OF_ORDER: &str = "OUT_OF_ORDER";
+pub(crate) const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
 
 /// Why a call or a command failed.
 #[derive(Clone, Debug, PartialEq)]
@@ -99,6 +101,11 @@ impl Error {
     /// Returns the error of a call that was not sent, because its node cannot be used.
     pub(crate) fn unsent(message: impl Into<String>) -> Self {
         Self::new(Outcome::NotApplied, Failure::new(Code::Unavailable, message))
+    }
+
+    /// Returns an error that this client finds, with a reason that nodes also give.
+    pub(crate) fn with_reason(outcome: Outcome, code: Code, reason: &str, message: impl Into<String>) -> Self {
+        Self::new(outcome, Failure { reason: reason.to_owned(), ..Failure::new(code, message) })
     }
 
     pub(crate) fn new(outcome: Outcome, failure: Failure) -> Self {

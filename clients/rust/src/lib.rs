@@ -1,7 +1,7 @@
 //! The client of the key-value service Redan.
 //!
 //! It finds the leader, and retries what is safe: reads, requests that were not applied, and writes with an unknown
-//! outcome, because each write carries a request id and is applied only once.
+//! outcome, because each write carries a request id and is applied at most once.
 //!
 //! Keys and values are bytes: `&str`, `String`, `&[u8]`, `Vec<u8>` and [`Bytes`] are all accepted, and results are
 //! [`Bytes`]. A method returns a [`Call`], whose options are set before `.await` sends it.

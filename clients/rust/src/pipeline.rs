@@ -1,26 +1,27 @@
 //! Commands that are sent together, and their results over several attempts.
 //!
-//! Each command that was answered has its result. What is sent again carries the same request id. A command that once
-//! had an unknown outcome is never reported as "not applied", even if a retry is refused.
+//! To keep their order, only the whole rest is ever sent again, with the same request ids. A write that once had an
+//! unknown outcome is never reported as "not applied", even if a retry is refused.
 
 use std::{
     collections::HashMap,
     future::{Future, IntoFuture},
+    ops::Range,
     pin::Pin,
     time::Duration,
 };
 
 use futures_util::stream;
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use crate::{
     client::Client,
     commands::{Command, Value},
-    error::Error,
-    policy::{Attempts, Repetition, after_unknown, is_safe, of_read},
-    stubs::kv::{self, PipelineRequest, PipelineResponse, ReadMode},
+    error::{Error, OUT_OF_ORDER},
+    policy::{Attempts, Repetition, after_unknown, age_since, is_covered_by_id, is_safe, of_read},
+    stubs::kv::{self, Outcome, PipelineRequest, PipelineResponse, ReadMode},
 };
 
 /// Where the server's own cost of a message no longer shows; it takes 10,000.
@@ -32,8 +33,8 @@ const MESSAGES_PER_STREAM: usize = 20;
 
 /// Commands that are sent together when this is awaited, which is by far the fastest way to send many.
 ///
-/// A pipeline is not atomic. Its commands run in order, except that a retried command may run after the commands that
-/// follow it.
+/// A pipeline is not atomic. Its commands run in order, also if some are retried. If a retry would break that order,
+/// the pipeline fails instead.
 #[must_use = "the commands are sent when this is awaited"]
 #[derive(Debug)]
 pub struct Pipeline {
@@ -46,13 +47,6 @@ pub struct Pipeline {
 struct Queued {
     command: kv::Command,
     repetition: Repetition,
-}
-
-impl Queued {
-    /// Returns whether running the command twice is the same as once.
-    fn runs_once(&self) -> bool {
-        self.repetition == Repetition::Reads || !self.command.request_id.is_empty()
-    }
 }
 
 impl Client {
@@ -111,16 +105,17 @@ impl Pipeline {
         let client = self.client;
         let mut batches = Batches::new(self.queued, client.database, self.read_mode);
         let mut attempts = client.attempts(false, Duration::ZERO);
-        while !batches.waiting.is_empty() {
-            let before = batches.waiting.len();
+        while batches.next < batches.queued.len() {
+            let before = batches.next;
             let address = client.find(&attempts).await;
             let failure = client.send(&address, &mut batches, &attempts).await;
-            if batches.waiting.len() < before {
+            if batches.next > before {
                 attempts = client.attempts(false, Duration::ZERO); // the time limit is one for going on
             }
             let Some(failure) = failure else { continue };
-            if client.pause(&mut attempts, &address, failure.clone(), batches.runs_once()).await.is_err() {
-                batches.gave_up(&failure);
+            client.avoid_if_at_fault(&address, &failure);
+            if !batches.may_resend() || attempts.pause(failure.clone(), true).await.is_err() {
+                batches.gave_up(failure);
                 break;
             }
         }
@@ -142,34 +137,41 @@ impl IntoFuture for Pipeline {
     type Output = Result<Vec<Value>, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Sends all commands and returns their replies in order, or the error of the first that failed: the others still
-    /// ran. [`results`](Pipeline::results) returns the outcome of each.
+    /// Sends all commands and returns their replies in order, or the error of the first that failed: others may have
+    /// run. [`results`](Pipeline::results) returns the outcome of each.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move { self.results().await.into_iter().collect() })
     }
 }
 
 impl Client {
-    /// Sends a part of what waits over one stream. Returns why some of it has to be sent again, if some has.
+    /// Sends a part of the rest over one stream. Returns why some of it has to be sent again, if some has.
     async fn send(&self, address: &str, batches: &mut Batches, attempts: &Attempts) -> Option<Error> {
-        let connection = match self.connection(address, true, self.probe(attempts)).await {
+        let is_repeat = !batches.unknown.is_empty();
+        let connection = match self.connection_to_write(address, true, is_repeat, self.probe(attempts)).await {
             Ok(connection) => connection,
             Err(unsent) => return Some(unsent),
         };
-        let limit = attempts.limit();
+        if !is_repeat {
+            batches.sent = Instant::now();
+        }
+        let (limit, sent) = (attempts.limit(), is_repeat.then_some(batches.sent));
         let messages = batches.messages();
-        let requests: Vec<_> = messages.iter().map(|positions| batches.request(positions)).collect();
+        batches.sent_up_to = messages.iter().map(|positions| positions.end).fold(batches.sent_up_to, usize::max);
+        let requests: Vec<_> = messages.iter().map(|positions| batches.request(positions.clone())).collect();
+        let requests =
+            requests.into_iter().map(move |request| PipelineRequest { request_age: sent.map(age_since), ..request });
         let mut answered = 0;
         let of_call = |status| Error::of_call(address, &status);
         let exchange = async {
-            let mut stub = connection.kv();
-            let mut responses =
-                stub.pipeline(self.request(stream::iter(requests), Some(limit))).await.map_err(of_call)?.into_inner();
+            let request = self.request(&connection, stream::iter(requests), Some(limit));
+            let mut responses = connection.kv().pipeline(request).await.map_err(of_call)?.into_inner();
             let mut why = None;
             for positions in &messages {
                 let response = responses.message().await.map_err(of_call)?.unwrap_or_default();
                 connection.check(response.header.as_ref())?;
-                why = batches.answered(positions, response)?.or(why);
+                response.header.as_ref().inspect(|header| self.routes().answered(header));
+                why = why.or(batches.answered(positions.clone(), response)?);
                 answered += 1;
             }
             Ok(why)
@@ -180,8 +182,8 @@ impl Client {
             Ok(Err(error)) => error,
             Err(_) => Error::lost(Code::DeadlineExceeded, format!("{address} did not answer in time")),
         };
-        for position in messages[answered..].iter().flatten() {
-            batches.failed(*position, failure.clone());
+        for position in messages.into_iter().skip(answered).flatten() {
+            batches.failed(position, failure.clone());
         }
         Some(failure)
     }
@@ -193,45 +195,56 @@ struct Batches {
     database: u32,
     read_mode: ReadMode,
     results: Vec<Option<Result<Value, Error>>>,
-    /// Positions of the commands to send, in order.
-    waiting: Vec<usize>,
-    /// The last unknown outcome of each command that had one.
+    /// The position of the first command whose result is not final.
+    next: usize,
+    /// The position of the first command that was never sent.
+    sent_up_to: usize,
+    /// Whether a write after `next` has run, as in another shard or on a node of 0.6.0.
+    is_overtaken: bool,
+    /// The last unknown outcome of each write that had one, until its result is final.
     unknown: HashMap<usize, Error>,
+    /// No later than when any of those writes was first sent.
+    sent: Instant,
 }
 
 impl Batches {
     fn new(queued: Vec<Queued>, database: u32, read_mode: ReadMode) -> Self {
-        let count = queued.len();
         Self {
+            results: vec![None; queued.len()],
             queued,
             database,
             read_mode,
-            results: vec![None; count],
-            waiting: (0..count).collect(),
+            next: 0,
+            sent_up_to: 0,
+            is_overtaken: false,
             unknown: HashMap::new(),
+            sent: Instant::now(),
         }
     }
 
-    /// Returns whether all that has no result may be sent again.
-    fn runs_once(&self) -> bool {
-        self.waiting.iter().all(|position| self.queued[*position].runs_once())
+    /// Returns whether the rest would run in order, and each of its writes once.
+    fn may_resend(&self) -> bool {
+        let has_id = |position: &usize| !self.queued[*position].command.request_id.is_empty();
+        !self.is_overtaken && self.unknown.iter().all(|(position, error)| has_id(position) && is_covered_by_id(error))
     }
 
     /// Returns the positions of the commands of each message of the next stream.
-    fn messages(&self) -> Vec<Vec<usize>> {
-        let mut messages: Vec<Vec<usize>> = Vec::new();
+    fn messages(&self) -> Vec<Range<usize>> {
+        let mut messages: Vec<Range<usize>> = Vec::new();
         let mut bytes = 0;
-        for position in &self.waiting {
-            let length = self.queued[*position].command.encoded_len();
+        // A stream with an age has no new writes, which could be refused for it.
+        let end = if self.unknown.is_empty() { self.queued.len() } else { self.sent_up_to };
+        for position in self.next..end {
+            let length = self.queued[position].command.encoded_len();
             let is_full = messages.len() == MESSAGES_PER_STREAM;
             match messages.last_mut() {
                 Some(last) if last.len() < COMMANDS_PER_MESSAGE && bytes + length <= BYTES_PER_MESSAGE => {
-                    last.push(*position);
+                    last.end += 1;
                     bytes += length;
                 }
                 _ if is_full => break,
                 _ => {
-                    messages.push(vec![*position]);
+                    messages.push(position..position + 1);
                     bytes = length;
                 }
             }
@@ -239,50 +252,67 @@ impl Batches {
         messages
     }
 
-    fn request(&self, positions: &[usize]) -> PipelineRequest {
-        let commands = positions.iter().map(|position| self.queued[*position].command.clone()).collect();
-        PipelineRequest { database: self.database, commands, read_mode: self.read_mode.into(), ..Default::default() }
+    fn request(&self, positions: Range<usize>) -> PipelineRequest {
+        let commands = self.queued[positions].iter().map(|queued| queued.command.clone()).collect();
+        let read_mode = self.read_mode.into();
+        PipelineRequest { database: self.database, commands, read_mode, ordered: true, ..Default::default() }
     }
 
     /// Takes the results of one message. Returns why some of it has to be sent again, if some has.
-    fn answered(&mut self, positions: &[usize], response: PipelineResponse) -> Result<Option<Error>, Error> {
+    fn answered(&mut self, positions: Range<usize>, response: PipelineResponse) -> Result<Option<Error>, Error> {
         if response.values.len() != positions.len() {
             let text = format!("{} results came for {} commands", response.values.len(), positions.len());
             return Err(Error::lost(Code::Unknown, text));
         }
-        let mut again = Vec::new();
         let mut why = None;
-        for (&position, value) in positions.iter().zip(response.values) {
-            match Value::result(value) {
+        for (position, value) in positions.zip(response.values) {
+            let result = Value::result(value);
+            let may_have_written =
+                self.queued[position].repetition != Repetition::Reads && !matches!(result, Err(Error::NotApplied(_)));
+            match result {
                 Ok(reply) => self.results[position] = Some(Ok(reply)),
                 Err(error) => {
                     self.failed(position, error.clone());
-                    if is_safe(&error, self.queued[position].runs_once()) {
-                        again.push(position);
-                        why = Some(error);
+                    if is_safe(&error, true) {
+                        why.get_or_insert(error);
+                        continue;
                     }
                 }
             }
+            if position == self.next {
+                self.unknown.remove(&position);
+                self.next += 1;
+            } else if may_have_written {
+                self.is_overtaken = true;
+            }
         }
-        // Both are in order, and so is what waits.
-        self.waiting.retain(|position| again.contains(position) || positions.binary_search(position).is_err());
         Ok(why)
     }
 
     /// Notes what a command that was sent failed with.
     fn failed(&mut self, position: usize, error: Error) {
-        let is_unknown = error.outcome() == kv::Outcome::Unknown;
         self.results[position] = Some(Err(after_unknown(self.unknown.get(&position), error.clone())));
-        if is_unknown {
+        if error.outcome() == Outcome::Unknown && self.queued[position].repetition != Repetition::Reads {
             self.unknown.insert(position, error);
         }
     }
 
-    /// Gives up, and fails each command that was never sent with `why`.
-    fn gave_up(&mut self, why: &Error) {
-        for position in &self.waiting {
-            self.results[*position].get_or_insert_with(|| Err(why.clone()));
+    /// Gives up after an error, and completes the results of the rest.
+    fn gave_up(&mut self, mut why: Error) {
+        for result in &mut self.results[self.next..self.sent_up_to] {
+            if let Some(Err(error)) = result
+                && self.is_overtaken
+                && is_safe(error, true)
+            {
+                let text = format!("{}; it was not retried, because a later write has run", error.failure().message);
+                *error = Error::with_reason(Outcome::Unknown, Code::Aborted, OUT_OF_ORDER, text);
+            }
         }
+        if self.next < self.sent_up_to {
+            let text = "an earlier command of the pipeline failed";
+            why = Error::with_reason(Outcome::NotApplied, Code::Aborted, "EARLIER_COMMAND_FAILED", text);
+        }
+        self.results[self.sent_up_to..].fill(Some(Err(why)));
     }
 
     fn into_results(self) -> Vec<Result<Value, Error>> {

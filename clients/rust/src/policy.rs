@@ -13,12 +13,13 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use crate::{
-    error::{Error, Failure},
+    error::{Error, Failure, OUT_OF_ORDER, WRONG_CLUSTER},
+    strings::duration,
     stubs::kv::Outcome,
 };
 
 /// Another node is asked next for these reasons.
-const NODE_AT_FAULT: [&str; 8] = [
+const NODE_AT_FAULT: [&str; 9] = [
     "NO_LEADER",
     "LOADING",
     "SHUTTING_DOWN",
@@ -27,9 +28,12 @@ const NODE_AT_FAULT: [&str; 8] = [
     "REMOVED",
     "DIVERGED",
     "SHARD_UNREACHABLE",
+    WRONG_CLUSTER,
 ];
-/// Errors that a retry cannot fix. With the last two the write was applied, and a retry gets the same error.
-const LASTING: [&str; 3] = ["OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES"];
+/// Errors that a retry cannot fix. With all but the first the write was or may have been applied, and a retry gets the
+/// same error.
+const LASTING: [&str; 5] =
+    ["OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES", "REQUEST_ID_EXPIRED", OUT_OF_ORDER];
 /// Errors from running the command. They are stored under the request id, so a retry that gets one shows that the first
 /// attempt got it too. Other errors can occur before the id is looked up, and say nothing about the first attempt.
 const FIRST_ANSWER: [&str; 5] = ["WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG"];
@@ -96,6 +100,17 @@ pub(crate) fn is_safe(error: &Error, runs_once: bool) -> bool {
     }
 }
 
+/// Returns whether a request id keeps a retry from applying a write again. It does not if the write may have been
+/// applied in another cluster.
+pub(crate) fn is_covered_by_id(unknown: &Error) -> bool {
+    unknown.reason() != WRONG_CLUSTER
+}
+
+/// Returns the `request_age` of a retry, given when the first attempt of unknown outcome began.
+pub(crate) fn age_since(sent: Instant) -> prost_types::Duration {
+    duration(Duration::from_millis(sent.elapsed().as_millis() as u64 + 1))
+}
+
 /// Returns the error to report for a request that failed, after an attempt of unknown outcome, if there was one.
 pub(crate) fn after_unknown(unknown: Option<&Error>, error: Error) -> Error {
     let Some(unknown) = unknown else { return error };
@@ -103,15 +118,15 @@ pub(crate) fn after_unknown(unknown: Option<&Error>, error: Error) -> Error {
         return error;
     }
     let (first, last) = (unknown.failure(), error.failure());
-    let message = format!("{}; it was repeated, and failed: {}: {}", first.message, last.cause(), last.message);
+    let message = format!("{}; its retry failed: {}: {}", first.message, last.cause(), last.message);
     Error::OutcomeUnknown(Box::new(Failure { message, ..first.clone() }))
 }
 
 /// Returns the error to report for a request that only reads: a read is never applied, whatever the outcome of the
-/// call.
+/// call. `OUT_OF_ORDER` stays unknown, because it is about the writes of the pipeline.
 pub(crate) fn of_read(error: Error) -> Error {
     match error {
-        Error::OutcomeUnknown(failure) => Error::NotApplied(failure),
+        Error::OutcomeUnknown(failure) if failure.reason != OUT_OF_ORDER => Error::NotApplied(failure),
         other => other,
     }
 }
@@ -141,6 +156,11 @@ impl Attempts {
     pub fn limit(&self) -> Duration {
         let left = self.ends.saturating_duration_since(Instant::now());
         self.settings.attempt_timeout.min(left).max(Duration::from_millis(1))
+    }
+
+    /// Returns whether the outcome of an attempt was unknown.
+    pub fn had_unknown(&self) -> bool {
+        self.unknown.is_some()
     }
 
     /// Waits until the next attempt. Returns the error to report if there is none.

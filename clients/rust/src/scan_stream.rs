@@ -133,9 +133,9 @@ impl Receiver {
         let (connection, mut responses) = match self.responses.take() {
             Some(responses) => responses,
             None => {
-                let request = self.client.request(self.request.clone(), None);
                 let limit = self.client.settings.attempt_timeout / 3;
                 let connection = self.client.connection(&self.address, true, limit).await?;
+                let request = self.client.request(&connection, self.request.clone(), None);
                 let responses = connection.kv().scan_stream(request).await.map_err(of_call)?.into_inner();
                 (connection, responses)
             }

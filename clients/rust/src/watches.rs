@@ -22,7 +22,7 @@ use tonic::{Code, Streaming};
 use crate::{
     client::Client,
     connections::Connection,
-    error::{Error, Failure},
+    error::Error,
     policy::Attempts,
     ranges::Keys,
     stubs::kv::{KeyChange, WatchPosition, WatchRequest, WatchResponse},
@@ -232,7 +232,7 @@ impl Receiver {
     async fn open(&mut self, limit: Duration) -> Result<WatchResponse, Error> {
         let connection = self.client.connection(&self.address, true, limit).await?;
         self.check(&connection, limit).await?;
-        let request = self.client.request(self.request.clone(), None);
+        let request = self.client.request(&connection, self.request.clone(), None);
         let mut stub = connection.kv();
         let of_call = |status| Error::of_call(&self.address, &status);
         let first = async {
@@ -259,9 +259,8 @@ impl Receiver {
             answered => answered?,
         };
         if status.leader.is_empty() {
-            let reason = "NO_LEADER".to_owned();
             let text = format!("{} knows no leader", self.address);
-            return Err(Error::NotApplied(Box::new(Failure { reason, ..Failure::new(Code::Unavailable, text) })));
+            return Err(Error::with_reason(crate::Outcome::NotApplied, Code::Unavailable, "NO_LEADER", text));
         }
         Ok(())
     }

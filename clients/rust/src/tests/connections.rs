@@ -134,8 +134,28 @@ async fn response_of_another_cluster_on_a_checked_connection_is_rejected() {
     let proxy = Node::serve();
     *proxy.answers_as.lock().unwrap() = "theirs";
     let node = member(Node::serve(), "ours", &proxy);
-    let client = Client::connect([&node.address]).without_request_ids().lazy().unwrap().with_timeouts(BOUND, BOUND);
+    let client = client(&[&node]).with_timeouts(BOUND, BOUND);
     assert!(matches!(client.increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
+    assert_eq!((node.received(), proxy.received()), (0, 1));
+}
+
+#[tokio::test]
+async fn each_call_to_a_discovered_address_names_its_cluster() {
+    for name in CALLS {
+        let leader = alone(Node::serve(), "ours");
+        let node = member(Node::serve(), "ours", &leader);
+        call(client(&[&node]).with_timeouts(BOUND, BOUND), name).await;
+        assert_eq!(*leader.named.lock().unwrap(), ["ours"], "{name}");
+    }
+}
+
+#[tokio::test]
+async fn call_that_another_cluster_refuses_goes_to_a_given_address() {
+    let proxy = Node::serve();
+    proxy.will_answer([Err(refusal(Code::FailedPrecondition, "WRONG_CLUSTER", "not_applied")), Ok(0)]);
+    let node = member(Node::serve(), "ours", &proxy);
+    assert_eq!(client(&[&node]).with_timeouts(BOUND, BOUND).increment("n", 1).await, Ok(7));
+    assert!(node.named.lock().unwrap().is_empty());
 }
 
 #[tokio::test]

@@ -1,12 +1,17 @@
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use tonic::Status;
 
 use super::stand_in::{Node, client, hasty, integer};
 use crate::{
-    Error, Value,
+    Error, Pipeline, Value,
     stubs::kv::{self, CommandError, Outcome, PipelineRequest, PipelineResponse, value::Kind},
 };
+
+const HOUR: Duration = Duration::from_secs(3600);
 
 fn failed(reason: &str, outcome: Outcome) -> kv::Value {
     let error = CommandError { reason: reason.to_owned(), outcome: outcome.into(), code: 14, ..Default::default() };
@@ -33,21 +38,109 @@ fn answering(
     asked
 }
 
+/// Has a node answer the first messages with these values, and each later command with 1.
+fn first_answering(node: &Node, first: Vec<Vec<kv::Value>>) -> Arc<Mutex<Vec<PipelineRequest>>> {
+    answering(node, move |at, request| {
+        Ok(response(first.get(at).cloned().unwrap_or_else(|| vec![integer(1); request.commands.len()])))
+    })
+}
+
+fn not_run() -> kv::Value {
+    failed("NO_LEADER", Outcome::NotApplied)
+}
+
+fn may_have_run() -> kv::Value {
+    failed("LEADERSHIP_LOST", Outcome::Unknown)
+}
+
+fn not_reached() -> kv::Value {
+    failed("EARLIER_COMMAND_FAILED", Outcome::NotApplied)
+}
+
+fn longer_than_a_stream(node: &Arc<Node>) -> Pipeline {
+    (0..10_001).fold(client(&[node]).with_timeouts(HOUR, HOUR).pipeline(), |pipeline, _| pipeline.increment("n", 1))
+}
+
+/// Executes a pipeline, and returns the outcome and reason of each command's error, or "ok".
+async fn outcomes(pipeline: Pipeline) -> Vec<String> {
+    let word = |error: Error| format!("{:?} {}", error.outcome(), error.reason());
+    pipeline.results().await.into_iter().map(|result| result.map_or_else(word, |_| "ok".to_owned())).collect()
+}
+
 #[tokio::test]
-async fn pipeline_retries_only_failed_commands_and_keeps_the_order_of_results() {
+async fn pipeline_resends_the_whole_rest_on_an_ordered_stream() {
     let node = Node::serve();
-    let asked = answering(&node, |at, _| {
-        Ok(response(match at {
-            0 => vec![integer(1), failed("NO_LEADER", Outcome::NotApplied), failed("WRONG_TYPE", Outcome::Rejected)],
-            _ => vec![integer(2)],
-        }))
-    });
-    let results = client(&[&node]).pipeline().increment("a", 1).increment("b", 1).increment("c", 1).results().await;
-    assert_eq!(results[..2], [Ok(Value::Integer(1)), Ok(Value::Integer(2))]);
-    assert_eq!(results[2].as_ref().unwrap_err().reason(), "WRONG_TYPE");
+    let first = vec![failed("WRONG_TYPE", Outcome::Rejected), not_run(), not_reached(), not_reached()];
+    let asked = first_answering(&node, vec![first, vec![integer(1), may_have_run(), not_reached()]]);
+    let pipeline = client(&[&node]).pipeline().set("a", "").set("b", "").set("c", "").get("d");
+    assert_eq!(outcomes(pipeline).await, ["Rejected WRONG_TYPE", "ok", "ok", "ok"]);
     let asked = asked.lock().unwrap();
-    assert_eq!(asked[1].commands, asked[0].commands[1..2]);
-    assert!(!asked[1].commands[0].request_id.is_empty());
+    assert_eq!([&asked[1].commands, &asked[2].commands], [&asked[0].commands[1..], &asked[0].commands[2..]]);
+    assert!(!asked[2].commands[0].request_id.is_empty());
+    let flags: Vec<_> = asked.iter().map(|request| (request.ordered, request.request_age.is_some())).collect();
+    assert_eq!(flags, [(true, false), (true, false), (true, true)]);
+}
+
+#[tokio::test]
+async fn later_read_that_has_run_is_sent_again_with_the_rest() {
+    let node = Node::serve();
+    first_answering(&node, vec![vec![not_run(), integer(0)]]);
+    assert_eq!(client(&[&node]).pipeline().set("a", "").get("b").await, Ok(vec![Value::Integer(1); 2]));
+}
+
+#[tokio::test]
+async fn commands_that_were_never_sent_have_no_age() {
+    let node = Node::serve();
+    let asked = answering(&node, |at, request| match at {
+        19 => Err(Status::unavailable("")),
+        _ => Ok(response(vec![integer(1); request.commands.len()])),
+    });
+    longer_than_a_stream(&node).await.unwrap();
+    let aged: Vec<_> = asked.lock().unwrap()[19..].iter().map(|request| request.request_age.is_some()).collect();
+    assert_eq!(aged, [false, true, false]);
+}
+
+#[tokio::test]
+async fn pipeline_fails_if_a_later_write_has_run() {
+    let node = Node::serve();
+    let asked = first_answering(&node, vec![vec![integer(1), not_run(), not_run(), integer(1)]]);
+    let pipeline = client(&[&node]).pipeline().set("a", "").set("b", "").get("c").set("d", "");
+    assert_eq!(outcomes(pipeline).await, ["ok", "Unknown OUT_OF_ORDER", "Unknown OUT_OF_ORDER", "ok"]);
+    assert_eq!(asked.lock().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn pipeline_fails_if_a_command_of_a_later_message_has_run() {
+    let node = Node::serve();
+    let asked = first_answering(&node, vec![vec![not_run(); 500]]);
+    let mut words = outcomes(longer_than_a_stream(&node)).await;
+    words.dedup();
+    assert_eq!(words, ["Unknown OUT_OF_ORDER", "ok", "NotApplied EARLIER_COMMAND_FAILED"]);
+    assert_eq!(asked.lock().unwrap().len(), 20);
+}
+
+#[tokio::test]
+async fn read_that_would_see_a_later_write_is_not_retried() {
+    let node = Node::serve();
+    first_answering(&node, vec![vec![failed("OUT_OF_ORDER", Outcome::Unknown), integer(1)]]);
+    assert_eq!(outcomes(client(&[&node]).pipeline().get("a").set("a", "")).await, ["Unknown OUT_OF_ORDER", "ok"]);
+}
+
+#[tokio::test]
+async fn nothing_is_sent_after_a_command_without_an_id_that_may_still_run() {
+    let node = Node::serve();
+    first_answering(&node, vec![vec![may_have_run(), not_reached()]]);
+    let pipeline = client(&[&node]).pipeline().command(["CONFIG", "RESETSTAT"]).set("a", "");
+    assert_eq!(outcomes(pipeline).await, ["Unknown LEADERSHIP_LOST", "NotApplied EARLIER_COMMAND_FAILED"]);
+}
+
+#[tokio::test]
+async fn below_level_8_the_rest_is_resent_only_if_none_of_its_writes_may_have_run() {
+    let node = Node::serve();
+    *node.level.lock().unwrap() = 7;
+    first_answering(&node, vec![vec![may_have_run(), not_run()], vec![not_run(), may_have_run()]]);
+    let pipeline = client(&[&node]).pipeline().get("a").set("b", "");
+    assert_eq!(outcomes(pipeline).await, ["NotApplied NO_LEADER", "Unknown LEADERSHIP_LOST"]);
 }
 
 #[tokio::test]

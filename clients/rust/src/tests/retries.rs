@@ -25,6 +25,44 @@ async fn write_is_retried_with_the_same_request_id() {
 }
 
 #[tokio::test]
+async fn only_retries_after_an_unknown_outcome_have_an_age() {
+    let node = Node::serve();
+    node.will_answer([Err(not_applied("NO_LEADER")), Err(unknown()), Err(not_applied("NO_LEADER")), Ok(7)]);
+    assert_eq!(client(&[&node]).increment("n", 1).await, Ok(7));
+    assert_eq!(*node.aged.lock().unwrap(), [false, false, true, true]);
+}
+
+#[tokio::test]
+async fn write_whose_id_was_forgotten_is_not_retried() {
+    let node = Node::serve();
+    node.will_answer([Err(refusal(Code::FailedPrecondition, "REQUEST_ID_EXPIRED", "unknown")), Ok(7)]);
+    assert!(matches!(client(&[&node]).increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
+}
+
+#[tokio::test]
+async fn write_of_unknown_outcome_is_retried_only_once_the_level_is_8() {
+    let node = Node::serve();
+    *node.level.lock().unwrap() = 7;
+    let client = client(&[&node]);
+    node.will_answer([Err(not_applied("NO_LEADER")), Err(unknown()), Err(unknown()), Ok(7), Err(unknown()), Ok(7)]);
+    assert!(matches!(client.increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
+    assert_eq!(client.get("k").await, Ok(Some("7".into())));
+    *node.level.lock().unwrap() = 8;
+    assert_eq!(client.increment("n", 1).await, Ok(7));
+    assert_eq!(*node.aged.lock().unwrap(), [false, false, false, true]);
+}
+
+#[tokio::test]
+async fn user_without_status_learns_the_level_from_a_response() {
+    let node = Node::serve();
+    *node.status_failure.lock().unwrap() = Some(refusal(Code::PermissionDenied, "PERMISSION_DENIED", "rejected"));
+    node.will_answer([Err(unknown()), Ok(7), Err(unknown()), Ok(8)]);
+    let client = client(&[&node]);
+    assert!(matches!(client.increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
+    assert_eq!((client.increment("n", 1).await, client.increment("n", 1).await), (Ok(7), Ok(8)));
+}
+
+#[tokio::test]
 async fn each_write_gets_its_own_request_id() {
     let node = Node::serve();
     for client in [client(&[&node]), client(&[&node])] {
@@ -110,7 +148,7 @@ async fn write_outcome_stays_unknown_if_the_retry_is_rejected() {
         node.will_answer([Err(unknown()), Err(not_applied("NO_LEADER")), Err(refused)]);
         let error = client(&[&node]).increment("n", 1).await.unwrap_err();
         assert_eq!((error.outcome(), error.reason()), (Outcome::Unknown, "LEADERSHIP_LOST"));
-        assert!(error.to_string().contains("it was repeated, and failed: "), "{error}");
+        assert!(error.to_string().contains("its retry failed: "), "{error}");
         assert_eq!(node.ids().len(), 3);
     }
 }

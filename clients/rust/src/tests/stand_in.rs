@@ -13,6 +13,7 @@ use tokio::{sync::Notify, task::JoinHandle};
 use tonic::{
     Code, Request, Response, Status,
     codegen::BoxStream,
+    metadata::MetadataMap,
     transport::{Server, server::TcpIncoming},
 };
 
@@ -51,6 +52,12 @@ pub struct Node {
     pub address: String,
     /// Method and request id of every unary call of `KVService`.
     pub asked: Mutex<Vec<(&'static str, String)>>,
+    /// Whether each Increment had a `request_age`.
+    pub aged: Mutex<Vec<bool>>,
+    /// The cluster ids that calls of `KVService` have named.
+    pub named: Mutex<Vec<String>>,
+    /// The feature level in the header of answers.
+    pub level: Mutex<u32>,
     /// The header that proves who asks, of the last call.
     pub authorization: Mutex<String>,
     /// What unary calls are answered with, also as text where they return a string; the last stays.
@@ -92,6 +99,9 @@ impl Node {
         let address = incoming.local_addr().unwrap().to_string();
         let node = Arc::new(Self {
             asked: Mutex::default(),
+            aged: Mutex::default(),
+            named: Mutex::default(),
+            level: Mutex::new(8),
             authorization: Mutex::default(),
             answers: Mutex::new(VecDeque::from([Ok(7)])),
             hangs: Mutex::default(),
@@ -136,7 +146,8 @@ impl Node {
     }
 
     /// Counts a call, and never returns if the test holds it.
-    async fn arrive(&self) {
+    async fn arrive(&self, metadata: &MetadataMap) {
+        self.named.lock().unwrap().extend(metadata.get("redan-cluster-id").map(|id| id.to_str().unwrap().to_owned()));
         *self.received.lock().unwrap() += 1;
         if self.received() <= *self.held.lock().unwrap() {
             std::future::pending::<()>().await;
@@ -164,7 +175,8 @@ impl Node {
 
     fn header(&self) -> Option<ResponseHeader> {
         let cluster_id = (*self.answers_as.lock().unwrap()).to_owned();
-        Some(ResponseHeader { cluster_id, term: *self.term.lock().unwrap(), ..Default::default() })
+        let feature_level = *self.level.lock().unwrap();
+        Some(ResponseHeader { cluster_id, feature_level, term: *self.term.lock().unwrap(), ..Default::default() })
     }
 }
 
@@ -241,7 +253,9 @@ impl ClusterService for Node {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         *self.status_calls.lock().unwrap() += 1;
         self.status_failure.lock().unwrap().clone().map_or(Ok(()), Err)?;
-        Ok(Response::new(self.status.lock().unwrap().clone()))
+        let status = self.status.lock().unwrap().clone();
+        let header = self.header().map(|header| ResponseHeader { cluster_id: status.cluster_id.clone(), ..header });
+        Ok(Response::new(StatusResponse { header, ..status }))
     }
 }
 
@@ -267,7 +281,8 @@ impl KvService for Node {
     }
 
     async fn increment(&self, request: Request<IncrementRequest>) -> Result<Response<IncrementResponse>, Status> {
-        self.arrive().await;
+        self.arrive(request.metadata()).await;
+        self.aged.lock().unwrap().push(request.get_ref().request_age.is_some_and(|age| age != Default::default()));
         let value = self.answer("increment", &request.get_ref().request_id, &request)?;
         if *self.hangs.lock().unwrap() {
             std::future::pending::<()>().await;
@@ -276,13 +291,13 @@ impl KvService for Node {
     }
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
-        self.arrive().await;
+        self.arrive(request.metadata()).await;
         let value = self.answer("execute", &request.get_ref().request_id, &request)?;
         Ok(Response::new(ExecuteResponse { header: self.header(), value: Some(integer(value)) }))
     }
 
-    async fn list_pop(&self, _: Request<ListPopRequest>) -> Result<Response<ListPopResponse>, Status> {
-        self.arrive().await;
+    async fn list_pop(&self, request: Request<ListPopRequest>) -> Result<Response<ListPopResponse>, Status> {
+        self.arrive(request.metadata()).await;
         Ok(Response::new(ListPopResponse::default()))
     }
 
@@ -295,7 +310,7 @@ impl KvService for Node {
         &self,
         request: Request<ScanStreamRequest>,
     ) -> Result<Response<BoxStream<ScanStreamResponse>>, Status> {
-        self.arrive().await;
+        self.arrive(request.metadata()).await;
         self.asked.lock().unwrap().push(("scan_stream", request.into_inner().page_token));
         let told = self.scans.lock().unwrap().pop_front().unwrap_or_default();
         Ok(Response::new(stream::iter(told).boxed()))
@@ -326,7 +341,7 @@ impl KvService for Node {
         &self,
         request: Request<tonic::Streaming<PipelineRequest>>,
     ) -> Result<Response<BoxStream<PipelineResponse>>, Status> {
-        self.arrive().await;
+        self.arrive(request.metadata()).await;
         let mut requests = request.into_inner();
         let mut responses = Vec::new();
         while let Some(message) = requests.message().await? {
@@ -342,7 +357,7 @@ impl KvService for Node {
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<BoxStream<WatchResponse>>, Status> {
-        self.arrive().await;
+        self.arrive(request.metadata()).await;
         self.watched.lock().unwrap().push(request.into_inner());
         let told = self.changes.lock().unwrap().pop_front().unwrap_or_default();
         Ok(Response::new(stream::iter(told).chain(stream::pending()).boxed()))

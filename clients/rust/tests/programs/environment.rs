@@ -6,6 +6,7 @@ use redan_client::{Certificate, Client, ClientTlsConfig, Connect, Identity};
 
 pub fn connect(addresses: &str) -> Result<Connect, Box<dyn Error>> {
     let timeout = Duration::from_secs(var("REDAN_TIMEOUT").map_or(Ok(100), |seconds| seconds.parse())?);
+    let attempt_timeout = Duration::from_secs(var("REDAN_ATTEMPT_TIMEOUT").map_or(Ok(2), |seconds| seconds.parse())?);
     let mut connect = Client::connect([addresses]).password(var("REDAN_PASSWORD").unwrap_or_default());
     if let Ok(user) = var("REDAN_USER") {
         connect = connect.user(user);
@@ -20,5 +21,5 @@ pub fn connect(addresses: &str) -> Result<Connect, Box<dyn Error>> {
         }
         connect = connect.tls(tls);
     }
-    Ok(connect.timeout(timeout).attempt_timeout(Duration::from_secs(2)))
+    Ok(connect.timeout(timeout).attempt_timeout(attempt_timeout))
 }

@@ -14,6 +14,8 @@ import (
 // Timeout bounds a call with all of its attempts.
 var Timeout = must(time.ParseDuration(cmp.Or(os.Getenv("REDAN_TIMEOUT"), "100") + "s"))
 
+var attemptTimeout = must(time.ParseDuration(cmp.Or(os.Getenv("REDAN_ATTEMPT_TIMEOUT"), "2") + "s"))
+
 // TLS returns nil for plain text.
 func TLS() *tls.Config {
 	ca := os.Getenv("REDAN_CACERT")
@@ -33,7 +35,7 @@ func Options() []redan.Option {
 	options := []redan.Option{
 		redan.WithUser(os.Getenv("REDAN_USER")),
 		redan.WithPassword(os.Getenv("REDAN_PASSWORD")),
-		redan.WithTimeout(Timeout, 2*time.Second),
+		redan.WithTimeout(Timeout, attemptTimeout),
 	}
 	if config := TLS(); config != nil {
 		options = append(options, redan.WithTLS(config))

@@ -18,11 +18,16 @@ import java.util.function.DoubleSupplier;
  */
 final class Attempts {
   /**
-   * Errors that a retry cannot fix. With the last two the write was done, and a repetition gets the
-   * same error.
+   * Errors that a retry cannot fix. With all but the first the write was or may have been done, and
+   * a repetition gets the same error.
    */
   private static final Set<String> LASTING =
-      Set.of("OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES");
+      Set.of(
+          "OUT_OF_MEMORY",
+          "REPLY_NOT_KEPT",
+          "SCRIPT_FAILED_AFTER_WRITES",
+          "REQUEST_ID_EXPIRED",
+          "OUT_OF_ORDER");
 
   /** How a call ends, without details, when the node or the way to it breaks. */
   private static final Set<Status.Code> LOST_CALL =
@@ -43,7 +48,8 @@ final class Attempts {
           "NOT_LEADER",
           "REMOVED",
           "DIVERGED",
-          "SHARD_UNREACHABLE");
+          "SHARD_UNREACHABLE",
+          "WRONG_CLUSTER");
 
   /**
    * Errors that can only come from running the command. Each is stored under the request
@@ -79,6 +85,24 @@ final class Attempts {
   long nanos(long now) {
     return Math.max(
         1_000_000, Math.min(settings.attemptTimeout().toNanos() + waitNanos, ends - now));
+  }
+
+  /** Returns whether the outcome of an attempt was unknown. */
+  boolean hadUnknown() {
+    return unknown != null;
+  }
+
+  /** Returns the request_age of a retry, given when the first attempt of unknown outcome began. */
+  static com.google.protobuf.Duration age(long sent, long now) {
+    return Times.duration(Duration.ofMillis((now - sent) / 1_000_000 + 1));
+  }
+
+  /**
+   * Returns whether a request id keeps a retry from applying a write again. It does not if the
+   * write may have been applied in another cluster.
+   */
+  static boolean isCoveredById(RedanException unknown) {
+    return !unknown.reason().equals("WRONG_CLUSTER");
   }
 
   /**
@@ -136,7 +160,7 @@ final class Attempts {
     }
     var said = error.reason().isEmpty() ? error.code().toString() : error.reason();
     return new OutcomeUnknownException(
-        unknown.getMessage() + "; it was repeated, and failed: " + said + ": " + error.getMessage(),
+        unknown.getMessage() + "; its retry failed: " + said + ": " + error.getMessage(),
         unknown.code(),
         unknown.reason(),
         unknown.metadata(),
@@ -145,10 +169,11 @@ final class Attempts {
 
   /**
    * Returns the error to report for a request that only reads and failed: a read is never
-   * applied, whatever the outcome of the call.
+   * applied, whatever the outcome of the call. OUT_OF_ORDER stays unknown, because it is about the
+   * writes of the pipeline.
    */
   static RedanException ofRead(RedanException error) {
-    return error instanceof OutcomeUnknownException
+    return error instanceof OutcomeUnknownException && !error.reason().equals("OUT_OF_ORDER")
         ? new NotAppliedException(
             error.getMessage(), error.code(), error.reason(), error.metadata(), error.getCause())
         : error;

@@ -4,19 +4,19 @@ import io.grpc.Status;
 import io.redan.kv.v1.Command;
 import io.redan.kv.v1.PipelineRequest;
 import io.redan.kv.v1.PipelineResponse;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
-import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.TreeSet;
+import java.util.Queue;
 
 /**
  * Commands that are sent together, and their results over several attempts.
  *
- * <p>Each command that was answered has its result; what is sent again carries the same request id.
- * One that once had an unknown outcome is never reported as "not applied", even if a retry is
+ * <p>To keep their order, only the whole rest is ever sent again, with the same request ids. A
+ * write that once had an unknown outcome is never reported as "not applied", even if a retry is
  * refused.
  *
  * <p>Leaves to the caller: streams, clock. It is not thread-safe.
@@ -38,118 +38,147 @@ final class Batches {
   static final int MESSAGES_PER_STREAM = 20;
 
   /** A command that waits to be sent. */
-  record Queued(Command command, boolean runsOnce, boolean onlyReads) {}
+  record Queued(Command command, boolean onlyReads) {}
 
   private final List<Queued> queued;
   private final PipelineRequest common;
   private final List<Reply> replies;
 
-  /** Positions of the commands to send. */
-  private final TreeSet<Integer> waiting = new TreeSet<>();
+  /** The position of the first command whose result is not final. */
+  private int next;
 
-  /**
-   * Positions of the commands of each message of this attempt that has no answer, by the message's
-   * id.
-   */
-  private final Map<Long, List<Integer>> unanswered = new LinkedHashMap<>();
+  /** The position of the first command that was never sent. */
+  private int sentUpTo;
 
-  /** The last unknown outcome of each command that had one. */
+  /** Whether a write after {@link #next} has run, as in another shard or on a node of 0.6.0. */
+  private boolean isOvertaken;
+
+  /** The commands of each message of this attempt that has no answer, in order. */
+  private final Queue<Span> unanswered = new ArrayDeque<>();
+
+  private record Span(int begin, int end) {}
+
+  /** The last unknown outcome of each write that had one, until its result is final. */
   private final Map<Integer, OutcomeUnknownException> unknown = new HashMap<>();
 
-  private RedanException lastError;
+  /** No later than when any of those writes was first sent. */
+  private long sent;
+
+  /** Whether this attempt began with such a write. */
+  private boolean hasAge;
+
+  private RedanException firstError;
 
   /** Takes commands, and what their messages have in common. */
   Batches(List<Queued> queued, PipelineRequest common) {
     this.queued = queued;
-    this.common = common;
+    this.common = common.toBuilder().setOrdered(true).build();
     this.replies = new ArrayList<>(Collections.nCopies(queued.size(), null));
-    for (var at = 0; at < queued.size(); at++) {
-      waiting.add(at);
-    }
   }
 
   /** Returns how many commands have to be sent. */
   int left() {
-    return waiting.size();
+    return queued.size() - next;
   }
 
-  /** Returns whether all that has no result may be sent again. */
-  boolean runsOnce() {
-    return waiting.stream().allMatch(at -> queued.get(at).runsOnce());
+  /** Returns whether the rest has a write that may have been applied. */
+  boolean isRepeat() {
+    return !unknown.isEmpty();
+  }
+
+  /** Returns whether the rest would run in order, and each of its writes once. */
+  boolean mayResend() {
+    return !isOvertaken
+        && unknown.keySet().stream()
+            .noneMatch(at -> queued.get(at).command().getRequestId().isEmpty())
+        && unknown.values().stream().allMatch(Attempts::isCoveredById);
   }
 
   /** Returns why a command has to be sent again; null if none has, but for a stream that broke. */
-  RedanException lastError() {
-    return lastError;
+  RedanException firstError() {
+    return firstError;
   }
 
   /** Begins an attempt; returns its messages. */
-  List<PipelineRequest> begin() {
-    lastError = null;
+  List<PipelineRequest> begin(long now) {
+    firstError = null;
     unanswered.clear();
-    var messages = new ArrayList<PipelineRequest>();
-    var message = common.toBuilder();
-    var positions = new ArrayList<Integer>();
-    var bytes = 0;
-    for (var at : waiting) {
-      var command = queued.get(at).command();
-      var length = command.getSerializedSize();
-      if (!positions.isEmpty()
-          && (positions.size() >= COMMANDS_PER_MESSAGE || bytes + length > BYTES_PER_MESSAGE)) {
-        messages.add(finished(message, positions));
-        if (messages.size() == MESSAGES_PER_STREAM) {
-          return messages;
-        }
-        message = common.toBuilder();
-        positions = new ArrayList<>();
-        bytes = 0;
-      }
-      message.addCommands(command);
-      positions.add(at);
-      bytes += length;
+    hasAge = isRepeat();
+    if (!hasAge) {
+      sent = now;
     }
-    messages.add(finished(message, positions));
+    var messages = new ArrayList<PipelineRequest>();
+    var at = next;
+    var end = hasAge ? sentUpTo : queued.size(); // new writes could be refused for the age
+    while (at < end && messages.size() < MESSAGES_PER_STREAM) {
+      var span = new Span(at, endOfMessage(at, end));
+      var message = common.toBuilder().setBatchId(messages.size() + 1);
+      queued.subList(span.begin(), span.end()).forEach(one -> message.addCommands(one.command()));
+      messages.add(message.build());
+      unanswered.add(span);
+      at = span.end();
+    }
+    sentUpTo = Math.max(sentUpTo, at);
     return messages;
   }
 
-  private PipelineRequest finished(PipelineRequest.Builder message, List<Integer> positions) {
-    var id = unanswered.size() + 1L;
-    unanswered.put(id, positions);
-    return message.setBatchId(id).build();
+  private int endOfMessage(int begin, int end) {
+    var most = Math.min(end, begin + COMMANDS_PER_MESSAGE);
+    var bytes = 0L;
+    for (var at = begin; at < most; at++) {
+      bytes += queued.get(at).command().getSerializedSize();
+      if (at > begin && bytes > BYTES_PER_MESSAGE) {
+        return at;
+      }
+    }
+    return most;
+  }
+
+  /** Returns a message of this attempt as it is sent now. */
+  PipelineRequest withAge(PipelineRequest message, long now) {
+    return hasAge ? message.toBuilder().setRequestAge(Attempts.age(sent, now)).build() : message;
   }
 
   /**
-   * Takes the results of one message.
+   * Takes the results of the next message.
    *
-   * @throws OutcomeUnknownException if they are not those of one that was sent
+   * @throws OutcomeUnknownException if they cannot be those of that message
    */
   void answered(PipelineResponse response) {
-    var positions = unanswered.getOrDefault(response.getBatchId(), List.of());
-    if (positions.isEmpty() || positions.size() != response.getValuesCount()) {
-      throw lost(response.getValuesCount() + " results came for " + positions.size() + " commands");
+    var span = unanswered.peek();
+    var count = span == null ? 0 : span.end() - span.begin();
+    if (span == null || count != response.getValuesCount()) {
+      throw lost(response.getValuesCount() + " results came for " + count + " commands");
     }
-    unanswered.remove(response.getBatchId());
-    for (var place = 0; place < positions.size(); place++) {
-      var at = positions.get(place);
-      var reply = new Reply(response.getValues(place));
-      if (reply.error().isPresent()) {
-        var error = reply.error().get();
-        failed(at, error);
-        if (Attempts.isSafe(error, queued.get(at).runsOnce())) {
-          lastError = error;
-          continue;
-        }
-      } else {
-        replies.set(at, reply);
+    unanswered.remove();
+    for (var place = 0; place < count; place++) {
+      answered(span.begin() + place, new Reply(response.getValues(place)));
+    }
+  }
+
+  private void answered(int at, Reply reply) {
+    var error = reply.error().orElse(null);
+    if (error == null) {
+      replies.set(at, reply);
+    } else {
+      failed(at, error);
+      if (Attempts.isSafe(error, true)) {
+        firstError = firstError == null ? error : firstError;
+        return;
       }
-      waiting.remove(at);
+    }
+    if (at == next) {
+      unknown.remove(at);
+      next++;
+    } else if (!queued.get(at).onlyReads() && !(error instanceof NotAppliedException)) {
+      isOvertaken = true;
     }
   }
 
   /** Notes what a command that was sent failed with. */
   private void failed(int at, RedanException error) {
     replies.set(at, new Reply(Attempts.afterUnknown(unknown.get(at), error)));
-    if (error instanceof OutcomeUnknownException lost) {
+    if (error instanceof OutcomeUnknownException lost && !queued.get(at).onlyReads()) {
       unknown.put(at, lost);
     }
   }
@@ -171,19 +200,34 @@ final class Batches {
 
   /** Notes that a stream ended before all of its messages were answered. */
   void broke(RedanException error) {
-    unanswered.values().forEach(positions -> positions.forEach(at -> failed(at, error)));
-  }
-
-  /**
-   * Gives up, and fails each command that was never sent with this
-   * error.
-   */
-  void gaveUp(RedanException error) {
-    for (var at : waiting) {
-      if (replies.get(at) == null) {
-        replies.set(at, new Reply(error));
+    for (var span : unanswered) {
+      for (var at = span.begin(); at < span.end(); at++) {
+        failed(at, error);
       }
     }
+  }
+
+  /** Gives up after an error, and completes the results of the rest. */
+  void gaveUp(RedanException error) {
+    for (var at = next; isOvertaken && at < sentUpTo; at++) {
+      var failure = replies.get(at).error().orElse(null);
+      if (failure != null && Attempts.isSafe(failure, true)) {
+        replies.set(at, new Reply(outOfOrder(failure)));
+      }
+    }
+    var unsent = new Reply(next < sentUpTo ? earlierCommandFailed() : error);
+    Collections.fill(replies.subList(sentUpTo, replies.size()), unsent);
+  }
+
+  private static RedanException outOfOrder(RedanException error) {
+    var text = error.getMessage() + "; it was not retried, because a later write has run";
+    return new OutcomeUnknownException(text, Status.Code.ABORTED, "OUT_OF_ORDER", Map.of(), error);
+  }
+
+  private static RedanException earlierCommandFailed() {
+    var text = "an earlier command of the pipeline failed";
+    return new NotAppliedException(
+        text, Status.Code.ABORTED, "EARLIER_COMMAND_FAILED", Map.of(), null);
   }
 
   /** Returns one reply a command, in order. */

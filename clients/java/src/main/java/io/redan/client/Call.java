@@ -21,4 +21,19 @@ record Call<Q extends Message, R extends Message, T>(
     boolean runsOnce,
     boolean onlyReads,
     Duration patience,
-    boolean mayWait) {}
+    boolean mayWait) {
+
+  /** Returns whether it is a write with a request id. */
+  boolean hasId() {
+    var id = request.getDescriptorForType().findFieldByName("request_id");
+    return id != null && request.hasField(id);
+  }
+
+  /** Returns the request of a retry. */
+  @SuppressWarnings("unchecked") // A message's builder builds its own type.
+  Q requestWith(com.google.protobuf.Duration age) {
+    var retry = request.toBuilder();
+    Fields.set(retry, "request_age", age);
+    return (Q) retry.build();
+  }
+}

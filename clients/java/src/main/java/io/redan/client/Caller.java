@@ -242,9 +242,33 @@ final class Caller implements AutoCloseable {
   /** Returns the channel for any call but Status, once it is known to lead to the right cluster. */
   CompletableFuture<Channel> channelOf(Connection connection) {
     if (connection.isGiven || routes.isOwn(connection.clusterId)) {
-      return CompletableFuture.completedFuture(connection.channel);
+      return CompletableFuture.completedFuture(connection.namingCluster());
     }
-    return statusOf(connection, probeNanos()).thenApply(status -> connection.channel);
+    return statusOf(connection, probeNanos()).thenApply(status -> connection.namingCluster());
+  }
+
+  /**
+   * Like {@link #channelOf}; {@code isRepeat} means that the call has a write that may have been
+   * applied. It then fails unless the cluster heeds request_age: any other may have forgotten the
+   * id, and would apply the write again.
+   */
+  CompletableFuture<Channel> channelToWrite(Connection connection, boolean isRepeat) {
+    if (!isRepeat || routes.heedsRequestAge()) {
+      return channelOf(connection);
+    }
+    return statusOf(connection, probeNanos()) // the level may have risen
+        .handle(
+            (status, failure) -> {
+              if (failure != null) {
+                throw Attempts.ofRead(errorOf(failure));
+              }
+              if (!routes.heedsRequestAge()) {
+                var text = "below feature level 8, the cluster could apply the write twice";
+                throw new RequestException(
+                    text, Status.Code.FAILED_PRECONDITION, "", Map.of(), null);
+              }
+              return connection.namingCluster();
+            });
   }
 
   /** Returns the status of a node of this cluster. Only a given address can reject the call. */
@@ -258,20 +282,23 @@ final class Caller implements AutoCloseable {
             var error = errorOf(failure);
             throw connection.isGiven
                 ? error
-                : unusable(connection.address + " did not name its cluster: " + error.getMessage());
+                : unusable(
+                    "", connection.address + " did not name its cluster: " + error.getMessage());
           }
-          connection.clusterId = status.getClusterId();
           if (connection.isGiven) {
             routes.adopt(status.getClusterId());
           } else if (!routes.isOwn(status.getClusterId())) {
-            throw unusable(connection.ofOtherCluster(status.getClusterId()));
+            connection.isMisrouted = true;
+            throw unusable("WRONG_CLUSTER", connection.ofOtherCluster(status.getClusterId()));
           }
+          connection.clusterId = status.getClusterId();
+          routes.learnedLevel(status.getHeader());
           return status;
         });
   }
 
-  private static RedanException unusable(String text) {
-    return new NotAppliedException(text, Status.Code.UNAVAILABLE, "", Map.of(), null);
+  private static RedanException unusable(String reason, String text) {
+    return new NotAppliedException(text, Status.Code.UNAVAILABLE, reason, Map.of(), null);
   }
 
   /**
@@ -346,6 +373,9 @@ final class Caller implements AutoCloseable {
     private final Call<Q, R, T> call;
     private final Attempts attempts;
 
+    /** When the first attempt of unknown outcome began. */
+    private long sent;
+
     Running(Call<Q, R, T> call, Attempts attempts) {
       this.call = call;
       this.attempts = attempts;
@@ -363,7 +393,7 @@ final class Caller implements AutoCloseable {
     }
 
     private CompletableFuture<R> sendOn(Connection connection) {
-      return channelOf(connection)
+      return channelToWrite(connection, isRepeat())
           .thenCompose(this::send)
           .thenApply(
               response -> {
@@ -372,10 +402,20 @@ final class Caller implements AutoCloseable {
               });
     }
 
+    private boolean isRepeat() {
+      return attempts.hadUnknown() && call.hasId();
+    }
+
     private CompletableFuture<R> send(Channel channel) {
+      var now = System.nanoTime();
+      var request = call.request();
+      if (isRepeat()) {
+        request = call.requestWith(Attempts.age(sent, now));
+      } else {
+        sent = now;
+      }
       var answer = new CompletableFuture<R>();
-      var started =
-          start(channel, call.method(), call.request(), attempts.nanos(System.nanoTime()), answer);
+      var started = start(channel, call.method(), request, attempts.nanos(now), answer);
       result.whenComplete(
           (value, failure) -> {
             if (result.isCancelled()) {
@@ -399,7 +439,8 @@ final class Caller implements AutoCloseable {
       if (Attempts.isNodeAtFault(error)) {
         routes.failed(address, System.nanoTime());
       }
-      again(attempts, error, call.runsOnce(), result, this::attempt);
+      var mayRepeat = call.runsOnce() && (!call.hasId() || Attempts.isCoveredById(error));
+      again(attempts, error, mayRepeat, result, this::attempt);
     }
   }
 

@@ -6,6 +6,7 @@ import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientCall;
 import io.grpc.ClientInterceptor;
+import io.grpc.ClientInterceptors;
 import io.grpc.ClientTransportFilter;
 import io.grpc.ConnectivityState;
 import io.grpc.ManagedChannel;
@@ -13,6 +14,7 @@ import io.grpc.ManagedChannelBuilder;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
+import io.grpc.stub.MetadataUtils;
 import io.redan.kv.v1.ResponseHeader;
 import java.net.ConnectException;
 import java.util.Map;
@@ -22,20 +24,26 @@ import java.util.concurrent.atomic.AtomicInteger;
 /**
  * One connection to a node.
  *
- * <p>At an address that the caller did not give, it carries no call after it broke, because gRPC
- * reconnects to whatever is at the address then.
+ * <p>At an address that the caller did not give, each call names its cluster, and a node of another
+ * cluster refuses it. A node of 0.6.0 does not, so such a connection also carries no call after it
+ * broke: gRPC reconnects to whatever is at the address then.
  */
 final class Connection {
+  private static final Metadata.Key<String> CLUSTER_ID =
+      Metadata.Key.of("redan-cluster-id", Metadata.ASCII_STRING_MARSHALLER);
+
   final String address;
   final boolean isGiven;
   final ManagedChannel channel;
   final AtomicInteger calls = new AtomicInteger();
 
-  /** What Status returned on it; null before that. */
+  /** The id of the client's own cluster, once Status has returned it; null before that. */
   volatile String clusterId;
 
   private final AtomicInteger connects = new AtomicInteger();
-  private volatile boolean isMisrouted;
+
+  /** Whether another cluster has answered on it. */
+  volatile boolean isMisrouted;
 
   Connection(String address, boolean isGiven, ManagedChannelBuilder<?> builder) {
     this.address = address;
@@ -51,13 +59,23 @@ final class Connection {
     calls.decrementAndGet();
   }
 
+  /** Returns the channel for calls that name their cluster. Status must have returned its id. */
+  Channel namingCluster() {
+    if (isGiven) {
+      return channel;
+    }
+    var headers = new Metadata();
+    headers.put(CLUSTER_ID, clusterId);
+    return ClientInterceptors.intercept(channel, MetadataUtils.newAttachHeadersInterceptor(headers));
+  }
+
   /** Throws if another cluster has answered, as when a proxy has changed its target. */
   void check(ResponseHeader header) {
     var answered = header.getClusterId();
     if (!isGiven && !answered.isEmpty() && !answered.equals(clusterId)) {
       isMisrouted = true;
       throw new OutcomeUnknownException(
-          ofOtherCluster(answered), Status.Code.UNAVAILABLE, "", Map.of(), null);
+          ofOtherCluster(answered), Status.Code.UNAVAILABLE, "WRONG_CLUSTER", Map.of(), null);
     }
   }
 

@@ -9,8 +9,8 @@ import java.util.concurrent.CompletableFuture;
 
 /**
  * Commands that are sent together, which is by far the fastest way to send many. It is not atomic.
- * Its commands run in order, except that a retried command may run after the commands that follow
- * it. It is not thread-safe.
+ * Its commands run in order, also if some are retried. If a retry would break that order, the
+ * pipeline fails instead. It is not thread-safe.
  */
 public final class Pipeline<V> {
   private final Caller caller;
@@ -59,13 +59,10 @@ public final class Pipeline<V> {
    */
   public Pipeline<V> command(Object... words) {
     var encoded = Commands.encoded(words);
-    var runsOnce = caller.settings.requestIds() && Commands.isData(encoded);
-    var command =
-        Command.newBuilder()
-            .addAllArgs(encoded)
-            .setRequestId(runsOnce ? caller.newId() : "")
-            .build();
-    queued.add(new Batches.Queued(command, runsOnce, Commands.onlyReads(encoded)));
+    var onlyReads = Commands.onlyReads(encoded);
+    var id = !onlyReads && Commands.isData(encoded) ? caller.newId() : "";
+    var command = Command.newBuilder().addAllArgs(encoded).setRequestId(id).build();
+    queued.add(new Batches.Queued(command, onlyReads));
     return this;
   }
 

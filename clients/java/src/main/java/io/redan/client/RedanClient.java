@@ -9,7 +9,8 @@ import java.util.Objects;
  * Reads and writes keys of a cluster. It is thread-safe.
  *
  * <p>It finds the leader, and retries what is safe: reads, requests that were not applied, and
- * writes with an unknown outcome, because each write carries a request id and is applied only once.
+ * writes with an unknown outcome, because each write carries a request id and is applied at most
+ * once.
  * Methods throw {@link RedanException}, whose class says whether the request was applied.
  *
  * @param <V> type of the values: String, unless {@link #values} says otherwise

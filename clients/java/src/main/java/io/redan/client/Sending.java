@@ -41,7 +41,9 @@ final class Sending {
             address,
             true,
             connection ->
-                caller.channelOf(connection).thenCompose(channel -> send(connection, channel)))
+                caller
+                    .channelToWrite(connection, batches.isRepeat())
+                    .thenCompose(channel -> send(connection, channel)))
         .whenComplete(
             (error, unsent) -> goOn(address, unsent == null ? error : Caller.errorOf(unsent)));
   }
@@ -66,11 +68,15 @@ final class Sending {
       caller.routes.failed(address, System.nanoTime());
     }
     try {
-      Later.run(attempts.pauseNanos(error, System.nanoTime(), batches.runsOnce()), this::attempt);
+      if (batches.mayResend()) {
+        Later.run(attempts.pauseNanos(error, System.nanoTime(), true), this::attempt);
+        return;
+      }
     } catch (RedanException last) {
-      batches.gaveUp(error);
-      result.complete(batches.replies());
+      // Each command reports its own error.
     }
+    batches.gaveUp(error);
+    result.complete(batches.replies());
   }
 
   /** One attempt. gRPC calls its methods one after the other. */
@@ -78,7 +84,8 @@ final class Sending {
     final CompletableFuture<RedanException> outcome = new CompletableFuture<>();
     private final Connection connection;
     private final int before = batches.left();
-    private final Iterator<PipelineRequest> messages = batches.begin().iterator();
+    private final Iterator<PipelineRequest> messages =
+        batches.begin(System.nanoTime()).iterator();
     private ClientCallStreamObserver<PipelineRequest> requests;
     private boolean isSent;
 
@@ -99,8 +106,11 @@ final class Sending {
     }
 
     private void sendWhatFits() {
+      if (outcome.isDone()) {
+        return;
+      }
       while (requests.isReady() && messages.hasNext()) {
-        requests.onNext(messages.next());
+        requests.onNext(batches.withAge(messages.next(), System.nanoTime()));
       }
       if (!messages.hasNext() && !isSent) {
         isSent = true;
@@ -110,6 +120,9 @@ final class Sending {
 
     @Override
     public void onNext(PipelineResponse response) {
+      if (outcome.isDone()) {
+        return; // the next attempt may have begun
+      }
       try {
         connection.check(response.getHeader());
         batches.answered(response);
@@ -145,7 +158,7 @@ final class Sending {
       if (batches.left() < before) {
         attempts = caller.attempts(false, Duration.ZERO); // the time limit is one for going on
       }
-      outcome.complete(broken != null ? broken : batches.lastError());
+      outcome.complete(broken != null ? broken : batches.firstError());
     }
   }
 }

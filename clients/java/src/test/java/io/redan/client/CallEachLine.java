@@ -41,7 +41,8 @@ public final class CallEachLine {
         .collect(Collectors.joining(" "));
   }
 
-  private static String wordFor(RedanException error) {
+  /** Returns the class and the reason of an error. */
+  static String wordFor(RedanException error) {
     if (error instanceof OutcomeUnknownException) {
       return "unknown:" + error.reason();
     }

@@ -12,6 +12,7 @@ import io.grpc.StatusRuntimeException;
 import io.redan.cluster.v1.Member;
 import io.redan.kv.v1.WatchResponse;
 import java.time.Duration;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Executors;
@@ -171,9 +172,33 @@ class ConnectionsTest {
     other.clusterId = "ours";
     other.answersAs = "theirs";
     node.status = () -> node.leading(other);
-    try (var client = client(node.address).withoutRequestIds().build()) {
+    try (var client = client(node.address).build()) {
       assertThrows(OutcomeUnknownException.class, () -> client.increment("n"));
     }
+    assertReceived(0, 1);
+  }
+
+  @Test
+  void eachCallToADiscoveredAddressNamesItsCluster() {
+    other.clusterId = "ours";
+    other.scanned.add("k");
+    node.status = () -> node.leading(other);
+    try (var client = client(node.address).build()) {
+      CALLS.values().forEach(call -> call.accept(client));
+    }
+    assertEquals(Collections.nCopies(CALLS.size(), "ours"), other.named);
+  }
+
+  @Test
+  void callThatAnotherClusterRefusesGoesToAGivenAddress() {
+    other.clusterId = "ours";
+    other.failures.add(refusal(Status.Code.FAILED_PRECONDITION, "WRONG_CLUSTER", "not_applied"));
+    node.status = () -> node.leading(other);
+    try (var client = client(node.address).build()) {
+      client.increment("n");
+    }
+    assertReceived(1, 1);
+    assertEquals(List.of(), node.named);
   }
 
   @Test

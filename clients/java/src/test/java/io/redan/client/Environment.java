@@ -12,11 +12,12 @@ final class Environment {
   static RedanClient<String> clientAt(String addresses) throws IOException {
     var given = System.getenv();
     var timeout = Duration.ofSeconds(Long.parseLong(given.getOrDefault("REDAN_TIMEOUT", "100")));
+    var attemptSeconds = Long.parseLong(given.getOrDefault("REDAN_ATTEMPT_TIMEOUT", "2"));
     var builder =
         RedanClient.builder(addresses)
             .user(given.getOrDefault("REDAN_USER", ""))
             .password(given.getOrDefault("REDAN_PASSWORD", ""))
-            .timeout(timeout, Duration.ofSeconds(2));
+            .timeout(timeout, Duration.ofSeconds(attemptSeconds));
     if (given.containsKey("REDAN_CACERT")) {
       var tls = TlsChannelCredentials.newBuilder();
       tls.trustManager(new File(given.get("REDAN_CACERT")));

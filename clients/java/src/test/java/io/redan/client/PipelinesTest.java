@@ -2,7 +2,6 @@ package io.redan.client;
 
 import static io.redan.client.RetriesTest.BROKEN;
 import static io.redan.client.RetriesTest.client;
-import static io.redan.client.StandIn.OK;
 import static io.redan.client.StandIn.failed;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
@@ -12,7 +11,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import io.grpc.Status;
 import io.redan.kv.v1.Outcome;
 import java.util.ArrayList;
-import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.AfterEach;
@@ -32,25 +30,6 @@ class PipelinesTest {
 
   private static Object kind(Reply reply) {
     return reply.error().<Object>map(Object::getClass).orElseGet(reply::text);
-  }
-
-  @Test
-  void pipelineRetriesOnlyCommandsWithTransientErrors() {
-    node.values.add(
-        List.of(
-            OK,
-            failed("NO_LEADER", Outcome.OUTCOME_NOT_APPLIED),
-            failed("WRONG_TYPE", Outcome.OUTCOME_REJECTED),
-            failed("LEADERSHIP_LOST", Outcome.OUTCOME_UNKNOWN)));
-    var pipeline = client.pipeline();
-    List.of("a", "b", "c", "d").forEach(key -> pipeline.set(key, ""));
-    var replies = pipeline.executeEach();
-    assertEquals(
-        List.of("OK", "OK", RequestException.class, "OK"),
-        replies.stream().map(PipelinesTest::kind).toList());
-    assertThrows(RequestException.class, () -> replies.get(2).text());
-    assertEquals(List.of("b", "d"), node.batches.get(1));
-    assertEquals(List.of(node.ids.get(1), node.ids.get(3)), node.ids.subList(4, 6));
   }
 
   @Test
@@ -97,24 +76,6 @@ class PipelinesTest {
         List.of(NotAppliedException.class, OutcomeUnknownException.class, RequestException.class),
         replies.stream().map(PipelinesTest::kind).toList());
     assertTrue(replies.get(1).error().orElseThrow().getMessage().contains("OUT_OF_MEMORY"));
-  }
-
-  @Test
-  void unsentCommandsFailWithTheErrorThatEndedThePipeline() {
-    var lost = failed("LEADERSHIP_LOST", Outcome.OUTCOME_UNKNOWN);
-    var pipeline = client.pipeline();
-    for (var message = 0; message < Batches.MESSAGES_PER_STREAM; message++) {
-      node.values.add(Collections.nCopies(Batches.COMMANDS_PER_MESSAGE, lost));
-      for (var at = 0; at < Batches.COMMANDS_PER_MESSAGE; at++) {
-        pipeline.increment("n", 1);
-      }
-    }
-    var replies =
-        pipeline.command("CONFIG", "RESETSTAT").executeEach(); // never sent, and not repeatable
-    assertTrue(
-        replies.stream()
-            .allMatch(reply -> reply.error().orElse(null) instanceof OutcomeUnknownException));
-    assertEquals(Batches.MESSAGES_PER_STREAM, node.batches.size());
   }
 
   @Test

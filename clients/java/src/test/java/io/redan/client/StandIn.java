@@ -79,6 +79,15 @@ final class StandIn implements AutoCloseable {
   /** Request ids of the writes that came, in order; "" of one without. */
   final List<String> ids = new CopyOnWriteArrayList<>();
 
+  /** Whether each Increment or message of a pipeline had a request_age. */
+  final List<Boolean> aged = new CopyOnWriteArrayList<>();
+
+  /** Whether each message of a pipeline asked for order. */
+  final List<Boolean> ordered = new CopyOnWriteArrayList<>();
+
+  /** The cluster ids that calls of KVService have named. */
+  final List<String> named = new CopyOnWriteArrayList<>();
+
   /** Keys of the commands of each message of a pipeline. */
   final List<List<String>> batches = new CopyOnWriteArrayList<>();
 
@@ -104,6 +113,7 @@ final class StandIn implements AutoCloseable {
   final CompletableFuture<Void> isRevoked = new CompletableFuture<>();
   volatile String token = "";
   volatile long term = 1;
+  volatile int level = 8;
   volatile Supplier<StatusResponse> status = () -> leading(this);
   volatile StatusRuntimeException statusFailure;
   volatile String clusterId = "ours";
@@ -154,6 +164,7 @@ final class StandIn implements AutoCloseable {
     var response =
         StatusResponse.newBuilder().setNode(address).setLeader(leader.address).setTerm(1);
     response.setClusterId(clusterId);
+    response.setHeader(ResponseHeader.newBuilder().setClusterId(clusterId).setFeatureLevel(level));
     for (var node : List.of(this, leader)) {
       response.addMembers(
           Member.newBuilder()
@@ -211,6 +222,8 @@ final class StandIn implements AutoCloseable {
     @Override
     public void increment(IncrementRequest request, StreamObserver<IncrementResponse> to) {
       var header = ResponseHeader.newBuilder().setTerm(term).setClusterId(answersAs);
+      header.setFeatureLevel(level);
+      aged.add(Times.duration(request.getRequestAge()).toNanos() > 0);
       answer(
           to,
           request.getRequestId(),
@@ -291,6 +304,8 @@ final class StandIn implements AutoCloseable {
                   .map(one -> one.getArgs(1).toStringUtf8())
                   .toList());
           request.getCommandsList().forEach(one -> ids.add(one.getRequestId()));
+          aged.add(Times.duration(request.getRequestAge()).toNanos() > 0);
+          ordered.add(request.getOrdered());
           var failure = failure();
           if (failure != null) {
             hasFailed = true;
@@ -348,6 +363,10 @@ final class StandIn implements AutoCloseable {
     public <Q, R> ServerCall.Listener<Q> interceptCall(
         ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
       if (KVServiceGrpc.SERVICE_NAME.equals(call.getMethodDescriptor().getServiceName())) {
+        var id = headers.get(Metadata.Key.of("redan-cluster-id", Metadata.ASCII_STRING_MARSHALLER));
+        if (id != null) {
+          named.add(id);
+        }
         var isHeld = held.getAndDecrement() > 0;
         received.incrementAndGet();
         if (isHeld) {
