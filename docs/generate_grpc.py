@@ -27,7 +27,7 @@ from redan.kv.v1 import kv_pb2
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 SOURCES: Final = ("redan/kv/v1/kv.proto", "redan/cluster/v1/cluster.proto")
-EVERYWHERE: Final = ("header", "database", "request_id", "read_mode")
+EVERYWHERE: Final = ("header", "database", "request_id", "request_age", "read_mode")
 """Common fields, which are described once instead of for every call."""
 REPEATED_WORDS_MAX: Final = 10
 """A longer description of a field stands once, and other calls link to it."""
@@ -91,6 +91,7 @@ $ grpcurl -plaintext -format text -d 'key:"city"' 127.0.0.1:7400 redan.kv.v1.KVS
 | `database` | requests | The database number; 0 by default. Leases and locks are cluster-wide and have no database. |
 | `read_mode` | reads | The consistency of the read; see [ReadMode](#readmode). |
 | `request_id` | writes | A unique id that makes the write safe to retry, because it is applied only once. |
+| `request_age` | writes | Only in a retry: the time since the first attempt was sent. |
 
 """
 
@@ -178,7 +179,7 @@ OUTCOMES: Final = """\
 |---|---|---|
 | `rejected` | No. | No, it will fail again. |
 | `not_applied` | No. | Yes, on any node. |
-| `unknown` | Maybe, and it may still be applied later. | Yes, with the same `request_id`. |
+| `unknown` | Maybe, and it may still be applied later. | Yes, with the same `request_id` and a `request_age`. |
 
 Two kinds of error have no details. The first comes from the client's own gRPC library, when a deadline passes or no
 node is reachable. The second comes from grpc.aio, which rejects oversized or wrongly compressed messages on nodes that

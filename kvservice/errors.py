@@ -38,10 +38,12 @@ Tree::
     │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted, or the disks are full
     │   ├── RepliesTooLarge     a read was not run, because earlier replies were too large
     │   ├── Unblocked           CLIENT UNBLOCK has ended a wait
+    │   ├── WrongCluster        the request names another cluster than this node's
     │   ├── DeadlinePassed      the caller has given up, or is about to
     │   └── NewerVersionNeeded  not every member of the cluster could read the command
     └── OutcomeUnknownError     may or may not be applied; clients must not retry automatically
         ├── WriteReplyDropped   applied, but its reply was dropped, because earlier replies were too large
+        ├── RequestIdExpired    a retry was not run, because its first attempt may have been applied and forgotten
         ├── CommitTimeout       not committed before the deadline
         └── LeadershipLost      leadership moved while the write was in flight
 
@@ -415,6 +417,14 @@ class Unblocked(NotAppliedError):
     default_text = "client unblocked via CLIENT UNBLOCK"
 
 
+class WrongCluster(NotAppliedError):
+    """The request names another cluster than this node's, or the node is in no cluster yet."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "WRONG_CLUSTER"
+    default_text = "this node does not belong to the cluster that the request names (redan-cluster-id)"
+
+
 class DeadlinePassed(NotAppliedError):
     """The caller's deadline has passed, or is about to, and nothing was done."""
 
@@ -446,6 +456,14 @@ class WriteReplyDropped(OutcomeUnknownError):
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "WRITE_REPLY_DROPPED"
     default_text = "the command was executed, but the replies to those sent with it exceed output_buffer_bytes_max"
+
+
+class RequestIdExpired(OutcomeUnknownError):
+    """A retry was not run, because its first attempt may have been applied and forgotten. Do not send it again."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "REQUEST_ID_EXPIRED"
+    default_text = "outcome: the cluster cannot tell whether the first attempt was applied, so the retry was not run"
 
 
 class CommitTimeout(OutcomeUnknownError):

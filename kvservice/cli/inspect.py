@@ -18,6 +18,7 @@ from kvservice.commands.internal.users import DEFAULT_USER, USER, USERS
 from kvservice.protocol.encoding import decode_commands
 from kvservice.settings.printable import printable_json
 from kvservice.state_machine.tables.request_ids import as_sent
+from kvservice.state_machine.tables.retries import without_age
 
 ARGUMENT_BYTES_SHOWN: Final = 128
 # A command with thousands of arguments (MSET) would fill the screen, so the rest are only counted.
@@ -43,7 +44,7 @@ def commands_of(payload: bytes) -> Iterator[LoggedCommand]:
         if len(arguments) == 2 and arguments[0].upper() == b"SELECT":
             db = int(arguments[1])
         elif len(arguments) > 1 and arguments[0].startswith(ONCE):
-            yield LoggedCommand(db, [arguments[0], as_sent(arguments[1]), *arguments[2:]])
+            yield LoggedCommand(db, [arguments[0], as_sent(without_age(arguments[1])), *arguments[2:]])
         else:
             yield LoggedCommand(db, _without_passwords(arguments))
 

@@ -18,6 +18,7 @@ from kvservice.grpc.callers import address_of, is_tls
 from kvservice.grpc.calls import CallContext, Response, UnaryCall
 from kvservice.grpc.commands import check_database
 from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
+from kvservice.grpc.request_ids import Retriable, age_ms_of
 from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.protocol.reply import Reply
@@ -33,16 +34,20 @@ NEEDS: Final = {
 """For each method that ``guarded`` wraps, the Redis command that the caller's ACL must allow."""
 
 
-class Write(Protocol):
+class Identified(Retriable, Protocol):
     """A request that may carry a request id."""
-
-    @property
-    def database(self) -> int:
-        """The number of the database."""
 
     @property
     def request_id(self) -> str:
         """The id that deduplicates retries of the write; empty if there is none."""
+
+
+class Write(Identified, Protocol):
+    """A request that writes to a database."""
+
+    @property
+    def database(self) -> int:
+        """The number of the database."""
 
 
 class Read(Protocol):
@@ -97,7 +102,11 @@ class Backend:
 
     def once(self, context: CallContext, request: Write, args: Args) -> Awaitable[Reply]:
         """Run a write, deduplicated by the request's id. The request is not kept. Raise InvalidField, SessionEnded."""
-        return self.one(context, request.database, self.session(context).once(args, request.request_id))
+        return self.one(context, request.database, self.wrapped(context, request, args))
+
+    def wrapped(self, context: CallContext, request: Identified, args: Args) -> Args:
+        """Return a write with the request's id and age. Raise InvalidField, RequestIdExpired."""
+        return self.session(context).once(args, request.request_id, age_ms=age_ms_of(request))
 
     async def one(
         self,

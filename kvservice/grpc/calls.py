@@ -1,7 +1,7 @@
 """The wrapper around every gRPC method: admission, decoding, metrics, and mapping errors to a status.
 
-Order: admission (deadline, number of running calls, password or protected mode, request memory) → counting the fields →
-decoding → the method → encoding → metrics.
+Order: admission (cluster id, deadline, number of running calls, password or protected mode, request memory) → counting
+the fields → decoding → the method → encoding → metrics.
 Methods are registered with raw bytes in both directions, so that a malformed request gets a proper error instead of a
 stack trace in the log, and so that Pipeline can write its own wire format.
 
@@ -31,6 +31,7 @@ from grpc_status import rpc_status  # type: ignore[import-untyped]
 from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_of, authorization_of, await_new_password, certificate_user_of, user_of
+from kvservice.grpc.cluster_ids import check_cluster, cluster_named_by
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.decoded_memory import FIELD_BYTES
 from kvservice.grpc.field_counts import count_fields, layout_of
@@ -106,6 +107,8 @@ class Gate:
         """Called with the method name and the exception when a method fails unexpectedly."""
         self.open_call: Callable[[CallContext, bytes], AbstractContextManager[ApiSession]]
         """Gives an admitted call of a user its session (grpc/backend). The server sets it when it starts."""
+        self.cluster_id: Callable[[], str] = str
+        """Returns the id of the node's cluster; empty while it is in none. The server sets it."""
         self.methods: dict[str, MethodStats] = {}
         """Metrics by full method name, such as `redan.kv.v1.KVService/Get`."""
         self.running = 0
@@ -117,11 +120,16 @@ class Gate:
         """Return the metrics of a method."""
         return self.methods.setdefault(f"{method.containing_service.full_name}/{method.name}", MethodStats())
 
+    def check_cluster(self, context: CallContext) -> None:
+        """Raise WrongCluster if a call names another cluster."""
+        check_cluster(cluster_named_by(context), self.cluster_id())
+
     async def admit(self, context: CallContext) -> bytes:
         """Admit a call that is already counted as running, and return the name of its user.
 
-        Raise DeadlinePassed, Overloaded, NoAuthentication, WrongPassword or ProtectedMode.
+        Raise WrongCluster, DeadlinePassed, Overloaded, NoAuthentication, WrongPassword or ProtectedMode.
         """
+        self.check_cluster(context)
         if context.time_remaining() == 0:
             raise DeadlinePassed
         if self.running > self._config.maxclients:

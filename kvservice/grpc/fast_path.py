@@ -3,9 +3,10 @@
 Through its servicer, each call costs a task, a session, a future and two protobuf messages. A batch has one session for
 all its calls, and per call only the command and the response.
 
-Order: check that the call has no option but a request id, and that its client is authenticated
-(grpc/front_fast_path.pxi) → check the limits on calls and request bytes → submit to dispatch like any other commands →
-respond → update the metrics. A call that fails a check goes to its servicer, which runs it or produces the error.
+Order: check that the call has no option but a request id, that it names no other cluster, and that its client is
+authenticated (grpc/front_fast_path.pxi) → check the limits on calls and request bytes → submit to dispatch like any
+other commands → respond → update the metrics. A call that fails a check goes to its servicer, which runs it or produces
+the error.
 
 A batch that is waiting for a leader fails as soon as one of its callers gives up. None of its commands has run then, so
 the other calls are resubmitted.
@@ -274,6 +275,8 @@ class FastPath:
         """Whether ``take`` is running, in which case the front flushes without ``flush_soon``."""
         self._get, self._set = find(path_of(GET)), find(path_of(SET))
         self._rules = ("", False, 0, 0)
+        self._cluster_id = b""
+        """Calls that name any other go to their servicers. A node learns its cluster once, and keeps it."""
         backend.replica.status.on_leader_change.append(self._leader_changed)
         self._known = object()
         """A token for the current authentication rules. Replacing it invalidates every connection's cached check."""
@@ -298,13 +301,15 @@ class FastPath:
         others: list[Call]
         limits = config.key_bytes_max, config.value_bytes_max, ID_BYTES_MAX
         gets, sets, sets_once, unverified, others = _front.sort_calls(
-            calls, self._get, self._set, self._known, GROWING, *limits
+            calls, self._get, self._set, self._known, self._cluster_id, GROWING, *limits
         )
         # These calls go to their servicers this time; later calls with the same credentials take the fast path.
         for call in unverified:
             if (user := self._unrestricted_user(call)) is not None:
                 call.cache_credentials(self._known, owner_prefix(user, level))
         others += unverified
+        if others:
+            self._cluster_id = self.backend.cluster_id.encode()
         self.is_taking = True
         try:
             # Reads go first, so that they need not wait for the writes. The calls are concurrent, so any order is

@@ -132,6 +132,7 @@ cdef class Connection:
     cdef set _calls
     cdef bytes _last_path
     cdef bytes _last_authorization
+    cdef bytes _last_cluster_id
     cdef object _last_method
     cdef object _known
     cdef bytes _known_by

@@ -17,6 +17,7 @@ cdef enum:
     COPIED_BYTES_MAX = 4096
     # More than any valid grpc-timeout or supported grpc-encoding has.
     SHORT_HEADER_BYTES = 16
+    CLUSTER_ID_BYTES_MAX = 128
 
 
 cdef inline nghttp2_nv _field(bytes name, bytes value) noexcept:
@@ -73,6 +74,8 @@ cdef class Call:
     """Whether the call has the limits of a caller without credentials."""
     cdef readonly bytes authorization
     """The `authorization` header, or None. Consecutive equal headers on a connection share one object."""
+    cdef readonly bytes cluster_id
+    """The `redan-cluster-id` header, or None. Equal ones share one object in the same way."""
     cdef public bytes request
     """The request message, unless the call has a request stream. It is emptied when a servicer has got it."""
     cdef public object on_message
@@ -674,6 +677,12 @@ cdef int _on_header(
             connection._last_authorization = PyBytes_FromStringAndSize(<const char*>value, value_size)
         if call.authorization is None:
             call.authorization = connection._last_authorization
+    elif name_size == 16 and memcmp(name, "redan-cluster-id", 16) == 0 and call.cluster_id is None:
+        # Real ids are shorter, so one that is cut matches none.
+        value_size = min(value_size, <size_t>CLUSTER_ID_BYTES_MAX)
+        if not _is_same(connection._last_cluster_id, <const char*>value, value_size):
+            connection._last_cluster_id = PyBytes_FromStringAndSize(<const char*>value, value_size)
+        call.cluster_id = connection._last_cluster_id
     return 0
 
 

@@ -17,6 +17,7 @@ import grpc
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
 from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError
+from kvservice.grpc.cluster_ids import CLUSTER_ID
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import BY_REASON
 
@@ -33,6 +34,7 @@ class Call(Protocol):
     method: Any
     timeout: bytes | None
     authorization: bytes | None
+    cluster_id: bytes | None
     request: bytes
     on_message: Callable[[bytes | None], object] | None
     on_closed: Callable[[], object] | None
@@ -153,9 +155,9 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         return self._call.peer
 
     def invocation_metadata(self) -> Any:
-        """Return the `authorization` metadata. The front keeps no other, because no servicer reads any."""
-        authorization = self._call.authorization
-        return () if authorization is None else (("authorization", text_of(authorization)),)
+        """Return the credentials and the cluster id. The front keeps no other, because no servicer reads any."""
+        entries = (("authorization", self._call.authorization), (CLUSTER_ID, self._call.cluster_id))
+        return [(name, text_of(value)) for name, value in entries if value is not None]
 
     def time_remaining(self) -> float | None:  # type: ignore[override]  # as grpc.aio does, and its stubs do not say
         """Return the seconds until the deadline, or None if the call has none."""

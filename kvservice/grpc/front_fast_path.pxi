@@ -116,7 +116,15 @@ cdef bytes _text_of(const uint8_t** place, const uint8_t* end, uint8_t tag):
 
 
 def sort_calls(
-    list calls, get, set_, known, bytes once, Py_ssize_t key_bytes_max, Py_ssize_t value_bytes_max, int id_bytes_max
+    list calls,
+    get,
+    set_,
+    known,
+    bytes cluster_id,
+    bytes once,
+    Py_ssize_t key_bytes_max,
+    Py_ssize_t value_bytes_max,
+    int id_bytes_max,
 ) -> tuple[FastPathCalls, FastPathCalls, FastPathCalls, list, list]:
     """Pick the fast-path Get and Set calls out of the calls of one poll. Hot path.
 
@@ -132,7 +140,7 @@ def sort_calls(
     cdef bytes key, value, request_id
     cdef bint is_get
     for call in calls:
-        if call.is_limited:
+        if call.is_limited or (call.cluster_id is not None and call.cluster_id != cluster_id):
             others.append(call)
             continue
         is_get = call.method is get

@@ -222,7 +222,7 @@ class KeyValueService:
         error = refusal(args, self._config, self._backend.replica.table)
         if error is not None:
             raise InvalidField("args", error.text)
-        command = self._backend.session(context).once(args, request.request_id)
+        command = self._backend.wrapped(context, request, args)
         reply = succeeded(await self._backend.one(context, request.database, command, request.read_mode))
         if self._backend.check_size(reply) > LONG_BYTES:
             return await with_values(kv_pb2.ExecuteResponse(header=self._backend.header_for(context)), "value", [reply])

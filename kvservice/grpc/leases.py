@@ -13,7 +13,7 @@ from typing import Final
 from google.protobuf.duration_pb2 import Duration
 
 from kvservice.commands.internal.leases import GET, GRANT, KEEP, LIST, REVOKE
-from kvservice.grpc.backend import Backend
+from kvservice.grpc.backend import Backend, Identified
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import integer_of, lease_number, list_of, ttl_ms
 from kvservice.grpc.lease_access import Use, check_lease
@@ -44,9 +44,9 @@ class LeaseCalls:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    async def _write(self, context: CallContext, request_id: str, args: Args) -> int:
+    async def _write(self, context: CallContext, request: Identified, args: Args) -> int:
         """Run a write that returns an integer, deduplicated by its request id."""
-        return integer_of(await self._backend.one(context, 0, self._backend.session(context).once(args, request_id)))
+        return integer_of(await self._backend.one(context, 0, self._backend.wrapped(context, request, args)))
 
     async def grant(self, request: kv_pb2.LeaseGrantRequest, context: CallContext) -> kv_pb2.LeaseGrantResponse:
         """REDAN.LEASE.GRANT."""
@@ -56,7 +56,7 @@ class LeaseCalls:
         if milliseconds not in TTL_MS:
             raise InvalidField("ttl", f"must be between 1 second and 30 days, got {milliseconds} ms")
         owner = [self._backend.session(context).user] if self._backend.replica.machine.level >= LEVEL_5 else []
-        number = await self._write(context, request.request_id, [GRANT, b"%d" % milliseconds, *owner])
+        number = await self._write(context, request, [GRANT, b"%d" % milliseconds, *owner])
         return kv_pb2.LeaseGrantResponse(
             header=self._backend.header_for(context), lease_id=number, ttl=duration_of(milliseconds)
         )
@@ -66,13 +66,13 @@ class LeaseCalls:
     ) -> kv_pb2.LeaseKeepAliveResponse:
         """REDAN.LEASE.KEEP."""
         await check_lease(self._backend, context, request.lease_id, Use.RENEW)
-        milliseconds = await self._write(context, "", [KEEP, lease_number(request.lease_id)])
+        milliseconds = integer_of(await self._backend.one(context, 0, [KEEP, lease_number(request.lease_id)]))
         return kv_pb2.LeaseKeepAliveResponse(header=self._backend.header_for(context), ttl=duration_of(milliseconds))
 
     async def revoke(self, request: kv_pb2.LeaseRevokeRequest, context: CallContext) -> kv_pb2.LeaseRevokeResponse:
         """REDAN.LEASE.REVOKE."""
         await check_lease(self._backend, context, request.lease_id, Use.REVOKE)
-        deleted = await self._write(context, request.request_id, [REVOKE, lease_number(request.lease_id)])
+        deleted = await self._write(context, request, [REVOKE, lease_number(request.lease_id)])
         return kv_pb2.LeaseRevokeResponse(header=self._backend.header_for(context), deleted=deleted)
 
     async def get(self, request: kv_pb2.LeaseGetRequest, context: CallContext) -> kv_pb2.LeaseGetResponse:

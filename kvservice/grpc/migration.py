@@ -23,7 +23,7 @@ from kvservice.commands.internal.transactions import composed
 from kvservice.documents import spelling
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.grpc import replayed_json
-from kvservice.grpc.backend import Backend
+from kvservice.grpc.backend import Backend, Identified
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal, succeeded
 from kvservice.grpc.decoded_memory import FIELD_BYTES, DecodedMemory
@@ -221,22 +221,20 @@ class MigrationService:
             args = [import_record.RESUME, *args, position]
         else:
             args = [import_record.BEGIN, *args, import_record.EMPTY]
-        await self._once(context, request.request_id, 0, args)
+        await self._once(context, request, 0, args)
         return pb.BeginImportResponse()
 
     async def end_import(self, request: pb.EndImportRequest, context: CallContext) -> pb.EndImportResponse:
         """REDAN.IMPORT.END."""
         importer = _importer_of(request.importer) if request.importer else b""
-        await self._once(context, request.request_id, 0, [import_record.END, importer])
+        await self._once(context, request, 0, [import_record.END, importer])
         return pb.EndImportResponse()
 
-    async def _once(self, context: CallContext, request_id: str, database: int, args: Args) -> Reply:
+    async def _once(self, context: CallContext, request: Identified, database: int, args: Args) -> Reply:
         """Run a write that must have a request id. Raise its error."""
-        if not request_id:
+        if not request.request_id:
             raise InvalidField("request_id", "is required")
-        return succeeded(
-            await self._backend.one(context, database, self._backend.session(context).once(args, request_id))
-        )
+        return succeeded(await self._backend.one(context, database, self._backend.wrapped(context, request, args)))
 
     # -- commands -----------------------------------------------------------------------------------------------------
 
@@ -272,7 +270,7 @@ class MigrationService:
                 plan.specs.add(self._table.spec_for([PACKED, b""]))
         name = BATCH.name_for(plan.specs, is_watching=True)
         args = _batch(request.importer, request.progress, request.refused + len(plan.failed), name, plan.commands)
-        replies = list_of(await self._once(context, request.request_id, plan.first_database, args))
+        replies = list_of(await self._once(context, request, plan.first_database, args))
         return pb.ApplyCommandsResponse(refusals=self._settle(plan, replies), failed=len(plan.failed))
 
     def _grouped(
@@ -316,7 +314,7 @@ class MigrationService:
             name, *rest = composed(b"", plan.specs, plan.commands).args
             if self._has_shards and REPLAY.name_for(plan.specs) in (REPLAY.writing, REPLAY.growing):
                 name = REPLAY.name_for(plan.specs)
-            replies = list_of(await self._once(context, request.request_id, plan.first_database, [name, *rest]))
+            replies = list_of(await self._once(context, request, plan.first_database, [name, *rest]))
         return pb.ReplayResponse(refusals=self._settle(plan, replies), failed=len(plan.failed))
 
     def _place_each(self, plan: _Plan, database: int, commands: list[Args]) -> None:

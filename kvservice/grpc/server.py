@@ -115,6 +115,7 @@ class ApiServer:
         unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
         self.gate = Gate(replica.config, replica.this_node.permissions, replica.catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
+        self.gate.cluster_id = lambda: members.cluster_id
         self.gate.requests = RequestMemory(
             replica.this_node.budget,
             replica.backpressure,

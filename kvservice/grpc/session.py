@@ -19,7 +19,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError
 from kvservice.grpc.commands import known
 from kvservice.grpc.indexed_session import IndexedSession
-from kvservice.grpc.request_ids import once, owner_prefix
+from kvservice.grpc.request_ids import Retry, once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
@@ -139,10 +139,18 @@ class ApiSession(IndexedSession[Submitted]):
         """Like ``require``, for all permissions."""
         self.require(lambda: NoPermission(f"{reason}, so it needs a user with the rules +@all ~* &*"))
 
-    def once(self, command: Args, request_id: str, field: str = "request_id") -> Args:
-        """Wrap a write so that it runs once for a request id of this session's user. Raise InvalidField."""
+    def once(self, command: Args, request_id: str, field: str = "request_id", *, age_ms: int = 0) -> Args:
+        """Wrap a write so that it runs once for a request id of this session's user.
+
+        ``age_ms`` is 0 unless it is a retry. Raise InvalidField, RequestIdExpired.
+        """
         replica = self._connections.replica
-        return once(replica.table, command, request_id, field, owner_prefix(self.user, replica.machine.level))
+        level, retry = replica.machine.level, None
+        if age_ms:
+            # A stream's deadline is for all its batches, and says nothing about the delay of one.
+            timeout_s = inf if self.sends_pipelines else self.due_s - replica.timers.now() + RESPONSE_SECONDS_MAX
+            retry = Retry(age_ms, timeout_s, replica.runner.wall_clock_ms(), level)
+        return once(replica.table, command, request_id, field, owner_prefix(self.user, level), retry)
 
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""

@@ -79,7 +79,7 @@ class SetCalls:
             args = [command + b"STORE", destination, *keys]
             count = integer_of(await self._backend.once(context, request, args))
             return kv_pb2.SetCombineResponse(header=self._backend.header_for(context), count=count)
-        read = self._backend.session(context).once([command, *keys], request.request_id)
+        read = self._backend.wrapped(context, request, [command, *keys])
         members = list_of(await self._backend.read(context, request, read))
         self._backend.check_size(members)
         return kv_pb2.SetCombineResponse(header=self._backend.header_for(context), count=len(members), members=members)

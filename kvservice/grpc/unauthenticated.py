@@ -149,6 +149,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
     async def _run_protected(self, path: str, handler: Any, requests: Any, context: CallContext) -> Any:
         started_ns = perf_counter_ns()
         try:
+            self._gate.check_cluster(context)
             user = await self._authenticate(context)
             if isinstance(context, FrontContext) and not context.lift_limits():
                 raise Overloaded("the request arrived before this node knew its password, try again")
@@ -203,6 +204,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
 
     async def _run_public(self, path: str, handler: Any, _requests: Any, context: CallContext) -> None:
         try:
+            self._gate.check_cluster(context)
             async with self._limited(context, is_public=True) as call:
                 if handler.request_streaming:
                     request = _short_requests(handler, context)

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvservice.commands.internal.request_ids import without_owner
+from kvservice.commands.internal.request_ids import has_age, without_owner
 from kvservice.commands.internal.transactions import WATCH
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.internal_client import OnReplies
@@ -30,6 +30,7 @@ from kvservice.errors import (
     NotAppliedError,
     OutcomeUnknownError,
     Overloaded,
+    RequestIdExpired,
     ShardUnreachable,
     ShuttingDown,
 )
@@ -46,7 +47,7 @@ from kvservice.shards.relay_messages import Action, Control, Messages, Request
 from kvservice.shards.relayed import Relayed, RelayedSession, watch_of
 from kvservice.state_machine.slot_check import slot_of_command
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import LEVEL_5
+from replication.feature_level import LEVEL_5, LEVEL_8
 
 RESENT: Final = (Moved, Loading, ShuttingDown, ShardUnreachable)
 """The refusals after which another attempt may succeed. NoLeader is not one: the owner has waited already."""
@@ -250,13 +251,19 @@ class Relay:
         if link.queued_bytes > messages.QUEUED_BYTES_MAX:
             answered([ErrorReply(Overloaded())] * len(commands))
             return
+        report = self.map.report_of(shard)
+        if (report is None or report.level < LEVEL_8) and any(map(has_age, request.commands)):
+            # That shard might take a retry for a new request.
+            error = ShardUnreachable(f"shard {shard} has not reported yet") if report is None else RequestIdExpired()
+            answered([ErrorReply(error)] * len(commands))
+            return
         if link not in self._sent:
             self._sent[link] = {}
             link.on_closed.append(partial(self._link_closed, link))
         self._sent[link][request.number] = _Sent(sender.session, commands, answered)
         if sender.blocks:
             sender.control = partial(self._control, link, request.number)
-        if (report := self.map.report_of(shard)) is None or report.level < LEVEL_5:
+        if report is None or report.level < LEVEL_5:
             request.commands[:] = [[*without_owner(args)] for args in request.commands]
         messages.send(link, messages.REQUEST, messages.encode(request))
 

@@ -21,6 +21,7 @@ from kvservice.simulation.messages import messaging_clients
 from kvservice.simulation.mixers import mixing_clients
 from kvservice.simulation.queues import check_queue, queue_clients, working_clients
 from kvservice.simulation.range_clients import range_clients
+from kvservice.simulation.retriers import retrying_clients
 from kvservice.simulation.stream_jobs import check_stream_jobs, stream_job_clients
 from kvservice.simulation.swappers import swapping_clients
 from kvservice.simulation.timeline import Timeline
@@ -47,6 +48,7 @@ def extra_clients(
         *locking_clients(conditions.lockers, *of_run),
         *range_clients(conditions.rangers, *of_run),
         *swapping_clients(conditions.swappers, *of_run),
+        *retrying_clients(conditions.retriers, *of_run),
         *caching_clients(conditions.cachers, *of_run),
         *stream_job_clients(conditions.stream_workers, *of_run),
         *mixing_clients(conditions.mixers, conditions.evicts, *of_run),

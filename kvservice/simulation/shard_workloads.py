@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import hiredis
 
-from kvservice.simulation import consumers, queues, stream_jobs, swappers
+from kvservice.simulation import consumers, queues, retriers, stream_jobs, swappers
 from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import Conditions
@@ -102,6 +102,8 @@ def shard_workloads(conditions: Conditions, timeline: Timeline, of_run: OfRun) -
         yield ShardWorkload(locking_clients(count, *of_run, tag=HOME_KEY), (HOME_KEY,), check_locks)
     if count := conditions.swappers:
         yield ShardWorkload(swappers.swapping_clients(count, *of_run), (swappers.LOCK, swappers.COUNT, b"{s}"))
+    if count := conditions.retriers:
+        yield ShardWorkload(retriers.retrying_clients(count, *of_run), (retriers.TAG,))
     if count := conditions.publishers:
         yield ShardWorkload(_messaging_clients(count, of_run), tuple(b"m%d" % at for at in range(count)))
 

@@ -224,7 +224,9 @@ class ShardedWorld(Shard):
         self._usual_pause_us = pause_us = conditions.pause_us or self.random.choice((200_000, SECOND_US))
         db = self.random.randrange(DATABASES)
         kinds = [(kind, db) for kind in (Client, Client, Transactor, DeclaringScripter)]
-        for at, (kind, db) in enumerate([*kinds, *((Repeater, each) for each in range(DATABASES))]):
+        # A Repeater needs a table that forgets no request id.
+        kinds += [] if conditions.retriers else [(Repeater, each) for each in range(DATABASES)]
+        for at, (kind, db) in enumerate(kinds):
             client = kind(f"c{at + 1}", self.clock, Random(self.random.random()), self.ledger, self._servers, pause_us)
             client.db = db
             self.clients.append(client)

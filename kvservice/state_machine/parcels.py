@@ -5,6 +5,8 @@ Layout: a sequence of frames, each an 8-byte length and a msgpack array. The seq
 
     head        the number of databases that the keys need, the greatest key version so far, and whether the parcel is
                 the first for its target
+    forgotten   from feature level 8 on: the log's time, and that of the newest forgotten request id
+    retried     the ids of the slots that a retry has run under (state_machine/tables/retries)
     library     a function library: only in a first parcel
     script      a cached script that the target may lack
     unplaced    answers to request ids from before there were slots to record: only in a first parcel
@@ -34,8 +36,10 @@ from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, InPieces, 
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import Record
 from kvservice.state_machine.tables.request_ids import Answer
+from kvservice.state_machine.tables.retries import RetryTable
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.versions import VersionTable
+from replication.feature_level import LEVEL_8
 
 LENGTH_BYTES: Final = 8
 FRAME_BYTES: Final = 32 * 1024
@@ -88,6 +92,10 @@ def _frames(
     tables = context.tables
     databases = max([db.index + 1 for db, _slot, _keys in live], default=0)
     yield "head", databases, tables.of(VersionTable).last, is_first
+    if tables.level >= LEVEL_8:
+        retries = tables.of(RetryTable)
+        yield "forgotten", context.clock.stamp_ms, retries.forgotten_ms
+        yield from (("retried", some) for some in pieces(retries.retried_in({*slots, *[NO_SLOT] * is_first})))
     if is_first:
         yield from (("library", record) for record in tables.of(Libraries).records())
     yield from (("script", record) for record in scripts)
@@ -157,17 +165,29 @@ def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> Non
     if is_new:
         tables.of(Libraries).clear()
     loader = SnapshotLoader(context.databases, context.request_ids, tables)
+    retries = tables.of(RetryTable) if tables.level >= LEVEL_8 else RetryTable()
+    # A source below feature level 8 may have forgotten any request id.
+    forgotten_ms, shift_ms = context.clock.stamp_ms, 0
     for kind, *fields in frames:
         if kind == "keys":
             loader.load_parts([cast("Part", fields)])
         elif kind == "answers" or (kind == "unplaced" and is_new):
             for answer in map(Answer._make, fields[0]):
                 if not context.request_ids.knows(answer.request_id):
-                    context.request_ids.load(answer)
+                    context.request_ids.load(answer._replace(stamp_ms=answer.stamp_ms + shift_ms))
+        elif kind == "forgotten" and tables.level >= LEVEL_8:
+            # The two logs have different clocks. The parcel's time on the way makes its answers seem newer, which is
+            # the safe side.
+            shift_ms = context.clock.stamp_ms - fields[0]
+            forgotten_ms = fields[1] and fields[1] + shift_ms
+        elif kind == "retried":
+            for request_id, slot in fields[0]:
+                retries.note_retried(request_id, slot)
         elif kind == "script":
             tables.of(Scripts).load(fields[0])
         elif kind == "library" and is_new:
             tables.of(Libraries).load(fields[0])
+    retries.note_forgotten(forgotten_ms)
 
 
 def _decoded(chunks: Iterable[bytes]) -> Iterator[Frame]:

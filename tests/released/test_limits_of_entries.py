@@ -123,8 +123,10 @@ LIMITS = {
         "REQUESTS_MAX": 100_000,
         "BYTES_MAX": 32 << 20,
         "REPLY_BYTES_MAX": 1 << 20,
+        "SHORT_REPLY_BYTES": 64,
         "MEASURED_BYTES_MAX": 128 << 20,
     },
+    "state_machine.tables.retries": {"RETRIED_MAX": 50_000, "AGE_MS_MAX": 1 << 60},
     "state_machine.tables.scripts": {"PASSING_MAX": 500, "RECENT_MAX": 100},
     "state_machine.tables.subscriptions": {"BYTES_MAX": 64 << 20},
     "state_machine.tables.versions": {

@@ -159,7 +159,8 @@ def _wait_of(context: Context, spec: CommandSpec, args: Args) -> Wait:
     assert blocking is not None
     timeout_ms = blocking.timeout_ms(command)
     due_ms = context.clock.now_ms + max(1, timeout_ms - int(args[2])) if timeout_ms else NEVER_MS
-    return Wait(args[1], context.db.index, due_ms, [*map(bytes, blocking.keys(command))], [*map(bytes, command)])
+    keys = [*map(bytes, blocking.keys(command))]
+    return Wait(args[1], context.db.index, due_ms, keys, blocked_request_ids.as_waiting(command))
 
 
 @command.derived

@@ -21,6 +21,7 @@ from kvservice.protocol.table import Args, Blocking, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import ONCE, is_null
 from kvservice.state_machine.tables.request_ids import digest_of
+from kvservice.state_machine.tables.retries import as_checked, without_age
 from kvservice.state_machine.tables.shards import ShardTable
 
 command = CommandGroup()
@@ -35,7 +36,15 @@ def is_answered(context: Context, args: Args) -> bool:
     """Return whether a command is such a wrapper and its reply is remembered."""
     if not args[0].startswith(ONCE):
         return False
-    return context.request_ids.find(args[1], digest_of(context.db.index, args[COMMAND_AT:])) is not None
+    return context.request_ids.find(without_age(args[1]), digest_of(context.db.index, args[COMMAND_AT:])) is not None
+
+
+def as_waiting(args: Args) -> list[bytes]:
+    """Return a command as its wait stores it. A retry's age was checked when it blocked, and is not checked again."""
+    stored = [*map(bytes, args)]
+    if stored[0].startswith(ONCE):
+        stored[1] = as_checked(stored[1])
+    return stored
 
 
 def _run(spec: CommandSpec, context: Context, args: Args) -> Reply:

@@ -4,10 +4,12 @@ In the log: REDAN.ONCE <id> <command> …, one RESP array. The name is REDAN.ONC
 so that it is refused in advance at maxmemory. REDAN.ONCE.SCRIPTED, for a command that runs Lua, never enters the log:
 the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the command> <reply>, and with shards <slot>. A
 Txn with a read such as DBSIZE runs in that way too, because each node would otherwise remember another reply. The gRPC
-and HTTP APIs build these commands from calls with a request id.
+and HTTP APIs build these commands from calls with a request id. The <id> of a retry begins with its age
+(state_machine/tables/retries).
 
 Guarantees: on the proposing node and in replay alike, the command runs if its id is new, and its reply is remembered,
 even an error, except the refusal during a move of slots. Otherwise the first reply is returned and nothing changes.
+A retry whose first attempt may have been forgotten does not run.
 Leaves to the caller: checking that the command is a data write with a valid arity (grpc/request_ids).
 """
 
@@ -33,6 +35,7 @@ from kvservice.state_machine.tables.request_ids import (
     digest_of,
     encode_kept_reply,
 )
+from kvservice.state_machine.tables.retries import is_retry
 from kvservice.state_machine.tables.shards import ShardTable
 from persistence.compiled import load
 from replication.feature_level import LEVEL_4
@@ -70,6 +73,11 @@ def plain_set_spec(table: CommandTable) -> CommandSpec:
         spec, keys=KeySpec(COMMAND_AT + 1, COMMAND_AT + 1), find_keys=None, slot_keys=None, check_growth=None,
         find_level=None, quick=True, counts_as=spec, summary="",
     )  # fmt: skip
+
+
+def has_age(args: Args) -> bool:
+    """Return whether a client's command is a retry, which only a cluster of feature level 8 recognizes as one."""
+    return args[0].startswith(ONCE) and is_retry(args[1])
 
 
 def without_owner(args: Args) -> Args:

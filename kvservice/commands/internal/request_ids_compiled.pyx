@@ -15,8 +15,9 @@ from google_crc32c import value as crc32c
 
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK
-from kvservice.state_machine.tables import request_ids
+from kvservice.state_machine.tables import request_ids, retries
 from kvservice.state_machine.tables.shards import ShardTable
+from replication.feature_level import LEVEL_8
 
 cdef extern from "Python.h":
     void PyObject_GC_UnTrack(void* container)
@@ -28,7 +29,9 @@ cdef enum:
     HEADS_BYTES = 64
 
 cdef Py_ssize_t OWNER_BYTES = request_ids.OWNER_BYTES, DIGEST_BYTES = request_ids.DIGEST_BYTES
-cdef Py_ssize_t REQUEST_BYTES = request_ids.REQUEST_BYTES
+cdef Py_ssize_t REQUEST_BYTES = request_ids.REQUEST_BYTES, SHORT_REPLY_BYTES = request_ids.SHORT_REPLY_BYTES
+cdef char RETRY_BYTE = <char><int>retries.MARK[0]
+cdef int NOTES_FORGOTTEN_FROM = LEVEL_8
 cdef bytes OWNER_MARK = request_ids.OWNER_MARK, ENCODED_OK = request_ids.encode_kept_reply(OK)
 cdef object Answer = request_ids.Answer, RequestIdTable = request_ids.RequestIdTable
 cdef object _new_tuple = getattr(tuple, "__new__")
@@ -50,6 +53,8 @@ cdef object _set_once(object context, object args):
     request_id, key, value = args[1], args[3], args[4]
     if not (PyBytes_CheckExact(request_id) and PyBytes_CheckExact(key) and PyBytes_CheckExact(value)):
         return None
+    if PyBytes_AS_STRING(request_id)[0] == RETRY_BYTE:
+        return None
     shards = context.tables._tables[ShardTable]
     if len(key) + len(value) > BYTES_MAX or shards.plan is not None or shards.owned is not None:
         return None
@@ -59,7 +64,7 @@ cdef object _set_once(object context, object args):
         return None
     cdef dict owners = table._owners
     cdef bytes owner = _owner_of(request_id), arguments = _digest_of(context.db.index, key, value)
-    if request_id in table._answers:
+    if request_id in table._answers or request_id in table._retries._slots:
         return None
     # Another id can match only while the table has ids from the other side of an upgrade.
     cdef bint is_mixed = b"" in owners if owner else len(owners) > (b"" in owners)
@@ -87,7 +92,7 @@ cdef int _load(object table, tuple answer, bytes owner) except -1:
     answers[answer[0]] = answer
     owners[owner] = owners.get(owner, 0) + 1
     table._newest_ms = answer[4]
-    while len(answers) > request_ids.REQUESTS_MAX or used > request_ids.BYTES_MAX:
+    if len(answers) > request_ids.REQUESTS_MAX:
         oldest = answers.popitem(False)[1]
         owner = _owner_of(oldest[0])
         owners[owner] -= 1
@@ -95,8 +100,14 @@ cdef int _load(object table, tuple answer, bytes owner) except -1:
             del owners[owner]
         used -= REQUEST_BYTES + len(oldest[2])
         change -= _checksum(<tuple>oldest)
+        if len(oldest[2]) > SHORT_REPLY_BYTES:
+            del table._long[oldest[0]]
+        if <int>table._level.value >= NOTES_FORGOTTEN_FROM and oldest[4] > table._retries.forgotten_ms:
+            table._retries.forgotten_ms = oldest[4]
     table.bytes_used = used
     table.digest += change
+    if used > request_ids.BYTES_MAX:
+        table._make_room()
     return 0
 
 

@@ -53,7 +53,7 @@ from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.slicing.long_replies import encode_ahead
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.errors import LeadershipLost, Moved, OutcomeUnknownError, RedanError, RequestError
+from kvservice.errors import LeadershipLost, Moved, RedanError, RequestError
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -66,6 +66,7 @@ from kvservice.state_machine.tables.blocked_clients import (
     BlockedClientTable,
     Place,
 )
+from kvservice.state_machine.tables.request_ids import may_be_pending
 from replication.feature_level import LEVEL_4, LEVEL_6
 
 LATE_SECONDS: Final = 0.005
@@ -332,9 +333,8 @@ class BlockedClients:
         if client is None:
             # This node's own log was faster than the leader's reply.
             return
-        is_unknown = isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError)
         # After a snapshot, WAITS may be out of date: the wait may have ended in the entries that were skipped.
-        if is_unknown or (reply == WAITS and client.snapshots):
+        if may_be_pending(reply) or (reply == WAITS and client.snapshots):
             self._resolve_doubt(name)
         elif reply == WAITS:
             self._note_waiting(client)

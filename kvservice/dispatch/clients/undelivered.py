@@ -22,12 +22,13 @@ from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.blocked_clients import GIVE_BACK, RETURN_OFFER, SEND_OFFER, UNWAIT_LEFT
 from kvservice.dispatch.internal_client import InternalClient, OnReplies
 from kvservice.dispatch.status import Timers, UniqueIds
-from kvservice.errors import NotAppliedError, OutcomeUnknownError
+from kvservice.errors import NotAppliedError
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.state_machine.tables.blocked_clients import OFFERED, is_null
+from kvservice.state_machine.tables.request_ids import may_be_pending
 
 RETRY_SECONDS: Final = 0.05
 """The delay before a failed command is sent again. Without a leader, each attempt also waits for one."""
@@ -155,4 +156,4 @@ class UndeliveredElements:
 
 def _is_temporary_error(reply: Reply) -> bool:
     # WRONGTYPE is final: the key has been replaced, and there is nowhere to put the elements.
-    return isinstance(reply, ErrorReply) and isinstance(reply.cause, (NotAppliedError, OutcomeUnknownError))
+    return may_be_pending(reply) or (isinstance(reply, ErrorReply) and isinstance(reply.cause, NotAppliedError))

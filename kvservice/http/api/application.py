@@ -1,7 +1,7 @@
 """The ASGI application of the admin port, which every console and API request passes through.
 
-Order: route → Host → Origin → content type → user → query → body → handler. A large body is therefore never read for an
-    unauthenticated client.
+Order: route → Host → Origin → cluster id → content type → user → query → body → handler. A large body is therefore
+    never read for an unauthenticated client.
 
 Guarantees: every error is JSON (http/api/errors). A request ends at most ANSWER_SECONDS after its body arrived, or when
     its client disconnects, so an abandoned BLPOP consumes no element. No response header echoes request data.
@@ -21,11 +21,12 @@ from starlette.types import Receive, Scope, Send
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.grpc.calls import Gate
+from kvservice.grpc.cluster_ids import CLUSTER_ID, check_cluster
 from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.health.monitor import Vitals
 from kvservice.http.api import guards
 from kvservice.http.api.call import Call
-from kvservice.http.api.decoding import body_bytes_max, body_of, query_of, received, request_id_of
+from kvservice.http.api.decoding import age_ms_of, body_bytes_max, body_of, query_of, received, request_id_of
 from kvservice.http.api.errors import HttpError, error_of_request, failure_of, headers_of, status_of
 from kvservice.http.api.pages import page_for
 from kvservice.http.api.routes import ROUTES, Route
@@ -80,10 +81,11 @@ class WebApplication:
     async def _answer(self, request: Request, route: Route) -> Response:
         guards.check_host(request, self._connections.config)
         guards.check_origin(request)
+        check_cluster(request.headers.get(CLUSTER_ID, ""), self._gate.cluster_id())
         if route.has_body:
             guards.check_json(request)
         user = await guards.user_of(request, self._connections.replica, is_status=route.is_status)
-        request_id = request_id_of(request)
+        request_id, age_ms = request_id_of(request), age_ms_of(request)
         query = query_of(request, route.types.get("query", Strict))
         bytes_max = body_bytes_max(self._connections.config) if route.has_body else UNUSED_BODY_BYTES_MAX
         # The session comes first, because the user may change while the body arrives.
@@ -95,7 +97,7 @@ class WebApplication:
                 session.end_in(ANSWER_SECONDS)
                 parts = {"query": query, "body": body_of(body, route.types.get("body", Strict))}
                 arguments = {name: part for name, part in parts.items() if name in route.types}
-                call = Call(self._connections.replica, self._vitals, session, request_id)
+                call = Call(self._connections.replica, self._vitals, session, request_id, age_ms)
                 handler = session.task = asyncio.ensure_future(route.handler(call, **arguments))
                 try:
                     result = await _while_wanted(request, handler)

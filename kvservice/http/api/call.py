@@ -19,12 +19,13 @@ from kvservice.protocol.table import Args
 class Call:
     """The context that is passed to a route's handler."""
 
-    def __init__(self, replica: Replica, vitals: Vitals, session: ApiSession, request_id: str) -> None:
+    def __init__(self, replica: Replica, vitals: Vitals, session: ApiSession, request_id: str, age_ms: int) -> None:
         self.replica = replica
         self.config = replica.config
         self.vitals = vitals
         self.session = session
         self._request_id = request_id
+        self._age_ms = age_ms
         self.has_only_read = True
         """Whether all commands that ``run`` has sent are reads of keys."""
 
@@ -45,7 +46,8 @@ class Call:
         """Run a command and return its reply, or raise its error. Writes are deduplicated by Idempotency-Key."""
         spec = self.replica.table.spec_for(list(command))
         self.has_only_read &= spec.is_data and not spec.is_write
-        [reply] = await self.session.run([self.session.once(list(command), self._request_id, IDEMPOTENCY_KEY)])
+        args = self.session.once(list(command), self._request_id, IDEMPOTENCY_KEY, age_ms=self._age_ms)
+        [reply] = await self.session.run([args])
         return succeeded(reply)
 
     async def transact(

@@ -36,6 +36,8 @@ VALUES_MAX: Final = ARGUMENTS_MAX + 10 * PARTS_MAX
 """No valid body has more: besides its arguments, a transaction has conditions of a few fields each."""
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 IDEMPOTENCY_KEY_FORM: Final = re.compile(f"^[ -~]{{0,{ID_BYTES_MAX}}}$")
+REQUEST_AGE: Final = "Redan-Request-Age-Ms"
+REQUEST_AGE_FORM: Final = re.compile("[0-9]{1,15}")
 _ERROR_PATH: Final = re.compile(r" - at `\$([^`]+)`$")
 
 
@@ -64,6 +66,15 @@ def request_id_of(request: Request) -> str:
     if not IDEMPOTENCY_KEY_FORM.match(request_id):
         raise InvalidField(IDEMPOTENCY_KEY, f"must have at most {ID_BYTES_MAX} printable ASCII characters")
     return request_id
+
+
+def age_ms_of(request: Request) -> int:
+    """Return the time since a retry's first attempt was sent; 0 for a first attempt. Raise InvalidField."""
+    if (age := request.headers.get(REQUEST_AGE)) is None:
+        return 0
+    if not REQUEST_AGE_FORM.fullmatch(age):
+        raise InvalidField(REQUEST_AGE, "must be a whole number of milliseconds")
+    return max(1, int(age))
 
 
 @asynccontextmanager

@@ -11,7 +11,15 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from kvservice.errors import NotAppliedError, OutcomeUnknownError, OutOfMemory, RedanError, RequestError
+from kvservice.errors import (
+    NotAppliedError,
+    OutcomeUnknownError,
+    OutOfMemory,
+    RedanError,
+    RequestError,
+    RequestIdExpired,
+    WrongCluster,
+)
 from kvservice.grpc.session import SessionEnded
 from kvservice.grpc.status import outcome_of, text_of
 from kvservice.state_machine.defects import InternalError
@@ -20,6 +28,8 @@ from redan.kv.v1 import kv_pb2
 STATUS_OF_GRPC: Final = {"UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403, "NOT_FOUND": 404, "ALREADY_EXISTS": 409}
 """The status of a RequestError by its gRPC code. All other request errors are 400."""
 REPLY_TOO_LARGE: Final = "REPLY_TOO_LARGE"
+OWN_CODES: Final = (WrongCluster.reason, RequestIdExpired.reason)
+"""Errors that the Redis protocol does not have."""
 NO_ROOM_FOR_REPLY: Final = (
     "The command ran, but its reply does not fit into the memory for client buffers (output-buffer-bytes-max, "
     "process-memory-max). Ask for less."
@@ -84,7 +94,7 @@ def failure_of(error: RedanError) -> Failure:
         return Failure(Error(error.code, text_of(error), error.applied))
     is_void = outcome_of(error) != kv_pb2.OUTCOME_UNKNOWN
     # A script chooses the prefix of its error, which may contain arbitrary bytes.
-    code = error.resp_prefix.encode("utf-8", "replace").decode()
+    code = error.reason if error.reason in OWN_CODES else error.resp_prefix.encode("utf-8", "replace").decode()
     return Failure(Error(code, text_of(error), "no" if is_void else "unknown"))
 
 
@@ -97,6 +107,8 @@ def status_of(error: RedanError) -> int:
             return 500
         case RequestError():
             return STATUS_OF_GRPC.get(error.grpc_status, 400)
+        case WrongCluster():
+            return 412
         case OutOfMemory():
             return 507
         case NotAppliedError():

@@ -11,7 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
-from kvservice.http.api.decoding import ARGUMENTS_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM
+from kvservice.grpc.cluster_ids import CLUSTER_ID
+from kvservice.http.api.decoding import ARGUMENTS_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM, REQUEST_AGE
 from kvservice.http.api.errors import Failure
 from kvservice.http.api.routes import ROUTES, Route
 
@@ -25,11 +26,15 @@ ERRORS: Final = {
     403: "NOPERM: the user lacks permission. DENIED: remote clients need a password. WRONG_ORIGIN.",
     404: "NO_SUCH_KEY, NOGROUP, NOSCRIPT.",
     409: "CHANGED: the digest or version does not match. EXISTS, BUSYKEY, BUSYGROUP, NOT_CONFIRMED.",
+    412: "WRONG_CLUSTER: the header Redan-Cluster-Id names another cluster. Nothing was applied.",
     413: f"TOO_LARGE: the body is too long for value_bytes_max, or has more than {ARGUMENTS_MAX} arguments.",
     415: "NOT_JSON: the body is not declared as application/json.",
     421: "WRONG_HOST: the Host header is neither an IP address nor a name in admin_hosts.",
     503: "CLUSTERDOWN, LOADING, TRYAGAIN, BUSY: nothing was applied. You can retry.",
-    504: "UNKNOWN: the write may have been applied. Retry with the same Idempotency-Key.",
+    504: (
+        f"UNKNOWN: the write may have been applied. Retry with the same Idempotency-Key, and with {REQUEST_AGE}. "
+        "REQUEST_ID_EXPIRED: the same, but do not retry."
+    ),
     507: "OOM: maxmemory is reached, or the disks are full.",
 }
 SECURITY_SCHEMES: Final = {
@@ -41,6 +46,18 @@ IDEMPOTENCY_PARAMETER: Final = {
     "in": "header",
     "description": "A unique id, such as a UUID. The write runs once, and a retry on any node gets the first response.",
     "schema": {"type": "string", "pattern": IDEMPOTENCY_KEY_FORM.pattern},
+}
+AGE_PARAMETER: Final = {
+    "name": REQUEST_AGE,
+    "in": "header",
+    "description": "Only in a retry: the milliseconds since the first attempt was sent.",
+    "schema": {"type": "integer", "minimum": 0},
+}
+CLUSTER_PARAMETER: Final = {
+    "name": CLUSTER_ID.title(),
+    "in": "header",
+    "description": "The id of the cluster that the request is for. A node of any other refuses it.",
+    "schema": {"type": "string"},
 }
 
 
@@ -75,7 +92,11 @@ def _operation(route: Route, schema_of: dict[Any, dict[str, Any]]) -> dict[str, 
         "summary": summary.removesuffix("."),
         "description": description,
         "security": [{name: []} for name in SECURITY_SCHEMES],
-        "parameters": [*_query_parameters(route), *([IDEMPOTENCY_PARAMETER] if route.writes_keys else [])],
+        "parameters": [
+            *_query_parameters(route),
+            *([IDEMPOTENCY_PARAMETER, AGE_PARAMETER] if route.writes_keys else []),
+            CLUSTER_PARAMETER,
+        ],
         "responses": {str(route.status): success, **errors},
     }
     if route.has_body:

@@ -47,6 +47,7 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, digest_of, is_same_id
+from kvservice.state_machine.tables.retries import without_age
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from kvservice.structures import COLLECTIONS
 from replication.feature_level import LEVEL_6, LEVEL_8
@@ -117,7 +118,7 @@ class Wait(NamedTuple):
     @property
     def request_id(self) -> bytes:
         """The request id of the command; empty if it has none."""
-        return self.command[1] if self.command[0].startswith(ONCE) else b""
+        return without_age(self.command[1]) if self.command[0].startswith(ONCE) else b""
 
     @property
     def cost(self) -> int:
@@ -310,7 +311,7 @@ class BlockedClientTable:
             wait = self._waits[self._deadlines[0][1]]
             if wait.request_id and not request_ids.knows(wait.request_id):
                 request_ids.remember(
-                    wait.request_id, digest_of(wait.db, wait.command[2:]), NULL_ARRAY, slot_for(wait.keys)
+                    wait.command[1], digest_of(wait.db, wait.command[2:]), NULL_ARRAY, slot_for(wait.keys)
                 )
             self._end_with_repetitions(wait, NULL_ARRAY)
 

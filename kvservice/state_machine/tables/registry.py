@@ -6,7 +6,7 @@ an entry is applied, so it is the same on every node. A table that stores a time
 
 Snapshot codes in use, which must never be reused: 1 feature level (below), 2 watched_keys, 3 scripts,
 4 cluster_settings, 5 libraries, 6 blocked_clients, 7 subscriptions, 8 notifications, 9 leases, 10 users, 12 backups,
-13 versions, 14 shards, 15 databases, 17 imports, 18 indexes, 30 clocks, 32 voter_memory.
+13 versions, 14 shards, 15 databases, 17 imports, 18 indexes, 30 clocks, 32 voter_memory, 33 retries.
 
 Guarantees: while all tables are empty, the snapshot and the digest equal those of versions without tables.
 Leaves to the caller: registering before the first Machine is created (``node/commands/registry`` imports all commands).

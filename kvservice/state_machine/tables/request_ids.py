@@ -1,9 +1,10 @@
 """Request-id deduplication: the first reply to each write with a request id, so that a retry does not run it again.
 
 This is replicated state, so every node has the same replies, also after a failover or loading a snapshot. The oldest
-are evicted beyond ``REQUESTS_MAX`` or ``BYTES_MAX``. At 1,000 such writes a second, that gives a client 100 seconds to
-retry, which is longer than any reasonable deadline. Answers that arrive from another shard keep their age, so that its
-old ones do not push out the recent ones of this shard.
+are evicted beyond ``REQUESTS_MAX``. At 1,000 such writes a second, that gives a client 100 seconds to retry; a later
+retry is refused (tables/retries). Beyond ``BYTES_MAX``, the oldest long replies are dropped and their ids stay. Below
+feature level 8 the ids go too. Answers that arrive from another shard keep their age, so that its old ones do not push
+out the recent ones of this shard.
 
 From feature level 5 on, a client's id begins with a prefix for its user, so users never share an id. During an upgrade,
 one attempt of a request may have the prefix while another lacks it. Those two match if the command is the same.
@@ -25,19 +26,24 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from kvservice.errors import OutcomeUnknownError, RequestError
+from kvservice.errors import OutcomeUnknownError, RequestError, RequestIdExpired
 from kvservice.keyspace.pausing import each_of
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
+from kvservice.state_machine.tables.registry import FeatureLevel, StateTables
+from kvservice.state_machine.tables.retries import RetryTable, is_retry, without_age
+from replication.feature_level import LEVEL_8
 
 REQUESTS_MAX: Final = 100_000
 BYTES_MAX: Final = 32 * 1024 * 1024
 """About 300 bytes per request, which few replies exceed."""
 REPLY_BYTES_MAX: Final = 1024 * 1024
 """A longer reply, such as the old value from a SET, is not kept because it would evict thousands of others."""
+SHORT_REPLY_BYTES: Final = 64
+"""A reply up to this length stays as long as its id. A table full of them leaves room for six of the longest."""
 MEASURED_BYTES_MAX: Final = 128 * REPLY_BYTES_MAX
 """A reply estimated above this is too long without encoding it. The estimate is high for short elements."""
 REQUEST_BYTES: Final = 200
@@ -62,11 +68,11 @@ class RequestIdReused(RequestError):  # noqa: N818 - named like the other errors
 
 
 class ReplyNotKept(OutcomeUnknownError):  # noqa: N818 - named like the other errors
-    """The first attempt was executed, but its reply was too long to be kept."""
+    """The first attempt was executed, but its reply was too long to be kept, or to be kept until now."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "REPLY_NOT_KEPT"
-    default_text = "the command was executed when it came first, and its reply was too long to be kept"
+    default_text = "the command was executed when it came first, and its reply has not been kept"
 
 
 class Answer(NamedTuple):
@@ -102,9 +108,13 @@ class Answer(NamedTuple):
 class RequestIdTable:
     """Answers by request id, in the order of arrival. Their time, and then that order, decides which is oldest."""
 
-    def __init__(self, stamp_ms: Callable[[], int] = lambda: 0) -> None:
+    def __init__(self, stamp_ms: Callable[[], int] = lambda: 0, tables: StateTables | None = None) -> None:
         self._stamp_ms = stamp_ms
         """Returns the time for a new answer."""
+        self._level = FeatureLevel() if tables is None else tables.feature_level
+        self._retries = RetryTable() if tables is None else tables.of(RetryTable)
+        self._long: OrderedDict[bytes, None] = OrderedDict()
+        """The ids of the answers with a long reply."""
         self._answers: OrderedDict[bytes, Answer] = OrderedDict()
         """A plain dict would search for its first item among all those that were removed before it."""
         self._newest_ms = self._late_count = 0
@@ -125,6 +135,7 @@ class RequestIdTable:
         self._answers, self.bytes_used, self.digest = other._answers, other.bytes_used, other.digest
         self._by_slot, self._newest_ms, self._owners = other._by_slot, other._newest_ms, other._owners
         self._late, self._late_heap, self._late_count = other._late, other._late_heap, other._late_count
+        self._long = other._long
 
     def set_back(self, to_ms: int) -> None:
         """Count later answers as given at ``to_ms``, or they would outlast all new ones."""
@@ -135,6 +146,11 @@ class RequestIdTable:
 
     def __len__(self) -> int:
         return len(self._answers)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the next answer may evict one. That stays so once it has happened, unless slots leave."""
+        return len(self._answers) >= REQUESTS_MAX or self.bytes_used + REQUEST_BYTES + REPLY_BYTES_MAX > BYTES_MAX
 
     def knows(self, request_id: bytes) -> bool:
         """Return whether a request is remembered."""
@@ -151,13 +167,18 @@ class RequestIdTable:
         found = [answers.get(owner + request_id) for owner in self._owners]
         return min([each for each in found if each is not None and each.arguments == arguments], default=None)
 
-    def first_reply(self, request_id: bytes, arguments: bytes) -> tuple[Reply] | None:
-        """Return the first reply to a request, or None if the id is new or evicted.
+    def first_reply(self, logged_id: bytes, arguments: bytes) -> tuple[Reply] | None:
+        """Return the first reply to a request, or None if it is to run.
 
-        Raise RequestIdReused, ReplyNotKept, or the error that the first attempt got.
+        Raise RequestIdReused, ReplyNotKept, RequestIdExpired, or the error that the first attempt got.
         """
+        request_id = without_age(logged_id)
         answer = self.find(request_id, arguments)
         if answer is None:
+            if request_id in self._retries:
+                raise ReplyNotKept
+            if self._retries.may_have_forgotten(logged_id, self._stamp_ms()):
+                raise RequestIdExpired
             return None
         if answer.arguments != arguments:
             raise RequestIdReused
@@ -168,12 +189,15 @@ class RequestIdTable:
             raise reply.cause
         return (reply,)
 
-    def remember(self, request_id: bytes, arguments: bytes, reply: Reply, slot: int = NO_SLOT) -> None:
+    def remember(self, logged_id: bytes, arguments: bytes, reply: Reply, slot: int = NO_SLOT) -> None:
         """Record the reply to a new request."""
-        self.load(Answer(request_id, arguments, encode_kept_reply(reply), slot, self._stamp_ms()))
+        self.remember_encoded(logged_id, arguments, encode_kept_reply(reply), slot)
 
-    def remember_encoded(self, request_id: bytes, arguments: bytes, reply: bytes, slot: int = NO_SLOT) -> None:
+    def remember_encoded(self, logged_id: bytes, arguments: bytes, reply: bytes, slot: int = NO_SLOT) -> None:
         """Like ``remember``, for a result of ``encode_kept_reply``."""
+        request_id = without_age(logged_id)
+        if is_retry(logged_id):
+            self._retries.note_retried(request_id, slot)
         self.load(Answer(request_id, arguments, reply, slot, self._stamp_ms()))
 
     def load(self, answer: Answer) -> None:
@@ -186,13 +210,29 @@ class RequestIdTable:
         self.digest += answer.digest
         if answer.slot != NO_SLOT:
             self._by_slot.setdefault(answer.slot, {})[answer.request_id] = None
+        if len(answer.reply) > SHORT_REPLY_BYTES:
+            self._long[answer.request_id] = None
         if answer.stamp_ms >= self._newest_ms:
             self._newest_ms = answer.stamp_ms
         else:
             self._late[answer.request_id] = self._late_count = self._late_count + 1
             heappush(self._late_heap, (answer.stamp_ms, self._late_count, answer.request_id))
+        self._make_room()
+
+    def _make_room(self) -> None:
         while len(self._answers) > REQUESTS_MAX or self.bytes_used > BYTES_MAX:
-            self._remove(self._oldest())
+            if self._level.value < LEVEL_8:
+                self._remove(self._oldest())
+            elif self._long and len(self._answers) <= REQUESTS_MAX:
+                self._drop_reply(self._long.popitem(last=False)[0])
+            else:
+                self._retries.note_forgotten(self._remove(self._oldest()).stamp_ms)
+
+    def _drop_reply(self, request_id: bytes) -> None:
+        answer = self._answers[request_id]
+        self._answers[request_id] = bare = answer._replace(reply=b"")
+        self.bytes_used += bare.cost - answer.cost
+        self.digest += bare.digest - answer.digest
 
     def _oldest(self) -> bytes:
         """Return the id of the oldest answer. Only a late one can be older than the first."""
@@ -201,7 +241,7 @@ class RequestIdTable:
             heappop(heap)
         return heap[0][2] if heap and heap[0][0] < first.stamp_ms else first.request_id
 
-    def _remove(self, request_id: bytes) -> None:
+    def _remove(self, request_id: bytes) -> Answer:
         answer = self._answers.pop(request_id)
         owner = owner_of(request_id)
         self._owners[owner] -= 1
@@ -210,8 +250,10 @@ class RequestIdTable:
         self.bytes_used -= answer.cost
         self.digest -= answer.digest
         self._late.pop(request_id, None)
+        self._long.pop(request_id, None)
         if answer.slot != NO_SLOT:
             del self._by_slot[answer.slot][request_id]
+        return answer
 
     def answers_of(self, slots: Iterable[int]) -> list[Answer]:
         """Return the answers of some slots."""
@@ -228,6 +270,13 @@ class RequestIdTable:
     def answers(self) -> list[Answer]:
         """Return all answers, in the order of their arrival; they never change."""
         return list(self._answers.values())
+
+
+def may_be_pending(reply: Reply) -> bool:
+    """Return whether a reply leaves open if its command will run. The table's own errors are final."""
+    if not (isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError)):
+        return False
+    return reply.cause.reason not in (ReplyNotKept.reason, RequestIdExpired.reason)
 
 
 def prefix_for(user: bytes) -> bytes:

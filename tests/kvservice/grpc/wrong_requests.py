@@ -69,6 +69,7 @@ BY_NAME: Final[dict[str, list[tuple[object, str]]]] = {
     "values": [([], "values"), ([b"", LONG], "values[1]")],
     "args": [([], "args"), ([b"ECHO", LONG], "args"), ([b"SELECT", b"1"], "args"), ([b"REDAN.ONCE"], "args")],
     "request_id": [("x" * 65, "request_id"), ("\u00e9" * 33, "request_id")],
+    "request_age": [(Duration(seconds=-1), "request_age")],
     "importer": [("x" * 65, "importer")],
     "progress": [
         (ImportProgress(source_id="x" * 4097), "progress.source_id"),

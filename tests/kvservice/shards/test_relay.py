@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from msgspec import structs
 
 from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.feature_level import raising
@@ -19,6 +20,7 @@ from kvservice.shards import relay_messages
 from kvservice.shards.relay import Round
 from kvservice.shards.relay_messages import REPLY, REQUEST
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
+from kvservice.state_machine.tables.retries import as_retry
 from kvservice.state_machine.tables.scripts import script_digest
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from tests.kvservice.shards.fake_shards import Network, Node
@@ -438,6 +440,17 @@ def test_write_with_idempotency_key_is_applied_once_when_retried_across_shards_a
         client.node.replica.connections.submit(client.session, [command], None)
         assert client() == [1]
         cluster.move(b=number)
+
+
+def test_retry_is_not_relayed_to_a_shard_that_would_take_it_for_a_new_request(cluster: Cluster) -> None:
+    client = cluster.client()
+    client.session.is_trusted = True
+    command = request_ids.wrapped(cluster.home.machine.table, as_retry(b"id", 1, 0), [b"INCR", b"c"])
+    report_of = cluster.home.map.report_of
+    cluster.home.map.report_of = lambda number: (report := report_of(number)) and structs.replace(report, level=7)
+    client.node.replica.connections.submit(client.session, [command], None)
+    assert client() == ["UNKNOWN"]
+    assert client("GET c") == [None]
 
 
 def test_script_forwarded_to_other_shard_runs_with_permissions_and_database_of_its_caller(cluster: Cluster) -> None:

@@ -57,24 +57,27 @@ export async function authenticate(user, password) {
 }
 
 // Returns the write function for one dialog. While the outcome of a write is unknown, the same write keeps its
-// Idempotency-Key. So neither a retry nor a second press of the button applies it twice.
+// Idempotency-Key, and says how old that is. So neither a retry nor a second press of the button applies it twice.
 export function writer() {
   const unsettled = new Map();
   return async (method, target, content) => {
     const body = JSON.stringify(content);
     const write = `${method} ${target} ${body}`;
-    const id = unsettled.get(write) ?? base64Of([...crypto.getRandomValues(new Uint8Array(18))]);
+    const id = unsettled.get(write)?.id ?? base64Of([...crypto.getRandomValues(new Uint8Array(18))]);
+    const firstMs = unsettled.get(write)?.firstMs ?? performance.now();
     for (let tries = 1; ; tries += 1) {
       try {
-        const answer = await call(method, target, { body, headers: { "idempotency-key": id } });
+        const headers = { "idempotency-key": id };
+        if (unsettled.has(write)) headers["redan-request-age-ms"] = Math.ceil(performance.now() - firstMs);
+        const answer = await call(method, target, { body, headers });
         unsettled.delete(write);
         return answer;
       } catch (error) {
-        if (error.applied === "unknown") unsettled.set(write, id);
+        if (error.applied === "unknown") unsettled.set(write, { id, firstMs });
         if (!unsettled.has(write)) throw error;
         // Even if this retry was not applied, the first attempt may have been.
         error.applied = "unknown";
-        if (tries === WRITE_TRIES) throw error;
+        if (tries === WRITE_TRIES || error.code === "REQUEST_ID_EXPIRED") throw error;
       }
       await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
     }

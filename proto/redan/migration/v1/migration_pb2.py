@@ -22,9 +22,10 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"redan/migration/v1/migration.proto\x12\x12redan.migration.v1\"8\n\x07Refusal\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\x85\x01\n\x11ImportKeysRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0f\n\x07records\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\x10\n\x08importer\x18\x05 \x01(\t\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"\x7f\n\x12ImportKeysResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\x12\x15\n\rfeature_level\x18\x03 \x01(\r\x12\x12\n\nhas_shards\x18\x04 \x01(\x08\"\xa2\x01\n\x12ImportPieceRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0e\n\x06record\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x0c\n\x04last\x18\x06 \x01(\x08\x12\x10\n\x08importer\x18\x07 \x01(\t\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"U\n\x13ImportPieceResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\"1\n\x0fReplayedCommand\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04\x61rgs\x18\x02 \x03(\x0c\"Z\n\rReplayRequest\x12\x35\n\x08\x63ommands\x18\x01 \x03(\x0b\x32#.redan.migration.v1.ReplayedCommand\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"O\n\x0eReplayResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r\"9\n\x17ReleaseDeadlinesRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04slot\x18\x02 \x01(\r\"-\n\x18ReleaseDeadlinesResponse\x12\x11\n\tnext_slot\x18\x01 \x01(\r\"H\n\x0fHoldPlanRequest\x12\x14\n\x0cgoal_version\x18\x01 \x01(\x04\x12\x0e\n\x06holder\x18\x02 \x01(\t\x12\x0f\n\x07seconds\x18\x03 \x01(\r\"\x12\n\x10HoldPlanResponse\"5\n\x0eImportProgress\x12\x11\n\tsource_id\x18\x01 \x01(\t\x12\x10\n\x08position\x18\x02 \x01(\t\"\x84\x01\n\rRunningImport\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x34\n\x08progress\x18\x02 \x01(\x0b\x32\".redan.migration.v1.ImportProgress\x12\x0f\n\x07refused\x18\x03 \x01(\x04\x12\x1b\n\x13\x65victed_keys_before\x18\x04 \x01(\x04\"\x12\n\x10GetImportRequest\"\xc5\x01\n\x11GetImportResponse\x12\x15\n\rfeature_level\x18\x01 \x01(\r\x12\x12\n\nhas_shards\x18\x02 \x01(\x08\x12\x32\n\x07running\x18\x03 \x01(\x0b\x32!.redan.migration.v1.RunningImport\x12\x14\n\x0c\x65victed_keys\x18\x04 \x01(\x04\x12\x12\n\nused_bytes\x18\x05 \x01(\x04\x12\x17\n\x0fmaxmemory_bytes\x18\x06 \x01(\x04\x12\x0e\n\x06\x65victs\x18\x07 \x01(\x08\"\x90\x01\n\x12\x42\x65ginImportRequest\x12\x10\n\x08importer\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x34\n\x08progress\x18\x03 \x01(\x0b\x32\".redan.migration.v1.ImportProgress\x12\r\n\x05\x66lush\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"\x15\n\x13\x42\x65ginImportResponse\"1\n\x0f\x45ncodedCommands\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04resp\x18\x02 \x01(\x0c\"\xba\x01\n\x14\x41pplyCommandsRequest\x12\x10\n\x08importer\x18\x01 \x01(\t\x12\x35\n\x08\x63ommands\x18\x02 \x03(\x0b\x32#.redan.migration.v1.EncodedCommands\x12\x34\n\x08progress\x18\x03 \x01(\x0b\x32\".redan.migration.v1.ImportProgress\x12\x0f\n\x07refused\x18\x04 \x01(\r\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"V\n\x15\x41pplyCommandsResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r\"8\n\x10\x45ndImportRequest\x12\x10\n\x08importer\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"\x13\n\x11\x45ndImportResponse2\xe0\x06\n\x10MigrationService\x12[\n\nImportKeys\x12%.redan.migration.v1.ImportKeysRequest\x1a&.redan.migration.v1.ImportKeysResponse\x12^\n\x0bImportPiece\x12&.redan.migration.v1.ImportPieceRequest\x1a\'.redan.migration.v1.ImportPieceResponse\x12O\n\x06Replay\x12!.redan.migration.v1.ReplayRequest\x1a\".redan.migration.v1.ReplayResponse\x12m\n\x10ReleaseDeadlines\x12+.redan.migration.v1.ReleaseDeadlinesRequest\x1a,.redan.migration.v1.ReleaseDeadlinesResponse\x12U\n\x08HoldPlan\x12#.redan.migration.v1.HoldPlanRequest\x1a$.redan.migration.v1.HoldPlanResponse\x12X\n\tGetImport\x12$.redan.migration.v1.GetImportRequest\x1a%.redan.migration.v1.GetImportResponse\x12^\n\x0b\x42\x65ginImport\x12&.redan.migration.v1.BeginImportRequest\x1a\'.redan.migration.v1.BeginImportResponse\x12\x64\n\rApplyCommands\x12(.redan.migration.v1.ApplyCommandsRequest\x1a).redan.migration.v1.ApplyCommandsResponse\x12X\n\tEndImport\x12$.redan.migration.v1.EndImportRequest\x1a%.redan.migration.v1.EndImportResponseB\xc8\x01\n\x15io.redan.migration.v1B\x0eMigrationProtoP\x01Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\xaa\x02\x12Redan.Migration.V1\xca\x02\x12Redan\\Migration\\V1\xe2\x02\x1bRedan\\Migration\\V1\\Metadata\xea\x02\x14Redan::Migration::V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"redan/migration/v1/migration.proto\x12\x12redan.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"8\n\x07Refusal\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\xb5\x01\n\x11ImportKeysRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0f\n\x07records\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\x10\n\x08importer\x18\x05 \x01(\t\x12\x12\n\nrequest_id\x18\x0f \x01(\t\x12.\n\x0brequest_age\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\"\x7f\n\x12ImportKeysResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\x12\x15\n\rfeature_level\x18\x03 \x01(\r\x12\x12\n\nhas_shards\x18\x04 \x01(\x08\"\xd2\x01\n\x12ImportPieceRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0e\n\x06record\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x0c\n\x04last\x18\x06 \x01(\x08\x12\x10\n\x08importer\x18\x07 \x01(\t\x12\x12\n\nrequest_id\x18\x0f \x01(\t\x12.\n\x0brequest_age\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\"U\n\x13ImportPieceResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\"1\n\x0fReplayedCommand\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04\x61rgs\x18\x02 \x03(\x0c\"\x8a\x01\n\rReplayRequest\x12\x35\n\x08\x63ommands\x18\x01 \x03(\x0b\x32#.redan.migration.v1.ReplayedCommand\x12\x12\n\nrequest_id\x18\x0f \x01(\t\x12.\n\x0brequest_age\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\"O\n\x0eReplayResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r\"9\n\x17ReleaseDeadlinesRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04slot\x18\x02 \x01(\r\"-\n\x18ReleaseDeadlinesResponse\x12\x11\n\tnext_slot\x18\x01 \x01(\r\"H\n\x0fHoldPlanRequest\x12\x14\n\x0cgoal_version\x18\x01 \x01(\x04\x12\x0e\n\x06holder\x18\x02 \x01(\t\x12\x0f\n\x07seconds\x18\x03 \x01(\r\"\x12\n\x10HoldPlanResponse\"5\n\x0eImportProgress\x12\x11\n\tsource_id\x18\x01 \x01(\t\x12\x10\n\x08position\x18\x02 \x01(\t\"\x84\x01\n\rRunningImport\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x34\n\x08progress\x18\x02 \x01(\x0b\x32\".redan.migration.v1.ImportProgress\x12\x0f\n\x07refused\x18\x03 \x01(\x04\x12\x1b\n\x13\x65victed_keys_before\x18\x04 \x01(\x04\"\x12\n\x10GetImportRequest\"\xc5\x01\n\x11GetImportResponse\x12\x15\n\rfeature_level\x18\x01 \x01(\r\x12\x12\n\nhas_shards\x18\x02 \x01(\x08\x12\x32\n\x07running\x18\x03 \x01(\x0b\x32!.redan.migration.v1.RunningImport\x12\x14\n\x0c\x65victed_keys\x18\x04 \x01(\x04\x12\x12\n\nused_bytes\x18\x05 \x01(\x04\x12\x17\n\x0fmaxmemory_bytes\x18\x06 \x01(\x04\x12\x0e\n\x06\x65victs\x18\x07 \x01(\x08\"\xc0\x01\n\x12\x42\x65ginImportRequest\x12\x10\n\x08importer\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x34\n\x08progress\x18\x03 \x01(\x0b\x32\".redan.migration.v1.ImportProgress\x12\r\n\x05\x66lush\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\x12.\n\x0brequest_age\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\"\x15\n\x13\x42\x65ginImportResponse\"1\n\x0f\x45ncodedCommands\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04resp\x18\x02 \x01(\x0c\"\xea\x01\n\x14\x41pplyCommandsRequest\x12\x10\n\x08importer\x18\x01 \x01(\t\x12\x35\n\x08\x63ommands\x18\x02 \x03(\x0b\x32#.redan.migration.v1.EncodedCommands\x12\x34\n\x08progress\x18\x03 \x01(\x0b\x32\".redan.migration.v1.ImportProgress\x12\x0f\n\x07refused\x18\x04 \x01(\r\x12\x12\n\nrequest_id\x18\x0f \x01(\t\x12.\n\x0brequest_age\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\"V\n\x15\x41pplyCommandsResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r\"h\n\x10\x45ndImportRequest\x12\x10\n\x08importer\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x0f \x01(\t\x12.\n\x0brequest_age\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\"\x13\n\x11\x45ndImportResponse2\xe0\x06\n\x10MigrationService\x12[\n\nImportKeys\x12%.redan.migration.v1.ImportKeysRequest\x1a&.redan.migration.v1.ImportKeysResponse\x12^\n\x0bImportPiece\x12&.redan.migration.v1.ImportPieceRequest\x1a\'.redan.migration.v1.ImportPieceResponse\x12O\n\x06Replay\x12!.redan.migration.v1.ReplayRequest\x1a\".redan.migration.v1.ReplayResponse\x12m\n\x10ReleaseDeadlines\x12+.redan.migration.v1.ReleaseDeadlinesRequest\x1a,.redan.migration.v1.ReleaseDeadlinesResponse\x12U\n\x08HoldPlan\x12#.redan.migration.v1.HoldPlanRequest\x1a$.redan.migration.v1.HoldPlanResponse\x12X\n\tGetImport\x12$.redan.migration.v1.GetImportRequest\x1a%.redan.migration.v1.GetImportResponse\x12^\n\x0b\x42\x65ginImport\x12&.redan.migration.v1.BeginImportRequest\x1a\'.redan.migration.v1.BeginImportResponse\x12\x64\n\rApplyCommands\x12(.redan.migration.v1.ApplyCommandsRequest\x1a).redan.migration.v1.ApplyCommandsResponse\x12X\n\tEndImport\x12$.redan.migration.v1.EndImportRequest\x1a%.redan.migration.v1.EndImportResponseB\xc8\x01\n\x15io.redan.migration.v1B\x0eMigrationProtoP\x01Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\xaa\x02\x12Redan.Migration.V1\xca\x02\x12Redan\\Migration\\V1\xe2\x02\x1bRedan\\Migration\\V1\\Metadata\xea\x02\x14Redan::Migration::V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,52 +33,52 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'redan.migration.v1.migratio
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\025io.redan.migration.v1B\016MigrationProtoP\001Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\252\002\022Redan.Migration.V1\312\002\022Redan\\Migration\\V1\342\002\033Redan\\Migration\\V1\\Metadata\352\002\024Redan::Migration::V1'
-  _globals['_REFUSAL']._serialized_start=58
-  _globals['_REFUSAL']._serialized_end=114
-  _globals['_IMPORTKEYSREQUEST']._serialized_start=117
-  _globals['_IMPORTKEYSREQUEST']._serialized_end=250
-  _globals['_IMPORTKEYSRESPONSE']._serialized_start=252
-  _globals['_IMPORTKEYSRESPONSE']._serialized_end=379
-  _globals['_IMPORTPIECEREQUEST']._serialized_start=382
-  _globals['_IMPORTPIECEREQUEST']._serialized_end=544
-  _globals['_IMPORTPIECERESPONSE']._serialized_start=546
-  _globals['_IMPORTPIECERESPONSE']._serialized_end=631
-  _globals['_REPLAYEDCOMMAND']._serialized_start=633
-  _globals['_REPLAYEDCOMMAND']._serialized_end=682
-  _globals['_REPLAYREQUEST']._serialized_start=684
-  _globals['_REPLAYREQUEST']._serialized_end=774
-  _globals['_REPLAYRESPONSE']._serialized_start=776
-  _globals['_REPLAYRESPONSE']._serialized_end=855
-  _globals['_RELEASEDEADLINESREQUEST']._serialized_start=857
-  _globals['_RELEASEDEADLINESREQUEST']._serialized_end=914
-  _globals['_RELEASEDEADLINESRESPONSE']._serialized_start=916
-  _globals['_RELEASEDEADLINESRESPONSE']._serialized_end=961
-  _globals['_HOLDPLANREQUEST']._serialized_start=963
-  _globals['_HOLDPLANREQUEST']._serialized_end=1035
-  _globals['_HOLDPLANRESPONSE']._serialized_start=1037
-  _globals['_HOLDPLANRESPONSE']._serialized_end=1055
-  _globals['_IMPORTPROGRESS']._serialized_start=1057
-  _globals['_IMPORTPROGRESS']._serialized_end=1110
-  _globals['_RUNNINGIMPORT']._serialized_start=1113
-  _globals['_RUNNINGIMPORT']._serialized_end=1245
-  _globals['_GETIMPORTREQUEST']._serialized_start=1247
-  _globals['_GETIMPORTREQUEST']._serialized_end=1265
-  _globals['_GETIMPORTRESPONSE']._serialized_start=1268
-  _globals['_GETIMPORTRESPONSE']._serialized_end=1465
-  _globals['_BEGINIMPORTREQUEST']._serialized_start=1468
-  _globals['_BEGINIMPORTREQUEST']._serialized_end=1612
-  _globals['_BEGINIMPORTRESPONSE']._serialized_start=1614
-  _globals['_BEGINIMPORTRESPONSE']._serialized_end=1635
-  _globals['_ENCODEDCOMMANDS']._serialized_start=1637
-  _globals['_ENCODEDCOMMANDS']._serialized_end=1686
-  _globals['_APPLYCOMMANDSREQUEST']._serialized_start=1689
-  _globals['_APPLYCOMMANDSREQUEST']._serialized_end=1875
-  _globals['_APPLYCOMMANDSRESPONSE']._serialized_start=1877
-  _globals['_APPLYCOMMANDSRESPONSE']._serialized_end=1963
-  _globals['_ENDIMPORTREQUEST']._serialized_start=1965
-  _globals['_ENDIMPORTREQUEST']._serialized_end=2021
-  _globals['_ENDIMPORTRESPONSE']._serialized_start=2023
-  _globals['_ENDIMPORTRESPONSE']._serialized_end=2042
-  _globals['_MIGRATIONSERVICE']._serialized_start=2045
-  _globals['_MIGRATIONSERVICE']._serialized_end=2909
+  _globals['_REFUSAL']._serialized_start=90
+  _globals['_REFUSAL']._serialized_end=146
+  _globals['_IMPORTKEYSREQUEST']._serialized_start=149
+  _globals['_IMPORTKEYSREQUEST']._serialized_end=330
+  _globals['_IMPORTKEYSRESPONSE']._serialized_start=332
+  _globals['_IMPORTKEYSRESPONSE']._serialized_end=459
+  _globals['_IMPORTPIECEREQUEST']._serialized_start=462
+  _globals['_IMPORTPIECEREQUEST']._serialized_end=672
+  _globals['_IMPORTPIECERESPONSE']._serialized_start=674
+  _globals['_IMPORTPIECERESPONSE']._serialized_end=759
+  _globals['_REPLAYEDCOMMAND']._serialized_start=761
+  _globals['_REPLAYEDCOMMAND']._serialized_end=810
+  _globals['_REPLAYREQUEST']._serialized_start=813
+  _globals['_REPLAYREQUEST']._serialized_end=951
+  _globals['_REPLAYRESPONSE']._serialized_start=953
+  _globals['_REPLAYRESPONSE']._serialized_end=1032
+  _globals['_RELEASEDEADLINESREQUEST']._serialized_start=1034
+  _globals['_RELEASEDEADLINESREQUEST']._serialized_end=1091
+  _globals['_RELEASEDEADLINESRESPONSE']._serialized_start=1093
+  _globals['_RELEASEDEADLINESRESPONSE']._serialized_end=1138
+  _globals['_HOLDPLANREQUEST']._serialized_start=1140
+  _globals['_HOLDPLANREQUEST']._serialized_end=1212
+  _globals['_HOLDPLANRESPONSE']._serialized_start=1214
+  _globals['_HOLDPLANRESPONSE']._serialized_end=1232
+  _globals['_IMPORTPROGRESS']._serialized_start=1234
+  _globals['_IMPORTPROGRESS']._serialized_end=1287
+  _globals['_RUNNINGIMPORT']._serialized_start=1290
+  _globals['_RUNNINGIMPORT']._serialized_end=1422
+  _globals['_GETIMPORTREQUEST']._serialized_start=1424
+  _globals['_GETIMPORTREQUEST']._serialized_end=1442
+  _globals['_GETIMPORTRESPONSE']._serialized_start=1445
+  _globals['_GETIMPORTRESPONSE']._serialized_end=1642
+  _globals['_BEGINIMPORTREQUEST']._serialized_start=1645
+  _globals['_BEGINIMPORTREQUEST']._serialized_end=1837
+  _globals['_BEGINIMPORTRESPONSE']._serialized_start=1839
+  _globals['_BEGINIMPORTRESPONSE']._serialized_end=1860
+  _globals['_ENCODEDCOMMANDS']._serialized_start=1862
+  _globals['_ENCODEDCOMMANDS']._serialized_end=1911
+  _globals['_APPLYCOMMANDSREQUEST']._serialized_start=1914
+  _globals['_APPLYCOMMANDSREQUEST']._serialized_end=2148
+  _globals['_APPLYCOMMANDSRESPONSE']._serialized_start=2150
+  _globals['_APPLYCOMMANDSRESPONSE']._serialized_end=2236
+  _globals['_ENDIMPORTREQUEST']._serialized_start=2238
+  _globals['_ENDIMPORTREQUEST']._serialized_end=2342
+  _globals['_ENDIMPORTRESPONSE']._serialized_start=2344
+  _globals['_ENDIMPORTRESPONSE']._serialized_end=2363
+  _globals['_MIGRATIONSERVICE']._serialized_start=2366
+  _globals['_MIGRATIONSERVICE']._serialized_end=3230
 # @@protoc_insertion_point(module_scope)

@@ -1,4 +1,7 @@
 # mypy: disable-error-code="type-arg"
+import datetime
+
+from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -18,20 +21,22 @@ class Refusal(_message.Message):
     def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class ImportKeysRequest(_message.Message):
-    __slots__ = ("database", "records", "replace", "hold_deadlines", "importer", "request_id")
+    __slots__ = ("database", "records", "replace", "hold_deadlines", "importer", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     REPLACE_FIELD_NUMBER: _ClassVar[int]
     HOLD_DEADLINES_FIELD_NUMBER: _ClassVar[int]
     IMPORTER_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     records: bytes
     replace: bool
     hold_deadlines: bool
     importer: str
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., records: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., importer: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., records: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., importer: _Optional[str] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ImportKeysResponse(_message.Message):
     __slots__ = ("refusals", "expired", "feature_level", "has_shards")
@@ -46,7 +51,7 @@ class ImportKeysResponse(_message.Message):
     def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., expired: _Optional[int] = ..., feature_level: _Optional[int] = ..., has_shards: _Optional[bool] = ...) -> None: ...
 
 class ImportPieceRequest(_message.Message):
-    __slots__ = ("database", "record", "replace", "hold_deadlines", "first", "last", "importer", "request_id")
+    __slots__ = ("database", "record", "replace", "hold_deadlines", "first", "last", "importer", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     RECORD_FIELD_NUMBER: _ClassVar[int]
     REPLACE_FIELD_NUMBER: _ClassVar[int]
@@ -55,6 +60,7 @@ class ImportPieceRequest(_message.Message):
     LAST_FIELD_NUMBER: _ClassVar[int]
     IMPORTER_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
     record: bytes
     replace: bool
@@ -63,7 +69,8 @@ class ImportPieceRequest(_message.Message):
     last: bool
     importer: str
     request_id: str
-    def __init__(self, database: _Optional[int] = ..., record: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., first: _Optional[bool] = ..., last: _Optional[bool] = ..., importer: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, database: _Optional[int] = ..., record: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., first: _Optional[bool] = ..., last: _Optional[bool] = ..., importer: _Optional[str] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ImportPieceResponse(_message.Message):
     __slots__ = ("refusals", "expired")
@@ -82,12 +89,14 @@ class ReplayedCommand(_message.Message):
     def __init__(self, database: _Optional[int] = ..., args: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ReplayRequest(_message.Message):
-    __slots__ = ("commands", "request_id")
+    __slots__ = ("commands", "request_id", "request_age")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     commands: _containers.RepeatedCompositeFieldContainer[ReplayedCommand]
     request_id: str
-    def __init__(self, commands: _Optional[_Iterable[_Union[ReplayedCommand, _Mapping]]] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, commands: _Optional[_Iterable[_Union[ReplayedCommand, _Mapping]]] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ReplayResponse(_message.Message):
     __slots__ = ("refusals", "failed")
@@ -168,18 +177,20 @@ class GetImportResponse(_message.Message):
     def __init__(self, feature_level: _Optional[int] = ..., has_shards: _Optional[bool] = ..., running: _Optional[_Union[RunningImport, _Mapping]] = ..., evicted_keys: _Optional[int] = ..., used_bytes: _Optional[int] = ..., maxmemory_bytes: _Optional[int] = ..., evicts: _Optional[bool] = ...) -> None: ...
 
 class BeginImportRequest(_message.Message):
-    __slots__ = ("importer", "address", "progress", "flush", "request_id")
+    __slots__ = ("importer", "address", "progress", "flush", "request_id", "request_age")
     IMPORTER_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     FLUSH_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     importer: str
     address: str
     progress: ImportProgress
     flush: bool
     request_id: str
-    def __init__(self, importer: _Optional[str] = ..., address: _Optional[str] = ..., progress: _Optional[_Union[ImportProgress, _Mapping]] = ..., flush: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, importer: _Optional[str] = ..., address: _Optional[str] = ..., progress: _Optional[_Union[ImportProgress, _Mapping]] = ..., flush: _Optional[bool] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class BeginImportResponse(_message.Message):
     __slots__ = ()
@@ -194,18 +205,20 @@ class EncodedCommands(_message.Message):
     def __init__(self, database: _Optional[int] = ..., resp: _Optional[bytes] = ...) -> None: ...
 
 class ApplyCommandsRequest(_message.Message):
-    __slots__ = ("importer", "commands", "progress", "refused", "request_id")
+    __slots__ = ("importer", "commands", "progress", "refused", "request_id", "request_age")
     IMPORTER_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     importer: str
     commands: _containers.RepeatedCompositeFieldContainer[EncodedCommands]
     progress: ImportProgress
     refused: int
     request_id: str
-    def __init__(self, importer: _Optional[str] = ..., commands: _Optional[_Iterable[_Union[EncodedCommands, _Mapping]]] = ..., progress: _Optional[_Union[ImportProgress, _Mapping]] = ..., refused: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, importer: _Optional[str] = ..., commands: _Optional[_Iterable[_Union[EncodedCommands, _Mapping]]] = ..., progress: _Optional[_Union[ImportProgress, _Mapping]] = ..., refused: _Optional[int] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ApplyCommandsResponse(_message.Message):
     __slots__ = ("refusals", "failed")
@@ -216,12 +229,14 @@ class ApplyCommandsResponse(_message.Message):
     def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., failed: _Optional[int] = ...) -> None: ...
 
 class EndImportRequest(_message.Message):
-    __slots__ = ("importer", "request_id")
+    __slots__ = ("importer", "request_id", "request_age")
     IMPORTER_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     importer: str
     request_id: str
-    def __init__(self, importer: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    request_age: _duration_pb2.Duration
+    def __init__(self, importer: _Optional[str] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class EndImportResponse(_message.Message):
     __slots__ = ()

@@ -177,6 +177,17 @@ def test_http_write_is_applied_once_per_idempotency_key(http, resp):
     assert resp.get("n") == b"1"
 
 
+def test_http_retry_with_an_age_runs_once_and_a_request_for_another_cluster_never(http, resp):
+    retry = {"idempotency-key": "retried", "redan-request-age-ms": "60000"}
+    assert [command(http, "INCR", "n", headers=retry).json()["reply"] for _ in range(2)] == [1, 1]
+    assert refusal(command(http, "INCR", "n", headers=retry | {"redan-request-age-ms": "1s"})) == (400, "ERR")
+    for route in ROUTES:
+        response = http.request(route.method, route.path, headers={"redan-cluster-id": "other"})
+        assert refusal(response) == (412, "WRONG_CLUSTER")
+    own = {"redan-cluster-id": http.get("/v1/cluster").json()["cluster"]["id"]}
+    assert command(http, "INCR", "n", headers=own).json()["reply"] == 2
+
+
 def test_blpop_of_disconnected_http_client_consumes_nothing(node, http, resp):
     with popping(node, http) as leaving, popping(node, http) as staying:
         leaving.sock.shutdown(socket.SHUT_WR)

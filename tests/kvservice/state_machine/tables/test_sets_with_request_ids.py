@@ -12,10 +12,10 @@ from kvservice.dispatch import connections
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables import request_ids
+from kvservice.state_machine.tables import request_ids, retries
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.request_ids import Answer, prefix_for
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
 from tests.harness.work import steps_of
 from tests.kvservice.fake_node import FakeNode, texts
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, keys_of
@@ -24,7 +24,7 @@ needs_compiled = pytest.mark.skipif(wrappers._compiled is None, reason="the comp
 OWNERS = [b"", prefix_for(b"ann"), prefix_for(b"bob")]
 
 
-def random_write(rng, owners):
+def random_write(rng, owners, may_retry):
     key = rng.choice([b"", b"k\0"])
     value = rng.choice([b"", b"7", b"7", b"7", b"v" * rng.randrange(4093, 4098)])
     others = [
@@ -32,12 +32,19 @@ def random_write(rng, owners):
         [b"REDAN.EXEC", b"", b"2", b"GET", key],
     ]  # fmt: skip
     command = [b"SET", key, value] if rng.random() < 0.8 else rng.choice(others)
-    return [GROWING, rng.choice(owners) + b"%d" % rng.randrange(12), *command]
+    request_id = rng.choice(owners) + b"%d" % rng.randrange(12)
+    if may_retry and rng.random() < 0.1:
+        request_id = retries.as_retry(request_id, rng.randrange(4), 2 * START_MS)
+    return [GROWING, request_id, *command]
 
 
 def state_of(machine):
-    table = {name: value for name, value in vars(machine.request_ids).items() if name != "_stamp_ms"}
-    return table, machine.digests.value, [*map(keys_of, machine.databases)]
+    table = {
+        name: value
+        for name, value in vars(machine.request_ids).items()
+        if name not in ("_stamp_ms", "_level", "_retries")
+    }
+    return table, machine.tables.digest, machine.digests.value, [*map(keys_of, machine.databases)]
 
 
 @needs_compiled
@@ -46,6 +53,7 @@ def state_of(machine):
 def test_set_command_with_idempotency_key_behaves_the_same_in_c_extension_and_python(level, monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
     monkeypatch.setattr(request_ids, "BYTES_MAX", 5500)
+    monkeypatch.setattr(retries, "RETRIED_MAX", 2)
     monkeypatch.setattr(wrappers, "_compiled", None)
     spec = TABLE.find_any(GROWING)
     [in_python] = [each for each in wrappers._specs(TABLE) if each.name == spec.name]
@@ -56,7 +64,7 @@ def test_set_command_with_idempotency_key_behaves_the_same_in_c_extension_and_py
     for index in range(1, 101):
         if index % 5 == 1:
             owners = rng.sample(OWNERS, rng.randint(1, 3))
-        db, commands = rng.randrange(2), [random_write(rng, owners) for _ in range(10)]
+        db, commands = rng.randrange(2), [random_write(rng, owners, level >= LEVEL_8) for _ in range(10)]
         payload = encode_commands([[b"SELECT", b"%d" % db], *commands])
         for machine in machines:
             machine.begin_entry(index, 1, START_MS + index, payload)
