@@ -19,12 +19,10 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
+use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
-use tonic::{
-    Code,
-    codegen::{Service, StdError, http::Uri},
-    transport::Channel,
-};
+use tonic::{Code, transport::Channel};
+use tower_service::Service;
 
 use crate::{
     error::{Error, WRONG_CLUSTER},
@@ -141,6 +139,8 @@ impl fmt::Display for ConnectionEnded {
 
 impl std::error::Error for ConnectionEnded {}
 
+type BoxedError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Refuses to connect again once it has succeeded.
 struct ConnectOnce {
     http: HttpConnector,
@@ -160,10 +160,10 @@ impl ConnectOnce {
 
 impl Service<Uri> for ConnectOnce {
     type Response = <HttpConnector as Service<Uri>>::Response;
-    type Error = StdError;
-    type Future = BoxFuture<'static, Result<Self::Response, StdError>>;
+    type Error = BoxedError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxedError>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxedError>> {
         self.http.poll_ready(context).map_err(Into::into)
     }
 

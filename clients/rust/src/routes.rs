@@ -6,8 +6,8 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use http::uri::Authority;
 use tokio::time::Instant;
-use tonic::codegen::http::uri::Authority;
 
 use crate::{
     error::Error,
