@@ -32,6 +32,7 @@ More variables say how it connects; the bare stubs of Java and Rust ignore them:
     REDAN_CERT, REDAN_KEY   the files of the client certificate
     REDAN_SERVER_NAME       the name in the certificates of the nodes
     REDAN_TIMEOUT           whole seconds until a write fails for good, 100 by default
+    REDAN_ATTEMPT_TIMEOUT   whole seconds that one attempt may take, 2 by default
 
 Guarantees: leaving the context leaves none of them behind.
 Leaves to the caller: building them (.ci/clients/build_all), and a cluster. Tests skip what could not be built.

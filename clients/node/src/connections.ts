@@ -1,23 +1,25 @@
 // Which node of a cluster a call goes to, and what is repeated. An address that the caller did not give gets only
-// Status, until the right cluster has answered on that connection.
+// Status, until the right cluster has answered on that connection. Every other call to it names that cluster.
 
-import type { CallOptions, ClientUnaryCall, requestCallback } from '@grpc/grpc-js';
-import { Metadata } from '@grpc/grpc-js';
+import type { CallOptions, ClientUnaryCall, Interceptor, requestCallback } from '@grpc/grpc-js';
+import { InterceptingCall, Metadata } from '@grpc/grpc-js';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Answer, Unary } from './collections.js';
 import { errorOfCall, NotAppliedError, RedanError, RequestError } from './errors.js';
 import type { StatusResponse__Output } from './generated/redan/cluster/v1/StatusResponse.js';
+import type { ResponseHeader__Output } from './generated/redan/kv/v1/ResponseHeader.js';
 import type { ListShardsResponse__Output } from './generated/redan/shard/v1/ListShardsResponse.js';
 import { Attempts, isNodeAtFault, type Limits } from './policy.js';
 import { type Connection, ofOtherCluster, Pool } from './pool.js';
 import { Routes } from './routes.js';
 import type { Transport } from './tls.js';
+import { duration } from './values.js';
 
 /** How a call is made, beside what it asks. */
 export interface Call {
-  /** Whether sending it twice is the same as once, or whether it changes nothing. */
-  runsOnce: boolean | 'read';
+  /** Whether it is a write with a request id; or that it needs none, being idempotent or a read. */
+  runsOnce: boolean | 'idempotent' | 'read';
   /** How many ms the server may wait before it answers. */
   waits?: number | undefined;
   /** Whether it is a command that may wait, for a time that only its arguments say. */
@@ -33,6 +35,14 @@ export type Bounds = Pick<Call, 'limits' | 'signal'>;
 /** Wait; throw the signal's reason as soon as it is aborted. */
 async function wait(ms: number, signal: AbortSignal | undefined): Promise<void> {
   await sleep(ms, undefined, { signal }).catch(() => signal?.throwIfAborted());
+}
+
+/** Return what gives the request of a call an age. */
+function withAge(ms: number): Interceptor {
+  return (options, nextCall) =>
+    new InterceptingCall(nextCall(options), {
+      sendMessage: (request: object, next) => next({ ...request, requestAge: duration(ms) }),
+    });
 }
 
 export class Connections {
@@ -76,6 +86,18 @@ export class Connections {
     return new Attempts(limits, Date.now(), onlyReads, waits, signal);
   }
 
+  /** The feature level of the cluster, as far as it is known. */
+  get level(): number {
+    return this.#routes.level;
+  }
+
+  /** Note a response; return an error if another cluster has sent it. */
+  answered(connection: Connection, header: ResponseHeader__Output | null): RedanError | undefined {
+    const misrouted = connection.check(header);
+    if (!misrouted) this.#routes.answered(header);
+    return misrouted;
+  }
+
   /** Return the nodes to ask for the leader, in order. */
   candidates(): string[] {
     return this.#routes.candidates(Date.now());
@@ -106,16 +128,19 @@ export class Connections {
     const attempts = this.attempts(runsOnce === 'read', how.waits, how);
     for (;;) {
       const address = await this.find(attempts);
+      const age = runsOnce === true ? attempts.beginWrite(performance.now(), this.level) : 0;
       try {
         const connection = await this.connect(address, Boolean(how.mayBlock || how.waits), attempts);
         const response = await this.#once<Response>(
           attempts.limit(Date.now()),
-          (options, callback) => call(connection.stubs.kv, this.metadata, options, callback),
+          (options, callback) => {
+            if (age > 0) options.interceptors = [withAge(age)];
+            return call(connection.stubs.kv, connection.metadata(this.metadata), options, callback);
+          },
           signal,
         ).finally(() => connection.release());
-        const misrouted = connection.check(response.header);
+        const misrouted = this.answered(connection, response.header);
         if (misrouted) throw misrouted;
-        this.#routes.answered(response.header);
         return response;
       } catch (failure) {
         await this.pause(attempts, address, failure, runsOnce !== false);
@@ -221,7 +246,7 @@ export class Connections {
     try {
       const connection = await this.connect(address, false, attempts);
       const { shards } = await this.#once<ListShardsResponse__Output>(attempts.probe(Date.now()), (options, callback) =>
-        connection.stubs.shards.listShards({}, this.metadata, options, callback),
+        connection.stubs.shards.listShards({}, connection.metadata(this.metadata), options, callback),
       ).finally(() => connection.release());
       this.#routes.learnedShards(shards.map((shard) => shard.clusterId));
     } catch (failure) {

@@ -112,7 +112,7 @@ export class Lease implements AsyncDisposable {
       try {
         await sleep(pause, undefined, { ref: false, signal });
         const asked = performance.now();
-        const { ttl } = await this.#connections.invoke(call, { runsOnce: true, limits: this.#limits, signal });
+        const { ttl } = await this.#connections.invoke(call, { runsOnce: 'idempotent', limits: this.#limits, signal });
         if (!this.isLost) this.#ends = asked + milliseconds(ttl);
       } catch (error) {
         if (!signal.aborted && error instanceof LeaseLostError) this.#lose();
@@ -165,7 +165,7 @@ export class Lock implements AsyncDisposable {
         const request = { name, leaseId: String(lease.id), ...(left > 0 && { wait: duration(left) }) };
         const call: Unary<LockResponse__Output> = (kv, ...rest) => kv.lock(request, ...rest);
         // The call is idempotent for the same lease.
-        const { acquired, token } = await connections.invoke(call, { runsOnce: true, waits: left, signal, limits });
+        const { acquired, token } = await connections.invoke(call, { runsOnce: 'idempotent', waits: left, signal, limits });
         if (acquired) return new Lock(connections, name, lease, BigInt(token), options.lease !== undefined);
         if (performance.now() >= ends) {
           throw new LockHeldError(`another lease holds the lock ${String(name)}`, 'ABORTED', 'LOCK_HELD');
@@ -210,5 +210,5 @@ export class Lock implements AsyncDisposable {
 async function unlock(connections: Connections, name: Buffer, lease: Lease): Promise<void> {
   const request = { name, leaseId: String(lease.id) };
   const call: Unary<UnlockResponse__Output> = (kv, ...rest) => kv.unlock(request, ...rest);
-  await connections.invoke(call, { runsOnce: true });
+  await connections.invoke(call, { runsOnce: 'idempotent' });
 }

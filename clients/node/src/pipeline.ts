@@ -1,13 +1,14 @@
-// Commands that are sent together. They run in the order in which they were added, and a batch is not atomic. One that the
-// cluster refused or lost is sent again, if that is safe: then it may run after commands that were added later.
+// Commands that are sent together. They run in the order in which they were added, and a batch is not atomic. After one
+// that the cluster refused or lost, the node runs no later one, and all from there on are sent again. If a later write
+// has run all the same, as it does before 0.7.0, nothing is sent again.
 
-import { type Metadata, type ServiceError, status } from '@grpc/grpc-js';
+import { type ServiceError, status } from '@grpc/grpc-js';
 
 import type { Bounds, Connections } from './connections.js';
-import { errorOfCall, OutcomeUnknownError, RedanError } from './errors.js';
+import { errorOfCall, NotAppliedError, OutcomeUnknownError, RedanError } from './errors.js';
 import type { PipelineResponse__Output } from './generated/redan/kv/v1/PipelineResponse.js';
 import type { ReadMode } from './generated/redan/kv/v1/ReadMode.js';
-import { afterUnknown, type Attempts, isSafe, ofRead } from './policy.js';
+import { afterUnknown, type Attempts, ENFORCING_LEVEL, isSafe, mayResendWrite, ofRead } from './policy.js';
 import type { Connection } from './pool.js';
 import { type Argument, duration, encoded, isDataCommand, newId, onlyReads, type Reply, replyOf, type Text } from './values.js';
 
@@ -119,19 +120,20 @@ export class Pipeline extends Commands {
     const batches = new Batches(queued, this.#scope);
     const { signal } = this.#bounds;
     let attempts = client.attempts(false, 0, this.#bounds);
-    while (batches.waiting.length > 0) {
-      const before = batches.waiting.length;
+    while (batches.left > 0) {
+      const before = batches.left;
       const address = await client.find(attempts);
-      let error: RedanError | null = null;
+      if (!batches.mayResend(client.level)) break;
       try {
-        error = await this.#send(address, batches, attempts);
+        await this.#send(address, batches, attempts);
         // The timeout limits the time without progress, because a pipeline may have any length.
-        if (batches.waiting.length < before) attempts = client.attempts(false, 0, this.#bounds);
-        if (error !== null) await client.pause(attempts, address, error, batches.runsOnce());
+        if (batches.left < before) attempts = client.attempts(false, 0, this.#bounds);
+        if (batches.left > 0 && batches.error !== null) {
+          await client.pause(attempts, address, batches.error, batches.mayResend(ENFORCING_LEVEL));
+        }
       } catch (failure) {
         signal?.throwIfAborted();
         if (!(failure instanceof RedanError)) throw failure;
-        batches.gaveUp(error ?? failure);
         break;
       }
     }
@@ -141,16 +143,16 @@ export class Pipeline extends Commands {
     return batches.results;
   }
 
-  /** Make one attempt; return why something has to be sent again, null if nothing has. */
-  async #send(address: string, batches: Batches, attempts: Attempts): Promise<RedanError | null> {
+  /** Make one attempt. */
+  async #send(address: string, batches: Batches, attempts: Attempts): Promise<void> {
     let connection: Connection | undefined;
     try {
       connection = await this.#connections.connect(address, true, attempts);
       attempts.signal?.throwIfAborted();
-      return await batches.send(connection, this.#connections.metadata, attempts.limit(Date.now()), attempts.signal);
+      await batches.send(this.#connections, connection, attempts);
     } catch (unsent) {
-      if (unsent instanceof RedanError) return unsent;
-      throw unsent;
+      if (!(unsent instanceof RedanError)) throw unsent;
+      batches.error = unsent;
     } finally {
       connection?.release();
     }
@@ -159,47 +161,62 @@ export class Pipeline extends Commands {
 
 /** Commands on their way. */
 class Batches {
-  readonly results: Reply[];
-  /** Positions of the commands to send, in order. */
-  waiting: number[];
+  /** The result or the last error of each command that was sent. */
+  readonly results: Reply[] = [];
+  /** Why the last attempt did not complete; null if it did. */
+  error: RedanError | null = null;
   readonly #queued: Queued[];
   readonly #scope: Scope;
-  /** The last unknown outcome of each command that had one. */
-  readonly #unknown = new Map<number, OutcomeUnknownError>();
+  /** How many commands, from the first on, have their final result. */
+  #done = 0;
+  /** Whether a write has run after an earlier command that would have to be sent again. */
+  #isOvertaken = false;
+  /** The last unknown outcome of each command that had one, and when its first such attempt began. */
+  readonly #unknown = new Map<number, { error: OutcomeUnknownError; since: number }>();
 
   constructor(queued: Queued[], scope: Scope) {
     this.#queued = queued;
     this.#scope = scope;
-    this.results = queued.map(() => null);
-    this.waiting = queued.map((_, position) => position);
   }
 
-  /** Return whether all that has no result may be sent again. */
-  runsOnce(): boolean {
-    return this.waiting.every((position) => this.#at(position).runsOnce);
+  /** How many commands have to be sent. */
+  get left(): number {
+    return this.#isOvertaken ? 0 : this.#queued.length - this.#done;
   }
 
-  /** Give up: fail each waiting command that has no result yet with `why`. */
-  gaveUp(why: RedanError): void {
-    for (const position of this.waiting) this.results[position] ??= why;
-  }
-
-  /** Mark the errors of reads as not applied, because a read changes nothing. */
-  settle(): void {
-    this.results.forEach((result, position) => {
-      if (result instanceof RedanError && onlyReads(this.#at(position).words)) this.results[position] = ofRead(result);
+  /** Return whether the rest may be sent to a cluster at a feature level. */
+  mayResend(level: number): boolean {
+    return [...this.#unknown].every(([position, { error }]) => {
+      const { words, runsOnce } = this.#at(position);
+      return position < this.#done || onlyReads(words) || (runsOnce && mayResendWrite(error, level));
     });
   }
 
-  /** Send a part of what waits over one stream; return why some of it has to be sent again, null if nothing has. */
-  send(connection: Connection, metadata: Metadata, limit: number, signal?: AbortSignal): Promise<RedanError | null> {
+  /** Make the results those to report. A command that was never sent gets the error that ended the pipeline. */
+  settle(): void {
+    this.#queued.forEach(({ words }, position) => {
+      if (position === this.results.length) this.results.push(this.error);
+      const result = this.results[position];
+      if (!(result instanceof RedanError)) return;
+      if (this.#isOvertaken && position >= this.#done && isSafe(result, true)) {
+        const text = `${result.message}; it was not sent again, because a later write has run`;
+        this.results[position] = new OutcomeUnknownError(text, 'ABORTED', 'OUT_OF_ORDER');
+      } else if (onlyReads(words) && result.reason !== 'OUT_OF_ORDER') {
+        this.results[position] = ofRead(result);
+      }
+    });
+  }
+
+  /** Send a part of what is left over one stream. */
+  send(client: Connections, connection: Connection, attempts: Attempts): Promise<void> {
     const messages = this.#messages();
-    const again: number[] = [];
+    const { signal } = attempts;
+    const begun = performance.now();
     let answered = 0;
-    let sent = 0;
-    let why: RedanError | null = null;
+    this.error = null;
     return new Promise((resolve) => {
-      const stream = connection.stubs.kv.pipeline(metadata, { deadline: Date.now() + limit });
+      const deadline = Date.now() + attempts.limit(Date.now());
+      const stream = connection.stubs.kv.pipeline(connection.metadata(client.metadata), { deadline });
       const cancel = (): void => stream.cancel();
       signal?.addEventListener('abort', cancel);
       let isOver = false;
@@ -207,13 +224,15 @@ class Batches {
         if (isOver) return;
         isOver = true;
         signal?.removeEventListener('abort', cancel);
-        this.waiting = [...again, ...this.waiting.slice(sent)];
-        if (failure !== null) for (const position of messages.slice(answered).flat()) this.#failed(position, failure);
+        if (failure !== null) {
+          this.error = failure;
+          for (const position of messages.slice(answered).flat()) this.#failed(position, failure, begun);
+        }
         stream.cancel();
-        resolve(failure ?? why);
+        resolve();
       };
       stream.on('data', (response: PipelineResponse__Output) => {
-        const misrouted = connection.check(response.header);
+        const misrouted = client.answered(connection, response.header);
         if (misrouted) end(misrouted);
         const positions = messages[answered];
         if (isOver || positions === undefined || response.values.length !== positions.length) {
@@ -221,20 +240,7 @@ class Batches {
           return;
         }
         answered += 1;
-        sent += positions.length;
-        positions.forEach((position, at) => {
-          const queued = this.#at(position);
-          const reply = replyOf(response.values[at] ?? null);
-          if (!(reply instanceof RedanError)) {
-            this.results[position] = queued.read(reply);
-            return;
-          }
-          this.#failed(position, reply);
-          if (isSafe(reply, queued.runsOnce)) {
-            again.push(position);
-            why = reply;
-          }
-        });
+        positions.forEach((position, at) => this.#take(position, replyOf(response.values[at] ?? null), begun));
         if (answered === messages.length) end(null);
       });
       stream.on('error', (failure: ServiceError) => end(errorOfCall(failure)));
@@ -247,16 +253,32 @@ class Batches {
           const { words, requestId } = this.#at(position);
           return { args: words, requestId };
         });
-        stream.write({ batchId: String(at + 1), ...this.#scope, commands });
+        const since = this.#since(positions[0] as number);
+        const requestAge = since === undefined ? null : duration(Math.max(1, begun - since));
+        stream.write({ batchId: String(at + 1), ...this.#scope, commands, ordered: true, requestAge });
       });
       stream.end();
     });
   }
 
+  /** Take the reply to a command. */
+  #take(position: number, reply: Reply, begun: number): void {
+    if (reply instanceof RedanError) this.#failed(position, reply, begun);
+    else this.results[position] = this.#at(position).read(reply);
+    if (reply instanceof RedanError && isSafe(reply, true)) this.error ??= reply;
+    else if (this.error === null) this.#done = position + 1;
+    else if (!(reply instanceof NotAppliedError || onlyReads(this.#at(position).words))) this.#isOvertaken = true;
+  }
+
   /** Note what a command that was sent failed with. */
-  #failed(position: number, error: RedanError): void {
-    this.results[position] = afterUnknown(this.#unknown.get(position), error);
-    if (error instanceof OutcomeUnknownError) this.#unknown.set(position, error);
+  #failed(position: number, error: RedanError, begun: number): void {
+    this.results[position] = afterUnknown(this.#unknown.get(position)?.error, error);
+    const since = this.#since(position) ?? begun;
+    if (error instanceof OutcomeUnknownError) this.#unknown.set(position, { error, since });
+  }
+
+  #since(position: number): number | undefined {
+    return this.#unknown.get(position)?.since;
   }
 
   /** Return the positions of the commands of each message of the next stream. */
@@ -264,10 +286,12 @@ class Batches {
     const messages: number[][] = [];
     let positions: number[] = [];
     let size = 0;
-    for (const position of this.waiting) {
+    for (let position = this.#done; position < this.#queued.length; position += 1) {
       const { words } = this.#at(position);
       const length = words.reduce((sum, word) => sum + word.length + 4, 44);
-      if (positions.length >= COMMANDS_PER_MESSAGE || (positions.length > 0 && size + length > BYTES_PER_MESSAGE)) {
+      const isFull = positions.length >= COMMANDS_PER_MESSAGE || size + length > BYTES_PER_MESSAGE;
+      // The commands of a message share its age.
+      if (positions.length > 0 && (isFull || this.#since(position) !== this.#since(position - 1))) {
         messages.push(positions);
         if (messages.length === MESSAGES_PER_STREAM) return messages;
         positions = [];

@@ -1,7 +1,7 @@
 // What is repeated, when and for how long: decisions only.
 //
 // A call is repeated only if it was not applied, or if it is idempotent (`runsOnce`): a read, or a write
-// with a request id, which the cluster runs once however often it is sent.
+// with a request id, if the cluster checks the age of retries.
 
 import { NotAppliedError, OutcomeUnknownError, RedanError } from './errors.js';
 
@@ -17,9 +17,18 @@ const NODE_AT_FAULT = new Set([
   'REMOVED',
   'DIVERGED',
   'SHARD_UNREACHABLE',
+  'WRONG_CLUSTER',
 ]);
-/** Errors that a retry cannot fix. With the last two the write was done, and a repetition gets the same error. */
-const LASTING = new Set(['OUT_OF_MEMORY', 'REPLY_NOT_KEPT', 'SCRIPT_FAILED_AFTER_WRITES']);
+/** Errors that a retry cannot fix. */
+const LASTING = new Set([
+  'OUT_OF_MEMORY',
+  'REPLY_NOT_KEPT',
+  'SCRIPT_FAILED_AFTER_WRITES',
+  'REQUEST_ID_EXPIRED',
+  'OUT_OF_ORDER',
+]);
+/** The feature level from which every node checks a request's age and cluster id, and keeps a pipeline in order. */
+export const ENFORCING_LEVEL = 8;
 
 /** Errors that can only come from running the command. Each is stored under the request id, so the first attempt
  * got it too. Other errors can occur before the id is looked up, and say nothing about the first attempt. */
@@ -45,6 +54,14 @@ export function isSafe(error: RedanError, runsOnce: boolean): boolean {
   if (error instanceof NotAppliedError) return true;
   if (!(error instanceof OutcomeUnknownError) || !runsOnce) return false;
   return error.reason !== '' || LOST_CALL.has(error.code);
+}
+
+/**
+ * Return whether a write with a request id may be sent again to a cluster at a feature level. Below ENFORCING_LEVEL, a
+ * cluster that has forgotten the id would apply it again. One that another cluster has answered would be applied in both.
+ */
+export function mayResendWrite(unknown: OutcomeUnknownError, level: number): boolean {
+  return level >= ENFORCING_LEVEL && unknown.reason !== 'WRONG_CLUSTER';
 }
 
 /**
@@ -80,6 +97,8 @@ export class Attempts {
   #failed = 0;
   /** What the last attempt of unknown outcome failed with. */
   #unknown: OutcomeUnknownError | undefined;
+  /** When the first attempt of unknown outcome was sent; without one, the latest attempt. */
+  #sent = 0;
 
   /** `waits` is how many ms a node may wait before it answers; they are added to the timeouts. */
   constructor(limits: Limits, now: number, onlyReads = false, waits = 0, signal?: AbortSignal) {
@@ -88,6 +107,19 @@ export class Attempts {
     this.#waits = waits;
     this.#ends = now + limits.timeout + waits;
     this.#onlyReads = onlyReads;
+  }
+
+  /**
+   * Begin the attempt of a write with a request id, at a time of the monotonic clock. Return its age in ms, 0 if it needs
+   * none; throw the earlier unknown outcome if it may not be sent.
+   */
+  beginWrite(now: number, level: number): number {
+    if (this.#unknown === undefined) {
+      this.#sent = now;
+      return 0;
+    }
+    if (!mayResendWrite(this.#unknown, level)) throw this.#unknown;
+    return Math.max(1, now - this.#sent);
   }
 
   /** Return how long the attempt that begins now may take. */

@@ -2,7 +2,7 @@
 // may wait have others, as many as they need, because a call queues behind all others once its connection has no free
 // stream.
 
-import { connectivityState } from '@grpc/grpc-js';
+import { connectivityState, type Metadata } from '@grpc/grpc-js';
 
 import { NotAppliedError, OutcomeUnknownError, type RedanError, RequestError } from './errors.js';
 import type { ClusterServiceClient } from './generated/redan/cluster/v1/ClusterService.js';
@@ -41,7 +41,7 @@ export function ofOtherCluster(address: string, clusterId: string): string {
 
 /**
  * One connection to a node. At an address that the caller did not give, it connects only once, because gRPC would
- * reconnect to whatever is at the address then.
+ * reconnect to whatever is at the address then, and before 0.7.0 nodes ignore a call's cluster id.
  */
 export class Connection {
   readonly address: string;
@@ -74,11 +74,19 @@ export class Connection {
     this.calls -= 1;
   }
 
-  /** Return an error if another cluster has answered, as when a proxy has changed its target. */
+  /** Return what a call carries: the credentials and, at an address that the caller did not give, the cluster id. */
+  metadata(credentials: Metadata): Metadata {
+    if (this.isGiven || this.clusterId === undefined) return credentials;
+    const metadata = credentials.clone();
+    metadata.set('redan-cluster-id', this.clusterId);
+    return metadata;
+  }
+
+  /** Return an error if another cluster has answered. */
   check(header: ResponseHeader__Output | null): RedanError | undefined {
     if (this.isGiven || !header?.clusterId || header.clusterId === this.clusterId) return undefined;
     this.close();
-    return new OutcomeUnknownError(ofOtherCluster(this.address, header.clusterId), 'UNAVAILABLE');
+    return new OutcomeUnknownError(ofOtherCluster(this.address, header.clusterId), 'UNAVAILABLE', 'WRONG_CLUSTER');
   }
 
   /** Take no further calls. Those that were sent go on. */

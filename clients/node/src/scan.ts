@@ -31,7 +31,7 @@ export async function* streamed(
     try {
       connection = await connections.connect(address, true, attempts ?? connections.attempts(true, 0, bounds));
       signal?.throwIfAborted();
-      stream = connection.stubs.kv.scanStream({ ...request, pageToken }, connections.metadata);
+      stream = connection.stubs.kv.scanStream({ ...request, pageToken }, connection.metadata(connections.metadata));
       stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
       for await (const response of stream as AsyncIterable<ScanStreamResponse__Output>) {
         const misrouted = connection.check(response.header);

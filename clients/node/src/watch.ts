@@ -204,7 +204,7 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     await this.#check(connection, attempts);
     if (this.#isClosed) throw new RequestError('the watch is closed', 'CANCELLED');
     const start = this.#start && { index: String(this.#start.index), place: this.#start.place };
-    this.#stream = connection.stubs.kv.watch({ ...this.#request, start }, this.#connections.metadata);
+    this.#stream = connection.stubs.kv.watch({ ...this.#request, start }, connection.metadata(this.#connections.metadata));
     this.#stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
     this.#responses = this.#stream[Symbol.asyncIterator]();
     this.#connections.opened.add(this);

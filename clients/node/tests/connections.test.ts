@@ -119,9 +119,22 @@ test('response of another cluster on a checked connection is rejected', async ()
   const proxy = await serve();
   proxy.answers = [{ ...SUM, header: { clusterId: 'theirs' } }];
   const node = await followerOf(proxy, SUM);
-  await using client = new Client(node.address, { ...QUICK, requestIds: false });
+  await using client = new Client(node.address, QUICK);
   await assert.rejects(client.increment('n'), OutcomeUnknownError);
+  assert.equal(node.asked.length, 0);
 });
+
+for (const [name, [ask, answer]] of Object.entries(CALLS)) {
+  test(`${name} names its cluster at a discovered address, and leaves a node that refuses it`, async () => {
+    const leader = await serve();
+    const refused = refusal(status.FAILED_PRECONDITION, 'WRONG_CLUSTER', 'not_applied');
+    leader.answers = [Array.isArray(answer) ? [refused] : refused];
+    const node = await followerOf(leader, answer);
+    await using client = new Client(node.address, QUICK);
+    await ask(client);
+    assert.deepEqual([[...new Set(leader.clusterIds)], node.clusterIds], [['ours'], [undefined]]);
+  });
+}
 
 for (const [name, [ask, answer]] of Object.entries(CALLS).slice(1)) {
   test(`${name} that waits holds up neither short calls nor others like it`, { timeout: 60_000 }, async (context) => {

@@ -213,7 +213,8 @@ test('transaction is retried with the same request id', async () => {
   const transaction = client.transaction();
   transaction.success.increment('n');
   assert.deepEqual((await transaction.execute()).results, [1n]);
-  assert.deepEqual(node.asked[0], node.asked[1]);
+  assert.notEqual(node.asked[1].requestAge, null);
+  assert.deepEqual(node.asked[0], { ...node.asked[1], requestAge: null });
   assert.notEqual(node.asked[0].requestId, '');
   await using careful = new Client(node.address, { ...SHORT, requestIds: false });
   for (const [command, kind] of [

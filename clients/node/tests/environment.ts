@@ -12,5 +12,5 @@ export const options = {
   password: process.env['REDAN_PASSWORD'],
   tls: ca && { ca, cert, key, servername: process.env['REDAN_SERVER_NAME'] },
   timeout: Number(process.env['REDAN_TIMEOUT'] ?? 100) * 1000,
-  attemptTimeout: 2000,
+  attemptTimeout: Number(process.env['REDAN_ATTEMPT_TIMEOUT'] ?? 2) * 1000,
 };

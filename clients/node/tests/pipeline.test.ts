@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { Client, type ClientOptions, NotAppliedError, OutcomeUnknownError, RequestError } from '../src/index.js';
-import { connectionLost, type Node, serve } from './stand_in.js';
+import { connectionLost, leading, type Node, serve } from './stand_in.js';
 
 const QUICK = { timeout: 90_000, attemptTimeout: 30_000, firstPause: 1, longestPause: 10 };
 const OK = { status: 'OK' };
@@ -45,24 +45,61 @@ test('pipeline returns results in order, as JavaScript values', async () => {
   );
 });
 
-test('pipeline retries only commands with transient errors', async () => {
+test('pipeline resends everything from the first failed command on, with the age of what may have run', async () => {
   const node = await serve();
   const values = [
     OK,
-    failed('NO_LEADER', 'OUTCOME_NOT_APPLIED'),
     failed('WRONG_TYPE', 'OUTCOME_REJECTED'),
     failed('LEADERSHIP_LOST', 'OUTCOME_UNKNOWN'),
+    failed('EARLIER_COMMAND_FAILED', 'OUTCOME_NOT_APPLIED'),
   ];
   node.answers = [{ values }, allOk];
   await using(node, {}, async (client) => {
     const pipeline = client.pipeline().set('a', 1).set('b', 2).set('c', 3).set('d', 4);
     const results = await pipeline.execute({ throwErrors: false });
-    assert.ok(results[2] instanceof RequestError);
-    assert.deepEqual([results[0], results[1], results[3]], [true, true, true]);
+    assert.ok(results[1] instanceof RequestError);
+    assert.deepEqual([results[0], results[2], results[3]], [true, true, true]);
   });
-  const [first, again] = node.asked;
-  assert.deepEqual(keys(again), ['b', 'd']);
-  assert.equal(again.commands[0].requestId, first.commands[1].requestId);
+  assert.deepEqual(
+    node.asked.map((request) => [keys(request).join(''), request.ordered, request.requestAge !== null]),
+    [
+      ['abcd', true, false],
+      ['c', true, true],
+      ['d', true, false],
+    ],
+  );
+  assert.equal(node.asked[1].commands[0].requestId, node.asked[0].commands[2].requestId);
+});
+
+test('pipeline fails if a later write has run', async () => {
+  for (const later of [OK, failed('WRONG_TYPE', 'OUTCOME_REJECTED')]) {
+    const node = await serve();
+    node.answers = [{ values: [failed('NO_LEADER', 'OUTCOME_NOT_APPLIED'), later] }, allOk];
+    await using(node, {}, async (client) => {
+      const running = client.pipeline().set('a', 1).set('a', 2).execute();
+      await assert.rejects(running, { name: 'OutcomeUnknownError', reason: 'OUT_OF_ORDER' });
+    });
+    assert.equal(node.asked.length, 1);
+  }
+});
+
+test('pipeline resends a later read that has run', async () => {
+  const node = await serve();
+  node.answers = [{ values: [failed('NO_LEADER', 'OUTCOME_NOT_APPLIED'), { status: 'old' }] }, allOk];
+  await using(node, {}, async (client) => {
+    assert.deepEqual(await client.pipeline().set('a', 1).get('a').execute(), [true, 'OK']);
+  });
+});
+
+test('below feature level 8 a lost pipeline is resent only if it only reads', async () => {
+  const node = await serve();
+  node.status = () => leading([node], node, 'ours', 7);
+  node.answers = [connectionLost, connectionLost, allOk];
+  await using(node, {}, async (client) => {
+    await assert.rejects(client.pipeline().increment('a').execute(), OutcomeUnknownError);
+    assert.deepEqual(await client.pipeline().get('b').execute(), ['OK']);
+  });
+  assert.deepEqual(node.asked.flatMap(keys), ['a', 'b', 'b']);
 });
 
 test('pipeline resends unanswered commands in order', async () => {
@@ -114,7 +151,8 @@ test('pipelined command outcome stays unknown if the retry is rejected', async (
   const [lost, refused] = [failed('LEADERSHIP_LOST', 'OUTCOME_UNKNOWN'), failed('OUT_OF_MEMORY', 'OUTCOME_NOT_APPLIED')];
   node.answers = [
     { values: [failed('NO_LEADER', 'OUTCOME_NOT_APPLIED'), lost, lost] },
-    { values: [refused, refused, failed('WRONG_TYPE', 'OUTCOME_REJECTED')] },
+    { values: [refused] },
+    { values: [refused, failed('WRONG_TYPE', 'OUTCOME_REJECTED')] },
   ];
   await using(node, {}, async (client) => {
     const pipeline = client.pipeline().set('a', 1).set('b', 1).set('c', 1);
@@ -146,8 +184,8 @@ test('unsent commands fail with the error that ended the pipeline', async () => 
   const count = 10_000; // what one stream carries
   await using(node, {}, async (client) => {
     const pipeline = client.pipeline();
+    pipeline.command('CONFIG', 'RESETSTAT'); // not repeatable
     for (let number = 0; number < count; number += 1) pipeline.increment('n');
-    pipeline.command('CONFIG', 'RESETSTAT'); // never sent, and not repeatable
     const results = await pipeline.execute({ throwErrors: false });
     assert.equal(results.length, count + 1);
     assert.ok(results.every((result) => result instanceof OutcomeUnknownError));

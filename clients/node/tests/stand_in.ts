@@ -39,6 +39,8 @@ export class Node {
   /** Requests of KVService, in order. */
   asked: any[] = [];
   authorization: unknown[] = [];
+  /** The cluster that each of these requests named. */
+  clusterIds: unknown[] = [];
   /** Responses, refusals, or null in a stream: its end; the last stays. Of a watch or a stream of keys each is a list of them;
    * without an end in it the stream stays open. */
   answers: any[] = [];
@@ -51,15 +53,17 @@ export class Node {
   answer(request: any, metadata: Metadata): any {
     this.asked.push(request);
     this.authorization.push(metadata.get('authorization')[0]);
+    this.clusterIds.push(metadata.get('redan-cluster-id')[0]);
     const answer = this.answers.length > 1 ? this.answers.shift() : this.answers[0];
     return typeof answer === 'function' ? answer(request) : answer;
   }
 }
 
 /** Return what the first of some nodes says of a cluster that one of them leads. */
-export function leading(nodes: Node[], leader: Node, clusterId = 'ours'): object {
+export function leading(nodes: Node[], leader: Node, clusterId = 'ours', featureLevel = 8): object {
   const members = nodes.map((node) => ({ name: node.address, grpcAddress: node.address, leader: node === leader }));
-  return { clusterId, node: nodes[0]?.address, leader: leader.address, term: '1', members };
+  const header = { clusterId, featureLevel };
+  return { header, clusterId, node: nodes[0]?.address, leader: leader.address, term: '1', members };
 }
 
 /** On one connection. A real node allows 1,000; fewer make the tests cheaper. */

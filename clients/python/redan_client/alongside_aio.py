@@ -41,6 +41,11 @@ class Alongside:
         await asyncio.wait([self._task])
 
 
+def cancel(call: Any) -> None:
+    """End a streaming call."""
+    call.cancel()
+
+
 async def next_response(responses: AsyncIterator[Any]) -> Any:
     """Return the next response of a stream, None at its end, also if the stream was cancelled and not the caller."""
     try:

@@ -6,6 +6,7 @@ The client for asyncio has the same names in redan_client.alongside_aio.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from threading import TIMEOUT_MAX, Event, Thread
 from typing import Any
 
@@ -36,6 +37,16 @@ class Alongside:
     def end(self) -> None:
         """Wait for its end, which has to be near."""
         self._thread.join()
+
+
+def cancel(call: Any) -> None:
+    """End a streaming call."""
+    if hasattr(call, "cancel"):
+        call.cancel()
+        return
+    # OpenTelemetry's interceptor returns a generator. While another thread waits in it, only that thread can close it.
+    with suppress(ValueError):
+        call.close()
 
 
 def next_response(responses: Iterator[Any]) -> Any:

@@ -1,7 +1,8 @@
 """Commands that are sent together, and their results over several attempts.
 
-Order: commands are executed in the order in which they were added, and a batch is not atomic. One that the cluster
-refused or lost is sent again after the others, if that is safe: then it may run after commands that were added later.
+Order: commands are executed in the order in which they were added, and a batch is not atomic. After one that the
+cluster refused or lost, the node runs no later one, and all from there on are sent again. If a later write has run
+all the same, as it does before 0.7.0, nothing is sent again.
 
 Guarantees: each command that was answered has its result; what is sent again carries the same request id. One that once
 had an unknown outcome is never reported as "not applied", even if a retry is refused.
@@ -10,14 +11,26 @@ Leaves to the caller: streams, clock.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from itertools import islice
 from typing import Any, Final, NamedTuple, Self
 
-from redan_client.calls import READ_MODES, Argument, Choices, ReadMode, Seconds, Text, encoded, milliseconds, unix_ms
-from redan_client.errors import OutcomeUnknownError, RedanError
-from redan_client.policy import after_unknown, is_safe, of_read
+from redan_client.calls import (
+    READ_MODES,
+    Argument,
+    Choices,
+    ReadMode,
+    Seconds,
+    Text,
+    duration,
+    encoded,
+    milliseconds,
+    unix_ms,
+)
+from redan_client.errors import NotAppliedError, OutcomeUnknownError, RedanError
+from redan_client.policy import ENFORCING_LEVEL, after_unknown, may_pass, may_resend_write, of_read
 from redan_client.requests import NEVER, ExpireCondition, Requests, SetCondition, only_reads, python_value
 from redan_client.stubs import kv_pb2
 
@@ -27,6 +40,8 @@ BYTES_PER_MESSAGE: Final = 512 * 1024
 """Messages of up to 4 MiB pass everywhere by default; one command longer than this has a message of its own."""
 MESSAGES_PER_STREAM: Final = 20
 """10,000 commands, or 10 MiB, fit into one attempt's timeout even on a slow machine. The rest uses further streams."""
+_UNSENT: Final = RedanError("it was not sent")
+"""The result of a command until it is sent; None is a reply."""
 
 _SET_WORDS: Final[Choices[SetCondition, list[bytes]]] = Choices(
     "condition", {"always": [], "if_absent": [b"NX"], "if_present": [b"XX"]}
@@ -161,75 +176,95 @@ class Batches:
         self._queued = queued
         self._read_mode = READ_MODES[read_mode]
         self._database = database
-        self._results: list[Any] = [None] * len(queued)
-        self._waiting = set(range(len(queued)))
-        """Positions of the commands to send."""
-        self._unanswered: dict[int, list[int]] = {}
-        """Positions of the commands of each message of this attempt that has no answer, by the message's id."""
+        self._results: list[Any] = [_UNSENT] * len(queued)
+        self._done = 0
+        """How many commands, from the first on, have their final result."""
+        self._unanswered: deque[range] = deque()
+        """The positions of the commands of each message of this attempt that has no answer."""
+        self._begun = 0.0
         self._unknown: dict[int, OutcomeUnknownError] = {}
         """The last unknown outcome of each command that had one."""
+        self._sent: dict[int, float] = {}
+        """When the first attempt of unknown outcome of each of them began."""
+        self._is_overtaken = False
+        """Whether a write has run after an earlier command that would have to be sent again."""
         self.last_error: RedanError | None = None
-        """Why a command has to be sent again; None if none has, but for a stream that broke."""
+        """Why the last attempt did not complete; None if it did."""
 
     @property
     def left(self) -> int:
         """How many commands have to be sent."""
-        return len(self._waiting)
+        return 0 if self._is_overtaken else len(self._queued) - self._done
 
     @property
-    def runs_once(self) -> bool:
-        """Whether all that has no result may be sent again."""
-        return all(self._queued[at].runs_once for at in self._waiting)
+    def is_repeatable(self) -> bool:
+        """Whether the rest may be sent again, if the cluster's feature level allows it."""
+        return self.may_resend(ENFORCING_LEVEL)
 
-    def begin(self) -> Iterator[kv_pb2.PipelineRequest]:
+    def may_resend(self, level: int) -> bool:
+        """Return whether the rest may be sent to a cluster at a feature level."""
+        return all(
+            self._queued[at].only_reads or (self._queued[at].runs_once and may_resend_write(unknown, level))
+            for at, unknown in self._unknown.items()
+            if at >= self._done
+        )
+
+    def begin(self, now: float) -> Iterator[kv_pb2.PipelineRequest]:
         """Begin an attempt; return its messages."""
-        self.last_error = None
+        self.last_error, self._begun = None, now
+        self._unanswered = deque(islice(self._parts(), MESSAGES_PER_STREAM))
         # gRPC may still take messages of a stream that broke, in a thread of its own: they belong to that stream alone.
-        parts = list(enumerate(islice(self._parts(sorted(self._waiting)), MESSAGES_PER_STREAM), 1))
-        self._unanswered = dict(parts)
-        return (self._message(number, positions) for number, positions in parts)
+        parts = [(positions, self._sent.get(positions.start)) for positions in self._unanswered]
+        return (self._message(positions, None if sent is None else now - sent) for positions, sent in parts)
 
-    def _parts(self, waiting: list[int]) -> Iterator[list[int]]:
-        positions: list[int] = []
-        size_bytes = 0
-        for at in waiting:
+    def _parts(self) -> Iterator[range]:
+        start, size_bytes = self._done, 0
+        for at in range(start, len(self._queued)):
             length = self._queued[at].command.ByteSize()
-            if positions and (len(positions) >= COMMANDS_PER_MESSAGE or size_bytes + length > BYTES_PER_MESSAGE):
-                yield positions
-                positions, size_bytes = [], 0
-            positions.append(at)
+            is_full = at - start >= COMMANDS_PER_MESSAGE or size_bytes + length > BYTES_PER_MESSAGE
+            # The commands of a message share its age.
+            if at > start and (is_full or self._sent.get(at) != self._sent.get(start)):
+                yield range(start, at)
+                start, size_bytes = at, 0
             size_bytes += length
-        if positions:
-            yield positions
+        yield range(start, len(self._queued))
 
-    def _message(self, number: int, positions: list[int]) -> kv_pb2.PipelineRequest:
-        commands = [self._queued[at].command for at in positions]
+    def _message(self, positions: range, age: float | None) -> kv_pb2.PipelineRequest:
         return kv_pb2.PipelineRequest(
-            batch_id=number, database=self._database, commands=commands, read_mode=self._read_mode
+            batch_id=positions.start + 1,
+            database=self._database,
+            commands=[self._queued[at].command for at in positions],
+            read_mode=self._read_mode,
+            ordered=True,
+            request_age=None if age is None else duration(max(age, 0.001)),
         )
 
     def answered(self, response: kv_pb2.PipelineResponse) -> None:
-        """Take the results of one message. Raise OutcomeUnknownError if they are not those of one that was sent."""
-        positions = self._unanswered.get(response.batch_id, [])
-        if not positions or len(positions) != len(response.values):
+        """Take the results of the next message. Raise OutcomeUnknownError if they are not those of that message."""
+        positions = self._unanswered[0] if self._unanswered else range(0)
+        if not positions or (response.batch_id, len(response.values)) != (positions.start + 1, len(positions)):
             raise OutcomeUnknownError(f"{len(response.values)} results came for {len(positions)} commands")
-        del self._unanswered[response.batch_id]
+        self._unanswered.popleft()
         for at, value in zip(positions, response.values, strict=True):
-            result, queued = python_value(value), self._queued[at]
+            result = python_value(value)
             if isinstance(result, RedanError):
                 self._failed(at, result)
-                if is_safe(result, runs_once=queued.runs_once):
-                    self.last_error = result
+                if may_pass(result):
+                    self.last_error = self.last_error or result
                     continue
             else:
-                self._results[at] = queued.read(result)
-            self._waiting.discard(at)
+                self._results[at] = self._queued[at].read(result)
+            if self.last_error is None:
+                self._done = at + 1
+            elif not (isinstance(result, NotAppliedError) or self._queued[at].only_reads):
+                self._is_overtaken = True
 
     def _failed(self, at: int, error: RedanError) -> None:
         """Note what a command that was sent failed with."""
         self._results[at] = after_unknown(self._unknown.get(at), error)
         if isinstance(error, OutcomeUnknownError):
             self._unknown[at] = error
+            self._sent.setdefault(at, self._begun)
 
     def ended(self) -> None:
         """Note that a stream ended in order. Raise OutcomeUnknownError unless all of its messages were answered."""
@@ -237,20 +272,23 @@ class Batches:
             raise OutcomeUnknownError("the stream ended before all of its messages were answered")
 
     def broke(self, error: RedanError) -> None:
-        """Note that a stream ended before all of its messages were answered."""
-        for positions in self._unanswered.values():
-            for at in positions:
+        """Note that an attempt ended before all of its messages were answered, or before it had any."""
+        self.last_error = error
+        while self._unanswered:
+            for at in self._unanswered.popleft():
                 self._failed(at, error)
-
-    def gave_up(self, error: RedanError) -> None:
-        """Give up, and fail each command that was never sent with this error."""
-        for at in self._waiting:
-            if self._results[at] is None:
-                self._results[at] = error
 
     def results(self) -> list[Any]:
         """Return one result a command; an error where one failed."""
-        for at, result in enumerate(self._results):
-            if isinstance(result, OutcomeUnknownError) and self._queued[at].only_reads:
-                self._results[at] = of_read(result)
-        return self._results
+        return [
+            self._reported(at, result) if isinstance(result, RedanError) else result
+            for at, result in enumerate(self._results)
+        ]
+
+    def _reported(self, at: int, error: RedanError) -> RedanError:
+        if error is _UNSENT:
+            error = self.last_error or error
+        if self._is_overtaken and at >= self._done and may_pass(error):
+            text = f"{error}; it was not sent again, because a later write has run"
+            return OutcomeUnknownError(text, code="ABORTED", reason="OUT_OF_ORDER")
+        return of_read(error) if self._queued[at].only_reads and error.reason != "OUT_OF_ORDER" else error

@@ -3,10 +3,7 @@
 Short calls share one connection to a node. Calls that may wait have others, as many as they need, because a call queues
 behind all others once its connection has no free stream.
 
-Guarantees: the cluster id of a connection is forgotten when the connection is found broken, because gRPC reconnects by
-itself, to whatever is at the address then. Threads may share the connections.
-Limit: grpcio cannot be kept from reconnecting. A call that starts just as its connection breaks can leave by the next
-one unchecked, and is then noticed only by the header of its response.
+Guarantees: threads may share the connections.
 Leaves to the caller: asking for Status, and closing the channels.
 """
 
@@ -16,9 +13,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from threading import Lock
 from typing import Any, Final, Self
-
-import grpc
-import grpc.aio
 
 from redan_client.errors import OutcomeUnknownError
 from redan_client.stubs import kv_pb2, kv_pb2_grpc
@@ -33,15 +27,9 @@ class Connection:
     def __init__(self, channel: Any) -> None:
         self.channel = channel
         self.kv: Any = kv_pb2_grpc.KVServiceStub(channel)
-        """Made once, so that little time passes between the look at the connection and the call."""
         self.cluster_id: str | None = None
-        """What Status returned on it; None before that, and after it broke."""
+        """The cluster that calls on it name; None if Status has to be asked first."""
         self.checkouts: set[Checkout] = set()
-
-    def forget_id_if_broken(self) -> None:
-        """Forget the cluster id if the next call would have to connect."""
-        if not _is_connected(self.channel):
-            self.cluster_id = None
 
 
 @dataclass(eq=False, slots=True)
@@ -52,6 +40,8 @@ class Checkout:
     connection: Connection
     cluster_id: str | None = None
     """The cluster that has to answer; None at a given address, where any may."""
+    metadata: tuple[tuple[str, str], ...] = ()
+    """What the call carries: the credentials, and the id of that cluster."""
 
     def __enter__(self) -> Self:
         return self
@@ -64,9 +54,10 @@ class Checkout:
         self.connection.checkouts.discard(self)
 
     def check(self, header: kv_pb2.ResponseHeader) -> None:
-        """Raise OutcomeUnknownError if another cluster has answered, as when a proxy has changed its target."""
+        """Raise OutcomeUnknownError if another cluster has answered: before 0.7.0, nodes ignore a call's cluster id."""
         if self.cluster_id and header.cluster_id not in ("", self.cluster_id):
-            raise OutcomeUnknownError(of_other_cluster(self.address, header.cluster_id), code="UNAVAILABLE")
+            text = of_other_cluster(self.address, header.cluster_id)
+            raise OutcomeUnknownError(text, code="UNAVAILABLE", reason="WRONG_CLUSTER")
 
 
 class Connections:
@@ -91,7 +82,7 @@ class Connections:
         return checkout
 
     def forget_ids(self, address: str) -> None:
-        """Note that a call to a node was lost. Its channels may reconnect before the next call looks at them."""
+        """Note that a call to a node was lost. Another cluster may be at its address by the next call."""
         with self._lock:
             for may_wait in (False, True):
                 for connection in self._pools.get((address, may_wait), ()):
@@ -107,11 +98,3 @@ class Connections:
 def of_other_cluster(address: str, cluster_id: str) -> str:
     """Return the text of the error for an address at which another cluster answers."""
     return f"{address} leads to another cluster, {cluster_id}"
-
-
-def _is_connected(channel: Any) -> bool:
-    if isinstance(channel, grpc.aio.Channel):
-        return channel.get_state() is grpc.ChannelConnectivity.READY
-    # The public way, `subscribe`, needs a thread for each channel and reports a change only afterwards.
-    state: int = channel._channel.check_connectivity_state(False)
-    return state == grpc.ChannelConnectivity.READY.value[0]

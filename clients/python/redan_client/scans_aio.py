@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
+from redan_client.alongside_aio import cancel
 from redan_client.errors import OutcomeUnknownError, RedanError, error_of_failure
 from redan_client.requests import Entry, entry_of
 from redan_client.stubs import kv_pb2
@@ -29,7 +30,7 @@ async def streamed(client: AsyncClient, request: kv_pb2.ScanStreamRequest) -> As
         checkout, call = client._connections.checkout(address, may_wait=True), None
         try:
             stub = (await client._verified(checkout, attempts or client._attempts())).kv
-            call = stub.ScanStream(request, metadata=client._metadata)
+            call = stub.ScanStream(request, metadata=checkout.metadata)
             async for response in call:
                 checkout.check(response.header)
                 attempts = None
@@ -43,7 +44,7 @@ async def streamed(client: AsyncClient, request: kv_pb2.ScanStreamRequest) -> As
             error = error_of_failure(failure)
         finally:
             if call is not None:
-                call.cancel()
+                cancel(call)
             checkout.release()
         attempts = attempts or client._attempts(only_reads=True)
         await client._pause(attempts, address, error, runs_once=True)

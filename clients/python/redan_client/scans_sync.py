@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
+from redan_client.alongside_sync import cancel
 from redan_client.errors import OutcomeUnknownError, RedanError, error_of_failure
 from redan_client.requests import Entry, entry_of
 from redan_client.stubs import kv_pb2
@@ -30,7 +31,7 @@ def streamed(client: Client, request: kv_pb2.ScanStreamRequest) -> Iterator[Entr
         checkout, call = client._connections.checkout(address, may_wait=True), None
         try:
             stub = (client._verified(checkout, attempts or client._attempts())).kv
-            call = stub.ScanStream(request, metadata=client._metadata)
+            call = stub.ScanStream(request, metadata=checkout.metadata)
             for response in call:
                 checkout.check(response.header)
                 attempts = None
@@ -44,7 +45,7 @@ def streamed(client: Client, request: kv_pb2.ScanStreamRequest) -> Iterator[Entr
             error = error_of_failure(failure)
         finally:
             if call is not None:
-                call.cancel()
+                cancel(call)
             checkout.release()
         attempts = attempts or client._attempts(only_reads=True)
         client._pause(attempts, address, error, runs_once=True)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from redan_client.alongside_aio import cancel
 from redan_client.batches import Batches, Commands
 from redan_client.calls import READ_MODES, ReadMode
 from redan_client.connections import Checkout
@@ -38,38 +39,39 @@ class AsyncPipeline(Commands):
         attempts = client._attempts()
         while left := batches.left:
             address = await client._find(attempts)
+            if not batches.may_resend(client._routes.level):
+                break
             with client._connections.checkout(address, may_wait=True) as checkout:
-                error = await self._send(checkout, batches, attempts)
+                await self._send(checkout, batches, attempts)
             if batches.left < left:
                 attempts = client._attempts()  # the time limit is one for going on
-            if error is not None:
+            if batches.left and (error := batches.last_error) is not None:
                 try:
-                    await client._pause(attempts, address, error, runs_once=batches.runs_once)
+                    await client._pause(attempts, address, error, runs_once=batches.is_repeatable)
                 except RedanError:
-                    batches.gave_up(error)
                     break
         results = batches.results()
         return unless_failed(results) if raise_errors else results
 
-    async def _send(self, checkout: Checkout, batches: Batches, attempts: Attempts) -> RedanError | None:
-        """Send a part of what is left; return why some of it has to be sent again, None if nothing has."""
+    async def _send(self, checkout: Checkout, batches: Batches, attempts: Attempts) -> None:
+        """Send a part of what is left over one stream."""
         try:
             stub = (await self._client._verified(checkout, attempts)).kv
         except RedanError as unsent:
-            return unsent
-        call = stub.Pipeline(batches.begin(), timeout=attempts.seconds(monotonic()), metadata=self._client._metadata)
+            batches.broke(unsent)
+            return
+        now = monotonic()
+        call = stub.Pipeline(batches.begin(now), timeout=attempts.seconds(now), metadata=checkout.metadata)
         try:
             async for response in call:
                 checkout.check(response.header)
+                self._client._routes.answered(response.header)
                 batches.answered(response)
             batches.ended()
         except (grpc.RpcError, RedanError) as failure:
-            error = error_of_failure(failure)
-            batches.broke(error)
-            return error
+            batches.broke(error_of_failure(failure))
         finally:
-            call.cancel()
-        return batches.last_error
+            cancel(call)
 
 
 class AsyncTransaction(Expectations):

@@ -2,7 +2,8 @@
 """The client for programs without an event loop; threads may share one.
 
 Guarantees: an address that the caller did not give gets only Status, until the right cluster has answered on that
-connection. Only lease renewal runs in the background.
+connection. Every other call to it names that cluster, so that a node of another one refuses it. Only lease renewal runs
+in the background.
 Leaves to the caller: closing, or a with statement.
 Reference: redan_client.requests (what calls mean), policy (what is repeated), routes (who is asked), connections.
 """
@@ -27,7 +28,7 @@ from redan_client.connections import Checkout, Connection, Connections, of_other
 from redan_client.coordination_requests import LeaseInfo, LockInfo
 from redan_client.errors import NotAppliedError, RedanError, RequestError, error_of_failure
 from redan_client.leases_sync import Lease, Lock
-from redan_client.policy import Attempts, Settings, is_node_at_fault
+from redan_client.policy import ENFORCING_LEVEL, Attempts, Settings, is_node_at_fault
 from redan_client.range_requests import PAGE_KEYS_MAX, Position, RangeEntry, Swap, keys_between
 from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition, Versioned
 from redan_client.routes import Routes
@@ -351,10 +352,13 @@ class Client(Collections):
         attempts = self._attempts(settings, only_reads=call.only_reads, waits=call.waits)
         while True:
             address = self._find(attempts)
+            if not call.only_reads and getattr(call.request, "request_id", ""):
+                attempts.set_age(call.request, monotonic(), self._routes.level)
             try:
                 with self._connections.checkout(address, may_wait=call.may_block or call.waits > 0) as checkout:
                     send = getattr((self._verified(checkout, attempts)).kv, call.method)
-                    response = send(call.request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
+                    seconds = attempts.seconds(monotonic())
+                    response = send(call.request, timeout=seconds, metadata=checkout.metadata)
                     checkout.check(response.header)
             except (grpc.RpcError, RedanError) as failure:
                 self._pause(attempts, address, error_of_failure(failure), runs_once=call.runs_once)
@@ -400,18 +404,18 @@ class Client(Collections):
 
     def _verified(self, checkout: Checkout, attempts: Attempts) -> Connection:
         """Return the connection for any call but Status. Raise NotAppliedError unless the right cluster is there."""
+        checkout.metadata = self._metadata
         if checkout.address not in self._routes.given:
-            checkout.connection.forget_id_if_broken()
             cluster_id = checkout.connection.cluster_id
             if not self._routes.is_own(cluster_id):
                 cluster_id = (self._ask_status(checkout, attempts.probe_seconds(monotonic()))).cluster_id
             checkout.cluster_id = cluster_id
+            checkout.metadata += (("redan-cluster-id", cluster_id or ""),)
         return checkout.connection
 
     def _ask_status(self, checkout: Checkout, seconds: float) -> cluster_pb2.StatusResponse:
         """Return the status of a node of this cluster. Raise RedanError; a RequestError only for a given address."""
         address, connection = checkout.address, checkout.connection
-        connection.forget_id_if_broken()  # afterwards it may have reconnected, and look intact
         stub: Any = cluster_pb2_grpc.ClusterServiceStub(connection.channel)
         try:
             status: cluster_pb2.StatusResponse = stub.Status(
@@ -422,7 +426,8 @@ class Client(Collections):
             if address in self._routes.given:
                 raise error from None
             raise NotAppliedError(f"{address} did not name its cluster: {error}", code="UNAVAILABLE") from None
-        connection.cluster_id = status.cluster_id
+        # gRPC reconnects unnoticed, to whatever is at the address then. Where nodes may ignore the id, each call asks.
+        connection.cluster_id = status.cluster_id if status.header.feature_level >= ENFORCING_LEVEL else None
         self._routes.identified(address, status.cluster_id)
         if address not in self._routes.given and not self._routes.is_own(status.cluster_id):
             raise NotAppliedError(of_other_cluster(address, status.cluster_id), code="UNAVAILABLE")
@@ -433,6 +438,6 @@ class Client(Collections):
         with suppress(grpc.RpcError, RedanError), self._connections.checkout(address) as checkout:
             stub: Any = shard_pb2_grpc.ShardServiceStub((self._verified(checkout, attempts)).channel)
             listed = stub.ListShards(
-                shard_pb2.ListShardsRequest(), timeout=attempts.probe_seconds(monotonic()), metadata=self._metadata
+                shard_pb2.ListShardsRequest(), timeout=attempts.probe_seconds(monotonic()), metadata=checkout.metadata
             )
             self._routes.learned_shards(shard.cluster_id for shard in listed.shards)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import grpc
 
-from redan_client.alongside_aio import next_response
+from redan_client.alongside_aio import cancel, next_response
 from redan_client.connections import Checkout
 from redan_client.errors import (
     CompactedError,
@@ -117,7 +117,7 @@ class AsyncWatch:
             except (grpc.RpcError, RedanError) as failure:
                 error = error_of_failure(failure)
             finally:
-                if self._responses is None:
+                if self._responses is None or self._is_closed:
                     self._end_stream()
             if not self._is_closed:
                 attempts = attempts or self._client._attempts(only_reads=True)
@@ -125,7 +125,7 @@ class AsyncWatch:
 
     def _end_stream(self) -> None:
         if self._call is not None:
-            self._call.cancel()
+            cancel(self._call)
         if self._checkout is not None:
             self._checkout.release()
 
@@ -150,7 +150,7 @@ class AsyncWatch:
         """Begin a stream at a node. Raise RedanError if it is cut off, or does not answer in time."""
         await self._check(checkout, attempts)
         stub = (await self._client._verified(checkout, attempts)).kv
-        self._call = stub.Watch(self._request, metadata=self._client._metadata)
+        self._call = stub.Watch(self._request, metadata=checkout.metadata)
         self._responses = aiter(self._call)
         self._client._opened.add(self)
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import grpc
 
-from redan_client.alongside_sync import next_response
+from redan_client.alongside_sync import cancel, next_response
 from redan_client.connections import Checkout
 from redan_client.errors import (
     CompactedError,
@@ -118,7 +118,7 @@ class Watch:
             except (grpc.RpcError, RedanError) as failure:
                 error = error_of_failure(failure)
             finally:
-                if self._responses is None:
+                if self._responses is None or self._is_closed:
                     self._end_stream()
             if not self._is_closed:
                 attempts = attempts or self._client._attempts(only_reads=True)
@@ -126,7 +126,7 @@ class Watch:
 
     def _end_stream(self) -> None:
         if self._call is not None:
-            self._call.cancel()
+            cancel(self._call)
         if self._checkout is not None:
             self._checkout.release()
 
@@ -151,7 +151,7 @@ class Watch:
         """Begin a stream at a node. Raise RedanError if it is cut off, or does not answer in time."""
         self._check(checkout, attempts)
         stub = (self._client._verified(checkout, attempts)).kv
-        self._call = stub.Watch(self._request, metadata=self._client._metadata)
+        self._call = stub.Watch(self._request, metadata=checkout.metadata)
         self._responses = iter(self._call)
         self._client._opened.add(self)
 

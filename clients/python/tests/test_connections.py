@@ -14,7 +14,6 @@ import pytest
 from stand_in import STREAMS_MAX, Node, Refusal, leading, not_applied, stand_in
 
 from redan_client import AsyncClient, Client, CompactedError, NotAppliedError, OutcomeUnknownError, Settings
-from redan_client.connections import _is_connected
 from redan_client.stubs import kv_pb2
 
 QUICK = Settings(timeout=90.0, attempt_timeout=30.0, first_pause=0.001, longest_pause=0.01)
@@ -130,32 +129,75 @@ def test_client_asks_discovered_leader_for_its_cluster_once(node: Node) -> None:
         assert (node.status_calls, leader.status_calls, len(leader.asked)) == (1, 1, 5)
 
 
-@pytest.mark.parametrize("is_restored", [False, True], ids=["another cluster", "restored under a new id"])
+@pytest.mark.parametrize("call", CALLS)
+def test_call_names_its_cluster_at_a_discovered_address_and_leaves_a_node_that_refuses_it(
+    node: Node, call: str
+) -> None:
+    ask, answer = CALLS[call]
+    refused = Refusal(grpc.StatusCode.FAILED_PRECONDITION, "WRONG_CLUSTER", outcome="not_applied")
+    with stand_in() as leader:
+        node.status, node.answers = lambda: leading("n2", n1=node.address, n2=leader.address), [answer]
+        leader.answers = [[refused] if isinstance(answer, list) else refused]
+        with Client(node.address, settings=QUICK) as client:
+            ask(client)
+    assert {metadata["redan-cluster-id"] for metadata in leader.metadata} == {"ours"}
+    assert ["redan-cluster-id" in metadata for metadata in node.metadata] == [False]
+
+
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-async def test_client_checks_the_cluster_again_after_its_connection_broke(
-    node: Node, kind: type[Any], is_restored: bool
+async def test_below_level_8_client_leaves_given_address_only_if_it_fails_and_then_checks_before_each_call(
+    node: Node, kind: type[Any]
 ) -> None:
     async def done(result: Any) -> Any:
         return await result if kind is AsyncClient else result
 
-    def is_broken() -> bool:
-        with client._connections.checkout(leader.address) as checkout:
-            return not _is_connected(checkout.connection.channel)
+    with stand_in() as leader:
+        node.status, node.answers = lambda: leading("n2", level=7, n1=node.address, n2=leader.address), [SUM]
+        leader.status, leader.answers = lambda: leading("n2", level=7, n2=leader.address), [SUM]
+        client = kind(node.address, settings=QUICK)
+        await done(client.increment("n"))
+        assert (len(node.asked), len(leader.asked)) == (1, 0)
+        status, node.status, node.answers = node.status, loading, [not_applied()]
+        await done(client.increment("n"))
+        node.status, node.answers = status, [SUM]
+        leader.status = lambda: leading("n2", "theirs", level=7, n2=leader.address)
+        await done(client.increment("n"))
+        await done(client.close())
+    assert len(leader.asked) == 1
 
-    client = kind(node.address, settings=QUICK)
+
+def test_client_goes_to_the_leader_once_the_cluster_has_reached_level_8(node: Node) -> None:
+    with stand_in() as leader:
+        node.status = lambda: leading("n2", level=8 if node.asked else 7, n1=node.address, n2=leader.address)
+        header = kv_pb2.ResponseHeader(cluster_id="ours", feature_level=8)
+        node.answers = leader.answers = [kv_pb2.IncrementResponse(header=header)]
+        with Client(node.address, settings=QUICK) as client:
+            client.increment("n")
+            client.increment("n")
+    assert (len(node.asked), len(leader.asked)) == (1, 1)
+
+
+class Tracing(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):
+    """Wraps calls as OpenTelemetry does: a stream of responses becomes a generator."""
+
+    def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        return continuation(client_call_details, request)
+
+    def intercept_unary_stream(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        yield from continuation(client_call_details, request)
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_call_works_on_intercepted_channels(node: Node, call: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    plain = grpc.insecure_channel
+    monkeypatch.setattr(grpc, "insecure_channel", lambda *given: grpc.intercept_channel(plain(*given), Tracing()))
+    ask, answer = CALLS[call]
     with stand_in() as leader:
         node.status = lambda: leading("n2", n1=node.address, n2=leader.address)
-        node.answers = leader.answers = [SUM]
-        await done(client.increment("n"))
-    with stand_in(leader.address) as successor:
-        successor.status, successor.answers = lambda: leading("n2", "new", n2=leader.address), [SUM]
-        if is_restored:
-            node.status = lambda: leading("n2", "new", n1=node.address, n2=leader.address)
-        until(is_broken)
-        assert await done(client.increment("n")) == 7
-        await done(client.close())
-    assert len(node.asked) + len(successor.asked) == 1
-    assert is_restored or successor.asked == []
+        leader.answers = [not_applied("OVERLOADED"), answer]
+        with Client(node.address, settings=QUICK) as client:
+            ask(client)
+    assert len(leader.asked) == 2
 
 
 def test_client_adopts_new_cluster_id_that_a_given_address_reports(node: Node, other: Node) -> None:
@@ -171,7 +213,7 @@ def test_client_rejects_response_of_another_cluster_on_a_checked_connection(node
     with stand_in() as proxy:
         node.status, node.answers = lambda: leading("n2", n1=node.address, n2=proxy.address), [SUM]
         proxy.answers = [kv_pb2.IncrementResponse(header=kv_pb2.ResponseHeader(cluster_id="theirs"), value=1)]
-        with Client(node.address, request_ids=False, settings=QUICK) as client:
+        with Client(node.address, settings=QUICK) as client:
             with pytest.raises(OutcomeUnknownError, match="leads to another cluster, theirs"):
                 client.increment("n")
             proxy.status = lambda: leading("n2", "theirs", n2=proxy.address)

@@ -227,6 +227,8 @@ def test_client_retries_transaction_with_same_idempotency_key(node: Node) -> Non
         transaction.success.increment("n")
         assert transaction.execute().results == [1]
         first, second = node.requests()
+        assert second.HasField("request_age")
+        second.ClearField("request_age")
         assert first == second
         assert first.request_id
         assert first.success[0].request_id == ""

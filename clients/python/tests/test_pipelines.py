@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import grpc
 import pytest
-from stand_in import Node, Refusal, stand_in
+from stand_in import Node, Refusal, leading, stand_in
 
 from redan_client import AsyncClient, Client, NotAppliedError, OutcomeUnknownError, RequestError, Settings
 from redan_client.batches import COMMANDS_PER_MESSAGE, MESSAGES_PER_STREAM
@@ -84,22 +84,57 @@ def test_client_pipeline_resends_unanswered_commands_with_same_idempotency_keys(
     assert [command.request_id for command in again.commands] == [command.request_id for command in lost.commands]
 
 
-def test_client_pipeline_resends_only_commands_that_failed_with_retryable_errors(node: Node) -> None:
+def test_pipeline_resends_everything_from_the_first_failed_command_on_with_the_age_of_what_may_have_run(
+    node: Node,
+) -> None:
     node.answers = [
         values(
             OK,
-            failed("NO_LEADER", kv_pb2.OUTCOME_NOT_APPLIED),
             failed("WRONG_TYPE", kv_pb2.OUTCOME_REJECTED),
             failed("LEADERSHIP_LOST", kv_pb2.OUTCOME_UNKNOWN),
+            failed("EARLIER_COMMAND_FAILED", kv_pb2.OUTCOME_NOT_APPLIED),
         ),
         all_ok,
     ]
     with Client(node.address, settings=QUICK) as client:
-        pipeline = client.pipeline().set("a", 1).set("b", 2).set("c", 3).set("d", 4)
+        pipeline = client.pipeline().set("a", 1).set("b", 2).set("c", 3).command("CONFIG", "RESETSTAT")
         results = pipeline.execute(raise_errors=False)
-    assert isinstance(results[2], RequestError)
-    assert [results[0], results[1], results[3]] == [True, True, True]
-    assert names(node.requests()[1]) == [b"b", b"d"]
+    assert isinstance(results[1], RequestError)
+    assert [results[0], results[2], results[3]] == [True, True, "OK"]
+    assert [(names(sent), sent.ordered, sent.request_age.ToNanoseconds() > 0) for sent in node.requests()] == [
+        ([b"a", b"b", b"c", b"RESETSTAT"], True, False),
+        ([b"c"], True, True),
+        ([b"RESETSTAT"], True, False),
+    ]
+
+
+@pytest.mark.parametrize("later", [OK, failed("WRONG_TYPE", kv_pb2.OUTCOME_REJECTED)], ids=["stored", "wrong type"])
+@pytest.mark.parametrize("first", [("SET", "a", 1), ("GET", "a")], ids=["write", "read"])
+@pytest.mark.parametrize("outcome", [kv_pb2.OUTCOME_NOT_APPLIED, kv_pb2.OUTCOME_UNKNOWN])
+def test_pipeline_fails_if_a_later_write_has_run(
+    node: Node, outcome: kv_pb2.Outcome, first: tuple[str | int, ...], later: kv_pb2.Value
+) -> None:
+    node.answers = [values(failed("NO_LEADER", outcome), later), all_ok]
+    with Client(node.address, settings=QUICK) as client, pytest.raises(OutcomeUnknownError) as raised:
+        client.pipeline().command(*first).set("a", 2).execute()
+    assert (raised.value.reason, len(node.asked)) == ("OUT_OF_ORDER", 1)
+
+
+def test_pipeline_resends_a_later_read_that_has_run(node: Node) -> None:
+    old, new = kv_pb2.Value(bulk=b"old"), kv_pb2.Value(bulk=b"new")
+    node.answers = [values(failed("NO_LEADER", kv_pb2.OUTCOME_NOT_APPLIED), old), values(OK, new)]
+    with Client(node.address, settings=QUICK) as client:
+        assert client.pipeline().set("a", "new").get("a").execute() == [True, b"new"]
+
+
+def test_below_level_8_a_lost_pipeline_is_resent_only_if_it_only_reads(node: Node) -> None:
+    node.status = lambda: leading("n1", level=7, n1=node.address)
+    node.answers = [Refusal(grpc.StatusCode.UNAVAILABLE), Refusal(grpc.StatusCode.UNAVAILABLE), all_ok]
+    with Client(node.address, settings=QUICK) as client:
+        with pytest.raises(OutcomeUnknownError):
+            client.pipeline().increment("a").execute()
+        assert client.pipeline().get("b").execute() == ["OK"]
+    assert [names(request) for request in node.requests()] == [[b"a"], [b"b"], [b"b"]]
 
 
 def test_broken_pipeline_without_idempotency_keys_reports_that_writes_may_have_been_applied(node: Node) -> None:
@@ -139,7 +174,7 @@ async def test_pipeline_message_with_missing_or_mismatched_response_is_resent_un
     async with AsyncClient(node.address, settings=QUICK) as client:
         assert await client.pipeline().set("a", 1).set("b", 2).execute() == [True, True]
     lost, again = node.requests()
-    assert lost == again
+    assert lost.commands == again.commands
 
 
 def test_pipelined_write_that_may_have_been_applied_is_still_reported_so_after_refused_retry(node: Node) -> None:
@@ -148,7 +183,8 @@ def test_pipelined_write_that_may_have_been_applied_is_still_reported_so_after_r
     wrong = failed("WRONG_TYPE", kv_pb2.OUTCOME_REJECTED)
     node.answers = [
         values(failed("NO_LEADER", kv_pb2.OUTCOME_NOT_APPLIED), lost, lost, lost),
-        values(refused, refused, wrong, OK),
+        values(refused),
+        values(refused, wrong, OK),
     ]
     with Client(node.address, settings=QUICK) as client:
         pipeline = client.pipeline().set("a", 1).set("b", 1).set("c", 1).set("d", 1)
@@ -181,13 +217,13 @@ def test_unsent_pipeline_commands_report_the_error_that_made_client_give_up(node
         lambda request: kv_pb2.PipelineResponse(batch_id=request.batch_id, values=[lost] * len(names(request)))
     ]
     with Client(node.address, settings=QUICK) as client:
-        pipeline = client.pipeline()
+        pipeline = client.pipeline().command("CONFIG", "RESETSTAT")  # not repeatable
         for number in range(count):
             pipeline.increment(f"n{number}")
-        results = pipeline.command("CONFIG", "RESETSTAT").execute(raise_errors=False)  # never sent, and not repeatable
+        results = pipeline.execute(raise_errors=False)
     assert len(results) == count + 1
     assert [type(result) for result in results if not isinstance(result, OutcomeUnknownError)] == []
-    assert not any(b"RESETSTAT" in names(request) for request in node.requests())
+    assert sum(len(request.commands) for request in node.requests()) == count
 
 
 async def test_async_client_pipeline_retries_and_raises_first_error(node: Node) -> None:

@@ -59,6 +59,37 @@ def test_client_retries_write_with_same_idempotency_key(node: Node, failure: Ref
     assert ids[0]
 
 
+def test_retry_has_the_age_of_the_first_attempt_that_may_have_been_applied(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("redan_client.sync.monotonic", lambda: float(len(node.asked)))
+    node.answers = [not_applied(), unknown(), not_applied(), unknown(), SUM]
+    with client_of(node) as client:
+        client.increment("n")
+    assert [request.request_age.ToMilliseconds() for request in node.requests()] == [0, 0, 1000, 2000, 3000]
+
+
+def test_below_level_8_client_retries_all_but_writes_that_may_have_been_applied(node: Node) -> None:
+    node.status = lambda: leading("n1", level=7, n1=node.address)
+    node.answers = [not_applied(), unknown(), unknown(), kv_pb2.ExecuteResponse(), unknown(), kv_pb2.UnlockResponse()]
+    with client_of(node) as client:
+        with pytest.raises(OutcomeUnknownError):
+            client.increment("n")
+        client.execute("GET", "n")
+        client._run(client._requests.unlock(b"job", 7))
+    assert [method for method, _ in node.asked] == [*["Increment"] * 2, *["Execute"] * 2, *["Unlock"] * 2]
+
+
+def test_user_who_may_not_ask_for_status_learns_the_level_from_a_response(node: Node) -> None:
+    def refuse() -> Any:
+        raise Refusal(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", outcome="rejected")
+
+    header = kv_pb2.ResponseHeader(cluster_id="ours", feature_level=8)
+    node.status, node.answers = refuse, [kv_pb2.IncrementResponse(header=header), unknown(), SUM]
+    with client_of(node) as client:
+        assert [client.increment("n"), client.increment("n")] == [0, 7]
+
+
 def test_client_uses_different_idempotency_key_for_each_write(node: Node) -> None:
     node.answers = [SUM]
     with client_of(node) as client:
@@ -149,10 +180,20 @@ async def test_client_reports_failed_read_as_not_applied_never_as_possibly_appli
             OutcomeUnknownError,
             "SCRIPT_FAILED_AFTER_WRITES",
         ),
+        (Refusal(grpc.StatusCode.ABORTED, "REQUEST_ID_EXPIRED", outcome="unknown"), OutcomeUnknownError, ""),
         (Refusal(grpc.StatusCode.UNIMPLEMENTED), RequestError, ""),
         (Refusal(grpc.StatusCode.RESOURCE_EXHAUSTED), OutcomeUnknownError, ""),
     ],
-    ids=["rejected", "wrong password", "out of memory", "reply not kept", "script", "no such call", "message too long"],
+    ids=[
+        "rejected",
+        "wrong password",
+        "out of memory",
+        "reply not kept",
+        "script",
+        "expired",
+        "no such call",
+        "message too long",
+    ],
 )
 def test_client_does_not_retry_permanent_errors(
     node: Node, failure: Refusal, kind: type[RedanError], reason: str
