@@ -99,6 +99,7 @@ MODULES: Final[dict[str, tuple[Library, ...]]] = {
     "kvservice.state_machine.tables.history_compiled": (),
     "kvservice.structures.entries_compiled": (),
     "kvservice.structures.packed": (),
+    "kvservice.structures.untracked_compiled": (),
     "persistence.durable": (),
     "persistence.framing_compiled": (),
     "replication.http2.compiled": (NGHTTP2, OPENSSL),

@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator
 from io import BytesIO
 from typing import Final, TypeAlias, overload
 
+import msgspec
+
 from kvservice.keyspace.pausing import paced
 from kvservice.structures.selected import SharedList
 
@@ -30,16 +32,19 @@ _ZEROS: Final = bytes(PAGE_BYTES)
 _ONES: Final = b"\xff" * PAGE_BYTES
 
 
-class PagedString:
+class PagedString(msgspec.Struct, gc=False, eq=False):
     """A string with the methods of a ``bytearray`` that commands use. Only ``pad`` and ``extend`` change its length."""
 
-    __slots__ = ("_length", "_pages")
+    _pages: SharedList[bytes] = msgspec.field(default_factory=SharedList)
+    """The last one is padded with zeros."""
+    _length: int = 0
 
-    def __init__(self, pieces: Iterable[bytes | bytearray] = ()) -> None:
-        self._pages: SharedList[bytes] = SharedList()
-        """The last one is padded with zeros."""
-        self._length = 0
-        self.extend(pieces)
+    @classmethod
+    def of(cls, pieces: Iterable[bytes | bytearray]) -> PagedString:
+        """Return the concatenation of some strings."""
+        new = cls()
+        new.extend(pieces)
+        return new
 
     @property
     def cost(self) -> int:
@@ -117,9 +122,7 @@ class PagedString:
 
     def copy(self) -> PagedString:
         """Return an independent copy."""
-        new = PagedString()
-        new._pages, new._length = self._pages.copy(), self._length
-        return new
+        return PagedString(self._pages.copy(), self._length)
 
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped string; return whether more is left. What a copy shares does not count."""
@@ -135,6 +138,6 @@ def raw_string(text: bytes | bytearray, length_min: int = 0) -> RawString:
     length = max(len(text), length_min)
     if length < PAGED_FROM:
         return bytearray(text).ljust(length, b"\0")
-    paged = PagedString([text])
+    paged = PagedString.of([text])
     paged.pad(length)
     return paged

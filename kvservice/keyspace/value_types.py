@@ -102,7 +102,7 @@ register(int, ValueType(b"string", 1, lambda _value: b"int", _same, _same, _same
 register(bytearray, ValueType(b"string", 2, lambda _value: b"raw", bytearray, bytes, raw_string))
 VALUE_TYPES[PagedString] = VALUE_TYPES[bytearray]._replace(copied=PagedString.copy)
 VALUE_TYPES_BY_CODE[STRING_PIECE_CODE] = VALUE_TYPES[PagedString]._replace(
-    code=STRING_PIECE_CODE, thawed=lambda frozen: PagedString(frozen[1])
+    code=STRING_PIECE_CODE, thawed=lambda frozen: PagedString.of(frozen[1])
 )
 register_collection(Hash, b"hash", 3, (b"listpack", b"hashtable"))
 register_collection(List, b"list", 4, (b"listpack", b"quicklist"))

@@ -18,6 +18,7 @@ from weakref import WeakSet
 import google_crc32c
 
 from kvservice.structures.selected import SharedList
+from kvservice.structures.untracked import untracked
 
 FULL: Final = 100
 ALL: Final = 0xFFFFFFFF
@@ -36,8 +37,9 @@ class Block(Generic[Held]):
     __slots__ = ("digest", "ids", "owner", "values")
 
     def __init__(self, ids: list[int], values: list[Held], owner: object) -> None:
-        self.ids = ids
-        self.values = values
+        untracked(self)
+        self.ids = untracked(ids)
+        self.values = untracked(values)
         self.owner = owner
         self.digest: int | None = None
 
@@ -67,6 +69,7 @@ class IdMap(Generic[Held]):
     __slots__ = ("_blocks", "_firsts", "_hint", "_owner", "n")
 
     def __init__(self) -> None:
+        untracked(self)
         self._blocks: SharedList[Block[Held]] = SharedList()
         self._firsts: SharedList[int] = SharedList()
         """The first id of each block."""
@@ -88,7 +91,7 @@ class IdMap(Generic[Held]):
 
     def copy(self) -> Self:
         """Return a copy. Both sides give up ownership of the blocks that they now share."""
-        new = object.__new__(type(self))
+        new = untracked(object.__new__(type(self)))
         new._blocks, new._firsts, new.n = self._blocks.copy(), self._firsts.copy(), self.n
         self._owner, new._owner, new._hint = object(), object(), (0, 0)
         return new
@@ -279,7 +282,7 @@ class IdMap(Generic[Held]):
                 continue
             block, gone = self._own(at), set(run)
             stays = [number not in gone for number in block.ids]
-            block.ids, block.values = [*compress(block.ids, stays)], [*compress(block.values, stays)]
+            block.ids[:], block.values[:] = [*compress(block.ids, stays)], [*compress(block.values, stays)]
             self._firsts[at] = block.ids[0]
         self.n -= len(numbers)
         self._hint = (0, 0)

@@ -14,8 +14,10 @@ from itertools import islice
 from typing import Final
 
 import google_crc32c
+import msgspec
 
 from kvservice.structures.stream_nodes import SEQUENCE_BITS
+from kvservice.structures.untracked import untracked
 
 DURATION_S: Final = 100
 IDS_MAX: Final = 100
@@ -32,16 +34,13 @@ RECLAIMED_MAX: Final = 2
 """How many expired ids and producers one ``record`` removes: more than it adds."""
 
 
-class _Producer:
+class _Producer(msgspec.Struct, gc=False, eq=False):
     """The ids of one producer, oldest first, with their cost and checksum."""
 
-    __slots__ = ("digest", "heap", "ids", "owner")
-
-    def __init__(self, ids: dict[bytes, int], heap: int, digest: int, owner: object) -> None:
-        self.ids = ids
-        self.heap = heap
-        self.digest = digest
-        self.owner = owner
+    ids: dict[bytes, int]
+    heap: int
+    digest: int
+    owner: object
 
 
 class Idempotence:
@@ -50,6 +49,7 @@ class Idempotence:
     __slots__ = ("_digest", "_owner", "_producers", "added", "duplicates", "duration_s", "heap", "ids_max")
 
     def __init__(self, duration_s: int, ids_max: int, added: int = 0, duplicates: int = 0) -> None:
+        untracked(self)
         self.duration_s = duration_s
         self.ids_max = ids_max
         """The most ids of each producer."""
@@ -58,7 +58,7 @@ class Idempotence:
         self.duplicates = duplicates
         """How many XADDs repeated an id."""
         self.heap = EMPTY_BYTES
-        self._producers: dict[bytes, _Producer] = {}
+        self._producers: dict[bytes, _Producer] = untracked({})
         """In the order of their last ``record``, so that those with only expired ids come first."""
         self._digest = 0
         self._owner = object()
@@ -110,11 +110,11 @@ class Idempotence:
     def _opened(self, name: bytes) -> _Producer:
         """Take out a producer, or create it, for changing it. ``_put`` stores it again."""
         if name not in self._producers:
-            return _Producer({}, PRODUCER_BYTES + len(name), 0, self._owner)
+            return _Producer(untracked({}), PRODUCER_BYTES + len(name), 0, self._owner)
         producer = self._take(name)
         if producer.owner is self._owner:
             return producer
-        return _Producer(producer.ids.copy(), producer.heap, producer.digest, self._owner)
+        return _Producer(untracked(producer.ids.copy()), producer.heap, producer.digest, self._owner)
 
     def _put(self, producer: _Producer, name: bytes, ids: Mapping[bytes, int]) -> None:
         for idempotent_id, entry_id in ids.items():
@@ -136,7 +136,7 @@ class Idempotence:
     def copy(self) -> Idempotence:
         """Return a copy. Both sides give up ownership of the producers that they now share."""
         new = Idempotence(*self.head)
-        new._producers, new.heap, new._digest = self._producers.copy(), self.heap, self._digest
+        new._producers, new.heap, new._digest = untracked(self._producers.copy()), self.heap, self._digest
         self._owner = object()
         return new
 

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Generic, Protocol, Self, TypeVar
 
+from kvservice.structures.untracked import untracked
+
 
 class Copyable(Protocol):
     """What the map can hold."""
@@ -29,7 +31,8 @@ class NameMap(Generic[Item]):
     __slots__ = ("_items", "_own")
 
     def __init__(self) -> None:
-        self._items: dict[bytes, Item] = {}
+        untracked(self)
+        self._items: dict[bytes, Item] = untracked({})
         self._own: dict[bytes, Item] | None = self._items
         """The items that no copy has. It is ``_items`` if the map was never copied, and None while that is shared."""
 
@@ -64,6 +67,8 @@ class NameMap(Generic[Item]):
     def __setitem__(self, name: bytes, item: Item) -> None:
         own = self._unshare()
         self._items[name] = own[name] = item
+        untracked(self._items)
+        untracked(own)
 
     def pop(self, name: bytes) -> Item:
         """Remove an item and return it."""
@@ -74,7 +79,7 @@ class NameMap(Generic[Item]):
 
     def _unshare(self) -> dict[bytes, Item]:
         if self._own is None:
-            self._items, self._own = self._items.copy(), {}
+            self._items, self._own = untracked(self._items.copy()), untracked({})
         return self._own
 
     def copy(self) -> NameMap[Item]:

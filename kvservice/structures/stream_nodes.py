@@ -22,6 +22,7 @@ import google_crc32c
 
 from kvservice.structures.id_map import Block, DigestedIdMap
 from kvservice.structures.node_compression import compressed, decompressed
+from kvservice.structures.untracked import untracked
 from persistence.compiled import load
 
 SEQUENCE_BITS: Final = 64
@@ -73,6 +74,7 @@ class Node(Block[bytes]):
     def __init__(self, ids: list[int], values: list[bytes], kept: Kept) -> None:
         super().__init__(ids, values, None)
         self.first_id, self.fields, self.last_id, self.had, self.size = kept
+        untracked(self.fields)
 
     @property
     def kept(self) -> Kept:
@@ -86,8 +88,9 @@ class Node(Block[bytes]):
 
     def owned_by(self, owner: object) -> Node:
         """Return a copy of the node that belongs to ``owner``."""
-        node = object.__new__(Node)
-        node.ids, node.values, node.owner, node.digest = self.ids.copy(), self.values.copy(), owner, None
+        node = untracked(object.__new__(Node))
+        node.ids, node.values = untracked(self.ids.copy()), untracked(self.values.copy())
+        node.owner, node.digest = owner, None
         node.first_id, node.fields, node.last_id = self.first_id, self.fields, self.last_id
         node.had, node.size = self.had, self.size
         return node
@@ -110,6 +113,7 @@ class CompressedNode(Node):
     __slots__ = ("_content", "_count")
 
     def __init__(self, node: Node) -> None:
+        untracked(self)
         self._content, self._count = compressed(node.ids, node.values), node.count
         self.first_id, self.fields, self.last_id, self.had, self.size = node.kept
         self.owner = None

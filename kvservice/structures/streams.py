@@ -13,7 +13,7 @@ Leaves to the caller: passing ascending ids to ``add``, and the semantics of com
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import google_crc32c
 import msgspec
@@ -31,6 +31,7 @@ from kvservice.structures.stream_nodes import (
 )
 from kvservice.structures.stream_nodes import SEQUENCE_BITS as SEQUENCE_BITS
 from kvservice.structures.stream_nodes import SEQUENCE_MAX as SEQUENCE_MAX
+from kvservice.structures.untracked import untracked
 from persistence.compiled import load
 
 ID_BITS: Final = 128
@@ -57,7 +58,7 @@ _RELEASED_FIRST: Final = -1 << 256
 """Below every key that a delivery time and an id can form in ``Group.by_time``."""
 
 
-class Delivery(NamedTuple):
+class Delivery(msgspec.Struct, frozen=True, gc=False):
     """A pending entry: delivered, but not acknowledged. Its repr enters the digest, so its names must not change."""
 
     consumer: bytes
@@ -67,7 +68,7 @@ class Delivery(NamedTuple):
     """The delivery count."""
 
 
-class Released(NamedTuple):
+class Released(msgspec.Struct, frozen=True, gc=False):
     """A pending entry that XNACK took from its consumer. Its repr enters the digest, so its names must not change."""
 
     turn: int
@@ -99,6 +100,7 @@ class Consumer:
     __slots__ = ("active_ms", "pending", "seen_ms")
 
     def __init__(self, seen_ms: int, active_ms: int = -1) -> None:
+        untracked(self)
         self.seen_ms = seen_ms
         """Time of its last attempt to read or claim."""
         self.active_ms = active_ms
@@ -118,6 +120,7 @@ class Group:
     __slots__ = ("by_time", "consumers", "last_id", "pending", "read", "released")
 
     def __init__(self, last_id: int, read: int | None) -> None:
+        untracked(self)
         self.last_id = last_id
         """The id of the last delivered entry."""
         self.read = read
@@ -169,38 +172,25 @@ class Group:
         self.unindex(entry_id, pending)
 
 
-class Stream:
+class Stream(msgspec.Struct, gc=False, eq=False):
     """One stream."""
 
-    __slots__ = (
-        "_dropped_groups",
-        "added",
-        "deleted_id",
-        "encoding",
-        "entries",
-        "groups",
-        "heap",
-        "idempotence",
-        "last_id",
-    )
-
-    def __init__(self) -> None:
-        self.entries = Entries()
-        """The packed fields and values of each entry; ``texts_of`` unpacks them."""
-        self.last_id = 0
-        """The highest id ever added."""
-        self.deleted_id = 0
-        """The highest id that was deleted."""
-        self.added = 0
-        """How many entries were ever added."""
-        self.groups: NameMap[Group] = NameMap()
-        self.idempotence: Idempotence | None = None
-        """None until the stream is configured for idempotent XADD, or gets one."""
-        self.heap = EMPTY_BYTES
-        """The cost without ``entries`` and ``idempotence``."""
-        self.encoding = 0
-        self._dropped_groups: list[Group] | None = None
-        """The groups that ``free`` has yet to free."""
+    entries: Entries = msgspec.field(default_factory=Entries)
+    """The packed fields and values of each entry; ``texts_of`` unpacks them."""
+    last_id: int = 0
+    """The highest id ever added."""
+    deleted_id: int = 0
+    """The highest id that was deleted."""
+    added: int = 0
+    """How many entries were ever added."""
+    groups: NameMap[Group] = msgspec.field(default_factory=NameMap)
+    idempotence: Idempotence | None = None
+    """None until the stream is configured for idempotent XADD, or gets one."""
+    heap: int = EMPTY_BYTES
+    """The cost without ``entries`` and ``idempotence``."""
+    encoding: int = 0
+    _dropped_groups: list[Group] | None = None
+    """The groups that ``free`` has yet to free."""
 
     def __len__(self) -> int:
         """Return how many pieces ``items`` has; ``len(stream.entries)`` is what XLEN answers."""
@@ -362,12 +352,9 @@ class Stream:
 
     def copy(self) -> Stream:
         """Return an independent copy."""
-        new = object.__new__(Stream)
-        new.entries, new.groups = self.entries.copy(), self.groups.copy()
-        new.last_id, new.deleted_id, new.added = self.last_id, self.deleted_id, self.added
-        new.heap, new.encoding, new._dropped_groups = self.heap, self.encoding, None
-        new.idempotence = None if self.idempotence is None else self.idempotence.copy()
-        return new
+        entries, groups = self.entries.copy(), self.groups.copy()
+        idempotence = None if self.idempotence is None else self.idempotence.copy()
+        return Stream(entries, self.last_id, self.deleted_id, self.added, groups, idempotence, self.heap, self.encoding)
 
     def items(self) -> list[bytes]:
         """Return all pieces. They have no positions, because finding one would have to sort the names each time."""
@@ -489,7 +476,7 @@ def _group_pieces(name: bytes, group: Group) -> Iterator[bytes]:
         yield _CONSUMER + _encode([name, each, consumers[each].seen_ms, consumers[each].active_ms])
     for entry_id, pending in group.pending:
         kind = _RELEASED if isinstance(pending, Released) else _DELIVERY
-        yield kind + _id_bytes(entry_id) + _encode([name, *pending])
+        yield kind + _id_bytes(entry_id) + _encode([name, *msgspec.structs.astuple(pending)])
 
 
 def _node_pieces(node: Node) -> Iterator[bytes]:

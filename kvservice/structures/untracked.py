@@ -3,12 +3,18 @@
 A collection visits every item of every container that it tracks, which takes about 0.1 s for a million keys. Python
 always tracks lists and instances. Up to 3.13 it leaves out a dict of strings, but from 3.14 on it tracks every dict.
 
+Up to 3.13, a dict is tracked again when it is given an object of a class that the collector knows, even a hidden one.
+So the class of a value in the keyspace is a compiled one or a ``Struct`` with ``gc=False``, and other dicts are hidden
+again after such an insert.
+
 Guarantees: the container and its items are still freed by reference counting.
 Leaves to the caller: using it only for a container that is never part of a reference cycle, which would leak.
 """
 
 import ctypes
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from persistence.compiled import load
 
 Container = TypeVar("Container")
 
@@ -20,3 +26,7 @@ def untracked(container: Container) -> Container:
     # The wrapper keeps ctypes from looking for an attribute that would stand in for the argument.
     _untrack(ctypes.py_object(container))
     return container
+
+
+if not TYPE_CHECKING and (compiled := load("kvservice.structures.untracked_compiled")):
+    untracked = compiled.untracked

@@ -158,7 +158,7 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
             text = string_at(body, 1)[0]
             if level < LEVEL_4 or len(text) <= WHOLE_STRING_BYTES_MAX:
                 return compact(text)
-            return PagedString(text[at : at + PIECE_BYTES] for at in paced(range(0, len(text), PIECE_BYTES)))
+            return PagedString.of(text[at : at + PIECE_BYTES] for at in paced(range(0, len(text), PIECE_BYTES)))
         if level >= LEVEL_6 and is_document(body):
             return read_document(body)
         if rdb_type in LACKING_TYPES and version > REDIS_7_2:

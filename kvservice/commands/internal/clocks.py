@@ -102,4 +102,4 @@ def _set_streams_back(db: Database, slot: int, to_ms: int) -> None:
             for first in paced(range(0, len(group.pending), PIECE)):
                 for entry_id, pending in [*group.pending.items(first, PIECE)]:
                     if isinstance(pending, Delivery) and pending.time_ms > to_ms:
-                        stream.deliver(group, entry_id, pending._replace(time_ms=to_ms))
+                        stream.deliver(group, entry_id, Delivery(pending.consumer, to_ms, pending.times))

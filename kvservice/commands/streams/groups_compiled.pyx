@@ -208,7 +208,7 @@ def xreadgroup(ctx, args):
         note_read(stream, group, ids, ctx.tables.level)
     cost = stream.heap
     if keeps_pending:
-        _deliver_all(stream, group, consumer, ids, tuple.__new__(Delivery, (name, now_ms, 1)))
+        _deliver_all(stream, group, consumer, ids, Delivery(name, now_ms, 1))
         consumer.active_ms = now_ms
     ctx.db.resized(cost, stream.heap, 1)
     return MapReply((key, answer))

@@ -233,7 +233,7 @@ def bitop(ctx: Context, args: Args) -> Reply:
     expect_bytes(ctx, sum(map(len, sources)))
     pieces = _combined_pieces(operation, sources, size)
     # Redis gives the result the raw encoding at any length.
-    ctx.db.set(args[2], PagedString(pieces) if size >= PAGED_FROM else bytearray().join(pieces))
+    ctx.db.set(args[2], PagedString.of(pieces) if size >= PAGED_FROM else bytearray().join(pieces))
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"set", args[2])
     return size

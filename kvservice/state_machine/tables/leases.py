@@ -35,6 +35,7 @@ from kvservice.state_machine.tables.blocked_clients import NEVER_MS
 from kvservice.state_machine.tables.locks import Lock, Locks
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.structures.id_map import FULL, IdMap
+from kvservice.structures.untracked import untracked
 from replication.wiring import unconnected
 
 if TYPE_CHECKING:
@@ -91,12 +92,12 @@ class LeaseTable:
         """In creation order, which is also the order of their numbers."""
         self._numbers: IdMap[None] = IdMap()
         """Their numbers, in which a page of a listing finds its start."""
-        self._places: dict[Place, int] = {}
+        self._places: dict[Place, int] = untracked({})
         """The lease that each key was attached to. Some of these keys are detached by now."""
         self._attached: dict[int, dict[Place, None]] = {}
         """The same keys by lease; only for leases that have any."""
         self._last_number = self._set_back_ms = 0
-        self._deadlines: list[tuple[int, int]] = []
+        self._deadlines: list[tuple[int, int]] = untracked([])
         """A heap of (current or earlier deadline, lease number), one entry per lease. Local to this node."""
         self._digest = 0
         self.bytes_used = 0
@@ -128,10 +129,14 @@ class LeaseTable:
         return lease
 
     def _add(self, lease: Lease) -> None:
-        self._leases[lease.number] = lease
+        self._store(lease)
         self._numbers.put(lease.number, None)
         self._digest += lease.digest
         heappush(self._deadlines, (lease.deadline_ms, lease.number))
+
+    def _store(self, lease: Lease) -> None:
+        self._leases[lease.number] = untracked(lease)
+        untracked(self._leases)
 
     def live(self, number: int, is_expired: Callable[[int], bool]) -> Lease:
         """Return a lease that has not expired according to ``is_expired``. Raise LeaseNotFound."""
@@ -174,7 +179,7 @@ class LeaseTable:
     def update(self, lease: Lease) -> None:
         """Replace the lease of the same number."""
         self._digest += lease.digest - self._leases[lease.number].digest
-        self._leases[lease.number] = lease
+        self._store(lease)
 
     def may_be_granted(self, number: int) -> bool:
         """Return whether a future lease could get this number."""
@@ -199,7 +204,7 @@ class LeaseTable:
         return self.locks.forget(number)
 
     def _rebuild_deadlines(self) -> None:
-        self._deadlines = [(lease.deadline_ms, lease.number) for lease in self._leases.values()]
+        self._deadlines = untracked([(lease.deadline_ms, lease.number) for lease in self._leases.values()])
         heapify(self._deadlines)
 
     def has_passed(self, number: int, stamp_ms: int) -> bool:
@@ -240,8 +245,9 @@ class LeaseTable:
         self._attach(number, place)
 
     def _attach(self, number: int, place: Place) -> None:
-        self._places[place] = number
-        self._attached.setdefault(number, {})[place] = None
+        self._places[untracked(place)] = number
+        self._attached.setdefault(number, untracked({}))[place] = None
+        untracked(self._attached)
         self.bytes_used += KEY_BYTES + len(place[1])
         self._digest += _digest_of(number, place)
 

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.state_machine.tables.registry import Record, checksum_of
+from kvservice.structures.untracked import untracked
 from replication.wiring import unconnected
 
 LOCKS_MAX: Final = 10_000
@@ -45,6 +46,14 @@ class LockWait(NamedTuple):
     """The unique name of the call."""
     lock: bytes
     lease: int
+
+
+def _put(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes, part: Part) -> None:
+    """Add a name to its group, which may be new."""
+    group = groups.setdefault(key, {})
+    group[name] = part
+    untracked(group)
+    untracked(groups)
 
 
 def _discard(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes) -> None:
@@ -112,8 +121,9 @@ class Locks:
             self.leave(call, token)
 
     def _hold(self, lock: Lock) -> None:
-        self._held[lock.name] = lock
-        self._names.setdefault(lock.lease, {})[lock.name] = None
+        self._held[lock.name] = untracked(lock)
+        untracked(self._held)
+        _put(self._names, lock.lease, lock.name, None)
         self.bytes_used += LOCK_BYTES + len(lock.name)
         self.digest += checksum_of(lock)
 
@@ -135,8 +145,10 @@ class Locks:
         self._wait(LockWait(call, name, lease))
 
     def _wait(self, wait: LockWait) -> None:
-        self._waits[wait.call] = self._queues.setdefault(wait.lock, {})[wait.call] = wait
-        self._calls.setdefault(wait.lease, {})[wait.call] = None
+        self._waits[wait.call] = untracked(wait)
+        untracked(self._waits)
+        _put(self._queues, wait.lock, wait.call, wait)
+        _put(self._calls, wait.lease, wait.call, None)
         self.digest += checksum_of(wait)
 
     def is_waiting(self, call: bytes) -> bool:

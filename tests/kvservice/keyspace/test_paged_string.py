@@ -194,7 +194,7 @@ def test_snapshot_splits_large_strings_only_after_all_nodes_are_upgraded():
         assert any(b"\x93\xc4\x01k%c" % STRING_PIECE_CODE in chunk for chunk in chunks) == (level == 4)
     loaded = loaded_from(node.machine)
     assert loaded.is_equal(node.machine)
-    assert loaded.databases[0].get(b"k") == PagedString([TEXT])
+    assert loaded.databases[0].get(b"k") == PagedString.of([TEXT])
     assert loaded.databases[0].bytes_used == node.machine.databases[0].bytes_used
 
 
@@ -208,4 +208,4 @@ def test_data_checksums_detect_change_in_first_or_last_byte_of_large_string():
 
     found = [digests(text) for text in (TEXT, b"x" + TEXT[1:], TEXT[:-1] + b"x")]
     assert [len(set(kind)) for kind in zip(*found, strict=True)] == [3, 3]
-    assert at_once(digesting(PagedString([TEXT]), has_expiry=True)) == at_once(digesting(TEXT, has_expiry=True))
+    assert at_once(digesting(PagedString.of([TEXT]), has_expiry=True)) == at_once(digesting(TEXT, has_expiry=True))
