@@ -19,7 +19,7 @@ the first version that can. A cluster uses it only once every member has announc
 8. Absolute times are refused while the log's time is far ahead, and that time can be set back. The voters' memory
    limits as replicated state, and limits on the keys that blocked clients wait for, on what a reply repeats, and on
    what one write answers or SORT stores. Text queries are ranked by default. A retry carries its age, and is refused if
-   its request id may have been forgotten; long replies are dropped before their ids.
+   its request id may have been forgotten; long replies are dropped before their ids. RESTORE reads every RDB version.
 """
 
 from typing import Final

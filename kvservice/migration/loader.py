@@ -54,6 +54,7 @@ NOT_UPGRADED: Final = (
     "its format is newer than Redis 7.2 (a stream, or a hash with field expiry); upgrade every member of the cluster "
     "and import it again"
 )
+NO_RESULTS: Final = "they have run, but the reply that lists those that failed was lost; check with --verify"
 NO_DOCUMENTS: Final = "a JSON document; upgrade every member of the cluster and import it again"
 
 
@@ -280,6 +281,8 @@ class Loader:
         except RedanError as error:
             # An earlier attempt has run the batch. Its command was another one if `shard prepare` came in between.
             if error.reason in ("REPLY_NOT_KEPT", "REQUEST_ID_REUSED"):
+                if writes:
+                    self._refuse(Refusal(None, b"%d commands" % len(writes), NO_RESULTS))
                 return pb.ReplayResponse()
             if not writes:
                 raise

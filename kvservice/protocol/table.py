@@ -56,7 +56,7 @@ class SizeOf(Protocol):
 MANY_ARGUMENTS: Final = 5_000
 """A command with this many arguments is milliseconds of work, so it leaves the fast path."""
 NEWEST_OPTIONS_LEVEL: Final = LEVEL_3
-"""The highest level that ``find_level`` of a public command returns."""
+"""The highest level that ``find_level`` returns for a public command that takes the fast path."""
 NAME_OF: Final = itemgetter(0)
 QUOTED_BYTES_MAX: Final = 128
 """How many bytes of a command's name, and of its arguments, an error message quotes, as in Redis."""

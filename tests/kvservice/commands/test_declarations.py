@@ -130,7 +130,9 @@ def test_command_is_deterministic_across_nodes_unless_declared_otherwise(spec) -
 
 
 def test_constant_for_newest_cluster_version_needed_by_any_command_option_is_up_to_date() -> None:
-    levels = {spec.level_for(call) for spec in SPECS if spec.find_level for call in calls_of(spec)}
+    levels = {
+        spec.level_for(call) for spec in SPECS if spec.find_level and spec.takes_fast_path for call in calls_of(spec)
+    }
     assert max(levels) == NEWEST_OPTIONS_LEVEL
 
 

@@ -18,11 +18,12 @@ import pytest
 import redis
 
 from kvservice.migration.target import Target
+from redan_client import RedanError
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses, free_ports
 from tests.harness.process import ROOT, TIMEOUT_S
 from tests.harness.scripts import ALWAYS, SCRIPTS, steps_of
-from tests.kvservice.migration.servers import LIBRARY, Following, Node, Server, redis_server, until
+from tests.kvservice.migration.servers import LIBRARY, Following, Node, Server, logged, redis_server, until
 
 WRITES = """MULTI; INCR rounds; RPUSH order {n}; SELECT 3; INCR rounds; SELECT 0; EXEC; HINCRBYFLOAT hash {k} 0.5;
     SADD set {n} a{n}; SPOP set; ZINCRBY zset 1 {k}; APPEND text{k} x; EXPIRE text{k} 9000; SETEX session{k} 9000 {n};
@@ -97,6 +98,23 @@ def test_import_batch_sent_twice_is_applied_once(
     monkeypatch.setattr(Target, "call", lambda *arguments: [call(*arguments), call(*arguments)][1])
     assert node.redan("import", next(tmp_path.glob("appendonly*")))[:2] == (0, "")
     assert node("DEBUG DIGEST") == source("DEBUG DIGEST")
+
+
+def test_import_lists_commands_whose_reply_was_not_kept(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call: Callable[..., Any] = Target.call
+
+    def without_reply(target: Target, method: str, request: Any) -> Any:
+        response = call(target, method, request)
+        if method == "ApplyCommands":
+            raise RedanError("the reply was not kept", reason="REPLY_NOT_KEPT")
+        return response
+
+    monkeypatch.setattr(Target, "call", without_reply)
+    (tmp_path / "in").write_bytes(logged("SET a 1; ARSET array 0 x"))
+    code, listed, _ = node.redan("import", tmp_path / "in")
+    assert (code, listed.partition(":")[0], node("KEYS *")) == (4, '"2 commands"', ["a"])
 
 
 def test_wait_command_on_source_redis_confirms_that_live_import_applied_the_write(

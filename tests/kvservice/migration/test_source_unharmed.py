@@ -14,7 +14,7 @@ import pytest
 
 from kvservice.migration import source as source_module
 from kvservice.migration.replica import Replica
-from kvservice.migration.scanner import Scanner
+from kvservice.migration.scanner import WRITTEN_MEANWHILE, Scanner
 from kvservice.migration.source import Link, Pipeline, fields_of
 from tests.harness.process import ROOT, NodeProcess
 from tests.kvservice.migration.servers import (
@@ -35,6 +35,7 @@ NIGHTLY = pytest.mark.nightly
 MIB = 1024 * 1024
 NO_PSYNC = ("--rename-command", "PSYNC", "")
 CONNECTION_OF_REDIS_6 = "+auth +hello +command +echo +client +reset +ping"
+WRITTEN = (4, f'"SCAN": {WRITTEN_MEANWHILE}\n')
 CHURN = "for i = 1, 5 do redis.call('SET', i .. ARGV[1], 1) redis.call('DEL', i .. ARGV[1]) end"
 
 
@@ -155,7 +156,7 @@ def test_values_that_grow_just_before_they_are_read_evict_nothing(
         send(pipeline, commands)
 
     monkeypatch.setattr(Pipeline, "send", grow_and_send)
-    assert node.redan("import", source.url, "--no-follow").code == 0
+    assert node.redan("import", source.url, "--no-follow")[:2] == WRITTEN
     assert (small, number(source, "evicted_keys"), node("DEBUG DIGEST")) == (set(), 0, source("DEBUG DIGEST"))
 
 
@@ -172,7 +173,7 @@ def test_long_string_that_changes_between_its_pieces_is_not_copied_as_a_mixture(
         send(pipeline, commands)
 
     monkeypatch.setattr(Pipeline, "send", change_and_send)
-    assert node.redan("import", source.url, "--no-follow").code == 0
+    assert node.redan("import", source.url, "--no-follow")[:2] == WRITTEN
     assert (changes, node("GETRANGE long 0 0"), node("GETRANGE long -1 -1")) == ([], "b", "b")
 
 
