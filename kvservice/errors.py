@@ -39,11 +39,13 @@ Tree::
     │   ├── RepliesTooLarge     a read was not run, because earlier replies were too large
     │   ├── Unblocked           CLIENT UNBLOCK has ended a wait
     │   ├── WrongCluster        the request names another cluster than this node's
+    │   ├── EarlierCommandFailed    an earlier command of the ordered pipeline has to be sent again first
     │   ├── DeadlinePassed      the caller has given up, or is about to
     │   └── NewerVersionNeeded  not every member of the cluster could read the command
     └── OutcomeUnknownError     may or may not be applied; clients must not retry automatically
         ├── WriteReplyDropped   applied, but its reply was dropped, because earlier replies were too large
         ├── RequestIdExpired    a retry was not run, because its first attempt may have been applied and forgotten
+        ├── OutOfOrder          a command of an ordered pipeline has run before an earlier one, or after a later one
         ├── CommitTimeout       not committed before the deadline
         └── LeadershipLost      leadership moved while the write was in flight
 
@@ -425,6 +427,13 @@ class WrongCluster(NotAppliedError):
     default_text = "this node does not belong to the cluster that the request names (redan-cluster-id)"
 
 
+class EarlierCommandFailed(NotAppliedError):
+    """An earlier command of the ordered pipeline has failed. Send all from that one on again, on a new stream."""
+
+    reason = "EARLIER_COMMAND_FAILED"
+    default_text = "not run, because an earlier command has failed"
+
+
 class DeadlinePassed(NotAppliedError):
     """The caller's deadline has passed, or is about to, and nothing was done."""
 
@@ -464,6 +473,13 @@ class RequestIdExpired(OutcomeUnknownError):
     grpc_status = "FAILED_PRECONDITION"
     reason = "REQUEST_ID_EXPIRED"
     default_text = "outcome: the cluster cannot tell whether the first attempt was applied, so the retry was not run"
+
+
+class OutOfOrder(OutcomeUnknownError):
+    """The commands of an ordered pipeline may not have run in order. Do not send them again."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "OUT_OF_ORDER"
 
 
 class CommitTimeout(OutcomeUnknownError):

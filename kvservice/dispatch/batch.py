@@ -86,7 +86,7 @@ class Call(Struct, frozen=True):
         return [args for spec, args in zip(self.specs, self.commands, strict=True) if spec is not ANSWERED]
 
     def refused(self, error: RedanError) -> Call:
-        """Return the call with an error in place of its commands; earlier refusals stay."""
+        """Return the call with an error in place of its commands; earlier refusals stay. An ordered session stops."""
         return self._refused_to(len(self.specs), error)
 
     def lost(self, error: RedanError) -> Call:
@@ -98,6 +98,8 @@ class Call(Struct, frozen=True):
         return self._refused_to(max((at + 1 for at, spec in enumerate(self.specs) if spec.is_write), default=0), error)
 
     def _refused_to(self, end: int, error: RedanError) -> Call:
+        if end:
+            self.session.note_failure(error, self.arrived_ns)
         reply = ErrorReply(error)
         specs = [ANSWERED] * end + self.specs[end:]
         commands = [

@@ -9,6 +9,7 @@ responses to all earlier batches. A client that does not read is not read from: 
 ``output_buffer_bytes_max`` of replies are unsent. A stream reads ahead only while its decoded commands take less than
 half of the room that is left for them (grpc/decoded_memory). A stream that is closed from outside stops immediately,
 and its client gets the status after the response that is being sent.
+From its first ``ordered`` batch on, a stream stops at a temporary failure (protocol/ordering, grpc/pipeline_order).
 Leaves to the caller: admitting the call and sending its status.
 
 Cost, with batches of 256 and 64-byte values: a SET takes 2 us in all, of which 470 ns is decoding,
@@ -19,20 +20,24 @@ own validation to the API.
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Event, Future, Queue, Task, wait
+from asyncio import AbstractEventLoop, Event, Future, Queue, Task, timeout, wait
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import grpc
 
-from kvservice.errors import RedanError, RequestError
+from kvservice.errors import RedanError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Decoder, Gate, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.encoding import encode_values
+from kvservice.grpc.pipeline_order import PipelineOrder, Refused, with_checks
 from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded, Submitted
 from kvservice.grpc.status import InvalidField
-from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
@@ -46,17 +51,23 @@ HEADER_BYTES: Final = 512
 """Space reserved in a response for the fields other than the values."""
 REFUSAL_BYTES: Final = 512
 """The error of a refused command, which is kept until its response is written."""
+CHECK_SECONDS: Final = 0.5
+"""How long the response to resent reads waits for the next batch. A client may send none until it has the response."""
 
 _DECODER: Final = Decoder(kv_pb2.DESCRIPTOR.message_types_by_name["PipelineRequest"])
 
 
-class Batch(NamedTuple):
+@dataclass(slots=True)
+class Batch:
     """A batch that was submitted and waits for its replies."""
 
     batch_id: int
     size_bytes: int
     submitted: Submitted
-    refused: list[tuple[int, RequestError]]
+    refused: Refused
+    resent: list[Args] | None
+    """What was submitted, if it is a resent batch of an ordered stream."""
+    response: list[Reply] | None = None
 
 
 class Pipeline:
@@ -79,6 +90,12 @@ class Pipeline:
         """The session's current read mode."""
         self._last: Future[list[Reply]] | None = None
         """The replies to the last batch that had commands to run."""
+        self._order = PipelineOrder(backend.replica.table)
+        self._unanswered: deque[Batch] = deque()
+        """The batches that have no ``response`` yet."""
+        self._has_read = Event()
+        self._may_check = True
+        """Whether a further batch can be expected in time to check the reads before it."""
 
     async def serve(self) -> None:
         """Run the stream to its end. Raise the client's error, if any, or SessionEnded."""
@@ -103,6 +120,8 @@ class Pipeline:
             while True:
                 raw: object = await receive(self._context)
                 if not isinstance(raw, bytes):  # grpc.aio.EOF
+                    self._may_check = False
+                    self._has_read.set()
                     await put(None)
                     return
                 decoded_bytes = _DECODER.memory_of(raw, self._decoded.fields_max)
@@ -163,6 +182,14 @@ class Pipeline:
             commands = [args for position, args in enumerate(commands) if position not in wrong]
         if request.read_mode or self._read_mode:
             await self._read_as(session, request.read_mode, commands)
+        if request.ordered and not session.is_ordered:
+            # The leader takes the calls that are pending together as all ordered, or all not.
+            if self._last is not None:
+                await wait([self._last])
+            session.is_ordered = True
+        resent = None
+        if session.is_ordered and request.HasField("request_age"):
+            commands = resent = with_checks(self._backend.replica.table, commands)
         if commands:
             # Earlier batches may still be queued, and must run in their own database.
             if database != session.db and self._last is not None:
@@ -174,7 +201,9 @@ class Pipeline:
             submitted = Submitted([], self._backend.replica.machine.index, self._loop.create_future())
             submitted.replies.set_result([])
         submitted.replies.add_done_callback(partial(self._give_back_decoded, decoded_bytes))
-        return Batch(request.batch_id, size_bytes, submitted, refused)
+        self._unanswered.append(Batch(request.batch_id, size_bytes, submitted, refused, resent))
+        self._has_read.set()
+        return self._unanswered[-1]
 
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
         """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
@@ -200,9 +229,14 @@ class Pipeline:
             return False
         if isinstance(batch, RedanError):
             raise batch
-        replies = await batch.submitted.replies
-        for position, error in batch.refused:
-            replies.insert(position, ErrorReply(error))
+        await batch.submitted.replies
+        if batch.response is None:
+            self._answer_next()
+        replies = batch.response
+        assert replies is not None
+        if self._order.is_unchecked(replies):
+            await self._await_check(replies)
+        self._order.note_sent(replies)
         limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent
         size_bytes = size_of(replies)
         await unsent.wait_to_encode(self._context, min(size_bytes, limit_bytes), is_stream=True)
@@ -218,6 +252,34 @@ class Pipeline:
         self._gate.requests.give_back(batch.size_bytes)
         self._room.set()
         return True
+
+    def _answer_next(self) -> None:
+        """Make the response to the oldest unanswered batch, whose replies have come."""
+        batch = self._unanswered.popleft()
+        submitted = batch.submitted
+        replies = submitted.replies.result()
+        commands = batch.resent or submitted.commands
+        batch.response = self._order.response_to(commands, replies, batch.refused, batch.resent is not None)
+        if batch.response is not replies:
+            replies.clear()
+        batch.resent, submitted.commands = None, []
+
+    async def _await_check(self, response: list[Reply]) -> None:
+        """Answer further batches until one shows whether the last reads of a response have seen a later write."""
+        with suppress(TimeoutError):
+            async with timeout(CHECK_SECONDS):
+                while self._order.is_unchecked(response) and (self._unanswered or self._may_check):
+                    if not self._unanswered:
+                        self._has_read.clear()
+                        await self._has_read.wait()
+                        continue
+                    replies = self._unanswered[0].submitted.replies
+                    await wait([replies])
+                    if replies.cancelled() or replies.exception() is not None:
+                        break
+                    self._answer_next()
+                return
+        self._may_check = False
 
 
 def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[str]]:

@@ -21,6 +21,7 @@ from kvservice.grpc.commands import known
 from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import Retry, once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
+from kvservice.protocol.ordering import has_failure
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import Kind, Routing, Session
@@ -62,7 +63,7 @@ class Submitted:
 
     def __init__(self, commands: list[Args], index: int, replies: Future[list[Reply]]) -> None:
         self.commands = commands
-        """Empty once it is answered."""
+        """Empty once it is answered, unless the session has stopped."""
         self.index = index
         """The applied index when it was submitted. Once it is answered, the index for its response's header."""
         self.replies = replies
@@ -190,12 +191,20 @@ class ApiSession(IndexedSession[Submitted]):
         """Fail a call that was held back until its deadline, for whatever reason. Nothing of it has been applied."""
         if self.holds and len(self.waiting) == 1 and not self.has_begun:
             self.backlog.clear()
+            self.note_failure(DeadlinePassed())
             self.waiting.popleft()[1].replies.set_exception(DeadlinePassed())
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Stop an ordered session at a temporary error."""
+        if self.is_ordered and has_failure(replies):
+            self.stop()
+        super().deliver(replies)
 
     def complete(self, submission: Submitted, replies: list[Reply]) -> None:
         """Complete a batch's future unless it was cancelled, and account for large replies."""
         self.answered_index = submission.index = self.index_of_completed(submission.commands, submission.index)
-        submission.commands = []
+        if not self.is_stopped:
+            submission.commands = []
         if not submission.replies.done():
             # A copy, because a pipeline changes the list, and whoever has delivered it may still use it.
             submission.replies.set_result(replies[:])

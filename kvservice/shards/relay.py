@@ -24,6 +24,7 @@ from kvservice.dispatch.pipeline_parts import assumed_work_ns, note_timeout
 from kvservice.dispatch.read_modes import may_use_lease
 from kvservice.errors import (
     DeadlinePassed,
+    EarlierCommandFailed,
     Loading,
     Moved,
     NoLeader,
@@ -36,6 +37,7 @@ from kvservice.errors import (
 )
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.authors import encode_authors
+from kvservice.protocol.ordering import has_failed
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.session import Hold, Session
@@ -49,7 +51,7 @@ from kvservice.state_machine.slot_check import slot_of_command
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from replication.feature_level import LEVEL_5, LEVEL_8
 
-RESENT: Final = (Moved, Loading, ShuttingDown, ShardUnreachable)
+RESENT: Final = (Moved, Loading, ShuttingDown, ShardUnreachable, EarlierCommandFailed)
 """The refusals after which another attempt may succeed. NoLeader is not one: the owner has waited already."""
 FIRST_PAUSE_SECONDS: Final = 0.002
 PAUSE_SECONDS_MAX: Final = 0.05
@@ -138,6 +140,8 @@ class Round:
         self._parts_away -= 1
         if self._parts_away:
             return
+        if self._unsent and self.session.is_ordered:
+            self._drop_unsent_behind_failure()
         # This may be called while an entry is applied, so nothing else happens before the next turn.
         timers = self._relay.replica.timers
         if self.blocks and timers.now() - self._sent_at_s > BLOCKED_SECONDS:
@@ -150,6 +154,13 @@ class Round:
         self._relay.paused[self] = token = object()
         timers.after(self._pause_s, partial(self.resume, token))
         self._pause_s = min(2 * self._pause_s, PAUSE_SECONDS_MAX)
+
+    def _drop_unsent_behind_failure(self) -> None:
+        """Send nothing again that follows a command which the client itself has to send again."""
+        unsent = set(self._unsent)
+        failed = (at for at, reply in enumerate(self._replies) if has_failed(reply) and at not in unsent)
+        first = next(failed, len(self._replies))
+        self._unsent = [at for at in self._unsent if at < first]
 
     def _may_resend(self, reply: Reply, *, is_overtaken: bool) -> bool:
         return type(reply) is ErrorReply and isinstance(reply.cause, RESENT) and not is_overtaken
@@ -288,6 +299,7 @@ class Relay:
             self.replica.timers.now() - sender.since_s if sender.blocks else 0.0,
             asks_for_work=True,
             authors=encode_authors(session, [session.author_of(None)]),
+            is_ordered=session.is_ordered,
         )
 
     def _reply_received(self, link: Link, payload: bytes) -> None:

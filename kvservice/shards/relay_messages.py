@@ -52,6 +52,8 @@ class Request(msgspec.Struct, array_like=True):
     """Whether the response is to have ``work_ns``. Nodes of 0.5.0 neither know this field nor could decode that one."""
     authors: bytes = b""
     """The client, for the owner's logs (protocol/authors). Nodes of 0.6.0 neither send nor read it."""
+    is_ordered: bool = False
+    """Whether the session is ordered (protocol/ordering). Nodes of 0.6.0 neither send nor read it."""
 
 
 class Response(msgspec.Struct, array_like=True):

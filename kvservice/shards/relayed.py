@@ -39,6 +39,7 @@ from kvservice.errors import (
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.authors import decode_author
 from kvservice.protocol.collecting_session import CollectingSession
+from kvservice.protocol.ordering import has_failure
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Hold, Kind, Session
@@ -77,6 +78,7 @@ class RelayedSession(CollectingSession[OnReplies]):
         self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
         self.due_s = replica.timers.now() + request.seconds
         self.waited_s = request.waited_s
+        self.is_ordered = request.is_ordered
         self._authors = request.authors
         replica.this_node.permissions.represent(self, request.user)
         self.update_flags()
@@ -88,6 +90,12 @@ class RelayedSession(CollectingSession[OnReplies]):
         if self.caller is not None:
             return self.caller.author_of(None)
         return decode_author(self._authors, 0, self, self._connections.replica.timers.now())
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Stop an ordered session at a temporary error."""
+        if self.is_ordered and has_failure(replies):
+            self.stop()
+        super().deliver(replies)
 
     def complete(self, submission: OnReplies, replies: list[Reply]) -> None:
         """Pass on the replies."""

@@ -24,7 +24,7 @@ from functools import partial
 from typing import Final
 
 from kvservice.dispatch.forwarding.key_uses import record_uses
-from kvservice.dispatch.forwarding.pending_call import IS_SHARED, NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
+from kvservice.dispatch.forwarding.pending_call import IS_ORDERED, IS_SHARED, NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
@@ -35,6 +35,7 @@ from kvservice.protocol.backlog import Backlog
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.lanes import Lane
+from kvservice.protocol.ordering import has_failure
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
 from kvservice.protocol.session import REMOTE, RoutedCall, Session
@@ -53,6 +54,8 @@ REPORTS_BYTES_MAX: Final = 8 * 1024 * 1024
 """While more than this of the keys that scripts have read is unsent, further reports say only that keys are missing."""
 SHORT_BYTES_MAX: Final = 256
 """A reply that is no longer than the error in its place is always passed on, as those of most writes are."""
+STOPPED_MAX: Final = 10_000
+"""Nothing tells a stream that a stopped session has ended. With more of them it refuses calls, and so is replaced."""
 REPLIES: Final = RepeatedField(raft_pb2.ForwardResponse, "replies", "replies")
 
 
@@ -285,6 +288,18 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         self._stream.replica.holds.forget(self)
 
 
+class OrderedRemoteSession(RemoteSession):
+    """A client of another node whose session is ordered."""
+
+    is_ordered = True
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Stop at a temporary error."""
+        if has_failure(replies):
+            self.stop()
+        super().deliver(replies)
+
+
 class ForwardedStream:
     """The calls that come over one stream."""
 
@@ -310,6 +325,8 @@ class ForwardedStream:
         """The sessions with pending calls, by their id on the other node."""
         self._spare: RemoteSession | None = None
         """One that has run only scripts, which leave nothing in a session, and is kept for the next shared call."""
+        self._stopped: set[int] = set()
+        """The ids of the stopped sessions without pending calls. More of their calls may be on the way."""
         self._has_ended = False
         self._takes_pieces = False
         self._outgoing: deque[tuple[int, list[Reply] | memoryview | None, int]] = deque()
@@ -361,8 +378,15 @@ class ForwardedStream:
             else:
                 session = self._sessions.get(call.session_id)
                 if session is None:
-                    session = self._sessions[call.session_id] = self._session_for(call)
+                    new_session = self._ordered_session_for if call.flags & IS_ORDERED else self._session_for
+                    session = self._sessions[call.session_id] = new_session(call)
                 session.run(call)
+
+    def _ordered_session_for(self, call: raft_pb2.ForwardCall) -> RemoteSession:
+        session = OrderedRemoteSession(self, call.session_id)
+        if call.session_id in self._stopped:
+            session.stop()
+        return session
 
     def _session_for(self, call: raft_pb2.ForwardCall) -> RemoteSession:
         """Return the session for a caller without pending calls. Hot path."""
@@ -488,6 +512,10 @@ class ForwardedStream:
     def forget(self, session: RemoteSession) -> None:
         """Drop a session that has no pending call."""
         self._sessions.pop(session.remote_id, None)
+        if session.is_stopped:
+            self._stopped.add(session.remote_id)
+            if len(self._stopped) > STOPPED_MAX:
+                self.replica.timers.soon(self.refuse_from_now_on)
         is_busy = session.pending or session.holds or session.backlog or session.is_closed or session.is_in_doubt
         if session.is_shared and not (is_busy or session.on_script_reads or self._has_ended):
             self._spare = session

@@ -33,6 +33,8 @@ TRACKS_SCRIPTS: Final = 4
 IS_SHARED: Final = 8
 """Bit of ForwardCall.flags: the commands are from several clients, so the log is to keep each short reply, and an error
 in place of each long one. An older leader keeps them only if they are short together."""
+IS_ORDERED: Final = 16
+"""Bit of ForwardCall.flags: the session is ordered (protocol/ordering). An older leader ignores it."""
 
 
 class Link(Protocol):
@@ -145,7 +147,9 @@ class PendingCall:
         call = self.call
         session = self.call.session
         flags = (NO_TOUCH if session.no_touch else 0) | (SKIPS_SLOW_LOG if session.skips_slow_log else 0)
-        if self.is_tracked:
+        if session.is_ordered:
+            flags |= IS_ORDERED
+        elif self.is_tracked:
             flags |= TRACKS_SCRIPTS
         elif session.is_shared:
             flags |= IS_SHARED

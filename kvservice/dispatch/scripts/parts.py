@@ -36,6 +36,7 @@ class CallInParts(Session):
         self.forbids = caller.forbids
         self.protocol = caller.protocol
         self.due_s = caller.due_s
+        self.is_ordered = caller.is_ordered
         self.on_script_reads = caller.on_script_reads
         self.add_pending()
         self._replica = replica
@@ -77,6 +78,7 @@ class CallInParts(Session):
             self._hand_over()
         else:
             self.forbids = caller.forbids
+            self.stopped_ns = caller.stopped_ns
             replica.router.enqueue_scripts(replace(self._unanswered, session=self))
 
     def _hand_over(self) -> None:

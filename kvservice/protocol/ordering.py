@@ -1,0 +1,44 @@
+"""What stops an *ordered* session, whose applied commands must be a prefix of those that it has sent.
+
+A client sends a command again after a temporary failure, so a later command that ran meanwhile would overtake it.
+Whoever gives a command such an error calls ``Session.note_failure``, and whoever is about to pass a later command on
+refuses it:
+
+    where the later command is                      who refuses it
+    not admitted yet, also on the leader or owner   dispatch/admitter
+    waiting for a leader, or returned by one        dispatch/forwarding/forwarder
+    on its way to the leader, as a call             dispatch/forwarding/forwarded
+    on its way to the leader, in a batch            nobody: it shares the fate of the batches before it
+    queued behind a script                          dispatch/scripts/runs
+    waiting to be sent to a shard again             shards/relay
+
+Leaves to the caller: reporting a later write that has run all the same, as on another shard (grpc/pipeline_order).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError
+from kvservice.protocol.reply import ErrorReply, Reply
+
+FINAL_REASONS: Final = frozenset(
+    ("OUT_OF_MEMORY", "OUT_OF_ORDER", "REPLY_NOT_KEPT", "REPLY_TOO_LARGE", "REQUEST_ID_EXPIRED", "WRITE_REPLY_DROPPED")
+)
+"""A retry fails in the same way, or the command has run in its place. A reason survives forwarding, unlike a class."""
+
+
+def is_temporary(error: RedanError) -> bool:
+    """Return whether a client may send a command again after this error, and it may then run."""
+    return isinstance(error, (NotAppliedError, OutcomeUnknownError)) and error.reason not in FINAL_REASONS
+
+
+def has_failed(reply: Reply) -> bool:
+    """Return whether a reply is a temporary error."""
+    return type(reply) is ErrorReply and is_temporary(reply.cause)
+
+
+def has_failure(replies: Sequence[Reply]) -> bool:
+    """Return whether any reply is a temporary error. Without errors, this makes no call for each reply."""
+    return ErrorReply in map(type, replies) and any(map(has_failed, replies))
