@@ -52,7 +52,7 @@ OWN_FAULTS = {
     "follower-lease-clocks": ["clock", "pause-busy-follower"],
 }
 # The other checkers use keys of several slots together, or look into the nodes of one cluster.
-WITH_SHARDS = {"coordination": "coordination", "equality": "coordination", "shared-connections": "shared-connections"}
+WITH_SHARDS = {name: name for name in ("coordination", "retries", "shared-connections")} | {"equality": "coordination"}
 # What a run takes, about: in all, to start and to judge, and for one fault.
 RUN_S = 80
 OVERHEAD_S = 12
@@ -85,8 +85,8 @@ def pair_up(checkers: list[str], setups: list[str], count: int) -> list[tuple[st
 
 def checker_for(name: str, setup: str) -> str:
     """Return the checker itself if it can run in a setup, or else one that can."""
-    # Release 0.2.0 is known to fail on shared connections.
-    if name == "shared-connections" and "released_nodes" in ALL_SETUPS[setup]:
+    # Release 0.2.0 is known to fail on shared connections, and no write is retried below feature level 8.
+    if name in ("shared-connections", "retries") and "released_nodes" in ALL_SETUPS[setup]:
         return "histories"
     return WITH_SHARDS.get(name, "histories") if "shards" in setup else name
 
@@ -105,6 +105,8 @@ def print_totals(reports: list[Report], seconds: float) -> None:
         operations[report.plan.checker] += report.operations.total()
     print(f"\n{len(reports)} runs in {seconds / 60:.1f} minutes, {sum(not each.passed for each in reports)} failed")
     print(f"operations: {counted(operations)}")
+    if retried := [report.operations for report in reports if report.plan.checker == "retries"]:
+        print(f"of the checker retries: {counted(sum(retried, Counter()))}")
     print(f"faults: {counted(sum((report.faults for report in reports), Counter()))}")
     print(f"violations: {sum(len(report.violations) for report in reports)}")
     print(f"digests: equal in {sum(report.digests_are_equal for report in reports)} of {len(reports)} runs")

@@ -237,6 +237,7 @@ class Cluster:
         command = [self.plan.python, "-P", wrapper, node.clock_path, planted_bug, "serve", *self._flags(node)]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("REDAN_")}
         environment["PYTHONFAULTHANDLER"] = "1"
+        environment["REQUEST_IDS_MAX"] = str(self.plan.request_ids_max)
         if not node.is_compiled:
             environment["REDAN_COMPILED"] = "no"
         if node.is_released:

@@ -21,6 +21,7 @@ from tests.checkers.resp import ErrorReply
 
 # The leader forgets the watches of a node that it has not heard of for ten seconds.
 LONG_PAUSE_S = 13.0
+LEADER_WAIT_S = 2.0
 # A leader keeps 64 MiB of log for a node that is behind. DEL changes nothing, and is taken also when memory is full.
 BALLAST = ["DEL", *[b"x" * 60_000] * 18]
 BALLAST_COUNT = 68
@@ -117,6 +118,17 @@ class Injector:
         wait_for(lambda: node.count_events("cut_off") > cut_offs, f"{node.name} to notice that it is cut off")
         time.sleep(overtime_s)
         for other in self.cluster.others(node):
+            other.process.send_signal(signal.SIGCONT)
+        return True
+
+    def lose_majority(self) -> bool:
+        """Pause the followers until commands have waited in vain for a leader, and those behind them still wait."""
+        leader = self.leader()
+        for other in self.cluster.others(leader):
+            other.process.send_signal(signal.SIGSTOP)
+        wait_for(lambda: leader.info().get("raft_role") != "leader", f"{leader.name} to step down")
+        time.sleep(LEADER_WAIT_S + self.random.uniform(0, 1))
+        for other in self.cluster.others(leader):
             other.process.send_signal(signal.SIGCONT)
         return True
 
@@ -314,6 +326,7 @@ ALL_FAULTS: dict[str, Fault] = {
     **FAULTS,
     **SHARD_FAULTS,
     "upgrade": lambda inject: inject.upgrade(),
+    "lose-majority": lambda inject: inject.lose_majority(),
     # These write a key of their own, so only the checkers and setups that ask for them get them.
     "pause-busy-leader": lambda inject: inject.pause_amid_reads(inject.leader()),
     "pause-busy-follower": lambda inject: inject.pause_holder_amid_reads(inject.follower()),

@@ -10,6 +10,8 @@ from pathlib import Path
 TEXTS_SHOWN_OF_A_KIND = 3
 DEFECT_IN_LOG = "defect in a log"
 FOLLOWER_LEASE = "follower-lease"
+FEW_REQUEST_IDS = 5000
+"""What the nodes of the checker "retries" remember: its writes of about 15 s."""
 ROLES = ("leader", "followers")
 
 
@@ -44,6 +46,11 @@ class Plan:
     @property
     def clocks_are_right(self) -> bool:
         return {"clock", "clock-between-shards"}.isdisjoint(self.faults)
+
+    @property
+    def request_ids_max(self) -> int:
+        """How many request ids a node remembers; 0 for as many as the product does."""
+        return FEW_REQUEST_IDS if self.checker == "retries" else 0
 
     def __str__(self) -> str:
         settings = [f"{self.nodes} nodes", f"{self.read_mode} reads"]

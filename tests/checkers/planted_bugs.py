@@ -1,6 +1,6 @@
 """Bugs that start_node.py plants in a node before it starts, to show that the checkers find them.
 
-This is the only file here that imports the product, and only nodes run it. Bugs in the functions of commands need nodes
+Only nodes run this file, so it may import the product. Bugs in the functions of commands need nodes
 without the compiled modules, which would bypass them.
 """
 
@@ -133,6 +133,26 @@ def coordination_goes_wrong() -> None:
 
     RequestIdTable.load = lambda _table, _answer: None
     txn.holds = lambda *_arguments: True
+
+
+def retries_run_whatever_their_age() -> None:
+    from kvservice.state_machine.tables.retries import RetryTable
+
+    assert hasattr(RetryTable, "may_have_forgotten")
+    RetryTable.may_have_forgotten = lambda *_arguments: False
+
+
+def pipelines_go_on_after_a_failure() -> None:
+    from kvservice.protocol.session import Session
+
+    assert hasattr(Session, "stop")
+    Session.stop = lambda *_arguments: None
+
+
+def resent_reads_are_not_checked() -> None:
+    from kvservice.commands.internal.known_request_ids import KNOWN
+
+    _replace_commands(**{KNOWN.decode().lower(): lambda _run, _context, _args: 0})
 
 
 def queries_ignore_dirty_keys() -> None:

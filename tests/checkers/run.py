@@ -18,6 +18,7 @@ from tests.checkers.histories import Histories, LateReads
 from tests.checkers.local_reads import ReadCounter
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.redis_comparison import RedisComparison
+from tests.checkers.retries import Retries
 from tests.checkers.shards import Operator, found_shards
 from tests.checkers.shared_connections import SharedConnections
 from tests.checkers.tools import BUILD
@@ -28,6 +29,7 @@ CHECKERS: dict[str, type[Checker]] = {
     "redis-comparison": RedisComparison,
     "equality": Equality,
     "coordination": Coordination,
+    "retries": Retries,
     "late-reads": LateReads,
 }
 ATTEMPTS_OF_A_FAULT = 4

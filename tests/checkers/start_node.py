@@ -1,12 +1,13 @@
-"""Start Redan with a wall clock that a test can set, and perhaps with a planted bug.
+"""Start Redan with a wall clock that a test can set, and perhaps with a planted bug or fewer request ids.
 
-    python -P start_node.py CLOCK_FILE PLANTED_BUG serve FLAGS...
+    [REQUEST_IDS_MAX=COUNT] python -P start_node.py CLOCK_FILE PLANTED_BUG serve FLAGS...
 
 The file holds the offset of the clock in nanoseconds. It is mapped into memory, so a change counts at once. The steady
 clocks stay as they are, as they do when a time service sets the clock of a machine.
 """
 
 import mmap
+import os
 import runpy
 import sys
 import time
@@ -37,6 +38,10 @@ if __name__ == "__main__":
     del sys.argv[1:3]
     # Before Redan is imported, because its modules take these functions by name.
     skew_wall_clock(clock_file)
+    if request_ids_max := int(os.environ.get("REQUEST_IDS_MAX", "0")):
+        from kvservice.state_machine.tables import request_ids
+
+        request_ids.REQUESTS_MAX = request_ids_max
     if planted_bug:
         runpy.run_path(str(Path(__file__).with_name("planted_bugs.py")))[planted_bug]()
     runpy.run_module("kvservice", run_name="__main__")

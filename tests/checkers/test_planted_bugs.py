@@ -100,6 +100,19 @@ def test_consistency_checker_detects_repeated_writes_stale_fencing_tokens_and_lo
     )
 
 
+def test_retry_checker_detects_write_that_runs_again_after_its_id_was_forgotten(failed_run):
+    failed_run("retries", planted_bug="retries_run_whatever_their_age", until_found={"write applied twice"})
+
+
+def test_retry_checker_detects_pipeline_that_goes_on_after_a_failure(failed_run):
+    bug, kinds = "pipelines_go_on_after_a_failure", {"applied writes are no prefix of their pipeline"}
+    failed_run("retries", planted_bug=bug, faults=("lose-majority",), at_the_end=kinds, seconds=15)
+
+
+def test_retry_checker_detects_resent_read_that_sees_a_later_write(failed_run):
+    failed_run("retries", planted_bug="resent_reads_are_not_checked", until_found={"wrong result of a read"})
+
+
 def test_consistency_check_fails_when_a_node_logs_that_its_data_has_diverged(failed_run):
     bug = "one_node_diverges"
     report = failed_run("coordination", planted_bug=bug, uncompiled_nodes=3, until_found={DEFECT_IN_LOG}, seconds=0)

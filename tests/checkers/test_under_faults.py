@@ -65,5 +65,9 @@ def test_leases_locks_idempotency_keys_and_key_versions_stay_correct_under_fault
     assert_passes(Plan("coordination", 12, ("pause-leader", "kill-leader", "isolate-follower"), seed=5))
 
 
+def test_retried_writes_and_pipelines_are_applied_once_and_in_order_although_the_majority_is_lost():
+    assert_passes(Plan("retries", 15, ("lose-majority", "kill-leader"), seed=11))
+
+
 def test_shared_connections_get_all_replies_or_are_closed_after_an_outage():
     assert_passes(Plan("shared-connections", 18, ("outage", "transfer"), seed=9))
