@@ -35,6 +35,7 @@ from kvservice.grpc.calls import CallContext, Decoder, Gate, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.encoding import encode_values
 from kvservice.grpc.pipeline_order import PipelineOrder, Refused, with_checks
+from kvservice.grpc.request_ids import age_ms_of
 from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded, Submitted
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import Reply
@@ -90,6 +91,7 @@ class Pipeline:
         """The session's current read mode."""
         self._last: Future[list[Reply]] | None = None
         """The replies to the last batch that had commands to run."""
+        self._is_last_resent = False
         self._order = PipelineOrder(backend.replica.table)
         self._unanswered: deque[Batch] = deque()
         """The batches that have no ``response`` yet."""
@@ -169,12 +171,13 @@ class Pipeline:
         config = self._backend.config
         database = check_database(request.database, self._backend.replica.machine)
         refused = refusals(commands, size_bytes, config, self._backend.replica.table)
+        age_ms = age_ms_of(request)
         wrong = {position for position, _error in refused}
         if any(request_ids):
             for at, request_id in enumerate(request_ids):
                 if at not in wrong:
                     field = f"commands[{at}].request_id"
-                    commands[at] = session.once(commands[at], request_id, field)
+                    commands[at] = session.once(commands[at], request_id, field, age_ms=age_ms)
         if refused:
             self._take(len(refused) * REFUSAL_BYTES)
             size_bytes += len(refused) * REFUSAL_BYTES
@@ -182,13 +185,13 @@ class Pipeline:
             commands = [args for position, args in enumerate(commands) if position not in wrong]
         if request.read_mode or self._read_mode:
             await self._read_as(session, request.read_mode, commands)
-        if request.ordered and not session.is_ordered:
-            # The leader takes the calls that are pending together as all ordered, or all not.
-            if self._last is not None:
-                await wait([self._last])
-            session.is_ordered = True
+        # The leader takes pending calls as all ordered, or all not. And that a request id has expired shows only when
+        # its entry is applied, which is too late for a batch behind it.
+        if self._last is not None and (request.ordered > session.is_ordered or self._is_last_resent):
+            await wait([self._last])
+        session.is_ordered |= request.ordered
         resent = None
-        if session.is_ordered and request.HasField("request_age"):
+        if session.is_ordered and age_ms:
             commands = resent = with_checks(self._backend.replica.table, commands)
         if commands:
             # Earlier batches may still be queued, and must run in their own database.
@@ -197,6 +200,7 @@ class Pipeline:
             session.select(database)
             submitted = session.submit(commands)
             self._last = submitted.replies
+            self._is_last_resent = resent is not None
         else:
             submitted = Submitted([], self._backend.replica.machine.index, self._loop.create_future())
             submitted.replies.set_result([])

@@ -5,6 +5,7 @@ Dispatch stops the stream at its first temporary failure (protocol/ordering). Wh
     a command that changed nothing, also a read that has run    EarlierCommandFailed
     a write that was on its way, and whose outcome is unknown   its own error
     a write that has run, as on another shard                   OutOfOrder
+    anything behind RequestIdExpired                            the same, so that no client goes on behind the gap
 
 In a *resent* batch, each run of writes is preceded by reads that ask whether their request ids are known. If one is,
 the first attempt has applied that write, so all commands before it that run only now are out of order. They get
@@ -22,16 +23,18 @@ from typing import Final
 
 from kvservice.commands.internal.known_request_ids import KNOWN
 from kvservice.commands.internal.request_ids import ONCE
-from kvservice.errors import EarlierCommandFailed, OutOfOrder, RequestError
+from kvservice.errors import EarlierCommandFailed, OutOfOrder, RequestError, RequestIdExpired
 from kvservice.grpc.status import outcome_of
 from kvservice.protocol.ordering import has_failed
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandTable
+from kvservice.state_machine.tables.retries import without_age
 from redan.kv.v1 import kv_pb2
 
 NOT_RUN: Final = ErrorReply(EarlierCommandFailed())
 RAN_EARLY: Final = ErrorReply(OutOfOrder("outcome: the command has run, although an earlier one may not have"))
 RAN_LATE: Final = ErrorReply(OutOfOrder("outcome: the command has run after a later write of its pipeline"))
+BEHIND_EXPIRED: Final = ErrorReply(RequestIdExpired("outcome: an earlier write of the pipeline may not have run"))
 
 Refused = list[tuple[int, RequestError]]
 """The commands of a batch that were not submitted: the position of each, and its error."""
@@ -54,9 +57,9 @@ def _has_id(args: Args) -> bool:
 
 def _check_of(table: CommandTable, write: Args) -> Args:
     try:
-        return [KNOWN, write[1], *table.spec_for(write).slot_keys_of(write)[:1]]
+        return [KNOWN, without_age(write[1]), *table.spec_for(write).slot_keys_of(write)[:1]]
     except RequestError:
-        return [KNOWN, write[1]]
+        return [KNOWN, without_age(write[1])]
 
 
 def _has_changed_nothing(reply: Reply) -> bool:
@@ -69,6 +72,7 @@ class PipelineOrder:
     def __init__(self, table: CommandTable) -> None:
         self._table = table
         self._has_failed = False
+        self._not_run = NOT_RUN
         self._new: deque[tuple[list[Reply], int]] = deque()
         """Each unsent response and position of a resent command that has run only now."""
         self._has_sent_new = False
@@ -110,17 +114,17 @@ class PipelineOrder:
 
     def _add_refused(self, response: list[Reply], errors: dict[int, RequestError]) -> None:
         while (error := errors.get(len(response))) is not None:
-            response.append(NOT_RUN if self._has_failed else ErrorReply(error))
+            response.append(self._not_run if self._has_failed else ErrorReply(error))
 
     def _after_failure(self, args: Args, reply: Reply) -> Reply:
-        if not self._table.may_write(args) or _has_changed_nothing(reply):
-            return NOT_RUN
+        if self._not_run is BEHIND_EXPIRED or not self._table.may_write(args) or _has_changed_nothing(reply):
+            return self._not_run
         return reply if has_failed(reply) else RAN_EARLY
 
     def _add_resent(self, response: list[Reply], args: Args, reply: Reply, check: Reply) -> None:
         """Append the reply to a resent command. ``check`` is the reply to its REDAN.KNOWN; None if it has none."""
         is_write = self._table.may_write(args)
-        is_expired = type(reply) is ErrorReply and reply.cause.reason == "REQUEST_ID_EXPIRED"
+        is_expired = type(reply) is ErrorReply and reply.cause.reason == RequestIdExpired.reason
         # A write that has run although its check has failed counts as known.
         is_checked = check is not None and not (has_failed(check) and has_failed(reply))
         if is_checked and (check != 0 or is_expired):
@@ -137,6 +141,7 @@ class PipelineOrder:
             self._unchecked.clear()
         if has_failed(reply):
             self._has_failed = True
+            self._not_run = BEHIND_EXPIRED if is_expired else NOT_RUN
             self._take_back_unchecked(reply)
         response.append(reply)
 

@@ -24,21 +24,21 @@ from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError
 from kvservice.protocol.reply import ErrorReply, Reply
 
 FINAL_REASONS: Final = frozenset(
-    ("OUT_OF_MEMORY", "OUT_OF_ORDER", "REPLY_NOT_KEPT", "REPLY_TOO_LARGE", "REQUEST_ID_EXPIRED", "WRITE_REPLY_DROPPED")
+    ("OUT_OF_MEMORY", "OUT_OF_ORDER", "REPLY_NOT_KEPT", "REPLY_TOO_LARGE", "WRITE_REPLY_DROPPED")
 )
 """A retry fails in the same way, or the command has run in its place. A reason survives forwarding, unlike a class."""
 
 
-def is_temporary(error: RedanError) -> bool:
-    """Return whether a client may send a command again after this error, and it may then run."""
+def stops_session(error: RedanError) -> bool:
+    """Return whether an error is temporary, or leaves it open for ever whether the command has run."""
     return isinstance(error, (NotAppliedError, OutcomeUnknownError)) and error.reason not in FINAL_REASONS
 
 
 def has_failed(reply: Reply) -> bool:
-    """Return whether a reply is a temporary error."""
-    return type(reply) is ErrorReply and is_temporary(reply.cause)
+    """Return whether a reply is an error that stops an ordered session."""
+    return type(reply) is ErrorReply and stops_session(reply.cause)
 
 
 def has_failure(replies: Sequence[Reply]) -> bool:
-    """Return whether any reply is a temporary error. Without errors, this makes no call for each reply."""
+    """Return whether any reply is such an error. Without errors, this makes no call for each reply."""
     return ErrorReply in map(type, replies) and any(map(has_failed, replies))

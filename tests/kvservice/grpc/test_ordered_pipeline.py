@@ -13,8 +13,9 @@ from kvservice.errors import CommitTimeout, Loading, NoLeader, OutOfMemory, Reda
 from kvservice.grpc import pipeline
 from kvservice.grpc.pipeline_order import PipelineOrder
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.ordering import is_temporary
+from kvservice.protocol.ordering import stops_session
 from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.state_machine.tables import request_ids
 from kvservice.state_machine.tables.registry import FeatureLevel
 from redan.kv.v1 import kv_pb2
 from redan_client.errors import NotAppliedError, OutcomeUnknownError
@@ -25,6 +26,7 @@ from tests.kvservice.grpc.local_node import serving
 from tests.kvservice.grpc.test_pipeline import Node, converse, next_of, shown
 
 NOT_RUN = "EARLIER_COMMAND_FAILED"
+EXPIRED = "REQUEST_ID_EXPIRED"
 OUT_OF_ORDER = "OUT_OF_ORDER"
 
 
@@ -105,6 +107,17 @@ async def test_applied_write_fails_in_place_of_a_resent_read_whose_response_has_
     call.cancel()
 
 
+async def test_nothing_runs_behind_a_resent_write_whose_id_has_expired(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 2)
+    _, client = node
+    await converse(client, batch("INCR a", "INCR b", "INCR c"))
+    responses = await converse(client, batch("GET a", "INCR a", is_resent=True), batch("SET state done"))
+    assert results(*responses) == [OUT_OF_ORDER, EXPIRED, EXPIRED]
+    assert results(*await converse(client, batch("GET a", "GET state"))) == [b"1", None]
+
+
 async def test_resent_write_fails_if_only_a_later_write_was_applied(node: Node) -> None:
     """The first attempt of the SET has failed for lack of memory, and its response was lost."""
     _, client = node
@@ -142,7 +155,7 @@ def test_ordered_stream_stops_at_every_error_that_the_python_client_retries() ->
         for base, of_client in classes.items():
             if isinstance(error, base) and may_pass(of_client("", reason=kind.reason)):
                 retried.add(kind.reason)
-        if is_temporary(error):
+        if stops_session(error):
             stopping.add(kind.reason)
     # These commands have run in their place, so nothing can overtake them.
-    assert stopping == retried - {"REPLY_TOO_LARGE", "WRITE_REPLY_DROPPED"}
+    assert stopping == retried - {"REPLY_TOO_LARGE", "WRITE_REPLY_DROPPED"} | {EXPIRED}

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from kvservice.dispatch.forwarding import forwarded
-from kvservice.errors import Busy, Loading
+from kvservice.dispatch.scripts.commands import NoRoom
+from kvservice.errors import Busy, Loading, Overloaded
 from kvservice.grpc.session import ApiSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.state_machine.tables.registry import FeatureLevel
@@ -176,6 +177,48 @@ def test_leader_refuses_call_that_was_on_its_way_when_an_earlier_one_failed(
     cluster.settle()
     assert stream.reasons() == ["OVERLOADED", "EARLIER_COMMAND_FAILED"]
     assert stream.applied(cluster) == []
+
+
+def test_later_write_is_not_sent_while_the_error_of_an_earlier_one_waits_for_its_turn(
+    loop: asyncio.AbstractEventLoop,
+) -> None:
+    """The error waits behind a batch that is on its way. The last write is admitted before the second is refused."""
+    cluster = new_cluster()
+    n2 = cluster.nodes["n2"]
+    stream = Stream(n2, loop, b"k")
+    stream.send(0)
+    n2.turn()
+    link_from(cluster, "n2").send()
+    stream.send(0, 0, 0, 0)
+    stream.send(0)
+    n2.replica.status.log_bytes_max = n2.replica.forwarder.bytes_pending + 100
+    n2.replica.router.new_lane()
+    recover(cluster)
+    cluster.settle()
+    assert stream.reasons() == ["", *["OVERLOADED"] * 4, "EARLIER_COMMAND_FAILED"]
+    assert stream.applied(cluster) == [0]
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_no_script_runs_behind_one_that_has_failed_in_the_same_entry(
+    loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    cluster = new_cluster()
+    runs = cluster.nodes["n1"].replica.router.scripts._runs
+    run_scripts = runs._run_scripts
+
+    def refuse_the_second(call, db, spec, scripts, *rest):
+        if scripts[0][-1] == b"1":
+            raise NoRoom(Overloaded())
+        run_scripts(call, db, spec, scripts, *rest)
+
+    monkeypatch.setattr(runs, "_run_scripts", refuse_the_second)
+    stream = Stream(cluster.nodes[name], loop, b"k")
+    stream.send(1, 1, 1, has_ids=True)
+    stream.send(1, has_ids=True)
+    cluster.settle()
+    assert stream.reasons() == ["", "OVERLOADED", *["EARLIER_COMMAND_FAILED"] * 2]
+    assert stream.applied(cluster) == [0]
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
