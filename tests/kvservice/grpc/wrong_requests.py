@@ -46,7 +46,7 @@ def _token(version: int, size: int = 13) -> str:
 
 
 ANY: Final = (
-    "first flush hold_deadlines last refused replace "
+    "first flush hold_deadlines last ordered refused replace "
     "batch_id count delta force highest if_all_absent if_absent if_present keep_ttl keys_only offset persist rank "
     "return_previous reverse stop with_attached with_previous with_values resume snapshot_index size_bytes log_index"
 )

@@ -187,6 +187,8 @@ def test_later_write_is_not_sent_while_the_error_of_an_earlier_one_waits_for_its
     n2 = cluster.nodes["n2"]
     stream = Stream(n2, loop, b"k")
     stream.send(0)
+    cluster.settle()
+    stream.send(0)
     n2.turn()
     link_from(cluster, "n2").send()
     stream.send(0, 0, 0, 0)
@@ -195,8 +197,8 @@ def test_later_write_is_not_sent_while_the_error_of_an_earlier_one_waits_for_its
     n2.replica.router.new_lane()
     recover(cluster)
     cluster.settle()
-    assert stream.reasons() == ["", *["OVERLOADED"] * 4, "EARLIER_COMMAND_FAILED"]
-    assert stream.applied(cluster) == [0]
+    assert stream.reasons() == ["", "", *["OVERLOADED"] * 4, "EARLIER_COMMAND_FAILED"]
+    assert stream.applied(cluster) == [0, 1]
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
