@@ -20,7 +20,7 @@ WRAPPERS = {
 # The commands of administration, and those that a node sends by itself or for a command that has been shown.
 HIDDEN = """
     backup clients countinslot databases default.user delivered evicted expired give hear hexpired inspect keysinslot
-    lease.access lease.borrow import.close import.open lease.passed library lock.leave
+    known lease.access lease.borrow import.close import.open lease.passed library lock.leave
     needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
     time unwatched user users valuedigests voter watched
 """

@@ -191,13 +191,13 @@ def test_later_write_is_not_sent_while_the_error_of_an_earlier_one_waits_for_its
     stream.send(0)
     n2.turn()
     link_from(cluster, "n2").send()
-    stream.send(0, 0, 0, 0)
+    stream.send(*[0] * 40)
     stream.send(0)
-    n2.replica.status.log_bytes_max = n2.replica.forwarder.bytes_pending + 100
+    n2.replica.status.log_bytes_max = n2.replica.forwarder.bytes_pending + 1000
     n2.replica.router.new_lane()
     recover(cluster)
     cluster.settle()
-    assert stream.reasons() == ["", "", *["OVERLOADED"] * 4, "EARLIER_COMMAND_FAILED"]
+    assert stream.reasons() == ["", "", *["OVERLOADED"] * 40, "EARLIER_COMMAND_FAILED"]
     assert stream.applied(cluster) == [0, 1]
 
 
