@@ -352,7 +352,7 @@ class Client(Collections):
         attempts = self._attempts(settings, only_reads=call.only_reads, waits=call.waits)
         while True:
             address = self._find(attempts)
-            if not call.only_reads and getattr(call.request, "request_id", ""):
+            if not call.only_reads and getattr(call.request, "request_id", None):
                 attempts.set_age(call.request, monotonic(), self._routes.level)
             try:
                 with self._connections.checkout(address, may_wait=call.may_block or call.waits > 0) as checkout:
