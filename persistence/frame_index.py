@@ -5,9 +5,11 @@ at the beginning of its segment: on average 8 MiB, or 50 ms of checksums and dec
 
 Guarantees: every live entry from the index on lies after the position that ``place_for`` returns.
 Leaves to the caller: locking, and adding positions in log order.
-Bound: one position per STEP_BYTES of log, at about 100 bytes of memory each: 800 KiB for a log of 1 GiB.
+Bound: one position per STEP_BYTES of log, at 32 bytes of memory each: 256 KiB for a log of 1 GiB.
 """
 
+from array import array
+from bisect import bisect_left
 from typing import NamedTuple
 
 STEP_BYTES = 128 * 1024
@@ -30,7 +32,8 @@ class FrameIndex:
     """Frame positions in log order."""
 
     def __init__(self) -> None:
-        self._places: list[FramePlace] = []
+        self._columns = [array("Q") for _ in FramePlace._fields]
+        """No object for each place: those would lie between the keys, and keep Python from returning their memory."""
         self._next: tuple[int, int] = (0, STEP_BYTES)
         """The (sequence, offset) from which the next position is worth recording."""
 
@@ -41,7 +44,8 @@ class FrameIndex:
 
     def note(self, place: FramePlace) -> None:
         """Record a position, which must come after all recorded ones."""
-        self._places.append(place)
+        for column, number in zip(self._columns, place, strict=True):
+            column.append(number)
         self._next = place.sequence, place.offset + STEP_BYTES
 
     def place_for(self, index: int) -> FramePlace | None:
@@ -50,11 +54,13 @@ class FrameIndex:
         When a position was recorded, the log ended at its ``last_index``. So any earlier record with a higher index had
         been replaced by then.
         """
-        for place in reversed(self._places):
-            if place.last_index < index:
-                return place
+        last_indexes = self._columns[-1]
+        for at in reversed(range(len(last_indexes))):
+            if last_indexes[at] < index:
+                return FramePlace(*[column[at] for column in self._columns])
         return None
 
     def forget_before(self, sequence: int) -> None:
         """Drop the positions in segments before this one, which were purged."""
-        self._places = [place for place in self._places if place.sequence >= sequence]
+        count = bisect_left(self._columns[0], sequence)
+        self._columns = [column[count:] for column in self._columns]

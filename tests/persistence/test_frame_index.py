@@ -1,6 +1,7 @@
 """Reading from the middle of the log: everything that is wanted, and little else."""
 
 import random
+import sys
 
 import pytest
 
@@ -90,3 +91,14 @@ def test_wal_remembers_file_offsets_of_entries_at_regular_intervals() -> None:
     assert index.wants(1, 2 * STEP_BYTES)
     assert index.place_for(10) is None
     assert index.place_for(11) == FramePlace(1, STEP_BYTES, 0, 10)
+
+
+def test_index_keeps_no_small_object_for_each_place() -> None:
+    """Such objects would lie between the keys of a load, and keep their memory resident after FLUSHALL."""
+    index, before = FrameIndex(), sys.getallocatedblocks()
+    for number in range(10_000):
+        index.note(FramePlace(number // 100, number * STEP_BYTES, 2**32 - 1 - number, 1000 * number))
+    assert sys.getallocatedblocks() - before < 1000
+    index.forget_before(50)
+    assert index.place_for(5_000_000) is None
+    assert index.place_for(5_000_001) == FramePlace(50, 5000 * STEP_BYTES, 2**32 - 5001, 5_000_000)
