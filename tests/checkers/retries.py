@@ -23,6 +23,7 @@ from redan.kv.v1 import kv_pb2_grpc
 from redan_client import Client, NotAppliedError, OutcomeUnknownError, RedanError
 from redan_client.connections import Connections
 from tests.checkers.checker import Checker
+from tests.checkers.cluster import StuckError, wait_for
 from tests.checkers.plan import FEW_REQUEST_IDS
 from tests.checkers.resp import HOST
 
@@ -31,6 +32,7 @@ LOST_SHARE = 0.1
 OVERFLOW_EVERY_S = 15
 """For some seconds after an overflow no retry runs, because its first attempt may have been forgotten."""
 MAJORITY_FAULTS = ("lose-majority", "outage", "outage-long", "kill-all")
+LONG_PIPELINE = 600
 WIDTH = 4
 """The digits of each number that a pipeline writes."""
 RUN = "return redis.call(ARGV[1], KEYS[1], ARGV[2])"
@@ -144,6 +146,15 @@ class Retries(Checker):
             self.cluster.cleanup.callback(client.close)
             self._outcomes.append([])
             self.start_clients(1, partial(self._call, number, client, wire))
+        self._outcomes.append([])
+        self.start_clients(1, self._call_deposed_leader)
+
+    def stop(self) -> None:
+        # However slow the machine is, each kind of retry has happened.
+        counts, kinds = self.report.operations, self.OPERATIONS_PER_SECOND_MIN
+        with suppress(StuckError):
+            wait_for(lambda: self.report.violations or all(counts[kind] for kind in kinds), "all kinds of retries")
+        super().stop()
 
     def _open(self, wire: Wire, avoids_leader: bool, address: str) -> grpc.Channel:
         """Connect to the node at an address. For a client that is to use followers, it leads to the next node."""
@@ -176,6 +187,18 @@ class Retries(Checker):
         self._outcomes[number].append(call(client, key, random))
         time.sleep(random.uniform(0, 0.2))
 
+    def _call_deposed_leader(self, random: Random) -> None:
+        """Begin a long pipeline when the leader steps down. The other clients are all waiting for replies by then."""
+        node, wire, outcomes = self.cluster.leader(), Wire(self, random), self._outcomes[CLIENTS]
+        with Client(f"{HOST}:{node.ports.grpc}") as client:
+            client._connections = Connections(partial(self._open, wire, False))
+            with suppress(NotAppliedError):
+                client.get("{0}")
+            while node.info().get("raft_role") == "leader":
+                if self.stopping.wait(0.05):
+                    return
+            outcomes.append(self._pipeline(client, f"{{{CLIENTS}}}{len(outcomes)}", random, LONG_PIPELINE))
+
     def _increment(self, client: Client, key: str, _random: Random) -> Outcome:
         try:
             result = client.increment(key)
@@ -187,13 +210,13 @@ class Retries(Checker):
             self.report.add_violation("write applied twice", f"the only increment of {key} answered {result}")
         return Outcome(key, False, int(not isinstance(result, RedanError)), int(type(result) is not NotAppliedError))
 
-    def _pipeline(self, client: Client, key: str, random: Random) -> Outcome:
+    def _pipeline(self, client: Client, key: str, random: Random, count: int = 0) -> Outcome:
         """Add rising numbers to a list or a string. Every command answers its length."""
         write, read, step = random.choice([("RPUSH", "LLEN", 1), ("APPEND", "STRLEN", WIDTH)])
         # A node runs about 16 scripts of a new stream at a time, or 256 other commands.
         read_share, script_share = random.choice([0, 0, 0.2]), random.choice([0, 0.8])
         pipeline, lengths, writes = client.pipeline(), [], []
-        for at in range(600 if random.random() < 0.03 else random.randint(2, 60)):
+        for at in range(count or (LONG_PIPELINE if random.random() < 0.03 else random.randint(2, 60))):
             if random.random() < read_share:
                 pipeline.command(read, key)
             else:
