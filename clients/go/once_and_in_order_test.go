@@ -35,6 +35,15 @@ func outcomes(t *testing.T, pipeline *redan.Pipeline) []string {
 	return words
 }
 
+func longerThanAStream(t *testing.T, one *node) *redan.Pipeline {
+	t.Helper()
+	pipeline := clientOf(t, []string{one.address}).Pipeline()
+	for range 10_001 {
+		pipeline.Increment("n", 1)
+	}
+	return pipeline
+}
+
 func TestEachRequestWithAnIDCanHaveAnAge(t *testing.T) {
 	methods := kvv1.File_redan_kv_v1_kv_proto.Services().ByName("KVService").Methods()
 	for at := range methods.Len() {
@@ -115,11 +124,7 @@ func TestLaterReadThatHasRunIsSentAgainWithTheRest(t *testing.T) {
 func TestCommandsThatWereNeverSentHaveNoAge(t *testing.T) {
 	one := serve(t)
 	one.failures = append(make([]error, 19), connection)
-	pipeline := clientOf(t, []string{one.address}).Pipeline()
-	for range 10_001 { // one more than a stream carries
-		pipeline.Increment("n", 1)
-	}
-	same(t, slices.Compact(outcomes(t, pipeline)), []string{"ok"})
+	same(t, slices.Compact(outcomes(t, longerThanAStream(t, one))), []string{"ok"})
 	same(t, one.aged[19:], []bool{false, true, false})
 }
 
@@ -134,13 +139,17 @@ func TestPipelineFailsIfALaterWriteHasRun(t *testing.T) {
 func TestPipelineFailsIfACommandOfALaterMessageHasRun(t *testing.T) {
 	one := serve(t)
 	one.values = [][]*kvv1.Value{slices.Repeat([]*kvv1.Value{notRun}, 500)}
-	pipeline := clientOf(t, []string{one.address}).Pipeline()
-	for range 10_001 { // one more than a stream carries
-		pipeline.Increment("n", 1)
-	}
-	same(t, slices.Compact(outcomes(t, pipeline)),
+	same(t, slices.Compact(outcomes(t, longerThanAStream(t, one))),
 		[]string{"outcome unknown OUT_OF_ORDER", "ok", "not applied EARLIER_COMMAND_FAILED"})
 	same(t, one.calls, 20)
+}
+
+func TestNoFurtherStreamFollowsAForgottenID(t *testing.T) {
+	one := serve(t)
+	expired := commandError("REQUEST_ID_EXPIRED", kvv1.Outcome_OUTCOME_UNKNOWN)
+	one.values = slices.Repeat([][]*kvv1.Value{slices.Repeat([]*kvv1.Value{expired}, 500)}, 20)
+	same(t, slices.Compact(outcomes(t, longerThanAStream(t, one))),
+		[]string{"outcome unknown REQUEST_ID_EXPIRED", "not applied EARLIER_COMMAND_FAILED"})
 }
 
 func TestReadThatWouldSeeALaterWriteIsNotRetried(t *testing.T) {

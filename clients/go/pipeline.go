@@ -207,12 +207,12 @@ func (b *batches) messages() [][]*kvv1.Command {
 	return append(messages, commands)
 }
 
-// answered takes the result of one command; it returns the command's error if a retry may fix it.
+// answered takes the result of one command; it returns the command's error if the stream stops at it.
 func (b *batches) answered(position int, value any) *Error {
 	failure, hasFailed := value.(*Error)
 	if !hasFailed {
 		b.results[position] = Result{Value: value}
-	} else if b.failed(position, failure); mayPass(failure) {
+	} else if b.failed(position, failure); mayPass(failure) || failure.Reason == "REQUEST_ID_EXPIRED" {
 		return failure
 	}
 	mayHaveWritten := !b.queued[position].onlyReads && !(hasFailed && failure.outcome == ErrNotApplied)
@@ -225,7 +225,7 @@ func (b *batches) answered(position int, value any) *Error {
 	return nil
 }
 
-// send sends a part of the rest over one stream; it returns why some of it has to be sent again, nil if nothing has.
+// send sends a part of the rest over one stream; it returns why that stopped early, nil if it did not.
 func (c *Client) send(ctx context.Context, address string, b *batches, attempts *attempts) *Error {
 	isRepeat := len(b.unknown) > 0
 	connection, failure := c.connectToWrite(ctx, address, true, isRepeat, attempts.probe(time.Now()))

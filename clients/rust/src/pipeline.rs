@@ -145,7 +145,7 @@ impl IntoFuture for Pipeline {
 }
 
 impl Client {
-    /// Sends a part of the rest over one stream. Returns why some of it has to be sent again, if some has.
+    /// Sends a part of the rest over one stream. Returns why that stopped early, if it did.
     async fn send(&self, address: &str, batches: &mut Batches, attempts: &Attempts) -> Option<Error> {
         let is_repeat = !batches.unknown.is_empty();
         let connection = match self.connection_to_write(address, true, is_repeat, self.probe(attempts)).await {
@@ -258,7 +258,7 @@ impl Batches {
         PipelineRequest { database: self.database, commands, read_mode, ordered: true, ..Default::default() }
     }
 
-    /// Takes the results of one message. Returns why some of it has to be sent again, if some has.
+    /// Takes the results of one message. Returns the first error at which the stream stops, if there is one.
     fn answered(&mut self, positions: Range<usize>, response: PipelineResponse) -> Result<Option<Error>, Error> {
         if response.values.len() != positions.len() {
             let text = format!("{} results came for {} commands", response.values.len(), positions.len());
@@ -273,7 +273,7 @@ impl Batches {
                 Ok(reply) => self.results[position] = Some(Ok(reply)),
                 Err(error) => {
                     self.failed(position, error.clone());
-                    if is_safe(&error, true) {
+                    if is_safe(&error, true) || error.reason() == "REQUEST_ID_EXPIRED" {
                         why.get_or_insert(error);
                         continue;
                     }

@@ -120,6 +120,15 @@ async fn pipeline_fails_if_a_command_of_a_later_message_has_run() {
 }
 
 #[tokio::test]
+async fn no_further_stream_follows_a_forgotten_id() {
+    let node = Node::serve();
+    first_answering(&node, vec![vec![failed("REQUEST_ID_EXPIRED", Outcome::Unknown); 500]; 20]);
+    let mut words = outcomes(longer_than_a_stream(&node)).await;
+    words.dedup();
+    assert_eq!(words, ["Unknown REQUEST_ID_EXPIRED", "NotApplied EARLIER_COMMAND_FAILED"]);
+}
+
+#[tokio::test]
 async fn read_that_would_see_a_later_write_is_not_retried() {
     let node = Node::serve();
     first_answering(&node, vec![vec![failed("OUT_OF_ORDER", Outcome::Unknown), integer(1)]]);

@@ -94,7 +94,7 @@ final class Batches {
         && unknown.values().stream().allMatch(Attempts::isCoveredById);
   }
 
-  /** Returns why a command has to be sent again; null if none has, but for a stream that broke. */
+  /** Returns the error of the command at which the stream stopped; null if there is none. */
   RedanException firstError() {
     return firstError;
   }
@@ -162,7 +162,7 @@ final class Batches {
       replies.set(at, reply);
     } else {
       failed(at, error);
-      if (Attempts.isSafe(error, true)) {
+      if (Attempts.isSafe(error, true) || error.reason().equals("REQUEST_ID_EXPIRED")) {
         firstError = firstError == null ? error : firstError;
         return;
       }

@@ -48,7 +48,7 @@ final class Sending {
             (error, unsent) -> goOn(address, unsent == null ? error : Caller.errorOf(unsent)));
   }
 
-  /** Makes one attempt. Returns why something has to be sent again, null if nothing has. */
+  /** Makes one attempt. Returns why it stopped early, null if it did not. */
   private CompletableFuture<RedanException> send(Connection connection, Channel channel) {
     var stream = new Stream(connection);
     var nanos = attempts.nanos(System.nanoTime());

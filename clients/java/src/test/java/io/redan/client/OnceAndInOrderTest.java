@@ -155,6 +155,16 @@ class OnceAndInOrderTest {
   }
 
   @Test
+  void noFurtherStreamFollowsAForgottenId() {
+    var expired = failed("REQUEST_ID_EXPIRED", OUTCOME_UNKNOWN);
+    var message = Collections.nCopies(Batches.COMMANDS_PER_MESSAGE, expired);
+    node.values.addAll(Collections.nCopies(Batches.MESSAGES_PER_STREAM, message));
+    assertEquals(
+        List.of("unknown:REQUEST_ID_EXPIRED", "not_applied:EARLIER_COMMAND_FAILED"),
+        outcomes(longerThanAStream()).stream().distinct().toList());
+  }
+
+  @Test
   void readThatWouldSeeALaterWriteIsNotRetried() {
     node.values.add(List.of(failed("OUT_OF_ORDER", OUTCOME_UNKNOWN), OK));
     assertEquals(
